@@ -24,5 +24,8 @@ struct Cli {
 
 fn main() -> anyhow::Result<()> {
     let cli = Cli::parse();
-    millpond_bench::run(&cli.bench, &Common { servers: cli.server, json: cli.json, quiet: cli.quiet })
+    millpond_bench::run(
+        &cli.bench,
+        &Common { servers: cli.server, json: cli.json, quiet: cli.quiet },
+    )
 }

@@ -99,7 +99,8 @@ pub struct ServerArgs {
     /// Start a server for the measurement and stop it afterwards
     #[arg(long)]
     pub spawn: bool,
-    /// Data directory of the started server; removed afterwards if it did not exist [default: a new directory]
+    /// Data directory of the started server; removed afterwards if it did not exist [default: a new
+    /// directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// CPUs of the started server, see `millpond serve --cores` [default: one]
@@ -180,7 +181,8 @@ pub struct WorkArgs {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Pace")]
 pub struct RateArgs {
-    /// Batches per second, one step per value; `70%` is relative to full speed [default: full speed]
+    /// Batches per second, one step per value; `70%` is relative to full speed [default: full
+    /// speed]
     #[arg(long, value_delimiter = ',', value_name = "RATE")]
     pub rate: Vec<Rate>,
     /// Distribution of the send times

@@ -1,6 +1,7 @@
 //! Generates records of a given shape from a seed before the run.
 //!
-//! There are three kinds of values. *Realistic* values are JSON events that zstd compresses to about a third, so compression has the effect it would have in production.
+//! There are three kinds of values. *Realistic* values are JSON events that zstd compresses to
+//! about a third, so compression has the effect it would have in production.
 
 use crate::args::{Codec, Distribution, Payload, WorkArgs};
 use anyhow::{Result, ensure};
@@ -52,12 +53,20 @@ impl Shape {
     /// # Errors
     /// If the message size or the batch size is out of range.
     pub fn of(work: &WorkArgs) -> Result<Self> {
-        ensure!(work.message_size >= 1 && work.message_size <= 8 << 20, "--message-size must be between 1 byte and 8 MiB");
+        ensure!(
+            work.message_size >= 1 && work.message_size <= 8 << 20,
+            "--message-size must be between 1 byte and 8 MiB"
+        );
         let key_bytes = if work.keys >= 1.0 { KEY_BYTES as u64 } else { 0 };
-        let fit = (work.batch_bytes.saturating_sub(61) / (work.message_size + key_bytes + RECORD_BYTES)).max(1);
+        let fit = (work.batch_bytes.saturating_sub(61)
+            / (work.message_size + key_bytes + RECORD_BYTES))
+            .max(1);
         let records = work.batch_records.unwrap_or(fit as usize);
         let bytes = records as u64 * (work.message_size + key_bytes + RECORD_BYTES);
-        ensure!(bytes <= 15 << 20, "a batch of {bytes} bytes exceeds the server's maximum batch size");
+        ensure!(
+            bytes <= 15 << 20,
+            "a batch of {bytes} bytes exceeds the server's maximum batch size"
+        );
         Ok(Self {
             value_bytes: work.message_size as usize,
             records,
@@ -98,10 +107,12 @@ impl Shape {
     /// The records of batch `number`.
     #[must_use]
     pub fn batch(&self, number: u64) -> Vec<Record> {
-        let mut rng = SmallRng::seed_from_u64(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ number);
+        let mut rng =
+            SmallRng::seed_from_u64(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ number);
         let mut picker = Picker::new(self.keys.max(1), self.distribution, self.seed ^ number);
         let record = |_| Record {
-            key: (self.keys > 0).then(|| format!("key-{:08}", picker.pick() % 100_000_000).into_bytes()),
+            key: (self.keys > 0)
+                .then(|| format!("key-{:08}", picker.pick() % 100_000_000).into_bytes()),
             value: value(self.payload, self.value_bytes, &mut rng),
         };
         (0..self.records).map(record).collect()
@@ -134,7 +145,8 @@ fn event(out: &mut Vec<u8>, rng: &mut SmallRng) {
     const KINDS: [&str; 4] = ["order.placed", "order.paid", "cart.updated", "page.viewed"];
     const CITIES: [&str; 6] = ["Lisbon", "Hamburg", "Osaka", "Nairobi", "Quito", "Montreal"];
     let mut text = String::with_capacity(256);
-    let (kind, city) = (KINDS[rng.random_range(0..KINDS.len())], CITIES[rng.random_range(0..CITIES.len())]);
+    let (kind, city) =
+        (KINDS[rng.random_range(0..KINDS.len())], CITIES[rng.random_range(0..CITIES.len())]);
     let written = write!(
         text,
         r#"{{"id":"{:016x}{:08x}","type":"{kind}","city":"{city}","user":{},"price":{:.2},"at":17{:011},"trace":"{:016x}","ok":{}}}"#,
@@ -163,7 +175,12 @@ impl Picker {
     /// Creates a picker of numbers below `bound`, which is raised to at least 1.
     #[must_use]
     pub fn new(bound: u64, distribution: Distribution, seed: u64) -> Self {
-        Self { bound: bound.max(1), distribution, next: seed % bound.max(1), rng: SmallRng::seed_from_u64(seed) }
+        Self {
+            bound: bound.max(1),
+            distribution,
+            next: seed % bound.max(1),
+            rng: SmallRng::seed_from_u64(seed),
+        }
     }
 
     /// Returns the next sample.
@@ -174,7 +191,8 @@ impl Picker {
                 self.next
             }
             Distribution::Uniform => self.rng.random_range(0..self.bound),
-            // The continuous distribution of density 1/x over [1, bound + 1), rounded down: within a few percent of Zipf's.
+            // The continuous distribution of density 1/x over [1, bound + 1), rounded down: within
+            // a few percent of Zipf's.
             Distribution::Zipf => {
                 let x = ((self.bound + 1) as f64).powf(self.rng.random::<f64>());
                 (x as u64).clamp(1, self.bound) - 1

@@ -1,6 +1,10 @@
 //! `millpond bench failover`: measures how long writes stall when a partition leader dies.
 //!
-//! One writer per partition sends small records at a fixed rate without waiting for acks, with default client and server settings. A node that leads some of the partitions gets SIGKILL at a random time. For each partition it led, the gap is the time from just before the kill to the first ack of a record sent after it; acks already in flight do not count. The node is then restarted, and the next round begins once the cluster is healthy.
+//! One writer per partition sends small records at a fixed rate without waiting for acks, with
+//! default client and server settings. A node that leads some of the partitions gets SIGKILL at a
+//! random time. For each partition it led, the gap is the time from just before the kill to the
+//! first ack of a record sent after it; acks already in flight do not count. The node is then
+//! restarted, and the next round begins once the cluster is healthy.
 
 use crate::{
     args::{Common, FailoverArgs},
@@ -43,8 +47,11 @@ const TARGET: (Duration, Duration) = (Duration::from_millis(600), Duration::from
 /// Runs the failover benchmark. The servers are terminated afterwards, even on failure.
 pub(crate) fn run(args: &FailoverArgs, common: &Common) -> Result<()> {
     ensure!((3..=9).contains(&args.nodes), "--nodes must be between 3 and 9");
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the failover test")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("starting the failover test")?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = rounds(args, common) => done,
@@ -67,7 +74,8 @@ type Shared = Arc<Mutex<Watch>>;
 async fn rounds(args: &FailoverArgs, common: &Common) -> Result<Summary> {
     let mut scratch = Scratch::new(args.dir.as_deref(), "failover", false)?;
     let done = measure(args, common, &scratch).await;
-    done.with_context(|| format!("the data is in {}", scratch.path().display())).inspect_err(|_| scratch.keep())
+    done.with_context(|| format!("the data is in {}", scratch.path().display()))
+        .inspect_err(|_| scratch.keep())
 }
 
 async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Result<Summary> {
@@ -85,12 +93,14 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
     let admin = Client::connect(&servers).await?.admin();
     admin.create_topic(NewTopic::new(TOPIC).partitions(u32::try_from(args.partitions)?)).await?;
     cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
-    let shared = Shared::new(Mutex::new(Watch { killed: None, acked: vec![None; args.partitions] }));
+    let shared =
+        Shared::new(Mutex::new(Watch { killed: None, acked: vec![None; args.partitions] }));
     // Dropping the sender stops the writers.
     let (stop_tx, stop_rx) = watch::channel(());
     let mut writers = JoinSet::new();
     for partition in 0..args.partitions {
-        let mut client = Client::builder().bootstrap(&servers).client_id(format!("writer-{partition}"));
+        let mut client =
+            Client::builder().bootstrap(&servers).client_id(format!("writer-{partition}"));
         if let Some(max) = args.backoff_max {
             client = client.backoff(BACKOFF.min(max), max);
         }
@@ -109,7 +119,10 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
         }
     }
     drop((stop_tx, stop_rx));
-    while let Some(ended) = timeout(GAP_MAX, writers.join_next()).await.context("timed out waiting for a writer to stop")? {
+    while let Some(ended) = timeout(GAP_MAX, writers.join_next())
+        .await
+        .context("timed out waiting for a writer to stop")?
+    {
         ended.context("a writer")??;
     }
     cluster.stop().await?;
@@ -117,25 +130,38 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
 }
 
 /// Kills a leader, waits for writes to resume and restores the cluster.
-async fn run_round(cluster: &mut Cluster, shared: &Shared, rng: &mut SmallRng, summary: &mut Summary) -> Result<()> {
+async fn run_round(
+    cluster: &mut Cluster,
+    shared: &Shared,
+    rng: &mut SmallRng,
+    summary: &mut Summary,
+) -> Result<()> {
     sleep(Duration::from_millis(rng.random_range(KILL_DELAY_MS))).await;
     let leaders = cluster.leaders(TOPIC).await?;
     let victim = leaders[rng.random_range(0..leaders.len())];
     let killed = Instant::now();
-    *shared.lock().expect("no code panics while holding this lock") = Watch { killed: Some(killed), acked: vec![None; leaders.len()] };
+    *shared.lock().expect("no code panics while holding this lock") =
+        Watch { killed: Some(killed), acked: vec![None; leaders.len()] };
     cluster.kill(victim).await?;
     let mut elected = None;
     let acked = loop {
         sleep(Duration::from_millis(10)).await;
-        if elected.is_none() && cluster.leaders(TOPIC).await.is_ok_and(|leaders| !leaders.contains(&victim)) {
+        if elected.is_none()
+            && cluster.leaders(TOPIC).await.is_ok_and(|leaders| !leaders.contains(&victim))
+        {
             elected = Some(killed.elapsed());
         }
         let acked = shared.lock().expect("no code panics while holding this lock").acked.clone();
         match acked.iter().copied().collect::<Option<Vec<Instant>>>() {
             Some(all) => break all,
             None if killed.elapsed() > GAP_MAX => {
-                let none: Vec<usize> = (0..acked.len()).filter(|partition| acked[*partition].is_none()).collect();
-                bail!("{GAP_MAX:?} after node {} was killed, partitions {none:?} have acknowledged no write; leaders before the kill: {leaders:?}", victim + 1);
+                let none: Vec<usize> =
+                    (0..acked.len()).filter(|partition| acked[*partition].is_none()).collect();
+                bail!(
+                    "{GAP_MAX:?} after node {} was killed, partitions {none:?} have \
+                     acknowledged no write; leaders before the kill: {leaders:?}",
+                    victim + 1
+                );
             }
             None => {}
         }
@@ -155,7 +181,13 @@ async fn run_round(cluster: &mut Cluster, shared: &Shared, rng: &mut SmallRng, s
 }
 
 /// Sends to one partition at a fixed rate until stopped.
-async fn writer(client: Client, partition: usize, every: Duration, shared: Shared, mut stop_rx: watch::Receiver<()>) -> Result<()> {
+async fn writer(
+    client: Client,
+    partition: usize,
+    every: Duration,
+    shared: Shared,
+    mut stop_rx: watch::Receiver<()>,
+) -> Result<()> {
     let producer = client.producer().acks(Acks::All).build().await?;
     let (sent, acks) = mpsc::channel(UNACKED_MAX);
     let sending = async move {
@@ -182,7 +214,11 @@ async fn send(producer: &Producer, partition: usize) -> Result<(Instant, Deliver
 }
 
 /// Waits for the acks, which come in order.
-async fn receive_acks(mut acks: mpsc::Receiver<(Instant, Delivery)>, partition: usize, shared: &Shared) -> Result<()> {
+async fn receive_acks(
+    mut acks: mpsc::Receiver<(Instant, Delivery)>,
+    partition: usize,
+    shared: &Shared,
+) -> Result<()> {
     while let Some((sent, delivery)) = acks.recv().await {
         delivery.await.with_context(|| format!("a record of partition {partition}"))?;
         let mut watch = shared.lock().expect("no code panics while holding this lock");
@@ -220,13 +256,22 @@ impl Percentiles {
         let mut sorted = times.to_vec();
         sorted.sort_unstable();
         // Nearest-rank percentile.
-        let at =
-            |quantile: f64| sorted.get(((sorted.len() as f64 * quantile).ceil() as usize).saturating_sub(1)).map_or(0.0, Duration::as_secs_f64);
+        let at = |quantile: f64| {
+            sorted
+                .get(((sorted.len() as f64 * quantile).ceil() as usize).saturating_sub(1))
+                .map_or(0.0, Duration::as_secs_f64)
+        };
         Self { count: sorted.len(), p50_s: at(0.5), p99_s: at(0.99), max_s: at(1.0) }
     }
 
     fn text(&self) -> String {
-        format!("p50 {}, p99 {}, max {} of {}", show_ns(self.p50_s * 1e9), show_ns(self.p99_s * 1e9), show_ns(self.max_s * 1e9), self.count)
+        format!(
+            "p50 {}, p99 {}, max {} of {}",
+            show_ns(self.p50_s * 1e9),
+            show_ns(self.p99_s * 1e9),
+            show_ns(self.max_s * 1e9),
+            self.count
+        )
     }
 }
 
@@ -241,7 +286,8 @@ impl Summary {
             value.to_string()
         } else {
             format!(
-                "kills          {}\nnext write     {}\n  elsewhere    {}\nnew leaders    {}\nhealthy again  {}\ntarget         p50 below {:?}, p99 below {:?}: {}",
+                "kills          {}\nnext write     {}\n  elsewhere    {}\nnew leaders    \
+                 {}\nhealthy again  {}\ntarget         p50 below {:?}, p99 below {:?}: {}",
                 self.rounds,
                 gaps.text(),
                 others.text(),
@@ -253,7 +299,9 @@ impl Summary {
             )
         };
         match writeln!(std::io::stdout().lock(), "{text}") {
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("writing to standard output"),
+            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+                Err(error).context("writing to standard output")
+            }
             _ => Ok(()),
         }
     }

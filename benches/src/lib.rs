@@ -2,7 +2,8 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "the harness runs outside the server's runtime and uses the clock, threads, files and sockets directly"
+    reason = "the harness runs outside the server's runtime and uses the clock, threads, files \
+              and sockets directly"
 )]
 
 pub mod args;

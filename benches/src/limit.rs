@@ -1,9 +1,11 @@
 //! Measures the raw disk limit: the server's I/O patterns, issued directly with the io-uring crate.
 //!
-//! One O_DIRECT file is filled once and then overwritten, like the journal's recycled files. No write allocates extents, so fdatasync is as cheap as possible. There are four measurements:
+//! One O_DIRECT file is filled once and then overwritten, like the journal's recycled files. No
+//! write allocates extents, so fdatasync is as cheap as possible. There are four measurements:
 //!
 //! - `one_by_one`: one write per fdatasync. Its median is the lower bound for a synced ack.
-//! - `gathered`: the data of all writers in one large write, then one fdatasync, like the server's group commit.
+//! - `gathered`: the data of all writers in one large write, then one fdatasync, like the server's
+//!   group commit.
 //! - `side_by_side`: the same data as concurrent individual writes, then one fdatasync.
 //! - `read`: a sequential scan of the file with several large reads in flight.
 
@@ -99,11 +101,18 @@ impl LimitSpec {
     }
 
     fn check(&self) -> Result<()> {
-        ensure!(self.write_bytes > 0 && self.write_bytes.is_multiple_of(sys::ring::ALIGN), "a write must be a multiple of 4 KiB");
+        ensure!(
+            self.write_bytes > 0 && self.write_bytes.is_multiple_of(sys::ring::ALIGN),
+            "a write must be a multiple of 4 KiB"
+        );
         ensure!(self.writers <= 1024, "at most 1,024 writers per sync are supported");
         let group = (self.write_bytes * self.writers) as u64;
         ensure!(group <= 1 << 30, "{group} bytes per sync exceed the limit of 1 GiB");
-        ensure!(self.file_bytes >= 2 * group, "the file must hold two groups of writes, {} bytes", 2 * group);
+        ensure!(
+            self.file_bytes >= 2 * group,
+            "the file must hold two groups of writes, {} bytes",
+            2 * group
+        );
         Ok(())
     }
 }
@@ -124,20 +133,29 @@ impl Drop for Scratch {
 /// If the parameters are invalid, disk I/O fails, or the thread cannot be pinned or panics.
 pub fn run(spec: &LimitSpec, progress: impl Fn(&str) + Sync) -> Result<Limit> {
     spec.check()?;
-    std::fs::create_dir_all(&spec.dir).with_context(|| format!("creating {}", spec.dir.display()))?;
+    std::fs::create_dir_all(&spec.dir)
+        .with_context(|| format!("creating {}", spec.dir.display()))?;
     let device = Device::under(&spec.dir).ok().flatten();
     std::thread::scope(|scope| {
         let all = || {
             if let Some(cpu) = spec.cpu {
-                sys::pin_thread(&[cpu]).with_context(|| format!("binding the limit run to CPU {cpu}"))?;
+                sys::pin_thread(&[cpu])
+                    .with_context(|| format!("binding the limit run to CPU {cpu}"))?;
             }
             measure_all(spec, device.as_ref(), &progress)
         };
-        scope.spawn(all).join().unwrap_or_else(|_| anyhow::bail!("the thread of the limit run panicked"))
+        scope
+            .spawn(all)
+            .join()
+            .unwrap_or_else(|_| anyhow::bail!("the thread of the limit run panicked"))
     })
 }
 
-fn measure_all(spec: &LimitSpec, device: Option<&Device>, progress: &impl Fn(&str)) -> Result<Limit> {
+fn measure_all(
+    spec: &LimitSpec,
+    device: Option<&Device>,
+    progress: &impl Fn(&str),
+) -> Result<Limit> {
     let scratch = Scratch(spec.dir.join(format!("millpond-limit-{}.tmp", std::process::id())));
     let group = spec.write_bytes * spec.writers;
     let mut bench = Bench { ring: open(&scratch.0, spec)?, spec, device, position: 0 };
@@ -151,7 +169,8 @@ fn measure_all(spec: &LimitSpec, device: Option<&Device>, progress: &impl Fn(&st
     }
     progress("limit: filling the file");
     bench.fill()?;
-    let mut limit = Limit { write_bytes: spec.write_bytes, writers: spec.writers, ..Limit::default() };
+    let mut limit =
+        Limit { write_bytes: spec.write_bytes, writers: spec.writers, ..Limit::default() };
     if spec.writes {
         progress("limit: one write, one sync");
         limit.one_by_one = bench.commits(1, spec.write_bytes)?;
@@ -170,7 +189,9 @@ fn measure_all(spec: &LimitSpec, device: Option<&Device>, progress: &impl Fn(&st
 fn open(path: &Path, spec: &LimitSpec) -> Result<Ring> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).custom_flags(libc::O_DIRECT);
-    let file: File = options.open(path).with_context(|| format!("creating {} for direct I/O", path.display()))?;
+    let file: File = options
+        .open(path)
+        .with_context(|| format!("creating {} for direct I/O", path.display()))?;
     let memory = (spec.write_bytes * spec.writers).max(READ_BYTES * READ_DEPTH);
     let depth = (spec.writers + 1).max(READ_DEPTH);
     Ring::new(file, depth, memory).context("setting up io_uring (is it allowed here?)")
@@ -200,9 +221,15 @@ impl Bench<'_> {
     fn fill(&mut self) -> Result<()> {
         let mut at = 0;
         while at < self.spec.file_bytes {
-            let count = ((self.spec.file_bytes - at) / READ_BYTES as u64).min(READ_DEPTH as u64) as usize;
+            let count =
+                ((self.spec.file_bytes - at) / READ_BYTES as u64).min(READ_DEPTH as u64) as usize;
             for i in 0..count {
-                self.ring.write(i as u64, i * READ_BYTES, READ_BYTES, at + (i * READ_BYTES) as u64)?;
+                self.ring.write(
+                    i as u64,
+                    i * READ_BYTES,
+                    READ_BYTES,
+                    at + (i * READ_BYTES) as u64,
+                )?;
             }
             self.wait_all(count, READ_BYTES)?;
             at += (count * READ_BYTES) as u64;
@@ -262,7 +289,12 @@ impl Bench<'_> {
             let over = now - start >= self.spec.duration;
             while let Some(slot) = free.pop_if(|_| !over) {
                 began[slot] = now;
-                self.ring.read(slot as u64, slot * READ_BYTES, READ_BYTES, (next % blocks) * READ_BYTES as u64)?;
+                self.ring.read(
+                    slot as u64,
+                    slot * READ_BYTES,
+                    READ_BYTES,
+                    (next % blocks) * READ_BYTES as u64,
+                )?;
                 next += 1;
                 in_flight += 1;
             }
@@ -280,10 +312,21 @@ impl Bench<'_> {
         }
         ensure!(!short, "short read");
         let seconds = start.elapsed().as_secs_f64();
-        Ok(self.figure((done * READ_BYTES as u64) as f64 / seconds, done as f64 / seconds, &histogram, before))
+        Ok(self.figure(
+            (done * READ_BYTES as u64) as f64 / seconds,
+            done as f64 / seconds,
+            &histogram,
+            before,
+        ))
     }
 
-    fn figure(&self, bytes_per_s: f64, ops_per_s: f64, histogram: &hdrhistogram::Histogram<u64>, before: Option<Counters>) -> Figure {
+    fn figure(
+        &self,
+        bytes_per_s: f64,
+        ops_per_s: f64,
+        histogram: &hdrhistogram::Histogram<u64>,
+        before: Option<Counters>,
+    ) -> Figure {
         let device = before.and_then(|before| Some(self.device?.counters()?.since(before)));
         Figure { bytes_per_s, ops_per_s, latency: Latency::of(histogram), device }
     }

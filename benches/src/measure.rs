@@ -57,7 +57,10 @@ impl Latency {
             return Self::default();
         }
         let at = |quantile| histogram.value_at_quantile(quantile);
-        let curve = histogram.iter_quantiles(4).map(|step| (step.quantile(), step.value_iterated_to())).collect();
+        let curve = histogram
+            .iter_quantiles(4)
+            .map(|step| (step.quantile(), step.value_iterated_to()))
+            .collect();
         Self {
             count: histogram.len(),
             mean_ns: histogram.mean(),
@@ -99,7 +102,8 @@ struct SlotRecorder {
 
 impl SlotRecorder {
     fn new() -> Self {
-        let latency = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 2).expect("valid histogram bounds");
+        let latency =
+            Histogram::new_with_bounds(1, LATENCY_NS_MAX, 2).expect("valid histogram bounds");
         Self { slot: Slot::default(), latency }
     }
 
@@ -111,7 +115,8 @@ impl SlotRecorder {
     }
 }
 
-/// Records throughput and latency within a window. Each generator thread has one; they are merged at the end.
+/// Records throughput and latency within a window. Each generator thread has one; they are merged
+/// at the end.
 pub struct Recorder {
     from: Instant,
     to: Instant,
@@ -146,7 +151,14 @@ impl Recorder {
     #[must_use]
     pub fn new(from: Instant, length: Duration) -> Self {
         let slot_len = (length / SLOTS_MAX).max(SLOT_MIN);
-        Self { from, to: from + length, slot_len, slots: Vec::new(), latency: latencies(), total: Totals::default() }
+        Self {
+            from,
+            to: from + length,
+            slot_len,
+            slots: Vec::new(),
+            latency: latencies(),
+            total: Totals::default(),
+        }
     }
 
     /// Measures from `from` without a planned end. Slots get longer as the run continues.
@@ -251,7 +263,11 @@ impl Recorder {
                 ..counting.slot.clone()
             }
         };
-        let planned = if length < OPEN_ENDED { length.as_nanos().div_ceil(self.slot_len.as_nanos()) as usize } else { 0 };
+        let planned = if length < OPEN_ENDED {
+            length.as_nanos().div_ceil(self.slot_len.as_nanos()) as usize
+        } else {
+            0
+        };
         let none = SlotRecorder::new();
         let quiet = std::iter::repeat_n(&none, planned.saturating_sub(self.slots.len()));
         self.slots.iter().chain(quiet).enumerate().map(sum).collect()

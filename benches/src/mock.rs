@@ -5,8 +5,9 @@ use millpond_batch::{check, stamp};
 use millpond_wire::{
     frame::{Decoder, Flags, Frame, encode},
     messages::{
-        Code, CreateTopic, DeleteTopic, Done, Endpoint, Failure, Fetch, FetchReply, FetchedPartition, InitProducerReply, Kind, ListOffsets,
-        ListOffsetsReply, ListedOffset, Metadata, MetadataReply, PartitionInfo, Produce, ProduceReply, ProduceResult, TopicInfo,
+        Code, CreateTopic, DeleteTopic, Done, Endpoint, Failure, Fetch, FetchReply,
+        FetchedPartition, InitProducerReply, Kind, ListOffsets, ListOffsetsReply, ListedOffset,
+        Metadata, MetadataReply, PartitionInfo, Produce, ProduceReply, ProduceResult, TopicInfo,
         TopicReply, Welcome,
     },
 };
@@ -53,7 +54,11 @@ pub(crate) struct Mock {
 
 impl Mock {
     pub(crate) fn start() -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .expect("a runtime");
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
         let port = listener.local_addr().expect("bound").port();
         let state = Arc::new(Mutex::new(State::default()));
@@ -77,7 +82,11 @@ async fn serve(mut stream: TcpStream, port: u16, state: Arc<Mutex<State>>) -> an
     let mut buf = BytesMut::new();
     loop {
         while let Some(frame) = decoder.decode(&mut buf)? {
-            let stall = if frame.kind == Kind::Produce { state.lock().expect("no holder panics").stalls.pop() } else { None };
+            let stall = if frame.kind == Kind::Produce {
+                state.lock().expect("no holder panics").stalls.pop()
+            } else {
+                None
+            };
             tokio::time::sleep(stall.unwrap_or_default()).await;
             let reply = handle_request(frame, port, &state).await?;
             stream.write_all(&reply).await?;
@@ -95,10 +104,18 @@ async fn handle_request(frame: Frame, port: u16, state: &Mutex<State>) -> anyhow
     }
     let mut state = state.lock().expect("no holder panics");
     Ok(match kind {
-        Kind::Hello => encode(kind, Flags::REPLY, id, &Welcome { version: 1, software: "mock 1".into(), ..Welcome::default() }, 0),
+        Kind::Hello => encode(
+            kind,
+            Flags::REPLY,
+            id,
+            &Welcome { version: 1, software: "mock 1".into(), ..Welcome::default() },
+            0,
+        ),
         Kind::CreateTopic => {
             let create: CreateTopic = frame.message()?;
-            state.topics.insert(create.name, vec![Partition::default(); create.partitions as usize]);
+            state
+                .topics
+                .insert(create.name, vec![Partition::default(); create.partitions as usize]);
             encode(kind, Flags::REPLY, id, &TopicReply::default(), 0)
         }
         Kind::DeleteTopic => {
@@ -106,32 +123,70 @@ async fn handle_request(frame: Frame, port: u16, state: &Mutex<State>) -> anyhow
             encode(kind, Flags::REPLY, id, &Done {}, 0)
         }
         Kind::Metadata => {
-            let endpoint = Endpoint { node_id: 1, core: 0, host: "127.0.0.1".into(), port: u32::from(port) };
+            let endpoint =
+                Endpoint { node_id: 1, core: 0, host: "127.0.0.1".into(), port: u32::from(port) };
             let known = |name: &String| {
                 let failure = Failure::new(Code::UnknownTopic, "no such topic", "");
                 let Some(topic) = state.topics.get(name) else {
-                    return TopicInfo { name: name.clone(), failure: Some(failure), ..TopicInfo::default() };
+                    return TopicInfo {
+                        name: name.clone(),
+                        failure: Some(failure),
+                        ..TopicInfo::default()
+                    };
                 };
-                let partitions = (0..topic.len() as u32).map(|partition| PartitionInfo { partition, ..PartitionInfo::default() });
-                TopicInfo { name: name.clone(), partitions: partitions.collect(), ..TopicInfo::default() }
+                let partitions = (0..topic.len() as u32)
+                    .map(|partition| PartitionInfo { partition, ..PartitionInfo::default() });
+                TopicInfo {
+                    name: name.clone(),
+                    partitions: partitions.collect(),
+                    ..TopicInfo::default()
+                }
             };
             let topics = frame.message::<Metadata>()?.topics.iter().map(known).collect();
-            encode(kind, Flags::REPLY, id, &MetadataReply { endpoints: vec![endpoint], topics, ..MetadataReply::default() }, 0)
+            encode(
+                kind,
+                Flags::REPLY,
+                id,
+                &MetadataReply { endpoints: vec![endpoint], topics, ..MetadataReply::default() },
+                0,
+            )
         }
         Kind::ListOffsets => {
             let request: ListOffsets = frame.message()?;
             let find = |p: &millpond_wire::messages::ListOffset| {
-                let offset = if p.time_ms == -1 { state.topics[&p.topic][p.partition as usize].end() } else { 0 };
+                let offset = if p.time_ms == -1 {
+                    state.topics[&p.topic][p.partition as usize].end()
+                } else {
+                    0
+                };
                 ListedOffset { offset, ..ListedOffset::default() }
             };
-            encode(kind, Flags::REPLY, id, &ListOffsetsReply { results: request.partitions.iter().map(find).collect() }, 0)
+            encode(
+                kind,
+                Flags::REPLY,
+                id,
+                &ListOffsetsReply { results: request.partitions.iter().map(find).collect() },
+                0,
+            )
         }
         Kind::InitProducer => {
             state.producers += 1;
-            encode(kind, Flags::REPLY, id, &InitProducerReply { producer_id: state.producers, epoch: 0 }, 0)
+            encode(
+                kind,
+                Flags::REPLY,
+                id,
+                &InitProducerReply { producer_id: state.producers, epoch: 0 },
+                0,
+            )
         }
         Kind::Produce => encode(kind, Flags::REPLY, id, &produce(frame, &mut state)?, 0),
-        other => encode(other, Flags::FAILURE, id, &Failure::new(Code::BadRequest, "request not supported by the mock", ""), 0),
+        other => encode(
+            other,
+            Flags::FAILURE,
+            id,
+            &Failure::new(Code::BadRequest, "request not supported by the mock", ""),
+            0,
+        ),
     })
 }
 
@@ -141,7 +196,10 @@ fn produce(mut frame: Frame, state: &mut State) -> anyhow::Result<ProduceReply> 
         let mut batch = frame.payload.split_to(request.len as usize);
         let header = check(&batch)?;
         let mut result = ProduceResult::default();
-        let partition = state.topics.get_mut(&request.topic).and_then(|t| t.get_mut(request.partition as usize));
+        let partition = state
+            .topics
+            .get_mut(&request.topic)
+            .and_then(|t| t.get_mut(request.partition as usize));
         let partition = partition.ok_or_else(|| anyhow::anyhow!("no such partition"))?;
         let sequence = partition.sequences.entry(header.producer_id).or_default();
         if state.overloaded > 0 {
@@ -167,10 +225,16 @@ async fn fetch(frame: &Frame, state: &Mutex<State>) -> anyhow::Result<Bytes> {
         let (mut reply, mut payload) = (FetchReply::default(), Vec::new());
         for p in &request.partitions {
             let state = state.lock().expect("no holder panics");
-            let Some(partition) = state.topics.get(&p.topic).and_then(|t| t.get(p.partition as usize)) else {
+            let Some(partition) =
+                state.topics.get(&p.topic).and_then(|t| t.get(p.partition as usize))
+            else {
                 anyhow::bail!("no such partition")
             };
-            let mut out = FetchedPartition { next_offset: p.offset, end_offset: partition.end(), ..FetchedPartition::default() };
+            let mut out = FetchedPartition {
+                next_offset: p.offset,
+                end_offset: partition.end(),
+                ..FetchedPartition::default()
+            };
             for (end, batch) in partition.batches.iter().filter(|(end, _)| *end > p.offset) {
                 if !payload.is_empty() && payload.len() + batch.len() > request.bytes_max as usize {
                     break;

@@ -23,7 +23,8 @@ pub(crate) struct Process(Child);
 impl Process {
     /// Spawns a child in its own process group, so that Ctrl-C reaches only the harness.
     ///
-    /// Unless `cpus` is empty, the child is spawned from a pinned thread and inherits its affinity. Must be called within a Tokio runtime.
+    /// Unless `cpus` is empty, the child is spawned from a pinned thread and inherits its affinity.
+    /// Must be called within a Tokio runtime.
     pub(crate) fn spawn(mut command: Command, cpus: &[usize]) -> std::io::Result<Self> {
         command.kill_on_drop(true).process_group(0);
         if cpus.is_empty() {
@@ -35,7 +36,9 @@ impl Process {
             sys::pin_thread(&cpus)?;
             command.spawn().map(Self)
         };
-        std::thread::spawn(start).join().unwrap_or_else(|_| Err(std::io::Error::other("the spawning thread panicked")))
+        std::thread::spawn(start)
+            .join()
+            .unwrap_or_else(|_| Err(std::io::Error::other("the spawning thread panicked")))
     }
 
     /// Returns the process id.
@@ -56,7 +59,9 @@ impl Process {
     /// Waits up to `at_most` for the process to exit.
     pub(crate) async fn wait(&mut self, at_most: Duration) -> Result<ExitStatus> {
         let ended = timeout(at_most, self.0.wait()).await;
-        ended.with_context(|| format!("the process did not exit within {at_most:?}"))?.context("waiting for a process")
+        ended
+            .with_context(|| format!("the process did not exit within {at_most:?}"))?
+            .context("waiting for a process")
     }
 
     /// Sends SIGTERM and waits for the process to exit.
@@ -65,14 +70,18 @@ impl Process {
         self.wait(STOP_TIMEOUT).await
     }
 
-    /// Lists each thread's name, state (R running, S sleeping, D disk wait) and kernel wait channel, to diagnose a hang.
+    /// Lists each thread's name, state (R running, S sleeping, D disk wait) and kernel wait
+    /// channel, to diagnose a hang.
     pub(crate) fn threads(&self) -> String {
         let Some(pid) = self.0.id() else { return "gone".into() };
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
         let line = |task: fs::DirEntry| {
-            let read = |name| fs::read_to_string(task.path().join(name)).unwrap_or_default().trim().to_owned();
+            let read = |name| {
+                fs::read_to_string(task.path().join(name)).unwrap_or_default().trim().to_owned()
+            };
             let stat = read("stat");
-            let state = stat.rsplit(") ").next().and_then(|rest| rest.chars().next()).unwrap_or('?');
+            let state =
+                stat.rsplit(") ").next().and_then(|rest| rest.chars().next()).unwrap_or('?');
             format!("{} {state} {}", read("comm"), read("wchan"))
         };
         tasks.map(line).collect::<Vec<_>>().join(", ")

@@ -127,7 +127,7 @@ impl Value {
     /// Formats the value with its unit.
     #[must_use]
     pub fn show(self) -> String {
-        use crate::units::{show_count, show_ns, show_rate, show_number};
+        use crate::units::{show_count, show_ns, show_number, show_rate};
         match self {
             Self::BytesPerS(v) => show_rate(v),
             Self::AcksPerS(v) => format!("{} acks/s", show_count(v)),
@@ -192,7 +192,8 @@ pub struct Row {
     pub notes: Vec<String>,
 }
 
-/// Utilization from which a core counts as saturated. Tick-based kernel accounting does not reliably report more.
+/// Utilization from which a core counts as saturated. Tick-based kernel accounting does not
+/// reliably report more.
 const SATURATED: f64 = 0.95;
 
 impl Row {

@@ -42,7 +42,11 @@ pub(crate) fn cpus(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
         return Ok(allowed.to_vec());
     }
     if let Ok(count) = text.parse::<usize>() {
-        ensure!((1..=allowed.len()).contains(&count), "{count} cores requested, but only {} are available", allowed.len());
+        ensure!(
+            (1..=allowed.len()).contains(&count),
+            "{count} cores requested, but only {} are available",
+            allowed.len()
+        );
         return Ok(allowed[..count].to_vec());
     }
     cpu_list(text, allowed)
@@ -54,7 +58,8 @@ pub(crate) fn cpu_list(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
     let mut out = Vec::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (first.parse::<usize>().with_context(bad)?, last.parse::<usize>().with_context(bad)?);
+        let (first, last) =
+            (first.parse::<usize>().with_context(bad)?, last.parse::<usize>().with_context(bad)?);
         ensure!(first <= last && last < 4096, bad());
         out.extend(first..=last);
     }
@@ -65,7 +70,8 @@ pub(crate) fn cpu_list(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
 }
 
 impl Placement {
-    /// Builds the placement from the command line. By default the server gets one CPU and the client the rest.
+    /// Builds the placement from the command line. By default the server gets one CPU and the
+    /// client the rest.
     ///
     /// # Errors
     /// If a CPU list is invalid or names an unavailable CPU.
@@ -121,31 +127,51 @@ impl Server {
     /// # Errors
     /// If the server does not start. The error includes the end of its log.
     pub fn start(spec: &ServerSpec) -> Result<Self> {
-        fs::create_dir_all(&spec.data).with_context(|| format!("creating {}", spec.data.display()))?;
+        fs::create_dir_all(&spec.data)
+            .with_context(|| format!("creating {}", spec.data.display()))?;
         let log = spec.log();
-        let stderr = File::options().create(true).append(true).open(&log).with_context(|| format!("opening {}", log.display()))?;
+        let stderr = File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .with_context(|| format!("opening {}", log.display()))?;
         // Use ranges: a single number would be parsed as a core count.
         let list: Vec<String> = spec.cpus.iter().map(|cpu| format!("{cpu}-{cpu}")).collect();
         let mut command = Command::new(&spec.program);
-        command.args(["serve", "--json", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "warn"]);
+        command.args([
+            "serve",
+            "--json",
+            "--listen",
+            "127.0.0.1:0",
+            "--http",
+            "127.0.0.1:0",
+            "--log",
+            "warn",
+        ]);
         command.arg("--data").arg(&spec.data).arg("--cores").arg(list.join(","));
         if let Some(memory) = &spec.memory {
             command.arg("--memory").arg(memory);
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
-        let mut child = spawn_on(command, &spec.cpus).with_context(|| format!("starting {}", spec.program.display()))?;
+        let mut child = spawn_on(command, &spec.cpus)
+            .with_context(|| format!("starting {}", spec.program.display()))?;
         let stdout = child.stdout.take().context("server stdout is not a pipe")?;
         match first_line(stdout) {
             Ok(ready) => {
-                let Ready { listen, http } = serde_json::from_str(&ready).with_context(|| format!("reading `{}`", ready.trim()))?;
+                let Ready { listen, http } = serde_json::from_str(&ready)
+                    .with_context(|| format!("reading `{}`", ready.trim()))?;
                 let http = http.context("the server has no HTTP listener")?;
                 Ok(Self { child, spec: spec.clone(), listen: listen.to_string(), http })
             }
             Err(error) => {
                 // The process may already have exited.
                 let _ = child.kill();
-                let status = child.wait().map_or_else(|e| e.to_string(), |status| status.to_string());
-                Err(error.context(format!("the server did not start ({status}); the end of its log:\n{}", tail(&log))))
+                let status =
+                    child.wait().map_or_else(|e| e.to_string(), |status| status.to_string());
+                Err(error.context(format!(
+                    "the server did not start ({status}); the end of its log:\n{}",
+                    tail(&log)
+                )))
             }
         }
     }
@@ -172,10 +198,17 @@ impl Server {
         loop {
             if let Some(status) = self.child.try_wait().context("waiting for the server")? {
                 let log = self.spec.log();
-                ensure!(status.success(), "the server ended with {status}; the end of its log:\n{}", tail(&log));
+                ensure!(
+                    status.success(),
+                    "the server ended with {status}; the end of its log:\n{}",
+                    tail(&log)
+                );
                 return Ok(self.spec.clone());
             }
-            ensure!(Instant::now() < until, "the server did not stop within {STOP_TIMEOUT:?} and was killed");
+            ensure!(
+                Instant::now() < until,
+                "the server did not stop within {STOP_TIMEOUT:?} and was killed"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -219,7 +252,9 @@ fn spawn_on(mut command: Command, cpus: &[usize]) -> std::io::Result<Child> {
         sys::pin_thread(&cpus)?;
         command.spawn()
     };
-    std::thread::spawn(start).join().unwrap_or_else(|_| Err(std::io::Error::other("the spawning thread panicked")))
+    std::thread::spawn(start)
+        .join()
+        .unwrap_or_else(|_| Err(std::io::Error::other("the spawning thread panicked")))
 }
 
 fn first_line(stdout: impl Read + Send + 'static) -> Result<String> {
@@ -233,7 +268,9 @@ fn first_line(stdout: impl Read + Send + 'static) -> Result<String> {
         // Drain the pipe so that the server never blocks on stdout.
         let _ = std::io::copy(&mut stdout, &mut std::io::sink());
     });
-    let read = receiver.recv_timeout(START_TIMEOUT).with_context(|| format!("waiting {START_TIMEOUT:?} for the server to become ready"))?;
+    let read = receiver
+        .recv_timeout(START_TIMEOUT)
+        .with_context(|| format!("waiting {START_TIMEOUT:?} for the server to become ready"))?;
     read.context("reading server output")?.context("the server exited before it was ready")
 }
 
@@ -299,7 +336,11 @@ fn get(at: SocketAddr, path: &str) -> Result<String> {
     let mut response = String::new();
     stream.take(64 << 20).read_to_string(&mut response)?;
     let (head, body) = response.split_once("\r\n\r\n").context("malformed HTTP response")?;
-    ensure!(head.split(' ').nth(1) == Some("200"), "unexpected HTTP status: {}", head.lines().next().unwrap_or_default());
+    ensure!(
+        head.split(' ').nth(1) == Some("200"),
+        "unexpected HTTP status: {}",
+        head.lines().next().unwrap_or_default()
+    );
     Ok(body.to_owned())
 }
 
@@ -340,18 +381,26 @@ impl ServerUsage {
         let cpu = after.process.cpu.since(before.process.cpu);
         let zero = crate::machine::usage::Cpu::default();
         let thread = |(name, cpu): (&String, &crate::machine::usage::Cpu)| {
-            let used = cpu.since(before.process.threads.get(name).copied().unwrap_or(zero)).total_s();
+            let used =
+                cpu.since(before.process.threads.get(name).copied().unwrap_or(zero)).total_s();
             (name.clone(), used)
         };
-        let threads: BTreeMap<String, f64> = after.process.threads.iter().map(thread).filter(|(_, used)| *used > 0.0).collect();
-        let cpus_busy = before.cpus_busy_s.zip(after.cpus_busy_s).map(|(before, after)| (after - before) / seconds.max(1e-9));
+        let threads: BTreeMap<String, f64> =
+            after.process.threads.iter().map(thread).filter(|(_, used)| *used > 0.0).collect();
+        let cpus_busy = before
+            .cpus_busy_s
+            .zip(after.cpus_busy_s)
+            .map(|(before, after)| (after - before) / seconds.max(1e-9));
         let grown = |name: &str| (after.metrics.get(name) - before.metrics.get(name)).max(0.0);
         Self {
             seconds,
             cpu_s: cpu.total_s(),
             system_s: cpu.system_s,
             cpus_busy,
-            busiest: threads.iter().max_by(|a, b| a.1.total_cmp(b.1)).map(|(name, used)| (name.clone(), *used)),
+            busiest: threads
+                .iter()
+                .max_by(|a, b| a.1.total_cmp(b.1))
+                .map(|(name, used)| (name.clone(), *used)),
             threads,
             rss_bytes: after.process.rss_bytes,
             syncs: grown("journal_syncs"),
@@ -368,7 +417,8 @@ impl ServerUsage {
         self.busiest.as_ref().map_or(0.0, |(_, used)| used / self.seconds.max(1e-9))
     }
 
-    /// Returns the utilization, from 0 to 1, of the server's CPUs if it is pinned, otherwise of its busiest thread.
+    /// Returns the utilization, from 0 to 1, of the server's CPUs if it is pinned, otherwise of its
+    /// busiest thread.
     #[must_use]
     pub fn utilization(&self) -> f64 {
         self.cpus_busy.unwrap_or_else(|| self.busiest_share())
@@ -377,10 +427,17 @@ impl ServerUsage {
     /// Returns a human-readable summary.
     #[must_use]
     pub fn describe(&self) -> String {
-        let busiest = self.busiest.as_ref().map_or_else(String::new, |(name, _)| format!("{name} {:.0} %", self.busiest_share() * 100.0));
+        let busiest = self.busiest.as_ref().map_or_else(String::new, |(name, _)| {
+            format!("{name} {:.0} %", self.busiest_share() * 100.0)
+        });
         let cpu = self.cpu_s / self.seconds.max(1e-9) * 100.0;
-        let full = self.cpus_busy.map_or_else(String::new, |share| format!("its CPUs {:.0} % busy, ", share * 100.0));
-        format!("server CPU {cpu:.0} % ({full}{busiest}), {} in RAM", units::show_bytes(self.rss_bytes))
+        let full = self
+            .cpus_busy
+            .map_or_else(String::new, |share| format!("its CPUs {:.0} % busy, ", share * 100.0));
+        format!(
+            "server CPU {cpu:.0} % ({full}{busiest}), {} in RAM",
+            units::show_bytes(self.rss_bytes)
+        )
     }
 }
 

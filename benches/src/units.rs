@@ -45,7 +45,8 @@ pub fn positive(text: &str) -> Result<usize, String> {
 
 /// A time span: `10s`, `500ms`, `2m`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text).map_err(|_| format!("invalid duration `{text}`; try 10s, 500ms or 2m"))
+    humantime::parse_duration(text)
+        .map_err(|_| format!("invalid duration `{text}`; try 10s, 500ms or 2m"))
 }
 
 /// Formats nanoseconds in the most readable unit.

@@ -6,11 +6,12 @@ use crate::{
     fetch::Isolation,
 };
 use millpond_wire::messages::{
-    AlterNode, AlterQuota, AlterTopic, AlterUser, Code, CommitOffsets, CommitOffsetsReply, CreateTopic, DeleteGroup, DeleteRecords,
-    DeleteRecordsReply, DeleteTopic, DescribeCluster, DescribeClusterReply, DescribeGroup, DescribeGroupReply, Done, FetchOffsets,
-    FetchOffsetsReply, GroupListing, Kind, ListGroups, ListGroupsReply, ListOffset, ListOffsets, ListOffsetsReply, ListQuotas,
-    ListQuotasReply, ListUsers, ListUsersReply, Metadata, MetadataReply, NodeChange, Position, Rebalance, RebalanceReply, Setting,
-    TopicInfo, TopicReply, UserInfo,
+    AlterNode, AlterQuota, AlterTopic, AlterUser, Code, CommitOffsets, CommitOffsetsReply,
+    CreateTopic, DeleteGroup, DeleteRecords, DeleteRecordsReply, DeleteTopic, DescribeCluster,
+    DescribeClusterReply, DescribeGroup, DescribeGroupReply, Done, FetchOffsets, FetchOffsetsReply,
+    GroupListing, Kind, ListGroups, ListGroupsReply, ListOffset, ListOffsets, ListOffsetsReply,
+    ListQuotas, ListQuotasReply, ListUsers, ListUsersReply, Metadata, MetadataReply, NodeChange,
+    Position, Rebalance, RebalanceReply, Setting, TopicInfo, TopicReply, UserInfo,
 };
 use prost::Message;
 use std::{collections::HashMap, time::Instant};
@@ -22,7 +23,8 @@ pub enum OffsetSpec {
     Earliest,
     /// The offset after the last committed record.
     Latest,
-    /// The first record at or after this timestamp (non-negative, in milliseconds since 1970), or the end offset if there is none.
+    /// The first record at or after this timestamp (non-negative, in milliseconds since 1970), or
+    /// the end offset if there is none.
     Time(i64),
     /// The record with the largest timestamp.
     MaxTimestamp,
@@ -123,31 +125,54 @@ impl Admin {
     /// [`Code::TopicExists`] unless `if_not_exists` is set, or if the name or a setting is invalid.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<(TopicInfo, bool)> {
         let doing = format!("creating topic {}", topic.0.name);
-        // This id distinguishes a topic created by an attempt whose response was lost from one that already existed.
+        // This id distinguishes a topic created by an attempt whose response was lost from one that
+        // already existed.
         let attempt = self.client.backoff().random_number();
         let request = |_, as_of| CreateTopic { as_of, attempt, ..topic.0.clone() };
-        let reply: TopicReply = self.request_with_metadata(&topic.0.name, &doing, Kind::CreateTopic, RetryPolicy::Always, request).await?;
+        let reply: TopicReply = self
+            .request_with_metadata(
+                &topic.0.name,
+                &doing,
+                Kind::CreateTopic,
+                RetryPolicy::Always,
+                request,
+            )
+            .await?;
         Ok((reply.topic.unwrap_or_default(), reply.changed))
     }
 
     /// Changes a topic's settings or adds partitions.
     ///
-    /// `partitions` is the new partition count; 0 leaves it unchanged. Returns the resulting topic and whether anything changed.
+    /// `partitions` is the new partition count; 0 leaves it unchanged. Returns the resulting topic
+    /// and whether anything changed.
     ///
     /// # Errors
     /// If the topic does not exist or the change is not allowed.
-    pub async fn alter_topic(&self, name: &str, settings: Vec<Setting>, partitions: u32) -> Result<(TopicInfo, bool)> {
-        self.change_topic(AlterTopic { name: name.into(), settings, partitions, ..AlterTopic::default() }).await
+    pub async fn alter_topic(
+        &self,
+        name: &str,
+        settings: Vec<Setting>,
+        partitions: u32,
+    ) -> Result<(TopicInfo, bool)> {
+        self.change_topic(AlterTopic {
+            name: name.into(),
+            settings,
+            partitions,
+            ..AlterTopic::default()
+        })
+        .await
     }
 
     /// Sets a topic's replication factor (at least 1).
     ///
-    /// Returns immediately. Replicas are added or removed in the background while the topic stays available.
+    /// Returns immediately. Replicas are added or removed in the background while the topic stays
+    /// available.
     ///
     /// # Errors
     /// If the topic does not exist or there are too few nodes.
     pub async fn replicate_topic(&self, name: &str, replication: u32) -> Result<(TopicInfo, bool)> {
-        self.change_topic(AlterTopic { name: name.into(), replication, ..AlterTopic::default() }).await
+        self.change_topic(AlterTopic { name: name.into(), replication, ..AlterTopic::default() })
+            .await
     }
 
     /// Applies all changes in `request` to a topic in one operation.
@@ -157,7 +182,8 @@ impl Admin {
     pub async fn change_topic(&self, request: AlterTopic) -> Result<(TopicInfo, bool)> {
         let name = request.name.clone();
         let doing = format!("altering topic {name}");
-        let reply: TopicReply = self.client.request(&doing, Kind::AlterTopic, &request, RetryPolicy::Always).await?;
+        let reply: TopicReply =
+            self.client.request(&doing, Kind::AlterTopic, &request, RetryPolicy::Always).await?;
         Ok((reply.topic.unwrap_or_default(), reply.changed))
     }
 
@@ -166,7 +192,14 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn describe_cluster(&self) -> Result<DescribeClusterReply> {
-        self.client.request("describing the cluster", Kind::DescribeCluster, &DescribeCluster {}, RetryPolicy::Always).await
+        self.client
+            .request(
+                "describing the cluster",
+                Kind::DescribeCluster,
+                &DescribeCluster {},
+                RetryPolicy::Always,
+            )
+            .await
     }
 
     /// Changes a node's state and returns once the cluster has recorded the change.
@@ -175,7 +208,15 @@ impl Admin {
     /// If the node does not exist, or is to be removed while it still hosts replicas.
     pub async fn alter_node(&self, node_id: u64, change: NodeChange) -> Result<()> {
         let request = AlterNode { node_id, change: change as i32 };
-        let _: Done = self.client.request(&format!("changing node {node_id}"), Kind::AlterNode, &request, RetryPolicy::Always).await?;
+        let _: Done = self
+            .client
+            .request(
+                &format!("changing node {node_id}"),
+                Kind::AlterNode,
+                &request,
+                RetryPolicy::Always,
+            )
+            .await?;
         Ok(())
     }
 
@@ -186,7 +227,9 @@ impl Admin {
     /// # Errors
     /// If the meta group has no leader in time.
     pub async fn rebalance(&self, dry_run: bool) -> Result<RebalanceReply> {
-        self.client.request("rebalancing", Kind::Rebalance, &Rebalance { dry_run }, RetryPolicy::Always).await
+        self.client
+            .request("rebalancing", Kind::Rebalance, &Rebalance { dry_run }, RetryPolicy::Always)
+            .await
     }
 
     /// Deletes a topic and all its records. With `if_exists`, a missing topic is not an error.
@@ -196,12 +239,15 @@ impl Admin {
     pub async fn delete_topic(&self, name: &str, if_exists: bool) -> Result<()> {
         let doing = format!("deleting topic {name}");
         let repeat = if if_exists { RetryPolicy::Always } else { RetryPolicy::IfUnsent };
-        let request = |topic_id, _| DeleteTopic { name: name.into(), if_exists, topic_id: Some(topic_id) };
-        let _: Done = self.request_with_metadata(name, &doing, Kind::DeleteTopic, repeat, request).await?;
+        let request =
+            |topic_id, _| DeleteTopic { name: name.into(), if_exists, topic_id: Some(topic_id) };
+        let _: Done =
+            self.request_with_metadata(name, &doing, Kind::DeleteTopic, repeat, request).await?;
         Ok(())
     }
 
-    /// Sends a request built from the topic's current id (0 if it does not exist) and the catalog epoch. Retries with fresh metadata if they are outdated.
+    /// Sends a request built from the topic's current id (0 if it does not exist) and the catalog
+    /// epoch. Retries with fresh metadata if they are outdated.
     async fn request_with_metadata<Q: Message, A: Message + Default>(
         &self,
         name: &str,
@@ -216,7 +262,10 @@ impl Admin {
             let known = topics.iter().find(|t| t.name == name && t.failure.is_none());
             let message = request(known.map_or(0, |t| t.topic_id), epoch);
             match self.client.request(doing, kind, &message, repeat).await {
-                Err(error) if error.code() == Some(Code::Outdated) && began.elapsed() < self.client.api_timeout() => {
+                Err(error)
+                    if error.code() == Some(Code::Outdated)
+                        && began.elapsed() < self.client.api_timeout() =>
+                {
                     failures += 1;
                     tokio::time::sleep(self.client.backoff().after(failures)).await;
                 }
@@ -230,14 +279,22 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn list_topics(&self, internal: bool) -> Result<Vec<TopicInfo>> {
-        Ok(self.client.request_metadata(Metadata { topics: Vec::new(), internal, rack: String::new() }).await?.topics)
+        Ok(self
+            .client
+            .request_metadata(Metadata { topics: Vec::new(), internal, rack: String::new() })
+            .await?
+            .topics)
     }
 
-    /// Returns a topic's settings, the location and offset range of each partition, and the endpoints that the partitions refer to.
+    /// Returns a topic's settings, the location and offset range of each partition, and the
+    /// endpoints that the partitions refer to.
     ///
     /// # Errors
     /// [`Code::UnknownTopic`] if the topic does not exist.
-    pub async fn describe_topic(&self, name: &str) -> Result<(TopicInfo, Vec<millpond_wire::messages::Endpoint>)> {
+    pub async fn describe_topic(
+        &self,
+        name: &str,
+    ) -> Result<(TopicInfo, Vec<millpond_wire::messages::Endpoint>)> {
         let MetadataReply { endpoints, topics, .. } = self.client.metadata(&[name]).await?;
         let doing = format!("describing topic {name}");
         let Some(mut topic) = topics.into_iter().find(|t| t.name == name) else {
@@ -250,19 +307,30 @@ impl Admin {
         }
     }
 
-    /// Looks up one offset per requested partition, in request order. Records of open transactions are included.
+    /// Looks up one offset per requested partition, in request order. Records of open transactions
+    /// are included.
     ///
     /// # Errors
     /// If any lookup fails.
-    pub async fn list_offsets(&self, topic: &str, partitions: &[(u32, OffsetSpec)]) -> Result<Vec<FoundOffset>> {
+    pub async fn list_offsets(
+        &self,
+        topic: &str,
+        partitions: &[(u32, OffsetSpec)],
+    ) -> Result<Vec<FoundOffset>> {
         self.list_offsets_by(Isolation::ReadUncommitted, topic, partitions).await
     }
 
-    /// Looks up offsets at the given isolation level. With read-committed, a partition ends at its last stable offset.
+    /// Looks up offsets at the given isolation level. With read-committed, a partition ends at its
+    /// last stable offset.
     ///
     /// # Errors
     /// As [`Admin::list_offsets`].
-    pub async fn list_offsets_by(&self, isolation: Isolation, topic: &str, partitions: &[(u32, OffsetSpec)]) -> Result<Vec<FoundOffset>> {
+    pub async fn list_offsets_by(
+        &self,
+        isolation: Isolation,
+        topic: &str,
+        partitions: &[(u32, OffsetSpec)],
+    ) -> Result<Vec<FoundOffset>> {
         let doing = format!("looking up offsets of {topic}");
         let mut tries = RetryState::new(&doing, self.client.api_timeout(), RetryPolicy::Always);
         loop {
@@ -292,17 +360,26 @@ impl Admin {
                 leader_epoch: None,
             };
             let request = ListOffsets { partitions: chunk.iter().map(one).collect() };
-            let reply: ListOffsetsReply = self.client.request(doing, Kind::ListOffsets, &request, RetryPolicy::Always).await?;
+            let reply: ListOffsetsReply = self
+                .client
+                .request(doing, Kind::ListOffsets, &request, RetryPolicy::Always)
+                .await?;
             if reply.results.len() != chunk.len() {
-                let what = format!("requested {} offsets, received {}", chunk.len(), reply.results.len());
-                return Err(Error::Protocol { doing: doing.into(), endpoint: "the server".into(), what });
+                let what =
+                    format!("requested {} offsets, received {}", chunk.len(), reply.results.len());
+                return Err(Error::Protocol {
+                    doing: doing.into(),
+                    endpoint: "the server".into(),
+                    what,
+                });
             }
             for (at, result) in reply.results.into_iter().enumerate() {
                 if let Some(failure) = result.failure {
                     return Err(Error::refused(doing, failure));
                 }
                 let time_ms = (result.time_ms >= 0).then_some(result.time_ms);
-                found[n * OFFSETS_PER_REQUEST + at] = FoundOffset { offset: result.offset, time_ms };
+                found[n * OFFSETS_PER_REQUEST + at] =
+                    FoundOffset { offset: result.offset, time_ms };
             }
         }
         Ok(found)
@@ -312,7 +389,12 @@ impl Admin {
     ///
     /// # Errors
     /// If the lookup fails.
-    pub async fn offset(&self, topic: &str, partition: u32, spec: OffsetSpec) -> Result<FoundOffset> {
+    pub async fn offset(
+        &self,
+        topic: &str,
+        partition: u32,
+        spec: OffsetSpec,
+    ) -> Result<FoundOffset> {
         Ok(self.list_offsets(topic, &[(partition, spec)]).await?.remove(0))
     }
 
@@ -323,7 +405,8 @@ impl Admin {
     pub async fn delete_records(&self, topic: &str, partition: u32, before: u64) -> Result<u64> {
         let request = DeleteRecords { topic: topic.into(), partition, before };
         let doing = format!("deleting records of {topic}-{partition}");
-        let reply: DeleteRecordsReply = self.client.request(&doing, Kind::DeleteRecords, &request, RetryPolicy::Always).await?;
+        let reply: DeleteRecordsReply =
+            self.client.request(&doing, Kind::DeleteRecords, &request, RetryPolicy::Always).await?;
         Ok(reply.start_offset)
     }
 
@@ -332,17 +415,28 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
-        let reply: ListGroupsReply = self.client.request("listing groups", Kind::ListGroups, &ListGroups {}, RetryPolicy::Always).await?;
+        let reply: ListGroupsReply = self
+            .client
+            .request("listing groups", Kind::ListGroups, &ListGroups {}, RetryPolicy::Always)
+            .await?;
         Ok(reply.groups)
     }
 
-    /// Describes a consumer group: members, assignments, committed offsets and partition end offsets.
+    /// Describes a consumer group: members, assignments, committed offsets and partition end
+    /// offsets.
     ///
     /// # Errors
     /// [`Code::UnknownGroup`] if the group does not exist.
     pub async fn describe_group(&self, group: &str) -> Result<DescribeGroupReply> {
         let request = DescribeGroup { group: group.into() };
-        self.client.request(&format!("describing group {group}"), Kind::DescribeGroup, &request, RetryPolicy::Always).await
+        self.client
+            .request(
+                &format!("describing group {group}"),
+                Kind::DescribeGroup,
+                &request,
+                RetryPolicy::Always,
+            )
+            .await
     }
 
     /// Deletes an empty consumer group and its committed offsets.
@@ -351,7 +445,15 @@ impl Admin {
     /// If the group does not exist or has members.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
         let request = DeleteGroup { group: group.into() };
-        let _: Done = self.client.request(&format!("deleting group {group}"), Kind::DeleteGroup, &request, RetryPolicy::IfUnsent).await?;
+        let _: Done = self
+            .client
+            .request(
+                &format!("deleting group {group}"),
+                Kind::DeleteGroup,
+                &request,
+                RetryPolicy::IfUnsent,
+            )
+            .await?;
         Ok(())
     }
 
@@ -362,14 +464,16 @@ impl Admin {
     pub async fn committed_offsets(&self, group: &str) -> Result<HashMap<(String, u32), u64>> {
         let request = FetchOffsets { group: group.into(), partitions: Vec::new() };
         let doing = format!("fetching committed offsets of group {group}");
-        let reply: FetchOffsetsReply = self.client.request(&doing, Kind::FetchOffsets, &request, RetryPolicy::Always).await?;
+        let reply: FetchOffsetsReply =
+            self.client.request(&doing, Kind::FetchOffsets, &request, RetryPolicy::Always).await?;
         Ok(reply.offsets.into_iter().map(|p| ((p.topic, p.partition), p.offset)).collect())
     }
 
     /// Sets the committed offsets of a group that has no members.
     ///
     /// # Errors
-    /// If the group has members or a partition does not exist. A large commit is sent in chunks, and chunks before the failing one stay committed.
+    /// If the group has members or a partition does not exist. A large commit is sent in chunks,
+    /// and chunks before the failing one stay committed.
     pub async fn commit_offsets(&self, group: &str, offsets: Vec<Position>) -> Result<()> {
         commit(&self.client, group, "", 0, &offsets).await
     }
@@ -379,7 +483,10 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn list_quotas(&self) -> Result<Vec<AlterQuota>> {
-        let reply: ListQuotasReply = self.client.request("listing quotas", Kind::ListQuotas, &ListQuotas {}, RetryPolicy::Always).await?;
+        let reply: ListQuotasReply = self
+            .client
+            .request("listing quotas", Kind::ListQuotas, &ListQuotas {}, RetryPolicy::Always)
+            .await?;
         Ok(reply.quotas)
     }
 
@@ -389,7 +496,8 @@ impl Admin {
     /// If the request times out.
     pub async fn alter_quota(&self, quota: AlterQuota) -> Result<()> {
         let doing = format!("setting the quota of {:?}", quota.client_id);
-        let _: Done = self.client.request(&doing, Kind::AlterQuota, &quota, RetryPolicy::Always).await?;
+        let _: Done =
+            self.client.request(&doing, Kind::AlterQuota, &quota, RetryPolicy::Always).await?;
         Ok(())
     }
 
@@ -398,18 +506,23 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn list_users(&self) -> Result<Vec<UserInfo>> {
-        let reply: ListUsersReply = self.client.request("listing users", Kind::ListUsers, &ListUsers {}, RetryPolicy::Always).await?;
+        let reply: ListUsersReply = self
+            .client
+            .request("listing users", Kind::ListUsers, &ListUsers {}, RetryPolicy::Always)
+            .await?;
         Ok(reply.users)
     }
 
     /// Sets or deletes a user's credentials.
     ///
     /// # Errors
-    /// If a credential cannot be stored, a credential to delete does not exist, or the request times out.
+    /// If a credential cannot be stored, a credential to delete does not exist, or the request
+    /// times out.
     pub async fn alter_user(&self, user: AlterUser) -> Result<()> {
         let doing = format!("changing user {:?}", user.name);
         // Deletion is not idempotent: a retry would fail on the missing credential.
-        let repeat = if user.forget.is_empty() { RetryPolicy::Always } else { RetryPolicy::IfUnsent };
+        let repeat =
+            if user.forget.is_empty() { RetryPolicy::Always } else { RetryPolicy::IfUnsent };
         let _: Done = self.client.request(&doing, Kind::AlterUser, &user, repeat).await?;
         Ok(())
     }
@@ -421,13 +534,21 @@ const OFFSETS_PER_REQUEST: usize = 1_000;
 const OFFSETS_PER_COMMIT: usize = 500;
 
 /// Commits offsets in chunks and returns the first failure.
-pub(crate) async fn commit(client: &Client, group: &str, member_id: &str, member_epoch: i64, offsets: &[Position]) -> Result<()> {
+pub(crate) async fn commit(
+    client: &Client,
+    group: &str,
+    member_id: &str,
+    member_epoch: i64,
+    offsets: &[Position],
+) -> Result<()> {
     let doing = format!("committing offsets of group {group}");
     let (committer, sequence) = client.next_commit();
     for chunk in offsets.chunks(OFFSETS_PER_COMMIT) {
         let (group, member_id, offsets) = (group.into(), member_id.into(), chunk.to_vec());
-        let request = CommitOffsets { group, member_id, member_epoch, offsets, sequence, committer };
-        let reply: CommitOffsetsReply = client.request(&doing, Kind::CommitOffsets, &request, RetryPolicy::Always).await?;
+        let request =
+            CommitOffsets { group, member_id, member_epoch, offsets, sequence, committer };
+        let reply: CommitOffsetsReply =
+            client.request(&doing, Kind::CommitOffsets, &request, RetryPolicy::Always).await?;
         if let Some(failure) = reply.failures.into_iter().find_map(|f| f.failure) {
             return Err(Error::refused(&doing, failure));
         }

@@ -23,7 +23,11 @@ impl Backoff {
             return Duration::ZERO;
         }
         let nominal = self.first.saturating_mul(1 << (failures - 1).min(16)).min(self.max);
-        let jitter = self.rng.lock().expect("no code panics while it holds this lock").random_range(0.5..=1.0);
+        let jitter = self
+            .rng
+            .lock()
+            .expect("no code panics while it holds this lock")
+            .random_range(0.5..=1.0);
         nominal.mul_f64(jitter)
     }
 
@@ -34,7 +38,10 @@ impl Backoff {
 
     /// Returns a random 128-bit id in hexadecimal.
     pub(crate) fn random_id(&self) -> String {
-        format!("{:032x}", self.rng.lock().expect("no code panics while it holds this lock").random::<u128>())
+        format!(
+            "{:032x}",
+            self.rng.lock().expect("no code panics while it holds this lock").random::<u128>()
+        )
     }
 }
 
@@ -50,7 +57,10 @@ mod tests {
             for _ in 0..50 {
                 let wait = backoff.after(failures);
                 let nominal = Duration::from_millis(nominal);
-                assert!(nominal / 2 <= wait && wait <= nominal, "{wait:?} after {failures} failures");
+                assert!(
+                    nominal / 2 <= wait && wait <= nominal,
+                    "{wait:?} after {failures} failures"
+                );
             }
         }
     }

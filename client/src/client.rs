@@ -3,7 +3,7 @@
 use crate::{
     admin::Admin,
     backoff::Backoff,
-    conn::{ConnError, Conn, ConnConfig},
+    conn::{Conn, ConnConfig, ConnError},
     consumer::ConsumerBuilder,
     error::{Effect, Error, Result},
     login::User,
@@ -92,7 +92,9 @@ impl ClientBuilder {
 
     /// Authenticates each connection as this user with SCRAM-SHA-512. Default: no authentication.
     ///
-    /// The password is never sent, and a server that cannot prove that it has the credential is rejected. A wrong password fails immediately with [`Code::Unauthenticated`](crate::Code::Unauthenticated).
+    /// The password is never sent, and a server that cannot prove that it has the credential is
+    /// rejected. A wrong password fails immediately with
+    /// [`Code::Unauthenticated`](crate::Code::Unauthenticated).
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.conn.user = Some(User::new(name.into(), password.into()));
         self
@@ -112,7 +114,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets how long the oldest request may wait for its response before the connection is closed. Default: 30 s.
+    /// Sets how long the oldest request may wait for its response before the connection is closed.
+    /// Default: 30 s.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.conn.request_timeout = timeout;
         self
@@ -126,7 +129,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the retry backoff, which starts at `first` and doubles up to `max`. Jitter shortens each delay by up to half. Default: 50 ms and 1 s.
+    /// Sets the retry backoff, which starts at `first` and doubles up to `max`. Jitter shortens
+    /// each delay by up to half. Default: 50 ms and 1 s.
     pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
         (self.backoff, self.backoff_max) = (first, max.max(first));
         self
@@ -138,7 +142,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Fails requests and produced records immediately with [`Code::DiskFull`](crate::Code::DiskFull) while the server's disk is full.
+    /// Fails requests and produced records immediately with
+    /// [`Code::DiskFull`](crate::Code::DiskFull) while the server's disk is full.
     ///
     /// By default they are retried until they time out, in case space is freed.
     pub fn fail_on_full_disk(mut self) -> Self {
@@ -182,7 +187,8 @@ fn with_port(server: &str) -> String {
     }
 }
 
-/// The kind of traffic on a connection. Responses arrive in order, so slow requests get a separate connection to avoid head-of-line blocking.
+/// The kind of traffic on a connection. Responses arrive in order, so slow requests get a separate
+/// connection to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ConnKind {
     /// General requests.
@@ -207,13 +213,16 @@ struct Inner {
     endpoint_cursor: AtomicUsize,
     /// Random id that identifies this client in offset commits.
     committer: u64,
-    /// Sequence number of offset commits. Lets the server distinguish a delayed commit from a newer one.
+    /// Sequence number of offset commits. Lets the server distinguish a delayed commit from a newer
+    /// one.
     commits: AtomicU64,
 }
 
-/// A client of a Millpond server or cluster. Cheap to clone; clones share connections and topic metadata.
+/// A client of a Millpond server or cluster. Cheap to clone; clones share connections and topic
+/// metadata.
 ///
-/// Must be used within a tokio runtime. Connections close when the last clone, and the last producer, consumer or replay created from it, is dropped.
+/// Must be used within a tokio runtime. Connections close when the last clone, and the last
+/// producer, consumer or replay created from it, is dropped.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -235,7 +244,8 @@ pub(crate) enum RetryPolicy {
 }
 
 impl Client {
-    /// Connects to `servers`: `host`, `host:port`, or several with commas. See [`Client::builder`] for settings.
+    /// Connects to `servers`: `host`, `host:port`, or several with commas. See [`Client::builder`]
+    /// for settings.
     ///
     /// # Errors
     /// If no server responds.
@@ -269,13 +279,15 @@ impl Client {
         Replay::new(self.clone(), topic.into())
     }
 
-    /// Fetches metadata for `topics`, or for all non-internal topics if the list is empty. An unknown topic has its `failure` set.
+    /// Fetches metadata for `topics`, or for all non-internal topics if the list is empty. An
+    /// unknown topic has its `failure` set.
     ///
     /// # Errors
     /// If the request times out.
     pub async fn metadata(&self, topics: &[&str]) -> Result<MetadataReply> {
         let topics = topics.iter().map(|t| (*t).to_owned()).collect();
-        let request = wire::Metadata { topics, internal: false, rack: self.inner.config.rack.clone() };
+        let request =
+            wire::Metadata { topics, internal: false, rack: self.inner.config.rack.clone() };
         self.request_metadata(request).await
     }
 
@@ -303,7 +315,9 @@ impl Client {
     }
 
     pub(crate) async fn request_metadata(&self, request: wire::Metadata) -> Result<MetadataReply> {
-        let reply: MetadataReply = self.request("fetching metadata", Kind::Metadata, &request, RetryPolicy::Always).await?;
+        let reply: MetadataReply = self
+            .request("fetching metadata", Kind::Metadata, &request, RetryPolicy::Always)
+            .await?;
         self.inner.cache.update(&reply);
         Ok(reply)
     }
@@ -324,7 +338,9 @@ impl Client {
     /// Refreshes a topic's metadata. Fails if the topic does not exist.
     pub(crate) async fn refresh_topic(&self, name: &str) -> Result<Arc<TopicMeta>> {
         let mut reply = self.metadata(&[name]).await?;
-        if let Some(failure) = reply.topics.iter_mut().find_map(|t| t.failure.take().filter(|_| t.name == name)) {
+        if let Some(failure) =
+            reply.topics.iter_mut().find_map(|t| t.failure.take().filter(|_| t.name == name))
+        {
             return Err(Error::refused(format!("looking up {name}"), failure));
         }
         self.inner.cache.topic_of_any_age(name).ok_or_else(|| Error::Protocol {
@@ -338,20 +354,28 @@ impl Client {
     pub(crate) fn conn(&self, endpoint: &Arc<str>, conn_kind: ConnKind) -> Conn {
         let mut conns = self.inner.conns.lock().expect("no code panics while it holds this lock");
         let slot = conns.entry((Arc::clone(endpoint), conn_kind));
-        let slot = slot.or_insert_with(|| Slot { conn: self.private_conn(endpoint, Duration::ZERO), failures: 0 });
+        let slot = slot.or_insert_with(|| Slot {
+            conn: self.private_conn(endpoint, Duration::ZERO),
+            failures: 0,
+        });
         if !slot.conn.is_alive() {
             slot.failures = if slot.conn.was_connected() { 1 } else { slot.failures + 1 };
             // Time since the connection failed counts towards the backoff.
-            let delay = self.inner.backoff.after(slot.failures).saturating_sub(slot.conn.dead_for());
+            let delay =
+                self.inner.backoff.after(slot.failures).saturating_sub(slot.conn.dead_for());
             slot.conn = self.private_conn(endpoint, delay);
         }
         slot.conn.clone()
     }
 
-    /// Aborts a pending reconnect to a previously failed endpoint, so that its queued requests fail immediately. Called when new metadata routes them elsewhere.
+    /// Aborts a pending reconnect to a previously failed endpoint, so that its queued requests fail
+    /// immediately. Called when new metadata routes them elsewhere.
     pub(crate) fn abort_reconnect(&self, endpoint: &Arc<str>, conn_kind: ConnKind) {
         let conns = self.inner.conns.lock().expect("no code panics while it holds this lock");
-        let failing = conns.get(&(Arc::clone(endpoint), conn_kind)).filter(|slot| slot.failures > 0).map(|slot| slot.conn.clone());
+        let failing = conns
+            .get(&(Arc::clone(endpoint), conn_kind))
+            .filter(|slot| slot.failures > 0)
+            .map(|slot| slot.conn.clone());
         drop(conns);
         if let Some(conn) = failing {
             conn.abandon();
@@ -369,26 +393,47 @@ impl Client {
         let discovered = self.inner.cache.endpoints();
         let all = self.inner.bootstrap.len() + discovered.len();
         let n = cursor % all;
-        let endpoint = self.inner.bootstrap.get(n).unwrap_or_else(|| &discovered[n - self.inner.bootstrap.len()]);
+        let endpoint = self
+            .inner
+            .bootstrap
+            .get(n)
+            .unwrap_or_else(|| &discovered[n - self.inner.bootstrap.len()]);
         (cursor, Arc::clone(endpoint))
     }
 
     /// Sends a request once to the current endpoint, and advances to the next endpoint on failure.
     async fn try_any<Q: Message>(&self, kind: Kind, request: &Q) -> Result<Frame, ConnError> {
         let (cursor, endpoint) = self.any_endpoint();
-        let replied = self.conn(&endpoint, ConnKind::Control).call(kind, request, &[], Duration::ZERO).await;
+        let replied =
+            self.conn(&endpoint, ConnKind::Control).call(kind, request, &[], Duration::ZERO).await;
         if replied.is_err() {
-            let _ = self.inner.endpoint_cursor.compare_exchange(cursor, cursor.wrapping_add(1), Ordering::Relaxed, Ordering::Relaxed);
+            let _ = self.inner.endpoint_cursor.compare_exchange(
+                cursor,
+                cursor.wrapping_add(1),
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            );
         }
         replied
     }
 
     /// Sends a request to any server, retrying as the policy and the API timeout allow.
-    pub(crate) async fn request<Q: Message, A: Message + Default>(&self, doing: &str, kind: Kind, request: &Q, repeat: RetryPolicy) -> Result<A> {
+    pub(crate) async fn request<Q: Message, A: Message + Default>(
+        &self,
+        doing: &str,
+        kind: Kind,
+        request: &Q,
+        repeat: RetryPolicy,
+    ) -> Result<A> {
         let mut tries = RetryState::new(doing, self.inner.config.api_timeout, repeat);
         loop {
-            let Some(replied) = tries.within(self.try_any(kind, request)).await else { return Err(tries.timed_out()) };
-            let failed = match replied.map_err(|broken| broken.error(doing)).and_then(|frame| decode_response(doing, &frame)) {
+            let Some(replied) = tries.within(self.try_any(kind, request)).await else {
+                return Err(tries.timed_out());
+            };
+            let failed = match replied
+                .map_err(|broken| broken.error(doing))
+                .and_then(|frame| decode_response(doing, &frame))
+            {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -397,7 +442,11 @@ impl Client {
     }
 
     /// Sleeps before the next attempt, or returns the error if no retry is allowed.
-    pub(crate) async fn wait_before_retry(&self, tries: &mut RetryState<'_>, failed: Error) -> Result<()> {
+    pub(crate) async fn wait_before_retry(
+        &self,
+        tries: &mut RetryState<'_>,
+        failed: Error,
+    ) -> Result<()> {
         if self.fails_fast(&failed) {
             return Err(failed);
         }
@@ -407,9 +456,11 @@ impl Client {
         Ok(())
     }
 
-    /// Requests metadata from the bootstrap servers until one responds. Fails immediately if all refuse the connection.
+    /// Requests metadata from the bootstrap servers until one responds. Fails immediately if all
+    /// refuse the connection.
     ///
-    /// Attempts run concurrently, [`BOOTSTRAP_STAGGER`] apart, because detecting a dead server can take the whole connect timeout.
+    /// Attempts run concurrently, [`BOOTSTRAP_STAGGER`] apart, because detecting a dead server can
+    /// take the whole connect timeout.
     async fn bootstrap_metadata(&self) -> Result<()> {
         const DOING: &str = "connecting";
         let request = wire::Metadata::default();
@@ -418,11 +469,22 @@ impl Client {
             let (client, request) = (self.clone(), request.clone());
             attempts.spawn(async move {
                 tokio::time::sleep(BOOTSTRAP_STAGGER * n as u32).await;
-                let mut replied = client.conn(&endpoint, ConnKind::Control).call(Kind::Metadata, &request, &[], Duration::ZERO).await;
+                let mut replied = client
+                    .conn(&endpoint, ConnKind::Control)
+                    .call(Kind::Metadata, &request, &[], Duration::ZERO)
+                    .await;
                 if replied.is_err() {
-                    replied = client.conn(&endpoint, ConnKind::Control).call(Kind::Metadata, &request, &[], Duration::ZERO).await;
+                    replied = client
+                        .conn(&endpoint, ConnKind::Control)
+                        .call(Kind::Metadata, &request, &[], Duration::ZERO)
+                        .await;
                 }
-                (n, replied.map_err(|broken| broken.error(DOING)).and_then(|frame| decode_response::<MetadataReply>(DOING, &frame)))
+                (
+                    n,
+                    replied
+                        .map_err(|broken| broken.error(DOING))
+                        .and_then(|frame| decode_response::<MetadataReply>(DOING, &frame)),
+                )
             });
         }
         let mut last = None;
@@ -458,7 +520,15 @@ pub(crate) struct RetryState<'a> {
 
 impl<'a> RetryState<'a> {
     pub(crate) fn new(doing: &'a str, allowed: Duration, repeat: RetryPolicy) -> Self {
-        Self { doing, began: Instant::now(), allowed, repeat, failures: 0, last: None, maybe_done: false }
+        Self {
+            doing,
+            began: Instant::now(),
+            allowed,
+            repeat,
+            failures: 0,
+            last: None,
+            maybe_done: false,
+        }
     }
 
     /// Runs one attempt within the remaining time. Returns `None` on timeout.
@@ -494,8 +564,11 @@ impl<'a> RetryState<'a> {
 
 /// Decodes a response frame into its message, or into the error it carries.
 pub(crate) fn decode_response<A: Message + Default>(doing: &str, frame: &Frame) -> Result<A> {
-    let malformed =
-        |e: millpond_wire::frame::FrameError| Error::Protocol { doing: doing.into(), endpoint: "the server".into(), what: e.to_string() };
+    let malformed = |e: millpond_wire::frame::FrameError| Error::Protocol {
+        doing: doing.into(),
+        endpoint: "the server".into(),
+        what: e.to_string(),
+    };
     if frame.flags.is_failure() {
         return Err(Error::refused(doing, frame.message::<Failure>().map_err(malformed)?));
     }

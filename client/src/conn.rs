@@ -1,13 +1,19 @@
-//! A pipelined connection: requests are sent in submission order and responses arrive in the same order.
+//! A pipelined connection: requests are sent in submission order and responses arrive in the same
+//! order.
 //!
-//! The caller writes directly to the socket as far as it can without blocking. The connection's task writes the remainder, and also connects ([`handshake`]) and reads. Submitting never blocks: requests queue until the connection is established. When the connection fails, every pending request completes with [`ConnError`], which records whether any of its bytes were written to the socket.
+//! The caller writes directly to the socket as far as it can without blocking. The connection's
+//! task writes the remainder, and also connects ([`handshake`]) and reads. Submitting never blocks:
+//! requests queue until the connection is established. When the connection fails, every pending
+//! request completes with [`ConnError`], which records whether any of its bytes were written to the
+//! socket.
 //!
-//! Bounds: callers wait for their responses, so the queue holds at most their in-flight requests. Producers limit those by memory and by requests per endpoint.
+//! Bounds: callers wait for their responses, so the queue holds at most their in-flight requests.
+//! Producers limit those by memory and by requests per endpoint.
 
 use crate::{
     error::{Effect, Error},
-    login::User,
     handshake::{self, Opened},
+    login::User,
     tls::{Session, Tls},
 };
 use bytes::{Buf, Bytes, BytesMut};
@@ -68,7 +74,10 @@ impl From<&str> for CloseReason {
 impl CloseReason {
     /// Creates the close reason for a client that the server rejected.
     pub(crate) fn refused(failure: Failure) -> Self {
-        Self { why: format!("{} ({})", failure.message, failure.advice).into(), refusal: Some(Arc::new(failure)) }
+        Self {
+            why: format!("{} ({})", failure.message, failure.advice).into(),
+            refusal: Some(Arc::new(failure)),
+        }
     }
 }
 
@@ -88,10 +97,16 @@ impl ConnError {
         if let Some(failure) = self.reason.refusal {
             return Error::refused(doing, Arc::unwrap_or_clone(failure));
         }
-        let (doing, endpoint, why) = (doing.into(), self.endpoint.to_string(), self.reason.why.to_string());
+        let (doing, endpoint, why) =
+            (doing.into(), self.endpoint.to_string(), self.reason.why.to_string());
         match self.connected {
             false => Error::Connect { doing, endpoint, why },
-            true => Error::Lost { doing, endpoint, why, effect: if self.written { Effect::Unknown } else { Effect::None } },
+            true => Error::Lost {
+                doing,
+                endpoint,
+                why,
+                effect: if self.written { Effect::Unknown } else { Effect::None },
+            },
         }
     }
 }
@@ -184,7 +199,8 @@ impl Conn {
             next_correlation: 1,
             blocked: false,
         };
-        let shared = Arc::new(Shared { endpoint, config, state: Mutex::new(state), wake: Notify::new() });
+        let shared =
+            Arc::new(Shared { endpoint, config, state: Mutex::new(state), wake: Notify::new() });
         tokio::spawn(drive(Arc::clone(&shared), delay));
         Self(Arc::new(Handle(shared)))
     }
@@ -207,7 +223,8 @@ impl Conn {
         self.0.0.lock().connected
     }
 
-    /// Closes the connection if it is still connecting. Its queued requests were not written and can be sent elsewhere.
+    /// Closes the connection if it is still connecting. Its queued requests were not written and
+    /// can be sent elsewhere.
     pub(crate) fn abandon(&self) {
         if matches!(self.0.0.lock().phase, Phase::Connecting) {
             self.0.0.close("connection attempt abandoned for another server");
@@ -220,8 +237,16 @@ impl Conn {
 
     /// Sends a request and returns a handle that reports whether any of it was written.
     ///
-    /// `wait` is how long the server may deliberately delay the response; it is added to the request timeout. Requests that expect no response have no callback.
-    pub(crate) fn submit(&self, kind: Kind, meta: &impl Message, payload: &[Bytes], wait: Duration, callback: Option<Callback>) -> Sent {
+    /// `wait` is how long the server may deliberately delay the response; it is added to the
+    /// request timeout. Requests that expect no response have no callback.
+    pub(crate) fn submit(
+        &self,
+        kind: Kind,
+        meta: &impl Message,
+        payload: &[Bytes],
+        wait: Duration,
+        callback: Option<Callback>,
+    ) -> Sent {
         let shared = &self.0.0;
         let mut state = shared.lock();
         if let Phase::Dead(reason, _) = &state.phase {
@@ -242,7 +267,13 @@ impl Conn {
         state.out.extend(payload.iter().filter(|p| !p.is_empty()).cloned());
         if let Some(callback) = callback {
             let deadline = Instant::now() + shared.config.request_timeout + wait;
-            state.pending.push_back(Pending { kind, correlation, deadline, stream_offset, callback });
+            state.pending.push_back(Pending {
+                kind,
+                correlation,
+                deadline,
+                stream_offset,
+                callback,
+            });
         }
         match state.write() {
             Ok(false) => {}
@@ -256,14 +287,26 @@ impl Conn {
     }
 
     /// Sends a request and waits for the reply's frame.
-    pub(crate) async fn call(&self, kind: Kind, meta: &impl Message, payload: &[Bytes], wait: Duration) -> Result<Frame, ConnError> {
+    pub(crate) async fn call(
+        &self,
+        kind: Kind,
+        meta: &impl Message,
+        payload: &[Bytes],
+        wait: Duration,
+    ) -> Result<Frame, ConnError> {
         let (reply, replied) = oneshot::channel();
         let callback: Callback = Box::new(move |result| {
             // The caller may have stopped waiting.
             let _ = reply.send(result);
         });
         self.submit(kind, meta, payload, wait, Some(callback));
-        let gone = |_| Err(self.0.0.conn_error(&CloseReason::from("connection task stopped: the runtime shut down"), true, true));
+        let gone = |_| {
+            Err(self.0.0.conn_error(
+                &CloseReason::from("connection task stopped: the runtime shut down"),
+                true,
+                true,
+            ))
+        };
         replied.await.unwrap_or_else(gone)
     }
 }
@@ -290,7 +333,8 @@ impl State {
             return Ok(false);
         }
         while !self.out.is_empty() && !self.blocked {
-            let slices: Vec<IoSlice<'_>> = self.out.iter().take(SLICES_MAX).map(|b| IoSlice::new(b)).collect();
+            let slices: Vec<IoSlice<'_>> =
+                self.out.iter().take(SLICES_MAX).map(|b| IoSlice::new(b)).collect();
             match stream.try_write_vectored(&slices) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(mut n) => {
@@ -322,7 +366,12 @@ impl Shared {
     }
 
     fn conn_error(&self, reason: &CloseReason, written: bool, connected: bool) -> ConnError {
-        ConnError { endpoint: Arc::clone(&self.endpoint), reason: reason.clone(), written, connected }
+        ConnError {
+            endpoint: Arc::clone(&self.endpoint),
+            reason: reason.clone(),
+            written,
+            connected,
+        }
     }
 
     /// Closes the connection and fails all pending requests.
@@ -339,7 +388,11 @@ impl Shared {
         drop(state);
         self.wake.notify_one();
         for request in pending {
-            (request.callback)(Err(self.conn_error(&reason, request.stream_offset < written, connected)));
+            (request.callback)(Err(self.conn_error(
+                &reason,
+                request.stream_offset < written,
+                connected,
+            )));
         }
     }
 
@@ -347,7 +400,10 @@ impl Shared {
     fn reply(&self, frame: Frame) -> Result<(), String> {
         let front = self.lock().pending.pop_front();
         let Some(front) = front else { return Err(format!("unsolicited {:?} frame", frame.kind)) };
-        if !frame.flags.is_reply() || frame.correlation != front.correlation || frame.kind != front.kind {
+        if !frame.flags.is_reply()
+            || frame.correlation != front.correlation
+            || frame.kind != front.kind
+        {
             let why = format!(
                 "expected {:?} response with correlation id {}, got {:?} with id {}",
                 front.kind, front.correlation, frame.kind, frame.correlation
@@ -372,7 +428,8 @@ async fn drive(shared: Arc<Shared>, delay: Duration) {
             () = shared.wake.notified() => {}
         }
     }
-    let connecting = timeout(shared.config.connect_timeout, handshake::open(&shared.endpoint, &shared.config));
+    let connecting =
+        timeout(shared.config.connect_timeout, handshake::open(&shared.endpoint, &shared.config));
     let opened = tokio::select! {
         opened = connecting => opened.unwrap_or_else(|_| Err(format!("timed out after {:?}", shared.config.connect_timeout).into())),
         () = wait_closed(&shared) => return,
@@ -407,7 +464,8 @@ async fn wait_closed(shared: &Shared) {
 /// Reads responses and writes queued bytes until the connection closes.
 async fn serve(shared: &Shared, stream: &TcpStream, mut buf: BytesMut) -> Result<(), String> {
     let decoder = Decoder { frame_bytes_max: FRAME_BYTES_MAX };
-    let every = (shared.config.request_timeout / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
+    let every = (shared.config.request_timeout / 4)
+        .clamp(Duration::from_millis(10), Duration::from_secs(1));
     let mut tick = interval(every);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -440,9 +498,17 @@ async fn serve(shared: &Shared, stream: &TcpStream, mut buf: BytesMut) -> Result
 }
 
 /// Reads from the socket once and delivers all complete frames.
-fn read(shared: &Shared, stream: &TcpStream, decoder: Decoder, buf: &mut BytesMut) -> Result<(), String> {
+fn read(
+    shared: &Shared,
+    stream: &TcpStream,
+    decoder: Decoder,
+    buf: &mut BytesMut,
+) -> Result<(), String> {
     // Reserve space for the whole frame, so that its start is copied at most once.
-    let whole = buf.get(..4).and_then(|len| len.try_into().ok()).map_or(0, |len| 4 + u32::from_le_bytes(len) as usize);
+    let whole = buf
+        .get(..4)
+        .and_then(|len| len.try_into().ok())
+        .map_or(0, |len| 4 + u32::from_le_bytes(len) as usize);
     let missing = whole.min(FRAME_BYTES_MAX).saturating_sub(buf.len());
     if buf.capacity() - buf.len() < missing.max(READ_BYTES / 4) {
         buf.reserve(missing.max(READ_BYTES));
@@ -454,7 +520,9 @@ fn read(shared: &Shared, stream: &TcpStream, decoder: Decoder, buf: &mut BytesMu
     match read {
         Ok(0) => return Err("connection closed by peer".into()),
         Ok(_) => {}
-        Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => return Ok(()),
+        Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+            return Ok(());
+        }
         Err(e) => return Err(format!("reading failed: {e}")),
     }
     while let Some(frame) = decoder.decode(buf).map_err(|e| e.to_string())? {

@@ -28,7 +28,8 @@ impl fmt::Display for Effect {
     }
 }
 
-/// A client error. [`Error::effect`] reports whether the operation took effect, and [`Error::advice`] how to recover.
+/// A client error. [`Error::effect`] reports whether the operation took effect, and
+/// [`Error::advice`] how to recover.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -145,7 +146,9 @@ impl Error {
     #[must_use]
     pub fn effect(&self) -> Effect {
         match self {
-            Self::Lost { effect, .. } | Self::Refused { effect, .. } | Self::Timeout { effect, .. } => *effect,
+            Self::Lost { effect, .. }
+            | Self::Refused { effect, .. }
+            | Self::Timeout { effect, .. } => *effect,
             Self::Protocol { .. } => Effect::Unknown,
             _ => Effect::None,
         }
@@ -159,10 +162,14 @@ impl Error {
                 "trust the server's certificate authority: --tls-ca FILE, or `ClientBuilder::tls`"
             }
             Self::Connect { why, .. } if !why.contains("refused") => {
-                "check the address, and whether the server expects TLS: --tls-ca FILE, or `ClientBuilder::tls`"
+                "check the address, and whether the server expects TLS: --tls-ca FILE, or \
+                 `ClientBuilder::tls`"
             }
-            Self::Connect { .. } => "is a server running there? start one with `millpond serve`, or see its log",
-            Self::Lost { effect: Effect::Unknown, .. } | Self::Timeout { effect: Effect::Unknown, .. } => {
+            Self::Connect { .. } => {
+                "is a server running there? start one with `millpond serve`, or see its log"
+            }
+            Self::Lost { effect: Effect::Unknown, .. }
+            | Self::Timeout { effect: Effect::Unknown, .. } => {
                 "it may have taken effect: check before retrying"
             }
             Self::Lost { .. } => "retry the request",
@@ -170,7 +177,10 @@ impl Error {
             Self::Timeout { last: Some(last), .. } => last.advice(),
             Self::Timeout { .. } => "the server may be overloaded: retry, or increase the timeout",
             Self::Protocol { .. } => "use a client and a server of the same version",
-            Self::Damaged { .. } => "retry the fetch; if the error persists, check the server with `millpond doctor` and `millpond inspect`",
+            Self::Damaged { .. } => {
+                "retry the fetch; if the error persists, check the server with `millpond \
+                 doctor` and `millpond inspect`"
+            }
             Self::NoPosition { .. } => "read from the earliest or the latest offset instead",
             Self::TooLarge { .. } => "make it smaller, or raise the limit",
             Self::Invalid(_) => "correct the request",
@@ -235,5 +245,13 @@ pub(crate) fn effect_of(code: Code) -> Effect {
 
 /// Whether `code` is a transient error.
 pub(crate) fn is_retryable(code: Code) -> bool {
-    matches!(code, Code::NotOwner | Code::Overloaded | Code::DiskFull | Code::Unavailable | Code::MaybeDone | Code::DamagedBatch)
+    matches!(
+        code,
+        Code::NotOwner
+            | Code::Overloaded
+            | Code::DiskFull
+            | Code::Unavailable
+            | Code::MaybeDone
+            | Code::DamagedBatch
+    )
 }

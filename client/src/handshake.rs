@@ -1,7 +1,8 @@
-//! Connection setup: TLS handshake, `Hello` and authentication. Requests are sent one at a time, before any other traffic.
+//! Connection setup: TLS handshake, `Hello` and authentication. Requests are sent one at a time,
+//! before any other traffic.
 
 use crate::{
-    conn::{ConnConfig, CloseReason, FRAME_BYTES_MAX},
+    conn::{CloseReason, ConnConfig, FRAME_BYTES_MAX},
     login,
     tls::Session,
 };
@@ -35,7 +36,10 @@ pub(crate) async fn open(endpoint: &str, config: &ConnConfig) -> Result<Opened, 
         Some(tls) => {
             let session = Session::handshake(tls, endpoint, &mut stream).await;
             Some(session.map_err(|e| {
-                format!("TLS handshake failed: {e}; check that the server uses TLS and that a trusted CA signed its certificate")
+                format!(
+                    "TLS handshake failed: {e}; check that the server uses TLS and that a \
+                     trusted CA signed its certificate"
+                )
             })?)
         }
     };
@@ -64,12 +68,18 @@ impl Opened {
         // Key derivation takes milliseconds unless it is cached.
         let proving = tokio::task::spawn_blocking(move || exchange.prove(&message));
         let (proven, message) = proving.await.map_err(|e| e.to_string())??;
-        let LoginReply { message } = self.request(Kind::Login, &Login { mechanism: String::new(), message: message.into() }).await?;
+        let LoginReply { message } = self
+            .request(Kind::Login, &Login { mechanism: String::new(), message: message.into() })
+            .await?;
         Ok(proven.check(&message)?)
     }
 
     /// Sends a request and waits for its reply.
-    async fn request<A: Message + Default>(&mut self, kind: Kind, request: &impl Message) -> Result<A, CloseReason> {
+    async fn request<A: Message + Default>(
+        &mut self,
+        kind: Kind,
+        request: &impl Message,
+    ) -> Result<A, CloseReason> {
         let request = encode(kind, Flags::REQUEST, 0, request, 0);
         match &mut self.tls {
             None => self.stream.write_all(&request).await,
@@ -78,7 +88,9 @@ impl Opened {
         .map_err(|e| e.to_string())?;
         let frame = self.frame().await?;
         if frame.flags.is_failure() {
-            return Err(CloseReason::refused(frame.message::<Failure>().map_err(|e| e.to_string())?));
+            return Err(CloseReason::refused(
+                frame.message::<Failure>().map_err(|e| e.to_string())?,
+            ));
         }
         if frame.kind != kind {
             return Err(format!("unexpected {:?} frame in response to {kind:?}", frame.kind).into());
@@ -97,7 +109,11 @@ impl Opened {
                 Some(tls) => tls.read(&self.stream, &mut self.buf).await,
             };
             if read.map_err(|e| e.to_string())? == 0 {
-                return Err("connection closed during the handshake; is it a Millpond server, and does it require TLS?".into());
+                return Err(
+                    "connection closed during the handshake; is it a Millpond server, and \
+                     does it require TLS?"
+                        .into(),
+                );
             }
         }
     }

@@ -1,6 +1,8 @@
 //! The Millpond client: produce, consume, replay and administer, on tokio.
 //!
-//! A [`Client`] connects to the servers and creates the other types: [`Producer`], [`Consumer`], [`Replay`] and [`Admin`]. Every [`Error`] reports whether the operation took effect ([`Error::effect`]) and how to recover ([`Error::advice`]).
+//! A [`Client`] connects to the servers and creates the other types: [`Producer`], [`Consumer`],
+//! [`Replay`] and [`Admin`]. Every [`Error`] reports whether the operation took effect
+//! ([`Error::effect`]) and how to recover ([`Error::advice`]).
 //!
 //! Modules, in reading order:
 //!
@@ -29,9 +31,9 @@ mod conn;
 pub mod consumer;
 pub mod error;
 mod fetch;
+mod handshake;
 mod login;
 mod metadata;
-mod handshake;
 mod position;
 pub mod producer;
 pub mod replay;
@@ -50,6 +52,9 @@ pub use millpond_batch::{Compression, HeaderRef, Record};
 pub use millpond_wire::messages;
 pub use millpond_wire::messages::{Acks, Code};
 pub use position::Position;
-pub use producer::{Choice, Delivered, Delivery, Partitioner, Producer, ProducerBuilder, ProducerRecord, partition_of_key};
+pub use producer::{
+    Choice, Delivered, Delivery, Partitioner, Producer, ProducerBuilder, ProducerRecord,
+    partition_of_key,
+};
 pub use replay::{Replay, ReplayBatches, ReplayMerged, ReplayRecords};
 pub use tls::Tls;

@@ -91,7 +91,9 @@ impl User {
     /// Starts an exchange and returns it with the client-first message.
     pub(crate) fn begin(&self) -> Result<(Exchange, String), String> {
         let mut random = [0; NONCE_BYTES];
-        SystemRandom::new().fill(&mut random).map_err(|_| "system random number generator failed".to_owned())?;
+        SystemRandom::new()
+            .fill(&mut random)
+            .map_err(|_| "system random number generator failed".to_owned())?;
         Ok(self.begin_with(BASE64_STANDARD.encode(random)))
     }
 
@@ -115,14 +117,21 @@ impl User {
             return cached.salted;
         }
         let mut salted = [0; KEY_BYTES];
-        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, iterations, salt, self.0.password.as_bytes(), &mut salted);
+        pbkdf2::derive(
+            pbkdf2::PBKDF2_HMAC_SHA512,
+            iterations,
+            salt,
+            self.0.password.as_bytes(),
+            &mut salted,
+        );
         *self.derived() = Some(Derived { salt: salt.to_vec(), iterations, salted });
         salted
     }
 }
 
 impl Exchange {
-    /// Processes the server-first message and returns the client-final message. May take milliseconds of CPU.
+    /// Processes the server-first message and returns the client-final message. May take
+    /// milliseconds of CPU.
     pub(crate) fn prove(self, server_first: &[u8]) -> Result<(Proven, String), String> {
         let received = text(server_first)?;
         let Challenge { nonce, salt, iterations } = challenge(received, &self.nonce)?;
@@ -132,7 +141,8 @@ impl Exchange {
         let without_proof = format!("{BINDING},r={nonce}");
         let signed = format!("{},{received},{without_proof}", self.bare);
         let signature = sign(stored_key.as_ref(), signed.as_bytes());
-        let proof: Vec<u8> = client_key.as_ref().iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
+        let proof: Vec<u8> =
+            client_key.as_ref().iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
         let expected = sign(sign(&salted, b"Server Key").as_ref(), signed.as_bytes());
         Ok((Proven { expected }, format!("{without_proof},p={}", BASE64_STANDARD.encode(proof))))
     }
@@ -141,7 +151,9 @@ impl Exchange {
 impl Proven {
     /// Verifies the signature in the server-final message.
     pub(crate) fn check(&self, server_final: &[u8]) -> Result<(), String> {
-        let received = text(server_final)?.strip_prefix("v=").and_then(|v| BASE64_STANDARD.decode(v.split(',').next().unwrap_or(v)).ok());
+        let received = text(server_final)?
+            .strip_prefix("v=")
+            .and_then(|v| BASE64_STANDARD.decode(v.split(',').next().unwrap_or(v)).ok());
         let received = received.ok_or("malformed SCRAM server-final message")?;
         if received == self.expected.as_ref() {
             Ok(())
@@ -153,7 +165,10 @@ impl Proven {
 
 fn text(message: &[u8]) -> Result<&str, String> {
     if message.len() > MESSAGE_BYTES_MAX {
-        return Err(format!("SCRAM server message has {} bytes, the limit is {MESSAGE_BYTES_MAX}", message.len()));
+        return Err(format!(
+            "SCRAM server message has {} bytes, the limit is {MESSAGE_BYTES_MAX}",
+            message.len()
+        ));
     }
     std::str::from_utf8(message).map_err(|_| "SCRAM server message is not valid UTF-8".into())
 }
@@ -168,10 +183,19 @@ fn challenge(received: &str, nonce: &str) -> Result<Challenge, String> {
     if !both.starts_with(nonce) || both.len() == nonce.len() {
         return Err("SCRAM server nonce does not extend the client nonce".into());
     }
-    let salt = BASE64_STANDARD.decode(salt).ok().filter(|salt| !salt.is_empty()).ok_or("SCRAM salt is empty or not valid base64")?;
-    let iterations = iterations.parse().ok().filter(|n| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(n)).and_then(NonZeroU32::new);
-    let iterations =
-        iterations.ok_or_else(|| format!("SCRAM iteration count is not between {ITERATIONS_MIN} and {ITERATIONS_MAX}"))?;
+    let salt = BASE64_STANDARD
+        .decode(salt)
+        .ok()
+        .filter(|salt| !salt.is_empty())
+        .ok_or("SCRAM salt is empty or not valid base64")?;
+    let iterations = iterations
+        .parse()
+        .ok()
+        .filter(|n| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(n))
+        .and_then(NonZeroU32::new);
+    let iterations = iterations.ok_or_else(|| {
+        format!("SCRAM iteration count is not between {ITERATIONS_MIN} and {ITERATIONS_MAX}")
+    })?;
     Ok(Challenge { nonce: both.to_owned(), salt, iterations })
 }
 

@@ -14,7 +14,8 @@ pub(crate) struct TopicMeta {
     pub(crate) topic_id: u64,
     /// The endpoint of each partition's owner.
     pub(crate) owners: Vec<Arc<str>>,
-    /// For each partition, the endpoint of a replica in the client's rack, if the owner is in another rack.
+    /// For each partition, the endpoint of a replica in the client's rack, if the owner is in
+    /// another rack.
     pub(crate) rack_replicas: Vec<Option<Arc<str>>>,
     /// The topic's maximum batch size, in bytes.
     pub(crate) batch_bytes_max: usize,
@@ -30,7 +31,8 @@ struct CacheState {
     endpoints: Arc<Vec<Arc<str>>>,
 }
 
-/// The metadata cache. Holds every topic that was fetched; topics are few enough to need no eviction.
+/// The metadata cache. Holds every topic that was fetched; topics are few enough to need no
+/// eviction.
 pub(crate) struct Cache {
     age_max: Duration,
     state: Mutex<CacheState>,
@@ -47,30 +49,50 @@ impl Cache {
 
     /// Updates the cache from a metadata response. Topics reported as missing are removed.
     pub(crate) fn update(&self, reply: &MetadataReply) {
-        let endpoints: Vec<Arc<str>> = reply.endpoints.iter().map(|e| endpoint_name(&e.host, e.port)).collect();
+        let endpoints: Vec<Arc<str>> =
+            reply.endpoints.iter().map(|e| endpoint_name(&e.host, e.port)).collect();
         let mut known = self.lock();
         for topic in &reply.topics {
             if topic.failure.is_some() {
                 known.topics.remove(topic.name.as_str());
                 continue;
             }
-            let mut partitions: Vec<(u32, u32, Option<u32>)> = topic.partitions.iter().map(|p| (p.partition, p.endpoint, p.rack_replica)).collect();
+            let mut partitions: Vec<(u32, u32, Option<u32>)> = topic
+                .partitions
+                .iter()
+                .map(|p| (p.partition, p.endpoint, p.rack_replica))
+                .collect();
             partitions.sort_unstable();
-            let owners: Option<Vec<Arc<str>>> = partitions.iter().map(|(_, at, _)| endpoints.get(*at as usize).cloned()).collect();
-            let in_rack = partitions.iter().map(|(_, _, in_rack)| endpoints.get((*in_rack)? as usize).cloned()).collect();
-            let dense = partitions.iter().enumerate().all(|(n, (partition, ..))| *partition == n as u32);
+            let owners: Option<Vec<Arc<str>>> =
+                partitions.iter().map(|(_, at, _)| endpoints.get(*at as usize).cloned()).collect();
+            let in_rack = partitions
+                .iter()
+                .map(|(_, _, in_rack)| endpoints.get((*in_rack)? as usize).cloned())
+                .collect();
+            let dense =
+                partitions.iter().enumerate().all(|(n, (partition, ..))| *partition == n as u32);
             let Some(owners) = owners.filter(|_| dense) else {
-                tracing::warn!(topic = topic.name, "ignoring invalid topic metadata from the server");
+                tracing::warn!(
+                    topic = topic.name,
+                    "ignoring invalid topic metadata from the server"
+                );
                 continue;
             };
             let name: Arc<str> = topic.name.as_str().into();
             if known.topics.get(&name).is_some_and(|known| known.topic_id > topic.topic_id) {
-                // Topic ids only increase, so this server has not yet seen that the topic was recreated.
+                // Topic ids only increase, so this server has not yet seen that the topic was
+                // recreated.
                 continue;
             }
             let batch_bytes_max = batch_bytes_max(&topic.settings);
-            let meta =
-                TopicMeta { name: Arc::clone(&name), topic_id: topic.topic_id, owners, rack_replicas: in_rack, batch_bytes_max, fetched_at: Instant::now() };
+            let meta = TopicMeta {
+                name: Arc::clone(&name),
+                topic_id: topic.topic_id,
+                owners,
+                rack_replicas: in_rack,
+                batch_bytes_max,
+                fetched_at: Instant::now(),
+            };
             known.topics.insert(name, Arc::new(meta));
         }
         if !endpoints.is_empty() {
@@ -101,11 +123,16 @@ impl Cache {
 
 /// Returns the owner's endpoint from a `NotOwner` error, if the error names one.
 pub(crate) fn redirection(failure: &Failure) -> Option<Arc<str>> {
-    (failure.code() == Code::NotOwner && failure.port != 0).then(|| endpoint_name(&failure.host, failure.port))
+    (failure.code() == Code::NotOwner && failure.port != 0)
+        .then(|| endpoint_name(&failure.host, failure.port))
 }
 
 fn endpoint_name(host: &str, port: u32) -> Arc<str> {
-    if host.contains(':') && !host.starts_with('[') { format!("[{host}]:{port}").into() } else { format!("{host}:{port}").into() }
+    if host.contains(':') && !host.starts_with('[') {
+        format!("[{host}]:{port}").into()
+    } else {
+        format!("{host}:{port}").into()
+    }
 }
 
 fn batch_bytes_max(settings: &[Setting]) -> usize {

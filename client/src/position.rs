@@ -7,7 +7,8 @@ use crate::{admin::OffsetSpec, client::Client, error::Result, fetch::Isolation};
 pub enum Position {
     /// The log start offset.
     Earliest,
-    /// The offset after the last committed record, or the last stable offset with read-committed isolation.
+    /// The offset after the last committed record, or the last stable offset with read-committed
+    /// isolation.
     Latest,
     /// This offset.
     Offset(u64),
@@ -15,13 +16,15 @@ pub enum Position {
     Last(u64),
     /// A time in milliseconds since 1970.
     ///
-    /// For a [`Consumer`](crate::Consumer) it is the position of the first record with this timestamp or a later one, or the end if
-    /// there is none; later records may have earlier timestamps. A [`Replay`](crate::Replay) selects records by their timestamps.
+    /// For a [`Consumer`](crate::Consumer) it is the position of the first record with this
+    /// timestamp or a later one, or the end if there is none; later records may have earlier
+    /// timestamps. A [`Replay`](crate::Replay) selects records by their timestamps.
     Time(i64),
 }
 
 impl Position {
-    /// Whether this position is after `other` in every partition, so that nothing lies between them.
+    /// Whether this position is after `other` in every partition, so that nothing lies between
+    /// them.
     ///
     /// An offset and a time cannot be compared without the log: then it returns false.
     #[must_use]
@@ -37,7 +40,8 @@ impl Position {
 }
 
 impl Client {
-    /// Looks up the offsets of positions in partitions of a topic, and returns them in the same order. Records of open transactions count.
+    /// Looks up the offsets of positions in partitions of a topic, and returns them in the same
+    /// order. Records of open transactions count.
     ///
     /// # Errors
     /// If a partition does not exist, or its leader does not respond in time.
@@ -47,7 +51,12 @@ impl Client {
 }
 
 /// The current offsets of positions, in the same order.
-pub(crate) async fn resolve(client: &Client, isolation: Isolation, topic: &str, positions: &[(u32, Position)]) -> Result<Vec<u64>> {
+pub(crate) async fn resolve(
+    client: &Client,
+    isolation: Isolation,
+    topic: &str,
+    positions: &[(u32, Position)],
+) -> Result<Vec<u64>> {
     let lookups = |(partition, position): &(u32, Position)| {
         let specs = match position {
             Position::Offset(_) => vec![],
@@ -59,7 +68,11 @@ pub(crate) async fn resolve(client: &Client, isolation: Isolation, topic: &str, 
         specs.into_iter().map(|spec| (*partition, spec)).collect::<Vec<_>>()
     };
     let lookups: Vec<(u32, OffsetSpec)> = positions.iter().flat_map(lookups).collect();
-    let found = if lookups.is_empty() { Vec::new() } else { client.admin().list_offsets_by(isolation, topic, &lookups).await? };
+    let found = if lookups.is_empty() {
+        Vec::new()
+    } else {
+        client.admin().list_offsets_by(isolation, topic, &lookups).await?
+    };
     // There is one result for each lookup.
     let mut found = found.into_iter().map(|found| found.offset);
     let mut next = || found.next().unwrap_or_default();

@@ -1,10 +1,12 @@
 //! Reading a range of a topic's history once, at full speed.
 //!
-//! The leaders resolve the range to offsets when the replay starts. Timestamps need not increase with offsets, so a time range ends at the
-//! end of the log, and records with other timestamps are left out.
+//! The leaders resolve the range to offsets when the replay starts. Timestamps need not increase
+//! with offsets, so a time range ends at the end of the log, and records with other timestamps are
+//! left out.
 //!
-//! Fetches run ahead of the reader, within a bound, over several connections per core. They go to a replica in the client's rack where there
-//! is one, and to the leader if that replica fails or returns nothing for a while.
+//! Fetches run ahead of the reader, within a bound, over several connections per core. They go to a
+//! replica in the client's rack where there is one, and to the leader if that replica fails or
+//! returns nothing for a while.
 
 use crate::{
     client::Client,
@@ -33,9 +35,10 @@ const WAIT: Duration = Duration::from_millis(500);
 
 /// Reads a range of a topic's history. Created by [`Client::replay`].
 ///
-/// A range given by [`Position::Time`] contains the records whose timestamps are in it, in whatever order they were written: from the start
-/// time, inclusive, to the end time, exclusive. Timestamps are those of the producer, or of the append where `message.timestamp.type` of
-/// the topic is `LogAppendTime`. Records that are written after the replay has started are not read.
+/// A range given by [`Position::Time`] contains the records whose timestamps are in it, in whatever
+/// order they were written: from the start time, inclusive, to the end time, exclusive. Timestamps
+/// are those of the producer, or of the append where `message.timestamp.type` of the topic is
+/// `LogAppendTime`. Records that are written after the replay has started are not read.
 ///
 /// ```no_run
 /// # async fn example(client: millpond_client::Client) -> millpond_client::Result<()> {
@@ -79,16 +82,19 @@ impl Replay {
 
     /// Start of the range, inclusive. Default: [`Position::Earliest`].
     ///
-    /// With [`Position::Time`], records with an earlier timestamp are left out. An offset that is no longer in the log is an error; with
-    /// `Earliest` and `Time`, records that are deleted during the replay are skipped.
+    /// With [`Position::Time`], records with an earlier timestamp are left out. An offset that is
+    /// no longer in the log is an error; with `Earliest` and `Time`, records that are deleted
+    /// during the replay are skipped.
     pub fn from(mut self, position: Position) -> Self {
         self.from = position;
         self
     }
 
-    /// End of the range, exclusive. Default: [`Position::Latest`], the end of the committed records when the replay starts.
+    /// End of the range, exclusive. Default: [`Position::Latest`], the end of the committed records
+    /// when the replay starts.
     ///
-    /// With [`Position::Time`], records with this timestamp or a later one are left out. An offset past the end is waited for.
+    /// With [`Position::Time`], records with this timestamp or a later one are left out. An offset
+    /// past the end is waited for.
     pub fn to(mut self, position: Position) -> Self {
         self.to = position;
         self
@@ -100,7 +106,8 @@ impl Replay {
         self
     }
 
-    /// Sets the size of the prefetch buffer in bytes. Each partition gets at least 128 KiB. Default: 64 MiB.
+    /// Sets the size of the prefetch buffer in bytes. Each partition gets at least 128 KiB.
+    /// Default: 64 MiB.
     pub fn buffer_bytes(mut self, bytes: usize) -> Self {
         self.buffer_bytes = bytes;
         self
@@ -120,13 +127,15 @@ impl Replay {
 
     /// Sets the isolation level. Default: [`Isolation::ReadCommitted`].
     ///
-    /// With read-committed the range ends at the last stable offset. If [`Replay::to`] names a later offset, the replay waits for it.
+    /// With read-committed the range ends at the last stable offset. If [`Replay::to`] names a
+    /// later offset, the replay waits for it.
     pub fn isolation(mut self, isolation: Isolation) -> Self {
         self.isolation = isolation;
         self
     }
 
-    /// Streams the records, in order within each partition. Partitions are interleaved as they arrive.
+    /// Streams the records, in order within each partition. Partitions are interleaved as they
+    /// arrive.
     ///
     /// # Errors
     /// If the topic or a partition does not exist, or the range ends before it starts.
@@ -135,7 +144,8 @@ impl Replay {
         Ok(ReplayRecords { reader: Reader::new(Arc::new(fetcher)), progress, ended: false })
     }
 
-    /// Streams whole batches without decoding them. This is the fastest mode and the best for copying.
+    /// Streams whole batches without decoding them. This is the fastest mode and the best for
+    /// copying.
     ///
     /// A batch may contain records outside the range; [`RecordBatch::records`] leaves those out.
     ///
@@ -146,33 +156,47 @@ impl Replay {
         Ok(ReplayBatches { reader: Reader::new(Arc::new(fetcher)), progress, ended: false })
     }
 
-    /// Streams the records of all partitions merged by timestamp. Each partition keeps its offset order even if its timestamps decrease.
+    /// Streams the records of all partitions merged by timestamp. Each partition keeps its offset
+    /// order even if its timestamps decrease.
     ///
     /// # Errors
     /// If the topic or a partition does not exist, or the range ends before it starts.
     pub async fn merged(self) -> Result<ReplayMerged> {
         let (fetcher, progress) = self.start(true).await?;
-        let waiting = progress.handles.iter().map(|h| MergeInput { id: h.id, open: None }).collect();
+        let waiting =
+            progress.handles.iter().map(|h| MergeInput { id: h.id, open: None }).collect();
         Ok(ReplayMerged { fetcher, progress, waiting, heads: BinaryHeap::new(), ended: false })
     }
 
     async fn start(self, by_part: bool) -> Result<(Fetcher, Progress)> {
         if self.from.is_after(self.to) {
-            return Err(Error::Invalid(format!("the range ends before it starts: from {:?} to {:?}", self.from, self.to)));
+            return Err(Error::Invalid(format!(
+                "the range ends before it starts: from {:?} to {:?}",
+                self.from, self.to
+            )));
         }
         let meta = self.client.refresh_topic(&self.topic).await?;
         let partitions = self.partitions.unwrap_or_else(|| (0..meta.owners.len() as u32).collect());
         if let Some(none) = partitions.iter().find(|p| **p as usize >= meta.owners.len()) {
-            return Err(Error::Invalid(format!("{} has {} partitions, there is no {none}", self.topic, meta.owners.len())));
+            return Err(Error::Invalid(format!(
+                "{} has {} partitions, there is no {none}",
+                self.topic,
+                meta.owners.len()
+            )));
         }
         let at = |position| partitions.iter().map(|p| (*p, position)).collect::<Vec<_>>();
         // Negative timestamps cannot be looked up.
-        let first = if matches!(self.from, Position::Time(..0)) { Position::Earliest } else { self.from };
+        let first =
+            if matches!(self.from, Position::Time(..0)) { Position::Earliest } else { self.from };
         let from = resolve(&self.client, self.isolation, &self.topic, &at(first)).await?;
         // Records before the end time may lie anywhere up to the end.
         let last = if matches!(self.to, Position::Time(_)) { Position::Latest } else { self.to };
         let to = resolve(&self.client, self.isolation, &self.topic, &at(last)).await?;
-        let reset = if matches!(self.from, Position::Offset(_)) { OffsetReset::Fail } else { OffsetReset::Earliest };
+        let reset = if matches!(self.from, Position::Offset(_)) {
+            OffsetReset::Fail
+        } else {
+            OffsetReset::Earliest
+        };
         let limits = Limits {
             buffer_bytes: self.buffer_bytes,
             part_bytes_max: self.fetch_bytes,
@@ -192,8 +216,15 @@ impl Replay {
             progress.handles.push(Arc::clone(&handle));
             progress.ranges.push((from, to.max(from)));
             match &meta.rack_replicas[partition as usize] {
-                Some(follower) => follower_parts.push((handle, Arc::clone(follower), from, Some(to))),
-                None => parts.push((handle, Arc::clone(&meta.owners[partition as usize]), from, Some(to))),
+                Some(follower) => {
+                    follower_parts.push((handle, Arc::clone(follower), from, Some(to)))
+                }
+                None => parts.push((
+                    handle,
+                    Arc::clone(&meta.owners[partition as usize]),
+                    from,
+                    Some(to),
+                )),
             }
         }
         fetcher.add_from_follower(follower_parts);
@@ -219,7 +250,11 @@ impl Progress {
     }
 
     fn passed(&self) -> u64 {
-        self.handles.iter().zip(&self.ranges).map(|(h, (from, to))| h.delivered().min(*to).saturating_sub(*from)).sum()
+        self.handles
+            .iter()
+            .zip(&self.ranges)
+            .map(|(h, (from, to))| h.delivered().min(*to).saturating_sub(*from))
+            .sum()
     }
 }
 
@@ -231,7 +266,8 @@ macro_rules! stream_of {
                 poll_fn(|cx| self.poll_one(cx)).await
             }
 
-            /// Offsets to read, over all partitions. There may be fewer records: in a time range, a compacted topic, or transactions.
+            /// Offsets to read, over all partitions. There may be fewer records: in a time range, a
+            /// compacted topic, or transactions.
             #[must_use]
             pub fn total(&self) -> u64 {
                 self.progress.total()
@@ -256,36 +292,48 @@ macro_rules! stream_of {
         impl Stream for $name {
             type Item = Result<$item>;
 
-            fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+            fn poll_next(
+                mut self: Pin<&mut Self>,
+                cx: &mut Context<'_>,
+            ) -> Poll<Option<Self::Item>> {
                 self.poll_one(cx)
             }
         }
 
         impl std::fmt::Debug for $name {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.debug_struct(stringify!($name)).field("passed", &self.passed()).field("total", &self.total()).finish_non_exhaustive()
+                f.debug_struct(stringify!($name))
+                    .field("passed", &self.passed())
+                    .field("total", &self.total())
+                    .finish_non_exhaustive()
             }
         }
     };
 }
 
-/// The record stream returned by [`Replay::records`]. Ends at the end of the range or after the first error.
+/// The record stream returned by [`Replay::records`]. Ends at the end of the range or after the
+/// first error.
 pub struct ReplayRecords {
     reader: Reader,
     progress: Progress,
     ended: bool,
 }
 
-stream_of!(ReplayRecords, ConsumerRecord, |this: &mut Self, cx: &mut Context<'_>| this.reader.poll_record(cx));
+stream_of!(ReplayRecords, ConsumerRecord, |this: &mut Self, cx: &mut Context<'_>| this
+    .reader
+    .poll_record(cx));
 
-/// The batch stream returned by [`Replay::batches`]. Ends at the end of the range or after the first error.
+/// The batch stream returned by [`Replay::batches`]. Ends at the end of the range or after the
+/// first error.
 pub struct ReplayBatches {
     reader: Reader,
     progress: Progress,
     ended: bool,
 }
 
-stream_of!(ReplayBatches, RecordBatch, |this: &mut Self, cx: &mut Context<'_>| this.reader.poll_batch(cx));
+stream_of!(ReplayBatches, RecordBatch, |this: &mut Self, cx: &mut Context<'_>| this
+    .reader
+    .poll_batch(cx));
 
 /// The timestamp-ordered record stream returned by [`Replay::merged`].
 pub struct ReplayMerged {
@@ -352,12 +400,18 @@ impl ReplayMerged {
         if !self.waiting.is_empty() {
             return Poll::Pending;
         }
-        let Some(Reverse(Head { record, input })) = self.heads.pop() else { return Poll::Ready(None) };
+        let Some(Reverse(Head { record, input })) = self.heads.pop() else {
+            return Poll::Ready(None);
+        };
         self.waiting.push(input);
         Poll::Ready(Some(Ok(record)))
     }
 
-    fn poll_input(&self, input: &mut MergeInput, cx: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecord>>> {
+    fn poll_input(
+        &self,
+        input: &mut MergeInput,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<ConsumerRecord>>> {
         loop {
             if let Some(open) = &mut input.open {
                 match open.next_record() {

@@ -24,7 +24,8 @@ const RECEIVE_BYTES: usize = 64 * 1024;
 pub struct Tls(Arc<ClientConfig>);
 
 impl Tls {
-    /// Trusts server certificates that match the host name and are signed by a certificate authority in this PEM file.
+    /// Trusts server certificates that match the host name and are signed by a certificate
+    /// authority in this PEM file.
     ///
     /// # Errors
     /// If the file cannot be read or contains no valid certificate.
@@ -32,11 +33,16 @@ impl Tls {
         Self::read(file.as_ref(), None)
     }
 
-    /// Like `with_authority`, but also presents a node's certificate and key (PEM), which grants full access. For cluster operators.
+    /// Like `with_authority`, but also presents a node's certificate and key (PEM), which grants
+    /// full access. For cluster operators.
     ///
     /// # Errors
     /// If a file cannot be read or is invalid.
-    pub fn as_node(authority: impl AsRef<Path>, cert: impl AsRef<Path>, key: impl AsRef<Path>) -> io::Result<Self> {
+    pub fn as_node(
+        authority: impl AsRef<Path>,
+        cert: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> io::Result<Self> {
         Self::read(authority.as_ref(), Some((cert.as_ref(), key.as_ref())))
     }
 
@@ -49,13 +55,20 @@ impl Tls {
         if roots.is_empty() {
             return Err(bad("no certificate found in the file".into()));
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider())).with_safe_default_protocol_versions();
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions();
         let config = config.map_err(|e| bad(e.to_string()))?.with_root_certificates(roots);
-        let Some((cert, key)) = identity else { return Ok(Self(Arc::new(config.with_no_client_auth()))) };
-        let chain = CertificateDer::pem_file_iter(cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let Some((cert, key)) = identity else {
+            return Ok(Self(Arc::new(config.with_no_client_auth())));
+        };
+        let chain =
+            CertificateDer::pem_file_iter(cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         let chain = chain.map_err(|e| bad(format!("{}: {e}", cert.display())))?;
-        let key = PrivateKeyDer::from_pem_file(key).map_err(|e| bad(format!("{}: {e}", key.display())))?;
-        Ok(Self(Arc::new(config.with_client_auth_cert(chain, key).map_err(|e| bad(e.to_string()))?)))
+        let key = PrivateKeyDer::from_pem_file(key)
+            .map_err(|e| bad(format!("{}: {e}", key.display())))?;
+        Ok(Self(Arc::new(
+            config.with_client_auth_cert(chain, key).map_err(|e| bad(e.to_string()))?,
+        )))
     }
 }
 
@@ -89,9 +102,15 @@ fn tls_error(error: rustls::Error) -> io::Error {
 
 impl Session {
     /// Performs the TLS handshake with the server at `endpoint` (`host:port`).
-    pub(crate) async fn handshake(config: &Tls, endpoint: &str, stream: &mut TcpStream) -> io::Result<Self> {
-        let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned()).map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
+    pub(crate) async fn handshake(
+        config: &Tls,
+        endpoint: &str,
+        stream: &mut TcpStream,
+    ) -> io::Result<Self> {
+        let host =
+            endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
         let mut tls = ClientConnection::new(Arc::clone(&config.0), name).map_err(tls_error)?;
         tls.set_buffer_limit(None);
         let mut session = Self { tls, received: BytesMut::new() };
@@ -106,7 +125,10 @@ impl Session {
             }
             session.received.reserve(RECEIVE_BYTES);
             if session.received.is_empty() && stream.read_buf(&mut session.received).await? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed during the TLS handshake"));
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "connection closed during the TLS handshake",
+                ));
             }
             if let Err(error) = session.process_received() {
                 let mut alert = Vec::new();
@@ -128,7 +150,11 @@ impl Session {
     }
 
     /// Encrypts bytes and waits until all are written.
-    pub(crate) async fn send_all(&mut self, stream: &mut TcpStream, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) async fn send_all(
+        &mut self,
+        stream: &mut TcpStream,
+        bytes: &[u8],
+    ) -> io::Result<()> {
         self.put(bytes)?;
         let mut out = Vec::new();
         while self.tls.wants_write() {
@@ -138,7 +164,11 @@ impl Session {
     }
 
     /// Waits for plaintext and appends it to `into`.
-    pub(crate) async fn read(&mut self, stream: &TcpStream, into: &mut BytesMut) -> io::Result<usize> {
+    pub(crate) async fn read(
+        &mut self,
+        stream: &TcpStream,
+        into: &mut BytesMut,
+    ) -> io::Result<usize> {
         loop {
             match self.receive(stream, into) {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => stream.readable().await?,
@@ -164,7 +194,8 @@ impl Session {
         Ok(())
     }
 
-    /// Reads and decrypts once, without blocking. Returns `Ok(0)` at end of stream and `WouldBlock` if no plaintext is available.
+    /// Reads and decrypts once, without blocking. Returns `Ok(0)` at end of stream and `WouldBlock`
+    /// if no plaintext is available.
     pub(crate) fn receive(&mut self, stream: &TcpStream, into: &mut BytesMut) -> io::Result<usize> {
         // Bytes that arrived with the end of the handshake may already be buffered.
         if self.received.is_empty() {
@@ -179,7 +210,11 @@ impl Session {
             self.drain_plaintext(into)?;
         }
         // An incomplete TLS record yields no plaintext.
-        if into.len() == before { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(into.len() - before) }
+        if into.len() == before {
+            Err(io::ErrorKind::WouldBlock.into())
+        } else {
+            Ok(into.len() - before)
+        }
     }
 
     /// Moves all available plaintext to `into`.

@@ -31,10 +31,15 @@ fuzz_target!(|data: &[u8]| {
     let crc = crc32c::crc32c(&bytes[CRC_FROM..]);
     bytes[CRC_AT..CRC_FROM].copy_from_slice(&crc.to_be_bytes());
     let Ok(header) = check(&bytes) else { return };
-    assert!(header.next_offset() <= i64::MAX as u64 && u64::from(header.count) <= header.record_span());
+    assert!(
+        header.next_offset() <= i64::MAX as u64 && u64::from(header.count) <= header.record_span()
+    );
     stamp(&mut bytes, 42, 7);
     stamp_append_time(&mut bytes, 1_000);
     let stamped = check(&bytes).expect("stamping keeps a batch valid");
     assert_eq!((stamped.base_offset, stamped.leader_epoch, stamped.max_timestamp), (42, 7, 1_000));
-    assert_eq!((stamped.count, stamped.producer_id, stamped.base_sequence), (header.count, header.producer_id, header.base_sequence));
+    assert_eq!(
+        (stamped.count, stamped.producer_id, stamped.base_sequence),
+        (header.count, header.producer_id, header.base_sequence)
+    );
 });

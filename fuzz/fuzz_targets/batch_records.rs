@@ -1,16 +1,20 @@
-//! Fuzzes the records of a batch with all five codecs: validation, bounded decompression, parsing and filtering.
+//! Fuzzes the records of a batch with all five codecs: validation, bounded decompression, parsing
+//! and filtering.
 //!
-//! The first byte selects the codec and the second the record count. The rest is the compressed payload, placed after a valid header. The seeds decompress successfully, so they reach the record parser.
+//! The first byte selects the codec and the second the record count. The rest is the compressed
+//! payload, placed after a valid header. The seeds decompress successfully, so they reach the
+//! record parser.
 #![no_main]
 
 use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use millpond_batch::{
-    Builder, Compression, DecompressLimits, HEADER_BYTES, Record, Rules, Scratch, Validated, Validation, builder::NO_HEADERS, check, filter,
-    records,
+    Builder, Compression, DecompressLimits, HEADER_BYTES, Record, Rules, Scratch, Validated,
+    Validation, builder::NO_HEADERS, check, filter, records,
 };
 
-const LIMITS: DecompressLimits = DecompressLimits { bytes_max: 1 << 20, ratio_from: 64 << 10, ratio_max: 100 };
+const LIMITS: DecompressLimits =
+    DecompressLimits { bytes_max: 1 << 20, ratio_from: 64 << 10, ratio_max: 100 };
 
 /// Builds a batch whose header declares `count` records and `codec`, followed by `body`.
 fn batch(codec: u8, count: u8, body: &[u8]) -> Bytes {
@@ -61,11 +65,15 @@ fuzz_target!(|data: &[u8]| {
         let mut corrected = BytesMut::from(&batch[..]);
         let header = validated.apply(&mut corrected);
         assert_eq!(check(&corrected), Ok(header));
-        assert_eq!(Some(header.max_timestamp), all.iter().map(|record| record.timestamp.max(-1)).max());
+        assert_eq!(
+            Some(header.max_timestamp),
+            all.iter().map(|record| record.timestamp.max(-1)).max()
+        );
     }
     let Some(all) = all else { return };
     assert_eq!(all.len(), usize::from(*count));
-    // Headers are validated with their record. Each takes at least two bytes of the size-limited output.
+    // Headers are validated with their record. Each takes at least two bytes of the size-limited
+    // output.
     let headers: usize = all.iter().map(|r| r.headers().count()).sum();
     assert!(headers * 2 <= LIMITS.bytes_max);
     // Filtering keeps exactly the selected records, unchanged.
@@ -78,7 +86,8 @@ fuzz_target!(|data: &[u8]| {
             let header = check(&filtered).expect("a filtered batch is valid");
             assert_eq!(header.delete_horizon().is_some(), kept.iter().any(Record::is_tombstone));
             let limits = DecompressLimits::bytes(LIMITS.bytes_max * 2);
-            let again: Vec<Record> = records(&filtered, limits).expect("sound").map(|r| r.expect("sound")).collect();
+            let again: Vec<Record> =
+                records(&filtered, limits).expect("sound").map(|r| r.expect("sound")).collect();
             assert_eq!(again, kept);
         }
     }

@@ -6,7 +6,7 @@ use millpond_log::{
     Manifest,
     journal::{
         checkpoint::{decode_config, decode_group, encode_config, encode_group},
-        format::{Frame, FrameHead, FrameKind, Frames, Flushed},
+        format::{Flushed, Frame, FrameHead, FrameKind, Frames},
         replay::Replay,
     },
     producers::Producers,
@@ -23,7 +23,10 @@ fn round_trip(data: &[u8]) {
         // Undefined flags are dropped.
         assert_eq!(out.len(), read.len());
         let again = decode_group(GroupId(1), &mut Reader::new(&out)).expect("what we encoded");
-        assert_eq!((again.config, again.flushed, again.producers), (group.config, group.flushed, group.producers));
+        assert_eq!(
+            (again.config, again.flushed, again.producers),
+            (group.config, group.flushed, group.producers)
+        );
     }
     if let Ok(manifest) = Manifest::decode(data) {
         assert_eq!(manifest.encode(), data);
@@ -50,7 +53,8 @@ fn round_trip(data: &[u8]) {
     assert!(Frames::new(data).count() <= data.len());
 }
 
-/// Parses the input as repeated `len kind group payload` frames and replays them as the first journal file.
+/// Parses the input as repeated `len kind group payload` frames and replays them as the first
+/// journal file.
 fn replay(mut data: &[u8]) {
     let mut replay = Replay::default();
     replay.begin_file(1, true);
@@ -87,7 +91,11 @@ fn replay(mut data: &[u8]) {
             let mut out = Vec::new();
             encode_group(group, &mut out);
             let again = decode_group(group.id, &mut Reader::new(&out));
-            assert!(again.is_ok(), "a group that was replayed is refused in a checkpoint: {:?}", again.err());
+            assert!(
+                again.is_ok(),
+                "a group that was replayed is refused in a checkpoint: {:?}",
+                again.err()
+            );
         }
     }
 }

@@ -14,7 +14,8 @@ const DECODER: Decoder = Decoder { frame_bytes_max: LIMIT };
 /// Number of frame kinds, including `Unknown`.
 const KINDS: u16 = Kind::WhoLeads as u16 + 1;
 
-/// Decodes a stream in chunks of `cut` bytes. Returns the frames and the error that ended decoding, if any.
+/// Decodes a stream in chunks of `cut` bytes. Returns the frames and the error that ended decoding,
+/// if any.
 ///
 /// Asserts that a declared length reserves at most 1 MiB beyond the bytes received.
 fn frames(stream: &[u8], cut: usize) -> (Vec<Frame>, Option<FrameError>) {
@@ -29,7 +30,12 @@ fn frames(stream: &[u8], cut: usize) -> (Vec<Frame>, Option<FrameError>) {
             }
         }
         // The buffer grows by doubling.
-        assert!(buf.capacity() <= 2 * (stream.len() + (1 << 20)) + 64, "{} bytes of memory for {}", buf.capacity(), stream.len());
+        assert!(
+            buf.capacity() <= 2 * (stream.len() + (1 << 20)) + 64,
+            "{} bytes of memory for {}",
+            buf.capacity(),
+            stream.len()
+        );
     }
     (got, None)
 }
@@ -41,12 +47,19 @@ fn round_trip<M: Message + Default + PartialEq>(frame: &Frame) {
     let mut again = BytesMut::from(&bytes[..]);
     again.put_slice(&frame.payload);
     let read = DECODER.decode(&mut again);
-    // The re-encoded message may be longer, because the sender may have used shorter varints or omitted fields.
+    // The re-encoded message may be longer, because the sender may have used shorter varints or
+    // omitted fields.
     if let Ok(Some(read)) = read {
-        assert_eq!((read.kind, read.flags, read.correlation, &read.payload), (frame.kind, frame.flags, frame.correlation, &frame.payload));
+        assert_eq!(
+            (read.kind, read.flags, read.correlation, &read.payload),
+            (frame.kind, frame.flags, frame.correlation, &frame.payload)
+        );
         assert!(read.message::<M>().expect("what we encoded") == message);
     } else {
-        assert!(bytes.len() - HEAD_BYTES + frame.payload.len() > LIMIT - HEAD_BYTES, "a frame of ours is refused");
+        assert!(
+            bytes.len() - HEAD_BYTES + frame.payload.len() > LIMIT - HEAD_BYTES,
+            "a frame of ours is refused"
+        );
     }
 }
 

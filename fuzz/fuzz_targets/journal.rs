@@ -1,6 +1,9 @@
-//! Fuzzes journal recovery: the files are opened in the simulator, appended to, closed and reopened.
+//! Fuzzes journal recovery: the files are opened in the simulator, appended to, closed and
+//! reopened.
 //!
-//! The fuzzer cannot guess checksums, so three of the four input modes treat the input as commit bodies (repeated `length u16, bytes`) and wrap them in valid headers and sectors. Some sectors are then zeroed or corrupted.
+//! The fuzzer cannot guess checksums, so three of the four input modes treat the input as commit
+//! bodies (repeated `length u16, bytes`) and wrap them in valid headers and sectors. Some sectors
+//! are then zeroed or corrupted.
 #![no_main]
 
 use bytes::BytesMut;
@@ -9,7 +12,10 @@ use millpond_batch::{Builder, Compression};
 use millpond_log::{
     Appended, GroupConfig, Log, LogConfig, LogError, inspect,
     journal::{
-        format::{FIRST_COMMIT, COMMIT_HEADER_BYTES, FRAME_HEAD_BYTES, FileHeader, CommitHeader, Frames, commit_disk_len},
+        format::{
+            COMMIT_HEADER_BYTES, CommitHeader, FIRST_COMMIT, FRAME_HEAD_BYTES, FileHeader, Frames,
+            commit_disk_len,
+        },
         sector::{CONTENT_BYTES, SECTOR_BYTES},
     },
 };
@@ -68,7 +74,14 @@ fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
     let mut files = Vec::new();
     let (mut commit_seq, mut prev_crc) = (1, 0);
     for file_seq in 1..=3_u64 {
-        let header = FileHeader { cluster_id: 0, node_id: 0, log_dir: 0, file_seq, nonce: file_seq * 77, file_len: config().journal_file_bytes };
+        let header = FileHeader {
+            cluster_id: 0,
+            node_id: 0,
+            log_dir: 0,
+            file_seq,
+            nonce: file_seq * 77,
+            file_len: config().journal_file_bytes,
+        };
         let mut file = vec![0; header.file_len as usize];
         file[..64].copy_from_slice(&header.encode());
         let mut position = FIRST_COMMIT;
@@ -83,7 +96,15 @@ fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
             }
             data = behind;
             let stamp = commit_seq as u32 + 1;
-            let commit = CommitHeader { frames, nonce: header.nonce, commit_seq, position, body_len: body.len() as u32, stamp, prev_crc };
+            let commit = CommitHeader {
+                frames,
+                nonce: header.nonce,
+                commit_seq,
+                position,
+                body_len: body.len() as u32,
+                stamp,
+                prev_crc,
+            };
             let head = commit.encode();
             let content = [&head[..], &body].concat();
             for (i, piece) in content.chunks(CONTENT_BYTES).enumerate() {
@@ -91,7 +112,8 @@ fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
                 file[at..at + piece.len()].copy_from_slice(piece);
             }
             for at in (position as usize..end as usize).step_by(SECTOR_BYTES) {
-                let seal = if at == position as usize { commit.seal().head() } else { commit.seal() };
+                let seal =
+                    if at == position as usize { commit.seal().head() } else { commit.seal() };
                 seal.close(at as u64, &mut file[at..at + SECTOR_BYTES]);
             }
             let sectors = (end - position) as usize / SECTOR_BYTES;
@@ -101,7 +123,8 @@ fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
                 7 => file[hit + usize::from(*damage)] ^= 1,
                 _ => {}
             }
-            (commit_seq, prev_crc) = (commit_seq + 1, u32::from_le_bytes([head[60], head[61], head[62], head[63]]));
+            (commit_seq, prev_crc) =
+                (commit_seq + 1, u32::from_le_bytes([head[60], head[61], head[62], head[63]]));
             position = end;
         }
         files.push(file);
@@ -115,7 +138,10 @@ fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
 async fn put(rt: &SimRt, files: &[Vec<u8>]) {
     rt.create_dir_all(Path::new(JOURNAL)).await.expect("made");
     for (bytes, seq) in files.iter().zip(1..) {
-        let file = rt.open(&PathBuf::from(format!("{JOURNAL}/{seq:08}.jnl")), Open::Create).await.expect("created");
+        let file = rt
+            .open(&PathBuf::from(format!("{JOURNAL}/{seq:08}.jnl")), Open::Create)
+            .await
+            .expect("created");
         let mut buf = file.buf(bytes.len().next_multiple_of(BLOCK));
         buf.put(bytes);
         buf.pad_to_block();
@@ -129,7 +155,10 @@ async fn put(rt: &SimRt, files: &[Vec<u8>]) {
 type States = Vec<(GroupId, Option<millpond_log::GroupState>)>;
 
 fn states(log: &Log<SimRt>) -> States {
-    log.groups().into_iter().map(|id| (id, log.state(id).map(|s| millpond_log::GroupState { bytes: 0, ..s }))).collect()
+    log.groups()
+        .into_iter()
+        .map(|id| (id, log.state(id).map(|s| millpond_log::GroupState { bytes: 0, ..s })))
+        .collect()
 }
 
 /// Opens the log directory and, on success, reads and appends to every group and closes it.
@@ -140,7 +169,10 @@ async fn exercise(rt: SimRt) -> Result<(States, States), LogError> {
     for (id, state) in before.iter().filter_map(|(id, state)| Some((*id, (*state)?))) {
         let limits = millpond_log::ReadLimits { bytes_max: 1 << 20, end: state.high_watermark };
         let read = log.read(id, state.start_offset, limits).await;
-        assert!(!matches!(read, Err(LogError::OffsetOutOfRange { .. })), "{id}: {state:?} does not hold its own start");
+        assert!(
+            !matches!(read, Err(LogError::OffsetOutOfRange { .. })),
+            "{id}: {state:?} does not hold its own start"
+        );
         let mut builder = Builder::new(Compression::None, 64);
         let headers: [(&[u8], Option<&[u8]>); 0] = [];
         builder.append(1, None, Some(b"more"), &headers);
@@ -169,10 +201,12 @@ fn run(files: Vec<Vec<u8>>) {
     for file in &files {
         assert!(!inspect::describe(file, true).is_empty());
         let _ = Frames::new(file).count();
-        let _ = CommitHeader::decode(&file[file.len().min(FIRST_COMMIT as usize)..]).map(|(h, _)| h.body_len as usize + COMMIT_HEADER_BYTES);
+        let _ = CommitHeader::decode(&file[file.len().min(FIRST_COMMIT as usize)..])
+            .map(|(h, _)| h.body_len as usize + COMMIT_HEADER_BYTES);
     }
     let sim = Sim::new(1);
-    sim.block_on(NODE, move |rt| async move { put(&rt, &files).await }).expect("files are put in place");
+    sim.block_on(NODE, move |rt| async move { put(&rt, &files).await })
+        .expect("files are put in place");
     match sim.block_on(NODE, exercise) {
         Ok(Ok((_, after))) => {
             // Recovery after a crash must restore the same state.
@@ -190,9 +224,13 @@ fn run(files: Vec<Vec<u8>>) {
             sim.crash(NODE);
             sim.restart(NODE);
             let again = sim.block_on(NODE, exercise);
-            assert!(matches!(&again, Ok(Err(again)) if again.to_string() == error.to_string()), "first {error}, then {again:?}");
+            assert!(
+                matches!(&again, Ok(Err(again)) if again.to_string() == error.to_string()),
+                "first {error}, then {again:?}"
+            );
         }
-        // A segment that the journal refers to is missing or corrupt, which is detected only on append.
+        // A segment that the journal refers to is missing or corrupt, which is detected only on
+        // append.
         Err(stopped) => assert!(sim.halted(NODE).is_some(), "{stopped}"),
     }
 }

@@ -1,6 +1,7 @@
 //! Fuzzes the Kafka frontend, with its partitions and groups, using two simulated clients.
 //!
-//! An input is a sequence of steps. The first byte of a step selects the connection (bit 0) and the action (bits 1 to 3):
+//! An input is a sequence of steps. The first byte of a step selects the connection (bit 0) and the
+//! action (bits 1 to 3):
 //!
 //! ```text
 //!   0  | key | version | len u16 | body |            a request with a valid header

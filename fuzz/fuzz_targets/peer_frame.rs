@@ -1,11 +1,12 @@
-//! Fuzzes the peer protocol: handshakes, raw frames, and arbitrary messages in frames with a valid checksum.
+//! Fuzzes the peer protocol: handshakes, raw frames, and arbitrary messages in frames with a valid
+//! checksum.
 #![no_main]
 
 use bytes::{BufMut, Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use millpond_raft::{
     Membership,
-    wire::{Handshake, HEAD_BYTES, decode, encode, frame_len},
+    wire::{HEAD_BYTES, Handshake, decode, encode, frame_len},
 };
 
 /// Checks that a decoded frame survives an encode and decode round trip.

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use millpond_log::segment::{
     file::unpack_checked,
-    format::{BLOCK_HEADER_BYTES, BlockHeader, BlockIndex, HEADER_BYTES, SegmentHeader, TAIL_BYTES, decode_footer, decode_tail},
+    format::{
+        BLOCK_HEADER_BYTES, BlockHeader, BlockIndex, HEADER_BYTES, SegmentHeader, TAIL_BYTES,
+        decode_footer, decode_tail,
+    },
     format::{check_block, encode_footer},
     inspect,
     list::{LIST_TAIL_BYTES, decode_list, decode_list_tail},
@@ -22,7 +25,8 @@ fn fix_checksums(data: &[u8], group: GroupId) -> Vec<u8> {
         let crc = crc32fast::hash(&bytes[8..48]);
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
     }
-    let len = bytes.get(head..).and_then(|b| BlockHeader::decode(b).ok().flatten()).map(|h| h.len());
+    let len =
+        bytes.get(head..).and_then(|b| BlockHeader::decode(b).ok().flatten()).map(|h| h.len());
     if let Some(block) = len.and_then(|len| bytes.get_mut(head..head + len)) {
         let mut hash = crc32fast::Hasher::new();
         hash.update(&group.0.to_le_bytes());
@@ -31,7 +35,8 @@ fn fix_checksums(data: &[u8], group: GroupId) -> Vec<u8> {
         block[4..8].copy_from_slice(&hash.finalize().to_le_bytes());
     }
     if let Some(tail) = bytes.len().checked_sub(TAIL_BYTES) {
-        let footer = u64::from_le_bytes(bytes[tail + 16..tail + 24].try_into().expect("8 bytes")) as usize;
+        let footer =
+            u64::from_le_bytes(bytes[tail + 16..tail + 24].try_into().expect("8 bytes")) as usize;
         if footer <= tail {
             let crc = crc32fast::hash(&bytes[footer..tail]);
             bytes[tail + 8..tail + 12].copy_from_slice(&crc.to_le_bytes());
@@ -54,7 +59,8 @@ fn fix_list_checksums(data: &[u8], group: GroupId) -> Vec<u8> {
         hash.finalize().to_le_bytes()
     };
     if let Some(tail) = bytes.len().checked_sub(LIST_TAIL_BYTES) {
-        let list = u64::from_le_bytes(bytes[tail + 16..tail + 24].try_into().expect("8 bytes")) as usize;
+        let list =
+            u64::from_le_bytes(bytes[tail + 16..tail + 24].try_into().expect("8 bytes")) as usize;
         if list <= tail {
             let crc = crc(&bytes[list..tail]);
             bytes[tail + 8..tail + 12].copy_from_slice(&crc);
@@ -74,7 +80,8 @@ fn open(bytes: &[u8], group: GroupId) {
     if let Ok((header, data)) = check_block(group, HEADER_BYTES, &bytes[at..]) {
         assert_eq!(header.len(), BLOCK_HEADER_BYTES + data.len());
         let index = BlockIndex::of(HEADER_BYTES, &header);
-        let _ = unpack_checked(group, &index, &Bytes::copy_from_slice(&bytes[at..at + header.len()]));
+        let _ =
+            unpack_checked(group, &index, &Bytes::copy_from_slice(&bytes[at..at + header.len()]));
     }
     if let Ok(tail) = decode_tail(bytes, bytes.len() as u64) {
         let footer = &bytes[tail.footer as usize..];
@@ -93,7 +100,8 @@ fn open(bytes: &[u8], group: GroupId) {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let group = SegmentHeader::decode(data).map_or(GroupId(data.get(16).copied().unwrap_or(0).into()), |h| h.group);
+    let group = SegmentHeader::decode(data)
+        .map_or(GroupId(data.get(16).copied().unwrap_or(0).into()), |h| h.group);
     open(data, group);
     open(&fix_checksums(data, group), group);
     open(&fix_list_checksums(data, group), group);

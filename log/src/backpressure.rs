@@ -1,8 +1,9 @@
 //! Backpressure: producers wait in FIFO order while the log has no capacity.
 //!
-//! Without the ordering, a connection that always has a batch ready would take the freed capacity first and starve the others until they are rejected.
+//! Without the ordering, a connection that always has a batch ready would take the freed capacity
+//! first and starve the others until they are rejected.
 
-use crate::{log_dir::LogDir, log::Log};
+use crate::{log::Log, log_dir::LogDir};
 use millpond_runtime::{Nanos, Rt, rt::timeout};
 use std::{cell::Cell, time::Duration};
 use tokio::sync::Mutex;
@@ -50,7 +51,9 @@ impl<R: Rt> Log<R> {
 
     /// Waits in FIFO order for capacity. The caller must append before awaiting anything else.
     ///
-    /// Returns without capacity if no producer was admitted for `stall_timeout`, the disk is full or the log stops; the append then reports the cause. No producer times out while the log makes progress.
+    /// Returns without capacity if no producer was admitted for `stall_timeout`, the disk is full
+    /// or the log stops; the append then reports the cause. No producer times out while the log
+    /// makes progress.
     pub async fn wait_turn(&self, stall_timeout: Duration) {
         let (log_dir, queue) = (&self.log_dir, &self.log_dir.producers);
         let began = log_dir.rt.mono();

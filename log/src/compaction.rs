@@ -1,24 +1,30 @@
-//! Schedules key compaction and seals segments for it. The algorithm is in [`crate::segment::compact`].
+//! Schedules key compaction and seals segments for it. The algorithm is in
+//! [`crate::segment::compact`].
 //!
-//! Only sealed segments are compacted, and segments normally seal by size. A low-traffic log is flushed and sealed when its oldest uncompacted record reaches `segment.ms` or `max.compaction.lag.ms` and compaction is worthwhile. Compaction merges small segments, so they do not accumulate. Consumers then read the compacted range from segments even if it is still in memory; Raft reads it from memory.
+//! Only sealed segments are compacted, and segments normally seal by size. A low-traffic log is
+//! flushed and sealed when its oldest uncompacted record reaches `segment.ms` or
+//! `max.compaction.lag.ms` and compaction is worthwhile. Compaction merges small segments, so they
+//! do not accumulate. Consumers then read the compacted range from segments even if it is still in
+//! memory; Raft reads it from memory.
 //!
 //! Each replica compacts independently.
 
 use crate::{
     error::{LogError, Result},
-    log_dir::LogDir,
+    flush::{RETRY_AFTER, flush_all},
     journal::format::SegmentMark,
-    retention::{load_active_index, handle_result, retry_after_ms},
+    log_dir::LogDir,
+    retention::{handle_result, load_active_index, retry_after_ms},
     segment::{
         GroupSegments,
         compact::{self, Unsealed},
     },
-    flush::{RETRY_AFTER, flush_all},
 };
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
 
-/// Compacts groups as they become due, until the log stops. Runs as a separate task because one group may take minutes and must not delay retention.
+/// Compacts groups as they become due, until the log stops. Runs as a separate task because one
+/// group may take minutes and must not delay retention.
 pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
     while !log_dir.stopping() {
         log_dir.sleep_or_close(to_next(&log_dir.rt, log_dir.config().maintain_every)).await;
@@ -43,7 +49,13 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 
 /// Compacts a group if worthwhile. Returns the time of the next check, in Unix milliseconds.
 async fn maybe_compact<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, now_ms: i64) -> Result<i64> {
-    let Some(config) = log_dir.groups.borrow().get(group).map(|g| g.config.clone()).filter(|config| config.compact) else {
+    let Some(config) = log_dir
+        .groups
+        .borrow()
+        .get(group)
+        .map(|g| g.config.clone())
+        .filter(|config| config.compact)
+    else {
         return Ok(i64::MAX);
     };
     if let Some(segments) = log_dir.store.get(group)? {
@@ -51,7 +63,9 @@ async fn maybe_compact<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, now_ms: i
     }
     let (sealed, unsealed) = compaction_inputs(log_dir, group)?;
     let is_sealed = match unsealed {
-        Some(unsealed) if compact::should_seal(&sealed, unsealed, &config, now_ms) => seal(log_dir, group).await?,
+        Some(unsealed) if compact::should_seal(&sealed, unsealed, &config, now_ms) => {
+            seal(log_dir, group).await?
+        }
         _ => false,
     };
     compact(log_dir, group, is_sealed, now_ms).await?;
@@ -60,35 +74,62 @@ async fn maybe_compact<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, now_ms: i
 }
 
 /// Returns the sealed segments of a group and a summary of its committed, unsealed records.
-fn compaction_inputs<R: Rt>(log_dir: &LogDir<R>, group: GroupId) -> Result<(Vec<crate::segment::group::Sealed>, Option<Unsealed>)> {
+fn compaction_inputs<R: Rt>(
+    log_dir: &LogDir<R>,
+    group: GroupId,
+) -> Result<(Vec<crate::segment::group::Sealed>, Option<Unsealed>)> {
     let segments = log_dir.store.get(group)?;
     let groups = log_dir.groups.borrow();
     let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-    let in_memory = g.tail.from(g.flushed.next_offset).next().filter(|first| first.next_offset <= g.high_watermark());
-    let in_memory = in_memory.map(|first| Unsealed { bytes: g.tail.unflushed_bytes() as u64, since_ms: first.arrived_ms });
+    let in_memory = g
+        .tail
+        .from(g.flushed.next_offset)
+        .next()
+        .filter(|first| first.next_offset <= g.high_watermark());
+    let in_memory = in_memory.map(|first| Unsealed {
+        bytes: g.tail.unflushed_bytes() as u64,
+        since_ms: first.arrived_ms,
+    });
     let growing = segments.as_ref().and_then(|s| s.unsealed());
     let unsealed = match (growing, in_memory) {
-        (Some(a), Some(b)) => Some(Unsealed { bytes: a.bytes + b.bytes, since_ms: a.since_ms.min(b.since_ms) }),
+        (Some(a), Some(b)) => {
+            Some(Unsealed { bytes: a.bytes + b.bytes, since_ms: a.since_ms.min(b.since_ms) })
+        }
         (a, b) => a.or(b),
     };
     Ok((segments.map_or_else(Vec::new, |s| s.sealed()), unsealed))
 }
 
-/// Flushes a group's committed entries and seals its active segment. Returns whether a segment was sealed.
+/// Flushes a group's committed entries and seals its active segment. Returns whether a segment was
+/// sealed.
 async fn seal<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId) -> Result<bool> {
     let claim = log_dir.store.wait_for_claim(group).await;
-    let Some(upto) = log_dir.groups.borrow().get(group).map(|g| g.durable_index()) else { return Ok(false) };
+    let Some(upto) = log_dir.groups.borrow().get(group).map(|g| g.durable_index()) else {
+        return Ok(false);
+    };
     flush_all(log_dir, &claim, group, upto).await?;
     let Some(segments) = log_dir.store.get(group)? else { return Ok(false) };
-    let Some(before) = log_dir.groups.borrow().get(group).map(|g| g.flushed).filter(|settled| settled.segment.is_some()) else {
+    let Some(before) = log_dir
+        .groups
+        .borrow()
+        .get(group)
+        .map(|g| g.flushed)
+        .filter(|settled| settled.segment.is_some())
+    else {
         return Ok(false);
     };
     let Some(mark) = segments.roll(log_dir.rt.wall_ms()).await? else { return Ok(false) };
-    let segment = SegmentMark { base_offset: mark.name.base_offset, generation: mark.name.generation, position: mark.position };
+    let segment = SegmentMark {
+        base_offset: mark.name.base_offset,
+        generation: mark.name.generation,
+        position: mark.position,
+    };
     // The segments are now ahead of the journal: hold the claim until the roll is recorded.
     let noted = loop {
         match log_dir.record_roll(group, before, segment) {
-            Err(LogError::Full { .. } | LogError::DiskFull { .. }) => log_dir.sleep_or_close(RETRY_AFTER).await,
+            Err(LogError::Full { .. } | LogError::DiskFull { .. }) => {
+                log_dir.sleep_or_close(RETRY_AFTER).await
+            }
             noted => break noted?,
         }
     };
@@ -102,10 +143,23 @@ async fn seal<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId) -> Result<bool> {
     Ok(noted.is_some())
 }
 
-/// Compacts a group's sealed segments if worthwhile, or all eligible ones if `force` is set. Flushing and trimming continue concurrently.
-async fn compact<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, force: bool, now_ms: i64) -> Result<()> {
-    let found = log_dir.groups.borrow().get(group).filter(|g| g.config.compact).and_then(|g| Some((g.synced_active_base?, g.config.clone())));
-    let (Some((noted, config)), Some(segments)) = (found, log_dir.store.get(group)?) else { return Ok(()) };
+/// Compacts a group's sealed segments if worthwhile, or all eligible ones if `force` is set.
+/// Flushing and trimming continue concurrently.
+async fn compact<R: Rt>(
+    log_dir: &Rc<LogDir<R>>,
+    group: GroupId,
+    force: bool,
+    now_ms: i64,
+) -> Result<()> {
+    let found = log_dir
+        .groups
+        .borrow()
+        .get(group)
+        .filter(|g| g.config.compact)
+        .and_then(|g| Some((g.synced_active_base?, g.config.clone())));
+    let (Some((noted, config)), Some(segments)) = (found, log_dir.store.get(group)?) else {
+        return Ok(());
+    };
     let Some(claim) = log_dir.store.claim_compaction(group) else { return Ok(()) };
     let pick = if force { compact::eligible } else { compact::pick };
     let sealed = segments.sealed();
@@ -129,7 +183,12 @@ async fn compact<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, force: bool, no
 
 /// Directs reads of the compacted range to the segments.
 fn read_from_segments<R: Rt>(log_dir: &LogDir<R>, group: GroupId, segments: &GroupSegments<R>) {
-    let compacted = segments.sealed().iter().rev().find(|s| compact::is_clean(s)).map_or(Offset(0), |last| last.next_offset);
+    let compacted = segments
+        .sealed()
+        .iter()
+        .rev()
+        .find(|s| compact::is_clean(s))
+        .map_or(Offset(0), |last| last.next_offset);
     if let Some(g) = log_dir.groups.borrow_mut().get_mut(group) {
         g.compacted = g.compacted.max(compacted);
     }

@@ -11,29 +11,36 @@ pub struct LogConfig {
     pub cluster_id: u64,
     /// Owning node; a log directory of another node is rejected.
     pub node_id: u64,
-    /// Number of the log directory (`core-NN`). It does not change when another core opens the directory.
+    /// Number of the log directory (`core-NN`). It does not change when another core opens the
+    /// directory.
     pub log_dir: u16,
-    /// Length of a journal file, in bytes; whole blocks. Files of another length are used up and then deleted.
+    /// Length of a journal file, in bytes; whole blocks. Files of another length are used up and
+    /// then deleted.
     pub journal_file_bytes: u64,
-    /// Maximum number of journal files, live and preallocated. One extra is created if no file can be freed otherwise.
+    /// Maximum number of journal files, live and preallocated. One extra is created if no file can
+    /// be freed otherwise.
     pub journal_files_max: usize,
     /// Maximum bytes of entries in one journal commit; a larger entry gets its own commit.
     ///
-    /// Must fit several batches of the producers' default maximum size. Otherwise each batch, and each control frame between them, costs a separate sync.
+    /// Must fit several batches of the producers' default maximum size. Otherwise each batch, and
+    /// each control frame between them, costs a separate sync.
     pub commit_bytes_max: usize,
     /// Maximum appended bytes awaiting sync; above it the log has no capacity.
     pub unsynced_bytes_max: usize,
     /// Memory limit of the tail, in bytes: unflushed entries plus cached flushed ones.
     pub tail_bytes_max: usize,
-    /// Unflushed bytes at which a group is flushed. The effective threshold varies down to half, to stagger groups that grow at the same rate.
+    /// Unflushed bytes at which a group is flushed. The effective threshold varies down to half, to
+    /// stagger groups that grow at the same rate.
     pub flush_threshold_bytes: usize,
     /// Maximum bytes of a group in one flush run.
     pub flush_run_bytes_max: usize,
-    /// zstd level of segment blocks; 0 disables compression. Compression is also skipped under tail memory pressure or CPU contention.
+    /// zstd level of segment blocks; 0 disables compression. Compression is also skipped under tail
+    /// memory pressure or CPU contention.
     pub compression_level: i32,
     /// Free bytes of the file system below which appends are refused.
     pub disk_reserve_bytes: u64,
-    /// Step by which a deleted file is truncated, in bytes; a positive multiple of the block size. See [`crate::trash`].
+    /// Step by which a deleted file is truncated, in bytes; a positive multiple of the block size.
+    /// See [`crate::trash`].
     pub trash_step_bytes: u64,
     /// Idle time after which an empty commit is written to mark the last commit as synced.
     pub mark_after: Duration,
@@ -67,14 +74,15 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// The largest entry payload, in bytes, that a journal of this configuration takes: a quarter of a file, and at most
-    /// [`BATCH_BYTES_LIMIT`].
+    /// The largest entry payload, in bytes, that a journal of this configuration takes: a quarter
+    /// of a file, and at most [`BATCH_BYTES_LIMIT`].
     #[must_use]
     pub fn entry_bytes_max(&self) -> usize {
         (self.journal_file_bytes as usize / 4).min(BATCH_BYTES_LIMIT)
     }
 
-    /// Returns the journal bytes reserved for flush control frames, so that a full journal can always be drained.
+    /// Returns the journal bytes reserved for flush control frames, so that a full journal can
+    /// always be drained.
     #[must_use]
     pub(crate) fn control_reserve_bytes(&self) -> u64 {
         block_up((self.journal_file_bytes / 8).max(4 * BLOCK_BYTES as u64))
@@ -85,22 +93,45 @@ impl LogConfig {
         let refuse = |what: String| Err(LogError::Config { what });
         let block = BLOCK_BYTES as u64;
         if !self.journal_file_bytes.is_multiple_of(block) || self.journal_file_bytes < 16 * block {
-            return refuse(format!("journal_file_bytes {} must be whole blocks, at least {}", self.journal_file_bytes, 16 * block));
+            return refuse(format!(
+                "journal_file_bytes {} must be whole blocks, at least {}",
+                self.journal_file_bytes,
+                16 * block
+            ));
         }
         if self.journal_files_max < 3 {
-            return refuse(format!("journal_files_max {} must be at least 3", self.journal_files_max));
+            return refuse(format!(
+                "journal_files_max {} must be at least 3",
+                self.journal_files_max
+            ));
         }
-        if self.commit_bytes_max < BLOCK_BYTES || self.commit_bytes_max as u64 > self.journal_file_bytes / 4 {
-            return refuse(format!("commit_bytes_max {} must be between one block and a quarter of a journal file", self.commit_bytes_max));
+        if self.commit_bytes_max < BLOCK_BYTES
+            || self.commit_bytes_max as u64 > self.journal_file_bytes / 4
+        {
+            return refuse(format!(
+                "commit_bytes_max {} must be between one block and a quarter of a journal file",
+                self.commit_bytes_max
+            ));
         }
-        if self.unsynced_bytes_max < self.commit_bytes_max || self.tail_bytes_max < self.unsynced_bytes_max {
-            return refuse("commit_bytes_max <= unsynced_bytes_max <= tail_bytes_max must hold".into());
+        if self.unsynced_bytes_max < self.commit_bytes_max
+            || self.tail_bytes_max < self.unsynced_bytes_max
+        {
+            return refuse(
+                "commit_bytes_max <= unsynced_bytes_max <= tail_bytes_max must hold".into(),
+            );
         }
         if self.flush_threshold_bytes > self.tail_bytes_max / 2 || self.flush_run_bytes_max == 0 {
-            return refuse("flush_threshold_bytes must be at most half of tail_bytes_max, and flush_run_bytes_max not zero".into());
+            return refuse(
+                "flush_threshold_bytes must be at most half of tail_bytes_max, and \
+                 flush_run_bytes_max not zero"
+                    .into(),
+            );
         }
         if !self.trash_step_bytes.is_multiple_of(block) || self.trash_step_bytes == 0 {
-            return refuse(format!("trash_step_bytes {} must be whole blocks, at least one", self.trash_step_bytes));
+            return refuse(format!(
+                "trash_step_bytes {} must be whole blocks, at least one",
+                self.trash_step_bytes
+            ));
         }
         Ok(())
     }

@@ -1,6 +1,9 @@
 //! Tracks confirmed and suspected segment corruption.
 //!
-//! Corruption in an unreplicated group stops its log directory, because no other copy exists. Corruption in a replica does not. Once it is confirmed, the replica's segments are no longer read, flushed to or compacted, and the journal keeps the unflushed entries. A higher layer eventually drops the group and rebuilds it from the other replicas.
+//! Corruption in an unreplicated group stops its log directory, because no other copy exists.
+//! Corruption in a replica does not. Once it is confirmed, the replica's segments are no longer
+//! read, flushed to or compacted, and the journal keeps the unflushed entries. A higher layer
+//! eventually drops the group and rebuilds it from the other replicas.
 
 use crate::{
     error::{LogError, Result},
@@ -61,13 +64,15 @@ impl DamageTracker {
     }
 }
 
-/// Whether the error means that segment data is permanently unreadable. Not valid for segments that may have been changed or deleted concurrently.
+/// Whether the error means that segment data is permanently unreadable. Not valid for segments that
+/// may have been changed or deleted concurrently.
 pub(crate) fn is_permanent(error: &LogError) -> bool {
     error.is_damage() || matches!(error, LogError::Io(error) if error.is_not_found())
 }
 
 impl<R: Rt> Log<R> {
-    /// Returns the known damage to a group's segments. Segments of a damaged group are no longer read.
+    /// Returns the known damage to a group's segments. Segments of a damaged group are no longer
+    /// read.
     #[must_use]
     pub fn damaged(&self, group: GroupId) -> Option<String> {
         self.log_dir.store.damage.of(group)
@@ -81,7 +86,8 @@ impl<R: Rt> Log<R> {
         news.into_iter().filter_map(|group| Some((group, damage.of(group)?))).collect()
     }
 
-    /// Returns the replicas with suspected corruption since the last call. Confirm with [`Log::verify`].
+    /// Returns the replicas with suspected corruption since the last call. Confirm with
+    /// [`Log::verify`].
     #[must_use]
     pub fn take_suspects(&self) -> Vec<GroupId> {
         std::mem::take(&mut *self.log_dir.store.damage.suspects.borrow_mut()).into_iter().collect()
@@ -94,7 +100,8 @@ impl<R: Rt> Log<R> {
         }
     }
 
-    /// Passes a read result through, marking a replica as suspect if the error indicates corruption.
+    /// Passes a read result through, marking a replica as suspect if the error indicates
+    /// corruption.
     pub(crate) fn record_read_error<T>(&self, group: GroupId, read: Result<T>) -> Result<T> {
         read.map_err(|error| {
             if !error.is_damage() || !self.is_replica(group) {

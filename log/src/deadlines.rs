@@ -1,6 +1,7 @@
 //! Per-group deadlines ordered by time, so that idle groups cost nothing. No I/O.
 //!
-//! Each group also stores its deadline (see [`crate::group::Group`]), so an append can detect an earlier one without a lookup.
+//! Each group also stores its deadline (see [`crate::group::Group`]), so an append can detect an
+//! earlier one without a lookup.
 
 use millpond_runtime::GroupId;
 use std::collections::BTreeSet;

@@ -7,7 +7,8 @@ use millpond_runtime::{Index, Offset, Term};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// One record batch (RecordBatch v2), stamped with its base offset. Occupies the offsets its header declares.
+    /// One record batch (RecordBatch v2), stamped with its base offset. Occupies the offsets its
+    /// header declares.
     Batch = 1,
     /// A Raft election or configuration entry. Has no records and occupies no offsets.
     Raft = 2,
@@ -22,7 +23,8 @@ pub struct Entry {
     pub term: Term,
     /// Payload type.
     pub kind: EntryKind,
-    /// Offset of its first record; for an entry without records, the offset that the next record will have.
+    /// Offset of its first record; for an entry without records, the offset that the next record
+    /// will have.
     pub base_offset: Offset,
     /// The bytes.
     pub payload: Bytes,

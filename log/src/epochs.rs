@@ -1,6 +1,8 @@
-//! Leader epoch lookups, which consumers use to detect truncation (KIP-320). A Raft term is a leader epoch.
+//! Leader epoch lookups, which consumers use to detect truncation (KIP-320). A Raft term is a
+//! leader epoch.
 //!
-//! The first index of each term is in memory ([`crate::replica::Terms`]), as are the offsets of the newest entries. Older offsets come from one segment's index, since a block holds only one term.
+//! The first index of each term is in memory ([`crate::replica::Terms`]), as are the offsets of the
+//! newest entries. Older offsets come from one segment's index, since a block holds only one term.
 
 use crate::{
     error::{LogError, Result},
@@ -28,9 +30,11 @@ enum TermEnd {
 impl<R: Rt> Log<R> {
     /// Returns the largest term up to `term` that has entries, and its end offset.
     ///
-    /// The last term ends at the high watermark. If all retained entries have later terms, returns `term` and their first offset. If all have earlier terms, returns `None`.
+    /// The last term ends at the high watermark. If all retained entries have later terms, returns
+    /// `term` and their first offset. If all have earlier terms, returns `None`.
     ///
-    /// In a compacted range the end offset may be too high but never too low: a consumer that has read up to it has not diverged.
+    /// In a compacted range the end offset may be too high but never too low: a consumer that has
+    /// read up to it has not diverged.
     pub async fn term_end(&self, group: GroupId, term: Term) -> Result<Option<(Term, Offset)>> {
         let mut tries = SEGMENT_TRIES;
         loop {
@@ -40,7 +44,9 @@ impl<R: Rt> Log<R> {
                 TermEnd::Before(of, index) => (of, index),
             };
             let found = match self.log_dir.store.get(group)? {
-                Some(segments) => self.record_read_error(group, segments.offset_after_term(index, term).await),
+                Some(segments) => {
+                    self.record_read_error(group, segments.offset_after_term(index, term).await)
+                }
                 None => Ok(None),
             };
             match found {
@@ -50,7 +56,9 @@ impl<R: Rt> Log<R> {
                 Ok(found) => {
                     let state = self.state(group).ok_or(LogError::UnknownGroup { group })?;
                     // A trimmed term ends at the log start offset.
-                    let end = found.map_or(state.high_watermark, |end| end.max(state.start_offset).min(state.high_watermark));
+                    let end = found.map_or(state.high_watermark, |end| {
+                        end.max(state.start_offset).min(state.high_watermark)
+                    });
                     return Ok(Some((of, end)));
                 }
             }
@@ -81,7 +89,8 @@ impl<R: Rt> Log<R> {
         })
     }
 
-    /// Returns the term of the first retained record at or after `offset`; `None` at the high watermark.
+    /// Returns the term of the first retained record at or after `offset`; `None` at the high
+    /// watermark.
     pub async fn term_at(&self, group: GroupId, offset: Offset) -> Result<Option<Term>> {
         let mut tries = SEGMENT_TRIES;
         loop {

@@ -55,7 +55,9 @@ pub enum LogError {
         found: i16,
     },
     /// A duplicate batch too old for its offset to be known. The original was appended.
-    #[error("producer {producer_id} repeats sequence {found}, which is older than the remembered window")]
+    #[error(
+        "producer {producer_id} repeats sequence {found}, which is older than the remembered window"
+    )]
     DuplicateForgotten {
         /// The producer.
         producer_id: i64,
@@ -136,7 +138,8 @@ pub enum LogError {
         /// Which settings contradict each other.
         what: String,
     },
-    /// The journal was closed, or a write or sync failed. The latest appends may or may not be durable.
+    /// The journal was closed, or a write or sync failed. The latest appends may or may not be
+    /// durable.
     #[error("the journal has stopped: {why}")]
     Stopped {
         /// The cause.
@@ -152,31 +155,51 @@ impl LogError {
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self {
-            Self::UnknownGroup { .. } => "refresh the metadata: the partition was deleted or lives elsewhere",
-            Self::GroupExists { .. } => "use a new group id",
-            Self::OffsetOutOfRange { .. } => "seek to an offset inside the range, or to the earliest or latest",
-            Self::OutOfOrderSequence { .. } => {
-                "the producer lost a batch or sends out of order: resend from the expected sequence, or start a new producer"
+            Self::UnknownGroup { .. } => {
+                "refresh the metadata: the partition was deleted or lives elsewhere"
             }
-            Self::ProducerFenced { .. } => "another instance of this producer took over: stop this one",
-            Self::DuplicateForgotten { .. } => "the batch was written earlier: do not send it again",
+            Self::GroupExists { .. } => "use a new group id",
+            Self::OffsetOutOfRange { .. } => {
+                "seek to an offset inside the range, or to the earliest or latest"
+            }
+            Self::OutOfOrderSequence { .. } => {
+                "the producer lost a batch or sends out of order: resend from the expected \
+                 sequence, or start a new producer"
+            }
+            Self::ProducerFenced { .. } => {
+                "another instance of this producer took over: stop this one"
+            }
+            Self::DuplicateForgotten { .. } => {
+                "the batch was written earlier: do not send it again"
+            }
             Self::BadBatch { .. } => "fix the request: this batch will be refused again",
             Self::DiskFull { .. } => {
-                "enlarge the file system of the data directory, or remove other files from it; writes resume by themselves"
+                "enlarge the file system of the data directory, or remove other files from it; \
+                 writes resume by themselves"
             }
             Self::Dropping { .. } => "retry after a short wait",
-            Self::Full { .. } => "retry after a short wait; if it persists, the disk is slower than the producers",
+            Self::Full { .. } => {
+                "retry after a short wait; if it persists, the disk is slower than the producers"
+            }
             Self::Replica { .. } => "report this as a bug, with the log of the node",
             Self::Corrupt { .. } => {
-                "do not delete anything: run `millpond inspect` on the file, and restore it from a copy if there is one"
+                "do not delete anything: run `millpond inspect` on the file, and restore it \
+                 from a copy if there is one"
             }
             Self::Damaged { .. } => {
-                "retry: another replica takes over and this one is rebuilt; `millpond cluster health` lists partitions awaiting a rebuild"
+                "retry: another replica takes over and this one is rebuilt; `millpond cluster \
+                 health` lists partitions awaiting a rebuild"
             }
-            Self::Foreign { .. } => "check that the data directory belongs to this node and this version of millpond",
+            Self::Foreign { .. } => {
+                "check that the data directory belongs to this node and this version of millpond"
+            }
             Self::Config { .. } => "fix the settings that the message names",
-            Self::Stopped { .. } => "the node restarts from what is on disk; check the disk's health first",
-            Self::Io(error) if error.is_disk_full() => "enlarge the file system of the data directory, or remove other files from it",
+            Self::Stopped { .. } => {
+                "the node restarts from what is on disk; check the disk's health first"
+            }
+            Self::Io(error) if error.is_disk_full() => {
+                "enlarge the file system of the data directory, or remove other files from it"
+            }
             Self::Io(_) => "check the disk and the permissions of the data directory",
         }
     }
@@ -184,7 +207,13 @@ impl LogError {
     /// Whether the same request may succeed on a retry.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::DiskFull { .. } | Self::Full { .. } | Self::Dropping { .. } | Self::Stopped { .. })
+        matches!(
+            self,
+            Self::DiskFull { .. }
+                | Self::Full { .. }
+                | Self::Dropping { .. }
+                | Self::Stopped { .. }
+        )
     }
 
     /// Whether previously synced data is unreadable or corrupt.

@@ -13,12 +13,12 @@ use crate::{
     damage,
     entry::Entry,
     error::{LogError, Result},
-    log_dir::{LogDir, Pressure},
-    journal::format::{SegmentMark, Flushed},
-    log::SEGMENT_TRIES,
-    segment::{first_at, group::Times, may_reach},
-    store::{PendingDeletion, Claim},
     join_all::join_all,
+    journal::format::{Flushed, SegmentMark},
+    log::SEGMENT_TRIES,
+    log_dir::{LogDir, Pressure},
+    segment::{first_at, group::Times, may_reach},
+    store::{Claim, PendingDeletion},
 };
 use millpond_runtime::{GroupId, Index, Offset, Rt};
 use std::{cell::RefCell, rc::Rc, time::Duration};
@@ -42,7 +42,10 @@ pub(crate) struct Pick {
 
 /// Selects the groups for a flush round. Without pressure, these are the `ready` groups.
 ///
-/// Under journal file pressure, the groups that pin the oldest files come first, however small; busy groups would otherwise starve them. Under memory pressure, the largest groups come first, since a flush costs one or two syncs whatever its size. Under both, each kind gets half of those slots.
+/// Under journal file pressure, the groups that pin the oldest files come first, however small;
+/// busy groups would otherwise starve them. Under memory pressure, the largest groups come first,
+/// since a flush costs one or two syncs whatever its size. Under both, each kind gets half of those
+/// slots.
 pub(crate) fn pick(
     ready: impl Iterator<Item = GroupId>,
     by_oldest_file: impl Iterator<Item = (u64, GroupId)>,
@@ -103,12 +106,21 @@ async fn round<R: Rt>(log_dir: &Rc<LogDir<R>>) -> Result<bool> {
     let pick = {
         let pressure = log_dir.pressure();
         let mut groups = log_dir.groups.borrow_mut();
-        let ready: Vec<GroupId> = std::iter::from_fn(|| groups.next_ready()).take(ready_max(pressure)).collect();
+        let ready: Vec<GroupId> =
+            std::iter::from_fn(|| groups.next_ready()).take(ready_max(pressure)).collect();
         // Damaged groups cannot be flushed and must not use up slots.
         let is_intact = |group: &GroupId| log_dir.store.damage.of(*group).is_none();
-        let level = if log_dir.rt.is_cpu_contended() { 0 } else { log_dir.config().compression_level };
+        let level =
+            if log_dir.rt.is_cpu_contended() { 0 } else { log_dir.config().compression_level };
         let by_oldest_file = groups.by_oldest_file().filter(|(_, group)| is_intact(group));
-        let largest = |n| groups.largest(n + log_dir.store.damage.len()).into_iter().filter(is_intact).take(n).collect();
+        let largest = |n| {
+            groups
+                .largest(n + log_dir.store.damage.len())
+                .into_iter()
+                .filter(is_intact)
+                .take(n)
+                .collect()
+        };
         pick(ready.into_iter().filter(is_intact), by_oldest_file, largest, pressure, level)
     };
     let groups = RefCell::new(pick.groups.into_iter());
@@ -118,13 +130,15 @@ async fn round<R: Rt>(log_dir: &Rc<LogDir<R>>) -> Result<bool> {
             let next = groups.borrow_mut().next();
             let Some(group) = next else { return Ok::<_, LogError>(worked) };
             worked |= match flush_group(log_dir, group, pick.level).await {
-                // Halt before another flush is journaled: a failed sync may have lost data that a later sync would report as durable.
+                // Halt before another flush is journaled: a failed sync may have lost data that a
+                // later sync would report as durable.
                 Err(error) if !is_transient(&error) => fail(log_dir, &error),
                 flushed => flushed?,
             };
         }
     };
-    // Never cancel a flush when another fails: an abandoned write could land after a later write to the same position.
+    // Never cancel a flush when another fails: an abandoned write could land after a later write to
+    // the same position.
     for one in join_all((0..concurrency(log_dir.config())).map(|_| one_by_one()).collect()).await {
         worked |= one?;
     }
@@ -141,7 +155,9 @@ async fn run_deletions<R: Rt>(log_dir: &Rc<LogDir<R>>) -> Result<bool> {
     let mut worked = false;
     loop {
         let synced = log_dir.journal.state.borrow().synced_lsn;
-        let Some((deletion, _claim)) = log_dir.store.take_deletion(synced) else { return Ok(worked) };
+        let Some((deletion, _claim)) = log_dir.store.take_deletion(synced) else {
+            return Ok(worked);
+        };
         worked = true;
         let group = deletion.group();
         match deletion {
@@ -156,14 +172,21 @@ async fn run_deletions<R: Rt>(log_dir: &Rc<LogDir<R>>) -> Result<bool> {
     }
 }
 
-/// Runs one flush of a group. Returns false if there was nothing to do or another task holds the claim.
+/// Runs one flush of a group. Returns false if there was nothing to do or another task holds the
+/// claim.
 async fn flush_group<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, level: i32) -> Result<bool> {
     let Some(claim) = log_dir.store.claim(group) else { return Ok(false) };
-    Ok(flush_upto(log_dir, &claim, group, Index(u64::MAX), level).await? || log_dir.rewrite_uncommitted(group)?)
+    Ok(flush_upto(log_dir, &claim, group, Index(u64::MAX), level).await?
+        || log_dir.rewrite_uncommitted(group)?)
 }
 
 /// Flushes all committed and synced entries of a claimed group up to `upto`.
-pub(crate) async fn flush_all<R: Rt>(log_dir: &Rc<LogDir<R>>, claim: &Claim<R>, group: GroupId, upto: Index) -> Result<()> {
+pub(crate) async fn flush_all<R: Rt>(
+    log_dir: &Rc<LogDir<R>>,
+    claim: &Claim<R>,
+    group: GroupId,
+    upto: Index,
+) -> Result<()> {
     loop {
         match flush_upto(log_dir, claim, group, upto, log_dir.config().compression_level).await {
             Ok(true) => {}
@@ -174,13 +197,25 @@ pub(crate) async fn flush_all<R: Rt>(log_dir: &Rc<LogDir<R>>, claim: &Claim<R>, 
     }
 }
 
-/// Runs one bounded flush of a claimed group, up to `upto`. Returns false if there was nothing to flush.
-async fn flush_upto<R: Rt>(log_dir: &Rc<LogDir<R>>, _: &Claim<R>, group: GroupId, upto: Index, level: i32) -> Result<bool> {
+/// Runs one bounded flush of a claimed group, up to `upto`. Returns false if there was nothing to
+/// flush.
+async fn flush_upto<R: Rt>(
+    log_dir: &Rc<LogDir<R>>,
+    _: &Claim<R>,
+    group: GroupId,
+    upto: Index,
+    level: i32,
+) -> Result<bool> {
     // A closing log rejects control frames, so its segments may already be ahead of the journal.
     if log_dir.stopping() {
         return Err(LogError::Stopped { why: "closing".into() });
     }
-    let installs = log_dir.groups.borrow().get(group).and_then(|g| g.replica.as_ref()).map_or(0, |replica| replica.installs);
+    let installs = log_dir
+        .groups
+        .borrow()
+        .get(group)
+        .and_then(|g| g.replica.as_ref())
+        .map_or(0, |replica| replica.installs);
     let segments = log_dir.store.get_or_new(group, installs);
     if log_dir.store.damage.of(group).is_some() {
         return Ok(false);
@@ -208,7 +243,11 @@ async fn flush_upto<R: Rt>(log_dir: &Rc<LogDir<R>>, _: &Claim<R>, group: GroupId
     }
     let mark = segments.append_at(batch, next_offset, &config, level, times).await?;
     let name = mark.name;
-    let segment = Some(SegmentMark { base_offset: name.base_offset, generation: name.generation, position: mark.position });
+    let segment = Some(SegmentMark {
+        base_offset: name.base_offset,
+        generation: name.generation,
+        position: mark.position,
+    });
     let flushed = Flushed { index, term, next_offset, segment };
     // The segment is now ahead of the journal: hold the claim until the flush is recorded.
     loop {
@@ -219,14 +258,21 @@ async fn flush_upto<R: Rt>(log_dir: &Rc<LogDir<R>>, _: &Claim<R>, group: GroupId
                 state.stats.bytes_flushed += bytes as u64;
                 return Ok(true);
             }
-            Err(LogError::Full { .. } | LogError::DiskFull { .. }) => log_dir.sleep_or_close(RETRY_AFTER).await,
+            Err(LogError::Full { .. } | LogError::DiskFull { .. }) => {
+                log_dir.sleep_or_close(RETRY_AFTER).await
+            }
             Err(error) => return Err(error),
         }
     }
 }
 
-/// Deletes the active segment if a trim has passed the flush position, so that this flush starts a new one. Waits for the trim to be synced first.
-async fn remove_trimmed_active<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, segments: &crate::segment::GroupSegments<R>) -> Result<()> {
+/// Deletes the active segment if a trim has passed the flush position, so that this flush starts a
+/// new one. Waits for the trim to be synced first.
+async fn remove_trimmed_active<R: Rt>(
+    log_dir: &Rc<LogDir<R>>,
+    group: GroupId,
+    segments: &crate::segment::GroupSegments<R>,
+) -> Result<()> {
     let (start, lsn) = {
         let groups = log_dir.groups.borrow();
         match groups.get(group) {
@@ -242,7 +288,11 @@ async fn remove_trimmed_active<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, s
 
 impl<R: Rt> LogDir<R> {
     /// See [`crate::Log::offset_for_time`].
-    pub(crate) async fn offset_for_time(&self, group: GroupId, ms: i64) -> Result<Option<(Offset, i64)>> {
+    pub(crate) async fn offset_for_time(
+        &self,
+        group: GroupId,
+        ms: i64,
+    ) -> Result<Option<(Offset, i64)>> {
         let mut tries = SEGMENT_TRIES;
         loop {
             match self.find_time(group, ms).await {
@@ -264,8 +314,16 @@ impl<R: Rt> LogDir<R> {
         let mut searched = start;
         loop {
             // Search the compacted range in segments, even if it is still in memory.
-            let first = self.groups.borrow().get(group).and_then(|g| Some(g.tail.first_offset()?.max(g.compacted)));
-            let Some(segments) = self.store.get(group)?.filter(|_| first.is_none_or(|first| first > searched)) else { break };
+            let first = self
+                .groups
+                .borrow()
+                .get(group)
+                .and_then(|g| Some(g.tail.first_offset()?.max(g.compacted)));
+            let Some(segments) =
+                self.store.get(group)?.filter(|_| first.is_none_or(|first| first > searched))
+            else {
+                break;
+            };
             let Some(end) = segments.next_offset().filter(|end| *end > searched) else { break };
             let found = segments.find_time(ms, searched).await;
             let groups = self.groups.borrow();
@@ -275,7 +333,8 @@ impl<R: Rt> LogDir<R> {
             {
                 return Ok(Some(found));
             }
-            // Entries may have been flushed and evicted during the search, so check the segments again.
+            // Entries may have been flushed and evicted during the search, so check the segments
+            // again.
             searched = end;
         }
         let groups = self.groups.borrow();

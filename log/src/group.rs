@@ -1,4 +1,5 @@
-//! In-memory state of one group. No I/O: both `Log` and recovery apply appends, control frames and syncs here, so they reach the same state.
+//! In-memory state of one group. No I/O: both `Log` and recovery apply appends, control frames and
+//! syncs here, so they reach the same state.
 //!
 //! ```text
 //!   offsets   start_offset ......... flushed.next_offset ......... synced_offset ......... end_offset
@@ -9,7 +10,7 @@ use crate::{
     config::GroupConfig,
     deadlines::NEVER,
     entry::{Entry, EntryKind},
-    journal::format::{FormatError, Flushed},
+    journal::format::{Flushed, FormatError},
     producers::Producers,
     replica::{HardState, Replica, Truncation},
     tail::{MemoryDelta, Tail, TailEntry},
@@ -30,7 +31,8 @@ pub struct Group {
     pub config: GroupConfig,
     /// First offset that is retained.
     pub start_offset: Offset,
-    /// Log start offset before the last retention trim, and the time (Unix milliseconds) until which reads of the trimmed range continue at the new start. See [`Group::readable_from`].
+    /// Log start offset before the last retention trim, and the time (Unix milliseconds) until
+    /// which reads of the trimmed range continue at the new start. See [`Group::readable_from`].
     pub former_start: Option<(Offset, i64)>,
     /// The last appended entry.
     pub last_index: Index,
@@ -44,7 +46,8 @@ pub struct Group {
     pub synced_offset: Offset,
     /// Flush position recorded in the journal, including frames not yet synced.
     pub flushed: Flushed,
-    /// Base offset of the active segment according to the newest synced control frame. Compaction skips it and all newer segments.
+    /// Base offset of the active segment according to the newest synced control frame. Compaction
+    /// skips it and all newer segments.
     pub synced_active_base: Option<Offset>,
     /// Producers and their sequences, up to `last_index`.
     pub producers: Producers,
@@ -58,7 +61,8 @@ pub struct Group {
     pub retain_at_ms: i64,
     /// Time of the next compaction check, in Unix milliseconds.
     pub compact_at_ms: i64,
-    /// End of the compacted range. It is read from segments, because the tail may still hold removed records.
+    /// End of the compacted range. It is read from segments, because the tail may still hold
+    /// removed records.
     pub compacted: Offset,
     /// Raft state; `None` for an unreplicated group, whose entries are committed once synced.
     pub replica: Option<Box<Replica>>,
@@ -91,8 +95,16 @@ impl Group {
         }
     }
 
-    /// Appends a Raft entry, or a stamped batch with its header whose producer sequence has been checked.
-    pub fn push(&mut self, term: Term, payload: Bytes, header: Option<&Header>, file_seq: u64, now_ms: i64) {
+    /// Appends a Raft entry, or a stamped batch with its header whose producer sequence has been
+    /// checked.
+    pub fn push(
+        &mut self,
+        term: Term,
+        payload: Bytes,
+        header: Option<&Header>,
+        file_seq: u64,
+        now_ms: i64,
+    ) {
         let base_offset = self.end_offset;
         let index = self.last_index.next();
         if let Some(replica) = &mut self.replica {
@@ -116,32 +128,46 @@ impl Group {
         });
     }
 
-    /// Converts an unreplicated group to a replica; its entries become committed in `TERM`. Fails if it is already a replica.
+    /// Converts an unreplicated group to a replica; its entries become committed in `TERM`. Fails
+    /// if it is already a replica.
     pub fn replicate(&mut self, members: Bytes) -> Result<(), FormatError> {
         if self.replica.is_some() {
-            return Err(FormatError::Invalid { what: format!("group {} is already a replica", self.id) });
+            return Err(FormatError::Invalid {
+                what: format!("group {} is already a replica", self.id),
+            });
         }
-        self.replica = Some(Box::new(Replica::from_unreplicated(members, TERM, self.last_index, self.end_offset)));
+        self.replica = Some(Box::new(Replica::from_unreplicated(
+            members,
+            TERM,
+            self.last_index,
+            self.end_offset,
+        )));
         Ok(())
     }
 
     /// The last entry that is both committed and synced.
     #[must_use]
     pub fn durable_index(&self) -> Index {
-        self.replica.as_ref().map_or(self.synced_index, |replica| replica.committed.min(self.synced_index))
+        self.replica
+            .as_ref()
+            .map_or(self.synced_index, |replica| replica.committed.min(self.synced_index))
     }
 
     /// Returns the offset after the last committed and synced record, which bounds reads.
     #[must_use]
     pub fn high_watermark(&self) -> Offset {
-        self.replica.as_ref().map_or(self.synced_offset, |replica| replica.committed_offset.min(self.synced_offset))
+        self.replica
+            .as_ref()
+            .map_or(self.synced_offset, |replica| replica.committed_offset.min(self.synced_offset))
     }
 
     /// Returns the last stable offset: no open transaction has records before it.
     #[must_use]
     pub fn stable_offset(&self) -> Offset {
         let high_watermark = self.high_watermark();
-        self.producers.first_open().map_or(high_watermark, |first| first.max(self.start_offset).min(high_watermark))
+        self.producers
+            .first_open()
+            .map_or(high_watermark, |first| first.max(self.start_offset).min(high_watermark))
     }
 
     /// Returns the truncation count. Sync notifications from an earlier incarnation are stale.
@@ -154,11 +180,19 @@ impl Group {
     pub fn check_hard(&self, hard: &HardState) -> Result<(), String> {
         let Some(replica) = &self.replica else { return Err("is not a replica".into()) };
         let before = replica.hard;
-        if hard.term < before.term || (hard.term == before.term && before.vote != 0 && hard.vote != before.vote) {
-            return Err(format!("voted for {} in term {}, and now for {} in term {}", before.vote, before.term, hard.vote, hard.term));
+        if hard.term < before.term
+            || (hard.term == before.term && before.vote != 0 && hard.vote != before.vote)
+        {
+            return Err(format!(
+                "voted for {} in term {}, and now for {} in term {}",
+                before.vote, before.term, hard.vote, hard.term
+            ));
         }
         if hard.commit < before.commit || hard.commit > self.last_index {
-            return Err(format!("committed up to {}, outside {}..={}", hard.commit, before.commit, self.last_index));
+            return Err(format!(
+                "committed up to {}, outside {}..={}",
+                hard.commit, before.commit, self.last_index
+            ));
         }
         Ok(())
     }
@@ -170,30 +204,55 @@ impl Group {
         }
     }
 
-    /// Advances the commit index, at most to the last entry. Ignores an index that is no longer in memory.
+    /// Advances the commit index, at most to the last entry. Ignores an index that is no longer in
+    /// memory.
     pub fn commit(&mut self, index: Index) {
         let index = index.min(self.last_index);
-        let end = if index == self.flushed.index { Some(self.flushed.next_offset) } else { self.tail.entry(index).map(|e| e.next_offset) };
+        let end = if index == self.flushed.index {
+            Some(self.flushed.next_offset)
+        } else {
+            self.tail.entry(index).map(|e| e.next_offset)
+        };
         if let (Some(replica), Some(end)) = (&mut self.replica, end) {
             replica.commit(index, end);
         }
     }
 
     /// Truncates a suffix of the log. Fails if the truncation contradicts the group's state.
-    pub fn apply_truncation(&mut self, truncation: &Truncation) -> Result<MemoryDelta, FormatError> {
+    pub fn apply_truncation(
+        &mut self,
+        truncation: &Truncation,
+    ) -> Result<MemoryDelta, FormatError> {
         let id = self.id;
-        let wrong = |what: String| Err(FormatError::Invalid { what: format!("group {id} truncated to entry {}: {what}", truncation.last_index) });
+        let wrong = |what: String| {
+            Err(FormatError::Invalid {
+                what: format!("group {id} truncated to entry {}: {what}", truncation.last_index),
+            })
+        };
         let Some(replica) = &mut self.replica else { return wrong("not a replica".into()) };
         if truncation.last_index >= self.last_index || truncation.end_offset > self.end_offset {
-            return wrong(format!("it ends with {} at offset {}", self.last_index, self.end_offset));
+            return wrong(format!(
+                "it ends with {} at offset {}",
+                self.last_index, self.end_offset
+            ));
         }
         let commit_floor = self.flushed.index.max(replica.hard.commit).max(replica.committed);
-        if truncation.last_index < commit_floor || truncation.end_offset < self.flushed.next_offset {
-            return wrong(format!("entries up to {commit_floor} are committed, and flushed up to offset {}", self.flushed.next_offset));
+        if truncation.last_index < commit_floor || truncation.end_offset < self.flushed.next_offset
+        {
+            return wrong(format!(
+                "entries up to {commit_floor} are committed, and flushed up to offset {}",
+                self.flushed.next_offset
+            ));
         }
         // Check the frame's end offset against the entry in memory.
-        let ends = self.tail.entry(truncation.last_index).map_or(truncation.end_offset, |last| last.next_offset);
-        if ends != truncation.end_offset || truncation.end_offset < replica.committed_offset || truncation.end_offset < self.start_offset {
+        let ends = self
+            .tail
+            .entry(truncation.last_index)
+            .map_or(truncation.end_offset, |last| last.next_offset);
+        if ends != truncation.end_offset
+            || truncation.end_offset < replica.committed_offset
+            || truncation.end_offset < self.start_offset
+        {
             return wrong(format!("offset {} is not where that entry ends", truncation.end_offset));
         }
         replica.truncate(truncation.last_index);
@@ -201,16 +260,20 @@ impl Group {
             self.producers.restore(*producer, before.clone());
         }
         self.producers.truncate(truncation.end_offset);
-        (self.last_index, self.end_offset, self.max_timestamp) = (truncation.last_index, truncation.end_offset, truncation.max_timestamp);
+        (self.last_index, self.end_offset, self.max_timestamp) =
+            (truncation.last_index, truncation.end_offset, truncation.max_timestamp);
         if self.synced_index > truncation.last_index {
-            (self.synced_index, self.synced_offset) = (truncation.last_index, truncation.end_offset);
+            (self.synced_index, self.synced_offset) =
+                (truncation.last_index, truncation.end_offset);
         }
         Ok(self.tail.truncate(truncation.last_index))
     }
 
     /// Returns the offset at which a read from `from` starts, or `None` if it is out of range.
     ///
-    /// Retention may advance between a consumer's lookup of the log start offset and its first fetch. The consumer would then reset its position, by default to the log end. For a grace period it continues at the new start instead, as it does at a compaction gap.
+    /// Retention may advance between a consumer's lookup of the log start offset and its first
+    /// fetch. The consumer would then reset its position, by default to the log end. For a grace
+    /// period it continues at the new start instead, as it does at a compaction gap.
     #[must_use]
     pub fn readable_from(&self, from: Offset, now_ms: i64) -> Option<Offset> {
         let (start, end) = (self.start_offset, self.high_watermark());
@@ -221,9 +284,11 @@ impl Group {
         ((former..start).contains(&from) && start < end && now_ms < until_ms).then_some(start)
     }
 
-    /// Returns the flush position after a trim to `start`, or `None` if the log already starts there or later.
+    /// Returns the flush position after a trim to `start`, or `None` if the log already starts
+    /// there or later.
     ///
-    /// Entries that end before `start` count as flushed, since they will never be written. If no flushed data remains, the next flush starts a new segment.
+    /// Entries that end before `start` count as flushed, since they will never be written. If no
+    /// flushed data remains, the next flush starts a new segment.
     #[must_use]
     pub fn trimmed(&self, start: Offset) -> Option<Flushed> {
         if start <= self.start_offset {
@@ -232,7 +297,10 @@ impl Group {
         if start < self.flushed.next_offset {
             return Some(self.flushed);
         }
-        let overtaken = self.tail.last_before(start, self.durable_index()).filter(|last| last.entry.index > self.flushed.index);
+        let overtaken = self
+            .tail
+            .last_before(start, self.durable_index())
+            .filter(|last| last.entry.index > self.flushed.index);
         let flushed = overtaken.map_or(self.flushed, |last| Flushed {
             index: last.entry.index,
             term: last.entry.term,
@@ -245,7 +313,11 @@ impl Group {
     /// Advances the log start offset. [`Tail::trim`] frees the memory once the trim is synced.
     pub fn apply_trim(&mut self, start: Offset, flushed: Flushed) -> Result<(), FormatError> {
         let inside = start > self.start_offset && start <= self.end_offset;
-        if !inside || flushed.index < self.flushed.index || flushed.index > self.last_index || flushed.next_offset > self.end_offset {
+        if !inside
+            || flushed.index < self.flushed.index
+            || flushed.index > self.last_index
+            || flushed.next_offset > self.end_offset
+        {
             return Err(FormatError::Invalid {
                 what: format!(
                     "group {} trimmed to {start} and flushed up to {}, outside {}..={}",
@@ -263,20 +335,31 @@ impl Group {
         Ok(())
     }
 
-    /// Replaces the replica's state with a snapshot, all of it flushed and committed. Fails if the snapshot contradicts the current state.
+    /// Replaces the replica's state with a snapshot, all of it flushed and committed. Fails if the
+    /// snapshot contradicts the current state.
     ///
     /// The high watermark does not advance until [`Group::installed`] or recovery.
     pub fn apply_install(&mut self, new: Self) -> Result<MemoryDelta, FormatError> {
         let id = self.id;
-        let wrong = |what: String| Err(FormatError::Invalid { what: format!("group {id} as of entry {}: {what}", new.last_index) });
-        let (Some(before), Some(after)) = (&self.replica, &new.replica) else { return wrong("not a replica".into()) };
+        let wrong = |what: String| {
+            Err(FormatError::Invalid {
+                what: format!("group {id} as of entry {}: {what}", new.last_index),
+            })
+        };
+        let (Some(before), Some(after)) = (&self.replica, &new.replica) else {
+            return wrong("not a replica".into());
+        };
         let (index, end) = (new.last_index, new.end_offset);
         if after.installs != before.installs.wrapping_add(1) {
             return wrong(format!("snapshot {} follows {}", after.installs, before.installs));
         }
-        if index <= before.committed.max(before.hard.commit).max(self.flushed.index) || new.start_offset < self.start_offset {
+        if index <= before.committed.max(before.hard.commit).max(self.flushed.index)
+            || new.start_offset < self.start_offset
+        {
             let (committed, start) = (before.committed, self.start_offset);
-            return wrong(format!("it is committed up to entry {committed} already, and begins at offset {start}"));
+            return wrong(format!(
+                "it is committed up to entry {committed} already, and begins at offset {start}"
+            ));
         }
         if (new.flushed.index, new.flushed.next_offset, after.hard.commit) != (index, end, index)
             || after.terms.last() != Some(new.flushed.term)
@@ -285,11 +368,21 @@ impl Group {
             return wrong("the snapshot is not fully flushed and committed".into());
         }
         let (old, hard) = (before.hard, after.hard);
-        if hard.term < old.term || (hard.term == old.term && hard.vote != old.vote) || hard.term < new.flushed.term {
-            return wrong(format!("voted for {} in term {}, and now for {} in term {}", old.vote, old.term, hard.vote, hard.term));
+        if hard.term < old.term
+            || (hard.term == old.term && hard.vote != old.vote)
+            || hard.term < new.flushed.term
+        {
+            return wrong(format!(
+                "voted for {} in term {}, and now for {} in term {}",
+                old.vote, old.term, hard.vote, hard.term
+            ));
         }
         let incarnation = before.truncations.wrapping_add(1);
-        let moved = MemoryDelta { unflushed: self.tail.unflushed_bytes(), cached_in: 0, cached_out: self.tail.cached_bytes() };
+        let moved = MemoryDelta {
+            unflushed: self.tail.unflushed_bytes(),
+            cached_in: 0,
+            cached_out: self.tail.cached_bytes(),
+        };
         let seen = (self.durable_index(), self.high_watermark().max(new.start_offset));
         let (retain_at_ms, compact_at_ms) = (self.retain_at_ms, self.compact_at_ms);
         *self = Self { slot: self.slot, queued: self.queued, retain_at_ms, compact_at_ms, ..new };
@@ -304,17 +397,22 @@ impl Group {
     /// Makes an installed snapshot readable once its control frame is synced.
     pub fn installed(&mut self) {
         if self.synced_index < self.flushed.index {
-            (self.synced_index, self.synced_offset) = (self.flushed.index, self.flushed.next_offset);
+            (self.synced_index, self.synced_offset) =
+                (self.flushed.index, self.flushed.next_offset);
         }
-        self.synced_active_base = self.synced_active_base.max(self.flushed.segment.map(|s| s.base_offset));
+        self.synced_active_base =
+            self.synced_active_base.max(self.flushed.segment.map(|s| s.base_offset));
     }
 
     /// Advances the flush position. Fails if the new position is out of range.
     pub fn apply_flushed(&mut self, flushed: Flushed) -> Result<(), FormatError> {
         // A roll to an empty segment changes only the segment.
-        let begun = |new: Flushed| new.segment.map(|s| s.base_offset) > self.flushed.segment.map(|s| s.base_offset);
-        let follows =
-            flushed.index > self.flushed.index || (Flushed { segment: self.flushed.segment, ..flushed } == self.flushed && begun(flushed));
+        let begun = |new: Flushed| {
+            new.segment.map(|s| s.base_offset) > self.flushed.segment.map(|s| s.base_offset)
+        };
+        let follows = flushed.index > self.flushed.index
+            || (Flushed { segment: self.flushed.segment, ..flushed } == self.flushed
+                && begun(flushed));
         if !follows || flushed.index > self.last_index || flushed.next_offset > self.end_offset {
             return Err(FormatError::Invalid {
                 what: format!(
@@ -338,7 +436,8 @@ impl Group {
         self.synced_index = self.last_index;
         self.synced_offset = self.end_offset;
         // Flushed entries are committed, even if the journal has no record of that.
-        let committed = self.replica.as_ref().map_or(self.last_index, |replica| replica.hard.commit);
+        let committed =
+            self.replica.as_ref().map_or(self.last_index, |replica| replica.hard.commit);
         self.commit(committed.max(self.flushed.index));
         // So is the entry at the log start offset: only committed entries are trimmed.
         if self.high_watermark() < self.start_offset
@@ -359,11 +458,17 @@ impl Group {
         let bound = i64::MAX as u64;
         let wrong = if self.start_offset > self.end_offset {
             "starts after its end"
-        } else if self.flushed.index > self.last_index || self.flushed.next_offset > self.end_offset {
+        } else if self.flushed.index > self.last_index || self.flushed.next_offset > self.end_offset
+        {
             "is flushed past its end"
-        } else if self.replica.as_ref().is_some_and(|replica| replica.hard.commit > self.last_index) {
+        } else if self.replica.as_ref().is_some_and(|replica| replica.hard.commit > self.last_index)
+        {
             "is committed past its end"
-        } else if self.replica.as_ref().is_some_and(|replica| replica.terms.begins() > self.last_index) {
+        } else if self
+            .replica
+            .as_ref()
+            .is_some_and(|replica| replica.terms.begins() > self.last_index)
+        {
             "has terms of entries past its end"
         } else if self.end_offset.0 > bound || self.last_index.0 > bound {
             "exceeds the maximum offset or index"
@@ -376,12 +481,28 @@ impl Group {
     /// Asserts the invariants.
     pub fn check(&self) {
         self.validate().expect("group state was validated during recovery and must stay valid");
-        assert!(self.synced_index <= self.last_index && self.synced_offset <= self.end_offset, "group {} synced past its end", self.id);
+        assert!(
+            self.synced_index <= self.last_index && self.synced_offset <= self.end_offset,
+            "group {} synced past its end",
+            self.id
+        );
         if let Some(replica) = &self.replica {
             let (flushed, committed) = (self.flushed.index, replica.committed);
-            assert!(flushed <= committed && committed <= self.last_index, "group {}: {flushed} flushed, {committed} committed", self.id);
-            assert!(replica.committed_offset <= self.end_offset, "group {} is committed past its end", self.id);
-            assert!(self.last_index.0 == 0 || replica.terms.last().is_some(), "group {} has entries without terms", self.id);
+            assert!(
+                flushed <= committed && committed <= self.last_index,
+                "group {}: {flushed} flushed, {committed} committed",
+                self.id
+            );
+            assert!(
+                replica.committed_offset <= self.end_offset,
+                "group {} is committed past its end",
+                self.id
+            );
+            assert!(
+                self.last_index.0 == 0 || replica.terms.last().is_some(),
+                "group {} has entries without terms",
+                self.id
+            );
         }
         self.tail.check();
     }

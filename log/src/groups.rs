@@ -1,6 +1,7 @@
 //! The groups of a log directory, with memory and journal file accounting. No I/O.
 //!
-//! - `needed` holds, per group, the journal file of its oldest unflushed entry. Earlier files can be recycled, and the groups that pin a file are found without a scan.
+//! - `needed` holds, per group, the journal file of its oldest unflushed entry. Earlier files can
+//!   be recycled, and the groups that pin a file are found without a scan.
 //! - `cache` holds the order in which entries were flushed; the oldest are evicted first.
 //! - `ready` is the FIFO queue of groups that have reached their flush threshold.
 
@@ -22,7 +23,8 @@ use std::{
 /// All groups of a log directory, with their memory use, pinned journal files and deadlines.
 #[derive(Debug, Default)]
 pub struct Groups {
-    /// A hash map, because each entry needs several lookups and a tree of thousands of groups misses the CPU cache.
+    /// A hash map, because each entry needs several lookups and a tree of thousands of groups
+    /// misses the CPU cache.
     groups: FxHashMap<GroupId, Box<Group>>,
     needed: BTreeSet<(u64, GroupId)>,
     needed_of: BTreeMap<GroupId, u64>,
@@ -54,7 +56,8 @@ impl Groups {
         };
         for id in ids {
             all.update_needed_file(id);
-            let first_check_ms = all.get(id).map_or(now_ms, |g| retention::first_check_ms(id, &g.config, now_ms));
+            let first_check_ms =
+                all.get(id).map_or(now_ms, |g| retention::first_check_ms(id, &g.config, now_ms));
             all.retain_by(id, first_check_ms);
             if all.get(id).is_some_and(|g| g.config.compact) {
                 all.compact_by(id, first_check_ms);
@@ -134,12 +137,23 @@ impl Groups {
     }
 
     /// Runs `push` on a group to append one entry of `cost` bytes.
-    pub fn push(&mut self, id: GroupId, cost: usize, push: impl FnOnce(&mut Group)) -> Option<&mut Group> {
+    pub fn push(
+        &mut self,
+        id: GroupId,
+        cost: usize,
+        push: impl FnOnce(&mut Group),
+    ) -> Option<&mut Group> {
         let group = self.groups.get_mut(&id)?;
         push(group);
         self.unflushed_bytes += cost;
-        if let Some(last) = group.tail.last().filter(|last| last.next_offset > last.entry.base_offset) {
-            self.retention.no_later(id, &mut group.retain_at_ms, retention::deadline_of(last, &group.config));
+        if let Some(last) =
+            group.tail.last().filter(|last| last.next_offset > last.entry.base_offset)
+        {
+            self.retention.no_later(
+                id,
+                &mut group.retain_at_ms,
+                retention::deadline_of(last, &group.config),
+            );
         }
         if group.tail.unflushed() == 1 {
             let file = group.tail.needed_file();
@@ -161,18 +175,22 @@ impl Groups {
         unflushed.into_iter().chain(held).min()
     }
 
-    /// Returns the groups with unflushed entries, ordered by the journal file they pin, oldest first.
+    /// Returns the groups with unflushed entries, ordered by the journal file they pin, oldest
+    /// first.
     pub fn by_oldest_file(&self) -> impl Iterator<Item = (u64, GroupId)> {
         self.needed.iter().copied()
     }
 
     /// Returns up to `n` flushable groups, largest first.
     ///
-    /// Skips groups whose last `Flushed` frame is not yet synced, because their size still includes flushed entries. Scans all groups with unflushed entries.
+    /// Skips groups whose last `Flushed` frame is not yet synced, because their size still includes
+    /// flushed entries. Scans all groups with unflushed entries.
     #[must_use]
     pub fn largest(&self, n: usize) -> Vec<GroupId> {
-        let has_more =
-            |g: &&Group| g.durable_index() > g.flushed.index && g.tail.first_unflushed().is_some_and(|first| first > g.flushed.index);
+        let has_more = |g: &&Group| {
+            g.durable_index() > g.flushed.index
+                && g.tail.first_unflushed().is_some_and(|first| first > g.flushed.index)
+        };
         let groups = self.needed_of.keys().filter_map(|id| self.get(*id)).filter(has_more);
         let mut all: Vec<_> = groups.map(|g| (Reverse(g.tail.unflushed_bytes()), g.id)).collect();
         if n < all.len() {
@@ -183,7 +201,8 @@ impl Groups {
         all.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Releases entries up to `index` once their `Flushed` frame is synced. `segment` is the base offset of the segment that the frame names.
+    /// Releases entries up to `index` once their `Flushed` frame is synced. `segment` is the base
+    /// offset of the segment that the frame names.
     pub fn release(&mut self, id: GroupId, index: Index, segment: Offset) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.synced_active_base = Some(segment);
@@ -211,19 +230,23 @@ impl Groups {
         self.update_needed_file(id);
     }
 
-    /// Truncates a replica's log and pins `file`, the journal file of the oldest removed entry. Call `unpin` once the `Truncate` frame is synced.
+    /// Truncates a replica's log and pins `file`, the journal file of the oldest removed entry.
+    /// Call `unpin` once the `Truncate` frame is synced.
     ///
     /// # Panics
     /// If the truncation was not computed from the group's current state.
     pub fn truncate(&mut self, id: GroupId, truncation: &Truncation, file: u64) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        let moved = group.apply_truncation(truncation).expect("the truncation was computed from this group");
+        let moved = group
+            .apply_truncation(truncation)
+            .expect("the truncation was computed from this group");
         *self.pinned.entry(file).or_default() += 1;
         self.account(moved);
         self.update_needed_file(id);
     }
 
-    /// Replaces a replica's state with a snapshot and pins `file`, the journal file of its oldest unflushed entry, if any. Call `unpin` once the `Install` frame is synced.
+    /// Replaces a replica's state with a snapshot and pins `file`, the journal file of its oldest
+    /// unflushed entry, if any. Call `unpin` once the `Install` frame is synced.
     ///
     /// # Panics
     /// If `new` is not a valid successor of the group's state.
@@ -252,7 +275,8 @@ impl Groups {
         }
     }
 
-    /// Commits a replica's entries up to `index` and queues the group if it has reached its flush threshold. Returns the high watermark if it advanced.
+    /// Commits a replica's entries up to `index` and queues the group if it has reached its flush
+    /// threshold. Returns the high watermark if it advanced.
     pub fn commit(&mut self, id: GroupId, index: Index, threshold_bytes: usize) -> Option<Offset> {
         self.advance(id, threshold_bytes, |group| group.commit(index))
     }
@@ -268,7 +292,8 @@ impl Groups {
         }
     }
 
-    /// Marks entries as synced and queues the group if it has reached its flush threshold. Returns the high watermark if it advanced.
+    /// Marks entries as synced and queues the group if it has reached its flush threshold. Returns
+    /// the high watermark if it advanced.
     pub(crate) fn synced(&mut self, touched: &Touched, threshold_bytes: usize) -> Option<Offset> {
         self.advance(touched.group, threshold_bytes, |group| {
             // After a truncation the replacement entries are in a later journal commit.
@@ -278,14 +303,23 @@ impl Groups {
         })
     }
 
-    /// Applies `change`, schedules flush and compaction, and returns the high watermark if it advanced.
-    fn advance(&mut self, id: GroupId, threshold_bytes: usize, change: impl FnOnce(&mut Group)) -> Option<Offset> {
+    /// Applies `change`, schedules flush and compaction, and returns the high watermark if it
+    /// advanced.
+    fn advance(
+        &mut self,
+        id: GroupId,
+        threshold_bytes: usize,
+        change: impl FnOnce(&mut Group),
+    ) -> Option<Offset> {
         let group = self.groups.get_mut(&id)?;
         let before = group.high_watermark();
         change(group);
         let now = group.high_watermark();
         let enough = flush_threshold(self.node_id, id, group.flushed.index, threshold_bytes);
-        if !group.queued && group.tail.unflushed_bytes() >= enough && group.durable_index() > group.flushed.index {
+        if !group.queued
+            && group.tail.unflushed_bytes() >= enough
+            && group.durable_index() > group.flushed.index
+        {
             group.queued = true;
             self.ready.push_back(id);
         }
@@ -300,13 +334,15 @@ impl Groups {
         (now > before).then_some(now)
     }
 
-    /// Handles the clock becoming trusted. Earlier entries count as arriving now, and retention is rescheduled because its deadlines used the local clock.
+    /// Handles the clock becoming trusted. Earlier entries count as arriving now, and retention is
+    /// rescheduled because its deadlines used the local clock.
     pub fn on_clock_trusted(&mut self, now_ms: i64) {
         for id in self.ids() {
             if let Some(g) = self.get_mut(id) {
                 g.tail.bound_arrivals(now_ms);
             }
-            let first_check_ms = self.get(id).map_or(now_ms, |g| retention::first_check_ms(id, &g.config, now_ms));
+            let first_check_ms =
+                self.get(id).map_or(now_ms, |g| retention::first_check_ms(id, &g.config, now_ms));
             self.retain_by(id, first_check_ms);
         }
     }
@@ -361,9 +397,9 @@ impl Groups {
     /// Returns a group's committed, synced and unflushed entries up to `upto`, oldest first.
     #[must_use]
     pub fn flushable(&self, id: GroupId, upto: Index, bytes_max: usize) -> Vec<TailEntry> {
-        self.groups
-            .get(&id)
-            .map_or_else(Vec::new, |g| g.tail.range(g.flushed.index, g.durable_index().min(upto), bytes_max).cloned().collect())
+        self.groups.get(&id).map_or_else(Vec::new, |g| {
+            g.tail.range(g.flushed.index, g.durable_index().min(upto), bytes_max).cloned().collect()
+        })
     }
 
     fn account(&mut self, moved: MemoryDelta) {
@@ -391,11 +427,20 @@ impl Groups {
     /// Asserts the invariants.
     pub fn check(&self) {
         let sum = |f: fn(&Group) -> usize| self.iter().map(f).sum::<usize>();
-        assert!(sum(|g| g.tail.unflushed_bytes()) == self.unflushed_bytes, "unflushed bytes are miscounted");
+        assert!(
+            sum(|g| g.tail.unflushed_bytes()) == self.unflushed_bytes,
+            "unflushed bytes are miscounted"
+        );
         assert!(sum(|g| g.tail.cached_bytes()) == self.cached_bytes, "cached bytes are miscounted");
         assert!(self.needed.len() == self.needed_of.len(), "the two lists of needed files differ");
-        assert!(self.compaction.len() == self.iter().filter(|g| g.compact_at_ms != NEVER).count(), "compaction deadlines do not match the groups");
-        assert!(self.retention.len() == self.iter().filter(|g| g.retain_at_ms != NEVER).count(), "retention deadlines do not match the groups");
+        assert!(
+            self.compaction.len() == self.iter().filter(|g| g.compact_at_ms != NEVER).count(),
+            "compaction deadlines do not match the groups"
+        );
+        assert!(
+            self.retention.len() == self.iter().filter(|g| g.retain_at_ms != NEVER).count(),
+            "retention deadlines do not match the groups"
+        );
         for group in self.iter() {
             group.check();
             let needed = self.needed_of.get(&group.id).copied();
@@ -411,7 +456,8 @@ impl Groups {
 
 /// Returns a group's flush threshold, between half and all of `threshold_bytes`.
 ///
-/// The jitter varies by group, flush and node. Without it, groups that grow at the same rate would flush together and delay requests, and so would a majority of one group's replicas.
+/// The jitter varies by group, flush and node. Without it, groups that grow at the same rate would
+/// flush together and delay requests, and so would a majority of one group's replicas.
 fn flush_threshold(node_id: u64, id: GroupId, flushed: Index, threshold_bytes: usize) -> usize {
     let (one, other) = (0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9);
     let mixed = (id.0.rotate_left(32) ^ flushed.0).wrapping_mul(one) ^ node_id.wrapping_mul(other);

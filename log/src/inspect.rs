@@ -1,10 +1,14 @@
 //! Human-readable dumps of journal and segment files.
 //!
-//! Works on raw bytes, so it needs no running node. Reports corruption and continues past it where possible.
+//! Works on raw bytes, so it needs no running node. Reports corruption and continues past it where
+//! possible.
 
 use crate::{
     journal::checkpoint::decode_group,
-    journal::format::{FILE_MAGIC, FIRST_COMMIT, COMMIT_HEADER_BYTES, FileHeader, CommitHeader, Frame, FrameKind, Frames, Flushed},
+    journal::format::{
+        COMMIT_HEADER_BYTES, CommitHeader, FILE_MAGIC, FIRST_COMMIT, FileHeader, Flushed, Frame,
+        FrameKind, Frames,
+    },
     journal::sector::{self, disk_offset},
     journal::walk::{Fault, read_body},
     replica::{HardState, Members, Truncation},
@@ -14,7 +18,8 @@ use millpond_batch::Header;
 use millpond_runtime::{codec::Reader, limits::BLOCK_BYTES};
 use std::fmt::Write;
 
-/// Describes the bytes of a journal file or a segment, line by line; `entries_too` lists each frame or entry as well.
+/// Describes the bytes of a journal file or a segment, line by line; `entries_too` lists each frame
+/// or entry as well.
 ///
 /// ```
 /// assert!(millpond_log::inspect::describe(b"something else", false).contains("not one of our files"));
@@ -30,7 +35,11 @@ pub fn describe(bytes: &[u8], entries_too: bool) -> String {
     if !bytes.is_empty() && bytes.iter().all(|byte| *byte == 0) {
         return format!("{} bytes of zeros: a preallocated journal file\n", bytes.len());
     }
-    format!("{} bytes, not one of our files: they begin with {:02x?}\n", bytes.len(), &bytes[..bytes.len().min(8)])
+    format!(
+        "{} bytes, not one of our files: they begin with {:02x?}\n",
+        bytes.len(),
+        &bytes[..bytes.len().min(8)]
+    )
 }
 
 fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
@@ -51,27 +60,41 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
     let mut last: Option<(CommitHeader, u32)> = None;
     let mut skipped: Option<usize> = None;
     while position + COMMIT_HEADER_BYTES <= bytes.len() {
-        let Some((header, crc)) = CommitHeader::decode(&bytes[position..]).ok().filter(|(h, _)| h.belongs(&file, position as u64)) else {
-            if sector::head_is_corrupt(file.nonce, position as u64, &bytes[position..bytes.len().min(position + BLOCK_BYTES)]) {
+        let Some((header, crc)) = CommitHeader::decode(&bytes[position..])
+            .ok()
+            .filter(|(h, _)| h.belongs(&file, position as u64))
+        else {
+            if sector::head_is_corrupt(
+                file.nonce,
+                position as u64,
+                &bytes[position..bytes.len().min(position + BLOCK_BYTES)],
+            ) {
                 let _ = writeln!(out, "DAMAGED at byte {position}: corrupt commit header");
             }
             skipped.get_or_insert(position);
             position += BLOCK_BYTES;
             continue;
         };
-        let follows = last.is_none_or(|(before, crc)| header.commit_seq == before.commit_seq + 1 && header.prev_crc == crc);
+        let follows = last.is_none_or(|(before, crc)| {
+            header.commit_seq == before.commit_seq + 1 && header.prev_crc == crc
+        });
         match skipped.take() {
             // An older commit after a newer one was discarded by crash recovery.
             Some(_) if last.is_some_and(|(before, _)| header.commit_seq <= before.commit_seq) => {}
             Some(from) => {
                 let _ = writeln!(
                     out,
-                    "DAMAGED at byte {from}: commit {} at byte {position} proves that something was synced here",
+                    "DAMAGED at byte {from}: commit {} at byte {position} proves that something \
+                     was synced here",
                     header.commit_seq
                 );
             }
             None if !follows => {
-                let _ = writeln!(out, "DAMAGED at byte {position}: commit {} does not follow the one before", header.commit_seq);
+                let _ = writeln!(
+                    out,
+                    "DAMAGED at byte {position}: commit {} does not follow the one before",
+                    header.commit_seq
+                );
             }
             None => {}
         }
@@ -79,12 +102,21 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
         last = Some((header, crc));
     }
     let end = skipped.unwrap_or(position);
-    let _ = writeln!(out, "ends at byte {end}; the rest is zeros, stale data from before recycling, or an unsynced commit");
+    let _ = writeln!(
+        out,
+        "ends at byte {end}; the rest is zeros, stale data from before recycling, or an \
+         unsynced commit"
+    );
     out
 }
 
 /// Describes one commit and returns the number of bytes to advance.
-fn describe_commit(out: &mut String, header: &CommitHeader, bytes: &[u8], entries_too: bool) -> usize {
+fn describe_commit(
+    out: &mut String,
+    header: &CommitHeader,
+    bytes: &[u8],
+    entries_too: bool,
+) -> usize {
     let what = if header.frames == 0 {
         "sync marker for the previous commit".to_owned()
     } else {
@@ -95,7 +127,9 @@ fn describe_commit(out: &mut String, header: &CommitHeader, bytes: &[u8], entrie
     let mut body = Vec::new();
     let fault = match read_body(header, bytes, &mut body) {
         Ok(()) => None,
-        Err(Fault::Torn { position }) => Some((position, "a sector was never written; torn if nothing valid follows".to_owned())),
+        Err(Fault::Torn { position }) => {
+            Some((position, "a sector was never written; torn if nothing valid follows".to_owned()))
+        }
         Err(Fault::Corrupt { position }) => Some((position, "corrupt sector".to_owned())),
         Err(Fault::Malformed(error)) => Some((header.position, error.to_string())),
     };
@@ -132,11 +166,19 @@ fn describe_frame(out: &mut String, commit_at: u64, frame: &Frame<'_>) {
             Err(error) => writeln!(out, " entry {}: no batch: {error}", head.index),
         },
         FrameKind::Flushed => match Flushed::decode(&mut r) {
-            Ok(s) => writeln!(out, " up to entry {}, offset {}, in {:?}", s.index, s.next_offset, s.segment),
+            Ok(s) => writeln!(
+                out,
+                " up to entry {}, offset {}, in {:?}",
+                s.index, s.next_offset, s.segment
+            ),
             Err(error) => writeln!(out, ": {error}"),
         },
         FrameKind::Hard => match HardState::decode(&mut r) {
-            Ok(hard) => writeln!(out, " term {}, vote {}, committed up to entry {}", hard.term, hard.vote, hard.commit),
+            Ok(hard) => writeln!(
+                out,
+                " term {}, vote {}, committed up to entry {}",
+                hard.term, hard.vote, hard.commit
+            ),
             Err(error) => writeln!(out, ": {error}"),
         },
         FrameKind::Truncate => match Truncation::decode(&mut r) {
@@ -144,11 +186,17 @@ fn describe_frame(out: &mut String, commit_at: u64, frame: &Frame<'_>) {
             Err(error) => writeln!(out, ": {error}"),
         },
         FrameKind::Members | FrameKind::Replicate => match Members::decode(&mut r) {
-            Ok(members) => writeln!(out, " by entry {}, {} bytes", members.index, members.bytes.len()),
+            Ok(members) => {
+                writeln!(out, " by entry {}, {} bytes", members.index, members.bytes.len())
+            }
             Err(error) => writeln!(out, ": {error}"),
         },
         FrameKind::Install => match decode_group(head.group, &mut r) {
-            Ok(group) => writeln!(out, " up to entry {}, offsets {} to {}", group.last_index, group.start_offset, group.end_offset),
+            Ok(group) => writeln!(
+                out,
+                " up to entry {}, offsets {} to {}",
+                group.last_index, group.start_offset, group.end_offset
+            ),
             Err(error) => writeln!(out, ": {error}"),
         },
         FrameKind::Trim => match r.u64() {

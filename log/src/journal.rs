@@ -5,7 +5,10 @@
 //!             (fills up)     (in order)        (one at a time)
 //! ```
 //!
-//! A journal batch gets its file and position when it is opened. The checkpoint of a new file is therefore taken exactly at the frame where the file begins, long before it is written. Files are prepared in advance. If none is ready, appends are rejected, while control frames (all frames other than entries) that record flushes can still use the reserve.
+//! A journal batch gets its file and position when it is opened. The checkpoint of a new file is
+//! therefore taken exactly at the frame where the file begins, long before it is written. Files are
+//! prepared in advance. If none is ready, appends are rejected, while control frames (all frames
+//! other than entries) that record flushes can still use the reserve.
 //!
 //! - [`mod@format`]: on-disk layout
 //! - [`sector`]: checksum and stamp of each 512-byte sector
@@ -21,11 +24,11 @@
 //! - [`recovery`]: reading the journal at startup
 //! - `waiters`: tasks waiting for a sync
 
+pub(crate) mod batch;
 pub mod checkpoint;
 pub(crate) mod commit_delay;
 pub mod file;
 pub mod format;
-pub(crate) mod batch;
 pub(crate) mod layout;
 pub(crate) mod prepare;
 pub mod recovery;
@@ -41,10 +44,10 @@ use crate::{
     lsn::Lsn,
     stats::LogStats,
 };
+use batch::{AfterSync, JournalBatch, Touched};
 use commit_delay::CommitDelay;
 use file::JournalFile;
 use format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FrameHead, commit_disk_len};
-use batch::{JournalBatch, AfterSync, Touched};
 use layout::{Class, Fit, Layout};
 use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
 use sector::{Seal, Stamps};
@@ -131,9 +134,20 @@ impl<R: Rt> State<R> {
     }
 
     pub(crate) fn layout(&self, config: &LogConfig) -> Layout {
-        let prepared = self.prepared.iter().map(|f| file::usable(f.header.file_len).saturating_sub(self.checkpoint_bytes)).sum();
-        let extra = self.files().saturating_sub(config.journal_files_max) as u64 * config.journal_file_bytes;
-        Layout { position: self.position, file_len: self.file_len, prepared, reserve: config.control_reserve_bytes(), extra }
+        let prepared = self
+            .prepared
+            .iter()
+            .map(|f| file::usable(f.header.file_len).saturating_sub(self.checkpoint_bytes))
+            .sum();
+        let extra = self.files().saturating_sub(config.journal_files_max) as u64
+            * config.journal_file_bytes;
+        Layout {
+            position: self.position,
+            file_len: self.file_len,
+            prepared,
+            reserve: config.control_reserve_bytes(),
+            extra,
+        }
     }
 
     /// Seals the open batch and advances the write position past it.
@@ -146,13 +160,17 @@ impl<R: Rt> State<R> {
     }
 
     fn begin(&mut self, need: usize, config: &LogConfig) {
-        let capacity = self.capacity_hint.next_power_of_two().clamp(4 * BLOCK_BYTES, config.commit_bytes_max.max(4 * BLOCK_BYTES));
+        let capacity = self
+            .capacity_hint
+            .next_power_of_two()
+            .clamp(4 * BLOCK_BYTES, config.commit_bytes_max.max(4 * BLOCK_BYTES));
         self.begin_in(capacity.max(commit_disk_len(need) as usize).next_multiple_of(BLOCK_BYTES));
     }
 
     /// Opens a batch with a buffer of `capacity` bytes.
     pub(crate) fn begin_in(&mut self, capacity: usize) {
-        let live = self.live.back().expect("a journal has a live file from the moment it is opened");
+        let live =
+            self.live.back().expect("a journal has a live file from the moment it is opened");
         let buf = live.file.file.buf(capacity);
         let seal = Seal { nonce: live.file.header.nonce, stamp: self.stamps.next_stamp() };
         self.batch_no += 1;
@@ -169,7 +187,9 @@ impl<R: Rt> State<R> {
         let last_lsn = self.last_lsn;
         for (head, payload) in checkpoint {
             let need = FRAME_HEAD_BYTES + payload.len();
-            if self.open.as_ref().is_some_and(|open| open.disk_len_with(payload.len()) > config.commit_bytes_max as u64) {
+            if self.open.as_ref().is_some_and(|open| {
+                open.disk_len_with(payload.len()) > config.commit_bytes_max as u64
+            }) {
                 self.seal();
             }
             if self.open.is_none() {
@@ -181,7 +201,9 @@ impl<R: Rt> State<R> {
         if let Some(open) = &mut self.open {
             open.after_sync.push(AfterSync::Checkpointed(file_seq));
         }
-        self.checkpoint_bytes = self.open.as_ref().map_or(self.position, |open| open.position + open.disk_len()) - FIRST_COMMIT;
+        self.checkpoint_bytes =
+            self.open.as_ref().map_or(self.position, |open| open.position + open.disk_len())
+                - FIRST_COMMIT;
         // Later frames may share the checkpoint's last commit.
     }
 
@@ -190,7 +212,8 @@ impl<R: Rt> State<R> {
         let open = self.open.as_mut().expect("space was reserved, so a batch is open");
         let total = commit_disk_len(open.body_len() + need) as usize;
         if total > open.capacity() {
-            let live = self.live.back().expect("a journal has a live file from the moment it is opened");
+            let live =
+                self.live.back().expect("a journal has a live file from the moment it is opened");
             open.grow(live.file.file.buf(total.next_power_of_two()));
         }
         open.put(head, payload, lsn);
@@ -198,10 +221,17 @@ impl<R: Rt> State<R> {
 }
 
 impl<R: Rt> Journal<R> {
-    /// Reserves space for the next frame, with `payload_len` bytes of payload. Changes nothing on error.
+    /// Reserves space for the next frame, with `payload_len` bytes of payload. Changes nothing on
+    /// error.
     ///
-    /// Rolls to the next file if necessary; `checkpoint` then supplies the state of the groups before the frame.
-    pub(crate) fn reserve(&self, payload_len: usize, class: Class, checkpoint: impl FnOnce() -> Vec<(FrameHead, Vec<u8>)>) -> Result<()> {
+    /// Rolls to the next file if necessary; `checkpoint` then supplies the state of the groups
+    /// before the frame.
+    pub(crate) fn reserve(
+        &self,
+        payload_len: usize,
+        class: Class,
+        checkpoint: impl FnOnce() -> Vec<(FrameHead, Vec<u8>)>,
+    ) -> Result<()> {
         let mut state = self.state.borrow_mut();
         let state = &mut *state;
         if let Some(why) = &state.stopped {
@@ -211,12 +241,15 @@ impl<R: Rt> Journal<R> {
         let layout = state.layout(&self.config);
         if let Some(open) = &state.open {
             let len = open.disk_len_with(payload_len);
-            if len <= self.config.commit_bytes_max as u64 && layout.fits_at(open.position, len, class) {
+            if len <= self.config.commit_bytes_max as u64
+                && layout.fits_at(open.position, len, class)
+            {
                 return Ok(());
             }
         }
         // The open batch would be sealed, so check the space after it.
-        let position = state.open.as_ref().map_or(state.position, |open| open.position + open.disk_len());
+        let position =
+            state.open.as_ref().map_or(state.position, |open| open.position + open.disk_len());
         match (Layout { position, ..layout }).fit(commit_disk_len(need), class) {
             Fit::Here => {
                 state.seal();
@@ -225,13 +258,16 @@ impl<R: Rt> Journal<R> {
             }
             Fit::Next => {
                 let frames = checkpoint();
-                let len = commit_disk_len(frames.iter().map(|(_, payload)| FRAME_HEAD_BYTES + payload.len()).sum());
+                let len = commit_disk_len(
+                    frames.iter().map(|(_, payload)| FRAME_HEAD_BYTES + payload.len()).sum(),
+                );
                 let commits = len / self.config.commit_bytes_max as u64 + 2;
                 let len = len + commits * (2 * BLOCK_BYTES) as u64 + commit_disk_len(need);
                 let usable = state.prepared.front().map_or(0, |f| file::usable(f.header.file_len));
                 if len > usable {
                     return Err(LogError::Full {
-                        what: "journal file, which must hold a checkpoint of all groups and an entry",
+                        what: "journal file, which must hold a checkpoint of all groups and \
+                               an entry",
                         used: len,
                         bound: usable,
                     });
@@ -253,7 +289,11 @@ impl<R: Rt> Journal<R> {
     fn full(&self, state: &State<R>, layout: &Layout) -> LogError {
         self.files.notify_one();
         match state.disk_low {
-            Some(free) => LogError::DiskFull { dir: self.dir.clone(), free, reserve: self.config.disk_reserve_bytes },
+            Some(free) => LogError::DiskFull {
+                dir: self.dir.clone(),
+                free,
+                reserve: self.config.disk_reserve_bytes,
+            },
             None => {
                 let bound = self.config.journal_file_bytes * self.config.journal_files_max as u64;
                 LogError::Full { what: "journal", used: bound.saturating_sub(layout.left()), bound }
@@ -297,12 +337,16 @@ impl<R: Rt> Journal<R> {
         self.state.borrow().file_seq
     }
 
-    /// Whether the journal could take an entry of the maximum size after `entries` more entries totalling `bytes`.
+    /// Whether the journal could take an entry of the maximum size after `entries` more entries
+    /// totalling `bytes`.
     pub(crate) fn has_capacity_after(&self, entries: usize, bytes: usize) -> bool {
         let state = self.state.borrow();
         let layout = state.layout(&self.config);
-        let position = state.open.as_ref().map_or(state.position, |open| open.position + open.disk_len());
-        let need = commit_disk_len((entries + 1) * FRAME_HEAD_BYTES + bytes + self.config.entry_bytes_max());
+        let position =
+            state.open.as_ref().map_or(state.position, |open| open.position + open.disk_len());
+        let need = commit_disk_len(
+            (entries + 1) * FRAME_HEAD_BYTES + bytes + self.config.entry_bytes_max(),
+        );
         state.stopped.is_some()
             || (state.unsynced_bytes + bytes < self.config.unsynced_bytes_max
                 && state.disk_low.is_none()
@@ -319,15 +363,29 @@ impl<R: Rt> Journal<R> {
         let state = self.state.borrow();
         assert!(state.synced_lsn <= state.last_lsn, "synced past the last frame");
         assert!(state.position <= state.file_len, "the journal writes past the end of its file");
-        let seqs: Vec<u64> = state.live.iter().map(|l| &l.file).chain(&state.prepared).map(|f| f.header.file_seq).collect();
+        let seqs: Vec<u64> = state
+            .live
+            .iter()
+            .map(|l| &l.file)
+            .chain(&state.prepared)
+            .map(|f| f.header.file_seq)
+            .collect();
         for pair in seqs.windows(2) {
-            assert!(pair[1] == pair[0] + 1, "journal files {} and {} do not follow each other", pair[0], pair[1]);
+            assert!(
+                pair[1] == pair[0] + 1,
+                "journal files {} and {} do not follow each other",
+                pair[0],
+                pair[1]
+            );
         }
         assert!(
             state.live.back().is_none_or(|l| l.file.header.file_seq == state.file_seq),
             "the journal writes to another file than the last"
         );
-        assert!(seqs.last().is_none_or(|last| last + 1 == state.next_file_seq), "the next file's number does not follow the last one's");
+        assert!(
+            seqs.last().is_none_or(|last| last + 1 == state.next_file_seq),
+            "the next file's number does not follow the last one's"
+        );
     }
 
     /// Stops the journal and wakes all waiters.

@@ -1,6 +1,7 @@
-//! Records on disk: the journal of a core, the segments of a group, recovery, retention, compaction, replay.
+//! Records on disk: the journal of a core, the segments of a group, recovery, retention,
+//! compaction, replay.
 
-mod rewrite_uncommitted;
+mod backpressure;
 mod compaction;
 pub mod config;
 mod damage;
@@ -8,26 +9,26 @@ pub mod deadlines;
 pub mod entry;
 mod epochs;
 pub mod error;
+mod flush;
 pub mod group;
 pub mod groups;
-mod log_dir;
 pub mod inspect;
+mod join_all;
 pub mod journal;
 pub mod log;
+mod log_dir;
 pub mod lsn;
 pub mod producers;
 pub mod replica;
 mod replication;
 mod retention;
-mod backpressure;
+mod rewrite_uncommitted;
 pub mod segment;
-mod flush;
 pub mod snapshot;
 mod start;
 pub mod stats;
 mod store;
 pub mod tail;
-mod join_all;
 mod trash;
 
 pub use config::{GroupConfig, LogConfig};

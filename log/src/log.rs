@@ -5,13 +5,13 @@ use crate::{
     epochs::epoch_of,
     error::{LogError, Result},
     group::{Group, TERM},
-    log_dir::LogDir,
     journal::{
+        batch::AfterSync,
         checkpoint::{encode_config, encode_group},
         format::{FrameHead, FrameKind},
-        batch::AfterSync,
         layout::Class,
     },
+    log_dir::LogDir,
     lsn::Lsn,
     producers::{Aborted, ProducerView},
     start,
@@ -37,7 +37,8 @@ pub struct GroupState {
     pub start_offset: Offset,
     /// Offset that the next appended record gets.
     pub end_offset: Offset,
-    /// Offset after the last synced and committed record. In an unreplicated group, synced implies committed.
+    /// Offset after the last synced and committed record. In an unreplicated group, synced implies
+    /// committed.
     pub high_watermark: Offset,
     /// Last stable offset, which bounds `read_committed` consumers. At most the high watermark.
     pub stable_offset: Offset,
@@ -45,7 +46,8 @@ pub struct GroupState {
     pub last_index: Index,
     /// Bytes of the group's segments plus its unflushed entries.
     pub bytes: u64,
-    /// Largest timestamp of the appended records, in milliseconds since 1970; `None` without records.
+    /// Largest timestamp of the appended records, in milliseconds since 1970; `None` without
+    /// records.
     pub max_timestamp: Option<i64>,
 }
 
@@ -80,7 +82,8 @@ pub struct ReadLimits {
 /// Result of a read: whole stamped batches in offset order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadOut {
-    /// Whole batches. The first may begin before the offset asked for, the last may end after the limit's end.
+    /// Whole batches. The first may begin before the offset asked for, the last may end after the
+    /// limit's end.
     pub batches: Vec<Bytes>,
     /// Offset for the next read.
     pub next: Offset,
@@ -144,7 +147,8 @@ impl<R: Rt> Clone for Log<R> {
 }
 
 impl<R: Rt> Log<R> {
-    /// Opens and recovers the log directory, or initializes it if empty or absent. All recovered data is durable on return.
+    /// Opens and recovers the log directory, or initializes it if empty or absent. All recovered
+    /// data is durable on return.
     pub async fn open(rt: R, dir: PathBuf, config: LogConfig) -> Result<(Self, Recovered)> {
         let (log_dir, recovered) = start::open(rt, dir, config).await?;
         Ok((Self { log_dir }, recovered))
@@ -181,7 +185,11 @@ impl<R: Rt> Log<R> {
     /// Returns the aborted transactions that overlap `from..end`.
     #[must_use]
     pub fn aborted(&self, group: GroupId, from: Offset, end: Offset) -> Vec<Aborted> {
-        self.log_dir.groups.borrow().get(group).map_or_else(Vec::new, |g| g.producers.aborted(from, end))
+        self.log_dir
+            .groups
+            .borrow()
+            .get(group)
+            .map_or_else(Vec::new, |g| g.producers.aborted(from, end))
     }
 
     /// Returns the state of one producer in a group.
@@ -202,10 +210,17 @@ impl<R: Rt> Log<R> {
         self.log_dir.groups.borrow().get(group).map(|g| g.config.clone())
     }
 
-    /// Creates a group. Reusing an id fails with [`LogError::Dropping`] until the previous group's files are deleted.
+    /// Creates a group. Reusing an id fails with [`LogError::Dropping`] until the previous group's
+    /// files are deleted.
     pub fn create_group(&self, group: GroupId, config: GroupConfig) -> Result<Lsn> {
         self.ensure_id_free(group)?;
-        let lsn = self.log_dir.put_control(Class::Control, FrameKind::GroupCreate, group, &config_bytes(&config), None)?;
+        let lsn = self.log_dir.put_control(
+            Class::Control,
+            FrameKind::GroupCreate,
+            group,
+            &config_bytes(&config),
+            None,
+        )?;
         self.log_dir.groups.borrow_mut().insert(Group::new(group, config));
         Ok(lsn)
     }
@@ -213,7 +228,13 @@ impl<R: Rt> Log<R> {
     /// Changes a group's settings.
     pub fn alter_group(&self, group: GroupId, config: GroupConfig) -> Result<Lsn> {
         self.ensure_exists(group)?;
-        let lsn = self.log_dir.put_control(Class::Control, FrameKind::GroupAlter, group, &config_bytes(&config), None)?;
+        let lsn = self.log_dir.put_control(
+            Class::Control,
+            FrameKind::GroupAlter,
+            group,
+            &config_bytes(&config),
+            None,
+        )?;
         let mut groups = self.log_dir.groups.borrow_mut();
         if let Some(g) = groups.get_mut(group) {
             g.config = config;
@@ -226,7 +247,13 @@ impl<R: Rt> Log<R> {
     /// Drops a group. Its files are deleted once the drop is synced.
     pub fn drop_group(&self, group: GroupId) -> Result<Lsn> {
         self.ensure_exists(group)?;
-        let lsn = self.log_dir.put_control(Class::Reclaim, FrameKind::GroupDrop, group, &[], Some(AfterSync::Dropped(group)))?;
+        let lsn = self.log_dir.put_control(
+            Class::Reclaim,
+            FrameKind::GroupDrop,
+            group,
+            &[],
+            Some(AfterSync::Dropped(group)),
+        )?;
         self.log_dir.groups.borrow_mut().remove(group);
         self.log_dir.store.dropped(group, lsn);
         Ok(lsn)
@@ -237,25 +264,43 @@ impl<R: Rt> Log<R> {
         if self.log_dir.groups.borrow().get(group).is_some() {
             return Err(LogError::GroupExists { group });
         }
-        if self.log_dir.store.is_dropping(group) { Err(LogError::Dropping { group }) } else { Ok(()) }
+        if self.log_dir.store.is_dropping(group) {
+            Err(LogError::Dropping { group })
+        } else {
+            Ok(())
+        }
     }
 
     fn ensure_exists(&self, group: GroupId) -> Result<()> {
         self.log_dir.groups.borrow().get(group).map(|_| ()).ok_or(LogError::UnknownGroup { group })
     }
 
-    /// Appends one batch that the caller has checked, with its header: a client's with [`millpond_batch::validate`], one of the
-    /// server with `millpond_batch::check`. Checks the producer's sequence and writes the base offset into the batch. For a group
-    /// without replicas: the entries of a replica come from Raft.
-    pub fn append(&self, group: GroupId, mut batch: BytesMut, header: &Header, now_ms: i64) -> Result<Appended> {
+    /// Appends one batch that the caller has checked, with its header: a client's with
+    /// [`millpond_batch::validate`], one of the server with `millpond_batch::check`. Checks the
+    /// producer's sequence and writes the base offset into the batch. For a group without replicas:
+    /// the entries of a replica come from Raft.
+    pub fn append(
+        &self,
+        group: GroupId,
+        mut batch: BytesMut,
+        header: &Header,
+        now_ms: i64,
+    ) -> Result<Appended> {
         let log_dir = &self.log_dir;
         let base_offset = {
             let groups = log_dir.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
             if g.replica.is_some() {
-                return Err(LogError::Replica { group, what: "direct append to a replica bypasses Raft".into() });
+                return Err(LogError::Replica {
+                    group,
+                    what: "direct append to a replica bypasses Raft".into(),
+                });
             }
-            if let Some(base_offset) = g.producers.check(header, log_dir.arrival_ms(now_ms), g.config.producer_expiry_ms)? {
+            if let Some(base_offset) = g.producers.check(
+                header,
+                log_dir.arrival_ms(now_ms),
+                g.config.producer_expiry_ms,
+            )? {
                 let mut state = log_dir.journal.state.borrow_mut();
                 state.stats.duplicates += 1;
                 return Ok(Appended::Duplicate { base_offset, lsn: state.last_lsn });
@@ -263,7 +308,9 @@ impl<R: Rt> Log<R> {
             g.end_offset
         };
         if batch.len() != header.batch_len {
-            return Err(LogError::BadBatch { what: format!("{} bytes, its header says {}", batch.len(), header.batch_len) });
+            return Err(LogError::BadBatch {
+                what: format!("{} bytes, its header says {}", batch.len(), header.batch_len),
+            });
         }
         self.admit(batch.len())?;
         millpond_batch::stamp(&mut batch, base_offset.0, epoch_of(TERM));
@@ -272,7 +319,14 @@ impl<R: Rt> Log<R> {
     }
 
     /// Appends a validated and admitted entry: a stamped batch with its header, or a Raft entry.
-    pub(crate) fn put_entry(&self, group: GroupId, term: Term, payload: Bytes, header: Option<&Header>, now_ms: i64) -> Result<Lsn> {
+    pub(crate) fn put_entry(
+        &self,
+        group: GroupId,
+        term: Term,
+        payload: Bytes,
+        header: Option<&Header>,
+        now_ms: i64,
+    ) -> Result<Lsn> {
         let log_dir = &self.log_dir;
         let class = if header.is_some() { Class::Entry } else { Class::Control };
         log_dir.journal.reserve(payload.len(), class, || checkpoint(log_dir))?;
@@ -284,7 +338,9 @@ impl<R: Rt> Log<R> {
         let config = self.log_dir.config();
         let max = config.entry_bytes_max();
         if len > max {
-            return Err(LogError::BadBatch { what: format!("{len} bytes exceed the journal's limit of {max}") });
+            return Err(LogError::BadBatch {
+                what: format!("{len} bytes exceed the journal's limit of {max}"),
+            });
         }
         let used = self.log_dir.groups.borrow().unflushed_bytes();
         let state = self.log_dir.journal.state.borrow();
@@ -295,10 +351,18 @@ impl<R: Rt> Log<R> {
             return Err(LogError::Stopped { why: "closing".into() });
         }
         if let Some(free) = state.disk_low {
-            return Err(LogError::DiskFull { dir: self.log_dir.dir.clone(), free, reserve: config.disk_reserve_bytes });
+            return Err(LogError::DiskFull {
+                dir: self.log_dir.dir.clone(),
+                free,
+                reserve: config.disk_reserve_bytes,
+            });
         }
         if used + len > config.tail_bytes_max {
-            return Err(LogError::Full { what: "tail", used: used as u64, bound: config.tail_bytes_max as u64 });
+            return Err(LogError::Full {
+                what: "tail",
+                used: used as u64,
+                bound: config.tail_bytes_max as u64,
+            });
         }
         if state.unsynced_bytes > config.unsynced_bytes_max {
             let (used, bound) = (state.unsynced_bytes as u64, config.unsynced_bytes_max as u64);
@@ -307,7 +371,8 @@ impl<R: Rt> Log<R> {
         Ok(())
     }
 
-    /// Returns when everything up to `lsn` is on stable media; fails only if the journal has stopped.
+    /// Returns when everything up to `lsn` is on stable media; fails only if the journal has
+    /// stopped.
     pub async fn synced(&self, lsn: Lsn) -> Result<()> {
         self.log_dir.synced(lsn).await
     }
@@ -335,7 +400,8 @@ impl<R: Rt> Log<R> {
         self.log_dir.wait_for_capacity().await;
     }
 
-    /// Reads whole batches from `from` on, from memory or from segments. Empty at the high watermark.
+    /// Reads whole batches from `from` on, from memory or from segments. Empty at the high
+    /// watermark.
     pub async fn read(&self, group: GroupId, from: Offset, limits: ReadLimits) -> Result<ReadOut> {
         let (mut from, end) = self.readable(group, from)?;
         let limits = ReadLimits { end: limits.end.min(end), ..limits };
@@ -347,7 +413,9 @@ impl<R: Rt> Log<R> {
         }
         let mut tries = SEGMENT_TRIES;
         loop {
-            let Some(segments) = self.log_dir.store.get(group)? else { return Err(LogError::UnknownGroup { group }) };
+            let Some(segments) = self.log_dir.store.get(group)? else {
+                return Err(LogError::UnknownGroup { group });
+            };
             let out = self.record_read_error(group, segments.read(from, limits).await);
             // The log may have been trimmed, dropped or compacted during the read.
             let before = from;
@@ -394,7 +462,8 @@ impl<R: Rt> Log<R> {
         g.readable_from(from, self.log_dir.rt.wall_ms()).map(|from| (from, end)).ok_or(out_of_range)
     }
 
-    /// Verifies every block of a group's segments, including trimmed ones that a flush may still need.
+    /// Verifies every block of a group's segments, including trimmed ones that a flush may still
+    /// need.
     ///
     /// # Errors
     ///
@@ -411,7 +480,8 @@ impl<R: Rt> Log<R> {
         self.record_read_error(group, self.log_dir.offset_for_time(group, ms).await)
     }
 
-    /// Advances the log start offset to `before`, at most to the high watermark. Never moves it back.
+    /// Advances the log start offset to `before`, at most to the high watermark. Never moves it
+    /// back.
     pub fn trim(&self, group: GroupId, before: Offset) -> Result<Lsn> {
         if let Some(g) = self.log_dir.groups.borrow_mut().get_mut(group) {
             g.former_start = None;
@@ -419,14 +489,22 @@ impl<R: Rt> Log<R> {
         self.log_dir.trim(group, before, Class::Control)
     }
 
-    /// Sets the clock for retention and compaction, and selects the groups that this node applies retention to.
+    /// Sets the clock for retention and compaction, and selects the groups that this node applies
+    /// retention to.
     ///
-    /// `clock_ms` returns Unix milliseconds, or `None` to suspend age-based decisions. Retention by age or size runs only while `decides` returns true; followers are trimmed by their leader through [`Log::trim`]. Neither closure may call into the log except to read state.
-    pub fn set_retention_rules(&self, clock_ms: impl Fn() -> Option<i64> + 'static, decides: impl Fn(GroupId) -> bool + 'static) {
+    /// `clock_ms` returns Unix milliseconds, or `None` to suspend age-based decisions. Retention by
+    /// age or size runs only while `decides` returns true; followers are trimmed by their leader
+    /// through [`Log::trim`]. Neither closure may call into the log except to read state.
+    pub fn set_retention_rules(
+        &self,
+        clock_ms: impl Fn() -> Option<i64> + 'static,
+        decides: impl Fn(GroupId) -> bool + 'static,
+    ) {
         self.log_dir.set_retention_rules(Box::new(clock_ms), Box::new(decides));
     }
 
-    /// Registers a callback that runs when a high watermark advances, before sync waiters wake. It must not call into the log except to read state.
+    /// Registers a callback that runs when a high watermark advances, before sync waiters wake. It
+    /// must not call into the log except to read state.
     pub fn on_advance(&self, callback: impl Fn(&[Advance]) + 'static) {
         self.log_dir.on_advance(Rc::new(callback));
     }
@@ -475,7 +553,10 @@ pub(crate) fn checkpoint<R: Rt>(log_dir: &LogDir<R>) -> Vec<(FrameHead, Vec<u8>)
         encode_group(group, &mut out);
         frames.push((FrameHead::control(FrameKind::CheckpointGroup, group.id), out));
     }
-    frames.push((FrameHead::control(FrameKind::CheckpointEnd, GroupId(0)), (groups.len() as u64).to_le_bytes().to_vec()));
+    frames.push((
+        FrameHead::control(FrameKind::CheckpointEnd, GroupId(0)),
+        (groups.len() as u64).to_le_bytes().to_vec(),
+    ));
     frames
 }
 

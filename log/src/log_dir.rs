@@ -1,19 +1,19 @@
 //! State shared by the tasks of one log directory.
 
 use crate::{
+    backpressure::CapacityQueue,
     config::LogConfig,
     error::{LogError, Result},
     groups::Groups,
     journal::{
         Journal,
-        format::{FrameHead, FrameKind, SegmentMark, Flushed},
         batch::AfterSync,
+        format::{Flushed, FrameHead, FrameKind, SegmentMark},
         layout::Class,
     },
     log::{Advance, Synced, checkpoint},
     lsn::Lsn,
     retention::UNKNOWN_MS,
-    backpressure::CapacityQueue,
     store::Store,
 };
 use bytes::BufMut;
@@ -55,7 +55,13 @@ pub(crate) struct LogDir<R: Rt> {
 }
 
 impl<R: Rt> LogDir<R> {
-    pub(crate) fn new(rt: R, dir: PathBuf, journal: Journal<R>, groups: Groups, store: Rc<Store<R>>) -> Self {
+    pub(crate) fn new(
+        rt: R,
+        dir: PathBuf,
+        journal: Journal<R>,
+        groups: Groups,
+        store: Rc<Store<R>>,
+    ) -> Self {
         Self {
             rt,
             dir,
@@ -78,7 +84,12 @@ impl<R: Rt> LogDir<R> {
     }
 
     /// Spawns a task that `join` waits for.
-    pub(crate) fn start(self: &Rc<Self>, name: &'static str, class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
+    pub(crate) fn start(
+        self: &Rc<Self>,
+        name: &'static str,
+        class: SchedulingClass,
+        task: impl Future<Output = ()> + 'static,
+    ) {
         let log_dir = self.clone();
         self.tasks.set(self.tasks.get() + 1);
         self.rt.spawn(name, class, async move {
@@ -110,7 +121,11 @@ impl<R: Rt> LogDir<R> {
         self.rt.halt(why)
     }
 
-    pub(crate) fn set_retention_rules(&self, clock_ms: Box<dyn Fn() -> Option<i64>>, decides: Box<dyn Fn(GroupId) -> bool>) {
+    pub(crate) fn set_retention_rules(
+        &self,
+        clock_ms: Box<dyn Fn() -> Option<i64>>,
+        decides: Box<dyn Fn(GroupId) -> bool>,
+    ) {
         self.retention_rules.replace(Some(Rc::new(RetentionRules { clock_ms, decides })));
     }
 
@@ -120,7 +135,8 @@ impl<R: Rt> LogDir<R> {
         rules.map_or_else(|| Some(self.rt.wall_ms()), |rules| (rules.clock_ms)())
     }
 
-    /// Returns an entry's arrival time on the retention clock, or [`UNKNOWN_MS`] while that is not trusted. Falls back to `local_ms` if no clock is set.
+    /// Returns an entry's arrival time on the retention clock, or [`UNKNOWN_MS`] while that is not
+    /// trusted. Falls back to `local_ms` if no clock is set.
     pub(crate) fn arrival_ms(&self, local_ms: i64) -> i64 {
         let rules = self.retention_rules.borrow().clone();
         rules.map_or(local_ms, |rules| (rules.clock_ms)().unwrap_or(UNKNOWN_MS))
@@ -143,7 +159,8 @@ impl<R: Rt> LogDir<R> {
         }
     }
 
-    /// Wakes tasks after a journal commit. `released` is set if the commit recorded flushed, trimmed or dropped entries.
+    /// Wakes tasks after a journal commit. `released` is set if the commit recorded flushed,
+    /// trimmed or dropped entries.
     pub(crate) fn after_commit(&self, released: bool) {
         if released || self.pressure().is_any() || self.groups.borrow().has_ready() {
             self.wake_flusher.notify_one();
@@ -168,11 +185,13 @@ impl<R: Rt> LogDir<R> {
         self.has_capacity_after(0, 0)
     }
 
-    /// Whether a batch of the maximum size would be accepted after `entries` more entries totalling `bytes`.
+    /// Whether a batch of the maximum size would be accepted after `entries` more entries totalling
+    /// `bytes`.
     pub(crate) fn has_capacity_after(&self, entries: usize, bytes: usize) -> bool {
         let config = self.config();
         let spare = config.entry_bytes_max().min(config.tail_bytes_max / 4);
-        self.journal.has_capacity_after(entries, bytes) && self.groups.borrow().unflushed_bytes() + bytes + spare <= config.tail_bytes_max
+        self.journal.has_capacity_after(entries, bytes)
+            && self.groups.borrow().unflushed_bytes() + bytes + spare <= config.tail_bytes_max
     }
 
     pub(crate) fn capacity_changed(&self) {
@@ -192,12 +211,25 @@ impl<R: Rt> LogDir<R> {
     }
 
     /// Appends a control frame to the journal.
-    pub(crate) fn put_control(&self, class: Class, kind: FrameKind, group: GroupId, payload: &[u8], then: Option<AfterSync>) -> Result<Lsn> {
+    pub(crate) fn put_control(
+        &self,
+        class: Class,
+        kind: FrameKind,
+        group: GroupId,
+        payload: &[u8],
+        then: Option<AfterSync>,
+    ) -> Result<Lsn> {
         self.put_control_with(class, FrameHead::control(kind, group), payload, then)
     }
 
     /// Appends a control frame with the given head.
-    pub(crate) fn put_control_with(&self, class: Class, head: FrameHead, payload: &[u8], then: Option<AfterSync>) -> Result<Lsn> {
+    pub(crate) fn put_control_with(
+        &self,
+        class: Class,
+        head: FrameHead,
+        payload: &[u8],
+        then: Option<AfterSync>,
+    ) -> Result<Lsn> {
         if self.journal.state.borrow().closing {
             return Err(LogError::Stopped { why: "closing".into() });
         }
@@ -219,7 +251,13 @@ impl<R: Rt> LogDir<R> {
         let mut payload = Vec::with_capacity(64);
         payload.put_u64_le(before.0);
         flushed.encode(&mut payload);
-        let lsn = self.put_control(class, FrameKind::Trim, group, &payload, Some(AfterSync::Trimmed(group, before)))?;
+        let lsn = self.put_control(
+            class,
+            FrameKind::Trim,
+            group,
+            &payload,
+            Some(AfterSync::Trimmed(group, before)),
+        )?;
         if let Some(g) = self.groups.borrow_mut().get_mut(group) {
             g.apply_trim(before, flushed).expect("both offsets were taken from the group just now");
         }
@@ -227,7 +265,8 @@ impl<R: Rt> LogDir<R> {
         Ok(lsn)
     }
 
-    /// Records in the journal that entries are in synced segments. Returns false if the group was dropped or trimmed past them.
+    /// Records in the journal that entries are in synced segments. Returns false if the group was
+    /// dropped or trimmed past them.
     pub(crate) fn record_flush(&self, group: GroupId, flushed: Flushed) -> Result<bool> {
         if self.groups.borrow().get(group).is_none_or(|g| flushed.index <= g.flushed.index) {
             return Ok(false);
@@ -235,15 +274,28 @@ impl<R: Rt> LogDir<R> {
         let mut payload = Vec::with_capacity(64);
         flushed.encode(&mut payload);
         let segment = flushed.segment.map_or(flushed.next_offset, |s| s.base_offset);
-        self.put_control(Class::Reclaim, FrameKind::Flushed, group, &payload, Some(AfterSync::Flushed(group, flushed.index, segment)))?;
+        self.put_control(
+            Class::Reclaim,
+            FrameKind::Flushed,
+            group,
+            &payload,
+            Some(AfterSync::Flushed(group, flushed.index, segment)),
+        )?;
         if let Some(g) = self.groups.borrow_mut().get_mut(group) {
-            g.apply_flushed(flushed).expect("the flushed entries were taken from the group's own tail");
+            g.apply_flushed(flushed)
+                .expect("the flushed entries were taken from the group's own tail");
         }
         Ok(true)
     }
 
-    /// Records in the journal that an empty segment starts at the flush position `before`. Returns `None` if a trim has changed that position.
-    pub(crate) fn record_roll(&self, group: GroupId, before: Flushed, segment: SegmentMark) -> Result<Option<Lsn>> {
+    /// Records in the journal that an empty segment starts at the flush position `before`. Returns
+    /// `None` if a trim has changed that position.
+    pub(crate) fn record_roll(
+        &self,
+        group: GroupId,
+        before: Flushed,
+        segment: SegmentMark,
+    ) -> Result<Option<Lsn>> {
         if self.groups.borrow().get(group).is_none_or(|g| g.flushed != before) {
             return Ok(None);
         }
@@ -251,7 +303,8 @@ impl<R: Rt> LogDir<R> {
         let mut payload = Vec::with_capacity(64);
         flushed.encode(&mut payload);
         let then = AfterSync::Flushed(group, flushed.index, segment.base_offset);
-        let lsn = self.put_control(Class::Reclaim, FrameKind::Flushed, group, &payload, Some(then))?;
+        let lsn =
+            self.put_control(Class::Reclaim, FrameKind::Flushed, group, &payload, Some(then))?;
         if let Some(g) = self.groups.borrow_mut().get_mut(group) {
             g.apply_flushed(flushed).expect("the flush position was just checked");
         }

@@ -4,7 +4,8 @@ use std::fmt;
 
 /// Sequence number of a journal frame, counted from 1 since the journal was opened.
 ///
-/// Increases without gaps. Not comparable across restarts, since all recovered frames are already durable.
+/// Increases without gaps. Not comparable across restarts, since all recovered frames are already
+/// durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);
 

@@ -1,10 +1,18 @@
 //! Idempotent and transactional producer state of a partition. No I/O.
 //!
-//! As in Kafka (KIP-98, `ProducerStateManager`), each producer id has its newest epoch and last five batches. A repeat of one of those gets its original offset, the next sequence is appended, and anything else is a gap. A new or expired producer may start at any sequence: rejecting it would make an expired producer fail permanently.
+//! As in Kafka (KIP-98, `ProducerStateManager`), each producer id has its newest epoch and last
+//! five batches. A repeat of one of those gets its original offset, the next sequence is appended,
+//! and anything else is a gap. A new or expired producer may start at any sequence: rejecting it
+//! would make an expired producer fail permanently.
 //!
-//! An older batch is reported as a duplicate only if it lies in the producer's contiguous range of appended sequences. Sequences before that range or across a wrap count as gaps: a new producer's first batch may have been rejected for lack of capacity and its second accepted.
+//! An older batch is reported as a duplicate only if it lies in the producer's contiguous range of
+//! appended sequences. Sequences before that range or across a wrap count as gaps: a new producer's
+//! first batch may have been rejected for lack of capacity and its second accepted.
 //!
-//! A transaction is open from its first batch until a [`Marker`] ends it. `read_committed` consumers stop at the first open transaction and receive the aborted ones, which are kept as long as their records. Markers are numbered per producer, so a late or duplicate marker has no effect.
+//! A transaction is open from its first batch until a [`Marker`] ends it. `read_committed`
+//! consumers stop at the first open transaction and receive the aborted ones, which are kept as
+//! long as their records. Markers are numbered per producer, so a late or duplicate marker has no
+//! effect.
 //!
 //! Bounds:
 //! - Producers with open transactions never expire; there are at most [`OPEN_MAX`].
@@ -73,7 +81,8 @@ pub struct ProducerView {
 pub(crate) struct State {
     epoch: i16,
     last_seen_ms: i64,
-    /// Start of the contiguous range of appended sequences: the epoch's first here, or 0 after a wrap.
+    /// Start of the contiguous range of appended sequences: the epoch's first here, or 0 after a
+    /// wrap.
     begun: i32,
     /// Consecutive batches, oldest first; empty only if the epoch has just a marker.
     window: VecDeque<RecentBatch>,
@@ -112,37 +121,65 @@ pub(crate) fn check_producer(header: &Header) -> Result<(), String> {
 }
 
 impl Producers {
-    /// Checks a batch's sequence. Returns `None` for a new batch, or the original offset for a duplicate.
+    /// Checks a batch's sequence. Returns `None` for a new batch, or the original offset for a
+    /// duplicate.
     ///
-    /// A producer idle for more than `expiry_ms` counts as new. No producer expires while `now_ms` is [`UNKNOWN_MS`], since its retries would be appended again.
-    pub fn check(&self, header: &Header, now_ms: i64, expiry_ms: u64) -> Result<Option<Offset>, LogError> {
+    /// A producer idle for more than `expiry_ms` counts as new. No producer expires while `now_ms`
+    /// is [`UNKNOWN_MS`], since its retries would be appended again.
+    pub fn check(
+        &self,
+        header: &Header,
+        now_ms: i64,
+        expiry_ms: u64,
+    ) -> Result<Option<Offset>, LogError> {
         if !header.is_idempotent() {
             return Ok(None);
         }
         check_producer(header).map_err(|what| LogError::BadBatch { what })?;
         let (id, found) = (header.producer_id, header.base_sequence);
         let idle_ms_max = i64::try_from(expiry_ms).unwrap_or(i64::MAX);
-        let is_kept = |s: &State| s.open.is_some() || now_ms == UNKNOWN_MS || now_ms.saturating_sub(s.last_seen_ms) <= idle_ms_max;
+        let is_kept = |s: &State| {
+            s.open.is_some()
+                || now_ms == UNKNOWN_MS
+                || now_ms.saturating_sub(s.last_seen_ms) <= idle_ms_max
+        };
         let known = self.by_id.get(&id).filter(|s| is_kept(s));
-        if header.is_transactional() && !header.is_control() && known.is_none_or(|state| state.open.is_none()) {
+        if header.is_transactional()
+            && !header.is_control()
+            && known.is_none_or(|state| state.open.is_none())
+        {
             self.check_capacity()?;
         }
         let Some(state) = known else { return Ok(None) };
         if header.producer_epoch < state.epoch {
-            return Err(LogError::ProducerFenced { producer_id: id, current: state.epoch, found: header.producer_epoch });
+            return Err(LogError::ProducerFenced {
+                producer_id: id,
+                current: state.epoch,
+                found: header.producer_epoch,
+            });
         }
         if header.is_control() {
             return Ok(None);
         }
         if state.open.is_some() && !header.is_transactional() {
-            return Err(LogError::BadBatch { what: format!("producer {id} is in a transaction, and the batch is not") });
+            return Err(LogError::BadBatch {
+                what: format!("producer {id} is in a transaction, and the batch is not"),
+            });
         }
         if header.producer_epoch > state.epoch {
             // A new epoch starts at sequence 0.
-            return if found == 0 { Ok(None) } else { Err(LogError::OutOfOrderSequence { producer_id: id, expected: 0, found }) };
+            return if found == 0 {
+                Ok(None)
+            } else {
+                Err(LogError::OutOfOrderSequence { producer_id: id, expected: 0, found })
+            };
         }
         let last_sequence = advance(found, header.last_offset_delta);
-        if let Some(seen) = state.window.iter().find(|s| s.first_sequence == found && s.last_sequence == last_sequence) {
+        if let Some(seen) = state
+            .window
+            .iter()
+            .find(|s| s.first_sequence == found && s.last_sequence == last_sequence)
+        {
             return Ok(Some(seen.base_offset));
         }
         let expected = state.window.back().map_or(0, |last| advance(last.last_sequence, 1));
@@ -151,7 +188,11 @@ impl Producers {
         }
         let oldest = state.window.front().map_or(0, |s| s.first_sequence);
         // Sequences are not ordered while the window spans a wrap.
-        if state.begun <= found && found <= last_sequence && last_sequence < oldest && oldest < expected {
+        if state.begun <= found
+            && found <= last_sequence
+            && last_sequence < oldest
+            && oldest < expected
+        {
             return Err(LogError::DuplicateForgotten { producer_id: id, found });
         }
         Err(LogError::OutOfOrderSequence { producer_id: id, expected, found })
@@ -159,7 +200,9 @@ impl Producers {
 
     /// Fails if no further transaction may begin.
     fn check_capacity(&self) -> Result<(), LogError> {
-        let full = |what, used: usize, bound: usize| Err(LogError::Full { what, used: used as u64, bound: bound as u64 });
+        let full = |what, used: usize, bound: usize| {
+            Err(LogError::Full { what, used: used as u64, bound: bound as u64 })
+        };
         match (self.open.len(), self.aborted.len()) {
             (open, _) if open >= OPEN_MAX => full("table of open transactions", open, OPEN_MAX),
             (_, aborted) if aborted >= ABORTED_MAX => {
@@ -170,12 +213,20 @@ impl Producers {
     }
 
     /// Records a batch appended at `base_offset`; `marker` is set for a transaction marker.
-    pub fn record(&mut self, header: &Header, marker: Option<Marker>, base_offset: Offset, now_ms: i64) {
+    pub fn record(
+        &mut self,
+        header: &Header,
+        marker: Option<Marker>,
+        base_offset: Offset,
+        now_ms: i64,
+    ) {
         if !header.is_idempotent() {
             return;
         }
         if header.is_control() {
-            return marker.into_iter().for_each(|marker| self.end(header, marker, base_offset, now_ms));
+            return marker
+                .into_iter()
+                .for_each(|marker| self.end(header, marker, base_offset, now_ms));
         }
         let seen = RecentBatch {
             first_sequence: header.base_sequence,
@@ -194,7 +245,10 @@ impl Producers {
             state.open = Some(base_offset);
             self.open.insert((base_offset, header.producer_id));
         }
-        let follows = state.window.back().is_some_and(|last| advance(last.last_sequence, 1) == seen.first_sequence);
+        let follows = state
+            .window
+            .back()
+            .is_some_and(|last| advance(last.last_sequence, 1) == seen.first_sequence);
         if state.epoch != header.producer_epoch || !follows {
             state.window.clear();
             state.begun = seen.first_sequence;
@@ -214,7 +268,8 @@ impl Producers {
         }
     }
 
-    /// Applies a marker: ends the open transaction and adopts a newer epoch. Ignores stale and duplicate markers.
+    /// Applies a marker: ends the open transaction and adopts a newer epoch. Ignores stale and
+    /// duplicate markers.
     fn end(&mut self, header: &Header, marker: Marker, at: Offset, now_ms: i64) {
         let (epoch, window) = (header.producer_epoch, VecDeque::new());
         let new = State { epoch, last_seen_ms: now_ms, begun: 0, window, open: None, ended: 0 };
@@ -230,7 +285,11 @@ impl Producers {
         if let Some(first) = state.open.take() {
             self.open.remove(&(first, header.producer_id));
             if !marker.commit {
-                self.aborted.push_back(Aborted { producer_id: header.producer_id, first, marker: at });
+                self.aborted.push_back(Aborted {
+                    producer_id: header.producer_id,
+                    first,
+                    marker: at,
+                });
             }
         }
         if self.by_id.len() > PRODUCERS_MAX {
@@ -268,17 +327,20 @@ impl Producers {
         self.aborted.drain(..self.aborted.partition_point(|aborted| aborted.marker < start));
     }
 
-    /// Drops aborted transactions with markers at or after `end`. [`Producers::restore`] rolls back the producers.
+    /// Drops aborted transactions with markers at or after `end`. [`Producers::restore`] rolls back
+    /// the producers.
     pub(crate) fn truncate(&mut self, end: Offset) {
         self.aborted.truncate(self.aborted.partition_point(|aborted| aborted.marker < end));
     }
 
     /// Evicts the longest-idle producers that have no open transaction.
     ///
-    /// Never evicts `newest`: it may look old if the clock went backwards, and its batch is the most likely to be retried.
+    /// Never evicts `newest`: it may look old if the clock went backwards, and its batch is the
+    /// most likely to be retried.
     fn evict_idle(&mut self, newest: i64) {
         let may_go = self.by_id.iter().filter(|(id, state)| **id != newest && state.open.is_none());
-        let mut by_age: Vec<(i64, i64)> = may_go.map(|(id, state)| (state.last_seen_ms, *id)).collect();
+        let mut by_age: Vec<(i64, i64)> =
+            may_go.map(|(id, state)| (state.last_seen_ms, *id)).collect();
         if by_age.len() <= EVICT_AT_ONCE {
             return;
         }
@@ -303,7 +365,8 @@ impl Producers {
         self.by_id.get(&id)
     }
 
-    /// Rolls a producer back to `before`. An evicted producer stays evicted unless it had an open transaction.
+    /// Rolls a producer back to `before`. An evicted producer stays evicted unless it had an open
+    /// transaction.
     pub(crate) fn restore(&mut self, id: i64, before: Option<State>) {
         let open_before = before.as_ref().and_then(|state| state.open);
         if let Some(first) = self.by_id.get(&id).and_then(|state| state.open) {
@@ -379,9 +442,18 @@ impl Producers {
             return invalid(format!("invalid count of aborted transactions: {aborted}"));
         }
         for _ in 0..aborted {
-            let aborted = Aborted { producer_id: r.i64()?, first: Offset(r.u64()?), marker: Offset(r.u64()?) };
-            if aborted.first >= aborted.marker || producers.aborted.back().is_some_and(|last| last.marker >= aborted.marker) {
-                return invalid(format!("invalid aborted transaction of producer {} from {} to {}", aborted.producer_id, aborted.first, aborted.marker));
+            let aborted = Aborted {
+                producer_id: r.i64()?,
+                first: Offset(r.u64()?),
+                marker: Offset(r.u64()?),
+            };
+            if aborted.first >= aborted.marker
+                || producers.aborted.back().is_some_and(|last| last.marker >= aborted.marker)
+            {
+                return invalid(format!(
+                    "invalid aborted transaction of producer {} from {} to {}",
+                    aborted.producer_id, aborted.first, aborted.marker
+                ));
             }
             producers.aborted.push_back(aborted);
         }
@@ -391,9 +463,13 @@ impl Producers {
     /// Asserts the invariants.
     pub fn check_invariants(&self) {
         assert!(self.by_id.len() <= PRODUCERS_MAX, "{} producers are remembered", self.by_id.len());
-        let open: BTreeSet<(Offset, i64)> = self.by_id.iter().filter_map(|(id, state)| Some((state.open?, *id))).collect();
+        let open: BTreeSet<(Offset, i64)> =
+            self.by_id.iter().filter_map(|(id, state)| Some((state.open?, *id))).collect();
         assert_eq!(open, self.open, "the open transaction index matches the producers");
-        assert!(self.aborted.iter().zip(self.aborted.iter().skip(1)).all(|(a, b)| a.marker < b.marker), "aborted transactions are in marker order");
+        assert!(
+            self.aborted.iter().zip(self.aborted.iter().skip(1)).all(|(a, b)| a.marker < b.marker),
+            "aborted transactions are in marker order"
+        );
         for (id, state) in &self.by_id {
             assert_eq!(state.check(), Ok(()), "producer {id}");
         }
@@ -435,17 +511,28 @@ impl State {
         let n = r.u8()?;
         let (n, follow) = (usize::from(n & !TRANSACTIONS_FOLLOW), n & TRANSACTIONS_FOLLOW != 0);
         if n > WINDOW {
-            return Err(invalid(format!("producer {id} with {n} batches, at most {WINDOW} are kept")));
+            return Err(invalid(format!(
+                "producer {id} with {n} batches, at most {WINDOW} are kept"
+            )));
         }
         let mut window = VecDeque::with_capacity(WINDOW);
         for _ in 0..n {
             let (first_sequence, last_sequence) = (r.u32()? as i32, r.u32()? as i32);
-            window.push_back(RecentBatch { first_sequence, last_sequence, base_offset: Offset(r.u64()?) });
+            window.push_back(RecentBatch {
+                first_sequence,
+                last_sequence,
+                base_offset: Offset(r.u64()?),
+            });
         }
-        let (open, ended) =
-            if follow { (Some(r.u64()?).filter(|first| *first != NOT_OPEN).map(Offset), r.u32()? as i32) } else { (None, 0) };
+        let (open, ended) = if follow {
+            (Some(r.u64()?).filter(|first| *first != NOT_OPEN).map(Offset), r.u32()? as i32)
+        } else {
+            (None, 0)
+        };
         if follow && open.is_none() && ended == 0 {
-            return Err(invalid(format!("producer {id} has the transaction flag but no transaction state")));
+            return Err(invalid(format!(
+                "producer {id} has the transaction flag but no transaction state"
+            )));
         }
         let state = Self { epoch, last_seen_ms, begun, window, open, ended };
         state.check().map_err(|what| invalid(format!("producer {id} {what}")))?;
@@ -454,10 +541,15 @@ impl State {
 
     /// Checks the invariants of one producer.
     fn check(&self) -> Result<(), &'static str> {
-        if self.window.len() > WINDOW || self.ended < 0 || (self.window.is_empty() && (self.ended == 0 || self.open.is_some())) {
+        if self.window.len() > WINDOW
+            || self.ended < 0
+            || (self.window.is_empty() && (self.ended == 0 || self.open.is_some()))
+        {
             return Err("has no batches, or too many");
         }
-        if self.begun < 0 || self.window.iter().any(|seen| seen.first_sequence < 0 || seen.last_sequence < 0) {
+        if self.begun < 0
+            || self.window.iter().any(|seen| seen.first_sequence < 0 || seen.last_sequence < 0)
+        {
             return Err("has a negative sequence");
         }
         for (a, b) in self.window.iter().zip(self.window.iter().skip(1)) {

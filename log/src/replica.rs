@@ -5,7 +5,9 @@
 //!             | final              | may be replaced by entries of another leader |
 //! ```
 //!
-//! A new leader may truncate and replace uncommitted entries. Only committed entries are therefore readable or flushed. Each entry keeps an undo record of its side effects (end offset, producer state) until it commits.
+//! A new leader may truncate and replace uncommitted entries. Only committed entries are therefore
+//! readable or flushed. Each entry keeps an undo record of its side effects (end offset, producer
+//! state) until it commits.
 
 use crate::{
     journal::format::FormatError,
@@ -21,7 +23,8 @@ pub const MEMBERS_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of term changes in one log.
 const TERMS_MAX: u32 = 1 << 20;
 
-/// Persistent Raft state (Ongaro and Ousterhout, "In search of an understandable consensus algorithm", figure 2) plus the known commit index.
+/// Persistent Raft state (Ongaro and Ousterhout, "In search of an understandable consensus
+/// algorithm", figure 2) plus the known commit index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The newest term it has seen.
@@ -63,7 +66,9 @@ impl Members {
     pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, FormatError> {
         let (index, len) = (Index(r.u64()?), r.u32()? as usize);
         if len > MEMBERS_BYTES_MAX {
-            return Err(FormatError::Invalid { what: format!("members in {len} bytes, at most {MEMBERS_BYTES_MAX} are kept") });
+            return Err(FormatError::Invalid {
+                what: format!("members in {len} bytes, at most {MEMBERS_BYTES_MAX} are kept"),
+            });
         }
         Ok(Self { index, bytes: Bytes::copy_from_slice(r.take(len)?) })
     }
@@ -81,7 +86,10 @@ impl Terms {
         match self.0.back() {
             Some((_, last)) if *last == term => {}
             last => {
-                assert!(last.is_none_or(|(first, last)| *first < index && *last < term), "terms must not decrease");
+                assert!(
+                    last.is_none_or(|(first, last)| *first < index && *last < term),
+                    "terms must not decrease"
+                );
                 self.0.push_back((index, term));
             }
         }
@@ -93,7 +101,11 @@ impl Terms {
         // Fast path: most lookups are in the newest term.
         match self.0.back() {
             Some((first, term)) if *first <= index => Some(*term),
-            _ => self.0.partition_point(|(first, _)| *first <= index).checked_sub(1).map(|run| self.0[run].1),
+            _ => self
+                .0
+                .partition_point(|(first, _)| *first <= index)
+                .checked_sub(1)
+                .map(|run| self.0[run].1),
         }
     }
 
@@ -147,11 +159,17 @@ impl Terms {
         for _ in 0..n.min(TERMS_MAX) {
             let (first, term) = (Index(r.u64()?), Term(r.u64()?));
             if terms.0.back().is_some_and(|(index, last)| *index >= first || *last >= term) {
-                return Err(FormatError::Invalid { what: format!("term {term} from entry {first} on is out of order") });
+                return Err(FormatError::Invalid {
+                    what: format!("term {term} from entry {first} on is out of order"),
+                });
             }
             terms.0.push_back((first, term));
         }
-        if n > TERMS_MAX { Err(FormatError::Invalid { what: format!("too many term changes: {n}") }) } else { Ok(terms) }
+        if n > TERMS_MAX {
+            Err(FormatError::Invalid { what: format!("too many term changes: {n}") })
+        } else {
+            Ok(terms)
+        }
     }
 }
 
@@ -167,7 +185,8 @@ struct Undo {
     producer: Option<ProducerUndo>,
 }
 
-/// Log end and producer states after a truncation. Stored in the journal, so replay does not need the removed entries.
+/// Log end and producer states after a truncation. Stored in the journal, so replay does not need
+/// the removed entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Truncation {
     /// The last entry that stays.
@@ -201,11 +220,20 @@ impl Truncation {
             let state = match r.u8()? {
                 0 => None,
                 1 => Some(State::decode(id, r)?),
-                other => return Err(FormatError::Invalid { what: format!("producer {id} has invalid presence flag {other}") }),
+                other => {
+                    return Err(FormatError::Invalid {
+                        what: format!("producer {id} has invalid presence flag {other}"),
+                    });
+                }
             };
             producers.push((id, state));
         }
-        Ok(Self { last_index, end_offset, max_timestamp: (max != i64::MIN).then_some(max), producers })
+        Ok(Self {
+            last_index,
+            end_offset,
+            max_timestamp: (max != i64::MIN).then_some(max),
+            producers,
+        })
     }
 }
 
@@ -236,7 +264,8 @@ impl Replica {
         Self { members: Members { index: Index(0), bytes: members }, ..Self::default() }
     }
 
-    /// Creates the state for a previously unreplicated group. Its entries up to `last`, ending at offset `end`, are all committed in `term`.
+    /// Creates the state for a previously unreplicated group. Its entries up to `last`, ending at
+    /// offset `end`, are all committed in `term`.
     pub(crate) fn from_unreplicated(members: Bytes, term: Term, last: Index, end: Offset) -> Self {
         let mut this = Self::new(members);
         if last > Index(0) {
@@ -248,7 +277,12 @@ impl Replica {
     }
 
     /// Creates the state for a snapshot. The caller commits its entries.
-    pub(crate) fn from_snapshot(hard: HardState, members: Members, terms: Terms, installs: u32) -> Self {
+    pub(crate) fn from_snapshot(
+        hard: HardState,
+        members: Members,
+        terms: Terms,
+        installs: u32,
+    ) -> Self {
         Self { hard, members, terms, installs, ..Self::default() }
     }
 
@@ -261,11 +295,14 @@ impl Replica {
         header: Option<&Header>,
         producers: &Producers,
     ) {
-        let producer = header.filter(|h| h.is_idempotent()).map(|h| (h.producer_id, producers.get(h.producer_id).cloned()));
+        let producer = header
+            .filter(|h| h.is_idempotent())
+            .map(|h| (h.producer_id, producers.get(h.producer_id).cloned()));
         self.undo.push_back(Undo { index, end_offset, max_timestamp, producer });
     }
 
-    /// Computes the removal of all entries after `index`; `None` if one is committed or has no undo record.
+    /// Computes the removal of all entries after `index`; `None` if one is committed or has no undo
+    /// record.
     pub(crate) fn truncation(&self, index: Index) -> Option<Truncation> {
         let from = self.undo.partition_point(|undo| undo.index <= index);
         let first = self.undo.get(from).filter(|first| first.index == index.next())?;
@@ -276,7 +313,12 @@ impl Replica {
                 producers.push(before.clone());
             }
         }
-        Some(Truncation { last_index: index, end_offset: first.end_offset, max_timestamp: first.max_timestamp, producers })
+        Some(Truncation {
+            last_index: index,
+            end_offset: first.end_offset,
+            max_timestamp: first.max_timestamp,
+            producers,
+        })
     }
 
     /// Drops the undo records and terms after `index`.
@@ -304,12 +346,21 @@ impl Replica {
     }
 
     pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, FormatError> {
-        let mut this = Self { hard: HardState::decode(r)?, members: Members::decode(r)?, terms: Terms::decode(r)?, ..Self::default() };
+        let mut this = Self {
+            hard: HardState::decode(r)?,
+            members: Members::decode(r)?,
+            terms: Terms::decode(r)?,
+            ..Self::default()
+        };
         if r.left() > 0 {
             this.installs = r.u32()?;
             if this.installs == 0 || r.left() > 0 {
                 return Err(FormatError::Invalid {
-                    what: format!("invalid replica state: {} snapshots installed, {} trailing bytes", this.installs, r.left()),
+                    what: format!(
+                        "invalid replica state: {} snapshots installed, {} trailing bytes",
+                        this.installs,
+                        r.left()
+                    ),
                 });
             }
         }

@@ -1,31 +1,38 @@
 //! Retention: advances each group's log start offset by age and size.
 //!
-//! The leader decides, using the cluster's agreed time, and the server propagates its log start offset to the other replicas.
+//! The leader decides, using the cluster's agreed time, and the server propagates its log start
+//! offset to the other replicas.
 //!
-//! A segment is deleted whole once its newest record expires. The tail expires batch by batch, so a low-traffic group honours `retention.ms` without segments. A group is checked when its data is about to expire ([`crate::deadlines`]).
+//! A segment is deleted whole once its newest record expires. The tail expires batch by batch, so a
+//! low-traffic group honours `retention.ms` without segments. A group is checked when its data is
+//! about to expire ([`crate::deadlines`]).
 
 use crate::{
     config::GroupConfig,
     deadlines::NEVER,
     error::{LogError, Result},
     groups::Groups,
-    log_dir::LogDir,
     journal::layout::Class,
     log::Log,
+    log_dir::LogDir,
     segment::{GroupSegments, group::Sealed},
     tail::TailEntry,
 };
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
 
-/// An unknown time, such as an arrival while the clock is not trusted. It never expires, and is replaced by the current time once the clock is trusted.
+/// An unknown time, such as an arrival while the clock is not trusted. It never expires, and is
+/// replaced by the current time once the clock is trusted.
 pub(crate) const UNKNOWN_MS: i64 = i64::MAX;
 
-/// Retention may lag by `retention.ms` divided by this, so that a busy group is not trimmed continuously.
+/// Retention may lag by `retention.ms` divided by this, so that a busy group is not trimmed
+/// continuously.
 const SLACK_DIVISOR: i64 = 16;
-/// Minimum time that a record is kept after arrival, whatever its timestamp, so that consumers can read it. Capped at `retention.ms / SLACK_DIVISOR`. Matches Kafka's retention check interval.
+/// Minimum time that a record is kept after arrival, whatever its timestamp, so that consumers can
+/// read it. Capped at `retention.ms / SLACK_DIVISOR`. Matches Kafka's retention check interval.
 const GRACE_MS: i64 = 5 * 60 * 1000;
-/// Grace period for reads from the previous log start offset. See [`crate::group::Group::readable_from`].
+/// Grace period for reads from the previous log start offset. See
+/// [`crate::group::Group::readable_from`].
 const FORMER_START_MS: i64 = 5 * 1000;
 /// Period after startup within which all groups are checked.
 const FIRST_CHECK_MS: i64 = 60 * 1000;
@@ -50,9 +57,14 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Returns the expiry time. A missing or future timestamp is replaced by the arrival time, so it cannot block retention.
+    /// Returns the expiry time. A missing or future timestamp is replaced by the arrival time, so
+    /// it cannot block retention.
     fn expires_ms(&self, retention_ms: i64) -> i64 {
-        let written_ms = if self.max_timestamp < 0 { self.arrived_ms } else { self.max_timestamp.min(self.arrived_ms) };
+        let written_ms = if self.max_timestamp < 0 {
+            self.arrived_ms
+        } else {
+            self.max_timestamp.min(self.arrived_ms)
+        };
         let grace_ms = (retention_ms / SLACK_DIVISOR).min(GRACE_MS);
         written_ms.saturating_add(retention_ms).max(self.arrived_ms.saturating_add(grace_ms))
     }
@@ -60,13 +72,21 @@ impl Part {
 
 impl From<&Sealed> for Part {
     fn from(segment: &Sealed) -> Self {
-        Self { next_offset: segment.next_offset, max_timestamp: segment.max_timestamp, arrived_ms: segment.arrived_ms }
+        Self {
+            next_offset: segment.next_offset,
+            max_timestamp: segment.max_timestamp,
+            arrived_ms: segment.arrived_ms,
+        }
     }
 }
 
 impl From<&TailEntry> for Part {
     fn from(entry: &TailEntry) -> Self {
-        Self { next_offset: entry.next_offset, max_timestamp: entry.max_timestamp, arrived_ms: entry.arrived_ms }
+        Self {
+            next_offset: entry.next_offset,
+            max_timestamp: entry.max_timestamp,
+            arrived_ms: entry.arrived_ms,
+        }
     }
 }
 
@@ -96,14 +116,19 @@ pub(crate) struct Decision {
     pub(crate) next_check_ms: i64,
 }
 
-/// Returns the allowed lag for expiring batches in memory. Kafka deletes whole segments and so lags by up to `segment.ms`.
+/// Returns the allowed lag for expiring batches in memory. Kafka deletes whole segments and so lags
+/// by up to `segment.ms`.
 fn late_ms(config: &GroupConfig, retention_ms: i64) -> i64 {
     (retention_ms / SLACK_DIVISOR).min(millis(config.segment_ms))
 }
 
-/// Returns the time of a group's first check after startup. Checks are staggered because each reads the active segment.
+/// Returns the time of a group's first check after startup. Checks are staggered because each reads
+/// the active segment.
 pub(crate) fn first_check_ms(group: GroupId, config: &GroupConfig, now_ms: i64) -> i64 {
-    let late_ms = config.retention_ms.map_or(FIRST_CHECK_MS, |ms| late_ms(config, millis(ms))).clamp(1, FIRST_CHECK_MS);
+    let late_ms = config
+        .retention_ms
+        .map_or(FIRST_CHECK_MS, |ms| late_ms(config, millis(ms)))
+        .clamp(1, FIRST_CHECK_MS);
     now_ms.saturating_add((group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as i64 % late_ms)
 }
 
@@ -114,13 +139,21 @@ fn millis(ms: u64) -> i64 {
 /// Returns the retention deadline of a newly appended entry.
 pub(crate) fn deadline_of(entry: &TailEntry, config: &GroupConfig) -> i64 {
     match config.retention_ms.filter(|_| config.delete) {
-        Some(ms) => Part::from(entry).expires_ms(millis(ms)).saturating_add(late_ms(config, millis(ms))),
+        Some(ms) => {
+            Part::from(entry).expires_ms(millis(ms)).saturating_add(late_ms(config, millis(ms)))
+        }
         None => NEVER,
     }
 }
 
-/// Computes the new log start offset and the next check. `in_memory` yields the tail's batches in order. No I/O.
-pub(crate) fn decide(log: &LogSummary, in_memory: impl Iterator<Item = Part>, config: &GroupConfig, now_ms: i64) -> Decision {
+/// Computes the new log start offset and the next check. `in_memory` yields the tail's batches in
+/// order. No I/O.
+pub(crate) fn decide(
+    log: &LogSummary,
+    in_memory: impl Iterator<Item = Part>,
+    config: &GroupConfig,
+    now_ms: i64,
+) -> Decision {
     if !config.delete {
         return Decision { start: None, next_check_ms: NEVER };
     }
@@ -130,8 +163,11 @@ pub(crate) fn decide(log: &LogSummary, in_memory: impl Iterator<Item = Part>, co
         let late_ms = late_ms(config, retention_ms);
         // Prefer the tail, which has a time per batch instead of per segment.
         let is_in_memory = log.in_memory_from <= start;
-        let segments = log.sealed.iter().map(Part::from).chain(log.active).filter(|_| !is_in_memory);
-        for (part, late_ms) in segments.map(|segment| (segment, 0)).chain(in_memory.map(|batch| (batch, late_ms))) {
+        let segments =
+            log.sealed.iter().map(Part::from).chain(log.active).filter(|_| !is_in_memory);
+        for (part, late_ms) in
+            segments.map(|segment| (segment, 0)).chain(in_memory.map(|batch| (batch, late_ms)))
+        {
             if part.next_offset <= start {
                 continue;
             }
@@ -152,7 +188,8 @@ pub(crate) fn decide(log: &LogSummary, in_memory: impl Iterator<Item = Part>, co
     Decision { start: (start > log.start).then_some(start), next_check_ms }
 }
 
-/// Returns the log start offset after deleting the oldest segments while at least `bytes_max` remain, as Kafka does.
+/// Returns the log start offset after deleting the oldest segments while at least `bytes_max`
+/// remain, as Kafka does.
 fn by_size(log: &LogSummary, bytes_max: u64) -> Offset {
     let mut excess = log.bytes.saturating_sub(bytes_max);
     let gone = log.sealed.iter().take_while(|segment| {
@@ -166,11 +203,14 @@ fn by_size(log: &LogSummary, bytes_max: u64) -> Offset {
 /// A producer's bytes in a checkpoint, at most.
 const PRODUCER_BYTES: usize = 115;
 
-/// Expires the longest-idle producers of all groups until the rest fit in `bytes_max`. Keeps clients from growing the checkpoint until it fills a journal file.
+/// Expires the longest-idle producers of all groups until the rest fit in `bytes_max`. Keeps
+/// clients from growing the checkpoint until it fills a journal file.
 pub(crate) fn bound_producers(groups: &mut Groups, now_ms: i64, bytes_max: usize) {
     let ids = groups.ids();
     let mut idle_ms = 24 * 3600 * 1000;
-    while groups.iter().map(|g| g.producers.len()).sum::<usize>() * PRODUCER_BYTES > bytes_max && idle_ms > 0 {
+    while groups.iter().map(|g| g.producers.len()).sum::<usize>() * PRODUCER_BYTES > bytes_max
+        && idle_ms > 0
+    {
         idle_ms /= 2;
         for id in &ids {
             if let Some(group) = groups.get_mut(*id) {
@@ -197,7 +237,10 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
             let Some(group) = due.filter(|_| !log_dir.stopping()) else { break };
             let retained = retain(&log_dir, group, now_ms, clock_ms.is_some()).await;
             if let Err(error) = &retained {
-                log_dir.groups.borrow_mut().retain_by(group, now_ms.saturating_add(retry_after_ms(error)));
+                log_dir
+                    .groups
+                    .borrow_mut()
+                    .retain_by(group, now_ms.saturating_add(retry_after_ms(error)));
             }
             if handle_result(&log_dir, group, "retention", retained).await {
                 return;
@@ -214,11 +257,17 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// Loads the active segment's index, which has the record timestamps, unless already loaded.
-pub(crate) async fn load_active_index<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, segments: &GroupSegments<R>) -> Result<()> {
+pub(crate) async fn load_active_index<R: Rt>(
+    log_dir: &Rc<LogDir<R>>,
+    group: GroupId,
+    segments: &GroupSegments<R>,
+) -> Result<()> {
     if !segments.needs_index_load() {
         return Ok(());
     }
-    match (Log { log_dir: Rc::clone(log_dir) }).record_read_error(group, segments.open_active().await) {
+    match (Log { log_dir: Rc::clone(log_dir) })
+        .record_read_error(group, segments.open_active().await)
+    {
         // It was trimmed meanwhile.
         Err(LogError::Io(error)) if error.is_not_found() => Ok(()),
         read => read.map(|_| ()),
@@ -227,27 +276,49 @@ pub(crate) async fn load_active_index<R: Rt>(log_dir: &Rc<LogDir<R>>, group: Gro
 
 /// Returns the retry delay for an error.
 pub(crate) fn retry_after_ms(error: &LogError) -> i64 {
-    if matches!(error, LogError::Full { .. }) || error.is_disk_full() { RETRY_MS } else { RETRY_DAMAGED_MS }
+    if matches!(error, LogError::Full { .. }) || error.is_disk_full() {
+        RETRY_MS
+    } else {
+        RETRY_DAMAGED_MS
+    }
 }
 
 /// Handles the result of retention or compaction. Returns true if the log has stopped.
-pub(crate) async fn handle_result<R: Rt>(log_dir: &LogDir<R>, group: GroupId, what: &str, done: Result<()>) -> bool {
+pub(crate) async fn handle_result<R: Rt>(
+    log_dir: &LogDir<R>,
+    group: GroupId,
+    what: &str,
+    done: Result<()>,
+) -> bool {
     match done {
         // A damaged replica will be dropped and rebuilt.
-        Ok(()) | Err(LogError::UnknownGroup { .. } | LogError::Full { .. } | LogError::Damaged { .. }) => {}
+        Ok(())
+        | Err(LogError::UnknownGroup { .. } | LogError::Full { .. } | LogError::Damaged { .. }) => {
+        }
         Err(LogError::Stopped { .. }) => return true,
         Err(error) if error.is_disk_full() => log_dir.check_disk_space().await,
-        Err(error @ LogError::Corrupt { .. }) => tracing::error!(group = group.0, %error, "{what} skipped a corrupt segment"),
+        Err(error @ LogError::Corrupt { .. }) => {
+            tracing::error!(group = group.0, %error, "{what} skipped a corrupt segment")
+        }
         Err(error) => log_dir.fail(&format!("{what} of group {group}: {error}")),
     }
     false
 }
 
 /// Applies retention to a group and schedules its next check.
-async fn retain<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, now_ms: i64, is_clock_trusted: bool) -> Result<()> {
+async fn retain<R: Rt>(
+    log_dir: &Rc<LogDir<R>>,
+    group: GroupId,
+    now_ms: i64,
+    is_clock_trusted: bool,
+) -> Result<()> {
     let segments = log_dir.store.get(group)?;
     if let Some(segments) = &segments
-        && log_dir.groups.borrow().get(group).is_some_and(|g| g.config.delete && g.config.retention_ms.is_some())
+        && log_dir
+            .groups
+            .borrow()
+            .get(group)
+            .is_some_and(|g| g.config.delete && g.config.retention_ms.is_some())
     {
         load_active_index(log_dir, group, segments).await?;
     }
@@ -261,8 +332,14 @@ async fn retain<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, now_ms: i64, is_
         }
         if !decides {
             // Only the leader applies retention. Check again in case this replica becomes leader.
-            let again_ms = g.config.retention_ms.map_or(FOLLOWER_CHECK_MS, |ms| late_ms(&g.config, millis(ms)));
-            groups.retain_by(group, now_ms.saturating_add(again_ms.clamp(RETRY_MS, FOLLOWER_CHECK_MS)));
+            let again_ms = g
+                .config
+                .retention_ms
+                .map_or(FOLLOWER_CHECK_MS, |ms| late_ms(&g.config, millis(ms)));
+            groups.retain_by(
+                group,
+                now_ms.saturating_add(again_ms.clamp(RETRY_MS, FOLLOWER_CHECK_MS)),
+            );
             return Ok(());
         }
         let summary = LogSummary {
@@ -274,19 +351,29 @@ async fn retain<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, now_ms: i64, is_
             end: g.high_watermark(),
         };
         // Without a trusted clock, only size-based retention applies.
-        let by_size = (!is_clock_trusted).then(|| GroupConfig { retention_ms: None, ..g.config.clone() });
+        let by_size =
+            (!is_clock_trusted).then(|| GroupConfig { retention_ms: None, ..g.config.clone() });
         let config = by_size.as_ref().unwrap_or(&g.config);
-        let mut decision = decide(&summary, g.tail.from(g.start_offset).map(Part::from), config, now_ms);
+        let mut decision =
+            decide(&summary, g.tail.from(g.start_offset).map(Part::from), config, now_ms);
         if !is_clock_trusted {
             decision.next_check_ms = now_ms.saturating_add(UNTRUSTED_CLOCK_CHECK_MS);
         }
-        let forget_ms =
-            if g.producers.is_empty() { NEVER } else { now_ms.saturating_add(millis(g.config.producer_expiry_ms / 4).max(RETRY_MS)) };
-        groups.retain_by(group, decision.next_check_ms.min(forget_ms).max(now_ms.saturating_add(1)));
+        let forget_ms = if g.producers.is_empty() {
+            NEVER
+        } else {
+            now_ms.saturating_add(millis(g.config.producer_expiry_ms / 4).max(RETRY_MS))
+        };
+        groups
+            .retain_by(group, decision.next_check_ms.min(forget_ms).max(now_ms.saturating_add(1)));
         decision.start
     };
     if let Some(start) = start {
-        let former = log_dir.groups.borrow().get(group).map(|g| (g.start_offset, log_dir.rt.wall_ms().saturating_add(FORMER_START_MS)));
+        let former = log_dir
+            .groups
+            .borrow()
+            .get(group)
+            .map(|g| (g.start_offset, log_dir.rt.wall_ms().saturating_add(FORMER_START_MS)));
         log_dir.trim(group, start, Class::Reclaim)?;
         if let Some(g) = log_dir.groups.borrow_mut().get_mut(group) {
             g.former_start = former;

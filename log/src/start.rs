@@ -4,8 +4,8 @@ use crate::{
     compaction,
     config::LogConfig,
     error::{LogError, Result},
+    flush,
     groups::Groups,
-    log_dir::LogDir,
     journal::{
         Journal, Live, State,
         commit_delay::CommitDelay,
@@ -18,8 +18,9 @@ use crate::{
         writer,
     },
     log::{Recovered, checkpoint},
+    log_dir::LogDir,
     lsn::Lsn,
-    retention, flush,
+    retention,
     stats::LogStats,
     store::Store,
     trash::{self, Trash},
@@ -34,7 +35,11 @@ use std::{
 use tokio::sync::Notify;
 
 /// See [`crate::Log::open`].
-pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Result<(Rc<LogDir<R>>, Recovered)> {
+pub(crate) async fn open<R: Rt>(
+    rt: R,
+    dir: PathBuf,
+    config: LogConfig,
+) -> Result<(Rc<LogDir<R>>, Recovered)> {
     config.check()?;
     let began = rt.mono();
     let (journal_dir, groups_dir) = (dir.join("journal"), dir.join("groups"));
@@ -53,7 +58,10 @@ pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Resul
         refuse_orphans(&rt, &journal_dir, &groups_dir).await?;
     }
     found.spares = usable_spares(&rt, &journal_dir, &found.spares, &config).await?;
-    assert!(found.live.iter().all(|(_, checkpointed)| *checkpointed), "recovery leaves no file without a checkpoint");
+    assert!(
+        found.live.iter().all(|(_, checkpointed)| *checkpointed),
+        "recovery leaves no file without a checkpoint"
+    );
     invalidate_torn(&found).await?;
     let last = found.live.last().map(|(file, _)| file.clone());
     let mut recovered = Recovered {
@@ -67,12 +75,17 @@ pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Resul
         ..Recovered::default()
     };
     let replay = std::mem::take(&mut found.replay);
-    let groups =
-        replay.finish().map_err(|error| LogError::Corrupt { file: journal_dir.clone(), position: 0, len: 0, what: error.to_string() })?;
+    let groups = replay.finish().map_err(|error| LogError::Corrupt {
+        file: journal_dir.clone(),
+        position: 0,
+        len: 0,
+        what: error.to_string(),
+    })?;
     recovered.groups = groups.len();
     recovered.entries = groups.values().map(|g| g.tail.unflushed() as u64).sum();
     if let Some(last) = &last {
-        // The last commit may be intact but unsynced. Make it durable before serving it or deleting files based on it.
+        // The last commit may be intact but unsynced. Make it durable before serving it or deleting
+        // files based on it.
         last.file.sync().await?;
     }
     let trash = Rc::new(Trash::open(&rt, dir.join("trash"), config.trash_step_bytes).await?);
@@ -105,15 +118,26 @@ async fn refuse_orphans<R: Rt>(rt: &R, journal_dir: &Path, groups_dir: &Path) ->
             file: journal_dir.to_path_buf(),
             position: 0,
             len: 0,
-            what: format!("the journal is gone or empty, though {} holds data of {} groups", groups_dir.join(name).display(), names.len()),
+            what: format!(
+                "the journal is gone or empty, though {} holds data of {} groups",
+                groups_dir.join(name).display(),
+                names.len()
+            ),
         }),
     }
 }
 
-/// Marks spare files as unused, since their old names may reappear, and removes those of another length.
+/// Marks spare files as unused, since their old names may reappear, and removes those of another
+/// length.
 ///
-/// A crash between a rename and its sync can leave both names. The spare name is then removed, whether the other is a live file or another spare.
-async fn usable_spares<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, config: &LogConfig) -> Result<BTreeSet<u64>> {
+/// A crash between a rename and its sync can leave both names. The spare name is then removed,
+/// whether the other is a live file or another spare.
+async fn usable_spares<R: Rt>(
+    rt: &R,
+    dir: &Path,
+    spares: &BTreeSet<u64>,
+    config: &LogConfig,
+) -> Result<BTreeSet<u64>> {
     let mut usable = BTreeSet::new();
     for &seq in spares {
         let path = spare_path(dir, seq);
@@ -123,8 +147,22 @@ async fn usable_spares<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, config
         file.close().await?;
         let is_second_name = rt.links(&path).await? > 1;
         if is_readable && !is_second_name && file_len >= BLOCK_BYTES as u64 {
-            let (cluster_id, node_id, log_dir) = (config.cluster_id, config.node_id, config.log_dir);
-            mark(rt, dir, seq, FileHeader { cluster_id, node_id, log_dir, file_seq: NOT_IN_USE, nonce: rt.rand(), file_len }).await?;
+            let (cluster_id, node_id, log_dir) =
+                (config.cluster_id, config.node_id, config.log_dir);
+            mark(
+                rt,
+                dir,
+                seq,
+                FileHeader {
+                    cluster_id,
+                    node_id,
+                    log_dir,
+                    file_seq: NOT_IN_USE,
+                    nonce: rt.rand(),
+                    file_len,
+                },
+            )
+            .await?;
         }
         if is_readable && !is_second_name && file_len == config.journal_file_bytes {
             usable.insert(seq);
@@ -137,9 +175,15 @@ async fn usable_spares<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, config
 }
 
 fn state<R: Rt>(found: RecoveredJournal<R>, stamps: Stamps) -> State<R> {
-    let live: VecDeque<Live<R>> = found.live.into_iter().map(|(file, checkpointed)| Live { file, checkpointed }).collect();
+    let live: VecDeque<Live<R>> =
+        found.live.into_iter().map(|(file, checkpointed)| Live { file, checkpointed }).collect();
     let header = live.back().map(|live| live.file.header);
-    let last_seq = found.prepared.last().map(|f| f.header.file_seq).or(header.map(|h| h.file_seq)).unwrap_or(0);
+    let last_seq = found
+        .prepared
+        .last()
+        .map(|f| f.header.file_seq)
+        .or(header.map(|h| h.file_seq))
+        .unwrap_or(0);
     State {
         open: None,
         sealed: VecDeque::new(),
@@ -170,7 +214,8 @@ fn state<R: Rt>(found: RecoveredJournal<R>, stamps: Stamps) -> State<R> {
     }
 }
 
-/// Starts the first file of a new journal, or writes a sync marker in an existing one. Runs before the tasks start.
+/// Starts the first file of a new journal, or writes a sync marker in an existing one. Runs before
+/// the tasks start.
 async fn begin_writing<R: Rt>(log_dir: &Rc<LogDir<R>>, fresh: bool) -> Result<()> {
     if fresh {
         if log_dir.journal.state.borrow().prepared.is_empty() {
@@ -178,7 +223,14 @@ async fn begin_writing<R: Rt>(log_dir: &Rc<LogDir<R>>, fresh: bool) -> Result<()
             let spare = match spare {
                 Some(spare) => spare,
                 None => {
-                    make_spare(&log_dir.rt, &log_dir.journal.dir, 1, log_dir.config().journal_file_bytes, async |_| ()).await?;
+                    make_spare(
+                        &log_dir.rt,
+                        &log_dir.journal.dir,
+                        1,
+                        log_dir.config().journal_file_bytes,
+                        async |_| (),
+                    )
+                    .await?;
                     1
                 }
             };
@@ -187,7 +239,9 @@ async fn begin_writing<R: Rt>(log_dir: &Rc<LogDir<R>>, fresh: bool) -> Result<()
         let frames = checkpoint(log_dir);
         log_dir.journal.begin_first(frames);
     }
-    let checkpoint_bytes = commit_disk_len(checkpoint(log_dir).iter().map(|(_, payload)| FRAME_HEAD_BYTES + payload.len()).sum());
+    let checkpoint_bytes = commit_disk_len(
+        checkpoint(log_dir).iter().map(|(_, payload)| FRAME_HEAD_BYTES + payload.len()).sum(),
+    );
     log_dir.journal.state.borrow_mut().checkpoint_bytes = checkpoint_bytes;
     writer::write_pending(log_dir).await;
     Ok(())

@@ -1,7 +1,8 @@
 //! Counters of a log directory, for `/metrics` and tests.
 
 /// Upper bounds of the sync latency buckets, in microseconds; one more bucket takes the rest.
-pub const SYNC_BUCKETS_US: [u64; 14] = [25, 50, 100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 51_200, 102_400, 1_000_000];
+pub const SYNC_BUCKETS_US: [u64; 14] =
+    [25, 50, 100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 51_200, 102_400, 1_000_000];
 
 /// Counters since the log was opened, and gauges of the moment. Sizes in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,7 +69,8 @@ pub struct LogStats {
 impl LogStats {
     /// Records a commit that took `us` microseconds.
     pub(crate) fn record_sync(&mut self, us: u64) {
-        let bucket = SYNC_BUCKETS_US.iter().position(|&bound| us <= bound).unwrap_or(SYNC_BUCKETS_US.len());
+        let bucket =
+            SYNC_BUCKETS_US.iter().position(|&bound| us <= bound).unwrap_or(SYNC_BUCKETS_US.len());
         self.sync_latency[bucket] += 1;
         self.sync_latency_sum_us += us;
         self.syncs += 1;

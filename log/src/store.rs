@@ -1,6 +1,8 @@
 //! The segments of all groups of a log directory, and the locks on them.
 //!
-//! Reads take no lock. Appending and deleting take one [`Claim`] on the group, and compaction a separate one. Deletions for a trim or drop wait until its journal frame is synced, so recovery never refers to missing files.
+//! Reads take no lock. Appending and deleting take one [`Claim`] on the group, and compaction a
+//! separate one. Deletions for a trim or drop wait until its journal frame is synced, so recovery
+//! never refers to missing files.
 
 use crate::{
     config::LogConfig,
@@ -52,7 +54,8 @@ impl<R: Rt> Store<R> {
         self.cache.read_limiter()
     }
 
-    /// Opens the segments of all groups and removes unused group directories. The state in `groups` must be durable, since files are deleted based on it.
+    /// Opens the segments of all groups and removes unused group directories. The state in `groups`
+    /// must be durable, since files are deleted based on it.
     pub(crate) async fn open<'a>(
         rt: &R,
         dir: &Path,
@@ -60,7 +63,12 @@ impl<R: Rt> Store<R> {
         config: &LogConfig,
         groups: impl Iterator<Item = &'a Group>,
     ) -> Result<Self> {
-        let cache = Rc::new(SegmentCache::new(rt.clone(), trash, config.open_segments_max, config.tail_bytes_max / BLOCK_CACHE_DIVISOR));
+        let cache = Rc::new(SegmentCache::new(
+            rt.clone(),
+            trash,
+            config.open_segments_max,
+            config.tail_bytes_max / BLOCK_CACHE_DIVISOR,
+        ));
         let damage = DamageTracker::default();
         let (mut open, mut dirs) = (BTreeMap::new(), BTreeSet::new());
         for group in groups {
@@ -72,7 +80,16 @@ impl<R: Rt> Store<R> {
             });
             let at = group_dir(dir, group.id, installs(group));
             dirs.insert(name_of(group.id, installs(group)));
-            let segments = match GroupSegments::open(cache.clone(), at.clone(), group.id, mark, flushed.index, group.start_offset).await {
+            let segments = match GroupSegments::open(
+                cache.clone(),
+                at.clone(),
+                group.id,
+                mark,
+                flushed.index,
+                group.start_offset,
+            )
+            .await
+            {
                 // A replica can be rebuilt from the others.
                 Err(error) if group.replica.is_some() && damage::is_permanent(&error) => {
                     damage.mark_damaged(group.id, &error);
@@ -86,8 +103,12 @@ impl<R: Rt> Store<R> {
         for name in rt.list(dir).await? {
             match group_of(&name) {
                 Some(_) if dirs.contains(&name) => {}
-                Some(id) => GroupSegments::new(cache.clone(), dir.join(&name), id).remove_all().await?,
-                None => tracing::warn!(dir = %dir.join(&name).display(), "ignoring unknown entry in the groups directory"),
+                Some(id) => {
+                    GroupSegments::new(cache.clone(), dir.join(&name), id).remove_all().await?
+                }
+                None => {
+                    tracing::warn!(dir = %dir.join(&name).display(), "ignoring unknown entry in the groups directory")
+                }
             }
         }
         Ok(Self {
@@ -108,9 +129,16 @@ impl<R: Rt> Store<R> {
         Ok(self.groups.borrow().get(&group).cloned())
     }
 
-    /// A group's segments, to which some may be added. `installs` as [`crate::replica::Replica::installs`].
+    /// A group's segments, to which some may be added. `installs` as
+    /// [`crate::replica::Replica::installs`].
     pub(crate) fn get_or_new(&self, group: GroupId, installs: u32) -> Rc<GroupSegments<R>> {
-        let new = || Rc::new(GroupSegments::new(self.cache.clone(), group_dir(&self.dir, group, installs), group));
+        let new = || {
+            Rc::new(GroupSegments::new(
+                self.cache.clone(),
+                group_dir(&self.dir, group, installs),
+                group,
+            ))
+        };
         self.groups.borrow_mut().entry(group).or_insert_with(new).clone()
     }
 
@@ -131,7 +159,8 @@ impl<R: Rt> Store<R> {
         self.damage.forget(group);
     }
 
-    /// Whether a dropped group may still have files, which would collide with a new group of that id.
+    /// Whether a dropped group may still have files, which would collide with a new group of that
+    /// id.
     pub(crate) fn is_dropping(&self, group: GroupId) -> bool {
         self.dropping.borrow().contains(&group)
     }
@@ -171,15 +200,23 @@ impl<R: Rt> Store<R> {
     }
 
     /// Takes the next deletion whose frame is synced and whose group is unclaimed.
-    pub(crate) fn take_deletion(self: &Rc<Self>, synced: Lsn) -> Option<(PendingDeletion<R>, Claim<R>)> {
+    pub(crate) fn take_deletion(
+        self: &Rc<Self>,
+        synced: Lsn,
+    ) -> Option<(PendingDeletion<R>, Claim<R>)> {
         let mut deletions = self.deletions.borrow_mut();
         let claimed = self.claimed.borrow();
         let free = |deletion: &PendingDeletion<R>| {
-            // Trims may run during a compaction. A drop waits for the cancelled compaction to end, so that it sees all files.
-            let compacting = matches!(deletion, PendingDeletion::Drop(_)) && claimed.contains(&(deletion.group(), ClaimKind::Compact));
+            // Trims may run during a compaction. A drop waits for the cancelled compaction to end,
+            // so that it sees all files.
+            let compacting = matches!(deletion, PendingDeletion::Drop(_))
+                && claimed.contains(&(deletion.group(), ClaimKind::Compact));
             !compacting && !claimed.contains(&(deletion.group(), ClaimKind::Change))
         };
-        let at = deletions.iter().take_while(|(lsn, _)| *lsn <= synced).position(|(_, deletion)| free(deletion))?;
+        let at = deletions
+            .iter()
+            .take_while(|(lsn, _)| *lsn <= synced)
+            .position(|(_, deletion)| free(deletion))?;
         drop(claimed);
         let (_, deletion) = deletions.remove(at)?;
         let claim = self.claim(deletion.group())?;
@@ -207,13 +244,18 @@ impl<R: Rt> Store<R> {
         self.claim_to(group, ClaimKind::Receive)
     }
 
-    /// Takes the exclusive claim to compact a group. Does not block flushes or trims: compaction may take minutes, and an unflushed group pins the shared journal.
+    /// Takes the exclusive claim to compact a group. Does not block flushes or trims: compaction
+    /// may take minutes, and an unflushed group pins the shared journal.
     pub(crate) fn claim_compaction(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
         self.claim_to(group, ClaimKind::Compact)
     }
 
     fn claim_to(self: &Rc<Self>, group: GroupId, kind: ClaimKind) -> Option<Claim<R>> {
-        self.claimed.borrow_mut().insert((group, kind)).then(|| Claim { store: self.clone(), group, kind })
+        self.claimed.borrow_mut().insert((group, kind)).then(|| Claim {
+            store: self.clone(),
+            group,
+            kind,
+        })
     }
 }
 

@@ -5,7 +5,9 @@
 //!   ^ front                             ^ entries[cached]                            ^ back
 //! ```
 //!
-//! Indexes have no gaps and offsets never decrease. Eviction (of cached entries) and trims remove entries at the front; truncation removes them at the back. An entry becomes cached once the journal frame that records its flush is synced.
+//! Indexes have no gaps and offsets never decrease. Eviction (of cached entries) and trims remove
+//! entries at the front; truncation removes them at the back. An entry becomes cached once the
+//! journal frame that records its flush is synced.
 
 use crate::{entry::Entry, log::ReadOut, retention::UNKNOWN_MS};
 use bytes::Bytes;
@@ -99,8 +101,14 @@ impl Tail {
     /// Appends the next entry.
     pub fn push(&mut self, entry: TailEntry) {
         if let Some(last) = self.entries.back() {
-            assert!(entry.entry.index == last.entry.index.next(), "an entry was appended out of order");
-            assert!(entry.entry.base_offset >= last.next_offset, "an entry was appended below the end");
+            assert!(
+                entry.entry.index == last.entry.index.next(),
+                "an entry was appended out of order"
+            );
+            assert!(
+                entry.entry.base_offset >= last.next_offset,
+                "an entry was appended below the end"
+            );
         }
         self.unflushed_bytes += entry.cost();
         self.entries.push_back(entry);
@@ -134,7 +142,8 @@ impl Tail {
     /// Drops every entry up to `upto` that ends at or before `start`, flushed or not.
     pub fn trim(&mut self, start: Offset, upto: Index) -> MemoryDelta {
         let mut moved = MemoryDelta::default();
-        while self.entries.front().is_some_and(|e| e.next_offset <= start && e.entry.index <= upto) {
+        while self.entries.front().is_some_and(|e| e.next_offset <= start && e.entry.index <= upto)
+        {
             let cost = self.pop_cost();
             if self.cached > 0 {
                 self.cached -= 1;
@@ -221,9 +230,15 @@ impl Tail {
     }
 
     /// Entries after `after` up to `upto`, at least one and about `bytes_max` bytes of them.
-    pub fn range(&self, after: Index, upto: Index, bytes_max: usize) -> impl Iterator<Item = &TailEntry> {
+    pub fn range(
+        &self,
+        after: Index,
+        upto: Index,
+        bytes_max: usize,
+    ) -> impl Iterator<Item = &TailEntry> {
         let first = self.first_index().unwrap_or_default();
-        let skip = after.0.saturating_add(1).saturating_sub(first.0).min(self.entries.len() as u64) as usize;
+        let skip = after.0.saturating_add(1).saturating_sub(first.0).min(self.entries.len() as u64)
+            as usize;
         let mut bytes = 0;
         self.entries.range(skip..).take_while(move |e| {
             let is_first = bytes == 0;
@@ -242,7 +257,9 @@ impl Tail {
         let mut bytes = 0;
         let skip = self.entries.partition_point(|e| e.next_offset <= from);
         for entry in self.entries.range(skip..) {
-            if entry.entry.base_offset >= end || (bytes > 0 && bytes + entry.entry.payload.len() > bytes_max) {
+            if entry.entry.base_offset >= end
+                || (bytes > 0 && bytes + entry.entry.payload.len() > bytes_max)
+            {
                 break;
             }
             if entry.next_offset > entry.entry.base_offset {
@@ -254,8 +271,8 @@ impl Tail {
         Some(out)
     }
 
-    /// The first batch at or after `from`, before `end`, whose largest timestamp is at least `ms`, and
-    /// the offset after it.
+    /// The first batch at or after `from`, before `end`, whose largest timestamp is at least `ms`,
+    /// and the offset after it.
     #[must_use]
     pub fn find_time(&self, from: Offset, end: Offset, ms: i64) -> Option<(Bytes, Offset)> {
         let skip = self.entries.partition_point(|e| e.next_offset <= from);
@@ -269,9 +286,17 @@ impl Tail {
     /// Asserts the invariants.
     pub fn check(&self) {
         assert!(self.cached <= self.entries.len(), "more cached entries than entries");
-        let cost = |entries: &mut dyn Iterator<Item = &TailEntry>| entries.map(TailEntry::cost).sum::<usize>();
-        assert!(cost(&mut self.entries.iter().take(self.cached)) == self.cached_bytes, "cached bytes are miscounted");
-        assert!(cost(&mut self.entries.iter().skip(self.cached)) == self.unflushed_bytes, "unflushed bytes are miscounted");
+        let cost = |entries: &mut dyn Iterator<Item = &TailEntry>| {
+            entries.map(TailEntry::cost).sum::<usize>()
+        };
+        assert!(
+            cost(&mut self.entries.iter().take(self.cached)) == self.cached_bytes,
+            "cached bytes are miscounted"
+        );
+        assert!(
+            cost(&mut self.entries.iter().skip(self.cached)) == self.unflushed_bytes,
+            "unflushed bytes are miscounted"
+        );
         for (a, b) in self.entries.iter().zip(self.entries.iter().skip(1)) {
             assert!(b.entry.index == a.entry.index.next(), "a gap in the tail's indexes");
             assert!(b.entry.base_offset == a.next_offset, "a gap in the tail's offsets");

@@ -1,8 +1,15 @@
 //! Rate-limited file deletion, like RocksDB's trash.
 //!
-//! Freeing many blocks at once can trigger a large `discard` that stalls syncs. On ext4 with `discard` on a virtual disk, deleting 64 MiB delays all acks by 13 to 19 ms and 256 MiB by 26 to 67 ms, while 4 MiB every 20 ms delays none by more than 1.5 ms. A deleted file is therefore renamed into the `trash` directory and truncated in synced steps. There is no pause between steps while the disk is nearly full.
+//! Freeing many blocks at once can trigger a large `discard` that stalls syncs. On ext4 with
+//! `discard` on a virtual disk, deleting 64 MiB delays all acks by 13 to 19 ms and 256 MiB by 26 to
+//! 67 ms, while 4 MiB every 20 ms delays none by more than 1.5 ms. A deleted file is therefore
+//! renamed into the `trash` directory and truncated in synced steps. There is no pause between
+//! steps while the disk is nearly full.
 //!
-//! A file is not truncated while a reader holds its `FileGuard`, or before the removal of its old name is durable. Startup resumes files left in the trash. If a crash restored the old name too, only the trash name is removed. After a process crash the renames may be unsynced, so startup syncs all source directories first.
+//! A file is not truncated while a reader holds its `FileGuard`, or before the removal of its old
+//! name is durable. Startup resumes files left in the trash. If a crash restored the old name too,
+//! only the trash name is removed. After a process crash the renames may be unsynced, so startup
+//! syncs all source directories first.
 
 use crate::{error::Result, log_dir::LogDir};
 use millpond_runtime::{File, Open, Rt, Space, limits::BLOCK_BYTES};
@@ -70,9 +77,17 @@ impl Drop for FileGuard {
 }
 
 impl<R: Rt> Trash<R> {
-    /// Creates an empty trash; `dir` need not exist. `step` is the truncation step in bytes, a multiple of the block size.
+    /// Creates an empty trash; `dir` need not exist. `step` is the truncation step in bytes, a
+    /// multiple of the block size.
     pub fn new(rt: &R, dir: PathBuf, step: u64) -> Self {
-        Self { rt: rt.clone(), dir, step, next_name: Cell::new(0), waiting: RefCell::default(), guards: Rc::default() }
+        Self {
+            rt: rt.clone(),
+            dir,
+            step,
+            next_name: Cell::new(0),
+            waiting: RefCell::default(),
+            guards: Rc::default(),
+        }
     }
 
     /// Opens the trash and queues the files already in `dir`.
@@ -90,7 +105,11 @@ impl<R: Rt> Trash<R> {
                 continue;
             };
             trash.next_name.set(trash.next_name.get().max(number.saturating_add(1)));
-            trash.waiting.borrow_mut().push_back(TrashedFile { path, guard: Weak::new(), found_at_startup: true });
+            trash.waiting.borrow_mut().push_back(TrashedFile {
+                path,
+                guard: Weak::new(),
+                found_at_startup: true,
+            });
         }
         Ok(trash)
     }
@@ -101,12 +120,14 @@ impl<R: Rt> Trash<R> {
         if let Some(guard) = by_path.get(path).and_then(Weak::upgrade) {
             return guard;
         }
-        let guard = Rc::new(FileGuard { path: path.to_path_buf(), registry: Rc::clone(&self.guards) });
+        let guard =
+            Rc::new(FileGuard { path: path.to_path_buf(), registry: Rc::clone(&self.guards) });
         by_path.insert(path.to_path_buf(), Rc::downgrade(&guard));
         guard
     }
 
-    /// Moves a file to the trash. Sync its directory, then call `enqueue`; otherwise the next startup deletes it.
+    /// Moves a file to the trash. Sync its directory, then call `enqueue`; otherwise the next
+    /// startup deletes it.
     pub async fn take(&self, path: &Path) -> Result<Option<TrashedFile>> {
         let number = self.next_name.get();
         self.next_name.set(number + 1);
@@ -114,7 +135,9 @@ impl<R: Rt> Trash<R> {
         match self.rename(path, &to).await {
             Ok(()) => {}
             // The rename may need a new directory block; delete directly instead.
-            Err(error) if error.is_disk_full() => return Ok(self.rt.remove(path).await.map(|()| None)?),
+            Err(error) if error.is_disk_full() => {
+                return Ok(self.rt.remove(path).await.map(|()| None)?);
+            }
             Err(error) => return Err(error.into()),
         }
         let guard = self.guards.by_path.borrow_mut().remove(path).unwrap_or_default();
@@ -142,7 +165,11 @@ impl<R: Rt> Trash<R> {
     }
 
     /// Moves files of one directory to the trash, syncs the directory and queues them.
-    pub async fn take_all(&self, dir: &Path, names: impl IntoIterator<Item = String>) -> Result<()> {
+    pub async fn take_all(
+        &self,
+        dir: &Path,
+        names: impl IntoIterator<Item = String>,
+    ) -> Result<()> {
         let mut taken = Vec::new();
         for name in names {
             taken.push(self.take(&dir.join(name)).await?);
@@ -215,7 +242,8 @@ impl<R: Rt> Trash<R> {
         Ok(())
     }
 
-    /// Unlinks `path` and returns true if the file has another name, which may be in use. A crash can leave a renamed file with both names.
+    /// Unlinks `path` and returns true if the file has another name, which may be in use. A crash
+    /// can leave a renamed file with both names.
     async fn removed_extra_name(&self, path: &Path) -> Result<bool> {
         let is_extra = self.rt.links(path).await? > 1;
         if is_extra {
@@ -248,8 +276,11 @@ impl<R: Rt> Trash<R> {
 
     /// Pauses in proportion to the freed `bytes`, unless the disk is nearly full.
     async fn throttle(&self, log_dir: &LogDir<R>, bytes: u64) {
-        let enough =
-            |space: Space| space.free >= (space.total / FREE_ONE_IN).max(log_dir.config().disk_reserve_bytes.saturating_mul(FREE_RESERVES));
+        let enough = |space: Space| {
+            space.free
+                >= (space.total / FREE_ONE_IN)
+                    .max(log_dir.config().disk_reserve_bytes.saturating_mul(FREE_RESERVES))
+        };
         if self.rt.space(&self.dir).await.is_ok_and(enough) {
             log_dir.sleep_or_close(PAUSE.mul_f64(bytes as f64 / self.step as f64)).await;
         }

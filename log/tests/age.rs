@@ -1,4 +1,5 @@
-//! Time-driven behaviour of low-traffic logs on a simulated clock: retention, tombstones and small segments.
+//! Time-driven behaviour of low-traffic logs on a simulated clock: retention, tombstones and small
+//! segments.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -23,12 +24,17 @@ fn open(sim: &Sim) -> Log<SimRt> {
         journal_files_max: 4,
         ..LogConfig::default()
     };
-    sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from("/data/core-00"), config)).unwrap().unwrap().0
+    sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from("/data/core-00"), config))
+        .unwrap()
+        .unwrap()
+        .0
 }
 
 fn create(sim: &Sim, log: &Log<SimRt>, group: GroupId, config: GroupConfig) {
     let l = log.clone();
-    sim.block_on(NODE, |_| async move { l.synced(l.create_group(group, config)?).await }).unwrap().unwrap();
+    sim.block_on(NODE, |_| async move { l.synced(l.create_group(group, config)?).await })
+        .unwrap()
+        .unwrap();
 }
 
 /// Keeps the newest record of each key, and is compacted often.
@@ -54,7 +60,12 @@ fn batch(ms: i64, key: &str, value: Option<&str>) -> BytesMut {
     builder.build(None).unwrap()
 }
 
-async fn put(rt: &SimRt, log: &Log<SimRt>, group: GroupId, (ms, key, value): (i64, &str, Option<&str>)) -> Result<(), LogError> {
+async fn put(
+    rt: &SimRt,
+    log: &Log<SimRt>,
+    group: GroupId,
+    (ms, key, value): (i64, &str, Option<&str>),
+) -> Result<(), LogError> {
     let batch = batch(ms, key, value);
     let header = millpond_batch::check(&batch).unwrap();
     match log.append(group, batch, &header, rt.wall_ms())? {
@@ -74,19 +85,33 @@ fn write(sim: &Sim, log: &Log<SimRt>, rows: &[(&'static str, Option<&'static str
     written.unwrap().unwrap();
 }
 
-/// Reads the whole log in small fetches, continuing after the last record received as Kafka clients do.
+/// Reads the whole log in small fetches, continuing after the last record received as Kafka clients
+/// do.
 fn read(sim: &Sim, log: &Log<SimRt>) -> Vec<Record> {
     let log = log.clone();
     let read = sim.block_on(NODE, |_| async move {
         let state = log.state(GROUP).unwrap();
         let (mut from, mut found) = (state.start_offset, Vec::new());
         while from < state.high_watermark {
-            let out = log.read(GROUP, from, ReadLimits { bytes_max: 300, end: state.high_watermark }).await?;
+            let out = log
+                .read(GROUP, from, ReadLimits { bytes_max: 300, end: state.high_watermark })
+                .await?;
             let batches: Vec<Bytes> = out.batches;
-            assert!(!batches.is_empty(), "nothing from {from} on, and the high watermark is {}", state.high_watermark);
-            for record in batches.iter().flat_map(|batch| records(batch, DecompressLimits::default()).unwrap()) {
+            assert!(
+                !batches.is_empty(),
+                "nothing from {from} on, and the high watermark is {}",
+                state.high_watermark
+            );
+            for record in batches
+                .iter()
+                .flat_map(|batch| records(batch, DecompressLimits::default()).unwrap())
+            {
                 let record = record.unwrap();
-                assert!(found.last().is_none_or(|last: &Record| last.offset < record.offset), "offset {} comes late", record.offset);
+                assert!(
+                    found.last().is_none_or(|last: &Record| last.offset < record.offset),
+                    "offset {} comes late",
+                    record.offset
+                );
                 from = Offset(record.offset + 1);
                 found.push(record);
             }
@@ -98,7 +123,10 @@ fn read(sim: &Sim, log: &Log<SimRt>) -> Vec<Record> {
 
 fn values(sim: &Sim, log: &Log<SimRt>) -> Vec<(u64, String, Option<String>)> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-    read(sim, log).iter().map(|r| (r.offset, r.key.as_ref().map(text).unwrap(), r.value.as_ref().map(text))).collect()
+    read(sim, log)
+        .iter()
+        .map(|r| (r.offset, r.key.as_ref().map(text).unwrap(), r.value.as_ref().map(text)))
+        .collect()
 }
 
 fn restart(sim: &Sim, log: Log<SimRt>) -> Log<SimRt> {
@@ -109,7 +137,12 @@ fn restart(sim: &Sim, log: Log<SimRt>) -> Log<SimRt> {
 }
 
 fn segments(sim: &Sim) -> usize {
-    sim.node(NODE).disk().files().iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "seg")).count()
+    sim.node(NODE)
+        .disk()
+        .files()
+        .iter()
+        .filter(|(path, _)| path.extension().is_some_and(|e| e == "seg"))
+        .count()
 }
 
 fn wall_ms(sim: &Sim) -> i64 {
@@ -131,7 +164,10 @@ fn low_traffic_log_honours_retention_across_a_restart() {
         if turn > 14 {
             let oldest_ms = wall_ms(&sim) - read(&sim, &log)[0].timestamp;
             // Nothing was written for a second when the node started again.
-            assert!((4000..=7000).contains(&oldest_ms), "after {turn} records the oldest is {oldest_ms} ms old");
+            assert!(
+                (4000..=7000).contains(&oldest_ms),
+                "after {turn} records the oldest is {oldest_ms} ms old"
+            );
         }
     }
     assert_eq!(segments(&sim), 0, "short-lived records need no segments");
@@ -149,7 +185,10 @@ fn reads_continue_after_retention_passes_their_offset() {
     let read_at = |from: u64| {
         let log = log.clone();
         let limits = ReadLimits { bytes_max: 1, end: Offset(u64::MAX) };
-        sim.block_on(NODE, move |_| async move { log.read(GROUP, Offset(from), limits).await.map(|out| out.next) }).unwrap()
+        sim.block_on(NODE, move |_| async move {
+            log.read(GROUP, Offset(from), limits).await.map(|out| out.next)
+        })
+        .unwrap()
     };
     let mut first = Offset(0);
     let mut overtaken = 0;
@@ -158,7 +197,11 @@ fn reads_continue_after_retention_passes_their_offset() {
         sim.run_for(SECOND / 2).unwrap();
         let start = log.state(GROUP).unwrap().start_offset;
         overtaken += usize::from(start > first);
-        assert_eq!(read_at(first.0).unwrap(), start.plus(1), "from {first}, the log begins at {start}");
+        assert_eq!(
+            read_at(first.0).unwrap(),
+            start.plus(1),
+            "from {first}, the log begins at {start}"
+        );
         first = start;
     }
     assert!(overtaken > 5);
@@ -172,7 +215,8 @@ fn reads_continue_after_retention_passes_their_offset() {
     assert!(matches!(read_at(end.0 - 2), Err(LogError::OffsetOutOfRange { .. })));
 }
 
-/// Retention uses the supplied clock, waits while it is untrusted, and skips groups led by another node.
+/// Retention uses the supplied clock, waits while it is untrusted, and skips groups led by another
+/// node.
 #[test]
 fn retention_obeys_its_rules() {
     let sim = Sim::new(8);
@@ -207,7 +251,9 @@ fn future_timestamp_does_not_block_retention() {
     create(&sim, &log, GROUP, short(5000));
     let l = log.clone();
     let next_year = wall_ms(&sim) + 365 * 24 * 3600 * 1000;
-    sim.block_on(NODE, |rt| async move { put(&rt, &l, GROUP, (next_year, "k", Some("v"))).await }).unwrap().unwrap();
+    sim.block_on(NODE, |rt| async move { put(&rt, &l, GROUP, (next_year, "k", Some("v"))).await })
+        .unwrap()
+        .unwrap();
     write(&sim, &log, &[("k", Some("v"))]);
     sim.run_for(8 * SECOND).unwrap();
     assert_eq!(read(&sim, &log), Vec::new());
@@ -218,7 +264,17 @@ fn tombstone_in_a_small_log_takes_effect_in_time() {
     let sim = Sim::new(3);
     let log = open(&sim);
     create(&sim, &log, GROUP, compacted());
-    write(&sim, &log, &[("anna", Some("address")), ("bob", Some("1")), ("bob", Some("2")), ("anna", None), ("bob", Some("3"))]);
+    write(
+        &sim,
+        &log,
+        &[
+            ("anna", Some("address")),
+            ("bob", Some("1")),
+            ("bob", Some("2")),
+            ("anna", None),
+            ("bob", Some("3")),
+        ],
+    );
     assert_eq!(values(&sim, &log).len(), 5);
     sim.run_for(3 * SECOND).unwrap();
     let expected = vec![(3, "anna".to_owned(), None), (4, "bob".to_owned(), Some("3".to_owned()))];
@@ -276,8 +332,12 @@ fn compaction_obeys_min_and_max_lag() {
     let sim = Sim::new(7);
     let log = open(&sim);
     // The dirty ratio is unreachable, so only the max lag triggers compaction.
-    let config =
-        GroupConfig { min_dirty_millionths: 1_000_000, min_compaction_lag_ms: 10_000, max_compaction_lag_ms: 20_000, ..compacted() };
+    let config = GroupConfig {
+        min_dirty_millionths: 1_000_000,
+        min_compaction_lag_ms: 10_000,
+        max_compaction_lag_ms: 20_000,
+        ..compacted()
+    };
     create(&sim, &log, GROUP, config);
     write(&sim, &log, &[("anna", Some("address")), ("anna", None), ("bob", Some("1"))]);
     sim.run_for(9 * SECOND).unwrap();
@@ -295,12 +355,19 @@ fn a_replica_compacts_what_is_committed_and_nothing_else() {
     let l = log.clone();
     let put = sim.block_on(NODE, |rt| async move {
         l.create_replica(GROUP, compacted(), Bytes::from_static(b"members"))?;
-        let rows = [("anna", Some("address")), ("anna", None), ("bob", Some("1")), ("bob", Some("2"))];
+        let rows =
+            [("anna", Some("address")), ("anna", None), ("bob", Some("1")), ("bob", Some("2"))];
         for (n, (key, value)) in (0..).zip(rows) {
             let mut payload = batch(rt.wall_ms(), key, value);
             millpond_batch::stamp(&mut payload, n, 1);
             let (index, base_offset) = (Index(n + 1), Offset(n));
-            let entry = Entry { index, term: Term(1), kind: EntryKind::Batch, base_offset, payload: payload.freeze() };
+            let entry = Entry {
+                index,
+                term: Term(1),
+                kind: EntryKind::Batch,
+                base_offset,
+                payload: payload.freeze(),
+            };
             l.synced(l.append_entry(GROUP, entry, rt.wall_ms())?).await?;
         }
         l.commit(GROUP, Index(3));
@@ -309,7 +376,10 @@ fn a_replica_compacts_what_is_committed_and_nothing_else() {
     put.unwrap().unwrap();
     sim.run_for(3 * SECOND).unwrap();
     assert_eq!(values(&sim, &log).iter().map(|(offset, ..)| *offset).collect::<Vec<_>>(), [1, 2]);
-    assert!(log.entries_in_memory(GROUP, Index(1), Index(4), usize::MAX).is_some(), "followers get entries as they were");
+    assert!(
+        log.entries_in_memory(GROUP, Index(1), Index(4), usize::MAX).is_some(),
+        "followers get entries as they were"
+    );
     log.commit(GROUP, Index(4));
     sim.run_for(3 * SECOND).unwrap();
     assert_eq!(values(&sim, &log).iter().map(|(offset, ..)| *offset).collect::<Vec<_>>(), [3]);

@@ -1,6 +1,8 @@
-//! Simulated crashes at any await point: acknowledged records survive exactly once and in order, and no spurious ones appear.
+//! Simulated crashes at any await point: acknowledged records survive exactly once and in order,
+//! and no spurious ones appear.
 //!
-//! One seed: `SEED=123 cargo test -p millpond-log --test crash -- --nocapture`. Many: `SEEDS=20000`, from `FIRST` on (0).
+//! One seed: `SEED=123 cargo test -p millpond-log --test crash -- --nocapture`. Many:
+//! `SEEDS=20000`, from `FIRST` on (0).
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -25,7 +27,10 @@ fn env(name: &str) -> Option<u64> {
 fn nothing_acked_is_lost() {
     if let Some(seed) = env("SEED") {
         match run(seed) {
-            Ok(outcome) => println!("seed {seed}: holds; trace {:016x}; {:?}", outcome.trace_hash, outcome.seen),
+            Ok(outcome) => println!(
+                "seed {seed}: holds; trace {:016x}; {:?}",
+                outcome.trace_hash, outcome.seen
+            ),
             Err(what) => panic!("seed {seed}: {what}"),
         }
         return;
@@ -67,11 +72,19 @@ fn nothing_acked_is_lost() {
     for (seed, what) in &failed {
         println!("SEED={seed} cargo test -p millpond-log --test crash -- --nocapture   # {what}");
     }
-    assert!(failed.is_empty(), "{} seeds violated an invariant, the first: {:?}", failed.len(), failed.first());
+    assert!(
+        failed.is_empty(),
+        "{} seeds violated an invariant, the first: {:?}",
+        failed.len(),
+        failed.first()
+    );
     if seeds >= 300 {
         let rare = if seeds >= 3000 { &RARE[..] } else { &[] };
         for what in EXPECTED.iter().chain(rare) {
-            assert!(seen.contains_key(what), "{what} did not occur in {seeds} seeds: the test has lost coverage");
+            assert!(
+                seen.contains_key(what),
+                "{what} did not occur in {seeds} seeds: the test has lost coverage"
+            );
         }
     }
 }

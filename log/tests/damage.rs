@@ -1,4 +1,5 @@
-//! A replica with damaged segments is neither read nor flushed, does not affect other groups, and can be rebuilt.
+//! A replica with damaged segments is neither read nor flushed, does not affect other groups, and
+//! can be rebuilt.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -35,13 +36,17 @@ fn config() -> LogConfig {
 }
 
 fn open(sim: &Sim) -> Result<Log<SimRt>, LogError> {
-    sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config())).unwrap().map(|(log, _)| log)
+    sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config()))
+        .unwrap()
+        .map(|(log, _)| log)
 }
 
 fn batch(offset: u64) -> Bytes {
     let mut builder = Builder::new(Compression::None, 256);
     // Nothing that could be compressed.
-    let value: Vec<u8> = (0..400_u64).map(|n| ((offset * 400 + n).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
+    let value: Vec<u8> = (0..400_u64)
+        .map(|n| ((offset * 400 + n).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
+        .collect();
     builder.append(1_700_000_000_000, None, Some(&value), NO_HEADERS);
     let mut bytes = builder.build(None).unwrap();
     millpond_batch::stamp(&mut bytes, offset, 1);
@@ -49,10 +54,20 @@ fn batch(offset: u64) -> Bytes {
 }
 
 /// Appends records, and commits each.
-async fn fill(log: &Log<SimRt>, group: GroupId, records: std::ops::Range<u64>) -> Result<(), LogError> {
+async fn fill(
+    log: &Log<SimRt>,
+    group: GroupId,
+    records: std::ops::Range<u64>,
+) -> Result<(), LogError> {
     for n in records {
         let index = Index(n + 1);
-        let entry = Entry { index, term: Term(1), kind: EntryKind::Batch, base_offset: Offset(n), payload: batch(n) };
+        let entry = Entry {
+            index,
+            term: Term(1),
+            kind: EntryKind::Batch,
+            base_offset: Offset(n),
+            payload: batch(n),
+        };
         let lsn = log.append_entry(group, entry, 1_700_000_000_000)?;
         log.synced(lsn).await?;
         log.commit(group, index);
@@ -73,7 +88,9 @@ async fn read(log: &Log<SimRt>, group: GroupId) -> Result<u64, LogError> {
 fn segments(sim: &Sim, group: GroupId) -> Vec<(PathBuf, u64)> {
     let dir = Path::new(LOG_DIR).join("groups").join(group.to_string());
     let files = sim.node(NODE).disk().files().into_iter();
-    files.filter(|(path, _)| path.starts_with(&dir) && path.extension().is_some_and(|e| e == "seg")).collect()
+    files
+        .filter(|(path, _)| path.starts_with(&dir) && path.extension().is_some_and(|e| e == "seg"))
+        .collect()
 }
 
 /// Two replicas whose records are in segments, several of them.
@@ -85,7 +102,10 @@ fn filled_log(sim: &Sim) -> Log<SimRt> {
             let settings = GroupConfig { segment_bytes: 16 << 10, ..GroupConfig::default() };
             l.synced(l.create_replica(group, settings, Bytes::from_static(b"members"))?).await?;
             fill(&l, group, 0..300).await?;
-            let put = l.set_hard_state(group, millpond_log::HardState { term: Term(1), vote: 1, commit: Index(300) })?;
+            let put = l.set_hard_state(
+                group,
+                millpond_log::HardState { term: Term(1), vote: 1, commit: Index(300) },
+            )?;
             l.synced(put).await?;
         }
         rt.sleep(Duration::from_secs(1)).await;
@@ -103,8 +123,15 @@ fn corrupt(sim: &Sim, active: bool, from_end: bool) {
     files.sort();
     let (path, len) = if active { files.last().unwrap() } else { &files[0] };
     let disk = sim.node(NODE).disk();
-    let written = |at: &u64| disk.read_stable(path, at / 512 * 512, 512).is_ok_and(|sector| sector[(at % 512) as usize] != 0);
-    let at = if from_end { (0..*len).rev().find(written).unwrap() } else { (4500..*len).find(written).unwrap() };
+    let written = |at: &u64| {
+        disk.read_stable(path, at / 512 * 512, 512)
+            .is_ok_and(|sector| sector[(at % 512) as usize] != 0)
+    };
+    let at = if from_end {
+        (0..*len).rev().find(written).unwrap()
+    } else {
+        (4500..*len).find(written).unwrap()
+    };
     disk.flip(path, at, 0x10).unwrap();
     sim.restart(NODE);
 }
@@ -114,7 +141,8 @@ fn rebuild(sim: &Sim, log: &Log<SimRt>) {
     let l = log.clone();
     let made = sim.block_on(NODE, |rt| async move {
         let lsn = l.drop_group(DAMAGED)?;
-        let early = l.create_replica(DAMAGED, GroupConfig::default(), Bytes::from_static(b"others"));
+        let early =
+            l.create_replica(DAMAGED, GroupConfig::default(), Bytes::from_static(b"others"));
         assert!(matches!(early, Err(LogError::Dropping { group: DAMAGED })), "{early:?}");
         l.synced(lsn).await?;
         let made = loop {
@@ -132,7 +160,10 @@ fn rebuild(sim: &Sim, log: &Log<SimRt>) {
     made.unwrap().unwrap();
     assert!(!segments(sim, DAMAGED).is_empty());
     let l = log.clone();
-    assert_eq!(sim.block_on(NODE, |_| async move { read(&l, DAMAGED).await }).unwrap().unwrap(), 200);
+    assert_eq!(
+        sim.block_on(NODE, |_| async move { read(&l, DAMAGED).await }).unwrap().unwrap(),
+        200
+    );
     sim.crash(NODE);
     sim.restart(NODE);
     let log = open(sim).unwrap();
@@ -142,7 +173,9 @@ fn rebuild(sim: &Sim, log: &Log<SimRt>) {
 
 fn assert_only_damaged_group_fails(sim: &Sim, log: &Log<SimRt>) {
     let l = log.clone();
-    let (damaged, well) = sim.block_on(NODE, |_| async move { (read(&l, DAMAGED).await, read(&l, HEALTHY).await) }).unwrap();
+    let (damaged, well) = sim
+        .block_on(NODE, |_| async move { (read(&l, DAMAGED).await, read(&l, HEALTHY).await) })
+        .unwrap();
     assert!(matches!(damaged, Err(LogError::Damaged { group: DAMAGED, .. })), "{damaged:?}");
     assert_eq!(well.unwrap(), 300);
 }
@@ -154,7 +187,10 @@ fn damage_found_at_startup_does_not_affect_other_groups() {
     corrupt(&sim, false, true);
     let log = open(&sim).unwrap();
     let found = log.take_damaged();
-    assert!(found.len() == 1 && found[0].0 == DAMAGED && found[0].1.contains(".seg is damaged"), "{found:?}");
+    assert!(
+        found.len() == 1 && found[0].0 == DAMAGED && found[0].1.contains(".seg is damaged"),
+        "{found:?}"
+    );
     assert!(log.take_damaged().is_empty() && log.damaged(DAMAGED).is_some());
     assert_only_damaged_group_fails(&sim, &log);
     // Unflushed entries stay in the journal and are recovered.
@@ -164,7 +200,9 @@ fn damage_found_at_startup_does_not_affect_other_groups() {
     sim.crash(NODE);
     sim.restart(NODE);
     let log = open(&sim).unwrap();
-    assert!(log.damaged(DAMAGED).is_some() && log.replica(DAMAGED).unwrap().last_index == Index(300));
+    assert!(
+        log.damaged(DAMAGED).is_some() && log.replica(DAMAGED).unwrap().last_index == Index(300)
+    );
     rebuild(&sim, &log);
 }
 
@@ -187,7 +225,10 @@ fn damage_found_by_a_flush_stops_only_that_group() {
     filled.unwrap().unwrap();
     assert_eq!(log.take_damaged().len(), 1);
     let l = log.clone();
-    assert_eq!(sim.block_on(NODE, |_| async move { read(&l, HEALTHY).await }).unwrap().unwrap(), 340);
+    assert_eq!(
+        sim.block_on(NODE, |_| async move { read(&l, HEALTHY).await }).unwrap().unwrap(),
+        340
+    );
     rebuild(&sim, &log);
 }
 
@@ -201,7 +242,8 @@ fn damage_found_by_a_read_is_suspected_until_verified() {
     assert_only_damaged_group_fails(&sim, &log);
     assert_eq!(log.take_suspects(), [DAMAGED]);
     let l = log.clone();
-    let error = sim.block_on(NODE, |_| async move { l.verify(DAMAGED).await }).unwrap().unwrap_err();
+    let error =
+        sim.block_on(NODE, |_| async move { l.verify(DAMAGED).await }).unwrap().unwrap_err();
     assert!(error.is_damage(), "{error}");
     log.note_damage(DAMAGED, &error);
     assert_eq!(log.take_damaged().len(), 1);

@@ -53,8 +53,11 @@ async fn fill(rt: RingRt, dir: PathBuf, conns: u64, each: u64, len: usize) -> (L
             let header = millpond_batch::check(&ready).unwrap();
             for _ in 0..each {
                 log.wait_for_capacity().await;
-                let appended = log.append(GroupId(1 + conn % GROUPS), ready.clone(), &header, 0).unwrap();
-                let Appended::New { lsn, .. } = appended else { unreachable!("no producer, no duplicate") };
+                let appended =
+                    log.append(GroupId(1 + conn % GROUPS), ready.clone(), &header, 0).unwrap();
+                let Appended::New { lsn, .. } = appended else {
+                    unreachable!("no producer, no duplicate")
+                };
                 log.synced(lsn).await.unwrap();
             }
             left.set(left.get() - 1);
@@ -93,8 +96,17 @@ async fn read_back(rt: RingRt, dir: PathBuf) -> (u64, u64) {
     (records, bytes)
 }
 
-fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(dir: &Path, run: impl Fn(RingRt) -> F + Clone + Send + 'static) -> T {
-    let config = CoresConfig { cpus: vec![None], pool_threads: 1, idle_poll: Duration::ZERO, seed: 1, data_dirs: vec![dir.to_path_buf()] };
+fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(
+    dir: &Path,
+    run: impl Fn(RingRt) -> F + Clone + Send + 'static,
+) -> T {
+    let config = CoresConfig {
+        cpus: vec![None],
+        pool_threads: 1,
+        idle_poll: Duration::ZERO,
+        seed: 1,
+        data_dirs: vec![dir.to_path_buf()],
+    };
     Cores::start(&config, run).unwrap().join().remove(0).unwrap()
 }
 

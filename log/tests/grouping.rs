@@ -37,10 +37,12 @@ async fn open(rt: SimRt, config: LogConfig) -> Log<SimRt> {
     log
 }
 
-/// Counters after 16 producers have appended four batches each, every one as soon as the one before was synced.
+/// Counters after 16 producers have appended four batches each, every one as soon as the one before
+/// was synced.
 fn load(seed: u64, records: usize) -> LogStats {
     let run = move |rt: SimRt| async move {
-        let log = open(rt.clone(), LogConfig { disk_reserve_bytes: 0, ..LogConfig::default() }).await;
+        let log =
+            open(rt.clone(), LogConfig { disk_reserve_bytes: 0, ..LogConfig::default() }).await;
         let running = Rc::new(Cell::new(16));
         for producer in 0..running.get() {
             let (log, running) = (log.clone(), Rc::clone(&running));
@@ -67,11 +69,16 @@ fn large_batches_share_syncs_as_small_ones_do() {
     for records in [1, 1_000] {
         let stats = load(1, records);
         assert_eq!(stats.entries_synced, 64);
-        assert!(stats.syncs <= 64 / 2, "{records} records a batch: {} syncs for 64 batches", stats.syncs);
+        assert!(
+            stats.syncs <= 64 / 2,
+            "{records} records a batch: {} syncs for 64 batches",
+            stats.syncs
+        );
     }
 }
 
-/// Producers that do not wait for syncs share capacity fairly, and none is rejected while the log makes progress.
+/// Producers that do not wait for syncs share capacity fairly, and none is rejected while the log
+/// makes progress.
 #[test]
 fn producers_waiting_for_capacity_are_served_fairly() {
     let run = |rt: SimRt| async move {

@@ -4,7 +4,10 @@
 
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
-use millpond_log::{Appended, GroupConfig, Log, LogConfig, LogError, ReadLimits, Recovered, journal::format::CommitHeader};
+use millpond_log::{
+    Appended, GroupConfig, Log, LogConfig, LogError, ReadLimits, Recovered,
+    journal::format::CommitHeader,
+};
 use millpond_runtime::{
     CoreId, GroupId, NodeId, Offset, Rt,
     sim::{DiskFault, Sim, SimRt},
@@ -47,7 +50,9 @@ fn the_largest_timestamp_of_older_batches_is_computed() {
     let log = log_with(&sim, 0);
     let find = |log: &Log<SimRt>| {
         let log = log.clone();
-        sim.block_on(NODE, |_| async move { log.offset_for_time(GROUP, NOW + 1).await }).unwrap().unwrap()
+        sim.block_on(NODE, |_| async move { log.offset_for_time(GROUP, NOW + 1).await })
+            .unwrap()
+            .unwrap()
     };
     let l = log.clone();
     let appended = sim.block_on(NODE, |_| async move {
@@ -58,7 +63,9 @@ fn the_largest_timestamp_of_older_batches_is_computed() {
         batch[35..43].copy_from_slice(&(-1_i64).to_be_bytes());
         millpond_batch::header::seal(&mut batch);
         let header = millpond_batch::check(&batch).unwrap();
-        let Appended::New { lsn, .. } = l.append(GROUP, batch, &header, NOW)? else { unreachable!("it has no producer") };
+        let Appended::New { lsn, .. } = l.append(GROUP, batch, &header, NOW)? else {
+            unreachable!("it has no producer")
+        };
         l.synced(lsn).await
     });
     appended.unwrap().unwrap();
@@ -85,7 +92,10 @@ fn records_without_a_timestamp_cost_lookups_nothing() {
             builder.append(-1, None, Some(&[7; 8_000]), NO_HEADERS);
             let batch = builder.build(None).unwrap();
             let header = millpond_batch::check(&batch).unwrap();
-            let Appended::New { lsn, .. } = l.append(GROUP, batch, &header, 1_700_000_000_000)? else { unreachable!("it has no producer") };
+            let Appended::New { lsn, .. } = l.append(GROUP, batch, &header, 1_700_000_000_000)?
+            else {
+                unreachable!("it has no producer")
+            };
             l.synced(lsn).await?;
         }
         Ok::<_, LogError>(())
@@ -94,7 +104,10 @@ fn records_without_a_timestamp_cost_lookups_nothing() {
     sim.run_for(Duration::from_secs(1)).unwrap();
     let disk = sim.node(NODE).disk();
     let files = disk.files();
-    assert!(files.iter().any(|(path, _)| path.starts_with("/data/core-00/groups")), "some of them are in segments: {files:?}");
+    assert!(
+        files.iter().any(|(path, _)| path.starts_with("/data/core-00/groups")),
+        "some of them are in segments: {files:?}"
+    );
     let before = disk.bytes_read();
     let found = sim.block_on(NODE, |_| async move { log.offset_for_time(GROUP, 0).await });
     assert_eq!(found.unwrap().unwrap(), None);
@@ -138,7 +151,11 @@ fn log_with(sim: &Sim, n: usize) -> Log<SimRt> {
 
 fn journal_files(sim: &Sim) -> Vec<PathBuf> {
     let files = sim.node(NODE).disk().files();
-    files.into_iter().map(|(path, _)| path).filter(|path| path.extension().is_some_and(|e| e == "jnl")).collect()
+    files
+        .into_iter()
+        .map(|(path, _)| path)
+        .filter(|path| path.extension().is_some_and(|e| e == "jnl"))
+        .collect()
 }
 
 #[test]
@@ -170,14 +187,18 @@ fn corruption_before_a_sync_marker_is_reported() {
     match open(&sim, config()) {
         Err(LogError::Corrupt { file: named, position, len, what }) => {
             assert_eq!(named, file);
-            assert!(position <= at && at < position + len, "{position}+{len} is not where byte {at} is: {what}");
+            assert!(
+                position <= at && at < position + len,
+                "{position}+{len} is not where byte {at} is: {what}"
+            );
         }
         other => panic!("{:?}", other.map(|(_, recovered)| recovered)),
     }
     assert_eq!(disk.read_stable(&file, at, 1).unwrap()[0], b'r' ^ 1, "nothing was repaired or cut");
 }
 
-/// Crashes right after an ack, before any sync marker. Returns the file and byte range of the last commit.
+/// Crashes right after an ack, before any sync marker. Returns the file and byte range of the last
+/// commit.
 fn crash_after_last_ack(sim: &Sim, value_len: usize) -> (PathBuf, std::ops::Range<u64>) {
     let log = log_with(sim, 3);
     let value = vec![b'v'; value_len];
@@ -187,7 +208,8 @@ fn crash_after_last_ack(sim: &Sim, value_len: usize) -> (PathBuf, std::ops::Rang
     sim.restart(NODE);
     let file = journal_files(sim)[0].clone();
     let bytes = sim.node(NODE).disk().read_stable(&file, 0, 256 << 10).unwrap();
-    let headers = (4096..bytes.len()).step_by(4096).filter_map(|at| CommitHeader::decode(&bytes[at..]).ok());
+    let headers =
+        (4096..bytes.len()).step_by(4096).filter_map(|at| CommitHeader::decode(&bytes[at..]).ok());
     let last = headers.map(|(header, _)| header).max_by_key(|header| header.commit_seq).unwrap();
     assert_eq!(last.frames, 1, "no mark");
     (file, last.position..last.position + last.disk_len())
@@ -209,19 +231,28 @@ fn bit_flip_in_the_last_acked_commit_is_reported_with_its_position() {
             match open(&sim, config()) {
                 Err(LogError::Corrupt { file: named, position, len, what }) => {
                     assert_eq!(named, file);
-                    assert!(position <= at && at < position + len && len == 512, "{position}+{len} is not where byte {at} is: {what}");
+                    assert!(
+                        position <= at && at < position + len && len == 512,
+                        "{position}+{len} is not where byte {at} is: {what}"
+                    );
                     reported += 1;
                 }
                 // The flip hit a stamp; the sector's CRC is still valid.
                 Ok((log, recovered)) => {
-                    assert!(at % 512 >= 508 && recovered.torn.is_none(), "byte {at}: {recovered:?}");
+                    assert!(
+                        at % 512 >= 508 && recovered.torn.is_none(),
+                        "byte {at}: {recovered:?}"
+                    );
                     assert_eq!(log.state(GROUP).unwrap().high_watermark, Offset(4));
                     harmless += 1;
                 }
                 Err(other) => panic!("byte {at}: {other}"),
             }
         }
-        assert!(reported > 200 && harmless < reported / 50, "{reported} reported, {harmless} harmless");
+        assert!(
+            reported > 200 && harmless < reported / 50,
+            "{reported} reported, {harmless} harmless"
+        );
     }
 }
 
@@ -234,13 +265,19 @@ fn torn_commit_is_discarded_and_earlier_ones_survive() {
         let polls = sim.node(NODE).polls();
         sim.crash_at_poll(NODE, polls + seed % 12);
         let value = vec![b'v'; 20_000];
-        let acked = sim.block_on(NODE, |_| async move { append(&log, &value).await.is_ok() }).unwrap_or(false);
+        let acked = sim
+            .block_on(NODE, |_| async move { append(&log, &value).await.is_ok() })
+            .unwrap_or(false);
         sim.crash(NODE);
         sim.crash_at_poll(NODE, u64::MAX);
         sim.restart(NODE);
-        let (log, recovered) = open(&sim, config()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        let (log, recovered) =
+            open(&sim, config()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         let end = log.state(GROUP).unwrap().high_watermark;
-        assert!(end == Offset(4) || end == Offset(3) && !acked, "seed {seed}: acked {acked}, and it ends at {end}; {recovered:?}");
+        assert!(
+            end == Offset(4) || end == Offset(3) && !acked,
+            "seed {seed}: acked {acked}, and it ends at {end}; {recovered:?}"
+        );
         torn += u32::from(recovered.torn.is_some());
         lost += u32::from(end == Offset(3));
         kept += u32::from(end == Offset(4) && !acked);
@@ -259,7 +296,9 @@ fn missing_journal_is_not_a_first_start() {
         sim.node(NODE).disk().lose_name(&file).unwrap();
     }
     sim.restart(NODE);
-    assert!(matches!(open(&sim, config()), Err(LogError::Corrupt { file, .. }) if file == Path::new(LOG_DIR).join("journal")));
+    assert!(
+        matches!(open(&sim, config()), Err(LogError::Corrupt { file, .. }) if file == Path::new(LOG_DIR).join("journal"))
+    );
 }
 
 #[test]
@@ -270,7 +309,9 @@ fn a_missing_file_between_others_is_named() {
     let more = (0..3000).take_while(|_| journal_files(&sim).len() < 3);
     for n in more {
         let l = log.clone();
-        sim.block_on(NODE, |_| async move { append(&l, format!("more {n}").as_bytes()).await }).unwrap().unwrap();
+        sim.block_on(NODE, |_| async move { append(&l, format!("more {n}").as_bytes()).await })
+            .unwrap()
+            .unwrap();
     }
     drop(log);
     sim.crash(NODE);
@@ -278,7 +319,9 @@ fn a_missing_file_between_others_is_named() {
     assert!(files.len() >= 3, "{files:?}");
     sim.node(NODE).disk().lose_name(&files[1]).unwrap();
     sim.restart(NODE);
-    assert!(matches!(open(&sim, config()), Err(LogError::Corrupt { file, .. }) if file == files[1]));
+    assert!(
+        matches!(open(&sim, config()), Err(LogError::Corrupt { file, .. }) if file == files[1])
+    );
 }
 
 #[test]
@@ -286,7 +329,11 @@ fn log_dir_of_another_node_is_rejected() {
     let sim = Sim::new(5);
     drop(log_with(&sim, 1));
     power_cut(&sim);
-    for foreign in [LogConfig { node_id: 8, ..config() }, LogConfig { cluster_id: 8, ..config() }, LogConfig { log_dir: 8, ..config() }] {
+    for foreign in [
+        LogConfig { node_id: 8, ..config() },
+        LogConfig { cluster_id: 8, ..config() },
+        LogConfig { log_dir: 8, ..config() },
+    ] {
         assert!(matches!(open(&sim, foreign), Err(LogError::Foreign { .. })));
     }
     assert!(open(&sim, config()).is_ok());
@@ -297,7 +344,10 @@ fn log_dir_may_be_opened_by_another_core() {
     let sim = Sim::new(6);
     drop(log_with(&sim, 10));
     power_cut(&sim);
-    let (done, seen) = (std::rc::Rc::new(std::cell::Cell::new(None)), std::rc::Rc::new(std::cell::Cell::new(false)));
+    let (done, seen) = (
+        std::rc::Rc::new(std::cell::Cell::new(None)),
+        std::rc::Rc::new(std::cell::Cell::new(false)),
+    );
     let (d, s) = (done.clone(), seen.clone());
     sim.node(NODE).start(CoreId(5), |rt| async move {
         let (log, _) = Log::open(rt, PathBuf::from(LOG_DIR), config()).await.unwrap();
@@ -382,7 +432,10 @@ fn dropped_waiter_does_not_affect_others() {
     let ok = sim.block_on(NODE, |rt| async move {
         let first = batch(b"a");
         let header = millpond_batch::check(&first).unwrap();
-        let Ok(Appended::New { lsn, .. }) = log.append(GROUP, first, &header, 1_700_000_000_000) else { return false };
+        let Ok(Appended::New { lsn, .. }) = log.append(GROUP, first, &header, 1_700_000_000_000)
+        else {
+            return false;
+        };
         // Drop the waiter early, as a client disconnect would.
         let _ = futures_lite::future::poll_once(log.synced(lsn)).await;
         rt.yield_now().await;
@@ -399,8 +452,11 @@ fn unsynced_data_of_a_killed_process_is_synced_before_it_is_served() {
     let disk = sim.node(NODE).disk();
     let file = journal_files(&sim)[0].clone();
     let (d, f) = (disk.clone(), file.clone());
-    let visible = move || d.read(&f, 0, 256 << 10).unwrap().windows(12).any(|w| w == b"never synced");
-    sim.node(NODE).start(CoreId(0), |_| async move { append(&log, b"never synced").await.map(drop).unwrap() });
+    let visible =
+        move || d.read(&f, 0, 256 << 10).unwrap().windows(12).any(|w| w == b"never synced");
+    sim.node(NODE).start(CoreId(0), |_| async move {
+        append(&log, b"never synced").await.map(drop).unwrap()
+    });
     sim.run_until(visible, Duration::from_secs(1)).unwrap();
     sim.kill(NODE);
     assert!(!disk.is_clean(), "the sync had not ended");
@@ -408,10 +464,14 @@ fn unsynced_data_of_a_killed_process_is_synced_before_it_is_served() {
     let (log, _) = open(&sim, config()).unwrap();
     assert_eq!(log.state(GROUP).unwrap().high_watermark, Offset(2));
     let stable = disk.read_stable(&file, 0, 256 << 10).unwrap();
-    assert!(stable.windows(12).any(|w| w == b"never synced"), "a power cut now would take back what a reader may have seen");
+    assert!(
+        stable.windows(12).any(|w| w == b"never synced"),
+        "a power cut now would take back what a reader may have seen"
+    );
 }
 
-/// After a failed directory sync, the next power loss may undo a visible rename. By then the file may have been reused and later files retired.
+/// After a failed directory sync, the next power loss may undo a visible rename. By then the file
+/// may have been reused and later files retired.
 #[test]
 fn stale_name_of_a_retired_file_is_recognized() {
     let mut came_back = 0;
@@ -419,9 +479,15 @@ fn stale_name_of_a_retired_file_is_recognized() {
         let sim = Sim::new(seed);
         let log = log_with(&sim, 1);
         let disk = sim.node(NODE).disk();
-        let spares = || disk.files().iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "spare")).count();
+        let spares = || {
+            disk.files()
+                .iter()
+                .filter(|(path, _)| path.extension().is_some_and(|e| e == "spare"))
+                .count()
+        };
         let l = log.clone();
-        sim.node(NODE).start(CoreId(0), |_| async move { while append(&l, &[7; 900]).await.is_ok() {} });
+        sim.node(NODE)
+            .start(CoreId(0), |_| async move { while append(&l, &[7; 900]).await.is_ok() {} });
         let first = journal_files(&sim)[0].clone();
         let retired = || spares() > 0 && !journal_files(&sim).contains(&first);
         sim.run_until(retired, Duration::from_secs(60)).unwrap();
@@ -444,13 +510,15 @@ fn stale_name_of_a_retired_file_is_recognized() {
         drop(log);
         power_cut(&sim);
         came_back += usize::from(journal_files(&sim).contains(&first));
-        let (log, _) = open(&sim, config()).unwrap_or_else(|error| panic!("seed {seed}, {more} more records: {error}"));
+        let (log, _) = open(&sim, config())
+            .unwrap_or_else(|error| panic!("seed {seed}, {more} more records: {error}"));
         assert!(log.state(GROUP).unwrap().high_watermark.0 >= records + more as u64, "seed {seed}");
     }
     assert!(came_back > 5, "{came_back} names came back");
 }
 
-/// A crash between the rename of a journal file and its sync can leave both names. Two spare names of one file would become two journal files that overwrite each other.
+/// A crash between the rename of a journal file and its sync can leave both names. Two spare names
+/// of one file would become two journal files that overwrite each other.
 #[test]
 fn spare_file_with_two_names_is_used_once() {
     let mut had_two_names = 0;
@@ -462,7 +530,8 @@ fn spare_file_with_two_names_is_used_once() {
             files.filter(|path| path.extension().is_some_and(|e| e == "spare")).collect::<Vec<_>>()
         };
         let l = log.clone();
-        sim.node(NODE).start(CoreId(0), |_| async move { while append(&l, &[7; 900]).await.is_ok() {} });
+        sim.node(NODE)
+            .start(CoreId(0), |_| async move { while append(&l, &[7; 900]).await.is_ok() {} });
         sim.run_until(|| !spares().is_empty(), Duration::from_secs(60)).unwrap();
         drop(log);
         power_cut(&sim);
@@ -476,7 +545,11 @@ fn spare_file_with_two_names_is_used_once() {
         for name in names {
             let path = name.clone();
             let links = sim.block_on(node, |rt| async move { rt.links(&path).await }).unwrap();
-            assert!(links.is_err() || links.unwrap() == 1, "seed {seed}: {} has another name", name.display());
+            assert!(
+                links.is_err() || links.unwrap() == 1,
+                "seed {seed}: {} has another name",
+                name.display()
+            );
         }
     }
     assert!(had_two_names > 3, "{had_two_names} files had two names");
@@ -484,11 +557,20 @@ fn spare_file_with_two_names_is_used_once() {
 
 /// Returns a log in the middle of compacting many sealed segments.
 fn log_in_compaction(sim: &Sim) -> Log<SimRt> {
-    let config = LogConfig { flush_threshold_bytes: 4 << 10, maintain_every: Duration::from_secs(3600), ..config() };
+    let config = LogConfig {
+        flush_threshold_bytes: 4 << 10,
+        maintain_every: Duration::from_secs(3600),
+        ..config()
+    };
     let (log, _) = open(sim, config.clone()).unwrap();
     let l = log.clone();
     let filled = sim.block_on(NODE, |_| async move {
-        let small = GroupConfig { segment_bytes: 8 << 10, compact: true, delete: false, ..GroupConfig::default() };
+        let small = GroupConfig {
+            segment_bytes: 8 << 10,
+            compact: true,
+            delete: false,
+            ..GroupConfig::default()
+        };
         l.synced(l.create_group(GROUP, small)?).await?;
         for i in 0..600 {
             append(&l, format!("record {i}, {}", "x".repeat(100)).as_bytes()).await?;
@@ -497,14 +579,24 @@ fn log_in_compaction(sim: &Sim) -> Log<SimRt> {
     });
     filled.unwrap().unwrap();
     let disk = sim.node(NODE).disk();
-    let writes = move || disk.files().iter().any(|(path, len)| path.extension().is_some_and(|e| e == "tmp") && *len > 0);
+    let writes = move || {
+        disk.files()
+            .iter()
+            .any(|(path, len)| path.extension().is_some_and(|e| e == "tmp") && *len > 0)
+    };
     sim.run_until(writes, Duration::from_secs(7200)).unwrap();
     log
 }
 
 fn group_files(sim: &Sim) -> Vec<PathBuf> {
     let dir = Path::new(LOG_DIR).join("groups").join(GROUP.to_string());
-    sim.node(NODE).disk().files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with(&dir)).collect()
+    sim.node(NODE)
+        .disk()
+        .files()
+        .into_iter()
+        .map(|(path, _)| path)
+        .filter(|path| path.starts_with(&dir))
+        .collect()
 }
 
 #[test]
@@ -512,7 +604,9 @@ fn a_group_dropped_in_the_middle_of_its_compaction_leaves_no_file() {
     let sim = Sim::new(12);
     let log = log_in_compaction(&sim);
     let l = log.clone();
-    sim.block_on(NODE, |_| async move { l.synced(l.drop_group(GROUP).unwrap()).await }).unwrap().unwrap();
+    sim.block_on(NODE, |_| async move { l.synced(l.drop_group(GROUP).unwrap()).await })
+        .unwrap()
+        .unwrap();
     assert!(!group_files(&sim).is_empty(), "dropping waits for the compaction");
     sim.run_until(|| group_files(&sim).is_empty(), Duration::from_secs(1)).unwrap();
     sim.run_for(Duration::from_secs(1)).unwrap();
@@ -524,7 +618,13 @@ fn a_group_dropped_in_the_middle_of_its_compaction_leaves_no_file() {
 /// Files in the trash, with their lengths.
 fn trash(sim: &Sim) -> Vec<u64> {
     let dir = Path::new(LOG_DIR).join("trash");
-    sim.node(NODE).disk().files().into_iter().filter(|(path, _)| path.starts_with(&dir)).map(|(_, len)| len).collect()
+    sim.node(NODE)
+        .disk()
+        .files()
+        .into_iter()
+        .filter(|(path, _)| path.starts_with(&dir))
+        .map(|(_, len)| len)
+        .collect()
 }
 
 /// Returns a log whose group has flushed about 60 KiB to one segment.
@@ -545,7 +645,13 @@ fn log_with_a_segment(sim: &Sim) -> Log<SimRt> {
 
 fn config_of_trash() -> LogConfig {
     // Sized so that no journal file goes to the trash.
-    LogConfig { trash_step_bytes: 8 << 10, compression_level: 0, journal_file_bytes: 2 << 20, flush_threshold_bytes: 8 << 10, ..config() }
+    LogConfig {
+        trash_step_bytes: 8 << 10,
+        compression_level: 0,
+        journal_file_bytes: 2 << 20,
+        flush_threshold_bytes: 8 << 10,
+        ..config()
+    }
 }
 
 fn drop_it(sim: &Sim, log: &Log<SimRt>) {
@@ -558,7 +664,14 @@ fn drop_it(sim: &Sim, log: &Log<SimRt>) {
 fn deleted_segment_is_moved_at_once_and_truncated_in_steps() {
     let sim = Sim::new(14);
     let log = log_with_a_segment(&sim);
-    let whole = sim.node(NODE).disk().files().into_iter().find(|(path, _)| path.extension().is_some_and(|e| e == "seg")).unwrap().1;
+    let whole = sim
+        .node(NODE)
+        .disk()
+        .files()
+        .into_iter()
+        .find(|(path, _)| path.extension().is_some_and(|e| e == "seg"))
+        .unwrap()
+        .1;
     drop_it(&sim, &log);
     let mut seen = vec![whole];
     while let Some(left) = trash(&sim).first().copied() {
@@ -596,8 +709,14 @@ fn trash_deletion_resumes_after_a_power_loss() {
     let sim = Sim::new(16);
     let log = log_with_a_segment(&sim);
     let l = log.clone();
-    sim.block_on(NODE, |_| async move { l.synced(l.trim(GROUP, Offset(70))?).await }).unwrap().unwrap();
-    sim.run_until(|| trash(&sim).first().is_some_and(|left| *left < 40_000), Duration::from_secs(10)).unwrap();
+    sim.block_on(NODE, |_| async move { l.synced(l.trim(GROUP, Offset(70))?).await })
+        .unwrap()
+        .unwrap();
+    sim.run_until(
+        || trash(&sim).first().is_some_and(|left| *left < 40_000),
+        Duration::from_secs(10),
+    )
+    .unwrap();
     drop(log);
     power_cut(&sim);
     let (log, _) = open(&sim, config_of_trash()).unwrap();
@@ -630,10 +749,15 @@ fn appends_and_trims_continue_during_compaction() {
     drop(log);
     power_cut(&sim);
     let (log, _) = open(&sim, config()).unwrap();
-    assert_eq!(log.state(GROUP).map(|s| (s.start_offset, s.high_watermark)), Some((Offset(100), Offset(700))));
+    assert_eq!(
+        log.state(GROUP).map(|s| (s.start_offset, s.high_watermark)),
+        Some((Offset(100), Offset(700)))
+    );
 }
 
-/// A killed process may leave a rename into the trash unsynced. A power loss would then restore the old name of a truncated file, so startup syncs first. Regression from the cluster simulator (seed 201791).
+/// A killed process may leave a rename into the trash unsynced. A power loss would then restore the
+/// old name of a truncated file, so startup syncs first. Regression from the cluster simulator
+/// (seed 201791).
 #[test]
 fn trashed_file_of_a_killed_process_is_intact_if_its_name_reappears() {
     for seed in 0..40 {
@@ -641,17 +765,27 @@ fn trashed_file_of_a_killed_process_is_intact_if_its_name_reappears() {
         let log = log_with_a_segment(&sim);
         let whole = segments(&sim);
         let l = log.clone();
-        sim.block_on(NODE, |_| async move { l.synced(l.trim(GROUP, Offset(70))?).await }).unwrap().unwrap();
+        sim.block_on(NODE, |_| async move { l.synced(l.trim(GROUP, Offset(70))?).await })
+            .unwrap()
+            .unwrap();
         sim.run_until(|| !trash(&sim).is_empty(), Duration::from_secs(10)).unwrap();
         drop(log);
         sim.kill(NODE);
         sim.restart(NODE);
         let (log, _) = open(&sim, config_of_trash()).unwrap();
-        sim.run_until(|| trash(&sim).first().is_none_or(|left| *left < 40_000), Duration::from_secs(10)).unwrap();
+        sim.run_until(
+            || trash(&sim).first().is_none_or(|left| *left < 40_000),
+            Duration::from_secs(10),
+        )
+        .unwrap();
         drop(log);
         power_cut(&sim);
         for (path, len) in segments(&sim) {
-            assert!(whole.contains(&(path.clone(), len)), "seed {seed}: {} is back with {len} bytes of {whole:?}", path.display());
+            assert!(
+                whole.contains(&(path.clone(), len)),
+                "seed {seed}: {} is back with {len} bytes of {whole:?}",
+                path.display()
+            );
         }
         open(&sim, config_of_trash()).unwrap().0.check();
     }
@@ -660,5 +794,10 @@ fn trashed_file_of_a_killed_process_is_intact_if_its_name_reappears() {
 /// Segments of the group, with their lengths.
 fn segments(sim: &Sim) -> Vec<(PathBuf, u64)> {
     let files = sim.node(NODE).disk().files().into_iter();
-    files.filter(|(path, _)| path.extension().is_some_and(|e| e == "seg") && !path.starts_with(Path::new(LOG_DIR).join("trash"))).collect()
+    files
+        .filter(|(path, _)| {
+            path.extension().is_some_and(|e| e == "seg")
+                && !path.starts_with(Path::new(LOG_DIR).join("trash"))
+        })
+        .collect()
 }

@@ -1,6 +1,9 @@
-//! Simulates snapshots: one node takes them while trimming and compacting, and another installs them with a power loss at any await point. Recovery yields the old replica or the new one, a synced install is never lost, and readers see no intermediate state.
+//! Simulates snapshots: one node takes them while trimming and compacting, and another installs
+//! them with a power loss at any await point. Recovery yields the old replica or the new one, a
+//! synced install is never lost, and readers see no intermediate state.
 //!
-//! One seed: `SEED=123 cargo test -p millpond-log --test snapshot -- --nocapture`. Many: `SEEDS=20000`.
+//! One seed: `SEED=123 cargo test -p millpond-log --test snapshot -- --nocapture`. Many:
+//! `SEEDS=20000`.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -9,7 +12,10 @@ mod transactions;
 
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, Producer};
-use millpond_log::{Entry, EntryKind, GroupConfig, HardState, Log, LogConfig, LogError, Manifest, Members, ReadLimits, Received, Snapshot};
+use millpond_log::{
+    Entry, EntryKind, GroupConfig, HardState, Log, LogConfig, LogError, Manifest, Members,
+    ReadLimits, Received, Snapshot,
+};
 use millpond_runtime::{
     GroupId, Index, NodeId, Offset, Rt, SchedulingClass, Term,
     sim::{FaultPlan, Sim, SimConfig, SimRt},
@@ -75,7 +81,8 @@ fn next_offset(entry: &Entry) -> Offset {
 }
 
 fn entry(index: u64, base_offset: Offset, term: u64, kind: EntryKind, fill: usize) -> Entry {
-    let of_transaction = transactions::batch(index, base_offset, term, fill).filter(|_| kind == EntryKind::Batch);
+    let of_transaction =
+        transactions::batch(index, base_offset, term, fill).filter(|_| kind == EntryKind::Batch);
     let payload = match kind {
         EntryKind::Raft => Bytes::from(format!("leader of term {term}")),
         EntryKind::Batch if let Some(batch) = of_transaction => batch,
@@ -84,10 +91,16 @@ fn entry(index: u64, base_offset: Offset, term: u64, kind: EntryKind, fill: usiz
             let headers: [(&[u8], Option<&[u8]>); 0] = [];
             for n in 0..=fill % 3 {
                 let key = [(index % 7) as u8, n as u8];
-                builder.append(1_700_000_000_000 + index as i64, Some(&key), Some(&vec![fill as u8; fill]), &headers);
+                builder.append(
+                    1_700_000_000_000 + index as i64,
+                    Some(&key),
+                    Some(&vec![fill as u8; fill]),
+                    &headers,
+                );
             }
             // The producer's sequence equals the batch's offset.
-            let producer = Producer { id: 1, epoch: 0, base_sequence: i32::try_from(base_offset.0).unwrap() };
+            let producer =
+                Producer { id: 1, epoch: 0, base_sequence: i32::try_from(base_offset.0).unwrap() };
             let mut bytes = builder.build(Some(producer)).unwrap();
             millpond_batch::stamp(&mut bytes, base_offset.0, term as i32);
             bytes.freeze()
@@ -100,8 +113,15 @@ fn entry(index: u64, base_offset: Offset, term: u64, kind: EntryKind, fill: usiz
 async fn read(log: &Log<SimRt>, end: Offset) -> BTreeMap<u64, Bytes> {
     let (mut from, mut all) = (log.state(GROUP).unwrap().start_offset, BTreeMap::new());
     while from < end {
-        let out = log.read(GROUP, from, ReadLimits { bytes_max: 8 << 10, end }).await.expect("what is retained can be read");
-        all.extend(out.batches.into_iter().map(|batch| (Header::parse(&batch).unwrap().base_offset, batch)));
+        let out = log
+            .read(GROUP, from, ReadLimits { bytes_max: 8 << 10, end })
+            .await
+            .expect("what is retained can be read");
+        all.extend(
+            out.batches
+                .into_iter()
+                .map(|batch| (Header::parse(&batch).unwrap().base_offset, batch)),
+        );
         from = out.next;
     }
     all
@@ -140,11 +160,23 @@ struct Sent {
     compacts: bool,
 }
 
-/// Appends, commits and trims on the source, then takes a snapshot and reads it during further trims.
-async fn advance_source(rt: SimRt, log: Log<SimRt>, reference: Rc<RefCell<ReferenceLog>>, piece: usize) -> Sent {
+/// Appends, commits and trims on the source, then takes a snapshot and reads it during further
+/// trims.
+async fn advance_source(
+    rt: SimRt,
+    log: Log<SimRt>,
+    reference: Rc<RefCell<ReferenceLog>>,
+    piece: usize,
+) -> Sent {
     let term = 1 + rt.rand() % 3 + reference.borrow().entries.last().map_or(0, |e| e.term.0);
     let initial = log.replica(GROUP).unwrap();
-    persist_hard_state(&rt, &log, HardState { term: Term(term), vote: 1, commit: initial.committed }).await.unwrap();
+    persist_hard_state(
+        &rt,
+        &log,
+        HardState { term: Term(term), vote: 1, commit: initial.committed },
+    )
+    .await
+    .unwrap();
     for _ in 0..10 + rt.rand() % 100 {
         let kind = if rt.rand().is_multiple_of(5) { EntryKind::Raft } else { EntryKind::Batch };
         if !log.has_capacity() {
@@ -160,7 +192,11 @@ async fn advance_source(rt: SimRt, log: Log<SimRt>, reference: Rc<RefCell<Refere
     }
     let committed = Index(reference.borrow().entries.len() as u64);
     log.commit(GROUP, committed);
-    log.set_members(GROUP, Members { index: committed, bytes: Bytes::from(format!("members of {committed}")) }).unwrap();
+    log.set_members(
+        GROUP,
+        Members { index: committed, bytes: Bytes::from(format!("members of {committed}")) },
+    )
+    .unwrap();
     // Add entries that are never committed.
     let end = reference.borrow().end();
     let mut at = end;
@@ -203,7 +239,9 @@ async fn advance_source(rt: SimRt, log: Log<SimRt>, reference: Rc<RefCell<Refere
     }
     // Replace the uncommitted entries, as a new leader would.
     let next = reference.borrow_mut().grow(term + 1, EntryKind::Raft, 0);
-    persist_hard_state(&rt, &log, HardState { term: Term(term + 1), vote: 1, commit: committed }).await.unwrap();
+    persist_hard_state(&rt, &log, HardState { term: Term(term + 1), vote: 1, commit: committed })
+        .await
+        .unwrap();
     put(&rt, &log, next).await.unwrap();
     let manifest = Manifest::decode(snapshot.manifest_bytes()).expect("what was encoded");
     assert_eq!(&manifest, &snapshot.manifest);
@@ -227,7 +265,10 @@ struct Expected {
 
 async fn receive(log: &Log<SimRt>, sent: &Sent, piece: usize) -> Result<Received<SimRt>, LogError> {
     let mut receiving = log.receive(GROUP, sent.manifest.clone()).await?;
-    assert!(matches!(log.receive(GROUP, sent.manifest.clone()).await, Err(LogError::Full { .. })), "one at a time");
+    assert!(
+        matches!(log.receive(GROUP, sent.manifest.clone()).await, Err(LogError::Full { .. })),
+        "one at a time"
+    );
     while let Some((file, position, left)) = receiving.wanted() {
         let at = position as usize;
         let bytes = &sent.files[file][at..at + piece.min(left as usize)];
@@ -236,8 +277,16 @@ async fn receive(log: &Log<SimRt>, sent: &Sent, piece: usize) -> Result<Received
     receiving.finish().await
 }
 
-/// Runs one incarnation of the target: checks the recovered state and installs the snapshot if needed.
-async fn run_target(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, expected: Rc<Expected>, reference: Rc<RefCell<ReferenceLog>>, piece: usize) -> Result<(), LogError> {
+/// Runs one incarnation of the target: checks the recovered state and installs the snapshot if
+/// needed.
+async fn run_target(
+    rt: SimRt,
+    log: Log<SimRt>,
+    sent: Rc<Sent>,
+    expected: Rc<Expected>,
+    reference: Rc<RefCell<ReferenceLog>>,
+    piece: usize,
+) -> Result<(), LogError> {
     let m = &sent.manifest;
     let found = log.replica(GROUP).expect("the group was synced");
     let is_new = found.last_index >= m.index && found.committed >= m.index;
@@ -267,21 +316,40 @@ async fn run_target(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, expected: Rc<Exp
         let now = log.replica(GROUP).unwrap();
         assert_eq!((now.last_index, now.committed, now.last_term), (m.index, m.index, m.term));
         let kept = if hard.term >= m.term { (hard.term, hard.vote) } else { (m.term, 0) };
-        assert_eq!((now.hard.term, now.hard.vote, now.hard.commit), (kept.0, kept.1, m.index), "the install lost the term or vote");
+        assert_eq!(
+            (now.hard.term, now.hard.vote, now.hard.commit),
+            (kept.0, kept.1, m.index),
+            "the install lost the term or vote"
+        );
         if rt.rand().is_multiple_of(4) {
             // Add another control frame after the install.
-            let _ = log.set_members(GROUP, Members { index: m.index, bytes: Bytes::from_static(b"mine") });
+            let _ = log
+                .set_members(GROUP, Members { index: m.index, bytes: Bytes::from_static(b"mine") });
         }
         log.synced(lsn).await?;
         expected.installed.set(true);
         expected.installs.set(expected.installs.get() + 1);
-        assert_eq!(log.state(GROUP).unwrap().high_watermark, m.next_offset, "the whole snapshot is readable once synced");
+        assert_eq!(
+            log.state(GROUP).unwrap().high_watermark,
+            m.next_offset,
+            "the whole snapshot is readable once synced"
+        );
     }
     check_new(&log, &sent).await;
     // Continue replicating the leader's entries.
-    let more: Vec<Entry> = reference.borrow().entries.iter().filter(|e| e.index > log.replica(GROUP).unwrap().last_index).cloned().collect();
+    let more: Vec<Entry> = reference
+        .borrow()
+        .entries
+        .iter()
+        .filter(|e| e.index > log.replica(GROUP).unwrap().last_index)
+        .cloned()
+        .collect();
     for entry in more {
-        let hard = HardState { term: entry.term.max(log.replica(GROUP).unwrap().hard.term), vote: 0, ..log.replica(GROUP).unwrap().hard };
+        let hard = HardState {
+            term: entry.term.max(log.replica(GROUP).unwrap().hard.term),
+            vote: 0,
+            ..log.replica(GROUP).unwrap().hard
+        };
         if hard.term > log.replica(GROUP).unwrap().hard.term {
             persist_hard_state(&rt, &log, hard).await?;
         }
@@ -312,26 +380,33 @@ fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, expected: &Rc<Expected>)
     let observer = Rc::clone(expected);
     log.on_advance(move |advances| {
         for advance in advances.iter().filter(|a| a.group == GROUP) {
-            assert!(advance.high_watermark >= observer.seen.get(), "the reported high watermark decreased");
+            assert!(
+                advance.high_watermark >= observer.seen.get(),
+                "the reported high watermark decreased"
+            );
             observer.seen.set(advance.high_watermark);
         }
     });
-    let (task_rt, log, sent, expected) = (rt.clone(), log.clone(), Rc::clone(sent), Rc::clone(expected));
+    let (task_rt, log, sent, expected) =
+        (rt.clone(), log.clone(), Rc::clone(sent), Rc::clone(expected));
     rt.spawn("reader", SchedulingClass::Serve, async move {
         loop {
             let (before, state) = (expected.seen.get(), log.state(GROUP).unwrap());
             assert!(
-                state.high_watermark >= before.max(state.start_offset).min(sent.manifest.next_offset),
+                state.high_watermark
+                    >= before.max(state.start_offset).min(sent.manifest.next_offset),
                 "the high watermark decreased: {state:?}"
             );
-            let from = state.start_offset.0 + task_rt.rand() % (state.high_watermark.0 - state.start_offset.0 + 1);
+            let from = state.start_offset.0
+                + task_rt.rand() % (state.high_watermark.0 - state.start_offset.0 + 1);
             let limits = ReadLimits { bytes_max: 4 << 10, end: state.high_watermark };
             if let Ok(out) = log.read(GROUP, Offset(from), limits).await {
                 for batch in out.batches {
                     let at = Header::parse(&batch).unwrap().base_offset;
                     if let Some(theirs) = sent.seen.get(&at) {
                         assert!(
-                            Header::parse(theirs).unwrap().next_offset() == Header::parse(&batch).unwrap().next_offset(),
+                            Header::parse(theirs).unwrap().next_offset()
+                                == Header::parse(&batch).unwrap().next_offset(),
                             "the batch differs from the source"
                         );
                     }
@@ -349,7 +424,11 @@ fn check_old(log: &Log<SimRt>, expected: &Expected) {
     for entry in &entries {
         // Terms of trimmed entries may be unknown.
         let known = log.term_of(GROUP, entry.index);
-        assert!(known == Some(entry.term) || (known.is_none() && entry.index <= found.committed), "entry {}: {known:?}", entry.index);
+        assert!(
+            known == Some(entry.term) || (known.is_none() && entry.index <= found.committed),
+            "entry {}: {known:?}",
+            entry.index
+        );
     }
     assert_eq!(log.state(GROUP).unwrap().end_offset, entries.last().map_or(Offset(0), next_offset));
     transactions::check(log, GROUP, &entries);
@@ -360,7 +439,10 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
     let m = &sent.manifest;
     let found = log.replica(GROUP).unwrap();
     if found.last_index == m.index {
-        assert_eq!((found.members.index, &found.members.bytes[..]), (m.members.index, &b"mine"[..]));
+        assert_eq!(
+            (found.members.index, &found.members.bytes[..]),
+            (m.members.index, &b"mine"[..])
+        );
     }
     assert_eq!(log.term_of(GROUP, m.index), Some(m.term));
     let state = log.state(GROUP).unwrap();
@@ -382,14 +464,31 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
     if found.last_index == m.index {
         let mut next = None;
         // Check the producer's last contiguous run of batches.
-        for batch in theirs.values().rev().map(|batch| Header::parse(batch).unwrap()).filter(|batch| batch.producer_id == 1).take(5) {
+        for batch in theirs
+            .values()
+            .rev()
+            .map(|batch| Header::parse(batch).unwrap())
+            .filter(|batch| batch.producer_id == 1)
+            .take(5)
+        {
             if next.is_some_and(|next: u64| batch.next_offset() != next) {
                 break;
             }
-            assert_eq!(log.find_duplicate(GROUP, &batch, 0).unwrap(), Some(Offset(batch.base_offset)));
+            assert_eq!(
+                log.find_duplicate(GROUP, &batch, 0).unwrap(),
+                Some(Offset(batch.base_offset))
+            );
             if next.is_none() {
-                let follows = Header { base_sequence: i32::try_from(batch.next_offset()).unwrap(), producer_id: 1, ..any_header() };
-                assert_eq!(log.find_duplicate(GROUP, &follows, 0).unwrap(), None, "the next sequence is not a duplicate");
+                let follows = Header {
+                    base_sequence: i32::try_from(batch.next_offset()).unwrap(),
+                    producer_id: 1,
+                    ..any_header()
+                };
+                assert_eq!(
+                    log.find_duplicate(GROUP, &follows, 0).unwrap(),
+                    None,
+                    "the next sequence is not a duplicate"
+                );
             }
             next = Some(batch.base_offset);
         }
@@ -401,9 +500,15 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
 fn newest(batches: &BTreeMap<u64, Bytes>) -> BTreeMap<Bytes, i64> {
     let mut newest = BTreeMap::new();
     for batch in batches.values() {
-        for record in millpond_batch::records(batch, millpond_batch::DecompressLimits::bytes(1 << 20)).unwrap() {
+        for record in
+            millpond_batch::records(batch, millpond_batch::DecompressLimits::bytes(1 << 20))
+                .unwrap()
+        {
             let record = record.unwrap();
-            newest.insert(Bytes::copy_from_slice(record.key.as_deref().unwrap()), record.offset as i64);
+            newest.insert(
+                Bytes::copy_from_slice(record.key.as_deref().unwrap()),
+                record.offset as i64,
+            );
         }
     }
     newest
@@ -424,7 +529,12 @@ async fn flood(rt: &SimRt, log: &Log<SimRt>) {
 }
 
 /// Gives the target a prefix of the log and some divergent entries.
-async fn prepare(rt: SimRt, log: Log<SimRt>, reference: Rc<RefCell<ReferenceLog>>, expected: Rc<Expected>) {
+async fn prepare(
+    rt: SimRt,
+    log: Log<SimRt>,
+    reference: Rc<RefCell<ReferenceLog>>,
+    expected: Rc<Expected>,
+) {
     let found = log.replica(GROUP).unwrap();
     let have = found.last_index.0 as usize;
     let known = reference.borrow().entries[have..].to_vec();
@@ -433,7 +543,13 @@ async fn prepare(rt: SimRt, log: Log<SimRt>, reference: Rc<RefCell<ReferenceLog>
     for entry in &known[..upto - have] {
         if entry.term > term {
             term = entry.term;
-            persist_hard_state(&rt, &log, HardState { term, vote: 0, ..log.replica(GROUP).unwrap().hard }).await.unwrap();
+            persist_hard_state(
+                &rt,
+                &log,
+                HardState { term, vote: 0, ..log.replica(GROUP).unwrap().hard },
+            )
+            .await
+            .unwrap();
         }
         put(&rt, &log, entry.clone()).await.unwrap();
     }
@@ -441,21 +557,33 @@ async fn prepare(rt: SimRt, log: Log<SimRt>, reference: Rc<RefCell<ReferenceLog>
     log.commit(GROUP, Index(committed));
     let start = log.state(GROUP).unwrap();
     if rt.rand().is_multiple_of(4) {
-        let _ = log.trim(GROUP, Offset(start.start_offset.0 + rt.rand() % (start.end_offset.0 - start.start_offset.0 + 1)));
+        let _ = log.trim(
+            GROUP,
+            Offset(
+                start.start_offset.0 + rt.rand() % (start.end_offset.0 - start.start_offset.0 + 1),
+            ),
+        );
     }
     // Entries from a leader that never committed them.
     let mut at = start.end_offset;
     if rt.rand().is_multiple_of(2) {
         for n in 1..=rt.rand() % 8 {
-            let own = entry(upto as u64 + n, at, term.0, EntryKind::Batch, rt.rand() as usize % 2_000);
+            let own =
+                entry(upto as u64 + n, at, term.0, EntryKind::Batch, rt.rand() as usize % 2_000);
             at = next_offset(&own);
             put(&rt, &log, own).await.unwrap();
         }
     }
     let before = log.replica(GROUP).unwrap();
     let term = Term(before.hard.term.0.max(1) + rt.rand() % 12);
-    let vote = if term == before.hard.term && before.hard.vote != 0 { before.hard.vote } else { 1 + rt.rand() % 3 };
-    persist_hard_state(&rt, &log, HardState { term, vote, commit: Index(committed) }).await.unwrap();
+    let vote = if term == before.hard.term && before.hard.vote != 0 {
+        before.hard.vote
+    } else {
+        1 + rt.rand() % 3
+    };
+    persist_hard_state(&rt, &log, HardState { term, vote, commit: Index(committed) })
+        .await
+        .unwrap();
     let found = log.replica(GROUP).unwrap();
     let mut entries = reference.borrow().entries[..upto].to_vec();
     let mut at = entries.last().map_or(Offset(0), next_offset);
@@ -469,7 +597,8 @@ async fn prepare(rt: SimRt, log: Log<SimRt>, reference: Rc<RefCell<ReferenceLog>
 }
 
 fn open(sim: &Sim, node: NodeId, config: &LogConfig) -> Log<SimRt> {
-    let opened = sim.block_on(node, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config.clone())).unwrap();
+    let opened =
+        sim.block_on(node, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config.clone())).unwrap();
     let (log, _) = opened.unwrap_or_else(|e| panic!("open failed: {e}"));
     log.check();
     log
@@ -479,7 +608,10 @@ fn open(sim: &Sim, node: NodeId, config: &LogConfig) -> Log<SimRt> {
 fn run(seed: u64) -> (u64, u64, u64) {
     let sim = Sim::new(SimConfig { seed, faults: FaultPlan::survivable() });
     // Both nodes need extra journal files to rewrite their uncommitted entries.
-    let with_files = |own: LogConfig, files: usize| LogConfig { journal_files_max: own.journal_files_max.max(files), ..own };
+    let with_files = |own: LogConfig, files: usize| LogConfig {
+        journal_files_max: own.journal_files_max.max(files),
+        ..own
+    };
     let configs = (with_files(config(&sim), 8), with_files(config(&sim), 5));
     let kept = GroupConfig {
         retention_ms: None,
@@ -495,7 +627,8 @@ fn run(seed: u64) -> (u64, u64, u64) {
     target.create_replica(GROUP, own.clone(), Bytes::from_static(b"mine")).unwrap();
     let made = target.create_group(OTHER, own).unwrap();
     sim.block_on(TARGET, |_| async move { target.synced(made).await }).unwrap().unwrap();
-    let (reference, expected) = (Rc::new(RefCell::new(ReferenceLog::default())), Rc::new(Expected::default()));
+    let (reference, expected) =
+        (Rc::new(RefCell::new(ReferenceLog::default())), Rc::new(Expected::default()));
     let (log, known) = (source.clone(), Rc::clone(&reference));
     sim.block_on(SOURCE, |rt| advance_source(rt, log, known, 4096)).unwrap();
     let mut files = 0;
@@ -503,10 +636,12 @@ fn run(seed: u64) -> (u64, u64, u64) {
         let piece = 4096 << sim.below(5);
         sim.crash(TARGET);
         sim.restart(TARGET);
-        let (log, known, old) = (open(&sim, TARGET, &configs.1), Rc::clone(&reference), Rc::clone(&expected));
+        let (log, known, old) =
+            (open(&sim, TARGET, &configs.1), Rc::clone(&reference), Rc::clone(&expected));
         sim.block_on(TARGET, |rt| prepare(rt, log, known, old)).unwrap();
         let (log, known) = (source.clone(), Rc::clone(&reference));
-        let sent = Rc::new(sim.block_on(SOURCE, |rt| advance_source(rt, log, known, piece)).unwrap());
+        let sent =
+            Rc::new(sim.block_on(SOURCE, |rt| advance_source(rt, log, known, piece)).unwrap());
         files += sent.files.len() as u64;
         expected.installed.set(false);
         expected.done.set(false);
@@ -520,7 +655,8 @@ fn run(seed: u64) -> (u64, u64, u64) {
                 sim.crash_at_poll(TARGET, now + 1 + sim.below(3_000 >> sim.below(5)));
             }
             incarnation += 1;
-            let (sent, expected, reference) = (Rc::clone(&sent), Rc::clone(&expected), Rc::clone(&reference));
+            let (sent, expected, reference) =
+                (Rc::clone(&sent), Rc::clone(&expected), Rc::clone(&reference));
             match sim.block_on(TARGET, |rt| run_target(rt, log, sent, expected, reference, piece)) {
                 Ok(lived) => lived.unwrap(),
                 Err(_) if sim.halted(TARGET).is_none() => {}
@@ -539,11 +675,18 @@ fn recovery_yields_the_old_replica_or_the_new_one() {
     let (first, seeds) = env("SEED").map_or((0, env("SEEDS").unwrap_or(200)), |seed| (seed, 1));
     let (mut installs, mut old, mut files) = (0, 0, 0);
     for seed in first..first + seeds {
-        let (i, o, f) = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed}: SEED={seed} runs it again"));
+        let (i, o, f) = std::panic::catch_unwind(|| run(seed))
+            .unwrap_or_else(|_| panic!("seed {seed}: SEED={seed} runs it again"));
         (installs, old, files) = (installs + i, old + o, files + f);
     }
-    println!("{seeds} seeds: {installs} snapshots installed, {old} recoveries of the old replica, {files} segments sent");
-    assert!(seeds < 100 || (installs > seeds && old > installs && files > 3 * seeds), "{installs}, {old}, {files}");
+    println!(
+        "{seeds} seeds: {installs} snapshots installed, {old} recoveries of the old replica, \
+         {files} segments sent"
+    );
+    assert!(
+        seeds < 100 || (installs > seeds && old > installs && files > 3 * seeds),
+        "{installs}, {old}, {files}"
+    );
 }
 
 /// A Raft entry committed while a full trim awaits its sync is kept and flushed normally.
@@ -564,8 +707,13 @@ fn entry_committed_during_a_trim_is_kept() {
         log.synced(trimmed).await.unwrap();
         log.check();
         let snapshot = log.take_snapshot(GROUP).await.unwrap().expect("everything is flushed");
-        assert_eq!((snapshot.manifest.index, snapshot.manifest.start_offset), (Index(2), reference.end()));
-        let lsn = log.set_hard_state(GROUP, HardState { term: Term(1), vote: 1, commit: Index(2) }).unwrap();
+        assert_eq!(
+            (snapshot.manifest.index, snapshot.manifest.start_offset),
+            (Index(2), reference.end())
+        );
+        let lsn = log
+            .set_hard_state(GROUP, HardState { term: Term(1), vote: 1, commit: Index(2) })
+            .unwrap();
         log.synced(lsn).await.unwrap();
     };
     sim.block_on(SOURCE, |_| task).unwrap();

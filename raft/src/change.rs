@@ -1,4 +1,5 @@
-//! Encoding of membership changes in log entries: a Raft `ConfChangeV2` whose context maps new replicas to their nodes.
+//! Encoding of membership changes in log entries: a Raft `ConfChangeV2` whose context maps new
+//! replicas to their nodes.
 
 use crate::members::RaftId;
 use bytes::{BufMut, BytesMut};
@@ -17,7 +18,8 @@ pub enum Change {
     Remove(RaftId),
 }
 
-/// Builds the Raft message for `changes`. Multiple changes go through a joint configuration (Ongaro's thesis, 4.3), which is left automatically.
+/// Builds the Raft message for `changes`. Multiple changes go through a joint configuration
+/// (Ongaro's thesis, 4.3), which is left automatically.
 #[must_use]
 pub fn message(changes: &[Change]) -> ConfChangeV2 {
     let mut out = ConfChangeV2::default();
@@ -40,15 +42,21 @@ pub fn message(changes: &[Change]) -> ConfChangeV2 {
     out
 }
 
-/// Decodes an entry's membership change and the nodes of the new replicas. An empty change leaves a joint configuration.
+/// Decodes an entry's membership change and the nodes of the new replicas. An empty change leaves a
+/// joint configuration.
 pub(crate) fn decode(entry: &Entry) -> Result<(ConfChangeV2, Vec<(RaftId, NodeId)>), String> {
     let change = match entry.get_entry_type() {
         EntryType::EntryConfChange => {
             let mut old = ConfChange::default();
             old.merge_from_bytes(&entry.data).map_err(|e| e.to_string())?;
-            let mut single = ConfChangeSingle { node_id: old.node_id, ..ConfChangeSingle::default() };
+            let mut single =
+                ConfChangeSingle { node_id: old.node_id, ..ConfChangeSingle::default() };
             single.set_change_type(old.get_change_type());
-            ConfChangeV2 { changes: vec![single].into(), context: old.context, ..ConfChangeV2::default() }
+            ConfChangeV2 {
+                changes: vec![single].into(),
+                context: old.context,
+                ..ConfChangeV2::default()
+            }
         }
         _ => {
             let mut new = ConfChangeV2::default();
@@ -59,7 +67,8 @@ pub(crate) fn decode(entry: &Entry) -> Result<(ConfChangeV2, Vec<(RaftId, NodeId
     let mut r = Reader::new(&change.context);
     let mut nodes = Vec::new();
     while r.left() > 0 {
-        let mut pair = || Ok::<_, millpond_runtime::codec::UnexpectedEof>((r.u64()?, NodeId(r.u64()?)));
+        let mut pair =
+            || Ok::<_, millpond_runtime::codec::UnexpectedEof>((r.u64()?, NodeId(r.u64()?)));
         nodes.push(pair().map_err(|short| short.to_string())?);
     }
     Ok((change, nodes))

@@ -1,19 +1,22 @@
 //! Drives all Raft groups of one core: proposals, journal writes and messages to other nodes.
 //!
-//! All groups share the core's journal, so one write and one sync cover all their pending appends. All their messages to a node share one queue ([`Queue`]) and are sent in one frame. Waiting is left to background tasks: one ticks, and one releases held messages (`PendingSync`) once the journal has synced. `incoming` handles peer messages, and `ready` processes Raft's `Ready`.
+//! All groups share the core's journal, so one write and one sync cover all their pending appends.
+//! All their messages to a node share one queue ([`Queue`]) and are sent in one frame. Waiting is
+//! left to background tasks: one ticks, and one releases held messages (`PendingSync`) once the
+//! journal has synced. `incoming` handles peer messages, and `ready` processes Raft's `Ready`.
 
+pub(crate) mod catch_up;
 pub(crate) mod commits;
 mod damage;
-mod transfer;
 mod incoming;
-pub(crate) mod catch_up;
 pub(crate) mod leases;
 mod peers;
+mod quiesce;
 mod reads;
 mod ready;
 mod snapshot_receive;
-mod quiesce;
 mod snapshots;
+mod transfer;
 pub use peers::PeerStatus;
 use peers::Peers;
 pub(crate) use reads::Read;
@@ -24,15 +27,17 @@ use crate::{
     change::Change,
     logger::logger,
     members::{Membership, RaftId},
-    throttle::{CatchUpRate, RateLimiter},
     queue::Queue,
     replica::{Replica, Waiter},
     storage::OpenError,
+    throttle::{CatchUpRate, RateLimiter},
 };
 use bytes::BytesMut;
 use millpond_batch::Header;
 use millpond_log::{GroupConfig, HardState, Log, LogError, Lsn};
-use millpond_runtime::{FxHashMap, GroupId, Index, Nanos, NodeId, Offset, Rt, SchedulingClass, Term};
+use millpond_runtime::{
+    FxHashMap, GroupId, Index, Nanos, NodeId, Offset, Rt, SchedulingClass, Term,
+};
 use raft::{
     Config,
     eraftpb::{Entry, Message, MessageType},
@@ -52,17 +57,22 @@ pub struct RaftConfig {
     pub tick: Duration,
     /// Heartbeat interval, in ticks.
     pub heartbeat_ticks: usize,
-    /// Election timeout, in ticks, randomized up to twice this value. Must exceed `heartbeat_ticks`.
+    /// Election timeout, in ticks, randomized up to twice this value. Must exceed
+    /// `heartbeat_ticks`.
     pub election_ticks: usize,
     /// Idle ticks after which a group quiesces: no ticks and no messages until its next activity.
     pub quiesce_ticks: usize,
     /// Delay before followers are sent a new commit index, if no other message has carried it.
     pub commit_notify_delay: Duration,
-    /// Groups with an id below this value (the system groups) broadcast their commit index immediately.
+    /// Groups with an id below this value (the system groups) broadcast their commit index
+    /// immediately.
     pub eager_commit_below: u64,
-    /// Maximum clock drift between any two nodes, in percent; enables lease reads (see `driver/leases.rs`).
+    /// Maximum clock drift between any two nodes, in percent; enables lease reads (see
+    /// `driver/leases.rs`).
     ///
-    /// With `None`, a majority confirms each read. Leases slow down failover after a leader crash. A group uses leases only if all its nodes enable them. A node that disables them must stay down for [`RaftConfig::election_ticks`].
+    /// With `None`, a majority confirms each read. Leases slow down failover after a leader crash.
+    /// A group uses leases only if all its nodes enable them. A node that disables them must stay
+    /// down for [`RaftConfig::election_ticks`].
     pub lease_drift_percent: Option<u8>,
     /// Seed for the randomized election timeouts.
     pub seed: u64,
@@ -74,13 +84,16 @@ pub struct RaftConfig {
     pub uncommitted_bytes_max: usize,
     /// Maximum bytes queued for one node; further messages are dropped, which Raft tolerates.
     pub queue_bytes_max: usize,
-    /// Maximum number of concurrent snapshot transfers in each direction; each holds one chunk in memory.
+    /// Maximum number of concurrent snapshot transfers in each direction; each holds one chunk in
+    /// memory.
     pub snapshots_max: usize,
     /// Snapshot chunk size, in bytes: whole blocks, at most [`crate::wire::CHUNK_BYTES_MAX`].
     pub snapshot_chunk_bytes: usize,
-    /// Total rate limit for entries sent to lagging replicas, in bytes per second. As with snapshots, the rate drops while write latency is elevated.
+    /// Total rate limit for entries sent to lagging replicas, in bytes per second. As with
+    /// snapshots, the rate drops while write latency is elevated.
     pub catch_up_bytes_per_second: u64,
-    /// Total rate limit for outgoing snapshots, in bytes per second. Chunks shrink if they would take too long at this rate.
+    /// Total rate limit for outgoing snapshots, in bytes per second. Chunks shrink if they would
+    /// take too long at this rate.
     pub snapshot_bytes_per_second: u64,
     /// Ticks of inactivity after which a snapshot transfer is aborted.
     pub snapshot_timeout_ticks: usize,
@@ -180,7 +193,8 @@ impl Proposed {
         self.decided().await.map(|()| self.offset)
     }
 
-    /// Waits like `committed` without consuming the proposal. Must be awaited to completion at most once.
+    /// Waits like `committed` without consuming the proposal. Must be awaited to completion at most
+    /// once.
     pub async fn decided(&mut self) -> Result<(), OutcomeUnknown> {
         (&mut self.committed).await.unwrap_or(Err(OutcomeUnknown))
     }
@@ -193,7 +207,8 @@ pub struct Status {
     pub me: RaftId,
     /// Whether this replica is the leader.
     pub leads: bool,
-    /// Whether this replica may serve requests: it is the leader and has applied an entry of its own term, and thus everything earlier leaders acknowledged (Ongaro's thesis, 6.4).
+    /// Whether this replica may serve requests: it is the leader and has applied an entry of its
+    /// own term, and thus everything earlier leaders acknowledged (Ongaro's thesis, 6.4).
     pub serves: bool,
     /// The current leader, if known.
     pub leader: Option<RaftId>,
@@ -303,10 +318,12 @@ type OnCommitted = Box<dyn Fn(GroupId, &Entry)>;
 /// Callback for each locally installed snapshot. It must not call the driver.
 type OnInstalled = Box<dyn Fn(GroupId, Index)>;
 
-/// Callback for leader changes, with the leader's node and term if known. It must not call the driver.
+/// Callback for leader changes, with the leader's node and term if known. It must not call the
+/// driver.
 type OnLeader = Box<dyn Fn(GroupId, Option<(NodeId, Term)>)>;
 
-/// Replicas by group. A hash map, because every message needs a lookup and a tree of thousands would miss the CPU cache.
+/// Replicas by group. A hash map, because every message needs a lookup and a tree of thousands
+/// would miss the CPU cache.
 type Replicas<R> = FxHashMap<GroupId, Box<Replica<R>>>;
 
 struct Inner<R: Rt> {
@@ -318,7 +335,8 @@ struct Inner<R: Rt> {
     replicas: RefCell<Replicas<R>>,
     /// Replicas that must no longer participate, with the reason.
     broken: RefCell<BTreeMap<GroupId, String>>,
-    /// Replica ids that peers have addressed in groups whose local replica is broken; see [`Driver::is_addressed`].
+    /// Replica ids that peers have addressed in groups whose local replica is broken; see
+    /// [`Driver::is_addressed`].
     addressed: RefCell<BTreeMap<GroupId, BTreeSet<RaftId>>>,
     /// Groups being checked for corruption.
     verifying: RefCell<BTreeSet<GroupId>>,
@@ -329,7 +347,8 @@ struct Inner<R: Rt> {
     /// Pending syncs of all groups, ordered by journal position.
     due: RefCell<BTreeSet<(Lsn, GroupId)>>,
     sync_pending: Notify,
-    /// Locally led groups whose followers may not know the latest commit index; see `driver/commits.rs`.
+    /// Locally led groups whose followers may not know the latest commit index; see
+    /// `driver/commits.rs`.
     unannounced: RefCell<BTreeMap<GroupId, commits::UnannouncedCommit>>,
     committed: Notify,
     stopping: Cell<bool>,
@@ -361,7 +380,10 @@ impl<R: Rt> Driver<R> {
         let inner = Inner {
             raft: config.raft(),
             peers: RefCell::new(Peers::new(config.election_ticks as u64)),
-            incarnation: Cell::new(Self::new_incarnation(&rt, config.lease_drift_percent.is_some())),
+            incarnation: Cell::new(Self::new_incarnation(
+                &rt,
+                config.lease_drift_percent.is_some(),
+            )),
             logger: logger(),
             rt: rt.clone(),
             log,
@@ -389,9 +411,13 @@ impl<R: Rt> Driver<R> {
         let ticks = this.clone();
         rt.spawn("raft ticks", SchedulingClass::Serve, async move { ticks.tick().await });
         let syncs = this.clone();
-        rt.spawn("raft pending syncs", SchedulingClass::Serve, async move { syncs.complete_syncs().await });
+        rt.spawn("raft pending syncs", SchedulingClass::Serve, async move {
+            syncs.complete_syncs().await
+        });
         let announcer = this.clone();
-        rt.spawn("raft commits", SchedulingClass::Serve, async move { announcer.announce_commits().await });
+        rt.spawn("raft commits", SchedulingClass::Serve, async move {
+            announcer.announce_commits().await
+        });
         this
     }
 
@@ -418,17 +444,20 @@ impl<R: Rt> Driver<R> {
         &self.0.rt
     }
 
-    /// Registers a callback for each locally committed entry, in order. It must not call the driver.
+    /// Registers a callback for each locally committed entry, in order. It must not call the
+    /// driver.
     pub fn on_committed(&self, callback: impl Fn(GroupId, &Entry) + 'static) {
         *self.0.on_committed.borrow_mut() = Some(Box::new(callback));
     }
 
-    /// Registers a callback for leader changes, with the leader's node and term if known. It must not call the driver.
+    /// Registers a callback for leader changes, with the leader's node and term if known. It must
+    /// not call the driver.
     pub fn on_leader(&self, callback: impl Fn(GroupId, Option<(NodeId, Term)>) + 'static) {
         *self.0.on_leader.borrow_mut() = Some(Box::new(callback));
     }
 
-    /// Registers a callback for each installed snapshot, called once the snapshot is durable. It must not call the driver.
+    /// Registers a callback for each installed snapshot, called once the snapshot is durable. It
+    /// must not call the driver.
     ///
     /// All entries up to the given index are committed and are not reported individually.
     pub fn on_installed(&self, callback: impl Fn(GroupId, Index) + 'static) {
@@ -437,13 +466,21 @@ impl<R: Rt> Driver<R> {
 
     /// Creates a replica of a group that never had one on this node.
     ///
-    /// `members` is the group's initial membership, even if this replica was added later. The replica learns later changes from the log.
-    pub fn create(&self, group: GroupId, config: GroupConfig, members: &Membership) -> Result<(), LogError> {
+    /// `members` is the group's initial membership, even if this replica was added later. The
+    /// replica learns later changes from the log.
+    pub fn create(
+        &self,
+        group: GroupId,
+        config: GroupConfig,
+        members: &Membership,
+    ) -> Result<(), LogError> {
         self.0.log.create_replica(group, config, members.encode())?;
-        self.start_replica(group, None).map_err(|e| LogError::Replica { group, what: e.to_string() })
+        self.start_replica(group, None)
+            .map_err(|e| LogError::Replica { group, what: e.to_string() })
     }
 
-    /// Opens a replica that exists in the log. All its data must be durable, as it is after startup. A corrupt replica is retired instead.
+    /// Opens a replica that exists in the log. All its data must be durable, as it is after
+    /// startup. A corrupt replica is retired instead.
     pub fn open(&self, group: GroupId) -> Result<(), OpenError> {
         if let Some(what) = self.0.log.damaged(group) {
             self.retire(group, what);
@@ -452,10 +489,12 @@ impl<R: Rt> Driver<R> {
         self.start_replica(group, Some(self.0.rt.mono()))
     }
 
-    /// Starts a replica that exists in the log. `restarted_at` is the current time if the replica has run before.
+    /// Starts a replica that exists in the log. `restarted_at` is the current time if the replica
+    /// has run before.
     fn start_replica(&self, group: GroupId, restarted_at: Option<Nanos>) -> Result<(), OpenError> {
         let inner = &self.0;
-        let mut replica = Replica::open(&inner.log, group, &inner.raft, inner.config.seed, &inner.logger)?;
+        let mut replica =
+            Replica::open(&inner.log, group, &inner.raft, inner.config.seed, &inner.logger)?;
         replica.with_raft(|raw| raw.raft.skip_bcast_commit(!self.has_eager_commit(group)));
         replica.restarted_at = restarted_at;
         for node in replica.members.nodes.values() {
@@ -465,7 +504,8 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// Converts an unreplicated group into a Raft group. `members` must name only this replica, which becomes leader shortly.
+    /// Converts an unreplicated group into a Raft group. `members` must name only this replica,
+    /// which becomes leader shortly.
     pub async fn adopt(&self, group: GroupId, members: &Membership) -> Result<(), LogError> {
         let lsn = self.0.log.replicate(group, members.encode())?;
         self.0.log.synced(lsn).await?;
@@ -474,10 +514,14 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// Starts an election without waiting for the election timeout. Has no effect if the other replicas have a live leader, or if it could violate a lease.
+    /// Starts an election without waiting for the election timeout. Has no effect if the other
+    /// replicas have a live leader, or if it could violate a lease.
     pub fn campaign(&self, group: GroupId) {
         self.with(group, |replica| {
-            if self.leases_enabled() && !replica.is_sole_member() && (replica.leader().is_some() || self.recently_restarted(replica)) {
+            if self.leases_enabled()
+                && !replica.is_sole_member()
+                && (replica.leader().is_some() || self.recently_restarted(replica))
+            {
                 return;
             }
             replica.wake();
@@ -488,7 +532,8 @@ impl<R: Rt> Driver<R> {
 
     /// Persists the applied index as the commit index and waits until it is durable.
     ///
-    /// Otherwise a restart may forget the commit index until a leader resends it. Call this before an irreversible action that depends on it.
+    /// Otherwise a restart may forget the commit index until a leader resends it. Call this before
+    /// an irreversible action that depends on it.
     pub async fn persist_commit(&self, group: GroupId) -> Result<(), LogError> {
         let put = self.with(group, |replica| {
             if replica.applied > replica.hard.commit {
@@ -513,8 +558,14 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Removes a replica, and wakes its quiescent followers if it is the leader or just was (`led`).
-    fn remove_replica(&self, replicas: &mut Replicas<R>, group: GroupId, led: bool) -> Option<Box<Replica<R>>> {
+    /// Removes a replica, and wakes its quiescent followers if it is the leader or just was
+    /// (`led`).
+    fn remove_replica(
+        &self,
+        replicas: &mut Replicas<R>,
+        group: GroupId,
+        led: bool,
+    ) -> Option<Box<Replica<R>>> {
         let gone = replicas.remove(&group)?;
         if led || gone.is_leader() {
             self.begin_incarnation(replicas);
@@ -537,7 +588,8 @@ impl<R: Rt> Driver<R> {
         Some(Status {
             me: replica.members.me,
             leads: replica.is_leader(),
-            serves: replica.is_leader() && self.0.log.term_of(group, replica.applied) == Some(replica.term()),
+            serves: replica.is_leader()
+                && self.0.log.term_of(group, replica.applied) == Some(replica.term()),
             leader: replica.leader(),
             leader_node: replica.leader().and_then(|leader| replica.node_of(leader)),
             term: replica.term(),
@@ -558,7 +610,8 @@ impl<R: Rt> Driver<R> {
         self.0.counters.set(counters);
     }
 
-    /// Returns the membership the local replica has applied, or `None` if the replica is absent or broken.
+    /// Returns the membership the local replica has applied, or `None` if the replica is absent or
+    /// broken.
     #[must_use]
     pub fn members(&self, group: GroupId) -> Option<Membership> {
         self.0.replicas.borrow().get(&group).map(|replica| replica.members.clone())
@@ -569,10 +622,19 @@ impl<R: Rt> Driver<R> {
     pub fn matched(&self, group: GroupId) -> Option<BTreeMap<RaftId, Index>> {
         let replicas = self.0.replicas.borrow();
         let replica = replicas.get(&group).filter(|replica| replica.is_leader())?;
-        Some(replica.raw.raft.prs().iter().map(|(id, progress)| (*id, Index(progress.matched))).collect())
+        Some(
+            replica
+                .raw
+                .raft
+                .prs()
+                .iter()
+                .map(|(id, progress)| (*id, Index(progress.matched)))
+                .collect(),
+        )
     }
 
-    /// Returns the match index of replica `id`, or `None` if it is unknown or the local replica is not the leader.
+    /// Returns the match index of replica `id`, or `None` if it is unknown or the local replica is
+    /// not the leader.
     #[must_use]
     pub fn matched_by(&self, group: GroupId, id: RaftId) -> Option<Index> {
         let replicas = self.0.replicas.borrow();
@@ -583,7 +645,10 @@ impl<R: Rt> Driver<R> {
     /// Counts the local replicas by state, in linear time.
     #[must_use]
     pub fn replica_counts(&self) -> ReplicaCounts {
-        let mut counts = ReplicaCounts { broken: self.0.broken.borrow().len() as u64, ..ReplicaCounts::default() };
+        let mut counts = ReplicaCounts {
+            broken: self.0.broken.borrow().len() as u64,
+            ..ReplicaCounts::default()
+        };
         for replica in self.0.replicas.borrow().values() {
             counts.replicas += 1;
             counts.quiescent += u64::from(replica.quiescent);
@@ -610,8 +675,14 @@ impl<R: Rt> Driver<R> {
         Rc::clone(self.0.queues.borrow_mut().entry(node).or_insert_with(new))
     }
 
-    /// Proposes a batch, whose header has been parsed and checked. The batch gets its offset and goes to the journal and to followers.
-    pub fn propose(&self, group: GroupId, mut batch: BytesMut, header: &Header) -> Result<Proposed, ProposeError> {
+    /// Proposes a batch, whose header has been parsed and checked. The batch gets its offset and
+    /// goes to the journal and to followers.
+    pub fn propose(
+        &self,
+        group: GroupId,
+        mut batch: BytesMut,
+        header: &Header,
+    ) -> Result<Proposed, ProposeError> {
         let log = &self.0.log;
         self.with(group, |replica| {
             require_leader(replica)?;
@@ -620,7 +691,12 @@ impl<R: Rt> Driver<R> {
             if let Some(offset) = log.find_duplicate(group, header, self.0.rt.wall_ms())? {
                 // The original batch is at or before the last entry, so wait for that entry.
                 let last = log.replica(group).ok_or(ProposeError::Unknown(group))?;
-                replica.waiters.push_back(Waiter { index: last.last_index, term: last.last_term, began: self.0.rt.mono(), reply });
+                replica.waiters.push_back(Waiter {
+                    index: last.last_index,
+                    term: last.last_term,
+                    began: self.0.rt.mono(),
+                    reply,
+                });
                 self.notify_applied(replica);
                 return Ok(Proposed { offset, duplicate: true, committed });
             }
@@ -650,7 +726,9 @@ impl<R: Rt> Driver<R> {
             if replica.raw.raft.has_pending_conf() {
                 return Err(ProposeError::Busy);
             }
-            replica.with_raft(|raw| raw.propose_conf_change(Vec::new(), change)).map_err(|_| ProposeError::Busy)
+            replica
+                .with_raft(|raw| raw.propose_conf_change(Vec::new(), change))
+                .map_err(|_| ProposeError::Busy)
         })
         .unwrap_or(Err(ProposeError::Unknown(group)))
     }
@@ -664,7 +742,9 @@ impl<R: Rt> Driver<R> {
         let driven = self.drive(replica);
         for wanted in replica.raw.store().take_catch_up_reads() {
             let this = self.clone();
-            self.0.rt.spawn("raft reads", SchedulingClass::Background, async move { this.fetch(group, wanted).await });
+            self.0.rt.spawn("raft reads", SchedulingClass::Background, async move {
+                this.fetch(group, wanted).await
+            });
         }
         if replica.raw.store().wants_snapshot() {
             self.take_snapshot(group);
@@ -676,7 +756,12 @@ impl<R: Rt> Driver<R> {
             match (broken, driven) {
                 (Some(why), _) => {
                     let term = gone.term().0;
-                    tracing::error!(group = group.0, term, why, "replica is offline until it is repaired");
+                    tracing::error!(
+                        group = group.0,
+                        term,
+                        why,
+                        "replica is offline until it is repaired"
+                    );
                 }
                 (None, Err(error)) => self.on_write_rejected(*gone, group, &error),
                 (None, Ok(())) => {}
@@ -713,7 +798,11 @@ impl<R: Rt> Driver<R> {
     /// Returns the sorted ids of the groups whose local replica satisfies `which`.
     fn groups(&self, which: impl Fn(&Replica<R>) -> bool) -> Vec<GroupId> {
         let replicas = self.0.replicas.borrow();
-        let mut groups: Vec<GroupId> = replicas.iter().filter(|(_, replica)| which(replica)).map(|(group, _)| *group).collect();
+        let mut groups: Vec<GroupId> = replicas
+            .iter()
+            .filter(|(_, replica)| which(replica))
+            .map(|(group, _)| *group)
+            .collect();
         groups.sort_unstable();
         groups
     }
@@ -732,7 +821,9 @@ impl<R: Rt> Driver<R> {
             let synced = self.0.log.synced_lsn();
             while let Some((_, group)) = self.due_until(synced) {
                 self.with(group, |replica| {
-                    while let Some(pending) = replica.pending_syncs.pop_front_if(|pending| pending.lsn <= synced) {
+                    while let Some(pending) =
+                        replica.pending_syncs.pop_front_if(|pending| pending.lsn <= synced)
+                    {
                         self.complete_sync(replica, pending);
                     }
                 });

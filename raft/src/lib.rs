@@ -1,6 +1,8 @@
 //! Replication: many Raft groups on one core, sharing that core's journal.
 //!
-//! The `raft` crate implements the algorithm and does no I/O. This crate provides everything around it, with three guarantees. Votes and entries are durable before a replica acknowledges them. Committed entries are durable on a quorum. The same seed gives the same run.
+//! The `raft` crate implements the algorithm and does no I/O. This crate provides everything around
+//! it, with three guarantees. Votes and entries are durable before a replica acknowledges them.
+//! Committed entries are durable on a quorum. The same seed gives the same run.
 //!
 //! Modules, in reading order:
 //! - [`members`]: group membership
@@ -26,12 +28,15 @@ pub mod driver;
 pub mod link;
 mod logger;
 pub mod members;
-mod throttle;
 mod queue;
 mod replica;
 pub mod storage;
+mod throttle;
 pub mod wire;
 
-pub use driver::{ReplicaCounts, Counters, Driver, OutcomeUnknown, PeerStatus, ProposeError, Proposed, RaftConfig, ReadError, Status};
+pub use driver::{
+    Counters, Driver, OutcomeUnknown, PeerStatus, ProposeError, Proposed, RaftConfig, ReadError,
+    ReplicaCounts, Status,
+};
 pub use link::{LinkError, accept, link};
 pub use members::{Membership, RaftId};

@@ -1,14 +1,20 @@
 //! Connections between nodes.
 //!
-//! Each node dials every other node and sends only on its outgoing connections, so messages stay ordered within a connection. The accepting side sends only the handshake response.
+//! Each node dials every other node and sends only on its outgoing connections, so messages stay
+//! ordered within a connection. The accepting side sends only the handshake response.
 
 use crate::{
     driver::Driver,
     queue::Queue,
-    wire::{HANDSHAKE_BYTES, Handshake, Versions, HANDSHAKE_REPLY_BYTES, HandshakeReply, WireError, encode, frame_len, version_mismatch},
+    wire::{
+        HANDSHAKE_BYTES, HANDSHAKE_REPLY_BYTES, Handshake, HandshakeReply, Versions, WireError,
+        encode, frame_len, version_mismatch,
+    },
 };
 use bytes::{Bytes, BytesMut};
-use millpond_runtime::{Conn, ConnRead, ConnWrite, IoError, NodeId, Rt, SchedulingClass, rt::timeout};
+use millpond_runtime::{
+    Conn, ConnRead, ConnWrite, IoError, NodeId, Rt, SchedulingClass, rt::timeout,
+};
 use std::{net::SocketAddr, rc::Rc, time::Duration};
 
 /// Timeout for connecting and for the handshake.
@@ -37,8 +43,13 @@ pub enum LinkError {
 
 /// Spawns a task that sends the driver's messages to a node, reconnecting as needed.
 ///
-/// `dial` supplies the address and the handshake. The task ends when it returns `None` or the driver stops.
-pub fn link<R: Rt>(driver: &Driver<R>, to: NodeId, dial: impl Fn() -> Option<(SocketAddr, Handshake)> + 'static) {
+/// `dial` supplies the address and the handshake. The task ends when it returns `None` or the
+/// driver stops.
+pub fn link<R: Rt>(
+    driver: &Driver<R>,
+    to: NodeId,
+    dial: impl Fn() -> Option<(SocketAddr, Handshake)> + 'static,
+) {
     let link = Link { driver: driver.clone(), queue: driver.queue(to), to, dial: Box::new(dial) };
     driver.rt().spawn("raft link", SchedulingClass::Serve, async move { link.run().await });
 }
@@ -63,7 +74,8 @@ impl<R: Rt> Link<R> {
             if let Err(error) = ended {
                 tracing::debug!(node = self.to.0, log_dir = handshake.log_dir, %at, %error, "peer node is unreachable");
                 self.queue.clear();
-                if matches!(&error, LinkError::Io(IoError::Net { source, .. }) if source.kind() == std::io::ErrorKind::ConnectionRefused) {
+                if matches!(&error, LinkError::Io(IoError::Net { source, .. }) if source.kind() == std::io::ErrorKind::ConnectionRefused)
+                {
                     self.driver.on_connection_refused(self.to);
                 }
                 self.driver.unreachable(self.to);
@@ -77,29 +89,51 @@ impl<R: Rt> Link<R> {
         }
     }
 
-    /// Connects once there is a frame to send, then sends until the connection fails or the driver stops.
+    /// Connects once there is a frame to send, then sends until the connection fails or the driver
+    /// stops.
     async fn connected(&self, at: SocketAddr, handshake: Handshake) -> Result<(), LinkError> {
         let rt = self.driver.rt();
-        let ended = |doing: &str| IoError::Net { doing: doing.to_owned(), source: std::io::ErrorKind::UnexpectedEof.into() };
-        let timed_out = |doing: &str| IoError::Net { doing: doing.to_owned(), source: std::io::ErrorKind::TimedOut.into() };
+        let ended = |doing: &str| IoError::Net {
+            doing: doing.to_owned(),
+            source: std::io::ErrorKind::UnexpectedEof.into(),
+        };
+        let timed_out = |doing: &str| IoError::Net {
+            doing: doing.to_owned(),
+            source: std::io::ErrorKind::TimedOut.into(),
+        };
         let Some(mut envelopes) = self.queue.take().await else { return Ok(()) };
-        let conn = timeout(rt, DIAL_MAX, rt.dial(at)).await.map_err(|_| timed_out("connect to a peer"))??;
+        let conn = timeout(rt, DIAL_MAX, rt.dial(at))
+            .await
+            .map_err(|_| timed_out("connect to a peer"))??;
         let (mut read, mut write) = conn.split();
         write.send(&[handshake.encode(Versions::OURS)]).await?;
         let mut buf = BytesMut::with_capacity(HANDSHAKE_REPLY_BYTES);
-        if !timeout(rt, DIAL_MAX, fill(&mut read, &mut buf, HANDSHAKE_REPLY_BYTES)).await.map_err(|_| timed_out("receive a peer's handshake response"))?? {
+        if !timeout(rt, DIAL_MAX, fill(&mut read, &mut buf, HANDSHAKE_REPLY_BYTES))
+            .await
+            .map_err(|_| timed_out("receive a peer's handshake response"))??
+        {
             return Err(ended("peer closed the connection during the handshake").into());
         }
-        let version = HandshakeReply::decode(&buf.split_to(HANDSHAKE_REPLY_BYTES))?.agreed(Versions::OURS)?;
+        let version =
+            HandshakeReply::decode(&buf.split_to(HANDSHAKE_REPLY_BYTES))?.agreed(Versions::OURS)?;
         tracing::debug!(node = self.to.0, log_dir = handshake.log_dir, %at, version, "connected to a node");
         self.queue.set_connected(true);
         while !self.driver.is_stopping() {
             let frame = encode(self.driver.incarnation(), &envelopes);
-            timeout(rt, SEND_MAX, write.send(&frame)).await.map_err(|_| timed_out("send to a peer"))??;
+            timeout(rt, SEND_MAX, write.send(&frame))
+                .await
+                .map_err(|_| timed_out("send to a peer"))??;
             envelopes = loop {
                 let next = async { Ok(self.queue.take().await) };
-                // The peer sends nothing more, so any read result means that it closed the connection. Sending would detect that only on the second attempt.
-                let ended = async { Err(read.recv(&mut buf).await.err().unwrap_or_else(|| ended("peer closed the connection"))) };
+                // The peer sends nothing more, so any read result means that it closed the
+                // connection. Sending would detect that only on the second attempt.
+                let ended = async {
+                    Err(read
+                        .recv(&mut buf)
+                        .await
+                        .err()
+                        .unwrap_or_else(|| ended("peer closed the connection")))
+                };
                 match futures_lite::future::or(next, ended).await? {
                     Some(envelopes) => break envelopes,
                     None if self.driver.is_stopping() => return Ok(()),
@@ -113,7 +147,8 @@ impl<R: Rt> Link<R> {
 
 /// Serves an incoming peer connection until it closes or violates the protocol.
 ///
-/// `buf` holds the bytes already received. `driver_of` returns the driver of the requested log directory, or `None` to reject the peer. `respond` sends the handshake response.
+/// `buf` holds the bytes already received. `driver_of` returns the driver of the requested log
+/// directory, or `None` to reject the peer. `respond` sends the handshake response.
 pub async fn accept<R: Rt>(
     read: &mut impl ConnRead,
     respond: impl AsyncFnOnce(Bytes) -> Result<(), IoError>,
@@ -125,9 +160,14 @@ pub async fn accept<R: Rt>(
         return Ok(());
     }
     let (handshake, versions) = Handshake::decode(&buf.split_to(HANDSHAKE_BYTES))?;
-    let Some(driver) = driver_of(&handshake).filter(|_| (handshake.cluster, handshake.to) == (cluster, me)) else {
+    let Some(driver) =
+        driver_of(&handshake).filter(|_| (handshake.cluster, handshake.to) == (cluster, me))
+    else {
         let Handshake { cluster, from, to, log_dir, .. } = handshake;
-        return Err(WireError::UnexpectedPeer(format!("node {from} of cluster {cluster:x} requested log directory {log_dir} of node {to}")).into());
+        return Err(WireError::UnexpectedPeer(format!(
+            "node {from} of cluster {cluster:x} requested log directory {log_dir} of node {to}"
+        ))
+        .into());
     };
     let response = HandshakeReply::new(versions, Versions::OURS);
     respond(response.encode()).await?;
@@ -143,7 +183,8 @@ pub async fn accept<R: Rt>(
             return Ok(());
         }
         let frame = buf.split_to(len);
-        let frame = if len < OWN_BYTES_MIN { Bytes::copy_from_slice(&frame) } else { frame.freeze() };
+        let frame =
+            if len < OWN_BYTES_MIN { Bytes::copy_from_slice(&frame) } else { frame.freeze() };
         driver.receive(handshake.from, &frame)?;
         driver.rt().yield_if_needed().await;
     }

@@ -22,7 +22,9 @@ impl Drain for ToTracing {
                 tracing::warn!(target: "raft", group = of("group"), replica = of("raft_id"), term = term(), "{}", record.msg());
             }
             // Elections in thousands of groups are too noisy for a higher level.
-            _ => tracing::trace!(target: "raft", group = of("group"), replica = of("raft_id"), term = term(), "{}", record.msg()),
+            _ => {
+                tracing::trace!(target: "raft", group = of("group"), replica = of("raft_id"), term = term(), "{}", record.msg())
+            }
         }
         Ok(())
     }

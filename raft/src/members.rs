@@ -5,7 +5,9 @@
 //!   each list: | n u32 | n × id u64 |      nodes: | n u32 | n × (id u64, node u64) |
 //! ```
 //!
-//! Little-endian. The log stores it as [`millpond_log::Members`], protected by the journal's checksums. Replica ids are never reused: a replica that lost its disk rejoins under a new id, because it has forgotten its votes and acknowledgements.
+//! Little-endian. The log stores it as [`millpond_log::Members`], protected by the journal's
+//! checksums. Replica ids are never reused: a replica that lost its disk rejoins under a new id,
+//! because it has forgotten its votes and acknowledgements.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_runtime::{
@@ -59,7 +61,12 @@ impl Membership {
         out.put_u8(VERSION);
         out.put_u8(u8::from(self.conf.auto_leave));
         out.put_u64_le(self.me);
-        for list in [&self.conf.voters, &self.conf.learners, &self.conf.voters_outgoing, &self.conf.learners_next] {
+        for list in [
+            &self.conf.voters,
+            &self.conf.learners,
+            &self.conf.voters_outgoing,
+            &self.conf.learners_next,
+        ] {
             out.put_u32_le(list.len() as u32);
             list.iter().for_each(|id| out.put_u64_le(*id));
         }
@@ -92,7 +99,11 @@ impl Membership {
             }
         }
         if this.me == 0 || r.left() > 0 {
-            return Err(BadMembers(format!("replica id {} with {} trailing bytes", this.me, r.left())));
+            return Err(BadMembers(format!(
+                "replica id {} with {} trailing bytes",
+                this.me,
+                r.left()
+            )));
         }
         Ok(this)
     }
@@ -100,7 +111,11 @@ impl Membership {
 
 fn count(r: &mut Reader<'_>, max: u32) -> Result<u32, BadMembers> {
     let n = r.u32()?;
-    if n > max { Err(BadMembers(format!("{n} replicas exceed the maximum of {max}"))) } else { Ok(n) }
+    if n > max {
+        Err(BadMembers(format!("{n} replicas exceed the maximum of {max}")))
+    } else {
+        Ok(n)
+    }
 }
 
 fn ids(r: &mut Reader<'_>) -> Result<Vec<RaftId>, BadMembers> {

@@ -1,4 +1,5 @@
-//! Per-node send queue for the messages of all groups. When full, it drops new messages, which Raft tolerates.
+//! Per-node send queue for the messages of all groups. When full, it drops new messages, which Raft
+//! tolerates.
 
 use crate::wire::{CUT_BYTES, Envelope};
 use std::{
@@ -20,7 +21,13 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, waiting: RefCell::default(), heartbeat_due: Cell::new(false), connected: Cell::new(false), pushed: Notify::new() }
+        Self {
+            bytes_max,
+            waiting: RefCell::default(),
+            heartbeat_due: Cell::new(false),
+            connected: Cell::new(false),
+            pushed: Notify::new(),
+        }
     }
 
     /// Enqueues a message, or drops it if the queue is full.

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Raft is not called between taking a `Ready` and advancing it.
-//! - The commit index in the journal never exceeds the applied index, so the stored membership is never older than the commit index.
+//! - The commit index in the journal never exceeds the applied index, so the stored membership is
+//!   never older than the commit index.
 //! - Election timeouts are a function of seed, replica and term.
 
 use crate::{
@@ -46,7 +47,8 @@ type LeaderInfo = (RaftId, Term, Option<NodeId>);
 pub(crate) struct Replica<R: Rt> {
     pub(crate) group: GroupId,
     pub(crate) members: Membership,
-    /// Nodes of senders that are not known members: a lagging replica must respond to a leader missing from its membership.
+    /// Nodes of senders that are not known members: a lagging replica must respond to a leader
+    /// missing from its membership.
     unknown_senders: BTreeMap<RaftId, NodeId>,
     pub(crate) raw: RawNode<Storage<R>>,
     /// The hard state last appended to the journal, possibly not yet synced.
@@ -85,7 +87,13 @@ pub(crate) struct Replica<R: Rt> {
 
 impl<R: Rt> Replica<R> {
     /// Opens the replica stored in the log.
-    pub(crate) fn open(log: &Log<R>, group: GroupId, config: &raft::Config, seed: u64, logger: &Logger) -> Result<Self, OpenError> {
+    pub(crate) fn open(
+        log: &Log<R>,
+        group: GroupId,
+        config: &raft::Config,
+        seed: u64,
+        logger: &Logger,
+    ) -> Result<Self, OpenError> {
         let found = log.replica(group).ok_or(OpenError::Unknown)?;
         let (storage, members, applied) = Storage::new(log.clone(), group, &found)?;
         let config = raft::Config { id: members.me, applied: applied.0, ..config.clone() };
@@ -117,7 +125,8 @@ impl<R: Rt> Replica<R> {
         Ok(this)
     }
 
-    /// Runs `action` on the Raft node, then restores the deterministic election timeout in case Raft drew a random one.
+    /// Runs `action` on the Raft node, then restores the deterministic election timeout in case
+    /// Raft drew a random one.
     pub(crate) fn with_raft<T>(&mut self, action: impl FnOnce(&mut RawNode<Storage<R>>) -> T) -> T {
         let result = action(&mut self.raw);
         self.set_election_timeout();
@@ -128,19 +137,30 @@ impl<R: Rt> Replica<R> {
         let raft = &mut self.raw.raft;
         let (min, span) = (raft.election_timeout(), raft.election_timeout() as u64);
         let drawn = scatter(self.seed ^ scatter(self.members.me ^ scatter(raft.term))) % span;
-        let after = self.timeout_override.filter(|(term, _)| *term == raft.term).map_or(drawn as usize, |(_, ticks)| ticks);
+        let after = self
+            .timeout_override
+            .filter(|(term, _)| *term == raft.term)
+            .map_or(drawn as usize, |(_, ticks)| ticks);
         raft.set_randomized_election_timeout(min + after);
     }
 
     /// Shortens the election timeout because the leader is known to be down.
     ///
-    /// The replica grants votes from now on. A voter campaigns after `first` ticks, plus `stagger` ticks for each surviving voter with a lower id.
+    /// The replica grants votes from now on. A voter campaigns after `first` ticks, plus `stagger`
+    /// ticks for each surviving voter with a lower id.
     pub(crate) fn shorten_election_timeout(&mut self, first: usize, stagger: usize) {
         let raft = &mut self.raw.raft;
         let ended = raft.leader_id;
-        let before = self.members.conf.voters.iter().filter(|id| **id != ended && **id < self.members.me).count();
+        let before = self
+            .members
+            .conf
+            .voters
+            .iter()
+            .filter(|id| **id != ended && **id < self.members.me)
+            .count();
         raft.election_elapsed = raft.election_elapsed.max(raft.election_timeout());
-        self.timeout_override = Some((raft.term, (first + before * stagger).min(raft.election_timeout() - 1)));
+        self.timeout_override =
+            Some((raft.term, (first + before * stagger).min(raft.election_timeout() - 1)));
         self.set_election_timeout();
     }
 
@@ -178,7 +198,10 @@ impl<R: Rt> Replica<R> {
     }
 
     /// Pairs messages with their destination nodes, dropping those to unknown replicas.
-    pub(crate) fn address(&self, messages: Vec<Message>) -> impl Iterator<Item = (NodeId, Envelope)> {
+    pub(crate) fn address(
+        &self,
+        messages: Vec<Message>,
+    ) -> impl Iterator<Item = (NodeId, Envelope)> {
         let group = self.group;
         messages.into_iter().filter_map(move |message| {
             let node = self.node_of(message.to)?;
@@ -186,10 +209,20 @@ impl<R: Rt> Replica<R> {
         })
     }
 
-    /// Completes the proposals whose entries are applied. `waited` receives each latency, and `term_of` looks up an entry's term.
-    pub(crate) fn notify_applied(&mut self, now: Nanos, term_of: impl Fn(Index) -> Option<Term>, mut waited: impl FnMut(Nanos)) {
+    /// Completes the proposals whose entries are applied. `waited` receives each latency, and
+    /// `term_of` looks up an entry's term.
+    pub(crate) fn notify_applied(
+        &mut self,
+        now: Nanos,
+        term_of: impl Fn(Index) -> Option<Term>,
+        mut waited: impl FnMut(Nanos),
+    ) {
         while let Some(waiter) = self.waiters.pop_front_if(|waiter| waiter.index <= self.applied) {
-            let outcome = if term_of(waiter.index) == Some(waiter.term) { Ok(()) } else { Err(OutcomeUnknown) };
+            let outcome = if term_of(waiter.index) == Some(waiter.term) {
+                Ok(())
+            } else {
+                Err(OutcomeUnknown)
+            };
             // The caller may have dropped the receiver.
             let _ = waiter.reply.send(outcome);
             waited(now.saturating_sub(waiter.began));
@@ -198,7 +231,8 @@ impl<R: Rt> Replica<R> {
 
     /// Handles role changes and returns whether the leader, its term or its node changed.
     ///
-    /// A deposed leader fails its pending proposals. After a leadership transfer it keeps them, because the new leader has the entries and commits them.
+    /// A deposed leader fails its pending proposals. After a leadership transfer it keeps them,
+    /// because the new leader has the entries and commits them.
     pub(crate) fn note_role(&mut self) -> bool {
         let (led, leads) = (self.was_leader, self.is_leader());
         self.was_leader = leads;
@@ -229,7 +263,8 @@ impl<R: Rt> Replica<R> {
     }
 }
 
-/// Mixes the bits of `n` (the finalizer of splitmix64: Steele, Lea and Flood, "Fast splittable pseudorandom number generators").
+/// Mixes the bits of `n` (the finalizer of splitmix64: Steele, Lea and Flood, "Fast splittable
+/// pseudorandom number generators").
 fn scatter(n: u64) -> u64 {
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,6 +1,10 @@
 //! Raft's view of a replica's log, and the conversion between Raft entries and log entries.
 //!
-//! No call blocks. Unapplied entries are never flushed, so they stay in memory. Entries that a follower needs from segments become a [`CatchUpRead`]: the driver reads them and Raft retries. A large in-memory backlog ([`Storage::lags`]) takes the same path, so that the driver can throttle it. For deleted entries the driver takes a snapshot, and Raft retries as well. Raft never stores a snapshot itself; see `driver/snapshot_receive.rs`.
+//! No call blocks. Unapplied entries are never flushed, so they stay in memory. Entries that a
+//! follower needs from segments become a [`CatchUpRead`]: the driver reads them and Raft retries. A
+//! large in-memory backlog ([`Storage::lags`]) takes the same path, so that the driver can throttle
+//! it. For deleted entries the driver takes a snapshot, and Raft retries as well. Raft never stores
+//! a snapshot itself; see `driver/snapshot_receive.rs`.
 
 use crate::{
     driver::catch_up::{CATCH_UP_BYTES_MAX, Progress},
@@ -52,7 +56,9 @@ pub(crate) struct Offer {
 
 impl Offer {
     fn has(&self, id: u64) -> bool {
-        [&self.conf.voters, &self.conf.learners, &self.conf.voters_outgoing].iter().any(|list| list.contains(&id))
+        [&self.conf.voters, &self.conf.learners, &self.conf.voters_outgoing]
+            .iter()
+            .any(|list| list.contains(&id))
     }
 }
 
@@ -74,17 +80,31 @@ struct CatchUp {
 }
 
 impl<R: Rt> Storage<R> {
-    /// Creates the storage for the replica state `found`, and returns it with the initial membership and commit index.
-    pub fn new(log: Log<R>, group: GroupId, found: &ReplicaState) -> std::result::Result<(Self, Membership, Index), OpenError> {
+    /// Creates the storage for the replica state `found`, and returns it with the initial
+    /// membership and commit index.
+    pub fn new(
+        log: Log<R>,
+        group: GroupId,
+        found: &ReplicaState,
+    ) -> std::result::Result<(Self, Membership, Index), OpenError> {
         let members = Membership::decode(&found.members.bytes)?;
         if found.members.index > found.last_index {
-            let what = format!("the membership is from entry {}, but the log ends at {}", found.members.index, found.last_index);
+            let what = format!(
+                "the membership is from entry {}, but the log ends at {}",
+                found.members.index, found.last_index
+            );
             return Err(BadMembers(what).into());
         }
-        // The membership is stored when its entry is applied, possibly ahead of the hard state. That entry must not be applied twice.
+        // The membership is stored when its entry is applied, possibly ahead of the hard state.
+        // That entry must not be applied twice.
         let committed = found.committed.max(found.members.index);
         log.commit(group, committed);
-        let hard = HardState { term: found.hard.term.0, vote: found.hard.vote, commit: committed.0, ..HardState::default() };
+        let hard = HardState {
+            term: found.hard.term.0,
+            vote: found.hard.vote,
+            commit: committed.0,
+            ..HardState::default()
+        };
         let state = RaftState::new(hard, members.conf.clone());
         Ok((Self { log, group, state, catch_up: RefCell::default() }, members, committed))
     }
@@ -125,29 +145,47 @@ impl<R: Rt> Storage<R> {
         catch_up.fetched = Vec::new();
     }
 
-    /// Returns whether more than one chunk from `low` on is committed, so that no write waits for this follower.
+    /// Returns whether more than one chunk from `low` on is committed, so that no write waits for
+    /// this follower.
     ///
-    /// Such a backlog is throttled even if it is in memory: sending tens of megabytes at once would take disk and CPU from the replicas that writes do wait for.
+    /// Such a backlog is throttled even if it is in memory: sending tens of megabytes at once would
+    /// take disk and CPU from the replicas that writes do wait for.
     fn lags(&self, low: u64) -> bool {
-        let Some(committed) = self.log.committed_of(self.group).filter(|committed| low <= committed.0) else { return false };
-        let chunk = self.log.entries_in_memory(self.group, Index(low), committed, CATCH_UP_BYTES_MAX);
+        let Some(committed) =
+            self.log.committed_of(self.group).filter(|committed| low <= committed.0)
+        else {
+            return false;
+        };
+        let chunk =
+            self.log.entries_in_memory(self.group, Index(low), committed, CATCH_UP_BYTES_MAX);
         chunk.is_some_and(|chunk| chunk.last().is_some_and(|last| last.index < committed))
     }
 
     /// Returns the entries of a completed catch-up read, or requests such a read.
-    fn catch_up_entries(&self, low: u64, high: u64, max_size: Option<u64>, context: GetEntriesContext) -> Result<Vec<Entry>> {
+    fn catch_up_entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: Option<u64>,
+        context: GetEntriesContext,
+    ) -> Result<Vec<Entry>> {
         let catch_up = &mut *self.catch_up.borrow_mut();
         if low <= catch_up.compacted {
             return Err(Error::Store(StorageError::Compacted));
         }
         if let Some(at) = catch_up.fetched.iter().position(|entry| entry.index == low) {
-            return Ok(catch_up.fetched[at..].iter().take_while(|entry| entry.index < high).cloned().collect());
+            return Ok(catch_up.fetched[at..]
+                .iter()
+                .take_while(|entry| entry.index < high)
+                .cloned()
+                .collect());
         }
         if !context.can_async() {
             return Err(Error::Store(StorageError::Unavailable));
         }
         if catch_up.in_flight.len() < FETCHES_MAX && catch_up.in_flight.insert(low) {
-            let bytes_max = max_size.and_then(|max| usize::try_from(max).ok()).unwrap_or(FETCH_BYTES);
+            let bytes_max =
+                max_size.and_then(|max| usize::try_from(max).ok()).unwrap_or(FETCH_BYTES);
             catch_up.wanted.push(CatchUpRead { low: Index(low), bytes_max, context });
         }
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
@@ -168,7 +206,8 @@ pub enum OpenError {
     Raft(#[from] Error),
 }
 
-/// Converts a log entry to a Raft entry. An unknown type becomes a normal entry, like a leader's initial no-op.
+/// Converts a log entry to a Raft entry. An unknown type becomes a normal entry, like a leader's
+/// initial no-op.
 fn to_raft(entry: log::Entry) -> Entry {
     let mut out = Entry { term: entry.term.0, index: entry.index.0, ..Entry::default() };
     match entry.kind {
@@ -185,18 +224,32 @@ fn to_raft(entry: log::Entry) -> Entry {
     out
 }
 
-/// Converts a Raft entry to a log entry. Record batches are stored unchanged; other entries are prefixed with a type byte.
+/// Converts a Raft entry to a log entry. Record batches are stored unchanged; other entries are
+/// prefixed with a type byte.
 #[must_use]
 pub fn to_log(entry: Entry) -> log::Entry {
     let (index, term, kind) = (Index(entry.index), Term(entry.term), entry.get_entry_type());
     if kind == EntryType::EntryNormal && !entry.data.is_empty() {
-        let base_offset = millpond_batch::Header::parse(&entry.data).map_or(Offset(0), |h| Offset(h.base_offset));
-        return log::Entry { index, term, kind: EntryKind::Batch, base_offset, payload: entry.data };
+        let base_offset =
+            millpond_batch::Header::parse(&entry.data).map_or(Offset(0), |h| Offset(h.base_offset));
+        return log::Entry {
+            index,
+            term,
+            kind: EntryKind::Batch,
+            base_offset,
+            payload: entry.data,
+        };
     }
     let mut payload = BytesMut::with_capacity(1 + entry.data.len());
     payload.put_u8(kind as u8);
     payload.put_slice(&entry.data);
-    log::Entry { index, term, kind: EntryKind::Raft, base_offset: Offset(0), payload: payload.freeze() }
+    log::Entry {
+        index,
+        term,
+        kind: EntryKind::Raft,
+        base_offset: Offset(0),
+        payload: payload.freeze(),
+    }
 }
 
 impl<R: Rt> raft::Storage for Storage<R> {
@@ -204,21 +257,43 @@ impl<R: Rt> raft::Storage for Storage<R> {
         Ok(self.state.clone())
     }
 
-    fn entries(&self, low: u64, high: u64, max_size: impl Into<Option<u64>>, context: GetEntriesContext) -> Result<Vec<Entry>> {
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        context: GetEntriesContext,
+    ) -> Result<Vec<Entry>> {
         let max_size = max_size.into();
         let is_on_disk = self.log.first_in_memory(self.group).is_some_and(|first| low < first.0);
         if is_on_disk || (context.can_async() && self.lags(low)) {
             return self.catch_up_entries(low, high, max_size, context);
         }
-        let bytes_max = max_size.map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX));
+        let bytes_max =
+            max_size.map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX));
         let found = self.log.entries_in_memory(self.group, Index(low), Index(high - 1), bytes_max);
-        found.map(|entries| entries.into_iter().map(to_raft).collect()).ok_or(Error::Store(StorageError::Unavailable))
+        found
+            .map(|entries| entries.into_iter().map(to_raft).collect())
+            .ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn term(&self, index: u64) -> Result<u64> {
-        // A follower that installed the offered snapshot resumes after its last entry, which the leader may have deleted since. Without that entry's term, the same snapshot would be offered forever.
-        let offered = || self.catch_up.borrow().offer.as_ref().filter(|offer| offer.index.0 == index).map(|offer| offer.term);
-        let term = self.log.term_of(self.group, Index(index)).or_else(offered).ok_or(Error::Store(StorageError::Unavailable))?;
+        // A follower that installed the offered snapshot resumes after its last entry, which the
+        // leader may have deleted since. Without that entry's term, the same snapshot would be
+        // offered forever.
+        let offered = || {
+            self.catch_up
+                .borrow()
+                .offer
+                .as_ref()
+                .filter(|offer| offer.index.0 == index)
+                .map(|offer| offer.term)
+        };
+        let term = self
+            .log
+            .term_of(self.group, Index(index))
+            .or_else(offered)
+            .ok_or(Error::Store(StorageError::Unavailable))?;
         Ok(term.0)
     }
 
@@ -232,13 +307,15 @@ impl<R: Rt> raft::Storage for Storage<R> {
 
     fn snapshot(&self, _: u64, to: u64) -> Result<Snapshot> {
         let catch_up = &mut *self.catch_up.borrow_mut();
-        // The recipient must be a member as of the snapshot's last entry, and all later entries must still exist.
+        // The recipient must be a member as of the snapshot's last entry, and all later entries
+        // must still exist.
         let fits = |offer: &&Offer| offer.index.0 >= catch_up.compacted && offer.has(to);
         let Some(offer) = catch_up.offer.as_ref().filter(fits) else {
             catch_up.wants_snapshot = true;
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         };
-        let mut snapshot = Snapshot { data: offer.number.to_le_bytes().to_vec().into(), ..Snapshot::default() };
+        let mut snapshot =
+            Snapshot { data: offer.number.to_le_bytes().to_vec().into(), ..Snapshot::default() };
         let of = snapshot.mut_metadata();
         (of.index, of.term) = (offer.index.0, offer.term.0);
         Ok(snapshot)

@@ -1,6 +1,10 @@
 //! Adaptive rate limit for catching up lagging or new replicas.
 //!
-//! Catch-up shares disks, links and CPUs with live writes. The driver reports commit latencies. While the mean is well above the recent baseline, or some latencies are far above it, the rate halves every tick down to a floor. Otherwise it rises slowly to the configured limit (after LEDBAT, RFC 6817). It also starts low, to probe the spare capacity from below. The module is pure: time is an argument.
+//! Catch-up shares disks, links and CPUs with live writes. The driver reports commit latencies.
+//! While the mean is well above the recent baseline, or some latencies are far above it, the rate
+//! halves every tick down to a floor. Otherwise it rises slowly to the configured limit (after
+//! LEDBAT, RFC 6817). It also starts low, to probe the spare capacity from below. The module is
+//! pure: time is an argument.
 
 use millpond_runtime::Nanos;
 use std::collections::VecDeque;
@@ -13,11 +17,13 @@ const INITIAL_STEPS: u64 = 8;
 const RISE: u64 = 1;
 /// Ticks without catch-up traffic after which the rate resets.
 const PAUSE_TICKS: u64 = 20;
-/// Minimum rate in bytes per second, unless the configured rate is lower, so that a replica eventually catches up.
+/// Minimum rate in bytes per second, unless the configured rate is lower, so that a replica
+/// eventually catches up.
 const FLOOR: u64 = 1 << 20;
 /// Factor and offset over the baseline beyond which the mean latency counts as elevated.
 const ELEVATED: (Nanos, Nanos) = (2, 500_000);
-/// Factor and offset over the baseline beyond which a write is late. The rate drops if more than one in `LATE_ONE_IN` writes is late.
+/// Factor and offset over the baseline beyond which a write is late. The rate drops if more than
+/// one in `LATE_ONE_IN` writes is late.
 const LATE: (Nanos, Nanos) = (4, 1_000_000);
 const LATE_ONE_IN: u64 = 20;
 /// Window length in ticks. The baseline is the lowest mean latency in the recent windows.
@@ -42,7 +48,14 @@ pub(crate) struct CatchUpRate {
 
 impl Default for CatchUpRate {
     fn default() -> Self {
-        Self { share: INITIAL_STEPS, ticks: 0, used: None, waited: (0, 0, 0), late_from: Nanos::MAX, shortest: VecDeque::from([Nanos::MAX]) }
+        Self {
+            share: INITIAL_STEPS,
+            ticks: 0,
+            used: None,
+            waited: (0, 0, 0),
+            late_from: Nanos::MAX,
+            shortest: VecDeque::from([Nanos::MAX]),
+        }
     }
 }
 
@@ -50,7 +63,8 @@ impl CatchUpRate {
     /// Records the commit latency of a write.
     pub(crate) fn record_latency(&mut self, nanos: Nanos) {
         let (writers, late, total) = self.waited;
-        self.waited = (writers + 1, late + u64::from(nanos > self.late_from), total.saturating_add(nanos));
+        self.waited =
+            (writers + 1, late + u64::from(nanos > self.late_from), total.saturating_add(nanos));
     }
 
     /// Adjusts the rate. Called on every tick.
@@ -59,10 +73,15 @@ impl CatchUpRate {
         let (writers, late, nanos) = std::mem::take(&mut self.waited);
         let mean = nanos.checked_div(writers);
         let baseline = self.shortest.iter().copied().min().unwrap_or(Nanos::MAX);
-        let threshold = |(times, offset): (Nanos, Nanos)| baseline.saturating_mul(times).saturating_add(offset);
+        let threshold =
+            |(times, offset): (Nanos, Nanos)| baseline.saturating_mul(times).saturating_add(offset);
         match mean {
-            _ if self.used.is_none_or(|used| self.ticks - used > PAUSE_TICKS) => self.share = INITIAL_STEPS,
-            Some(mean) if mean > threshold(ELEVATED) || late * LATE_ONE_IN > writers => self.share = (self.share / 2).max(1),
+            _ if self.used.is_none_or(|used| self.ticks - used > PAUSE_TICKS) => {
+                self.share = INITIAL_STEPS
+            }
+            Some(mean) if mean > threshold(ELEVATED) || late * LATE_ONE_IN > writers => {
+                self.share = (self.share / 2).max(1)
+            }
             _ => self.share = (self.share + RISE).min(FULL_STEPS),
         }
         self.late_from = threshold(LATE);

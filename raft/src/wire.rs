@@ -1,4 +1,5 @@
-//! Wire protocol between nodes: a handshake and its response, then frames that each carry messages of any number of groups.
+//! Wire protocol between nodes: a handshake and its response, then frames that each carry messages
+//! of any number of groups.
 //!
 //! ```text
 //!   handshake, 60 bytes: | MPRG | oldest u32 | newest u32 | cluster u64 | from node u64 | to node u64 | log dir u32 | disk generation u64 | start u64 | crc u32 |
@@ -11,15 +12,25 @@
 //!   entry:   | index u64 | term u64 | type u8 | len u32 | payload |
 //! ```
 //!
-//! Little-endian. The dialling node sends its supported [`Versions`], and the response selects the newest common one. `len` counts the bytes after it, and `crc` (CRC-32) covers the bytes after it. Payloads are not copied: they are sent as separate buffers, and decoded as slices of the frame if they make up most of it. `incarnation` changes when the sender restarts or loses a leader replica. A frame without messages is a node heartbeat.
+//! Little-endian. The dialling node sends its supported [`Versions`], and the response selects the
+//! newest common one. `len` counts the bytes after it, and `crc` (CRC-32) covers the bytes after
+//! it. Payloads are not copied: they are sent as separate buffers, and decoded as slices of the
+//! frame if they make up most of it. `incarnation` changes when the sender restarts or loses a
+//! leader replica. A frame without messages is a node heartbeat.
 //!
-//! Message types are numbered as in the `raft` crate. Local-only types and proposals (only leaders propose) are rejected. `MsgSnapshot` offers a snapshot: `index` and `log term` identify its last entry, and `reject hint` holds its number. The follower then requests its chunks; see [`Payload`]. `MsgBeat`, local-only in the `raft` crate, here means that the leader quiesces; see `driver/quiesce.rs`.
+//! Message types are numbered as in the `raft` crate. Local-only types and proposals (only leaders
+//! propose) are rejected. `MsgSnapshot` offers a snapshot: `index` and `log term` identify its last
+//! entry, and `reject hint` holds its number. The follower then requests its chunks; see
+//! [`Payload`]. `MsgBeat`, local-only in the `raft` crate, here means that the leader quiesces; see
+//! `driver/quiesce.rs`.
 
 mod handshake;
 mod snapshot;
 pub(crate) use handshake::version_mismatch;
-pub use handshake::{HANDSHAKE_BYTES, Handshake, MAGIC, Versions, HANDSHAKE_REPLY_BYTES, HandshakeReply};
-pub use snapshot::{CHUNK_BYTES_MAX, SnapshotRequest, SnapshotEnd, SnapshotChunk};
+pub use handshake::{
+    HANDSHAKE_BYTES, HANDSHAKE_REPLY_BYTES, Handshake, HandshakeReply, MAGIC, Versions,
+};
+pub use snapshot::{CHUNK_BYTES_MAX, SnapshotChunk, SnapshotEnd, SnapshotRequest};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_runtime::{
@@ -27,8 +38,8 @@ use millpond_runtime::{
     codec::{Reader, UnexpectedEof},
     limits::{BATCH_BYTES_LIMIT, FRAME_BYTES_MAX},
 };
-use snapshot::Head;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
+use snapshot::Head;
 
 /// Bytes before a frame's messages.
 pub const HEAD_BYTES: usize = 20;
@@ -36,17 +47,20 @@ pub const HEAD_BYTES: usize = 20;
 const MESSAGE_BYTES: usize = 88;
 /// Bytes of an entry before its payload.
 const ENTRY_BYTES: usize = 21;
-/// Payloads below this size are copied into the preceding buffer, which is cheaper than a separate one.
+/// Payloads below this size are copied into the preceding buffer, which is cheaper than a separate
+/// one.
 const COPIED_BYTES_MAX: usize = 1024;
 /// Fraction of the frame (numerator, denominator) below which a message's payloads are copied out.
 ///
-/// Payloads stay in memory for a long time and would pin the other messages of the frame. The payloads of one message are freed together.
+/// Payloads stay in memory for a long time and would pin the other messages of the frame. The
+/// payloads of one message are freed together.
 const ZERO_COPY_FRACTION_MIN: (usize, usize) = (3, 4);
 /// Maximum size of a read index request id.
 const READ_BYTES_MAX: usize = 64;
 /// Maximum number of entries preallocated when decoding a message.
 const ENTRIES_PREALLOCATED_MAX: usize = 16;
-/// Maximum frame size, in bytes. Senders end a frame earlier, after the message that reaches [`CUT_BYTES`].
+/// Maximum frame size, in bytes. Senders end a frame earlier, after the message that reaches
+/// [`CUT_BYTES`].
 pub const BYTES_MAX: usize = FRAME_BYTES_MAX;
 /// Frame size, in bytes, at which no further message is added.
 pub const CUT_BYTES: usize = 1 << 20;
@@ -63,7 +77,8 @@ pub struct Envelope {
 /// Content of a message between replicas.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Payload {
-    /// A Raft message. A snapshot offer carries the index and term of its last entry, and the snapshot number as 8 little-endian bytes of data. The membership is not sent.
+    /// A Raft message. A snapshot offer carries the index and term of its last entry, and the
+    /// snapshot number as 8 little-endian bytes of data. The membership is not sent.
     Raft(Message),
     /// A request for a snapshot chunk, or a keepalive for the transfer.
     Request(SnapshotRequest),
@@ -76,7 +91,8 @@ pub enum Payload {
 /// A batch of messages from one node to another.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
-    /// The sender's incarnation: a random number whose lowest bit is set if the sender honours leader leases (`driver/leases.rs`).
+    /// The sender's incarnation: a random number whose lowest bit is set if the sender honours
+    /// leader leases (`driver/leases.rs`).
     pub incarnation: u64,
     /// The messages of the sender's replicas.
     pub envelopes: Vec<Envelope>,
@@ -158,7 +174,14 @@ impl FrameBuilder {
         };
         if m.get_msg_type() == MessageType::MsgSnapshot {
             let (snapshot, metadata) = (m.get_snapshot(), m.get_snapshot().get_metadata());
-            head.numbers = [m.term, metadata.term, metadata.index, m.commit, m.commit_term, snapshot_number(snapshot)];
+            head.numbers = [
+                m.term,
+                metadata.term,
+                metadata.index,
+                m.commit,
+                m.commit_term,
+                snapshot_number(snapshot),
+            ];
         }
         head.put(group, &mut self.open);
         self.open.put_slice(&m.context);
@@ -197,7 +220,8 @@ impl FrameBuilder {
     }
 }
 
-/// Returns the total length of the frame that `bytes` starts with, including `len`, or `None` before four bytes have arrived.
+/// Returns the total length of the frame that `bytes` starts with, including `len`, or `None`
+/// before four bytes have arrived.
 pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, WireError> {
     let Some(len) = bytes.get(..4) else { return Ok(None) };
     let len = 4 + u32::from_le_bytes([len[0], len[1], len[2], len[3]]) as usize;
@@ -212,7 +236,11 @@ pub fn decode(frame: &Bytes) -> Result<Frame, WireError> {
     let mut r = Reader::new(frame);
     let (len, expected) = (r.u32()? as usize, r.u32()?);
     if len + 4 != frame.len() {
-        return Err(WireError::Malformed(format!("frame has {} bytes but declares {}", frame.len(), len + 4)));
+        return Err(WireError::Malformed(format!(
+            "frame has {} bytes but declares {}",
+            frame.len(),
+            len + 4
+        )));
     }
     let found = crc32fast::hash(&frame[8..]);
     if found != expected {
@@ -228,7 +256,10 @@ pub fn decode(frame: &Bytes) -> Result<Frame, WireError> {
         envelopes.push(message(&mut r, frame)?);
     }
     if r.left() > 0 {
-        return Err(WireError::Malformed(format!("{} trailing bytes after the last message", r.left())));
+        return Err(WireError::Malformed(format!(
+            "{} trailing bytes after the last message",
+            r.left()
+        )));
     }
     Ok(Frame { incarnation, envelopes })
 }
@@ -239,8 +270,27 @@ fn message(r: &mut Reader<'_>, frame: &Bytes) -> Result<Envelope, WireError> {
     if let Some(payload) = snapshot::decode(&head, r, frame)? {
         return Ok(Envelope { group, payload });
     }
-    let Head { from, to, numbers: [term, log_term, index, commit, commit_term, reject_hint], priority, reject, .. } = head;
-    let mut m = Message { from, to, term, log_term, index, commit, commit_term, reject_hint, priority, reject, ..Message::default() };
+    let Head {
+        from,
+        to,
+        numbers: [term, log_term, index, commit, commit_term, reject_hint],
+        priority,
+        reject,
+        ..
+    } = head;
+    let mut m = Message {
+        from,
+        to,
+        term,
+        log_term,
+        index,
+        commit,
+        commit_term,
+        reject_hint,
+        priority,
+        reject,
+        ..Message::default()
+    };
     m.set_msg_type(type_of(head.kind)?);
     if m.get_msg_type() == MessageType::MsgSnapshot {
         decode_offer(&mut m)?;
@@ -267,9 +317,16 @@ fn message(r: &mut Reader<'_>, frame: &Bytes) -> Result<Envelope, WireError> {
 /// Builds the snapshot offer from the message's header fields.
 fn decode_offer(m: &mut Message) -> Result<(), WireError> {
     if m.index == 0 || m.log_term == 0 || m.log_term > m.term || m.index > i64::MAX as u64 {
-        return Err(WireError::Malformed(format!("a snapshot of entry {} of term {}, offered in term {}", m.index, m.log_term, m.term)));
+        return Err(WireError::Malformed(format!(
+            "a snapshot of entry {} of term {}, offered in term {}",
+            m.index, m.log_term, m.term
+        )));
     }
-    let (index, term, number) = (std::mem::take(&mut m.index), std::mem::take(&mut m.log_term), std::mem::take(&mut m.reject_hint));
+    let (index, term, number) = (
+        std::mem::take(&mut m.index),
+        std::mem::take(&mut m.log_term),
+        std::mem::take(&mut m.reject_hint),
+    );
     let snapshot = m.mut_snapshot();
     snapshot.data = Bytes::copy_from_slice(&number.to_le_bytes());
     let metadata = snapshot.mut_metadata();
@@ -287,16 +344,28 @@ fn check_entries(m: &Message) -> Result<(), WireError> {
     match m.get_msg_type() {
         MessageType::MsgAppend => {
             let expected = (1..=m.entries.len() as u64).map(|n| m.index.checked_add(n));
-            match m.entries.iter().zip(expected).find(|(entry, expected)| Some(entry.index) != *expected) {
-                Some((entry, _)) => Err(WireError::Malformed(format!("entry {} is out of sequence in an append after entry {}", entry.index, m.index))),
+            match m
+                .entries
+                .iter()
+                .zip(expected)
+                .find(|(entry, expected)| Some(entry.index) != *expected)
+            {
+                Some((entry, _)) => Err(WireError::Malformed(format!(
+                    "entry {} is out of sequence in an append after entry {}",
+                    entry.index, m.index
+                ))),
                 None => Ok(()),
             }
         }
         // The single entry holds the read's request id.
-        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp if m.entries.len() == 1 && m.entries[0].data.len() <= READ_BYTES_MAX => {
+        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp
+            if m.entries.len() == 1 && m.entries[0].data.len() <= READ_BYTES_MAX =>
+        {
             Ok(())
         }
-        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => Err(WireError::Malformed("read index message without a valid request id".into())),
+        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
+            Err(WireError::Malformed("read index message without a valid request id".into()))
+        }
         _ if m.entries.is_empty() => Ok(()),
         other => Err(WireError::Malformed(format!("entries in a message of type {}", other as u8))),
     }
@@ -321,8 +390,9 @@ fn entry(r: &mut Reader<'_>, frame: &Bytes) -> Result<Entry, WireError> {
 /// Decodes a message type, accepting only those exchanged between nodes.
 fn type_of(n: u8) -> Result<MessageType, WireError> {
     use MessageType::{
-        MsgAppend, MsgAppendResponse, MsgBeat, MsgHeartbeat, MsgHeartbeatResponse, MsgReadIndex, MsgReadIndexResp, MsgRequestPreVote,
-        MsgRequestPreVoteResponse, MsgRequestVote, MsgRequestVoteResponse, MsgSnapshot, MsgTimeoutNow, MsgTransferLeader,
+        MsgAppend, MsgAppendResponse, MsgBeat, MsgHeartbeat, MsgHeartbeatResponse, MsgReadIndex,
+        MsgReadIndexResp, MsgRequestPreVote, MsgRequestPreVoteResponse, MsgRequestVote,
+        MsgRequestVoteResponse, MsgSnapshot, MsgTimeoutNow, MsgTransferLeader,
     };
     const TYPES: [MessageType; 14] = [
         MsgBeat,
@@ -340,7 +410,10 @@ fn type_of(n: u8) -> Result<MessageType, WireError> {
         MsgRequestPreVote,
         MsgRequestPreVoteResponse,
     ];
-    TYPES.into_iter().find(|t| *t as u8 == n).ok_or_else(|| WireError::Malformed(format!("a message of type {n}")))
+    TYPES
+        .into_iter()
+        .find(|t| *t as u8 == n)
+        .ok_or_else(|| WireError::Malformed(format!("a message of type {n}")))
 }
 
 #[cfg(test)]

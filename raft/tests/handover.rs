@@ -1,4 +1,5 @@
-//! Leadership transfer under load: the old leader acknowledges the proposals it accepted, and the new leader takes over immediately.
+//! Leadership transfer under load: the old leader acknowledges the proposals it accepted, and the
+//! new leader takes over immediately.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -27,10 +28,15 @@ struct Cluster {
 impl Cluster {
     /// Starts a cluster and waits for a leader.
     fn new(seed: u64) -> Self {
-        let this = Self { sim: Sim::new(SimConfig { seed, faults: FaultPlan::none() }), drivers: Rc::default() };
+        let this = Self {
+            sim: Sim::new(SimConfig { seed, faults: FaultPlan::none() }),
+            drivers: Rc::default(),
+        };
         for me in NODES {
             let drivers = Rc::clone(&this.drivers);
-            Setup::default().boot(&this.sim, me, move |_, driver| drop(drivers.borrow_mut().insert(me, driver)));
+            Setup::default().boot(&this.sim, me, move |_, driver| {
+                drop(drivers.borrow_mut().insert(me, driver))
+            });
         }
         this.sim.run_for(Duration::from_secs(3)).unwrap();
         this
@@ -38,7 +44,11 @@ impl Cluster {
 
     fn leader(&self) -> NodeId {
         let drivers = self.drivers.borrow();
-        *drivers.iter().find(|(_, driver)| driver.status(GROUP).is_some_and(|status| status.serves)).expect("a leader exists").0
+        *drivers
+            .iter()
+            .find(|(_, driver)| driver.status(GROUP).is_some_and(|status| status.serves))
+            .expect("a leader exists")
+            .0
     }
 
     fn driver(&self, node: NodeId) -> Driver<SimRt> {
@@ -58,14 +68,25 @@ fn proposals_accepted_before_transfer_are_acknowledged() {
         let cluster = Cluster::new(seed);
         for turn in 0..6 {
             let from = cluster.leader();
-            let to = NODES.into_iter().cycle().skip_while(|node| *node != from).nth(1 + turn % 2).unwrap();
+            let to = NODES
+                .into_iter()
+                .cycle()
+                .skip_while(|node| *node != from)
+                .nth(1 + turn % 2)
+                .unwrap();
             let (driver, next) = (cluster.driver(from), cluster.driver(to));
             let transfer = async move {
                 let taken: Vec<_> = (0..5).map(|_| propose(&driver).unwrap()).collect();
-                assert!(driver.transfer(GROUP, id(GROUP, to)) && driver.is_transferring(GROUP), "seed {seed}");
+                assert!(
+                    driver.transfer(GROUP, id(GROUP, to)) && driver.is_transferring(GROUP),
+                    "seed {seed}"
+                );
                 assert!(propose(&driver).is_err(), "proposals are rejected during the transfer");
                 for proposed in taken {
-                    proposed.committed().await.unwrap_or_else(|lost| panic!("seed {seed}, turn {turn}: {lost}"));
+                    proposed
+                        .committed()
+                        .await
+                        .unwrap_or_else(|lost| panic!("seed {seed}, turn {turn}: {lost}"));
                 }
                 driver
             };
@@ -74,7 +95,10 @@ fn proposals_accepted_before_transfer_are_acknowledged() {
             assert_eq!(cluster.leader(), to, "seed {seed}");
             assert!(!driver.is_transferring(GROUP), "seed {seed}: the transfer has ended");
             assert_eq!(driver.status(GROUP).unwrap().leader_node, Some(to), "seed {seed}");
-            cluster.sim.block_on(to, |_| async move { propose(&next).unwrap().committed().await.unwrap() }).unwrap();
+            cluster
+                .sim
+                .block_on(to, |_| async move { propose(&next).unwrap().committed().await.unwrap() })
+                .unwrap();
         }
     }
 }
@@ -90,5 +114,8 @@ fn transfer_to_crashed_node_times_out() {
     assert!(driver.transfer(GROUP, id(GROUP, to)) && driver.is_transferring(GROUP));
     cluster.sim.run_for(Duration::from_secs(1)).unwrap();
     assert!(!driver.is_transferring(GROUP) && cluster.leader() == from, "the leader is unchanged");
-    cluster.sim.block_on(from, |_| async move { propose(&driver).unwrap().committed().await.unwrap() }).unwrap();
+    cluster
+        .sim
+        .block_on(from, |_| async move { propose(&driver).unwrap().committed().await.unwrap() })
+        .unwrap();
 }

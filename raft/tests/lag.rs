@@ -1,4 +1,5 @@
-//! Catch-up of lagging replicas without other faults: the rate limit applies even to entries in memory. `cluster` covers catch-up under faults.
+//! Catch-up of lagging replicas without other faults: the rate limit applies even to entries in
+//! memory. `cluster` covers catch-up under faults.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -46,12 +47,18 @@ impl Cluster {
 
     fn boot(&self, me: NodeId) {
         let nodes = Rc::clone(&self.nodes);
-        self.setup.boot(&self.sim, me, move |log, driver| drop(nodes.borrow_mut().insert(me, (log, driver))));
+        self.setup.boot(&self.sim, me, move |log, driver| {
+            drop(nodes.borrow_mut().insert(me, (log, driver)))
+        });
     }
 
     fn leader(&self) -> NodeId {
         let nodes = self.nodes.borrow();
-        nodes.iter().find(|(_, (_, driver))| driver.status(GROUP).is_some_and(|s| s.leads)).map(|(node, _)| *node).unwrap()
+        nodes
+            .iter()
+            .find(|(_, (_, driver))| driver.status(GROUP).is_some_and(|s| s.leads))
+            .map(|(node, _)| *node)
+            .unwrap()
     }
 
     /// Writes `bytes` in batches a few milliseconds apart.
@@ -68,7 +75,8 @@ impl Cluster {
         self.sim.block_on(leader, write).unwrap();
     }
 
-    /// Writes `bytes` while a follower is down and `more` after its restart. Returns the time it then needs to catch up, at most [`TIMEOUT`].
+    /// Writes `bytes` while a follower is down and `more` after its restart. Returns the time it
+    /// then needs to catch up, at most [`TIMEOUT`].
     fn catches_up(&self, bytes: usize, more: usize) -> Duration {
         let leader = self.leader();
         let away = NODES.into_iter().find(|node| *node != leader).unwrap();
@@ -82,7 +90,13 @@ impl Cluster {
         self.write(leader, more);
         let step = Duration::from_millis(10);
         let (end, _) = log.end_of(GROUP).unwrap();
-        let has = || self.nodes.borrow().get(&away).and_then(|(log, _)| log.end_of(GROUP)).is_some_and(|(last, _)| last >= end);
+        let has = || {
+            self.nodes
+                .borrow()
+                .get(&away)
+                .and_then(|(log, _)| log.end_of(GROUP))
+                .is_some_and(|(last, _)| last >= end)
+        };
         let mut took = Duration::ZERO;
         while !has() && took < TIMEOUT {
             self.sim.run_for(step).unwrap();
@@ -108,7 +122,8 @@ fn backlog_below_one_chunk_is_not_throttled() {
     assert!(took < Duration::from_millis(300), "{took:?}");
 }
 
-/// The median over several runs. How a run goes depends on which message comes first, and a few take ten times as long (see `docs/status.md`).
+/// The median over several runs. How a run goes depends on which message comes first, and a few
+/// take ten times as long (see `docs/status.md`).
 fn median(run: impl Fn(u64) -> Duration) -> Duration {
     let mut took: Vec<Duration> = (0..9).map(run).collect();
     took.sort_unstable();
@@ -118,9 +133,11 @@ fn median(run: impl Fn(u64) -> Duration) -> Duration {
 #[test]
 fn unthrottled_traffic_does_not_count_against_limit() {
     let rate = 1 << 20;
-    // Writes exceed the catch-up rate, so the follower is unthrottled and nearly caught up when they end.
+    // Writes exceed the catch-up rate, so the follower is unthrottled and nearly caught up when
+    // they end.
     let took = median(|seed| {
-        Cluster::with(seed, RaftConfig { catch_up_bytes_per_second: rate, ..RaftConfig::default() }).catches_up(2 << 20, 64 << 20)
+        Cluster::with(seed, RaftConfig { catch_up_bytes_per_second: rate, ..RaftConfig::default() })
+            .catches_up(2 << 20, 64 << 20)
     });
     assert!(took < Duration::from_secs(6), "{took:?}");
 }
@@ -129,15 +146,27 @@ fn unthrottled_traffic_does_not_count_against_limit() {
 #[test]
 fn follower_accepts_the_entries_that_fit() {
     let setup = Setup::default();
-    let log = LogConfig { commit_bytes_max: 256 << 10, unsynced_bytes_max: 512 << 10, ..setup.log.clone() };
+    let log = LogConfig {
+        commit_bytes_max: 256 << 10,
+        unsynced_bytes_max: 512 << 10,
+        ..setup.log.clone()
+    };
     let raft = RaftConfig { catch_up_bytes_per_second: 256 << 20, ..RaftConfig::default() };
     assert!(raft.message_bytes_max > log.unsynced_bytes_max);
     let took = median(|seed| {
-        let cluster = Cluster::of(seed, Setup { log: log.clone(), raft: raft.clone(), ..setup.clone() });
+        let cluster =
+            Cluster::of(seed, Setup { log: log.clone(), raft: raft.clone(), ..setup.clone() });
         let took = cluster.catches_up(8 << 20, 0);
-        let counters: Vec<Counters> = cluster.nodes.borrow().values().map(|(_, driver)| driver.counters()).collect();
-        assert!(counters.iter().all(|c| c.restarts == 0), "seed {seed}: a replica restarted instead of waiting for capacity");
-        assert!(counters.iter().any(|c| c.refused > 0), "seed {seed}: no entry was rejected, so the test is vacuous");
+        let counters: Vec<Counters> =
+            cluster.nodes.borrow().values().map(|(_, driver)| driver.counters()).collect();
+        assert!(
+            counters.iter().all(|c| c.restarts == 0),
+            "seed {seed}: a replica restarted instead of waiting for capacity"
+        );
+        assert!(
+            counters.iter().any(|c| c.refused > 0),
+            "seed {seed}: no entry was rejected, so the test is vacuous"
+        );
         took
     });
     assert!(took < Duration::from_secs(2), "{took:?}");

@@ -1,4 +1,5 @@
-//! Lease reads: they need no quorum round trip, and the lease expires before another leader is elected.
+//! Lease reads: they need no quorum round trip, and the lease expires before another leader is
+//! elected.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -26,10 +27,15 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster with leases enabled on `lease_nodes` and waits for a leader. Clocks drift by up to 5%.
+    /// Starts a cluster with leases enabled on `lease_nodes` and waits for a leader. Clocks drift
+    /// by up to 5%.
     fn new(seed: u64, lease_nodes: &[NodeId]) -> Self {
         let faults = FaultPlan { mono_drift: 0.05, ..FaultPlan::none() };
-        let this = Self { sim: Sim::new(SimConfig { seed, faults }), drivers: Rc::default(), lease_nodes: lease_nodes.to_vec() };
+        let this = Self {
+            sim: Sim::new(SimConfig { seed, faults }),
+            drivers: Rc::default(),
+            lease_nodes: lease_nodes.to_vec(),
+        };
         NODES.iter().for_each(|me| this.boot(*me));
         this.sim.run_for(Duration::from_secs(3)).unwrap();
         this
@@ -38,15 +44,25 @@ impl Cluster {
     fn boot(&self, me: NodeId) {
         let drift = self.lease_nodes.contains(&me).then_some(11);
         // Quiescence is off, so that only a partitioned replica times out on the leader.
-        let raft = RaftConfig { lease_drift_percent: drift, quiesce_ticks: usize::MAX, eager_commit_below: u64::MAX, ..RaftConfig::default() };
+        let raft = RaftConfig {
+            lease_drift_percent: drift,
+            quiesce_ticks: usize::MAX,
+            eager_commit_below: u64::MAX,
+            ..RaftConfig::default()
+        };
         let drivers = Rc::clone(&self.drivers);
-        Setup { raft, ..Setup::default() }.boot(&self.sim, me, move |_, driver| drop(drivers.borrow_mut().insert(me, driver)));
+        Setup { raft, ..Setup::default() }
+            .boot(&self.sim, me, move |_, driver| drop(drivers.borrow_mut().insert(me, driver)));
     }
 
     /// Returns the nodes that consider themselves serving leaders.
     fn leaders(&self) -> Vec<NodeId> {
         let drivers = self.drivers.borrow();
-        drivers.iter().filter(|(_, driver)| driver.status(GROUP).is_some_and(|status| status.serves)).map(|(node, _)| *node).collect()
+        drivers
+            .iter()
+            .filter(|(_, driver)| driver.status(GROUP).is_some_and(|status| status.serves))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     fn leader(&self) -> NodeId {
@@ -61,12 +77,14 @@ impl Cluster {
     fn reads(&self, node: NodeId) -> bool {
         let (driver, before) = (self.driver(node), self.driver(node).counters().lease_reads);
         let read = driver.clone();
-        let result = self.sim.block_on(node, |_| async move { read.read_index(GROUP).await }).unwrap();
+        let result =
+            self.sim.block_on(node, |_| async move { read.read_index(GROUP).await }).unwrap();
         assert!(result.is_ok(), "the read succeeds");
         driver.counters().lease_reads > before
     }
 
-    /// Starts a read on a partitioned leader, which only a lease can serve, and advances one step. Returns whether another leader exists, and asserts that the lease is not used in that case.
+    /// Starts a read on a partitioned leader, which only a lease can serve, and advances one step.
+    /// Returns whether another leader exists, and asserts that the lease is not used in that case.
     fn reads_by_lease_beside_another(&self, old: NodeId, seed: u64) -> bool {
         let driver = self.driver(old);
         let (leased, read) = (driver.counters().lease_reads, driver.clone());
@@ -98,7 +116,8 @@ fn quorum_read_grants_lease_for_later_reads() {
     assert!(!cluster.reads(follower) && !cluster.reads(follower), "followers have no lease");
 }
 
-/// Followers may serve committed entries before the leader's disk has synced them. A later lease read must see at least as much.
+/// Followers may serve committed entries before the leader's disk has synced them. A later lease
+/// read must see at least as much.
 #[test]
 fn lease_read_sees_everything_followers_applied() {
     for seed in 0..8 {
@@ -114,11 +133,19 @@ fn lease_read_sees_everything_followers_applied() {
         while known() <= applied(leader) {
             cluster.sim.run_for(Duration::from_micros(100)).unwrap();
         }
-        let (known, driver, before) = (known(), cluster.driver(leader), cluster.driver(leader).counters().lease_reads);
+        let (known, driver, before) =
+            (known(), cluster.driver(leader), cluster.driver(leader).counters().lease_reads);
         let read = driver.clone();
-        let index = cluster.sim.block_on(leader, |_| async move { read.read_index(GROUP).await }).unwrap();
-        assert!(index.unwrap() >= known, "seed {seed}: followers have applied {known}, but the leader returned {index:?}");
-        assert!(driver.counters().lease_reads > before, "seed {seed}: the lease was not used, so the test is vacuous");
+        let index =
+            cluster.sim.block_on(leader, |_| async move { read.read_index(GROUP).await }).unwrap();
+        assert!(
+            index.unwrap() >= known,
+            "seed {seed}: followers have applied {known}, but the leader returned {index:?}"
+        );
+        assert!(
+            driver.counters().lease_reads > before,
+            "seed {seed}: the lease was not used, so the test is vacuous"
+        );
     }
 }
 
@@ -131,7 +158,8 @@ fn leases_require_support_on_all_nodes() {
     }
 }
 
-/// The leader is fully partitioned. Its clock may be the slowest, and those of the others the fastest.
+/// The leader is fully partitioned. Its clock may be the slowest, and those of the others the
+/// fastest.
 #[test]
 fn lease_expires_before_new_leader_is_elected() {
     let mut held = 0;
@@ -151,7 +179,10 @@ fn lease_expires_before_new_leader_is_elected() {
             }
         }
         held += driver.counters().lease_reads - before;
-        assert!(cluster.leaders().iter().any(|node| *node != old), "seed {seed}: a new leader is eventually elected");
+        assert!(
+            cluster.leaders().iter().any(|node| *node != old),
+            "seed {seed}: a new leader is eventually elected"
+        );
     }
     assert!(held > 40 * 40, "too few lease reads: {held} in 40 runs");
 }
@@ -170,11 +201,15 @@ fn leadership_transfer_revokes_lease() {
     cluster.sim.run_for(Duration::from_secs(2)).unwrap();
     assert!(!driver.is_transferring(GROUP), "the transfer timed out");
     if cluster.leader() == from {
-        assert!((0..5).all(|_| !cluster.reads(from)), "the transfer message may still be delivered");
+        assert!(
+            (0..5).all(|_| !cluster.reads(from)),
+            "the transfer message may still be delivered"
+        );
     }
 }
 
-/// One follower has long been partitioned and requests votes. The other restarts and forgets its leader, while a lease based on its last response may still be valid.
+/// One follower has long been partitioned and requests votes. The other restarts and forgets its
+/// leader, while a lease based on its last response may still be valid.
 #[test]
 fn restarted_replica_waits_before_voting() {
     for seed in 0..20 {
@@ -201,6 +236,9 @@ fn restarted_replica_waits_before_voting() {
                 break;
             }
         }
-        assert!(cluster.leaders().iter().any(|node| *node != old), "seed {seed}: a new leader is eventually elected");
+        assert!(
+            cluster.leaders().iter().any(|node| *node != old),
+            "seed {seed}: a new leader is eventually elected"
+        );
     }
 }

@@ -33,15 +33,21 @@ struct Cluster {
 impl Cluster {
     /// Starts a cluster and waits until all groups are quiescent.
     fn quiescent(seed: u64) -> Self {
-        let this = Self { sim: Sim::new(SimConfig { seed, faults: FaultPlan::none() }), drivers: Rc::default() };
+        let this = Self {
+            sim: Sim::new(SimConfig { seed, faults: FaultPlan::none() }),
+            drivers: Rc::default(),
+        };
         NODES.iter().for_each(|node| this.boot(*node));
-        this.within(Duration::from_secs(20), "all groups quiesce", |all| all.iter().all(|status| status.quiescent));
+        this.within(Duration::from_secs(20), "all groups quiesce", |all| {
+            all.iter().all(|status| status.quiescent)
+        });
         this
     }
 
     fn boot(&self, me: NodeId) {
         let raft = RaftConfig { eager_commit_below: 1, ..RaftConfig::default() };
-        let (setup, drivers) = (Setup { groups: GROUPS, raft, ..Setup::default() }, Rc::clone(&self.drivers));
+        let (setup, drivers) =
+            (Setup { groups: GROUPS, raft, ..Setup::default() }, Rc::clone(&self.drivers));
         setup.boot(&self.sim, me, move |_, driver| drop(drivers.borrow_mut().insert(me, driver)));
     }
 
@@ -52,7 +58,10 @@ impl Cluster {
 
     fn statuses(&self) -> Vec<Status> {
         let drivers = self.drivers.borrow();
-        drivers.values().flat_map(|driver| groups().filter_map(|group| driver.status(group))).collect()
+        drivers
+            .values()
+            .flat_map(|driver| groups().filter_map(|group| driver.status(group)))
+            .collect()
     }
 
     fn within(&self, how_long: Duration, what: &str, holds: impl Fn(&[Status]) -> bool) {
@@ -103,7 +112,8 @@ impl Cluster {
 
 /// Returns whether every group has a leader on a running node.
 fn all_led(all: &[Status]) -> bool {
-    all.iter().filter(|status| status.leads).count() as u64 == GROUPS && all.iter().all(|status| status.leader.is_some())
+    all.iter().filter(|status| status.leads).count() as u64 == GROUPS
+        && all.iter().all(|status| status.leader.is_some())
 }
 
 #[test]
@@ -115,10 +125,13 @@ fn quiescent_groups_send_nothing_and_wake_on_write() {
     assert!(cluster.statuses().iter().all(|status| status.quiescent));
     cluster.writes();
     assert!(cluster.messages() >= before + 2 * GROUPS);
-    cluster.within(Duration::from_secs(5), "all groups quiesce again", |all| all.iter().all(|status| status.quiescent));
+    cluster.within(Duration::from_secs(5), "all groups quiesce again", |all| {
+        all.iter().all(|status| status.quiescent)
+    });
 }
 
-/// An occasional write costs two appends, two responses, and two quiesce messages that carry the commit index. No heartbeats are exchanged.
+/// An occasional write costs two appends, two responses, and two quiesce messages that carry the
+/// commit index. No heartbeats are exchanged.
 #[test]
 fn isolated_entry_costs_six_messages() {
     let cluster = Cluster::quiescent(1);
@@ -126,14 +139,20 @@ fn isolated_entry_costs_six_messages() {
     cluster.writes();
     cluster.sim.run_for(Duration::from_millis(100)).unwrap();
     let all = cluster.statuses();
-    assert!(all.iter().all(|status| status.quiescent), "a group quiesces once its followers know the commit index");
+    assert!(
+        all.iter().all(|status| status.quiescent),
+        "a group quiesces once its followers know the commit index"
+    );
     let applied = |node: NodeId| {
         let driver = cluster.drivers.borrow()[&node].clone();
         groups().map(|group| driver.status(group).unwrap().applied).collect::<Vec<_>>()
     };
     assert!(NODES.iter().all(|node| applied(*node) == applied(NODES[0])), "all have applied it");
     let messages = cluster.messages() - before;
-    assert!((6 * GROUPS..=6 * GROUPS + GROUPS / 10).contains(&messages), "{messages} messages for {GROUPS} entries");
+    assert!(
+        (6 * GROUPS..=6 * GROUPS + GROUPS / 10).contains(&messages),
+        "{messages} messages for {GROUPS} entries"
+    );
 }
 
 /// Under continuous writes the next append carries the commit index, and heartbeats are rare.
@@ -159,7 +178,10 @@ fn busy_group_sends_few_heartbeats() {
     let entries: u64 = cluster.sim.block_on(node, |_| write(driver)).unwrap();
     let messages = cluster.messages() - before;
     assert!(entries > 1_000, "{entries} entries");
-    assert!(messages < entries * 5, "{messages} messages for {entries} entries: 4 for each, and hardly any more");
+    assert!(
+        messages < entries * 5,
+        "{messages} messages for {entries} entries: 4 for each, and hardly any more"
+    );
 }
 
 #[test]
@@ -192,7 +214,11 @@ fn quiescent_groups_detect_stalled_leader() {
     let led = cluster.leads(node);
     cluster.sim.node(node).pause(CoreId(0), Duration::from_secs(5));
     cluster.sim.run_for(Duration::from_secs(4)).unwrap();
-    let others: Vec<GroupId> = NODES.into_iter().filter(|other| *other != node).flat_map(|other| cluster.leads(other)).collect();
+    let others: Vec<GroupId> = NODES
+        .into_iter()
+        .filter(|other| *other != node)
+        .flat_map(|other| cluster.leads(other))
+        .collect();
     assert!(led.iter().all(|group| others.contains(group)), "each of its groups has a new leader");
     cluster.within(Duration::from_secs(5), "the stalled node becomes a follower", all_led);
     cluster.writes();
@@ -209,7 +235,8 @@ fn quiescent_group_detects_closed_leader() {
     let others: Vec<GroupId> = NODES.into_iter().flat_map(|node| cluster.leads(node)).collect();
     assert!(
         others.contains(&group),
-        "group {group} has no leader: the followers did not detect that it was closed on a live node"
+        "group {group} has no leader: the followers did not detect that it was closed on a live \
+         node"
     );
     cluster.writes();
 }
@@ -220,7 +247,8 @@ fn closing_a_replica_keeps_leaders_of_other_groups() {
     let cluster = Cluster::quiescent(12);
     let node = cluster.busiest();
     let (driver, led) = (cluster.drivers.borrow()[&node].clone(), cluster.leads(node));
-    let terms = || led.iter().skip(1).map(|group| driver.status(*group).unwrap().term).collect::<Vec<_>>();
+    let terms =
+        || led.iter().skip(1).map(|group| driver.status(*group).unwrap().term).collect::<Vec<_>>();
     let before = terms();
     let follows = groups().find(|group| !led.contains(group)).unwrap();
     for gone in [follows, led[0]] {
@@ -228,7 +256,12 @@ fn closing_a_replica_keeps_leaders_of_other_groups() {
         cluster.sim.run_for(Duration::from_secs(4)).unwrap();
         let leads = cluster.leads(node);
         let lost = led.iter().skip(1).filter(|group| !leads.contains(group)).count();
-        assert_eq!(lost, 0, "after closing the replica of group {gone:?}, some of {} groups lost their leader", led.len());
+        assert_eq!(
+            lost,
+            0,
+            "after closing the replica of group {gone:?}, some of {} groups lost their leader",
+            led.len()
+        );
         assert!(terms() == before, "and none held an election");
     }
 }
@@ -242,7 +275,11 @@ fn quiescent_group_transfers_leadership() {
     let before = cluster.leads(to).len();
     led.iter().for_each(|group| assert!(driver.transfer(*group, id(*group, to)), "{group:?}"));
     cluster.sim.run_for(Duration::from_millis(300)).unwrap();
-    assert_eq!((cluster.leads(from).len(), cluster.leads(to).len()), (0, before + led.len()), "within one election timeout");
+    assert_eq!(
+        (cluster.leads(from).len(), cluster.leads(to).len()),
+        (0, before + led.len()),
+        "within one election timeout"
+    );
     cluster.writes();
 }
 
@@ -255,10 +292,13 @@ fn quiesce_message_from_old_incarnation_is_ignored() {
     let driver = cluster.drivers.borrow()[&follower].clone();
     let status = driver.status(group).unwrap();
     let quiesces = |incarnation: u64, sent_in: u64| {
-        let (from, to, term, commit) = (id(group, leader), id(group, follower), status.term.0, status.applied.0);
+        let (from, to, term, commit) =
+            (id(group, leader), id(group, follower), status.term.0, status.applied.0);
         let mut message = Message { from, to, term, commit, index: sent_in, ..Message::default() };
         message.set_msg_type(MessageType::MsgBeat);
-        let frame = encode(incarnation, &[Envelope { group, payload: Payload::Raft(message) }]).concat().into();
+        let frame = encode(incarnation, &[Envelope { group, payload: Payload::Raft(message) }])
+            .concat()
+            .into();
         driver.receive(leader, &frame).unwrap();
         driver.status(group).unwrap().quiescent
     };
@@ -266,15 +306,19 @@ fn quiesce_message_from_old_incarnation_is_ignored() {
     assert!(quiesces(8, 8));
 }
 
-/// A restart may forget the commit index until a leader resends it, unless it was explicitly persisted.
+/// A restart may forget the commit index until a leader resends it, unless it was explicitly
+/// persisted.
 #[test]
 fn persisted_commit_index_survives_restart() {
     let c = Cluster::quiescent(11);
     c.writes();
-    c.within(Duration::from_secs(20), "all groups quiesce", |all| all.iter().all(|status| status.quiescent));
+    c.within(Duration::from_secs(20), "all groups quiesce", |all| {
+        all.iter().all(|status| status.quiescent)
+    });
     let node = NODES[0];
     let driver = c.drivers.borrow()[&node].clone();
-    let before: BTreeMap<GroupId, u64> = groups().map(|group| (group, driver.status(group).unwrap().applied.0)).collect();
+    let before: BTreeMap<GroupId, u64> =
+        groups().map(|group| (group, driver.status(group).unwrap().applied.0)).collect();
     let keep = |group: &GroupId| group.0.is_multiple_of(2);
     let kept = driver.clone();
     c.sim
@@ -292,6 +336,12 @@ fn persisted_commit_index_survives_restart() {
     c.within(Duration::from_secs(20), "it has started", |all| all.len() as u64 == GROUPS);
     let driver = c.drivers.borrow()[&node].clone();
     let found = |group: GroupId| driver.status(group).unwrap().applied.0;
-    assert!(groups().filter(keep).all(|group| found(group) == before[&group]), "persisted commit indexes are recovered");
-    assert!(groups().any(|group| found(group) < before[&group]), "no commit index was forgotten, so the test is vacuous");
+    assert!(
+        groups().filter(keep).all(|group| found(group) == before[&group]),
+        "persisted commit indexes are recovered"
+    );
+    assert!(
+        groups().any(|group| found(group) < before[&group]),
+        "no commit index was forgotten, so the test is vacuous"
+    );
 }

@@ -1,4 +1,5 @@
-//! Snapshot transfers without other faults: resumption and concurrency. `cluster` covers snapshots under faults.
+//! Snapshot transfers without other faults: resumption and concurrency. `cluster` covers snapshots
+//! under faults.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -37,7 +38,9 @@ impl Cluster {
         let sim = Sim::new(SimConfig { seed, faults: FaultPlan::none() });
         let this = Self { sim, groups, raft, nodes: Rc::default(), installed: Rc::default() };
         NODES.iter().for_each(|node| this.boot(*node));
-        this.within(Duration::from_secs(10), "all groups are led", |this| this.leaders().len() as u64 == groups);
+        this.within(Duration::from_secs(10), "all groups are led", |this| {
+            this.leaders().len() as u64 == groups
+        });
         this
     }
 
@@ -47,19 +50,31 @@ impl Cluster {
 
     fn boot(&self, me: NodeId) {
         let defaults = Setup::default();
-        let log = LogConfig { flush_threshold_bytes: 64 << 10, flush_run_bytes_max: 64 << 10, ..defaults.log };
+        let log = LogConfig {
+            flush_threshold_bytes: 64 << 10,
+            flush_run_bytes_max: 64 << 10,
+            ..defaults.log
+        };
         let group = GroupConfig { segment_bytes: 256 << 10, ..defaults.group };
         let (nodes, installed) = (Rc::clone(&self.nodes), Rc::clone(&self.installed));
-        Setup { groups: self.groups, log, raft: self.raft.clone(), group }.boot(&self.sim, me, move |log, driver| {
-            driver.on_installed(move |_, _| installed.set(installed.get() + 1));
-            nodes.borrow_mut().insert(me, (log, driver));
-        });
+        Setup { groups: self.groups, log, raft: self.raft.clone(), group }.boot(
+            &self.sim,
+            me,
+            move |log, driver| {
+                driver.on_installed(move |_, _| installed.set(installed.get() + 1));
+                nodes.borrow_mut().insert(me, (log, driver));
+            },
+        );
     }
 
     fn leaders(&self) -> BTreeMap<GroupId, NodeId> {
         let nodes = self.nodes.borrow();
-        let led =
-            |group: GroupId| nodes.iter().find(|(_, (_, driver))| driver.status(group).is_some_and(|s| s.leads)).map(|(node, _)| *node);
+        let led = |group: GroupId| {
+            nodes
+                .iter()
+                .find(|(_, (_, driver))| driver.status(group).is_some_and(|s| s.leads))
+                .map(|(node, _)| *node)
+        };
         self.groups().filter_map(|group| Some((group, led(group)?))).collect()
     }
 
@@ -75,23 +90,31 @@ impl Cluster {
             .nodes
             .borrow()
             .values()
-            .map(|(log, d)| (d.status(GroupId(1)), d.matched(GroupId(1)), log.state(GroupId(1)), d.counters()))
+            .map(|(log, d)| {
+                (d.status(GroupId(1)), d.matched(GroupId(1)), log.state(GroupId(1)), d.counters())
+            })
             .collect();
         panic!("not within {how_long:?}: {what}: {states:#?}");
     }
 
-    /// Writes `batches` batches of `bytes` to each group while one node is down, then trims all but the last `keep`, so that the node needs a snapshot.
+    /// Writes `batches` batches of `bytes` to each group while one node is down, then trims all but
+    /// the last `keep`, so that the node needs a snapshot.
     fn write_and_trim(&self, batches: u64, bytes: usize, keep: u64) {
         self.sim.crash(LAGGING);
         self.nodes.borrow_mut().remove(&LAGGING);
-        self.within(Duration::from_secs(5), "all groups are led", |this| this.leaders().len() as u64 == this.groups);
+        self.within(Duration::from_secs(5), "all groups are led", |this| {
+            this.leaders().len() as u64 == this.groups
+        });
         for (group, node) in self.leaders() {
             let driver = self.nodes.borrow()[&node].1.clone();
             let write = async move {
                 for n in 0..batches {
                     let noise: Vec<u8> = (0..bytes as u64)
                         .map(|at| {
-                            ((at + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15 ^ (n << 1)).rotate_left(23).wrapping_mul(0x94d0_49bb_1331_11eb)
+                            ((at + 1)
+                                .wrapping_mul(0x9e37_79b9_7f4a_7c15 ^ (n << 1))
+                                .rotate_left(23)
+                                .wrapping_mul(0x94d0_49bb_1331_11eb)
                                 >> 40) as u8
                         })
                         .collect();
@@ -121,7 +144,10 @@ impl Cluster {
         let nodes = self.nodes.borrow();
         nodes.len() == NODES.len()
             && self.groups().all(|group| {
-                let applied: Vec<_> = nodes.values().map(|(_, driver)| driver.status(group).map(|s| s.applied)).collect();
+                let applied: Vec<_> = nodes
+                    .values()
+                    .map(|(_, driver)| driver.status(group).map(|s| s.applied))
+                    .collect();
                 applied[0].is_some() && applied.windows(2).all(|pair| pair[0] == pair[1])
             })
     }
@@ -133,7 +159,11 @@ impl Cluster {
 
 /// About 4 MiB at 1 MiB a second.
 fn slow() -> RaftConfig {
-    RaftConfig { snapshot_chunk_bytes: 32 << 10, snapshot_bytes_per_second: 1 << 20, ..RaftConfig::default() }
+    RaftConfig {
+        snapshot_chunk_bytes: 32 << 10,
+        snapshot_bytes_per_second: 1 << 20,
+        ..RaftConfig::default()
+    }
 }
 
 #[test]
@@ -141,7 +171,9 @@ fn transfer_is_rate_limited_and_resumes_after_reconnect() {
     let cluster = Cluster::new(1, 1, slow());
     cluster.write_and_trim(80, 100_000, 40);
     cluster.restart_lagging();
-    cluster.within(Duration::from_secs(2), "it is offered", |this| this.sum(|c| c.snapshots_offered) > 0);
+    cluster.within(Duration::from_secs(2), "it is offered", |this| {
+        this.sum(|c| c.snapshots_offered) > 0
+    });
     cluster.sim.run_for(Duration::from_secs(1)).unwrap();
     assert_eq!(cluster.installed.get(), 0, "not so fast");
     let leader = cluster.leaders()[&GroupId(1)];
@@ -154,8 +186,14 @@ fn transfer_is_rate_limited_and_resumes_after_reconnect() {
     let took = took + Duration::from_millis(1_300);
     let bytes = cluster.nodes.borrow()[&LAGGING].0.state(GroupId(1)).unwrap().bytes;
     let least = Duration::from_secs_f64(bytes as f64 / (1 << 20) as f64);
-    assert!(bytes > 1 << 20 && took > least, "faster than is configured: {bytes} bytes in {took:?}");
-    assert!(took < least + Duration::from_secs(2), "the transfer restarted instead of resuming: {bytes} bytes in {took:?}");
+    assert!(
+        bytes > 1 << 20 && took > least,
+        "faster than is configured: {bytes} bytes in {took:?}"
+    );
+    assert!(
+        took < least + Duration::from_secs(2),
+        "the transfer restarted instead of resuming: {bytes} bytes in {took:?}"
+    );
     let offered = cluster.sum(|c| c.snapshots_offered);
     let failed = cluster.sum(|c| c.snapshots_failed);
     assert_eq!((offered, cluster.installed.get(), failed), (1, 1, 0));
@@ -167,14 +205,18 @@ fn transfer_continues_after_leader_change() {
     let cluster = Cluster::new(2, 1, slow());
     cluster.write_and_trim(80, 100_000, 40);
     cluster.restart_lagging();
-    cluster.within(Duration::from_secs(2), "it is offered", |this| this.sum(|c| c.snapshots_offered) > 0);
+    cluster.within(Duration::from_secs(2), "it is offered", |this| {
+        this.sum(|c| c.snapshots_offered) > 0
+    });
     cluster.sim.run_for(Duration::from_secs(1)).unwrap();
     let group = GroupId(1);
     let leader = cluster.leaders()[&group];
     let other = *NODES.iter().find(|node| **node != leader && **node != LAGGING).unwrap();
     let driver = cluster.nodes.borrow()[&leader].1.clone();
     driver.transfer(group, id(group, other));
-    cluster.within(Duration::from_secs(2), "another leads", |this| this.leaders().get(&group) == Some(&other));
+    cluster.within(Duration::from_secs(2), "another leads", |this| {
+        this.leaders().get(&group) == Some(&other)
+    });
     let took = cluster.within(Duration::from_secs(20), "all replicas are equal", Cluster::is_equal);
     assert_eq!(cluster.installed.get(), 1, "after {took:?}");
 }

@@ -1,6 +1,9 @@
 //! Keyed records, which persist state in the compacted internal topics.
 //!
-//! `__meta` holds the [`crate::catalog`], and `__consumer_offsets` holds the committed offsets of [`crate::coordinator`]. Both are pure state machines: a *plan* returns records, the node appends them atomically **as one batch**, waits for the sync, and then passes each to `apply`. Replaying the topic from its start through `apply` produces the same state, with or without compaction.
+//! `__meta` holds the [`crate::catalog`], and `__consumer_offsets` holds the committed offsets of
+//! [`crate::coordinator`]. Both are pure state machines: a *plan* returns records, the node appends
+//! them atomically **as one batch**, waits for the sync, and then passes each to `apply`. Replaying
+//! the topic from its start through `apply` produces the same state, with or without compaction.
 
 use bytes::Bytes;
 
@@ -13,7 +16,8 @@ pub struct Record {
     pub value: Option<Bytes>,
 }
 
-/// A record that cannot be applied: corrupt despite a valid checksum, or written by a newer version.
+/// A record that cannot be applied: corrupt despite a valid checksum, or written by a newer
+/// version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("record {key} of {topic} cannot be read: {why}")]
 pub struct BadRecord {
@@ -29,7 +33,8 @@ impl BadRecord {
     /// Returns advice for the operator.
     #[must_use]
     pub fn advice(&self) -> &'static str {
-        "the data directory was written by a newer version of Millpond, or is damaged: start the version that wrote it, or restore a copy"
+        "the data directory was written by a newer version of Millpond, or is damaged: start \
+         the version that wrote it, or restore a copy"
     }
 
     pub(crate) fn new(topic: &'static str, key: &[u8], why: impl Into<String>) -> Self {

@@ -1,7 +1,12 @@
 //! Non-blocking logging to stderr through a bounded queue and a writer thread.
 //!
-//! A full stderr pipe blocks its writer, and a core must never block. Lines are dropped if the queue is full or if one call site logs too often, for example when a client reconnects in a loop. Dropped lines are counted ([`lines_dropped`]) and the count is logged.
-#![expect(clippy::disallowed_methods, reason = "this thread blocks so that the cores do not have to")]
+//! A full stderr pipe blocks its writer, and a core must never block. Lines are dropped if the
+//! queue is full or if one call site logs too often, for example when a client reconnects in a
+//! loop. Dropped lines are counted ([`lines_dropped`]) and the count is logged.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "this thread blocks so that the cores do not have to"
+)]
 
 use millpond_runtime::FxHashMap;
 use std::{
@@ -78,8 +83,12 @@ impl LogQueue {
                 };
                 let dropped = lines_dropped();
                 if dropped > reported {
-                    let _ =
-                        writeln!(out, "millpond: {} log lines were dropped: they came faster than they can be written", dropped - reported);
+                    let _ = writeln!(
+                        out,
+                        "millpond: {} log lines were dropped: they came faster than \
+                         they can be written",
+                        dropped - reported
+                    );
                     reported = dropped;
                 }
             }
@@ -162,7 +171,9 @@ mod tests {
     impl Write for Pipe {
         fn write(&mut self, text: &[u8]) -> io::Result<usize> {
             let (state, opened) = &*self.0;
-            let mut state = opened.wait_while(state.lock().expect("no panic"), |written| !written.is_read).expect("no panic");
+            let mut state = opened
+                .wait_while(state.lock().expect("no panic"), |written| !written.is_read)
+                .expect("no panic");
             state.text.extend_from_slice(text);
             Ok(text.len())
         }
@@ -186,10 +197,16 @@ mod tests {
         pipe.0.0.lock().expect("no panic").is_read = true;
         pipe.0.1.notify_all();
         flusher.flush(Duration::from_secs(20));
-        let written = String::from_utf8(pipe.0.0.lock().expect("no panic").text.clone()).expect("text");
+        let written =
+            String::from_utf8(pipe.0.0.lock().expect("no panic").text.clone()).expect("text");
         let lines = |what: &str| written.lines().filter(|line| line.contains(what)).count();
-        assert!((1..=2 * LINES_PER_SECOND as usize).contains(&lines("a connection is closed")), "{written}");
-        assert!(lines("an error") > LINES_PER_SECOND as usize && lines("an error") <= QUEUED_MAX + 1);
+        assert!(
+            (1..=2 * LINES_PER_SECOND as usize).contains(&lines("a connection is closed")),
+            "{written}"
+        );
+        assert!(
+            lines("an error") > LINES_PER_SECOND as usize && lines("an error") <= QUEUED_MAX + 1
+        );
         assert!(written.contains("log lines were dropped"));
     }
 }

@@ -1,10 +1,18 @@
-//! Produce and fetch quotas of one core: a token bucket per direction and per user, client ID, or both.
+//! Produce and fetch quotas of one core: a token bucket per direction and per user, client ID, or
+//! both.
 //!
-//! As in Kafka, a request is always served and charged afterwards, and the response carries the throttle time (`throttle_ms`). The frontend stops reading from the connection for that time. A bucket allows a burst of one second at the configured rate. Any excess is throttled, for at most [`THROTTLE_MS_MAX`] at a time.
+//! As in Kafka, a request is always served and charged afterwards, and the response carries the
+//! throttle time (`throttle_ms`). The frontend stops reading from the connection for that time. A
+//! bucket allows a burst of one second at the configured rate. Any excess is throttled, for at most
+//! [`THROTTLE_MS_MAX`] at a time.
 //!
-//! Quota precedence follows Kafka ([`Quotas::rate`]) and is resolved per direction. Each quota entity has one bucket: all clients of a user share the user's bucket, and all connections of a client ID share that ID's bucket.
+//! Quota precedence follows Kafka ([`Quotas::rate`]) and is resolved per direction. Each quota
+//! entity has one bucket: all clients of a user share the user's bucket, and all connections of a
+//! client ID share that ID's bucket.
 //!
-//! The table is bounded. Clients without a quota have no bucket. At [`CLIENTS_MAX`] buckets, those without debt are evicted, which loses no state. If all have debt, new clients share one bucket until there is space.
+//! The table is bounded. Clients without a quota have no bucket. At [`CLIENTS_MAX`] buckets, those
+//! without debt are evicted, which loses no state. If all have debt, new clients share one bucket
+//! until there is space.
 
 use crate::catalog::{Quota, QuotaEntity};
 use std::collections::BTreeMap;
@@ -31,7 +39,8 @@ pub struct Quotas {
     shared: Buckets,
     /// Reusable buffer for the lookup key.
     key: String,
-    /// Time of the last eviction scan. The scan covers a full table, so it runs at most once a second.
+    /// Time of the last eviction scan. The scan covers a full table, so it runs at most once a
+    /// second.
     last_eviction_ns: Option<u64>,
 }
 
@@ -53,7 +62,8 @@ struct Buckets {
     fetch: Bucket,
 }
 
-/// A token bucket, stored as debt in bytes × 10⁹ to avoid rounding. The debt falls by `rate` per ns.
+/// A token bucket, stored as debt in bytes × 10⁹ to avoid rounding. The debt falls by `rate` per
+/// ns.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
     owed: u128,
@@ -108,8 +118,15 @@ impl Quotas {
         all.for_each(|(entity, quota)| self.set(entity, quota));
     }
 
-    /// Charges `bytes` to a user's client at `now_ns` (monotonic) and returns the throttle time in ms, or 0.
-    pub fn charge(&mut self, now_ns: u64, (user, client): (&str, &str), direction: Direction, bytes: u64) -> u32 {
+    /// Charges `bytes` to a user's client at `now_ns` (monotonic) and returns the throttle time in
+    /// ms, or 0.
+    pub fn charge(
+        &mut self,
+        now_ns: u64,
+        (user, client): (&str, &str),
+        direction: Direction,
+        bytes: u64,
+    ) -> u32 {
         if self.limits.is_empty() {
             return 0;
         }
@@ -137,14 +154,20 @@ impl Quotas {
         self.buckets.len()
     }
 
-    /// Returns the limit in bytes per second and whether it applies per user and per client ID, or `None` if there is no limit.
+    /// Returns the limit in bytes per second and whether it applies per user and per client ID, or
+    /// `None` if there is no limit.
     ///
     /// The first match wins, as in Kafka (KIP-55):
     ///
     /// - the user: with this client ID, with the default client ID, without a client ID
     /// - the default user, in the same order
     /// - this client ID, then the default client ID
-    fn rate(&mut self, user: &str, client: &str, direction: Direction) -> Option<(u64, bool, bool)> {
+    fn rate(
+        &mut self,
+        user: &str,
+        client: &str,
+        direction: Direction,
+    ) -> Option<(u64, bool, bool)> {
         let order = [
             (Some(user), Some(client)),
             (Some(user), Some("")),

@@ -1,4 +1,5 @@
-//! Resolves the host names of peers on the control thread while this node is catching up on metadata. See [`crate::node::addresses`].
+//! Resolves the host names of peers on the control thread while this node is catching up on
+//! metadata. See [`crate::node::addresses`].
 #![expect(clippy::disallowed_methods, reason = "the control thread runs tokio")]
 
 use crate::node::Shared;
@@ -19,7 +20,10 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         }
         for name in shared.addresses.to_resolve() {
             match time::timeout(LOOKUP_TIMEOUT, lookup_host((name.as_str(), 0))).await {
-                Ok(Ok(mut found)) => found.next().into_iter().for_each(|at| shared.addresses.resolved(&name, at.ip())),
+                Ok(Ok(mut found)) => found
+                    .next()
+                    .into_iter()
+                    .for_each(|at| shared.addresses.resolved(&name, at.ip())),
                 Ok(Err(error)) => tracing::debug!(name, %error, "DNS lookup of a peer failed"),
                 Err(_) => tracing::debug!(name, "DNS lookup of a peer timed out"),
             }

@@ -1,6 +1,8 @@
 //! Runs a node: its cores and the control thread.
 //!
-//! The control thread is the caller of [`run`]. It locks the data directory, starts the cores, serves HTTP, handles signals, and waits for the cores to exit. It never accesses core-owned state and communicates with the cores through [`Shared`].
+//! The control thread is the caller of [`run`]. It locks the data directory, starts the cores,
+//! serves HTTP, handles signals, and waits for the cores to exit. It never accesses core-owned
+//! state and communicates with the cores through [`Shared`].
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -41,7 +43,8 @@ use tokio::{net::TcpListener, sync::oneshot};
 /// Time without a metrics report after which a core is considered dead.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Readiness message of a node that is joining or rejoining its cluster, or was removed from it.
-const CATCHING_UP: &str = "catching up on cluster metadata: check that a majority of the nodes is running and that this node is a member";
+const CATCHING_UP: &str = "catching up on cluster metadata: check that a majority of the nodes is running and \
+         that this node is a member";
 /// Grace period for in-flight HTTP requests after the cores have stopped.
 const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -80,14 +83,24 @@ pub struct Ready {
 type Outcome = Result<(), StartFailed>;
 
 /// Runs a node until `stop` completes or the node fails. Calls `ready` when it starts serving.
-pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: impl FnOnce(&Ready)) -> Outcome {
+pub async fn run(
+    config: ServeConfig,
+    stop: impl Future<Output = ()>,
+    ready: impl FnOnce(&Ready),
+) -> Outcome {
     let data = &config.node.data;
     let _lock = lock(data)?;
     let listener = match config.http {
         Some(at) => Some(TcpListener::bind(at).await.map_err(|e| {
             let advice = match e.kind() {
-                std::io::ErrorKind::AddrNotAvailable => "this machine has no such address: choose one that it has with --http ADDR:PORT",
-                _ => "stop the process that uses this port, or choose another address with --http ADDR:PORT (or `--http off`)",
+                std::io::ErrorKind::AddrNotAvailable => {
+                    "this machine has no such address: choose one that it has with --http \
+                     ADDR:PORT"
+                }
+                _ => {
+                    "stop the process that uses this port, or choose another address with \
+                     --http ADDR:PORT (or `--http off`)"
+                }
             };
             StartFailed::new(format!("cannot serve HTTP on {at}"), e, advice)
         })?),
@@ -104,9 +117,11 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
             let _ = http_stopped.await;
         };
         // Loopback traffic stays on this machine and needs no TLS.
-        let tls = config.tls.clone().filter(|_| config.http.is_some_and(|at| !at.ip().is_loopback()));
+        let tls =
+            config.tls.clone().filter(|_| config.http.is_some_and(|at| !at.ip().is_loopback()));
         let authenticate = config.node.authenticate && tls.is_some();
-        let security = HttpSecurity { tls, authenticate, principals: config.node.security.principals.clone() };
+        let security =
+            HttpSecurity { tls, authenticate, principals: config.node.security.principals.clone() };
         tokio::spawn(http::serve(listener, security, view, stop))
     });
     let (ended, mut end) = oneshot::channel();
@@ -114,7 +129,9 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
         // The receiver is dropped only if the control thread is gone and the process is exiting.
         let _ = ended.send(outcome(cores.join()));
     });
-    joining.map_err(|e| StartFailed::new("cannot start a thread", e, "raise the limit of threads (ulimit -u)"))?;
+    joining.map_err(|e| {
+        StartFailed::new("cannot start a thread", e, "raise the limit of threads (ulimit -u)")
+    })?;
     let resolving = tokio::spawn(resolve::run(Arc::clone(&shared)));
     let outcome = supervise(&config, &shared, http_at, stop, ready, &mut end).await;
     resolving.abort();
@@ -126,7 +143,8 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
     outcome
 }
 
-/// Supervises the node: reports readiness, passes on the stop signal and waits for the cores to exit.
+/// Supervises the node: reports readiness, passes on the stop signal and waits for the cores to
+/// exit.
 async fn supervise(
     config: &ServeConfig,
     shared: &Arc<Shared>,
@@ -135,7 +153,13 @@ async fn supervise(
     ready: impl FnOnce(&Ready),
     end: &mut oneshot::Receiver<Outcome>,
 ) -> Outcome {
-    let gone = |_| Err(StartFailed::new("cannot continue", "the thread that waits for the cores has ended", "report this as a bug"));
+    let gone = |_| {
+        Err(StartFailed::new(
+            "cannot continue",
+            "the thread that waits for the cores has ended",
+            "report this as a bug",
+        ))
+    };
     let mut stop = std::pin::pin!(stop);
     // A node may be asked to stop while it starts.
     let keep_running = tokio::select! {
@@ -167,10 +191,20 @@ async fn supervise(
 
 /// Locks the data directory exclusively. The lock is released when the process exits or crashes.
 fn lock(data: &Path) -> Result<File, StartFailed> {
-    let failed =
-        |e: std::io::Error| StartFailed::new(format!("cannot use the data directory {}", data.display()), e, "check the permissions of the directory");
+    let failed = |e: std::io::Error| {
+        StartFailed::new(
+            format!("cannot use the data directory {}", data.display()),
+            e,
+            "check the permissions of the directory",
+        )
+    };
     fs::create_dir_all(data).map_err(failed)?;
-    let file = File::options().create(true).truncate(false).write(true).open(data.join("lock")).map_err(failed)?;
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(data.join("lock"))
+        .map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(StartFailed::new(
@@ -182,18 +216,36 @@ fn lock(data: &Path) -> Result<File, StartFailed> {
     }
 }
 
-/// Inspects the replicas of a stopped node and makes each one selected by `chosen` (topic, partition) the only member of its Raft group. See [`boot::recover`].
-pub fn recover(node: NodeConfig, chosen: impl Fn(&str, u32) -> bool + Send + Sync + 'static) -> Result<Vec<SurvivingReplica>, StartFailed> {
+/// Inspects the replicas of a stopped node and makes each one selected by `chosen` (topic,
+/// partition) the only member of its Raft group. See [`boot::recover`].
+pub fn recover(
+    node: NodeConfig,
+    chosen: impl Fn(&str, u32) -> bool + Send + Sync + 'static,
+) -> Result<Vec<SurvivingReplica>, StartFailed> {
     let data = node.data.clone();
     let _lock = lock(&data)?;
-    let cores = CoresConfig { cpus: vec![None], pool_threads: 1, idle_poll: Duration::ZERO, seed: seed(), data_dirs: vec![data] };
+    let cores = CoresConfig {
+        cpus: vec![None],
+        pool_threads: 1,
+        idle_poll: Duration::ZERO,
+        seed: seed(),
+        data_dirs: vec![data],
+    };
     let (node, chosen) = (Arc::new(node), Arc::new(chosen));
     let main = move |rt: CoreRt| {
         let (node, chosen) = (Arc::clone(&node), Arc::clone(&chosen));
         let rt = Secure::new(rt, None);
-        async move { boot::recover::recover(&rt, &node, |topic, partition| chosen(topic, partition)).await }
+        async move {
+            boot::recover::recover(&rt, &node, |topic, partition| chosen(topic, partition)).await
+        }
     };
-    let failed = |e| StartFailed::new("cannot recover", e, "run `millpond doctor` to check the machine and see what to fix");
+    let failed = |e| {
+        StartFailed::new(
+            "cannot recover",
+            e,
+            "run `millpond doctor` to check the machine and see what to fix",
+        )
+    };
     let done = Cores::start(&cores, main).map_err(failed)?.join();
     done.into_iter().next().map_or_else(|| Ok(Vec::new()), |core| core.map_err(failed)?)
 }
@@ -202,7 +254,8 @@ pub fn recover(node: NodeConfig, chosen: impl Fn(&str, u32) -> bool + Send + Syn
 type Mailboxes = Arc<Mutex<Vec<Option<Receiver<Call<Secure<CoreRt>>>>>>>;
 
 fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, StartFailed> {
-    let (senders, receivers): (Vec<_>, Vec<_>) = config.cpus.iter().map(|_| mailbox::<Call<Secure<CoreRt>>>(mesh::DEPTH)).unzip();
+    let (senders, receivers): (Vec<_>, Vec<_>) =
+        config.cpus.iter().map(|_| mailbox::<Call<Secure<CoreRt>>>(mesh::DEPTH)).unzip();
     let calls: Mailboxes = Arc::new(Mutex::new(receivers.into_iter().map(Some).collect()));
     let node = Arc::new(config.node.clone());
     let (shared, tls) = (Arc::clone(shared), config.tls.clone());
@@ -215,27 +268,43 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
     };
     let main = move |rt: CoreRt| {
         use millpond_runtime::Rt;
-        let mine = calls.lock().unwrap_or_else(PoisonError::into_inner).get_mut(usize::from(rt.core().0)).and_then(Option::take);
+        let mine = calls
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get_mut(usize::from(rt.core().0))
+            .and_then(Option::take);
         let (config, shared, mesh) = (Arc::clone(&node), Arc::clone(&shared), senders.clone());
         let rt = Secure::new(rt, tls.clone());
         async move {
             let Some(calls) = mine else {
-                return Err(StartFailed::new("cannot start a core", "its mailbox is taken", "report this as a bug"));
+                return Err(StartFailed::new(
+                    "cannot start a core",
+                    "its mailbox is taken",
+                    "report this as a bug",
+                ));
             };
             boot::run(rt, Start { config, shared, calls, mesh, busy: |rt| rt.inner().busy() }).await
         }
     };
-    Cores::start(&cores, main)
-        .map_err(|e| StartFailed::new("cannot start", e, "run `millpond doctor` to check the machine and see what to fix"))
+    Cores::start(&cores, main).map_err(|e| {
+        StartFailed::new(
+            "cannot start",
+            e,
+            "run `millpond doctor` to check the machine and see what to fix",
+        )
+    })
 }
 
-/// Combines the results of all cores, preferring the first failure that was not caused by another core.
+/// Combines the results of all cores, preferring the first failure that was not caused by another
+/// core.
 fn outcome(cores: Vec<Result<Outcome, millpond_runtime::StartError>>) -> Outcome {
     let mut failures: Vec<StartFailed> = cores
         .into_iter()
         .filter_map(|core| match core {
             Ok(done) => done.err(),
-            Err(e) => Some(StartFailed::new("a core exited unexpectedly", e, "report this as a bug")),
+            Err(e) => {
+                Some(StartFailed::new("a core exited unexpectedly", e, "report this as a bug"))
+            }
         })
         .collect();
     failures.sort_by_key(|failure| failure.why.contains("another core"));
@@ -260,7 +329,12 @@ struct View {
 impl View {
     fn new(shared: Arc<Shared>, cores: usize) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { shared, cores, started_ms: now.as_millis() as i64, last_reports: Mutex::new(vec![(0, Instant::now()); cores]) }
+        Self {
+            shared,
+            cores,
+            started_ms: now.as_millis() as i64,
+            last_reports: Mutex::new(vec![(0, Instant::now()); cores]),
+        }
     }
 }
 
@@ -273,17 +347,22 @@ impl NodeView for View {
         let mut last_reports = self.last_reports.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         for snapshot in self.shared.snapshots() {
-            if let Some(last) = last_reports.get_mut(usize::from(snapshot.core)).filter(|last| last.0 != snapshot.up_ns) {
+            if let Some(last) = last_reports
+                .get_mut(usize::from(snapshot.core))
+                .filter(|last| last.0 != snapshot.up_ns)
+            {
                 *last = (snapshot.up_ns, now);
             }
         }
-        // The liveness timeout applies only while serving: recovery can take arbitrarily long and is reported separately.
+        // The liveness timeout applies only while serving: recovery can take arbitrarily long and
+        // is reported separately.
         if !matches!(self.shared.stage(), Stage::Serving { .. }) {
             last_reports.iter_mut().for_each(|last| last.1 = now);
         }
         let silent = |(core, last): (usize, &(u64, Instant))| {
             let silence = now - last.1;
-            (silence > LIVENESS_TIMEOUT).then(|| format!("core {core} has not reported for {} s", silence.as_secs()))
+            (silence > LIVENESS_TIMEOUT)
+                .then(|| format!("core {core} has not reported for {} s", silence.as_secs()))
         };
         last_reports.iter().enumerate().filter_map(silent).collect()
     }
@@ -292,20 +371,32 @@ impl NodeView for View {
         let catching_up = self.shared.is_catching_up();
         let mut why = match self.shared.stage() {
             Stage::Starting => vec!["starting".to_owned()],
-            Stage::Recovering(_) | Stage::Serving { .. } if catching_up => vec![CATCHING_UP.to_owned()],
+            Stage::Recovering(_) | Stage::Serving { .. } if catching_up => {
+                vec![CATCHING_UP.to_owned()]
+            }
             Stage::Recovering(_) => vec!["recovering the journals".to_owned()],
             Stage::Serving { .. } => Vec::new(),
             Stage::Stopping => vec!["stopping".to_owned()],
         };
         let full = self.shared.snapshots().into_iter().filter(|core| core.journal.disk_full);
-        why.extend(full.map(|core| format!("core {}: the disk is full, appends are refused", core.core)));
+        why.extend(
+            full.map(|core| format!("core {}: the disk is full, appends are refused", core.core)),
+        );
         why
     }
 
     fn about(&self) -> About {
-        let (cluster_id, node_id) = self.shared.identity().map_or_else(Default::default, |is| (is.cluster(), is.node_id));
+        let (cluster_id, node_id) =
+            self.shared.identity().map_or_else(Default::default, |is| (is.cluster(), is.node_id));
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        About { name: "millpond", version, cluster_id, node_id, cores: self.cores as u16, started_ms: self.started_ms }
+        About {
+            name: "millpond",
+            version,
+            cluster_id,
+            node_id,
+            cores: self.cores as u16,
+            started_ms: self.started_ms,
+        }
     }
 }
 

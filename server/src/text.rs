@@ -2,7 +2,8 @@
 
 use std::borrow::Cow;
 
-/// Escapes control characters other than newline and tab, so that the text cannot manipulate a terminal.
+/// Escapes control characters other than newline and tab, so that the text cannot manipulate a
+/// terminal.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
     escaped(text, |c| is_harmful(c) && c != '\n' && c != '\t')

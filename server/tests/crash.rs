@@ -1,4 +1,5 @@
-//! Short runs of `millpond bench crash` (kills a server under load) and `millpond bench chaos` (injects faults into three nodes). No acknowledged record may be lost.
+//! Short runs of `millpond bench crash` (kills a server under load) and `millpond bench chaos`
+//! (injects faults into three nodes). No acknowledged record may be lost.
 //!
 //! For longer runs, use `make crash-test N=500` and `make chaos-test D=10m`.
 #![expect(clippy::disallowed_methods, reason = "real files of a real process")]
@@ -22,12 +23,16 @@ static SERIAL: Mutex<()> = Mutex::new(());
 
 /// Collects the `millpond inspect` output of every journal and segment file under `dir`.
 fn inspect(dir: &Path, reports: &mut Vec<(String, String)>) {
-    for entry in fs::read_dir(dir).expect("a directory of the server").map(|entry| entry.expect("an entry of it").path()) {
+    for entry in fs::read_dir(dir)
+        .expect("a directory of the server")
+        .map(|entry| entry.expect("an entry of it").path())
+    {
         if entry.is_dir() {
             inspect(&entry, reports);
         } else if entry.extension().is_some_and(|end| end == "jnl" || end == "seg") {
             let bytes = fs::read(&entry).expect("a file of the server");
-            reports.push((entry.display().to_string(), millpond_log::inspect::describe(&bytes, true)));
+            reports
+                .push((entry.display().to_string(), millpond_log::inspect::describe(&bytes, true)));
         }
     }
 }
@@ -51,7 +56,9 @@ fn three_nodes_tolerate_process_faults() {
         program: Some(env!("CARGO_BIN_EXE_millpond").into()),
     };
     let common = Common { servers: Vec::new(), json: false, quiet: true };
-    if let Err(error) = millpond_bench::run(&BenchArgs { scenario: Scenario::Chaos(chaos) }, &common) {
+    if let Err(error) =
+        millpond_bench::run(&BenchArgs { scenario: Scenario::Chaos(chaos) }, &common)
+    {
         panic!("{error:#}; {} is kept", dir.keep().display());
     }
 }

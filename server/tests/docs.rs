@@ -1,7 +1,10 @@
-//! Checks that the files, links, `make` targets, metrics and alerts named in the documentation exist.
+//! Checks that the files, links, `make` targets, metrics and alerts named in the documentation
+//! exist.
 #![expect(clippy::disallowed_methods, reason = "it reads the documents")]
 
-use millpond::metrics::{self, CoreSnapshot, LagSnapshot, LedSnapshot, PeerSnapshot, QueueSnapshot, TopicSnapshot};
+use millpond::metrics::{
+    self, CoreSnapshot, LagSnapshot, LedSnapshot, PeerSnapshot, QueueSnapshot, TopicSnapshot,
+};
 use millpond_wire::messages::{Code, Kind};
 use std::{
     collections::BTreeSet,
@@ -15,10 +18,17 @@ fn root() -> &'static Path {
 
 fn documents() -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
-        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "fuzz/README.md"].iter().map(|f| root().join(f)).collect();
+        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "fuzz/README.md"]
+            .iter()
+            .map(|f| root().join(f))
+            .collect();
     for dir in ["docs", "docs/decisions", "docs/operations", "docs/results"] {
         let listed = fs::read_dir(root().join(dir)).expect("the documents are there");
-        found.extend(listed.map(|e| e.expect("readable").path()).filter(|p| p.extension().is_some_and(|e| e == "md")));
+        found.extend(
+            listed
+                .map(|e| e.expect("readable").path())
+                .filter(|p| p.extension().is_some_and(|e| e == "md")),
+        );
     }
     found
 }
@@ -32,10 +42,12 @@ fn named(text: &str) -> (Vec<&str>, Vec<&str>) {
 
 /// Whether this is meant to be a file of the repository.
 fn is_path(text: &str) -> bool {
-    let plain = text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "/._-".contains(c));
-    let ours = ["engine/", "log/", "raft/", "client/", "server/", "benches/", "fuzz/", "docs/", "tools/"]
-        .iter()
-        .any(|prefix| text.starts_with(prefix));
+    let plain =
+        text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "/._-".contains(c));
+    let ours =
+        ["engine/", "log/", "raft/", "client/", "server/", "benches/", "fuzz/", "docs/", "tools/"]
+            .iter()
+            .any(|prefix| text.starts_with(prefix));
     plain && ours && !text.contains("..")
 }
 
@@ -64,18 +76,28 @@ fn files_and_links_that_are_named_exist() {
 #[test]
 fn targets_that_are_named_exist() {
     let makefile = fs::read_to_string(root().join("Makefile")).expect("a Makefile");
-    let targets: BTreeSet<&str> = makefile.lines().filter_map(|l| l.split_once(':').map(|(t, _)| t)).collect();
+    let targets: BTreeSet<&str> =
+        makefile.lines().filter_map(|l| l.split_once(':').map(|(t, _)| t)).collect();
     for document in documents() {
         let text = fs::read_to_string(&document).expect("readable");
         let (quoted, _) = named(&text);
-        for target in quoted.iter().filter_map(|t| t.strip_prefix("make ")).filter_map(|t| t.split_whitespace().next()) {
-            assert!(targets.contains(target), "{}: there is no `make {target}`", document.display());
+        for target in quoted
+            .iter()
+            .filter_map(|t| t.strip_prefix("make "))
+            .filter_map(|t| t.split_whitespace().next())
+        {
+            assert!(
+                targets.contains(target),
+                "{}: there is no `make {target}`",
+                document.display()
+            );
         }
     }
 }
 
 fn operations(file: &str) -> String {
-    fs::read_to_string(root().join("docs/operations").join(file)).expect("the pages for operators are there")
+    fs::read_to_string(root().join("docs/operations").join(file))
+        .expect("the pages for operators are there")
 }
 
 /// The names of all samples that a node renders, and the labels that any of them has.
@@ -90,8 +112,12 @@ fn rendered() -> (BTreeSet<String>, BTreeSet<String>) {
     core.cluster.topics.push(LedSnapshot::default());
     let text = metrics::render("1", true, vec![core]);
     let lines = || text.lines().filter(|line| !line.starts_with('#'));
-    let names = lines().filter_map(|line| line.split([' ', '{']).next()).map(str::to_owned).collect();
-    let labels = lines().filter_map(|line| line.split_once('{')).flat_map(|(_, rest)| rest.split(',')).filter_map(|l| l.split_once('='));
+    let names =
+        lines().filter_map(|line| line.split([' ', '{']).next()).map(str::to_owned).collect();
+    let labels = lines()
+        .filter_map(|line| line.split_once('{'))
+        .flat_map(|(_, rest)| rest.split(','))
+        .filter_map(|l| l.split_once('='));
     (names, labels.map(|(label, _)| label.to_owned()).collect())
 }
 
@@ -103,7 +129,10 @@ fn words<'a>(text: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
 
 /// Returns the labels of all PromQL `by (...)` clauses.
 fn grouped_by(text: &str) -> impl Iterator<Item = &str> {
-    text.split(" by (").skip(1).filter_map(|rest| rest.split(')').next()).flat_map(|list| list.split(", "))
+    text.split(" by (")
+        .skip(1)
+        .filter_map(|rest| rest.split(')').next())
+        .flat_map(|list| list.split(", "))
 }
 
 #[test]
@@ -111,12 +140,16 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
     let (names, mut labels) = rendered();
     // Prometheus adds these labels to every scraped series.
     labels.extend(["job", "instance"].map(str::to_owned));
-    let dashboard: serde_json::Value = serde_json::from_str(&operations("dashboard.json")).expect("the dashboard is JSON");
+    let dashboard: serde_json::Value =
+        serde_json::from_str(&operations("dashboard.json")).expect("the dashboard is JSON");
     let panels = dashboard["panels"].as_array().expect("it has panels");
     let queries = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
-    let mut queries: Vec<String> = queries.map(|target| target["expr"].as_str().expect("an expression").to_owned()).collect();
+    let mut queries: Vec<String> =
+        queries.map(|target| target["expr"].as_str().expect("an expression").to_owned()).collect();
     let variables = dashboard["templating"]["list"].as_array().expect("it has variables");
-    queries.extend(variables.iter().filter_map(|variable| variable["definition"].as_str()).map(str::to_owned));
+    queries.extend(
+        variables.iter().filter_map(|variable| variable["definition"].as_str()).map(str::to_owned),
+    );
     assert!(queries.len() > 40, "{} expressions", queries.len());
     queries.push(operations("alerts.yml"));
     for text in &queries {
@@ -131,20 +164,29 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
 
 #[test]
 fn dashboard_uses_a_data_source_variable() {
-    let dashboard: serde_json::Value = serde_json::from_str(&operations("dashboard.json")).expect("the dashboard is JSON");
+    let dashboard: serde_json::Value =
+        serde_json::from_str(&operations("dashboard.json")).expect("the dashboard is JSON");
     let panels = dashboard["panels"].as_array().expect("it has panels");
     let mut ids = BTreeSet::new();
     for panel in panels {
         assert!(ids.insert(panel["id"].as_u64()), "{} has the id of another", panel["title"]);
-        assert!(panel["type"] == "row" || panel["datasource"]["uid"] == "${datasource}", "{} has a source of its own", panel["title"]);
+        assert!(
+            panel["type"] == "row" || panel["datasource"]["uid"] == "${datasource}",
+            "{} has a source of its own",
+            panel["title"]
+        );
     }
 }
 
 #[test]
 fn each_alert_is_explained() {
     let (alerts, page) = (operations("alerts.yml"), operations("README.md"));
-    let names: BTreeSet<&str> = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    let explained: BTreeSet<&str> = page.lines().filter_map(|line| line.strip_prefix("### Millpond").map(|_| &line[4..])).collect();
+    let names: BTreeSet<&str> =
+        alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    let explained: BTreeSet<&str> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("### Millpond").map(|_| &line[4..]))
+        .collect();
     assert!(names.len() > 10, "{names:?}");
     assert_eq!(names, explained);
 }

@@ -1,4 +1,5 @@
-//! Checks the workspace architecture: which crates exist, which depend on which, and which may use I/O, threading and randomness libraries directly instead of through the runtime trait.
+//! Checks the workspace architecture: which crates exist, which depend on which, and which may use
+//! I/O, threading and randomness libraries directly instead of through the runtime trait.
 //!
 //! A new dependency needs a line here and a decision record in `docs/decisions/`.
 #![expect(clippy::disallowed_methods, reason = "it reads the manifests")]
@@ -6,7 +7,8 @@
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Each crate with its workspace dependencies and its additional dev-dependencies. A crate may depend only on crates listed before it, which rules out cycles.
+/// Each crate with its workspace dependencies and its additional dev-dependencies. A crate may
+/// depend only on crates listed before it, which rules out cycles.
 const CRATES: &[(&str, &[&str], &[&str])] = &[
     ("millpond-runtime", &[], &[]),
     ("millpond-batch", &[], &[]),
@@ -15,10 +17,22 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
     ("millpond-wire", &["millpond-batch"], &[]),
     ("millpond-client", &["millpond-batch", "millpond-wire"], &[]),
     // The benchmark harness accesses a server as a client does, and the disk directly.
-    ("millpond-bench", &["millpond-batch", "millpond-client", "millpond-wire"], &["millpond-log", "millpond-runtime"]),
+    (
+        "millpond-bench",
+        &["millpond-batch", "millpond-client", "millpond-wire"],
+        &["millpond-log", "millpond-runtime"],
+    ),
     (
         "millpond",
-        &["millpond-batch", "millpond-bench", "millpond-client", "millpond-log", "millpond-raft", "millpond-runtime", "millpond-wire"],
+        &[
+            "millpond-batch",
+            "millpond-bench",
+            "millpond-client",
+            "millpond-log",
+            "millpond-raft",
+            "millpond-runtime",
+            "millpond-wire",
+        ],
         &[],
     ),
 ];
@@ -34,10 +48,20 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("socket2", &["millpond-runtime"]),
     ("memmap2", &["millpond-log"]),
     ("rand", &["millpond-bench", "millpond-client", "millpond-runtime"]),
-    // `ring` provides `SystemRandom`: secrets must not be derived from a seed.
-    // Code on the cores uses only `tokio::sync`, which needs no runtime; clippy.toml forbids the rest.
+    // `ring` provides `SystemRandom`: secrets must not be derived from a seed. Code on the cores
+    // uses only `tokio::sync`, which needs no runtime; clippy.toml forbids the rest.
     ("ring", &["millpond", "millpond-client"]),
-    ("tokio", &["millpond", "millpond-bench", "millpond-client", "millpond-log", "millpond-raft", "millpond-runtime"]),
+    (
+        "tokio",
+        &[
+            "millpond",
+            "millpond-bench",
+            "millpond-client",
+            "millpond-log",
+            "millpond-raft",
+            "millpond-runtime",
+        ],
+    ),
     // HTTP, on the control thread.
     ("tokio-rustls", &["millpond"]),
     ("tokio-stream", &["millpond", "millpond-bench", "millpond-client"]),
@@ -64,11 +88,20 @@ const RESTRICTED: &[(&str, &[&str])] = &[
 /// Returns the workspace crates from Cargo's metadata.
 fn workspace_crates() -> Vec<Package> {
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
-    let metadata = MetadataCommand::new().manifest_path(manifest).no_deps().exec().expect("cargo reads the workspace");
-    metadata.packages.into_iter().filter(|package| metadata.workspace_members.contains(&package.id)).collect()
+    let metadata = MetadataCommand::new()
+        .manifest_path(manifest)
+        .no_deps()
+        .exec()
+        .expect("cargo reads the workspace");
+    metadata
+        .packages
+        .into_iter()
+        .filter(|package| metadata.workspace_members.contains(&package.id))
+        .collect()
 }
 
-/// Returns the names of a crate's dev-dependencies if `in_tests`, otherwise of its other dependencies.
+/// Returns the names of a crate's dev-dependencies if `in_tests`, otherwise of its other
+/// dependencies.
 fn dependencies(krate: &Package, in_tests: bool) -> BTreeSet<&str> {
     let wanted = |kind| (kind == DependencyKind::Development) == in_tests;
     krate.dependencies.iter().filter(|dep| wanted(dep.kind)).map(|dep| dep.name.as_str()).collect()
@@ -78,7 +111,10 @@ fn dependencies(krate: &Package, in_tests: bool) -> BTreeSet<&str> {
 fn dependency_list_has_no_cycles() {
     for (n, (krate, known, known_in_tests)) in CRATES.iter().enumerate() {
         for dep in known.iter().chain(*known_in_tests) {
-            assert!(CRATES[..n].iter().any(|(above, ..)| above == dep), "{krate} depends on {dep}, which is not listed before it");
+            assert!(
+                CRATES[..n].iter().any(|(above, ..)| above == dep),
+                "{krate} depends on {dep}, which is not listed before it"
+            );
         }
     }
 }
@@ -89,10 +125,19 @@ fn workspace_dependencies_match_the_list() {
     let names: BTreeSet<&str> = found.iter().map(|krate| krate.name.as_str()).collect();
     assert_eq!(names, CRATES.iter().map(|(krate, ..)| *krate).collect(), "crates of the workspace");
     for (name, known, known_in_tests) in CRATES {
-        let krate = found.iter().find(|krate| krate.name.as_str() == *name).expect("compared above");
+        let krate =
+            found.iter().find(|krate| krate.name.as_str() == *name).expect("compared above");
         for (in_tests, plan) in [(false, known), (true, known_in_tests)] {
-            let deps: BTreeSet<&str> = dependencies(krate, in_tests).into_iter().filter(|dep| names.contains(dep)).collect();
-            assert_eq!(deps, plan.iter().copied().collect(), "workspace dependencies of {name}{}", if in_tests { " in tests" } else { "" });
+            let deps: BTreeSet<&str> = dependencies(krate, in_tests)
+                .into_iter()
+                .filter(|dep| names.contains(dep))
+                .collect();
+            assert_eq!(
+                deps,
+                plan.iter().copied().collect(),
+                "workspace dependencies of {name}{}",
+                if in_tests { " in tests" } else { "" }
+            );
         }
     }
 }
@@ -100,7 +145,8 @@ fn workspace_dependencies_match_the_list() {
 #[test]
 fn restricted_crates_are_used_only_where_allowed() {
     let found = workspace_crates();
-    let mut touched: BTreeMap<&str, BTreeSet<&str>> = RESTRICTED.iter().map(|(what, _)| (*what, BTreeSet::new())).collect();
+    let mut touched: BTreeMap<&str, BTreeSet<&str>> =
+        RESTRICTED.iter().map(|(what, _)| (*what, BTreeSet::new())).collect();
     for krate in &found {
         for dep in dependencies(krate, false).into_iter().chain(dependencies(krate, true)) {
             if let Some(dependents) = touched.get_mut(dep) {
@@ -109,14 +155,22 @@ fn restricted_crates_are_used_only_where_allowed() {
         }
     }
     for (what, dependents) in RESTRICTED {
-        assert_eq!(touched[what], dependents.iter().copied().collect(), "crates that depend on {what}");
+        assert_eq!(
+            touched[what],
+            dependents.iter().copied().collect(),
+            "crates that depend on {what}"
+        );
     }
 }
 
 #[test]
 fn every_crate_has_a_description_and_inherits_versions_and_lints() {
     for krate in workspace_crates() {
-        assert!(krate.description.as_deref().is_some_and(|text| text.ends_with('.')), "{} has no description", krate.name);
+        assert!(
+            krate.description.as_deref().is_some_and(|text| text.ends_with('.')),
+            "{} has no description",
+            krate.name
+        );
         let text = std::fs::read_to_string(&krate.manifest_path).expect("its manifest");
         let own = text.lines().filter(|line| line.contains("version =")).collect::<Vec<_>>();
         assert!(own.is_empty(), "{} has versions of its own: {own:?}", krate.name);

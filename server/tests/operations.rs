@@ -1,4 +1,5 @@
-//! Short runs of `millpond bench moves` (operations on a live cluster) and `millpond bench groups` (many Raft groups). They check for data loss and failed requests, not performance.
+//! Short runs of `millpond bench moves` (operations on a live cluster) and `millpond bench groups`
+//! (many Raft groups). They check for data loss and failed requests, not performance.
 
 use millpond_bench::{
     BenchArgs, Common,

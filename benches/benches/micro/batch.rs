@@ -3,7 +3,8 @@
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput};
 use millpond_batch::{
-    Builder, Compression, DecompressLimits, Rules, Scratch, Validation, builder::NO_HEADERS, check, header::seal, records,
+    Builder, Compression, DecompressLimits, Rules, Scratch, Validation, builder::NO_HEADERS, check,
+    header::seal, records,
 };
 use millpond_bench::batches::{Record, Shape};
 use std::hint::black_box;
@@ -14,7 +15,10 @@ pub(crate) fn shape(records: usize, value_bytes: usize) -> Shape {
 }
 
 fn build(events: &[Record], compression: Compression) -> BytesMut {
-    let mut builder = Builder::new(compression, 128 + events.iter().map(|event| event.value.len() + 40).sum::<usize>());
+    let mut builder = Builder::new(
+        compression,
+        128 + events.iter().map(|event| event.value.len() + 40).sum::<usize>(),
+    );
     for event in events {
         builder.append(1_700_000_000_000, event.key.as_deref(), Some(&event.value), NO_HEADERS);
     }
@@ -31,8 +35,12 @@ pub(crate) fn benches(c: &mut Criterion) {
     for bytes in [1 << 10, 16 << 10, 256 << 10] {
         let mut whole = batch(&shape(1, bytes), Compression::None);
         group.throughput(Throughput::Bytes(whole.len() as u64));
-        group.bench_function(format!("seal, {} KiB", bytes >> 10), |b| b.iter(|| seal(black_box(&mut whole))));
-        group.bench_function(format!("check, {} KiB", bytes >> 10), |b| b.iter(|| check(black_box(&whole)).unwrap()));
+        group.bench_function(format!("seal, {} KiB", bytes >> 10), |b| {
+            b.iter(|| seal(black_box(&mut whole)))
+        });
+        group.bench_function(format!("check, {} KiB", bytes >> 10), |b| {
+            b.iter(|| check(black_box(&whole)).unwrap())
+        });
     }
     group.finish();
 
@@ -45,11 +53,16 @@ pub(crate) fn benches(c: &mut Criterion) {
         group.bench_function(format!("decode 16 × 1,000 B, {compression}"), |b| {
             b.iter(|| {
                 let all = records(black_box(&whole), DecompressLimits::default()).unwrap();
-                all.map(|record| record.unwrap().value.map_or(0, |value| value.len())).sum::<usize>()
+                all.map(|record| record.unwrap().value.map_or(0, |value| value.len()))
+                    .sum::<usize>()
             });
         });
         group.bench_function(format!("build 16 × 1,000 B, {compression}"), |b| {
-            b.iter_batched(|| (), |()| build(black_box(&events), compression), BatchSize::SmallInput);
+            b.iter_batched(
+                || (),
+                |()| build(black_box(&events), compression),
+                BatchSize::SmallInput,
+            );
         });
     }
     group.finish();
@@ -63,8 +76,16 @@ fn validation(c: &mut Criterion) {
         let events = shape(records, value_bytes).batch(1);
         let plain = build(&events, Compression::None);
         group.throughput(Throughput::Bytes(plain.len() as u64));
-        group.bench_function(format!("{records} × {value_bytes} B, checksum alone"), |b| b.iter(|| check(black_box(&plain)).unwrap()));
-        for compression in [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+        group.bench_function(format!("{records} × {value_bytes} B, checksum alone"), |b| {
+            b.iter(|| check(black_box(&plain)).unwrap())
+        });
+        for compression in [
+            Compression::None,
+            Compression::Gzip,
+            Compression::Snappy,
+            Compression::Lz4,
+            Compression::Zstd,
+        ] {
             let batch = build(&events, compression);
             let mut scratch = Scratch::default();
             group.bench_function(format!("{records} × {value_bytes} B, {compression}"), |b| {
@@ -76,6 +97,7 @@ fn validation(c: &mut Criterion) {
 }
 
 fn validate(batch: &[u8], scratch: &mut Scratch) {
-    let mut validation = Validation::begin(batch, Rules::ANY, DecompressLimits::default(), scratch).unwrap();
+    let mut validation =
+        Validation::begin(batch, Rules::ANY, DecompressLimits::default(), scratch).unwrap();
     while validation.step().unwrap().is_none() {}
 }

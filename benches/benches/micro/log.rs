@@ -14,8 +14,17 @@ const LOAD_BYTES: usize = 64 << 20;
 /// Bytes per read.
 const READ_BYTES: usize = 1 << 20;
 
-fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(dir: &Path, run: impl Fn(RingRt) -> F + Clone + Send + 'static) -> T {
-    let config = CoresConfig { cpus: vec![None], pool_threads: 1, idle_poll: Duration::ZERO, seed: 1, data_dirs: vec![dir.to_path_buf()] };
+fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(
+    dir: &Path,
+    run: impl Fn(RingRt) -> F + Clone + Send + 'static,
+) -> T {
+    let config = CoresConfig {
+        cpus: vec![None],
+        pool_threads: 1,
+        idle_poll: Duration::ZERO,
+        seed: 1,
+        data_dirs: vec![dir.to_path_buf()],
+    };
     Cores::start(&config, run).unwrap().join().remove(0).unwrap()
 }
 
@@ -72,7 +81,8 @@ async fn fill(rt: RingRt, dir: &Path, ready: BytesMut) {
 
 /// Performs `times` reads of 1 MiB and returns the elapsed time and the number served from memory.
 ///
-/// With `warm`, reads freshly appended data. Otherwise reads the older half of the log, which is only in segments after opening.
+/// With `warm`, reads freshly appended data. Otherwise reads the older half of the log, which is
+/// only in segments after opening.
 async fn reads(rt: RingRt, dir: &Path, times: u64, warm: bool) -> (Duration, u64) {
     let log = open(&rt, dir, 256 << 20).await;
     let old = Offset(log.state(GROUP).unwrap().high_watermark.0 / 2);
@@ -106,7 +116,10 @@ async fn reads(rt: RingRt, dir: &Path, times: u64, warm: bool) -> (Duration, u64
 pub(crate) fn benches(c: &mut Criterion) {
     let mut group = c.benchmark_group("journal");
     group.sample_size(10).measurement_time(Duration::from_secs(2));
-    for (count, ready) in [(1, batch(&shape(1, 1000), Compression::None)), (64, batch(&shape(16, 1000), Compression::None))] {
+    for (count, ready) in [
+        (1, batch(&shape(1, 1000), Compression::None)),
+        (64, batch(&shape(16, 1000), Compression::None)),
+    ] {
         let dir = scratch();
         group.throughput(Throughput::Bytes((count * ready.len()) as u64));
         group.bench_function(format!("append {count} × {} B, one sync", ready.len()), |b| {
@@ -122,7 +135,10 @@ pub(crate) fn benches(c: &mut Criterion) {
     group.finish();
 
     let mut group = c.benchmark_group("read");
-    group.sample_size(10).measurement_time(Duration::from_secs(2)).throughput(Throughput::Bytes(READ_BYTES as u64));
+    group
+        .sample_size(10)
+        .measurement_time(Duration::from_secs(2))
+        .throughput(Throughput::Bytes(READ_BYTES as u64));
     let dir = scratch();
     let ready = batch(&shape(16, 1000), Compression::None);
     let at = dir.path().to_owned();
@@ -130,7 +146,9 @@ pub(crate) fn benches(c: &mut Criterion) {
         let (ready, at) = (ready.clone(), at.clone());
         async move { fill(rt, &at, ready).await }
     });
-    for (name, warm) in [("segment, 1 MiB of JSON events in zstd blocks", false), ("tail, 1 MiB", true)] {
+    for (name, warm) in
+        [("segment, 1 MiB of JSON events in zstd blocks", false), ("tail, 1 MiB", true)]
+    {
         group.bench_function(name, |b| {
             b.iter_custom(|times| {
                 let at = dir.path().to_owned();
@@ -138,7 +156,11 @@ pub(crate) fn benches(c: &mut Criterion) {
                     let at = at.clone();
                     async move { reads(rt, &at, times, warm).await }
                 });
-                assert_eq!(from_memory > 0, warm, "{from_memory} of {times} reads came from memory");
+                assert_eq!(
+                    from_memory > 0,
+                    warm,
+                    "{from_memory} of {times} reads came from memory"
+                );
                 took
             });
         });

@@ -45,16 +45,28 @@ async fn run_core(rt: RingRt, ends: Ends, times: u64, window: u64) -> Duration {
 fn round_trips(times: u64, window: u64) -> Duration {
     let ((to_1, at_1), (to_0, at_0)) = (mailbox(CAPACITY), mailbox(CAPACITY));
     let ends: Ends = Arc::new(Mutex::new(vec![Some((to_1, at_0)), Some((to_0, at_1))]));
-    let config = CoresConfig { cpus: vec![None, None], pool_threads: 1, idle_poll: Duration::ZERO, seed: 1, data_dirs: vec![] };
-    let cores = Cores::start(&config, move |rt| run_core(rt, Arc::clone(&ends), times, window)).unwrap();
+    let config = CoresConfig {
+        cpus: vec![None, None],
+        pool_threads: 1,
+        idle_poll: Duration::ZERO,
+        seed: 1,
+        data_dirs: vec![],
+    };
+    let cores =
+        Cores::start(&config, move |rt| run_core(rt, Arc::clone(&ends), times, window)).unwrap();
     cores.join().remove(0).unwrap()
 }
 
 pub(crate) fn benches(c: &mut Criterion) {
     let mut group = c.benchmark_group("mesh");
-    group.sample_size(10).measurement_time(Duration::from_secs(2)).throughput(Throughput::Elements(1));
+    group
+        .sample_size(10)
+        .measurement_time(Duration::from_secs(2))
+        .throughput(Throughput::Elements(1));
     group.bench_function("round trip, parked", |b| b.iter_custom(|times| round_trips(times, 1)));
-    group.bench_function("round trip, 64 in flight", |b| b.iter_custom(|times| round_trips(times, 64)));
+    group.bench_function("round trip, 64 in flight", |b| {
+        b.iter_custom(|times| round_trips(times, 64))
+    });
     let (to, mut from) = mailbox::<u64>(CAPACITY);
     group.bench_function("through a mailbox of the same core", |b| {
         b.iter(|| {

@@ -48,7 +48,13 @@ pub struct CompareArgs {
     #[arg(long, default_value = "3", value_parser = units::positive, value_name = "N")]
     pub rounds: usize,
     /// Clients: java, librdkafka [default: all that the system supports]
-    #[arg(long, value_enum, hide_possible_values = true, value_delimiter = ',', value_name = "CLIENT")]
+    #[arg(
+        long,
+        value_enum,
+        hide_possible_values = true,
+        value_delimiter = ',',
+        value_name = "CLIENT"
+    )]
     pub clients: Vec<Client>,
     /// Measured time per load
     #[arg(long, default_value = "10s", value_parser = units::duration, value_name = "TIME")]

@@ -22,7 +22,13 @@ pub enum Move {
 #[derive(Args, Clone, Debug)]
 pub struct MovesArgs {
     /// Scenarios to run: drain, grow, replace, decommission [default: all]
-    #[arg(long, value_delimiter = ',', value_enum, hide_possible_values = true, value_name = "NAME")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_enum,
+        hide_possible_values = true,
+        value_name = "NAME"
+    )]
     pub only: Vec<Move>,
     /// Number of partitions, each with a producer
     #[arg(long, default_value = "24", value_parser = units::positive, value_name = "N")]
@@ -69,7 +75,13 @@ pub enum GroupsPart {
 #[derive(Args, Clone, Debug)]
 pub struct GroupsArgs {
     /// Parts to run: active, storm [default: both]
-    #[arg(long, value_delimiter = ',', value_enum, hide_possible_values = true, value_name = "NAME")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_enum,
+        hide_possible_values = true,
+        value_name = "NAME"
+    )]
     pub only: Vec<GroupsPart>,
     /// Partitions of the run with many partitions
     #[arg(long, default_value = "1000", value_parser = units::positive, value_name = "N")]

@@ -1,6 +1,7 @@
 //! Generates the fault schedule of a round as a pure function of the seed.
 //!
-//! Usually one fault is active, sometimes two, never two on the same node. All faults end before the round does.
+//! Usually one fault is active, sometimes two, never two on the same node. All faults end before
+//! the round does.
 
 use rand::{Rng, rngs::SmallRng};
 use serde::Serialize;
@@ -85,7 +86,9 @@ impl fmt::Display for Fault {
         match (self.kind, self.destination) {
             (Kind::OneWay, Destination::Clients) => write!(f, " towards clients")?,
             (Kind::OneWay, Destination::Nodes) => write!(f, " towards other nodes")?,
-            (Kind::OneWay | Kind::Pair, Destination::Node(node)) => write!(f, ": node {}", node + 1)?,
+            (Kind::OneWay | Kind::Pair, Destination::Node(node)) => {
+                write!(f, ": node {}", node + 1)?
+            }
             _ => {}
         }
         write!(f, " for {} ms", self.end - self.begin)
@@ -95,7 +98,8 @@ impl fmt::Display for Fault {
 impl Fault {
     /// Returns whether the fault involves `node`.
     fn touches(&self, node: usize) -> bool {
-        self.node == node || (self.kind == Kind::Pair && self.destination == Destination::Node(node))
+        self.node == node
+            || (self.kind == Kind::Pair && self.destination == Destination::Node(node))
     }
 
     fn overlaps(&self, other: &Self) -> bool {
@@ -103,8 +107,8 @@ impl Fault {
     }
 
     fn conflicts_with(&self, other: &Self) -> bool {
-        let same =
-            self.touches(other.node) || matches!((other.kind, other.destination), (Kind::Pair, Destination::Node(node)) if self.touches(node));
+        let same = self.touches(other.node)
+            || matches!((other.kind, other.destination), (Kind::Pair, Destination::Node(node)) if self.touches(node));
         same && self.overlaps(other)
     }
 }
@@ -120,14 +124,20 @@ pub(super) fn plan(rng: &mut SmallRng, nodes: usize, kinds: &[Kind], length: Ms)
             if fault.end >= length {
                 break;
             }
-            if !rng.random_bool(probability) || faults.iter().any(|other| other.conflicts_with(&fault)) {
+            if !rng.random_bool(probability)
+                || faults.iter().any(|other| other.conflicts_with(&fault))
+            {
                 at = fault.end + rng.random_range(GAP);
                 continue;
             }
             faults.push(fault);
             while fault.kind == Kind::Kill && rng.random_bool(0.2) {
                 let begin = fault.end + 1 + rng.random_range(RECOVERING);
-                fault = Fault { begin, end: begin + rng.random_range(fault.kind.duration_range()), ..fault };
+                fault = Fault {
+                    begin,
+                    end: begin + rng.random_range(fault.kind.duration_range()),
+                    ..fault
+                };
                 if fault.end >= length || faults.iter().any(|other| other.conflicts_with(&fault)) {
                     break;
                 }

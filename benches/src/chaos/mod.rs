@@ -1,6 +1,11 @@
-//! `millpond bench chaos`: injects faults into a cluster of real processes under load, then verifies everything the cluster acknowledged.
+//! `millpond bench chaos`: injects faults into a cluster of real processes under load, then
+//! verifies everything the cluster acknowledged.
 //!
-//! In each round, the workers of [`crate::crash`] load the cluster while nodes are killed, paused, partitioned or run out of disk space. When all faults have ended, the cluster must become healthy unaided and the workers quiesce. All data is then read and checked against the ledger, and the replicas of each partition are compared. After a few rounds all nodes are killed at once (or stopped), restarted and checked again. The next trial uses a new directory.
+//! In each round, the workers of [`crate::crash`] load the cluster while nodes are killed, paused,
+//! partitioned or run out of disk space. When all faults have ended, the cluster must become
+//! healthy unaided and the workers quiesce. All data is then read and checked against the ledger,
+//! and the replicas of each partition are compared. After a few rounds all nodes are killed at once
+//! (or stopped), restarted and checked again. The next trial uses a new directory.
 //!
 //! - [`faults`]: the fault schedule
 //! - [`replicas`]: replica comparison
@@ -15,12 +20,12 @@ use crate::{
     cluster::{Cluster, ClusterSpec, disk::SmallDisk, net::Net, timeline::Timeline},
     crash::{
         audit,
-        work::{self, Workload, Shared, Worker},
+        work::{self, Shared, Worker, Workload},
     },
     node::{Scratch, interrupted},
 };
 use anyhow::{Context, Result, bail, ensure};
-use faults::{Fault, Kind, Ms, Destination};
+use faults::{Destination, Fault, Kind, Ms};
 use millpond_client::Client;
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::{
@@ -60,9 +65,17 @@ const DISK_RESERVE: &str = "64MiB";
 pub(crate) fn run(args: &ChaosArgs, common: &Common) -> Result<()> {
     ensure!(args.nodes >= 3, "at least three nodes are required to tolerate the loss of one");
     ensure!(args.nodes <= 9, "at most nine nodes are supported on one machine");
-    let clock = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(1, |since| since.as_micros() as u64);
+    let clock = || {
+        SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .map_or(1, |since| since.as_micros() as u64)
+    };
     let seed = args.seed.unwrap_or_else(clock);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the chaos test")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("starting the chaos test")?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = run_trials(args, common, seed) => done,
@@ -85,11 +98,17 @@ async fn run_trials(args: &ChaosArgs, common: &Common, seed: u64) -> Result<Summ
         let dir = scratch.path().join(format!("{number:04}"));
         let done = run_trial(args, &dir, rng, rounds, length, &mut summary, common.quiet).await;
         let failure = || {
-            let options = [(args.no_netns, " --no-netns"), (args.no_trims, " --no-trims"), (args.full_disks, " --full-disks")];
-            let options: String = options.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| *name).collect();
+            let options = [
+                (args.no_netns, " --no-netns"),
+                (args.no_trims, " --no-trims"),
+                (args.full_disks, " --full-disks"),
+            ];
+            let options: String =
+                options.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| *name).collect();
             let duration = humantime::format_duration(args.duration);
             format!(
-                "seed {seed}, {}; data, logs and the timeline are in {}; to reproduce: `millpond bench chaos --seed {seed} --duration {duration} --nodes {}{options}`",
+                "seed {seed}, {}; data, logs and the timeline are in {}; to reproduce: \
+                 `millpond bench chaos --seed {seed} --duration {duration} --nodes {}{options}`",
                 summary.progress(),
                 dir.display(),
                 args.nodes
@@ -106,7 +125,15 @@ async fn run_trials(args: &ChaosArgs, common: &Common, seed: u64) -> Result<Summ
 }
 
 /// Runs one trial: several rounds on the same directory.
-async fn run_trial(args: &ChaosArgs, dir: &Path, rng: SmallRng, rounds: usize, length: u64, summary: &mut Summary, quiet: bool) -> Result<()> {
+async fn run_trial(
+    args: &ChaosArgs,
+    dir: &Path,
+    rng: SmallRng,
+    rounds: usize,
+    length: u64,
+    summary: &mut Summary,
+    quiet: bool,
+) -> Result<()> {
     let mut trial = Trial::begin(args, dir, rng, summary, quiet).await?;
     for _ in 0..rounds {
         let left = length.saturating_sub(summary.load_ms);
@@ -138,7 +165,13 @@ struct Trial {
 }
 
 impl Trial {
-    async fn begin(args: &ChaosArgs, dir: &Path, mut rng: SmallRng, summary: &mut Summary, quiet: bool) -> Result<Self> {
+    async fn begin(
+        args: &ChaosArgs,
+        dir: &Path,
+        mut rng: SmallRng,
+        summary: &mut Summary,
+        quiet: bool,
+    ) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         let timeline = Timeline::new(dir)?;
         let net = if args.no_netns { None } else { Some(Net::new(args.nodes)?) };
@@ -197,7 +230,11 @@ impl Trial {
     async fn round(&mut self, length_max: Ms, summary: &mut Summary) -> Result<()> {
         let length = self.rng.random_range(ROUND_MS).min(length_max).max(ROUND_MS_MIN);
         let plan = faults::plan(&mut self.rng, self.logs.len(), &self.kinds, length);
-        self.timeline.record(&format!("round {} of {length} ms, {} faults", summary.rounds + 1, plan.len()))?;
+        self.timeline.record(&format!(
+            "round {} of {length} ms, {} faults",
+            summary.rounds + 1,
+            plan.len()
+        ))?;
         self.shared.quiesce.send_replace(false);
         let mut working = JoinSet::new();
         let mut names = Vec::new();
@@ -221,7 +258,12 @@ impl Trial {
             anyhow::Ok(())
         };
         let quiesced = timeout(QUIESCE_TIMEOUT, quiescing).await;
-        quiesced.map_err(|_| anyhow::anyhow!("workers still running {QUIESCE_TIMEOUT:?} after the cluster recovered: {}", names.join(", ")))??;
+        quiesced.map_err(|_| {
+            anyhow::anyhow!(
+                "workers still running {QUIESCE_TIMEOUT:?} after the cluster recovered: {}",
+                names.join(", ")
+            )
+        })??;
         // Sort so that random choices do not depend on the order in which the workers finished.
         self.workers.sort_by(|a, b| a.name.cmp(&b.name));
         self.check(summary).await
@@ -230,7 +272,8 @@ impl Trial {
     /// Injects and clears the faults of `plan` on schedule.
     async fn run_plan(&mut self, plan: &[Fault], length: Ms, summary: &mut Summary) -> Result<()> {
         let began = tokio::time::Instant::now();
-        let mut events: Vec<(Ms, bool, &Fault)> = plan.iter().flat_map(|f| [(f.begin, true, f), (f.end, false, f)]).collect();
+        let mut events: Vec<(Ms, bool, &Fault)> =
+            plan.iter().flat_map(|f| [(f.begin, true, f), (f.end, false, f)]).collect();
         // At equal times, starts sort before ends: a fault may have zero duration.
         events.sort_by_key(|(at, begins, _)| (*at, !begins));
         for (at, begins, fault) in events {
@@ -242,7 +285,11 @@ impl Trial {
                 summary.count(fault.kind);
             } else {
                 self.clear_fault(fault).with_context(|| format!("ending: {fault}"))?;
-                self.timeline.record(&format!("node {} no longer {}", fault.node + 1, fault.kind.name()))?;
+                self.timeline.record(&format!(
+                    "node {} no longer {}",
+                    fault.node + 1,
+                    fault.kind.name()
+                ))?;
             }
         }
         sleep_until(began + Duration::from_millis(length.into())).await;
@@ -282,31 +329,43 @@ impl Trial {
     }
 
     fn net(&self) -> Result<&Net> {
-        self.cluster.net().context("the plan has network faults, but the cluster has no network namespaces")
+        self.cluster
+            .net()
+            .context("the plan has network faults, but the cluster has no network namespaces")
     }
 
     /// Returns the `(from, to)` routes that a fault blocks; `None` stands for the clients.
     fn paths(&self, fault: &Fault) -> Vec<(usize, Option<usize>)> {
         let node = fault.node;
         match (fault.kind, fault.destination) {
-            (Kind::Pair, Destination::Node(other)) => vec![(node, Some(other)), (other, Some(node))],
+            (Kind::Pair, Destination::Node(other)) => {
+                vec![(node, Some(other)), (other, Some(node))]
+            }
             (_, Destination::Node(other)) => vec![(node, Some(other))],
             (_, Destination::Clients) => vec![(node, None)],
-            (_, Destination::Nodes | Destination::All) => {
-                (0..self.logs.len()).filter(|other| *other != node).map(|other| (node, Some(other))).collect()
-            }
+            (_, Destination::Nodes | Destination::All) => (0..self.logs.len())
+                .filter(|other| *other != node)
+                .map(|other| (node, Some(other)))
+                .collect(),
         }
     }
 
     /// Checks all invariants while the workers are quiescent.
     async fn check(&mut self, summary: &mut Summary) -> Result<()> {
-        timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared)).await.context("the audit timed out")??;
+        timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared))
+            .await
+            .context("the audit timed out")??;
         self.cluster.check_nodes().await?;
         self.check_logs()?;
         {
             let ledger = self.shared.ledger();
             let violations = &ledger.violations;
-            ensure!(violations.count == 0, "{} differences:\n  {}", violations.count, violations.listed.join("\n  "));
+            ensure!(
+                violations.count == 0,
+                "{} differences:\n  {}",
+                violations.count,
+                violations.listed.join("\n  ")
+            );
         }
         let compared = timeout(AUDIT_TIMEOUT, replicas::compare(&self.cluster.addresses()[0]))
             .await
@@ -324,7 +383,9 @@ impl Trial {
             file.read_to_end(&mut text)?;
             *read += text.len() as u64;
             let text = String::from_utf8_lossy(&text);
-            let bad = |line: &&str| line.contains("panicked") || (line.contains(" ERROR ") && self.disks.is_empty());
+            let bad = |line: &&str| {
+                line.contains("panicked") || (line.contains(" ERROR ") && self.disks.is_empty())
+            };
             if let Some(line) = text.lines().find(bad) {
                 bail!("error in server log {}: {line}", log.display());
             }
@@ -332,7 +393,8 @@ impl Trial {
         Ok(())
     }
 
-    /// Kills or gracefully stops all nodes, restarts them and checks again. The final shutdown must be clean.
+    /// Kills or gracefully stops all nodes, restarts them and checks again. The final shutdown must
+    /// be clean.
     async fn end(mut self, summary: &mut Summary) -> Result<()> {
         if self.rng.random_bool(0.7) {
             self.timeline.record("all nodes are killed")?;
@@ -346,7 +408,10 @@ impl Trial {
             summary.stopped_all += 1;
         }
         self.cluster.start_all().await?;
-        self.cluster.wait_healthy(HEALTHY_TIMEOUT).await.context("after all nodes were started again")?;
+        self.cluster
+            .wait_healthy(HEALTHY_TIMEOUT)
+            .await
+            .context("after all nodes were started again")?;
         self.check(summary).await.context("after all nodes were started again")?;
         self.cluster.stop().await?;
         self.check_logs()?;

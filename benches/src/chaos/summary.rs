@@ -61,24 +61,41 @@ impl Summary {
     /// Adds the counts of one trial.
     pub(super) fn add(&mut self, more: &Ledger) {
         self.sums.add(more.sums);
-        more.tolerated_failures.iter().for_each(|(why, count)| *self.undelivered_why.entry(why.clone()).or_default() += count);
+        more.tolerated_failures.iter().for_each(|(why, count)| {
+            *self.undelivered_why.entry(why.clone()).or_default() += count
+        });
     }
 
     /// Returns a progress line.
     pub(super) fn progress(&self) -> String {
-        let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
-        format!("round {}, {:.0} s of load: {}", self.rounds, self.load_ms as f64 / 1e3, faults.join(", "))
+        let faults: Vec<String> =
+            self.faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
+        format!(
+            "round {}, {:.0} s of load: {}",
+            self.rounds,
+            self.load_ms as f64 / 1e3,
+            faults.join(", ")
+        )
     }
 
     /// Prints the report to standard output.
     pub(super) fn print(mut self, json: bool) -> Result<()> {
         self.whole.sort_unstable();
-        let at =
-            |share: f64| self.whole.get((self.whole.len().saturating_sub(1) as f64 * share) as usize).map_or(0.0, Duration::as_secs_f64);
+        let at = |share: f64| {
+            self.whole
+                .get((self.whole.len().saturating_sub(1) as f64 * share) as usize)
+                .map_or(0.0, Duration::as_secs_f64)
+        };
         (self.whole_p50_s, self.whole_max_s) = (at(0.5), at(1.0));
-        let text = if json { serde_json::to_string(&self).context("writing results as JSON")? } else { self.text() };
+        let text = if json {
+            serde_json::to_string(&self).context("writing results as JSON")?
+        } else {
+            self.text()
+        };
         match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("writing to standard output"),
+            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+                Err(error).context("writing to standard output")
+            }
             _ => Ok(()),
         }
     }
@@ -90,13 +107,40 @@ impl Summary {
     fn text(&self) -> String {
         let count = |n: u64| show_count(n as f64);
         let sums = &self.sums;
-        let mut rows: Vec<(&str, String)> = self.faults.iter().map(|(kind, n)| (kind.name(), count(*n))).collect();
+        let mut rows: Vec<(&str, String)> =
+            self.faults.iter().map(|(kind, n)| (kind.name(), count(*n))).collect();
         rows.extend([
-            ("all nodes", format!("{} killed at once, {} stopped", self.killed_all, self.stopped_all)),
-            ("records", format!("{} sent, {} acknowledged, {} read and compared", count(sums.sent), count(sums.acked), count(sums.read))),
-            ("not delivered", format!("{} to short-lived topics{}", count(sums.undelivered), self.undelivered_reasons())),
+            (
+                "all nodes",
+                format!("{} killed at once, {} stopped", self.killed_all, self.stopped_all),
+            ),
+            (
+                "records",
+                format!(
+                    "{} sent, {} acknowledged, {} read and compared",
+                    count(sums.sent),
+                    count(sums.acked),
+                    count(sums.read)
+                ),
+            ),
+            (
+                "not delivered",
+                format!(
+                    "{} to short-lived topics{}",
+                    count(sums.undelivered),
+                    self.undelivered_reasons()
+                ),
+            ),
             ("offsets", format!("{} committed", count(sums.commits))),
-            ("topics", format!("{} created, {} deleted, {} trims", sums.topics_created, sums.topics_deleted, count(sums.trims))),
+            (
+                "topics",
+                format!(
+                    "{} created, {} deleted, {} trims",
+                    sums.topics_created,
+                    sums.topics_deleted,
+                    count(sums.trims)
+                ),
+            ),
             (
                 "replicas",
                 format!(
@@ -106,7 +150,14 @@ impl Summary {
                     show_bytes(self.bytes_compared)
                 ),
             ),
-            ("healthy again", format!("p50 {}, max {}", show_ns(self.whole_p50_s * 1e9), show_ns(self.whole_max_s * 1e9))),
+            (
+                "healthy again",
+                format!(
+                    "p50 {}, max {}",
+                    show_ns(self.whole_p50_s * 1e9),
+                    show_ns(self.whole_max_s * 1e9)
+                ),
+            ),
             (
                 "time",
                 format!(
@@ -118,9 +169,11 @@ impl Summary {
                 ),
             ),
         ]);
-        let mut out: String = rows.iter().map(|(name, value)| format!("{name:<16} {value}\n")).collect();
+        let mut out: String =
+            rows.iter().map(|(name, value)| format!("{name:<16} {value}\n")).collect();
         self.notes.iter().for_each(|note| out += &format!("Note: {note}.\n"));
-        out += "Nothing acknowledged was lost, repeated, reordered or changed, and all replicas held the same.\n";
+        out += "Nothing acknowledged was lost, repeated, reordered or changed, and all \
+                replicas held the same.\n";
         out
     }
 }

@@ -20,7 +20,12 @@ impl SmallDisk {
     /// Creates an image next to `at`, creates the directory `at` and mounts the image there.
     pub(crate) fn new(at: &Path) -> Result<Self> {
         let image = at.with_extension("disk");
-        let doing = || format!("creating a small disk at {}; this requires root and loop devices", at.display());
+        let doing = || {
+            format!(
+                "creating a small disk at {}; this requires root and loop devices",
+                at.display()
+            )
+        };
         let file = File::create_new(&image).with_context(doing)?;
         file.set_len(BYTES).with_context(doing)?;
         run("mkfs.ext4", &[Path::new("-q"), Path::new("-F"), &image]).with_context(doing)?;
@@ -36,7 +41,8 @@ impl SmallDisk {
     /// Allocates all remaining space.
     pub(crate) fn fill(&self) -> Result<()> {
         let path = self.filler();
-        let mut file = File::create(&path).with_context(|| format!("creating {}", path.display()))?;
+        let mut file =
+            File::create(&path).with_context(|| format!("creating {}", path.display()))?;
         let mut bytes = BYTES;
         // Halve the allocation size until almost no space is left.
         let mut length = 0;
@@ -65,7 +71,10 @@ impl Drop for SmallDisk {
 }
 
 fn run(program: &str, args: &[&Path]) -> Result<()> {
-    let out = Command::new(program).args(args).output().with_context(|| format!("running `{program}`"))?;
+    let out = Command::new(program)
+        .args(args)
+        .output()
+        .with_context(|| format!("running `{program}`"))?;
     if !out.status.success() {
         bail!("`{program}`: {}", String::from_utf8_lossy(&out.stderr).trim());
     }

@@ -2,7 +2,9 @@
 
 use crate::system::native::conn::Conn;
 use anyhow::{Context, Result, bail};
-use millpond_wire::messages::{DescribeCluster, DescribeClusterReply, Kind, Metadata, MetadataReply, TopicPartitions};
+use millpond_wire::messages::{
+    DescribeCluster, DescribeClusterReply, Kind, Metadata, MetadataReply, TopicPartitions,
+};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -13,7 +15,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between health checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Waits until each node reports that all nodes are up, every partition has a leader and no replica is missing or behind.
+/// Waits until each node reports that all nodes are up, every partition has a leader and no replica
+/// is missing or behind.
 pub(crate) async fn wait_healthy(addresses: &[String], within: Duration) -> Result<()> {
     let until = Instant::now() + within;
     loop {
@@ -23,7 +26,9 @@ pub(crate) async fn wait_healthy(addresses: &[String], within: Duration) -> Resu
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(what))) => missing.push(format!("{address}: {what}")),
                 Ok(Err(error)) => missing.push(format!("{address}: {error:#}")),
-                Err(_) => missing.push(format!("{address}: no response within {RESPONSE_TIMEOUT:?}")),
+                Err(_) => {
+                    missing.push(format!("{address}: no response within {RESPONSE_TIMEOUT:?}"))
+                }
             }
         }
         if missing.is_empty() {
@@ -39,21 +44,35 @@ pub(crate) async fn wait_healthy(addresses: &[String], within: Duration) -> Resu
 /// Returns the first health problem that a node reports for a cluster of `nodes` nodes.
 pub(crate) async fn problem_at(address: &str, nodes: usize) -> Result<Option<String>> {
     let mut conn = Conn::open(address).await?;
-    let cluster: DescribeClusterReply = conn.request(Kind::DescribeCluster, &DescribeCluster {}).await?;
+    let cluster: DescribeClusterReply =
+        conn.request(Kind::DescribeCluster, &DescribeCluster {}).await?;
     let metadata = metadata(&mut conn).await?;
     Ok(find_problem(&cluster, &metadata, nodes))
 }
 
 /// Fetches the metadata of all topics, including internal ones.
 pub(crate) async fn metadata(conn: &mut Conn) -> Result<MetadataReply> {
-    conn.request(Kind::Metadata, &Metadata { topics: Vec::new(), internal: true, rack: String::new() })
-        .await
-        .context("fetching metadata")
+    conn.request(
+        Kind::Metadata,
+        &Metadata { topics: Vec::new(), internal: true, rack: String::new() },
+    )
+    .await
+    .context("fetching metadata")
 }
 
-fn find_problem(cluster: &DescribeClusterReply, metadata: &MetadataReply, nodes: usize) -> Option<String> {
+fn find_problem(
+    cluster: &DescribeClusterReply,
+    metadata: &MetadataReply,
+    nodes: usize,
+) -> Option<String> {
     let up = cluster.nodes.iter().filter(|node| node.up).count();
-    let named = |which: &[TopicPartitions]| which.iter().map(|t| format!("{} {:?}", t.topic, t.partitions)).collect::<Vec<_>>().join(", ");
+    let named = |which: &[TopicPartitions]| {
+        which
+            .iter()
+            .map(|t| format!("{} {:?}", t.topic, t.partitions))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     if up < nodes {
         return Some(format!("{up} of {nodes} nodes are up"));
     }
@@ -64,13 +83,20 @@ fn find_problem(cluster: &DescribeClusterReply, metadata: &MetadataReply, nodes:
         return Some(format!("no leader for {}", named(&cluster.leaderless)));
     }
     if !cluster.under_replicated.is_empty() {
-        return Some(format!("replicas are missing or behind: {}", named(&cluster.under_replicated)));
+        return Some(format!(
+            "replicas are missing or behind: {}",
+            named(&cluster.under_replicated)
+        ));
     }
     if nodes == 1 {
         return None;
     }
-    // Right after the cluster grows, existing topics still need more replicas but are not yet reported as under-replicated.
-    let few = metadata.topics.iter().find(|topic| topic.partitions.iter().any(|p| p.replicas.len() < nodes.min(REPLICAS)));
+    // Right after the cluster grows, existing topics still need more replicas but are not yet
+    // reported as under-replicated.
+    let few = metadata
+        .topics
+        .iter()
+        .find(|topic| topic.partitions.iter().any(|p| p.replicas.len() < nodes.min(REPLICAS)));
     few.map(|topic| format!("{} has too few replicas", topic.name))
 }
 

@@ -78,7 +78,13 @@ impl Cluster {
     ///
     /// Does not wait for the cluster to become healthy.
     pub(crate) async fn start(spec: &ClusterSpec, dir: &Path, net: Option<Net>) -> Result<Self> {
-        let mut cluster = Self { spec: spec.clone(), dir: dir.to_owned(), nodes_created: 0, members: Vec::new(), net };
+        let mut cluster = Self {
+            spec: spec.clone(),
+            dir: dir.to_owned(),
+            nodes_created: 0,
+            members: Vec::new(),
+            net,
+        };
         for _ in 0..spec.nodes {
             cluster.add().await?;
         }
@@ -89,7 +95,11 @@ impl Cluster {
     pub(crate) async fn add(&mut self) -> Result<()> {
         let number = self.nodes_created;
         let name = format!("node-{}", number + 1);
-        let mut one = NodeSpec::new(self.spec.program.as_deref(), &self.dir.join(&name), self.spec.cores.as_deref())?;
+        let mut one = NodeSpec::new(
+            self.spec.program.as_deref(),
+            &self.dir.join(&name),
+            self.spec.cores.as_deref(),
+        )?;
         if let Some(net) = &self.net {
             one.netns = Some(net.namespace(number));
             one.listen = SocketAddr::from((net.address(number), PORT));
@@ -113,7 +123,8 @@ impl Cluster {
         // Rename instead of deleting, which would load the disk that all nodes of the test share.
         let data = member.spec.data();
         let aside = data.with_extension("lost");
-        fs::rename(&data, &aside).with_context(|| format!("moving {} to {}", data.display(), aside.display()))?;
+        fs::rename(&data, &aside)
+            .with_context(|| format!("moving {} to {}", data.display(), aside.display()))?;
         (member.spec.join, member.spec.replace) = (join, Some(id));
         let node = member.spec.start().await.context("starting a replacement node")?;
         member.state = State::Up(Box::new(node));
@@ -135,7 +146,10 @@ impl Cluster {
 
     /// Returns the id of each node, or `None` for a node that is not up.
     pub(crate) fn ids(&self) -> Vec<Option<u64>> {
-        self.members.iter().map(|member| if let State::Up(node) = &member.state { Some(node.id) } else { None }).collect()
+        self.members
+            .iter()
+            .map(|member| if let State::Up(node) = &member.state { Some(node.id) } else { None })
+            .collect()
     }
 
     /// Returns the addresses of the nodes that are up.
@@ -146,7 +160,12 @@ impl Cluster {
 
     /// Returns the process ids of the nodes that are up.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.members.iter().filter_map(|member| if let State::Up(node) = &member.state { node.pid().ok() } else { None }).collect()
+        self.members
+            .iter()
+            .filter_map(
+                |member| if let State::Up(node) = &member.state { node.pid().ok() } else { None },
+            )
+            .collect()
     }
 
     /// Returns the addresses of all nodes, in order.
@@ -240,7 +259,10 @@ impl Cluster {
             }
         }
         for (dir, stopped) in stopping {
-            stopped.await.context("stopping a node")?.with_context(|| format!("stopping {}", dir.display()))?;
+            stopped
+                .await
+                .context("stopping a node")?
+                .with_context(|| format!("stopping {}", dir.display()))?;
         }
         Ok(())
     }
@@ -248,18 +270,32 @@ impl Cluster {
     /// Returns the member index of the leader of each partition of `topic`.
     pub(crate) async fn leaders(&self, topic: &str) -> Result<Vec<usize>> {
         let reply = health::metadata(&mut Native::new(&self.serving()).any().await?).await?;
-        let info = reply.topics.iter().find(|info| info.name == topic).with_context(|| format!("there is no topic {topic}"))?;
+        let info = reply
+            .topics
+            .iter()
+            .find(|info| info.name == topic)
+            .with_context(|| format!("there is no topic {topic}"))?;
         let leader = |partition: &PartitionInfo| {
-            let endpoint = reply.endpoints.get(partition.endpoint as usize).context("metadata refers to an unknown endpoint")?;
+            let endpoint = reply
+                .endpoints
+                .get(partition.endpoint as usize)
+                .context("metadata refers to an unknown endpoint")?;
             // Each core has its own port, above the node's shared port.
-            let port = endpoint.port.checked_sub(1 + endpoint.core).context("metadata contains an invalid port")?;
+            let port = endpoint
+                .port
+                .checked_sub(1 + endpoint.core)
+                .context("metadata contains an invalid port")?;
             let address = format!("{}:{port}", endpoint.host);
-            self.addresses().iter().position(|own| *own == address).with_context(|| format!("{address} is not a node of this cluster"))
+            self.addresses()
+                .iter()
+                .position(|own| *own == address)
+                .with_context(|| format!("{address} is not a node of this cluster"))
         };
         info.partitions.iter().map(leader).collect()
     }
 
-    /// Waits until every node reports a healthy cluster and returns the elapsed time. All nodes must be up.
+    /// Waits until every node reports a healthy cluster and returns the elapsed time. All nodes
+    /// must be up.
     pub(crate) async fn wait_healthy(&self, within: Duration) -> Result<Duration> {
         let began = Instant::now();
         health::wait_healthy(&self.addresses(), within).await?;
@@ -272,7 +308,9 @@ impl Member {
     async fn wait_ready(&mut self) -> Result<()> {
         if let State::Starting(launch) = &mut self.state {
             let node = launch.await.context("starting a node")?;
-            self.state = State::Up(Box::new(node.with_context(|| format!("starting {} again", self.spec.dir.display()))?));
+            self.state = State::Up(Box::new(
+                node.with_context(|| format!("starting {} again", self.spec.dir.display()))?,
+            ));
         }
         Ok(())
     }

@@ -5,7 +5,10 @@
 //!                                       ├─ mpXXXXv1 ── eth0 (198.18.N.11) in namespace mpXXXXn1 ...
 //! ```
 //!
-//! `XXXX` is the harness's pid in hexadecimal, so concurrent runs do not collide. Neighbour entries are static, which allows one direction of a route to be blocked without a packet filter: the sender's entry is pointed at an unused MAC address. Setup uses `ip` and `tc` and requires root. Dropping [`Net`] removes everything.
+//! `XXXX` is the harness's pid in hexadecimal, so concurrent runs do not collide. Neighbour entries
+//! are static, which allows one direction of a route to be blocked without a packet filter: the
+//! sender's entry is pointed at an unused MAC address. Setup uses `ip` and `tc` and requires root.
+//! Dropping [`Net`] removes everything.
 
 use anyhow::{Context, Result, bail};
 use std::{net::Ipv4Addr, process::Command};
@@ -31,10 +34,12 @@ pub(crate) struct Net {
 impl Net {
     /// Creates a network for `nodes` nodes.
     pub(crate) fn new(nodes: usize) -> Result<Self> {
-        let taken = ip("-o -4 addr").context("listing network addresses; is `ip` from iproute2 installed?")?;
+        let taken = ip("-o -4 addr")
+            .context("listing network addresses; is `ip` from iproute2 installed?")?;
         let free = |subnet: &u8| !taken.contains(&format!(" 198.18.{subnet}."));
         let subnet = SUBNETS.into_iter().find(free).context("no free subnet")?;
-        let mut net = Self { tag: format!("mp{:x}", std::process::id()), subnet, nodes, can_throttle: false };
+        let mut net =
+            Self { tag: format!("mp{:x}", std::process::id()), subnet, nodes, can_throttle: false };
         // After a partial failure, `Drop` removes what was created.
         net.make().context("creating network namespaces; run as root or pass --no-netns")?;
         net.can_throttle = net.throttle(0).is_ok();
@@ -52,14 +57,23 @@ impl Net {
         for node in 0..self.nodes {
             let (space, link) = (self.namespace(node), self.link(node));
             ip(&format!("netns add {space}"))?;
-            ip(&format!("link add {link} type veth peer name eth0 netns {space} address {}", mac(Some(node))))?;
+            ip(&format!(
+                "link add {link} type veth peer name eth0 netns {space} address {}",
+                mac(Some(node))
+            ))?;
             ip(&format!("link set {link} master {bridge} up"))?;
             ip(&format!("-n {space} addr add {}/24 dev eth0", self.address(node)))?;
             ip(&format!("-n {space} link set lo up"))?;
             ip(&format!("-n {space} link set eth0 up"))?;
-            ip(&format!("neigh replace {} lladdr {} dev {bridge} nud permanent", self.address(node), mac(Some(node))))?;
+            ip(&format!(
+                "neigh replace {} lladdr {} dev {bridge} nud permanent",
+                self.address(node),
+                mac(Some(node))
+            ))?;
             self.unblock(node, None)?;
-            (0..self.nodes).filter(|to| *to != node).try_for_each(|to| self.unblock(node, Some(to)))?;
+            (0..self.nodes)
+                .filter(|to| *to != node)
+                .try_for_each(|to| self.unblock(node, Some(to)))?;
         }
         Ok(())
     }
@@ -113,7 +127,11 @@ impl Net {
 
     fn neighbour(&self, from: usize, to: Option<usize>, mac: &str) -> Result<()> {
         let address = to.map_or_else(|| self.gateway(), |to| self.address(to));
-        ip(&format!("-n {} neigh replace {address} lladdr {mac} dev eth0 nud permanent", self.namespace(from))).map(drop)
+        ip(&format!(
+            "-n {} neigh replace {address} lladdr {mac} dev eth0 nud permanent",
+            self.namespace(from)
+        ))
+        .map(drop)
     }
 
     /// Throttles a node's link in both directions.
@@ -132,7 +150,8 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         for node in 0..self.nodes {
-            // Errors are ignored: a link disappears with its peer's namespace, and either may never have been created.
+            // Errors are ignored: a link disappears with its peer's namespace, and either may never
+            // have been created.
             let _ = ip(&format!("link del {}", self.link(node)));
             let _ = ip(&format!("netns del {}", self.namespace(node)));
         }
@@ -152,7 +171,10 @@ fn ip(words: &str) -> Result<String> {
 }
 
 fn run(program: &str, words: &str) -> Result<String> {
-    let out = Command::new(program).args(words.split(' ')).output().with_context(|| format!("running `{program} {words}`"))?;
+    let out = Command::new(program)
+        .args(words.split(' '))
+        .output()
+        .with_context(|| format!("running `{program} {words}`"))?;
     if !out.status.success() {
         bail!("`{program} {words}`: {}", String::from_utf8_lossy(&out.stderr).trim());
     }

@@ -16,6 +16,8 @@ impl Timeline {
 
     /// Appends an event with the current time.
     pub(crate) fn record(&self, what: &str) -> Result<()> {
-        (&self.0).write_all(format!("{:.6} {what}\n", jiff::Timestamp::now()).as_bytes()).context("writing the timeline")
+        (&self.0)
+            .write_all(format!("{:.6} {what}\n", jiff::Timestamp::now()).as_bytes())
+            .context("writing the timeline")
     }
 }

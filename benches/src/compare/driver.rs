@@ -1,6 +1,8 @@
 //! Runs an external load generator and parses its output.
 //!
-//! The program prints `measuring` at the start of its measurement window, `measured` at the end, and then one JSON object (`DriverReport`). Resource usage of the server and of the program is sampled at both markers. Other lines are ignored.
+//! The program prints `measuring` at the start of its measurement window, `measured` at the end,
+//! and then one JSON object (`DriverReport`). Resource usage of the server and of the program is
+//! sampled at both markers. Other lines are ignored.
 
 use super::{
     system::{Running, Topic},
@@ -127,9 +129,10 @@ impl Line {
         Ok(match line.trim() {
             "measuring" => Self::Begin,
             "measured" => Self::End,
-            figures if figures.starts_with('{') => {
-                Self::Report(serde_json::from_str(figures).with_context(|| format!("parsing the client's report: {figures}"))?)
-            }
+            figures if figures.starts_with('{') => Self::Report(
+                serde_json::from_str(figures)
+                    .with_context(|| format!("parsing the client's report: {figures}"))?,
+            ),
             _ => Self::Other,
         })
     }
@@ -138,10 +141,23 @@ impl Line {
 impl DriverReport {
     /// Fails if the report shows errors, missing records or no acks.
     fn check(&self, name: &str) -> Result<()> {
-        ensure!(self.failed == 0, "{} records of {name} failed, the last with: {}", self.failed, self.error);
-        ensure!(self.missing == 0, "{} records of {name} were acknowledged and not read", self.missing);
+        ensure!(
+            self.failed == 0,
+            "{} records of {name} failed, the last with: {}",
+            self.failed,
+            self.error
+        );
+        ensure!(
+            self.missing == 0,
+            "{} records of {name} were acknowledged and not read",
+            self.missing
+        );
         ensure!(self.error.is_empty(), "{name} reported an error: {}", self.error);
-        ensure!(self.records > 0 && self.ack.count > 0, "no record of {name} was acknowledged in {} s", self.seconds);
+        ensure!(
+            self.records > 0 && self.ack.count > 0,
+            "no record of {name} was acknowledged in {} s",
+            self.seconds
+        );
         Ok(())
     }
 }
@@ -151,7 +167,9 @@ impl Driver {
     async fn command(&self, dir: &Path) -> Result<Command> {
         let write = |name: &str, text: &str| {
             let path = dir.join(name);
-            fs::write(&path, text).with_context(|| format!("writing {}", path.display())).map(|()| path)
+            fs::write(&path, text)
+                .with_context(|| format!("writing {}", path.display()))
+                .map(|()| path)
         };
         Ok(match &self.program {
             Program::Java(jars, (class, source)) => {
@@ -159,11 +177,16 @@ impl Driver {
                 if !classes.join(format!("{class}.class")).exists() {
                     let mut javac = Command::new("javac");
                     javac.arg("-nowarn").arg("-d").arg(&classes).arg("-cp").arg(jars.class_path());
-                    javac.arg(write("Load.java", JAVA)?).arg(write(&format!("{class}.java"), source)?);
+                    javac
+                        .arg(write("Load.java", JAVA)?)
+                        .arg(write(&format!("{class}.java"), source)?);
                     tools::run(javac).await.with_context(|| format!("compiling {class}"))?;
                 }
                 let mut java = Command::new("java");
-                java.args(JVM).arg("-cp").arg(format!("{}:{}", classes.display(), jars.class_path().display())).arg(class);
+                java.args(JVM)
+                    .arg("-cp")
+                    .arg(format!("{}:{}", classes.display(), jars.class_path().display()))
+                    .arg(class);
                 java
             }
             Program::Python(python) => {
@@ -174,24 +197,42 @@ impl Driver {
         })
     }
 
-    /// Runs the load generator to completion against `system`, logging its stderr to a file in `dir`.
+    /// Runs the load generator to completion against `system`, logging its stderr to a file in
+    /// `dir`.
     pub(super) async fn run(&self, load: &Load, system: &Running, dir: &Path) -> Result<Measured> {
         let log = dir.join(format!("{}.log", self.name));
-        let stderr = File::options().create(true).append(true).open(&log).with_context(|| format!("opening {}", log.display()))?;
+        let stderr = File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .with_context(|| format!("opening {}", log.display()))?;
         let mut command = self.command(dir).await?;
-        command.arg(format!("at={}", system.address())).arg(format!("values={}", load.values.display())).args(load.args());
+        command
+            .arg(format!("at={}", system.address()))
+            .arg(format!("values={}", load.values.display()))
+            .args(load.args());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
-        let mut process = Process::spawn(command, &load.cpus).with_context(|| format!("starting the client {}", self.name))?;
+        let mut process = Process::spawn(command, &load.cpus)
+            .with_context(|| format!("starting the client {}", self.name))?;
         let at_most = load.warm_up + load.duration + GRACE_PERIOD;
         let done = timeout(at_most, self.read_output(&mut process, system)).await;
-        let done = done.with_context(|| format!("timed out after {at_most:?}")).and_then(|done| done);
-        done.with_context(|| format!("client {} failed; the end of its log:\n{}", self.name, tail(&log)))
+        let done =
+            done.with_context(|| format!("timed out after {at_most:?}")).and_then(|done| done);
+        done.with_context(|| {
+            format!("client {} failed; the end of its log:\n{}", self.name, tail(&log))
+        })
     }
 
     async fn read_output(&self, process: &mut Process, system: &Running) -> Result<Measured> {
-        let mut lines = BufReader::new(process.stdout().context("client stdout is not a pipe")?).lines();
+        let mut lines =
+            BufReader::new(process.stdout().context("client stdout is not a pipe")?).lines();
         let pid = process.pid()?;
-        let sample = || anyhow::Ok((system.usage()?, Usage::sample(pid).context("reading the client's resource usage")?));
+        let sample = || {
+            anyhow::Ok((
+                system.usage()?,
+                Usage::sample(pid).context("reading the client's resource usage")?,
+            ))
+        };
         let (mut begin, mut end) = (None, None);
         let report = loop {
             let Some(line) = lines.next_line().await.context("reading client output")? else {
@@ -208,7 +249,8 @@ impl Driver {
         let status = process.wait(GRACE_PERIOD).await?;
         ensure!(status.success(), "client exited with {status}");
         report.check(self.name)?;
-        let ((system_before, driver_before), (system_after, driver_after)) = begin.zip(end).context("client did not print the measurement window markers")?;
+        let ((system_before, driver_before), (system_after, driver_after)) =
+            begin.zip(end).context("client did not print the measurement window markers")?;
         Ok(Measured {
             report,
             system_cpu: system_after.cpu.since(system_before.cpu),

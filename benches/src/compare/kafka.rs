@@ -1,6 +1,8 @@
-//! Apache Kafka as a single KRaft node (broker and controller in one process), run from the official jars.
+//! Apache Kafka as a single KRaft node (broker and controller in one process), run from the
+//! official jars.
 //!
-//! It uses Kafka's shipped configuration and defaults, and the JVM flags of Kafka's scripts. `SyncPolicy::EachAck` changes one setting, to sync before each ack.
+//! It uses Kafka's shipped configuration and defaults, and the JVM flags of Kafka's scripts.
+//! `SyncPolicy::EachAck` changes one setting, to sync before each ack.
 
 use super::{
     driver::Driver,
@@ -79,7 +81,10 @@ impl Kafka {
     /// Returns a command that runs a Kafka main class with the given JVM flags.
     fn java(&self, instance: &Instance, class: &str, jvm: &[&str]) -> Command {
         let mut command = Command::new("java");
-        command.args(jvm).arg(format!("-Dlog4j2.configurationFile={}", instance.file("log4j2.properties").display()));
+        command.args(jvm).arg(format!(
+            "-Dlog4j2.configurationFile={}",
+            instance.file("log4j2.properties").display()
+        ));
         command.arg("-cp").arg(self.jars.class_path()).arg(class);
         command
     }
@@ -113,12 +118,16 @@ impl System for Kafka {
     fn prepare(&self, instance: &Instance) -> Result<Option<Command>> {
         let write = |name: &str, text: &str| {
             let path = instance.file(name);
-            fs::write(&path, text).with_context(|| format!("writing {}", path.display())).map(|()| path)
+            fs::write(&path, text)
+                .with_context(|| format!("writing {}", path.display()))
+                .map(|()| path)
         };
         write("log4j2.properties", LOG4J)?;
         let settings = write("server.properties", &self.settings(instance))?;
         let mut command = self.java(instance, "kafka.tools.StorageTool", &["-Xmx256M"]);
-        command.args(["format", "--cluster-id", &id(&mut SmallRng::from_os_rng()), "--config"]).arg(settings);
+        command
+            .args(["format", "--cluster-id", &id(&mut SmallRng::from_os_rng()), "--config"])
+            .arg(settings);
         Ok(Some(command))
     }
 
@@ -135,7 +144,8 @@ impl System for Kafka {
 
 /// Generates a random cluster id.
 fn id(rng: &mut SmallRng) -> String {
-    let mut id: Vec<u8> = (0..ID_LEN - 1).map(|_| ID_CHARS[rng.random_range(0..ID_CHARS.len())]).collect();
+    let mut id: Vec<u8> =
+        (0..ID_LEN - 1).map(|_| ID_CHARS[rng.random_range(0..ID_CHARS.len())]).collect();
     // The last character has two bits of the id, and four that are zero.
     id.push(b'A');
     String::from_utf8_lossy(&id).into_owned()

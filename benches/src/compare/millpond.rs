@@ -61,10 +61,17 @@ impl System for Millpond {
     fn command(&self, instance: &Instance) -> Result<Command> {
         let mut command = Command::new(&self.program);
         // Do not inherit settings meant for another server.
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_")) {
+        for (name, _) in std::env::vars_os()
+            .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_"))
+        {
             command.env_remove(name);
         }
-        command.args(["serve", "--http", "off", "--listen"]).arg(instance.address().to_string()).arg("--data").arg(instance.data()).args(self.args());
+        command
+            .args(["serve", "--http", "off", "--listen"])
+            .arg(instance.address().to_string())
+            .arg("--data")
+            .arg(instance.data())
+            .args(self.args());
         Ok(command)
     }
 

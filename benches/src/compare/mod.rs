@@ -1,6 +1,10 @@
-//! `millpond bench compare`: runs Millpond and another system alternately on the same disk with the same clients.
+//! `millpond bench compare`: runs Millpond and another system alternately on the same disk with the
+//! same clients.
 //!
-//! In each round, every system starts on an empty directory and is probed until it responds. Each client then produces at full speed. Once the disk is idle, each client produces at a fixed rate that every system can sustain, with a consumer attached. Finally the system is killed, restarted, probed until it acknowledges a write, and stopped.
+//! In each round, every system starts on an empty directory and is probed until it responds. Each
+//! client then produces at full speed. Once the disk is idle, each client produces at a fixed rate
+//! that every system can sustain, with a consumer attached. Finally the system is killed,
+//! restarted, probed until it acknowledges a write, and stopped.
 //!
 //! - [`system`]: the trait for compared systems
 //! - [`millpond`], [`kafka`], [`nats`]: its implementations
@@ -19,7 +23,7 @@ mod tools;
 mod wire;
 
 use crate::{
-    args::{Client, Common, CompareArgs, Payload, OtherSystem},
+    args::{Client, Common, CompareArgs, OtherSystem, Payload},
     batches::Shape,
     machine::facts::Facts,
     node::{Scratch, interrupted},
@@ -32,8 +36,8 @@ use crate::{
     units::show_bytes,
 };
 use anyhow::{Context, Result, bail, ensure};
-use driver::{Driver, Load, Program, DriverReport};
-use figures::{Targets, Kind, Value};
+use driver::{Driver, DriverReport, Load, Program};
+use figures::{Kind, Targets, Value};
 use indicatif::ProgressBar;
 use kafka::Kafka;
 use millpond::Millpond;
@@ -55,14 +59,28 @@ const VALUES: u64 = 512;
 /// Idle time between two loads, after the file system has been synced.
 const COOLDOWN: Duration = Duration::from_secs(2);
 /// Targets against a system that syncs before each ack.
-const AGAINST_SYNCED: Targets = Targets { throughput: Some(5.0), p99: Some(10.0), cpu: None, start: None, memory: None };
+const AGAINST_SYNCED: Targets =
+    Targets { throughput: Some(5.0), p99: Some(10.0), cpu: None, start: None, memory: None };
 /// Targets against a system that does not sync: at least as fast, with a quarter of the memory.
-const AGAINST_DEFAULTS: Targets = Targets { throughput: Some(1.0), p99: Some(1.0), cpu: Some(1.0), start: Some(1.0), memory: Some(4.0) };
+const AGAINST_DEFAULTS: Targets = Targets {
+    throughput: Some(1.0),
+    p99: Some(1.0),
+    cpu: Some(1.0),
+    start: Some(1.0),
+    memory: Some(4.0),
+};
 
 /// Runs the comparison. All child processes are terminated afterwards, even on failure.
 pub(crate) fn run(args: &CompareArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
-    ensure!((8..=1 << 20).contains(&args.record_size), "--record-size must be between 8 bytes and 1 MiB");
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("starting the comparison")?;
+    ensure!(
+        (8..=1 << 20).contains(&args.record_size),
+        "--record-size must be between 8 bytes and 1 MiB"
+    );
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .context("starting the comparison")?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = compare(args, common, progress) => done,
@@ -76,14 +94,23 @@ pub(crate) fn run(args: &CompareArgs, common: &Common, progress: &ProgressBar) -
 
 async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
     let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
-    let some = |named: &Option<String>| named.as_deref().map_or_else(|| Ok(Vec::new()), |named| cpu_list(named, &allowed));
+    let some = |named: &Option<String>| {
+        named.as_deref().map_or_else(|| Ok(Vec::new()), |named| cpu_list(named, &allowed))
+    };
     let (server_cpus, client_cpus) = (some(&args.server_cpus)?, some(&args.client_cpus)?);
     progress.set_message("checking dependencies");
     let rivals = systems(args, &server_cpus, allowed.len()).await?;
     let mut scratch = Scratch::new(args.dir.as_deref(), "compare", false)?;
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let facts = Facts::read(scratch.path(), since.as_millis() as u64);
-    let runner = Runner { args, server_cpus, client_cpus, values: values(args, scratch.path())?, dir: scratch.path().to_owned(), progress };
+    let runner = Runner {
+        args,
+        server_cpus,
+        client_cpus,
+        values: values(args, scratch.path())?,
+        dir: scratch.path().to_owned(),
+        progress,
+    };
     let mut rounds = Vec::new();
     let mut reports = Vec::new();
     for round in 0..args.rounds {
@@ -93,13 +120,19 @@ async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) ->
             if !common.quiet && progress.is_hidden() {
                 eprintln!("{what}");
             }
-            let turn = runner.run_system(system, &what, &mut reports).await.with_context(|| format!("{what}; logs are in {}", runner.dir.display()));
+            let turn = runner
+                .run_system(system, &what, &mut reports)
+                .await
+                .with_context(|| format!("{what}; logs are in {}", runner.dir.display()));
             turns.push(turn.inspect_err(|_| scratch.keep())?);
         }
         rounds.push(turns);
     }
     let targets: Vec<Targets> = rivals.iter().map(|(_, targets)| *targets).collect();
-    let side = |(system, _): &(Arc<dyn System>, Targets)| SystemInfo { name: system.name(), on: system.describe() };
+    let side = |(system, _): &(Arc<dyn System>, Targets)| SystemInfo {
+        name: system.name(),
+        on: system.describe(),
+    };
     let systems: Vec<SystemInfo> = rivals.iter().map(side).collect();
     let rows = figures::rows(&rounds, &targets);
     let remarks = figures::remarks(&rows, &systems, args.rate);
@@ -109,7 +142,11 @@ async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) ->
 }
 
 /// Returns the systems to compare, Millpond first, each with the targets against it.
-async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> Result<Vec<(Arc<dyn System>, Targets)>> {
+async fn systems(
+    args: &CompareArgs,
+    server_cpus: &[usize],
+    cpus_max: usize,
+) -> Result<Vec<(Arc<dyn System>, Targets)>> {
     let cache = match &args.cache {
         // Java uses the class path verbatim, so make it absolute.
         Some(dir) => std::path::absolute(dir).context("finding the cache")?,
@@ -125,7 +162,11 @@ async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> 
         drivers.push(Driver { name: client.name(), program });
     }
     let ours = Millpond {
-        program: args.program.clone().map_or_else(std::env::current_exe, Ok).context("finding this program")?,
+        program: args
+            .program
+            .clone()
+            .map_or_else(std::env::current_exe, Ok)
+            .context("finding this program")?,
         cpus: server_cpus.to_vec(),
         cpus_max,
         memory: args.server_memory.clone(),
@@ -141,9 +182,15 @@ async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> 
         OtherSystem::Nats => {
             let program = tools::nats_server(&args.nats_version, &cache).await?;
             let jars = Jars::of(&tools::NATS, &args.nats_client_version, &cache).await?;
-            let driver = Driver { name: Client::Java.name(), program: Program::Java(jars, driver::NATS) };
+            let driver =
+                Driver { name: Client::Java.name(), program: Program::Java(jars, driver::NATS) };
             let version = args.nats_version.clone();
-            let nats = |syncs| NatsServer { program: program.clone(), version: version.clone(), syncs, drivers: vec![driver.clone()] };
+            let nats = |syncs| NatsServer {
+                program: program.clone(),
+                version: version.clone(),
+                syncs,
+                drivers: vec![driver.clone()],
+            };
             // There are no targets against NATS.
             all.push((Arc::new(nats(nats::SyncPolicy::Always)), Targets::default()));
             all.push((Arc::new(nats(nats::SyncPolicy::Rarely)), Targets::default()));
@@ -167,7 +214,8 @@ fn clients(args: &CompareArgs) -> Result<Vec<Client>> {
 /// Writes the values that all clients send.
 fn values(args: &CompareArgs, dir: &Path) -> Result<PathBuf> {
     let shape = Shape { payload: Payload::Realistic, ..Shape::single(args.record_size as usize) };
-    let all: Vec<u8> = (0..VALUES).flat_map(|n| shape.batch(n)).flat_map(|record| record.value).collect();
+    let all: Vec<u8> =
+        (0..VALUES).flat_map(|n| shape.batch(n)).flat_map(|record| record.value).collect();
     let path = std::path::absolute(dir.join("values")).context("finding the directory")?;
     fs::write(&path, all).with_context(|| format!("writing {}", path.display()))?;
     Ok(path)
@@ -185,7 +233,12 @@ struct Runner<'a> {
 
 impl Runner<'_> {
     /// Benchmarks one system on an empty directory and appends the client reports to `reports`.
-    async fn run_system(&self, system: &Arc<dyn System>, what: &str, reports: &mut Vec<(String, DriverReport)>) -> Result<Vec<Value>> {
+    async fn run_system(
+        &self,
+        system: &Arc<dyn System>,
+        what: &str,
+        reports: &mut Vec<(String, DriverReport)>,
+    ) -> Result<Vec<Value>> {
         let set_status = |doing: &str| self.progress.set_message(format!("{what}: {doing}"));
         let dir = std::path::absolute(self.dir.join("turn")).context("finding the directory")?;
         let instance = Instance::new(&dir, system.ports())?;
@@ -199,7 +252,11 @@ impl Runner<'_> {
         for driver in system.drivers() {
             set_status(&format!("{} at full speed", driver.name));
             let measured = driver.run(&self.load(&topic, false), &running, &dir).await?;
-            values.extend(figures::full_speed(driver.name, self.args.record_size as usize, &measured));
+            values.extend(figures::full_speed(
+                driver.name,
+                self.args.record_size as usize,
+                &measured,
+            ));
             reports.push((format!("{} at full load", driver.name), measured.report));
         }
         for driver in system.drivers() {
@@ -210,13 +267,28 @@ impl Runner<'_> {
             values.extend(figures::fixed_rate(driver.name, &measured));
             reports.push((format!("{} at the rate", driver.name), measured.report));
         }
-        values.push(Value::new("memory, the most", Unit::Bytes, running.usage()?.rss_peak_bytes as f64, Kind::Memory));
-        values.push(Value::new("start, until it answers", Unit::S, start.as_secs_f64(), Kind::Start));
+        values.push(Value::new(
+            "memory, the most",
+            Unit::Bytes,
+            running.usage()?.rss_peak_bytes as f64,
+            Kind::Memory,
+        ));
+        values.push(Value::new(
+            "start, until it answers",
+            Unit::S,
+            start.as_secs_f64(),
+            Kind::Start,
+        ));
         set_status("killing");
         running.kill()?;
         let mut running = Running::start(system, &instance, &self.server_cpus)?;
         let recovery = running.wait_first_ack(&topic).await?;
-        values.push(Value::new("start after a kill, until the first ack", Unit::S, recovery.as_secs_f64(), Kind::None));
+        values.push(Value::new(
+            "start after a kill, until the first ack",
+            Unit::S,
+            recovery.as_secs_f64(),
+            Kind::None,
+        ));
         set_status("stopping");
         running.stop().await?;
         fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
@@ -239,8 +311,12 @@ impl Runner<'_> {
 
     /// Syncs the file system and pauses, so that writeback from one load does not slow the next.
     async fn sync_and_cool_down(&self) -> Result<()> {
-        let dir = File::open(&self.dir).with_context(|| format!("opening {}", self.dir.display()))?;
-        spawn_blocking(move || sys::sync_file_system(&dir)).await.context("joining the sync thread")?.context("syncing the file system")?;
+        let dir =
+            File::open(&self.dir).with_context(|| format!("opening {}", self.dir.display()))?;
+        spawn_blocking(move || sys::sync_file_system(&dir))
+            .await
+            .context("joining the sync thread")?
+            .context("syncing the file system")?;
         sleep(COOLDOWN).await;
         Ok(())
     }
@@ -250,14 +326,33 @@ impl Runner<'_> {
         let args = self.args;
         let cpus = |named: &Option<String>| named.clone().unwrap_or_else(|| "all".into());
         let mut on = vec![
-            ("records".to_owned(), format!("{} each, JSON events, no keys, not compressed by clients", show_bytes(args.record_size))),
-            ("partitions".to_owned(), format!("{}, one replica each, one record to each in turn", args.partitions)),
-            ("rounds".to_owned(), format!("{}, of {:?} per load after {:?} of warming up", args.rounds, args.duration, args.warm_up)),
+            (
+                "records".to_owned(),
+                format!(
+                    "{} each, JSON events, no keys, not compressed by clients",
+                    show_bytes(args.record_size)
+                ),
+            ),
+            (
+                "partitions".to_owned(),
+                format!("{}, one replica each, one record to each in turn", args.partitions),
+            ),
+            (
+                "rounds".to_owned(),
+                format!(
+                    "{}, of {:?} per load after {:?} of warming up",
+                    args.rounds, args.duration, args.warm_up
+                ),
+            ),
             ("the rate".to_owned(), format!("{} records/s, open loop", args.rate)),
-            ("CPUs".to_owned(), format!("servers {}, clients {}", cpus(&args.server_cpus), cpus(&args.client_cpus))),
+            (
+                "CPUs".to_owned(),
+                format!("servers {}, clients {}", cpus(&args.server_cpus), cpus(&args.client_cpus)),
+            ),
         ];
         for (name, reports) in reports {
-            let settings: Vec<String> = reports.on.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            let settings: Vec<String> =
+                reports.on.iter().map(|(name, value)| format!("{name}={value}")).collect();
             let one = (name.clone(), format!("{}, {}", reports.client, settings.join(" ")));
             if !on.contains(&one) {
                 on.push(one);

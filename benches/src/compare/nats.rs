@@ -51,7 +51,11 @@ pub(super) struct NatsServer {
 impl NatsServer {
     fn settings(&self, instance: &Instance) -> String {
         let sync = if self.syncs == SyncPolicy::Always { "  sync_interval: always\n" } else { "" };
-        format!("listen: {}\njetstream {{\n  store_dir: {:?}\n{sync}}}\n", instance.address(), instance.data().display().to_string())
+        format!(
+            "listen: {}\njetstream {{\n  store_dir: {:?}\n{sync}}}\n",
+            instance.address(),
+            instance.data().display().to_string()
+        )
     }
 }
 
@@ -69,7 +73,11 @@ impl System for NatsServer {
             SyncPolicy::Always => "before each ack (sync_interval: always)",
         };
         let stream = "one stream in files, of one replica, with a subject for each partition";
-        vec![("version".into(), self.version.clone()), ("syncs".into(), syncs.into()), ("topic".into(), stream.into())]
+        vec![
+            ("version".into(), self.version.clone()),
+            ("syncs".into(), syncs.into()),
+            ("topic".into(), stream.into()),
+        ]
     }
 
     fn ports(&self) -> u16 {
@@ -78,7 +86,8 @@ impl System for NatsServer {
 
     fn prepare(&self, instance: &Instance) -> Result<Option<Command>> {
         let path = instance.file("nats.conf");
-        fs::write(&path, self.settings(instance)).with_context(|| format!("writing {}", path.display()))?;
+        fs::write(&path, self.settings(instance))
+            .with_context(|| format!("writing {}", path.display()))?;
         Ok(None)
     }
 
@@ -100,7 +109,13 @@ impl System for NatsServer {
             "retention": "limits",
             "num_replicas": 1,
         });
-        send_request(at, timeout, &format!("$JS.API.STREAM.CREATE.{}", topic.name), stream.to_string().as_bytes()).map(drop)
+        send_request(
+            at,
+            timeout,
+            &format!("$JS.API.STREAM.CREATE.{}", topic.name),
+            stream.to_string().as_bytes(),
+        )
+        .map(drop)
     }
 
     fn is_ready(&self, at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
@@ -122,7 +137,8 @@ impl System for NatsServer {
 fn send_request(at: SocketAddr, timeout: Duration, subject: &str, payload: &[u8]) -> Result<Value> {
     let stream = connect(at, timeout)?;
     let mut request = format!(
-        "CONNECT {{\"verbose\":false,\"headers\":true,\"no_responders\":true}}\r\nSUB {INBOX} 1\r\nPUB {subject} {INBOX} {}\r\n",
+        "CONNECT {{\"verbose\":false,\"headers\":true,\"no_responders\":true}}\r\nSUB {INBOX} \
+         1\r\nPUB {subject} {INBOX} {}\r\n",
         payload.len()
     )
     .into_bytes();
@@ -136,16 +152,26 @@ fn send_request(at: SocketAddr, timeout: Duration, subject: &str, payload: &[u8]
 fn read_response(reader: &mut impl BufRead) -> Result<Value> {
     for _ in 0..LINES_MAX {
         let mut line = String::new();
-        let read = reader.by_ref().take(RESPONSE_BYTES_MAX as u64).read_line(&mut line).context("waiting for a response")?;
+        let read = reader
+            .by_ref()
+            .take(RESPONSE_BYTES_MAX as u64)
+            .read_line(&mut line)
+            .context("waiting for a response")?;
         ensure!(read > 0, "connection closed before a response arrived");
         let line = line.trim_end();
         match line.split(' ').next().unwrap_or_default() {
             "MSG" => {
-                let len: usize = line.rsplit(' ').next().unwrap_or_default().parse().with_context(|| format!("reading `{line}`"))?;
+                let len: usize = line
+                    .rsplit(' ')
+                    .next()
+                    .unwrap_or_default()
+                    .parse()
+                    .with_context(|| format!("reading `{line}`"))?;
                 ensure!(len <= RESPONSE_BYTES_MAX, "response too large: {len} bytes");
                 let mut payload = vec![0; len];
                 reader.read_exact(&mut payload).context("reading a response")?;
-                let value: Value = serde_json::from_slice(&payload).context("response is not valid JSON")?;
+                let value: Value =
+                    serde_json::from_slice(&payload).context("response is not valid JSON")?;
                 ensure!(value.get("error").is_none(), "error response: {}", value["error"]);
                 return Ok(value);
             }

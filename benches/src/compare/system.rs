@@ -1,12 +1,14 @@
 //! The interface that a compared system implements.
 //!
-//! The default probes use the Kafka protocol ([`super::wire`]). A system with another protocol provides its own probes and client.
+//! The default probes use the Kafka protocol ([`super::wire`]). A system with another protocol
+//! provides its own probes and client.
 //!
 //! ```text
 //! prepare ── start ── ping ── create ── run drivers ── kill ── start ── produce_one ── stop
 //! ```
 //!
-//! A system only supplies its command. [`Running`] executes it, so all systems are started, monitored, killed and stopped in the same way.
+//! A system only supplies its command. [`Running`] executes it, so all systems are started,
+//! monitored, killed and stopped in the same way.
 
 use super::{driver::Driver, wire};
 use crate::{
@@ -92,7 +94,8 @@ pub(super) trait System: Send + Sync {
         wire::produce_one(at, topic, timeout)
     }
 
-    /// Returns the load generators for this system. Results are matched across systems by their names.
+    /// Returns the load generators for this system. Results are matched across systems by their
+    /// names.
     fn drivers(&self) -> Vec<Driver>;
 }
 
@@ -107,7 +110,10 @@ impl Instance {
     /// Creates the directory and picks ports that are currently free.
     pub(super) fn new(dir: &Path, ports: u16) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
-        Ok(Self { dir: dir.to_owned(), address: SocketAddr::from(([127, 0, 0, 1], free_ports(ports)?)) })
+        Ok(Self {
+            dir: dir.to_owned(),
+            address: SocketAddr::from(([127, 0, 0, 1], free_ports(ports)?)),
+        })
     }
 
     /// Returns the address for clients.
@@ -149,18 +155,32 @@ impl Running {
     pub(super) async fn prepare(system: &Arc<dyn System>, instance: &Instance) -> Result<()> {
         let Some(mut command) = system.prepare(instance)? else { return Ok(()) };
         redirect_output(&mut command, &instance.log())?;
-        let mut process = Process::spawn(command, &[]).with_context(|| format!("preparing {}", system.name()))?;
-        let status = process.wait(PREPARE_TIMEOUT).await.with_context(|| format!("preparing {}", system.name()))?;
-        ensure!(status.success(), "preparing {} ended with {status}; the end of its log:\n{}", system.name(), tail(&instance.log()));
+        let mut process =
+            Process::spawn(command, &[]).with_context(|| format!("preparing {}", system.name()))?;
+        let status = process
+            .wait(PREPARE_TIMEOUT)
+            .await
+            .with_context(|| format!("preparing {}", system.name()))?;
+        ensure!(
+            status.success(),
+            "preparing {} ended with {status}; the end of its log:\n{}",
+            system.name(),
+            tail(&instance.log())
+        );
         Ok(())
     }
 
     /// Starts the server, restricted to `cpus` unless that is empty.
-    pub(super) fn start(system: &Arc<dyn System>, instance: &Instance, cpus: &[usize]) -> Result<Self> {
+    pub(super) fn start(
+        system: &Arc<dyn System>,
+        instance: &Instance,
+        cpus: &[usize],
+    ) -> Result<Self> {
         let mut command = system.command(instance)?;
         redirect_output(&mut command, &instance.log())?;
         let began = Instant::now();
-        let process = Process::spawn(command, cpus).with_context(|| format!("starting {}", system.name()))?;
+        let process =
+            Process::spawn(command, cpus).with_context(|| format!("starting {}", system.name()))?;
         Ok(Self { system: Arc::clone(system), instance: instance.clone(), process, began })
     }
 
@@ -172,14 +192,24 @@ impl Running {
     /// Waits until a record is acknowledged and returns the time since the server's start.
     pub(super) async fn wait_first_ack(&mut self, topic: &Topic) -> Result<Duration> {
         let topic = topic.clone();
-        self.retry_probe("acknowledge a record", move |system, at| system.produce_one(at, &topic, PROBE_TIMEOUT)).await
+        self.retry_probe("acknowledge a record", move |system, at| {
+            system.produce_one(at, &topic, PROBE_TIMEOUT)
+        })
+        .await
     }
 
     /// Creates a topic and waits until it is writable.
     pub(super) async fn create(&mut self, topic: &Topic) -> Result<()> {
         let (made, led) = (topic.clone(), topic.clone());
-        self.retry_probe("create the topic", move |system, at| system.create(at, &made, START_TIMEOUT)).await?;
-        self.retry_probe("make the topic writable", move |system, at| system.is_ready(at, &led, PROBE_TIMEOUT)).await.map(drop)
+        self.retry_probe("create the topic", move |system, at| {
+            system.create(at, &made, START_TIMEOUT)
+        })
+        .await?;
+        self.retry_probe("make the topic writable", move |system, at| {
+            system.is_ready(at, &led, PROBE_TIMEOUT)
+        })
+        .await
+        .map(drop)
     }
 
     /// Retries `probe` until it succeeds, for at most [`START_TIMEOUT`].
@@ -190,16 +220,28 @@ impl Running {
     ) -> Result<Duration> {
         let (first_attempt, probe) = (Instant::now(), Arc::new(probe));
         loop {
-            let (system, probe, at) = (Arc::clone(&self.system), Arc::clone(&probe), self.instance.address());
-            let result = spawn_blocking(move || probe(&*system, at)).await.context("joining the probe thread")?;
+            let (system, probe, at) =
+                (Arc::clone(&self.system), Arc::clone(&probe), self.instance.address());
+            let result = spawn_blocking(move || probe(&*system, at))
+                .await
+                .context("joining the probe thread")?;
             let took = self.began.elapsed();
             let Err(why) = result else { return Ok(took) };
-            if let Some(status) = self.process.exit_status().context("checking the server process")? {
-                bail!("{} ended with {status}; the end of its log:\n{}", self.system.name(), tail(&self.instance.log()));
+            if let Some(status) =
+                self.process.exit_status().context("checking the server process")?
+            {
+                bail!(
+                    "{} ended with {status}; the end of its log:\n{}",
+                    self.system.name(),
+                    tail(&self.instance.log())
+                );
             }
             if first_attempt.elapsed() > START_TIMEOUT {
                 let log = tail(&self.instance.log());
-                return Err(why.context(format!("timed out waiting for {} to {what}; the end of its log:\n{log}", self.system.name())));
+                return Err(why.context(format!(
+                    "timed out waiting for {} to {what}; the end of its log:\n{log}",
+                    self.system.name()
+                )));
             }
             sleep(PROBE_INTERVAL).await;
         }
@@ -212,8 +254,10 @@ impl Running {
 
     /// Samples the resource usage of the server process.
     pub(super) fn usage(&self) -> Result<Usage> {
-        let pid = self.process.pid().with_context(|| format!("{} has ended", self.system.name()))?;
-        Usage::sample(pid).with_context(|| format!("reading the resource usage of {}", self.system.name()))
+        let pid =
+            self.process.pid().with_context(|| format!("{} has ended", self.system.name()))?;
+        Usage::sample(pid)
+            .with_context(|| format!("reading the resource usage of {}", self.system.name()))
     }
 
     /// Kills the server with SIGKILL.
@@ -236,7 +280,13 @@ impl Running {
 
 /// Appends the command's stdout and stderr to `log`.
 fn redirect_output(command: &mut Command, log: &Path) -> Result<()> {
-    let open = || File::options().create(true).append(true).open(log).with_context(|| format!("opening {}", log.display()));
+    let open = || {
+        File::options()
+            .create(true)
+            .append(true)
+            .open(log)
+            .with_context(|| format!("opening {}", log.display()))
+    };
     command.stdin(Stdio::null()).stdout(open()?).stderr(open()?);
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Finds or downloads the external dependencies of the comparison: Java, jars, the Python client and the NATS server.
+//! Finds or downloads the external dependencies of the comparison: Java, jars, the Python client
+//! and the NATS server.
 //!
 //! Downloads are cached. A cache entry is either complete or absent.
 
@@ -39,7 +40,9 @@ pub(super) const NATS: Artifacts = Artifacts("nats", include_str!("clients/nats.
 pub(super) fn cache_dir() -> Result<PathBuf> {
     let named = |name: &str| env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let cache = named("XDG_CACHE_HOME").or_else(|| named("HOME").map(|home| home.join(".cache")));
-    Ok(cache.context("neither HOME nor XDG_CACHE_HOME is set: specify a directory with --cache")?.join("millpond"))
+    Ok(cache
+        .context("neither HOME nor XDG_CACHE_HOME is set: specify a directory with --cache")?
+        .join("millpond"))
 }
 
 /// Jars, and the Java that runs them.
@@ -58,8 +61,13 @@ impl Jars {
         let Artifacts(name, pom) = what;
         check_version(version)?;
         let install = "install a JDK, 17 or newer (Debian: default-jdk-headless)";
-        let java = version_of(&tool_output("javac", &["-version"], install).await?).context(install)?;
-        ensure!(java.1 >= JAVA_MIN, "Java {JAVA_MIN} or newer is needed, and this is {}: {install}", java.0);
+        let java =
+            version_of(&tool_output("javac", &["-version"], install).await?).context(install)?;
+        ensure!(
+            java.1 >= JAVA_MIN,
+            "Java {JAVA_MIN} or newer is needed, and this is {}: {install}",
+            java.0
+        );
         tool_output("java", &["-version"], install).await?;
         let dir = cache.join(format!("{name}-{version}"));
         if !dir.exists() {
@@ -68,7 +76,10 @@ impl Jars {
                 let path = part.join("pom.xml");
                 fs::write(&path, pom).with_context(|| format!("writing {}", path.display()))?;
                 let mut maven = Command::new("mvn");
-                maven.args(["-q", "-B", "-f"]).arg(&path).arg(format!("-D{name}.version={version}"));
+                maven
+                    .args(["-q", "-B", "-f"])
+                    .arg(&path)
+                    .arg(format!("-D{name}.version={version}"));
                 maven.args(["dependency:copy-dependencies", "-DincludeScope=runtime"]);
                 maven.arg(format!("-DoutputDirectory={}", part.display()));
                 run(maven).await.with_context(|| format!("fetching {name} {version} with Maven"))
@@ -86,8 +97,8 @@ impl Jars {
 
 /// Validates a version string, so that it cannot be mistaken for a path or an option.
 fn check_version(version: &str) -> Result<()> {
-    let is_valid =
-        version.starts_with(|c: char| c.is_ascii_digit()) && version.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
+    let is_valid = version.starts_with(|c: char| c.is_ascii_digit())
+        && version.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
     ensure!(is_valid, "invalid version `{version}`");
     Ok(())
 }
@@ -114,7 +125,8 @@ pub(super) async fn python(cache: &Path) -> Result<PathBuf> {
     // A venv contains absolute paths, so it cannot be built elsewhere and renamed.
     let complete = dir.join("complete");
     if !complete.exists() {
-        let install = "install Python 3 with venv (Debian: python3-venv), or leave librdkafka out: --clients java";
+        let install = "install Python 3 with venv (Debian: python3-venv), or leave librdkafka out: \
+                 --clients java";
         tool_output("python3", &["--version"], install).await?;
         let done = async {
             let mut venv = Command::new("python3");
@@ -171,7 +183,9 @@ pub(super) async fn run(mut command: Command) -> Result<()> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit());
     let name = command.as_std().get_program().to_string_lossy().into_owned();
     let mut process = Process::spawn(command, &[]).with_context(|| format!("starting {name}"))?;
-    let output = read_stdout(&mut process, FETCH_TIMEOUT).await.with_context(|| format!("waiting for {name}"))?;
+    let output = read_stdout(&mut process, FETCH_TIMEOUT)
+        .await
+        .with_context(|| format!("waiting for {name}"))?;
     let status = process.wait(VERSION_TIMEOUT).await?;
     ensure!(status.success(), "{name} ended with {status}: {}", output.trim());
     Ok(())
@@ -184,7 +198,9 @@ async fn tool_output(program: &str, args: &[&str], advice: &str) -> Result<Strin
     command.args(["-c", "exec \"$@\" 2>&1", "sh", program]).args(args.iter().map(OsStr::new));
     command.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut process = Process::spawn(command, &[]).context("starting sh")?;
-    let output = read_stdout(&mut process, VERSION_TIMEOUT).await.with_context(|| format!("querying the version of {program}"))?;
+    let output = read_stdout(&mut process, VERSION_TIMEOUT)
+        .await
+        .with_context(|| format!("querying the version of {program}"))?;
     let status = process.wait(VERSION_TIMEOUT).await?;
     if !status.success() {
         bail!("`{program}` is missing or does not work ({}): {advice}", output.trim());
@@ -195,15 +211,23 @@ async fn tool_output(program: &str, args: &[&str], advice: &str) -> Result<Strin
 async fn read_stdout(process: &mut Process, at_most: Duration) -> Result<String> {
     let mut out = process.stdout().context("stdout is not a pipe")?;
     let mut output = Vec::new();
-    timeout(at_most, out.read_to_end(&mut output)).await.with_context(|| format!("timed out after {at_most:?}"))??;
+    timeout(at_most, out.read_to_end(&mut output))
+        .await
+        .with_context(|| format!("timed out after {at_most:?}"))??;
     Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
 /// Parses the output of `javac -version` into the full and the major version.
 fn version_of(output: &str) -> Result<(String, u32)> {
-    let version = output.lines().find_map(|line| line.strip_prefix("javac ")).with_context(|| format!("unexpected javac output: {}", output.trim()))?;
+    let version = output
+        .lines()
+        .find_map(|line| line.strip_prefix("javac "))
+        .with_context(|| format!("unexpected javac output: {}", output.trim()))?;
     let digits = version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
-    Ok((version.trim().to_owned(), digits.parse().with_context(|| format!("invalid Java version `{version}`"))?))
+    Ok((
+        version.trim().to_owned(),
+        digits.parse().with_context(|| format!("invalid Java version `{version}`"))?,
+    ))
 }
 
 #[cfg(test)]

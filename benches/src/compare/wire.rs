@@ -1,11 +1,13 @@
-//! Hand-encoded Kafka requests, so that every Kafka-compatible server gets the same probe, free of client warm-up and hidden retries.
+//! Hand-encoded Kafka requests, so that every Kafka-compatible server gets the same probe, free of
+//! client warm-up and hidden retries.
 //!
 //! ```text
 //! frame     | len i32 | key i16 | version i16 | number i32 | client id: len i16, bytes | body ... |
 //! response  | len i32 | number i32 | body ... |                  integers are big-endian
 //! ```
 //!
-//! The versions have no tagged fields and are supported by all current brokers: Metadata 1, CreateTopics 4, Produce 7.
+//! The versions have no tagged fields and are supported by all current brokers: Metadata 1,
+//! CreateTopics 4, Produce 7.
 
 use anyhow::{Context, Result, bail, ensure};
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
@@ -35,7 +37,8 @@ pub(super) struct Topic {
 
 /// Opens a connection with `timeout` for connecting, reading and writing.
 pub(super) fn connect(at: SocketAddr, timeout: Duration) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&at, timeout).with_context(|| format!("connecting to {at}"))?;
+    let stream =
+        TcpStream::connect_timeout(&at, timeout).with_context(|| format!("connecting to {at}"))?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
@@ -70,7 +73,10 @@ pub(super) fn create(at: SocketAddr, topic: &Topic, timeout: Duration) -> Result
     let (_, topics) = (response.int()?, response.int()?);
     ensure!(topics == 1, "expected one topic in the response, got {topics}");
     let (name, code) = (response.text()?, response.short()?);
-    ensure!(code == 0 || code == TOPIC_ALREADY_EXISTS, "creating topic {name} failed with error {code}");
+    ensure!(
+        code == 0 || code == TOPIC_ALREADY_EXISTS,
+        "creating topic {name} failed with error {code}"
+    );
     Ok(())
 }
 
@@ -110,7 +116,12 @@ pub(super) fn produce_one(at: SocketAddr, topic: &Topic, timeout: Duration) -> R
     Ok(())
 }
 
-fn send_request(at: SocketAddr, timeout: Duration, (key, version): (i16, i16), body: &[u8]) -> Result<Vec<u8>> {
+fn send_request(
+    at: SocketAddr,
+    timeout: Duration,
+    (key, version): (i16, i16),
+    body: &[u8],
+) -> Result<Vec<u8>> {
     let mut stream = connect(at, timeout)?;
     stream.write_all(&frame(key, version, body)).context("sending a request")?;
     let mut head = [0; 8];
@@ -170,7 +181,9 @@ struct Response<'a>(&'a [u8]);
 
 impl<'a> Response<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8]> {
-        let Some((taken, rest)) = self.0.split_at_checked(len) else { bail!("response is truncated") };
+        let Some((taken, rest)) = self.0.split_at_checked(len) else {
+            bail!("response is truncated")
+        };
         self.0 = rest;
         Ok(taken)
     }
@@ -233,7 +246,11 @@ impl<'a> Response<'a> {
         let topics = self.int()?;
         self.text()?;
         let partitions = self.int()?;
-        ensure!(topics == 1 && partitions == 1, "expected one partition in the produce response, got {topics} topics and {partitions} partitions");
+        ensure!(
+            topics == 1 && partitions == 1,
+            "expected one partition in the produce response, got {topics} topics and \
+             {partitions} partitions"
+        );
         self.int()?;
         self.short()
     }

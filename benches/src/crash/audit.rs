@@ -17,14 +17,22 @@ pub(crate) async fn audit(client: &Client, shared: &Shared) -> Result<()> {
     shared.ledger().check_topics(&names);
     let expected = shared.ledger().topics();
     for topic in listed.iter().filter(|topic| expected.contains(&topic.name)) {
-        audit_topic(client, shared, &topic.name, topic.partitions.len() as u32).await.with_context(|| format!("reading {}", topic.name))?;
+        audit_topic(client, shared, &topic.name, topic.partitions.len() as u32)
+            .await
+            .with_context(|| format!("reading {}", topic.name))?;
     }
     let groups = shared.ledger().groups();
     for group in groups {
-        let offsets = client.admin().committed_offsets(&group).await.with_context(|| format!("fetching committed offsets of {group}"))?;
+        let offsets = client
+            .admin()
+            .committed_offsets(&group)
+            .await
+            .with_context(|| format!("fetching committed offsets of {group}"))?;
         let mut ledger = shared.ledger();
-        let found: BTreeMap<String, u64> =
-            offsets.into_iter().map(|((topic, partition), offset)| (ledger.label(&topic, partition), offset)).collect();
+        let found: BTreeMap<String, u64> = offsets
+            .into_iter()
+            .map(|((topic, partition), offset)| (ledger.label(&topic, partition), offset))
+            .collect();
         ledger.check_committed_offsets(&group, &found);
     }
     Ok(())
@@ -35,7 +43,8 @@ async fn audit_topic(client: &Client, shared: &Shared, topic: &str, partitions: 
     let starts = client.admin().list_offsets(topic, &all(OffsetSpec::Earliest)).await?;
     let ends = client.admin().list_offsets(topic, &all(OffsetSpec::Latest)).await?;
     let mut reads: Vec<Vec<(u64, Id)>> = vec![Vec::new(); partitions as usize];
-    let labels: Vec<String> = (0..partitions).map(|partition| shared.ledger().label(topic, partition)).collect();
+    let labels: Vec<String> =
+        (0..partitions).map(|partition| shared.ledger().label(topic, partition)).collect();
     let mut replay = client.replay(topic).records().await?;
     while let Some(record) = replay.next().await {
         let record = record?;

@@ -1,6 +1,11 @@
-//! `millpond bench crash`: repeatedly kills a server under load and checks that nothing acknowledged is lost.
+//! `millpond bench crash`: repeatedly kills a server under load and checks that nothing
+//! acknowledged is lost.
 //!
-//! In each round, workers load the server over their own connections. The server gets SIGKILL at a time chosen by the seed, sometimes right after an ack and sometimes again during recovery. It restarts on the same directory, the workers continue briefly and quiesce, and all data is read and checked against the ledger. After some rounds a new trial starts on a new directory, so that reading everything stays cheap.
+//! In each round, workers load the server over their own connections. The server gets SIGKILL at a
+//! time chosen by the seed, sometimes right after an ack and sometimes again during recovery. It
+//! restarts on the same directory, the workers continue briefly and quiesce, and all data is read
+//! and checked against the ledger. After some rounds a new trial starts on a new directory, so that
+//! reading everything stays cheap.
 //!
 //! - [`ledger`]: the model of what the server may hold
 //! - [`work`]: the workload
@@ -32,7 +37,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use work::{Workload, Shared, Worker};
+use work::{Shared, Worker, Workload};
 
 /// Time allowed for the workers to quiesce after the restart.
 const QUIESCE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -48,9 +53,17 @@ const MS: Duration = Duration::from_millis(1);
 
 /// Runs the crash test. The servers are always terminated; the directory is kept if a check failed.
 pub(crate) fn run(args: &CrashArgs, common: &Common) -> Result<()> {
-    let clock = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(1, |since| since.as_micros() as u64);
+    let clock = || {
+        SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .map_or(1, |since| since.as_micros() as u64)
+    };
     let seed = args.seed.unwrap_or_else(clock);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the crash test")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("starting the crash test")?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = rounds(args, common, seed) => done,
@@ -71,18 +84,28 @@ async fn rounds(args: &CrashArgs, common: &Common, seed: u64) -> Result<Summary>
         let mut rng = SmallRng::seed_from_u64(seed.wrapping_add(trial_number));
         let count = rng.random_range(TRIAL_ROUNDS).min(args.rounds - summary.rounds);
         let dir = scratch.path().join(format!("{trial_number:04}"));
-        let mut trial = Trial::begin(args, &dir, rng).await.with_context(|| failure(seed, &summary, &dir)).inspect_err(|_| scratch.keep())?;
+        let mut trial = Trial::begin(args, &dir, rng)
+            .await
+            .with_context(|| failure(seed, &summary, &dir))
+            .inspect_err(|_| scratch.keep())?;
         for _ in 0..count {
             let done = trial.round(&mut summary).await;
             done.with_context(|| failure(seed, &summary, &dir)).inspect_err(|_| scratch.keep())?;
             summary.rounds += 1;
             bar.inc(1);
             if bar.is_hidden() && !common.quiet && summary.rounds.is_multiple_of(PROGRESS_ROUNDS) {
-                eprintln!("{} rounds in {:.0} s, {} kills", summary.rounds, began.elapsed().as_secs_f64(), summary.kills);
+                eprintln!(
+                    "{} rounds in {:.0} s, {} kills",
+                    summary.rounds,
+                    began.elapsed().as_secs_f64(),
+                    summary.kills
+                );
             }
         }
         let ended = trial.end().await;
-        summary.add(ended.with_context(|| failure(seed, &summary, &dir)).inspect_err(|_| scratch.keep())?);
+        summary.add(
+            ended.with_context(|| failure(seed, &summary, &dir)).inspect_err(|_| scratch.keep())?,
+        );
         if !args.keep {
             fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
         }
@@ -95,7 +118,11 @@ async fn rounds(args: &CrashArgs, common: &Common, seed: u64) -> Result<Summary>
 
 fn failure(seed: u64, summary: &Summary, dir: &Path) -> String {
     let round = summary.rounds + 1;
-    format!("seed {seed}, round {round}; the data is in {}; to reproduce: `millpond bench crash --seed {seed} --rounds {round}`", dir.display())
+    format!(
+        "seed {seed}, round {round}; the data is in {}; to reproduce: `millpond bench crash \
+         --seed {seed} --rounds {round}`",
+        dir.display()
+    )
 }
 
 fn bar(rounds: u64, quiet: bool) -> ProgressBar {
@@ -124,7 +151,11 @@ struct Trial {
 
 impl Trial {
     async fn begin(args: &CrashArgs, dir: &Path, mut rng: SmallRng) -> Result<Self> {
-        let mut spec = NodeSpec::new(args.program.as_deref(), dir, Some(args.server_cpus.as_deref().unwrap_or("all")))?;
+        let mut spec = NodeSpec::new(
+            args.program.as_deref(),
+            dir,
+            Some(args.server_cpus.as_deref().unwrap_or("all")),
+        )?;
         spec.pin = args.server_cpus.is_some();
         spec.memory = Some("256MiB".into());
         let node = spec.start().await?;
@@ -166,17 +197,29 @@ impl Trial {
             anyhow::Ok(())
         };
         let quiesced = timeout(QUIESCE_TIMEOUT, quiescing).await;
-        quiesced.map_err(|_| anyhow::anyhow!("workers still running {QUIESCE_TIMEOUT:?} after the restart: {}", names.join(", ")))??;
+        quiesced.map_err(|_| {
+            anyhow::anyhow!(
+                "workers still running {QUIESCE_TIMEOUT:?} after the restart: {}",
+                names.join(", ")
+            )
+        })??;
         // Sort so that random choices do not depend on the order in which the workers finished.
         self.workers.sort_by(|a, b| a.name.cmp(&b.name));
-        timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared)).await.context("the audit timed out")??;
+        timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared))
+            .await
+            .context("the audit timed out")??;
         if let Some(how) = self.node.as_mut().and_then(Node::exit_status) {
             bail!("the server exited unexpectedly: {how}");
         }
         self.check_log()?;
         let ledger = self.shared.ledger();
         let violations = &ledger.violations;
-        ensure!(violations.count == 0, "{} differences:\n  {}", violations.count, violations.listed.join("\n  "));
+        ensure!(
+            violations.count == 0,
+            "{} differences:\n  {}",
+            violations.count,
+            violations.listed.join("\n  ")
+        );
         Ok(())
     }
 
@@ -193,7 +236,8 @@ impl Trial {
         let _ = timeout(2000 * MS, acks.wait_for(|acks| *acks >= due)).await;
     }
 
-    /// Kills the server, sometimes again during recovery, then restarts it and waits until it is ready.
+    /// Kills the server, sometimes again during recovery, then restarts it and waits until it is
+    /// ready.
     async fn crash(&mut self, summary: &mut Summary) -> Result<()> {
         self.node.take().context("no server is running")?.kill()?;
         summary.kills += 1;

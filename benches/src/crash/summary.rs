@@ -37,13 +37,23 @@ impl Summary {
     /// Prints the report to standard output.
     pub(super) fn print(mut self, json: bool) -> Result<()> {
         self.recoveries.sort_unstable();
-        let at = |share: f64| self.recoveries.get(((self.recoveries.len() - 1) as f64 * share) as usize).map_or(0.0, Duration::as_secs_f64);
+        let at = |share: f64| {
+            self.recoveries
+                .get(((self.recoveries.len() - 1) as f64 * share) as usize)
+                .map_or(0.0, Duration::as_secs_f64)
+        };
         if !self.recoveries.is_empty() {
             (self.recovery_p50_s, self.recovery_max_s) = (at(0.5), at(1.0));
         }
-        let text = if json { serde_json::to_string(&self).context("writing results as JSON")? } else { self.text() };
+        let text = if json {
+            serde_json::to_string(&self).context("writing results as JSON")?
+        } else {
+            self.text()
+        };
         match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("writing to standard output"),
+            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+                Err(error).context("writing to standard output")
+            }
             _ => Ok(()),
         }
     }
@@ -52,14 +62,44 @@ impl Summary {
         let count = |n: u64| show_count(n as f64);
         let sums = &self.sums;
         let rows = [
-            ("kills", format!("{} in {} rounds, {} of them during recovery", self.kills, self.rounds, self.kills_in_recovery)),
-            ("records", format!("{} sent, {} acknowledged, {} read and compared", count(sums.sent), count(sums.acked), count(sums.read))),
+            (
+                "kills",
+                format!(
+                    "{} in {} rounds, {} of them during recovery",
+                    self.kills, self.rounds, self.kills_in_recovery
+                ),
+            ),
+            (
+                "records",
+                format!(
+                    "{} sent, {} acknowledged, {} read and compared",
+                    count(sums.sent),
+                    count(sums.acked),
+                    count(sums.read)
+                ),
+            ),
             ("offsets", format!("{} committed", count(sums.commits))),
-            ("topics", format!("{} created, {} deleted, {} trims", sums.topics_created, sums.topics_deleted, count(sums.trims))),
-            ("recovery", format!("p50 {}, max {}", show_ns(self.recovery_p50_s * 1e9), show_ns(self.recovery_max_s * 1e9))),
+            (
+                "topics",
+                format!(
+                    "{} created, {} deleted, {} trims",
+                    sums.topics_created,
+                    sums.topics_deleted,
+                    count(sums.trims)
+                ),
+            ),
+            (
+                "recovery",
+                format!(
+                    "p50 {}, max {}",
+                    show_ns(self.recovery_p50_s * 1e9),
+                    show_ns(self.recovery_max_s * 1e9)
+                ),
+            ),
             ("time", format!("{:.0} s, seed {}", self.seconds, self.seed)),
         ];
-        let mut out: String = rows.iter().map(|(name, value)| format!("{name:<10} {value}\n")).collect();
+        let mut out: String =
+            rows.iter().map(|(name, value)| format!("{name:<10} {value}\n")).collect();
         out += "Nothing acknowledged was lost, repeated, reordered or changed.\n";
         out
     }

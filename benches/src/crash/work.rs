@@ -1,12 +1,14 @@
 //! The workload: workers that produce, consume, commit offsets, trim, and create and delete topics.
 //!
-//! Each worker has its own connection and enters every operation in the ledger before sending it. Workers survive server crashes. A round ends when they have been signalled to quiesce and all their operations have completed.
+//! Each worker has its own connection and enters every operation in the ledger before sending it.
+//! Workers survive server crashes. A round ends when they have been signalled to quiesce and all
+//! their operations have completed.
 
-use super::ledger::{SendOutcome, Id, Ledger, Presence, Guarantee, Read, key, time_ms, value};
+use super::ledger::{Guarantee, Id, Ledger, Presence, Read, SendOutcome, key, time_ms, value};
 use anyhow::{Context, Result};
 use millpond_client::{
-    Acks, Client, Compression, Consumer, Delivery, Effect, Error, NewTopic, OffsetReset, Position, Producer, ProducerRecord,
-    messages::Position as Kept,
+    Acks, Client, Compression, Consumer, Delivery, Effect, Error, NewTopic, OffsetReset, Position,
+    Producer, ProducerRecord, messages::Position as Kept,
 };
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::{
@@ -34,7 +36,8 @@ const MS: Duration = Duration::from_millis(1);
 #[derive(Clone, Default)]
 pub(crate) struct Shared {
     pub(crate) ledger: Arc<Mutex<Ledger>>,
-    /// Number of acks received by synchronous producers, used to kill the server right after an ack.
+    /// Number of acks received by synchronous producers, used to kill the server right after an
+    /// ack.
     pub(crate) synchronous_acks: watch::Sender<u64>,
     /// True once the workers should quiesce.
     pub(crate) quiesce: watch::Sender<bool>,
@@ -108,7 +111,11 @@ pub(crate) struct Workload {
 }
 
 async fn connect(server: &str, name: &str, request_timeout: Duration) -> Result<Client> {
-    let client = Client::builder().bootstrap(server).client_id(name).backoff(5 * MS, 50 * MS).request_timeout(request_timeout);
+    let client = Client::builder()
+        .bootstrap(server)
+        .client_id(name)
+        .backoff(5 * MS, 50 * MS)
+        .request_timeout(request_timeout);
     client.connect().await.with_context(|| format!("connecting {name}"))
 }
 
@@ -118,13 +125,22 @@ pub(crate) async fn auditor(server: &str, request_timeout: Duration) -> Result<C
 }
 
 /// Creates the permanent topics and the workers. `server` is a comma-separated list of addresses.
-pub(crate) async fn create_workers(server: &str, shared: &Shared, rng: &mut SmallRng, workload: &Workload) -> Result<Vec<Worker>> {
-    let connect = |name: String| async move { connect(server, &name, workload.request_timeout).await };
+pub(crate) async fn create_workers(
+    server: &str,
+    shared: &Shared,
+    rng: &mut SmallRng,
+    workload: &Workload,
+) -> Result<Vec<Worker>> {
+    let connect =
+        |name: String| async move { connect(server, &name, workload.request_timeout).await };
     let admin = connect("foreman".into()).await?.admin();
     let topics = vec![(GROUPED, workload.partitions), (SINGLE, 1), (TRIMMED, TRIMMED_PARTITIONS)];
     for (topic, partitions) in &topics {
         shared.ledger().creating(topic);
-        admin.create_topic(retained_topic(topic).partitions(*partitions)).await.with_context(|| format!("creating {topic}"))?;
+        admin
+            .create_topic(retained_topic(topic).partitions(*partitions))
+            .await
+            .with_context(|| format!("creating {topic}"))?;
         shared.ledger().created(topic);
     }
     let mut workers = Vec::new();
@@ -132,38 +148,77 @@ pub(crate) async fn create_workers(server: &str, shared: &Shared, rng: &mut Smal
         let rng = SmallRng::seed_from_u64(rng.random());
         workers.push(Worker { name, rng, shared: shared.clone(), job });
     };
-    let (exactly_once, weak, at_least_once) = ((Acks::All, true), (Acks::Leader, true), (Acks::All, false));
+    let (exactly_once, weak, at_least_once) =
+        ((Acks::All, true), (Acks::Leader, true), (Acks::All, false));
     let weaker = if workload.weak_acks { &[weak, (Acks::None, false)][..] } else { &[] };
-    let kinds = std::iter::repeat_n(exactly_once, workload.producers).chain([exactly_once, at_least_once]).chain(weaker.iter().copied());
+    let kinds = std::iter::repeat_n(exactly_once, workload.producers)
+        .chain([exactly_once, at_least_once])
+        .chain(weaker.iter().copied());
     for (number, (acks, idempotent)) in kinds.enumerate() {
         let client = connect(format!("producer-{number}")).await?;
         let synchronous = number == workload.producers;
         let producer = producer(&client, rng, acks, idempotent).await?;
         let guarantee = Guarantee { durable: acks == Acks::All, idempotent };
-        let job = Produce { number: number as u32, guarantee, producer, topics: topics.clone(), synchronous, pause: workload.pause };
+        let job = Produce {
+            number: number as u32,
+            guarantee,
+            producer,
+            topics: topics.clone(),
+            synchronous,
+            pause: workload.pause,
+        };
         add_worker(format!("producer {number}"), rng, Job::Produce(job));
     }
     for (topic, _) in &topics {
         let client = connect(format!("reader-{topic}")).await?;
-        let consumer = client.consumer().topics([*topic]).start(Position::Earliest).offset_reset(OffsetReset::Earliest);
+        let consumer = client
+            .consumer()
+            .topics([*topic])
+            .start(Position::Earliest)
+            .offset_reset(OffsetReset::Earliest);
         let consumer = consumer.build().await.context("creating a consumer")?;
-        add_worker(format!("reader of {topic}"), rng, Job::Read { consumer, next: BTreeMap::new() });
+        add_worker(
+            format!("reader of {topic}"),
+            rng,
+            Job::Read { consumer, next: BTreeMap::new() },
+        );
     }
     for number in 0..workload.members {
         let client = connect(format!("member-{number}")).await?;
-        let consumer = client.consumer().group("inside").topics([GROUPED]).offset_reset(OffsetReset::Earliest);
-        let consumer = consumer.auto_commit(None).build().await.context("creating a group member")?;
-        add_worker(format!("member {number}"), rng, Job::Group { consumer, partitions: workload.partitions, is_only_member: workload.members == 1 });
+        let consumer =
+            client.consumer().group("inside").topics([GROUPED]).offset_reset(OffsetReset::Earliest);
+        let consumer =
+            consumer.auto_commit(None).build().await.context("creating a group member")?;
+        add_worker(
+            format!("member {number}"),
+            rng,
+            Job::Group {
+                consumer,
+                partitions: workload.partitions,
+                is_only_member: workload.members == 1,
+            },
+        );
     }
     add_worker("watcher".into(), rng, Job::Watch(connect("watcher".into()).await?));
-    add_worker("committer".into(), rng, Job::Commit { client: connect("committer".into()).await?, last: 0 });
+    add_worker(
+        "committer".into(),
+        rng,
+        Job::Commit { client: connect("committer".into()).await?, last: 0 },
+    );
     if workload.trims {
         add_worker("trimmer".into(), rng, Job::Trim(connect("trimmer".into()).await?));
     }
     let client = connect("fleet".into()).await?;
     let producer = producer(&client, rng, Acks::All, true).await?;
     let guarantee = Guarantee { durable: true, idempotent: true };
-    let produce = Produce { number: 1000, guarantee, producer, topics: Vec::new(), synchronous: true, pause: workload.pause };
+    let produce = Produce {
+        number: 1000,
+        guarantee,
+        producer,
+        topics: Vec::new(),
+        synchronous: true,
+        pause: workload.pause,
+    };
     add_worker("fleet".into(), rng, Job::Churn { client, produce });
     Ok(workers)
 }
@@ -173,11 +228,28 @@ fn retained_topic(name: &str) -> NewTopic {
     NewTopic::new(name).set("retention.ms", "-1").if_not_exists()
 }
 
-async fn producer(client: &Client, rng: &mut SmallRng, acks: Acks, idempotent: bool) -> Result<Producer> {
-    let all = [Compression::None, Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+async fn producer(
+    client: &Client,
+    rng: &mut SmallRng,
+    acks: Acks,
+    idempotent: bool,
+) -> Result<Producer> {
+    let all = [
+        Compression::None,
+        Compression::None,
+        Compression::Gzip,
+        Compression::Snappy,
+        Compression::Lz4,
+        Compression::Zstd,
+    ];
     let compression = all[rng.random_range(0..all.len())];
     let batch_bytes = [1024, 4096, 16 << 10, 256 << 10][rng.random_range(0..4)];
-    let building = client.producer().acks(acks).idempotent(idempotent).compression(compression).batch_bytes(batch_bytes);
+    let building = client
+        .producer()
+        .acks(acks)
+        .idempotent(idempotent)
+        .compression(compression)
+        .batch_bytes(batch_bytes);
     building.buffer_bytes(1 << 20).build().await.context("creating a producer")
 }
 
@@ -188,7 +260,9 @@ impl Worker {
         match &mut self.job {
             Job::Produce(produce) => produce.work(shared, rng).await,
             Job::Read { consumer, next } => read(consumer, next, shared).await,
-            Job::Group { consumer, partitions, is_only_member } => group(consumer, *partitions, *is_only_member, shared, rng).await,
+            Job::Group { consumer, partitions, is_only_member } => {
+                group(consumer, *partitions, *is_only_member, shared, rng).await
+            }
             Job::Watch(client) => watch_committed_offsets(client, shared, rng).await,
             Job::Commit { client, last } => commit(client, last, shared, rng).await,
             Job::Trim(client) => trim(client, shared, rng).await,
@@ -220,7 +294,12 @@ impl Produce {
     }
 
     /// Registers one record in the ledger and passes it to the producer.
-    async fn send(&self, shared: &Shared, topic: &str, partition: u32) -> Option<(String, Id, Delivery)> {
+    async fn send(
+        &self,
+        shared: &Shared,
+        topic: &str,
+        partition: u32,
+    ) -> Option<(String, Id, Delivery)> {
         let (label, id) = {
             let mut ledger = shared.ledger();
             let label = ledger.label(topic, partition);
@@ -228,7 +307,8 @@ impl Produce {
             (label, id)
         };
         let (value, key) = (value(&label, id), key(id));
-        let record = ProducerRecord::to(topic).partition(partition).timestamp_ms(time_ms(id)).value(&value);
+        let record =
+            ProducerRecord::to(topic).partition(partition).timestamp_ms(time_ms(id)).value(&value);
         let record = if let Some(key) = &key { record.key(key) } else { record };
         match self.producer.send(record).await {
             Ok(delivery) => Some((label, id, delivery)),
@@ -252,7 +332,11 @@ impl Produce {
             };
             match result {
                 Ok(delivered) => {
-                    shared.ledger().record_outcome(&label, id, SendOutcome::Acked(delivered.offset));
+                    shared.ledger().record_outcome(
+                        &label,
+                        id,
+                        SendOutcome::Acked(delivered.offset),
+                    );
                     if self.synchronous {
                         shared.synchronous_acks.send_modify(|acks| *acks += 1);
                     }
@@ -263,9 +347,14 @@ impl Produce {
     }
 
     fn failed(&self, shared: &Shared, label: &str, id: Id, error: &Error) {
-        let outcome = if error.effect() == Effect::None { SendOutcome::Refused } else { SendOutcome::Unknown };
+        let outcome = if error.effect() == Effect::None {
+            SendOutcome::Refused
+        } else {
+            SendOutcome::Unknown
+        };
         shared.ledger().record_outcome(label, id, outcome);
-        // The topic churn producer may fail: a new topic may not have reached every core yet, and a deleted one is unknown to all.
+        // The topic churn producer may fail: a new topic may not have reached every core yet, and a
+        // deleted one is unknown to all.
         if self.guarantee.durable && self.number < 1000 {
             shared.report_violation(&format!("{label}: {id} was not delivered"), error);
         } else {
@@ -280,7 +369,10 @@ fn record_read(shared: &Shared, record: &millpond_client::ConsumerRecord) {
     let mut ledger = shared.ledger();
     let label = ledger.label(&record.topic, record.partition);
     let (key, value) = (record.key().map(|key| &**key), record.value().map(|value| &**value));
-    ledger.record_read(&label, &Read { offset: record.offset(), time_ms: record.timestamp_ms(), key, value });
+    ledger.record_read(
+        &label,
+        &Read { offset: record.offset(), time_ms: record.timestamp_ms(), key, value },
+    );
 }
 
 /// Consumes continuously and checks that offsets have no gaps, except in the trimmed topic.
@@ -308,8 +400,15 @@ async fn read(consumer: &mut Consumer, expected: &mut BTreeMap<u32, u64>, shared
 }
 
 /// Consumes as a group member and commits its offsets.
-async fn group(consumer: &mut Consumer, partitions: u32, is_only_member: bool, shared: &Shared, rng: &mut SmallRng) {
-    // Offset committed for each partition before it was assigned to this member, which must not start below it.
+async fn group(
+    consumer: &mut Consumer,
+    partitions: u32,
+    is_only_member: bool,
+    shared: &Shared,
+    rng: &mut SmallRng,
+) {
+    // Offset committed for each partition before it was assigned to this member, which must not
+    // start below it.
     let mut committed = BTreeMap::new();
     while !shared.is_quiescing() {
         let acked = shared.ledger().acked("inside");
@@ -337,12 +436,15 @@ async fn group(consumer: &mut Consumer, partitions: u32, is_only_member: bool, s
             shared.ledger().committing("inside", &label, offset);
             offsets.push((label, (topic.to_string(), partition, offset)));
         }
-        let committing = consumer.commit_offsets(offsets.iter().map(|(_, position)| position.clone()));
+        let committing =
+            consumer.commit_offsets(offsets.iter().map(|(_, position)| position.clone()));
         let began = Instant::now();
         // A commit may fail: a restarted server has forgotten the members, which then rejoin.
         if !offsets.is_empty() && committing.await.is_ok() {
             let took = began.elapsed();
-            offsets.iter().for_each(|(label, (_, _, offset))| shared.ledger().committed("inside", label, *offset, took));
+            offsets.iter().for_each(|(label, (_, _, offset))| {
+                shared.ledger().committed("inside", label, *offset, took)
+            });
         }
     }
 }
@@ -358,8 +460,18 @@ async fn watch_committed_offsets(client: &Client, shared: &Shared, rng: &mut Sma
             match client.admin().committed_offsets(group).await {
                 Ok(offsets) => {
                     let mut ledger = shared.ledger();
-                    let fetched: BTreeMap<String, u64> = offsets.into_iter().map(|((t, p), offset)| (ledger.label(&t, p), offset)).collect();
-                    acked.iter().for_each(|(label, committed)| ledger.check_fetched_offset(group, label, fetched.get(label).copied(), *committed));
+                    let fetched: BTreeMap<String, u64> = offsets
+                        .into_iter()
+                        .map(|((t, p), offset)| (ledger.label(&t, p), offset))
+                        .collect();
+                    acked.iter().for_each(|(label, committed)| {
+                        ledger.check_fetched_offset(
+                            group,
+                            label,
+                            fetched.get(label).copied(),
+                            *committed,
+                        )
+                    });
                 }
                 Err(error) => shared.report_violation("fetching committed offsets", &error),
             }
@@ -380,7 +492,9 @@ async fn commit(client: &Client, last: &mut u64, shared: &Shared, rng: &mut Smal
             let began = Instant::now();
             match client.admin().commit_offsets("outside", vec![position]).await {
                 Ok(()) => shared.ledger().committed("outside", &label, offset, began.elapsed()),
-                Err(error) => shared.report_violation("committing an offset without membership", &error),
+                Err(error) => {
+                    shared.report_violation("committing an offset without membership", &error)
+                }
             }
             *last = offset;
         }

@@ -1,6 +1,10 @@
 //! `millpond demo`: an end-to-end durability demonstration on real data.
 //!
-//! Starts a server or a cluster and produces flights, keyed by flight number. Halfway through, with records in flight, it kills the server (in a cluster, the leader of the first partition) with SIGKILL, restarts it and lets the client finish. It then replays the topic from the start, from an offset and from a date. Every acknowledged record must appear once, in order and unchanged, and no other record may appear.
+//! Starts a server or a cluster and produces flights, keyed by flight number. Halfway through, with
+//! records in flight, it kills the server (in a cluster, the leader of the first partition) with
+//! SIGKILL, restarts it and lets the client finish. It then replays the topic from the start, from
+//! an offset and from a date. Every acknowledged record must appear once, in order and unchanged,
+//! and no other record may appear.
 //!
 //! - `servers`: the server or cluster
 //! - [`load`]: the write phase
@@ -38,9 +42,14 @@ const TOPIC: &str = "flights";
 /// The header with a record's input index.
 const NUMBER: &str = "n";
 
-/// Runs the demo. The servers and, unless `--keep` is set, the directory are removed even on failure.
+/// Runs the demo. The servers and, unless `--keep` is set, the directory are removed even on
+/// failure.
 pub(crate) fn run(args: &DemoArgs, common: &Common) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the demo")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("starting the demo")?;
     let report = runtime.block_on(async {
         tokio::select! {
             report = demonstrate(args, common) => report,
@@ -49,13 +58,22 @@ pub(crate) fn run(args: &DemoArgs, common: &Common) -> Result<()> {
     });
     runtime.shutdown_background();
     let report = report?;
-    let text = if common.json { serde_json::to_string(&report).context("writing results as JSON")? } else { report.text() };
+    let text = if common.json {
+        serde_json::to_string(&report).context("writing results as JSON")?
+    } else {
+        report.text()
+    };
     match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => return Err(error).context("writing to standard output"),
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            return Err(error).context("writing to standard output");
+        }
         _ => {}
     }
     if report.differences > 0 {
-        bail!("the check failed: {} differences between what was acknowledged and what was read", report.differences);
+        bail!(
+            "the check failed: {} differences between what was acknowledged and what was read",
+            report.differences
+        );
     }
     Ok(())
 }
@@ -76,7 +94,9 @@ impl Progress {
         if self.quiet || !std::io::stderr().is_terminal() {
             return ProgressBar::hidden();
         }
-        let style = ProgressStyle::with_template("{msg:22} {bar:40} {human_pos:>9} of {human_len} {per_sec:>14} {eta}");
+        let style = ProgressStyle::with_template(
+            "{msg:22} {bar:40} {human_pos:>9} of {human_len} {per_sec:>14} {eta}",
+        );
         let bar = ProgressBar::new(len).with_message(what);
         if let Ok(style) = style { bar.with_style(style) } else { bar }
     }
@@ -108,7 +128,10 @@ async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
     let progress = Progress { quiet: common.quiet };
     let source = Source::find(args.flights.as_deref());
     let flights = Arc::new(source.load(args.records.unwrap_or(usize::MAX))?);
-    progress.print(format_args!("Input: {} flights out of New York in 2013, one JSON record each, from {source}", flights.len()));
+    progress.print(format_args!(
+        "Input: {} flights out of New York in 2013, one JSON record each, from {source}",
+        flights.len()
+    ));
     let scratch = Scratch::new(args.dir.as_deref(), "demo", args.keep)?;
     let mut deployment = Deployment::start(args, scratch.path()).await?;
     progress.print(format_args!("Started {deployment}; data in {}", scratch.path().display()));
@@ -124,17 +147,33 @@ async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
 }
 
 /// Produces all flights and kills a server halfway through.
-async fn load(deployment: &mut Deployment, flights: &Arc<Vec<Flight>>, partitions: usize, progress: &Progress) -> Result<Loaded> {
-    let client = Client::builder().bootstrap(&deployment.servers()).client_id("millpond-demo").request_timeout(Duration::from_secs(10));
+async fn load(
+    deployment: &mut Deployment,
+    flights: &Arc<Vec<Flight>>,
+    partitions: usize,
+    progress: &Progress,
+) -> Result<Loaded> {
+    let client = Client::builder()
+        .bootstrap(&deployment.servers())
+        .client_id("millpond-demo")
+        .request_timeout(Duration::from_secs(10));
     let client = client.connect().await.context("connecting")?;
     // The flights are from 2013, so time-based retention would delete them immediately.
-    let topic = NewTopic::new(TOPIC).partitions(u32::try_from(partitions).context("too many partitions")?).set("retention.ms", "-1");
+    let topic = NewTopic::new(TOPIC)
+        .partitions(u32::try_from(partitions).context("too many partitions")?)
+        .set("retention.ms", "-1");
     client.admin().create_topic(topic).await.context("creating the topic")?;
     let victim = deployment.leader().await?;
     let counts = Arc::new(Counts::new(flights.len()));
     let bar = progress.bar("writing", flights.len() as u64);
     let began = Instant::now();
-    let loading = load::load(client.clone(), Arc::clone(flights), partitions, Arc::clone(&counts), bar.clone());
+    let loading = load::load(
+        client.clone(),
+        Arc::clone(flights),
+        partitions,
+        Arc::clone(&counts),
+        bar.clone(),
+    );
     let mut loading = tokio::spawn(loading);
     let (killed, in_flight) = tokio::select! {
         killed = kill(deployment, victim, &counts, &bar, progress) => killed?,
@@ -150,21 +189,45 @@ async fn load(deployment: &mut Deployment, flights: &Arc<Vec<Flight>>, partition
     let crash = Crash { killed, ready, in_flight, recovery, down };
     let ways = loading.await.context("loading")??;
     bar.finish_and_clear();
-    Ok(Loaded { client, servers: deployment.servers_count(), traces: ways, took: began.elapsed(), crash })
+    Ok(Loaded {
+        client,
+        servers: deployment.servers_count(),
+        traces: ways,
+        took: began.elapsed(),
+        crash,
+    })
 }
 
-/// Kills a server once half the records are acknowledged. Returns the kill time and the number of records in flight.
-async fn kill(deployment: &mut Deployment, victim: usize, counts: &Counts, bar: &ProgressBar, progress: &Progress) -> Result<(Instant, usize)> {
+/// Kills a server once half the records are acknowledged. Returns the kill time and the number of
+/// records in flight.
+async fn kill(
+    deployment: &mut Deployment,
+    victim: usize,
+    counts: &Counts,
+    bar: &ProgressBar,
+    progress: &Progress,
+) -> Result<(Instant, usize)> {
     counts.reached.notified().await;
     let in_flight = counts.in_flight();
     let killed = Instant::now();
     deployment.kill(victim).await?;
-    bar.suspend(|| progress.print(format_args!("Killed {} with {in_flight} records on their way; starting it again", deployment.name(victim))));
+    bar.suspend(|| {
+        progress.print(format_args!(
+            "Killed {} with {in_flight} records on their way; starting it again",
+            deployment.name(victim)
+        ))
+    });
     Ok((killed, in_flight))
 }
 
 /// Replays in three ways, and checks each.
-async fn read_back(source: Source, flights: &[Flight], loaded: &Loaded, partitions: u32, progress: &Progress) -> Result<Report> {
+async fn read_back(
+    source: Source,
+    flights: &[Flight],
+    loaded: &Loaded,
+    partitions: u32,
+    progress: &Progress,
+) -> Result<Report> {
     let acks: Vec<check::Ack> = loaded.traces.iter().map(|trace| trace.ack).collect();
     let sent = Sent { flights, acks: &acks, partitions };
     let mut reads: Vec<(String, Read, check::Differences)> = Vec::new();
@@ -175,12 +238,18 @@ async fn read_back(source: Source, flights: &[Flight], loaded: &Loaded, partitio
     let date = jiff::Timestamp::from_millisecond(time_ms).context("invalid timestamp")?;
     let ways = [
         ("everything".to_owned(), Position::Earliest, vec![0; partitions as usize]),
-        (format!("from offset {offset}"), Position::Offset(offset), vec![offset; partitions as usize]),
+        (
+            format!("from offset {offset}"),
+            Position::Offset(offset),
+            vec![offset; partitions as usize],
+        ),
         (format!("from {date}"), Position::Time(time_ms), sent.offsets_of(time_ms)),
     ];
     for (what, position, from) in ways {
         let bar = progress.bar("reading", flights.len() as u64);
-        let read = replay::read(&loaded.client, position, &bar).await.with_context(|| format!("replaying {what}"))?;
+        let read = replay::read(&loaded.client, position, &bar)
+            .await
+            .with_context(|| format!("replaying {what}"))?;
         bar.finish_and_clear();
         let differences = sent.check(&from, read.seen());
         reads.push((what, read, differences));

@@ -1,4 +1,5 @@
-//! The demo's read phase. Records are buffered, so that checking them does not slow the measured read.
+//! The demo's read phase. Records are buffered, so that checking them does not slow the measured
+//! read.
 
 use super::{
     TOPIC,

@@ -26,7 +26,12 @@ impl fmt::Display for Deployment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::One { spec, .. } => write!(f, "one server on {}", spec.listen),
-            Self::Many(cluster) => write!(f, "a cluster of {} servers on {}", cluster.addresses().len(), cluster.addresses().join(", ")),
+            Self::Many(cluster) => write!(
+                f,
+                "a cluster of {} servers on {}",
+                cluster.addresses().len(),
+                cluster.addresses().join(", ")
+            ),
         }
     }
 }
@@ -77,13 +82,22 @@ impl Deployment {
     pub(super) async fn leader(&self) -> Result<usize> {
         match self {
             Self::One { .. } => Ok(0),
-            Self::Many(cluster) => cluster.leaders(TOPIC).await?.first().copied().context("the topic has no partitions"),
+            Self::Many(cluster) => cluster
+                .leaders(TOPIC)
+                .await?
+                .first()
+                .copied()
+                .context("the topic has no partitions"),
         }
     }
 
     /// Returns a description of a server for progress messages.
     pub(super) fn name(&self, number: usize) -> String {
-        if self.is_single_node() { "the server".into() } else { format!("server {}, the leader of a partition,", number + 1) }
+        if self.is_single_node() {
+            "the server".into()
+        } else {
+            format!("server {}, the leader of a partition,", number + 1)
+        }
     }
 
     /// Kills a server with SIGKILL.

@@ -58,7 +58,12 @@ fn percentile(sorted: &[Duration], quantile: f64) -> u64 {
 }
 
 impl Report {
-    pub(super) fn new(source: &Source, flights: &[Flight], loaded: &Loaded, reads: &[(String, Read, Differences)]) -> Self {
+    pub(super) fn new(
+        source: &Source,
+        flights: &[Flight],
+        loaded: &Loaded,
+        reads: &[(String, Read, Differences)],
+    ) -> Self {
         let crash = &loaded.crash;
         let down = crash.down;
         let bytes = flights.iter().map(Flight::bytes).sum();
@@ -76,7 +81,9 @@ impl Report {
             bytes_per_s: per(read.bytes, read.took),
             differences: differences.count,
         };
-        let listed = reads.iter().flat_map(|(what, _, differences)| differences.listed.iter().map(move |line| format!("reading {what}: {line}")));
+        let listed = reads.iter().flat_map(|(what, _, differences)| {
+            differences.listed.iter().map(move |line| format!("reading {what}: {line}"))
+        });
         Self {
             input: source.to_string(),
             servers: loaded.servers,
@@ -96,12 +103,18 @@ impl Report {
         }
     }
 
-    /// The report for a reader who does not know Millpond yet: the result first, then what was done, then numbers.
+    /// The report for a reader who does not know Millpond yet: the result first, then what was
+    /// done, then numbers.
     pub(super) fn text(&self) -> String {
         let mut out = if self.differences == 0 {
-            "PASSED: every acknowledged record was there once, in order and unchanged, after the crash.\n".to_owned()
+            "PASSED: every acknowledged record was there once, in order and unchanged, after \
+             the crash.\n"
+                .to_owned()
         } else {
-            format!("FAILED: {} differences between what was acknowledged and what was read back.\n", self.differences)
+            format!(
+                "FAILED: {} differences between what was acknowledged and what was read back.\n",
+                self.differences
+            )
         };
         for line in &self.listed {
             out += &format!("  {line}\n");
@@ -111,36 +124,69 @@ impl Report {
             out += &format!("  {}. {step}\n", n + 1);
         }
         out += &format!(
-            "\nWriting: {} records/s ({}). Half of the records were acknowledged within {}, 99 % within {}.\n",
+            "\nWriting: {} records/s ({}). Half of the records were acknowledged within {}, 99 \
+             % within {}.\n",
             show_count(self.records_per_s),
             show_rate(self.bytes_per_s),
             show_ns(self.ack_p50_ns as f64),
             show_ns(self.ack_p99_ns as f64),
         );
         out += "\n";
-        let mut table = vec![["Reading", "records", "records/s", "bytes/s", "compared"].map(str::to_owned).to_vec()];
+        let mut table = vec![
+            ["Reading", "records", "records/s", "bytes/s", "compared"].map(str::to_owned).to_vec(),
+        ];
         for replay in &self.replays {
-            let check = if replay.differences == 0 { "same".into() } else { format!("{} differences", replay.differences) };
-            let (records, rate) = (show_count(replay.records as f64), show_count(replay.records_per_s));
-            table.push(vec![replay.what.clone(), records, rate, show_rate(replay.bytes_per_s), check]);
+            let check = if replay.differences == 0 {
+                "same".into()
+            } else {
+                format!("{} differences", replay.differences)
+            };
+            let (records, rate) =
+                (show_count(replay.records as f64), show_count(replay.records_per_s));
+            table.push(vec![
+                replay.what.clone(),
+                records,
+                rate,
+                show_rate(replay.bytes_per_s),
+                check,
+            ]);
         }
         out + &columns(&table)
     }
 
     fn steps(&self) -> [String; 3] {
-        let (records, waiting) = (show_count(self.records as f64), show_count(self.in_flight_at_kill as f64));
+        let (records, waiting) =
+            (show_count(self.records as f64), show_count(self.in_flight_at_kill as f64));
         let megabytes = self.bytes as f64 / 1e6;
-        let disks = if self.servers == 1 { "it was on disk" } else { "it was on the disks of most servers" };
+        let disks = if self.servers == 1 {
+            "it was on disk"
+        } else {
+            "it was on the disks of most servers"
+        };
         let crash = if self.servers == 1 {
             let recovery = show_ns(self.recovery_s * 1e9);
-            format!("The server was killed (SIGKILL) and restarted; it served again after {recovery}.")
+            format!(
+                "The server was killed (SIGKILL) and restarted; it served again after {recovery}."
+            )
         } else {
-            format!("One of the {} servers was killed (SIGKILL); another one took over, and it was restarted.", self.servers)
+            format!(
+                "One of the {} servers was killed (SIGKILL); another one took over, and it was \
+                 restarted.",
+                self.servers
+            )
         };
         [
-            format!("{records} records ({megabytes:.1} MB) were written. Each was acknowledged only once {disks}."),
-            format!("{crash} {waiting} records were on their way at that moment: the client sent them again by itself."),
-            "All records were read back, from the beginning, from an offset and from a date, and compared with the input.".to_owned(),
+            format!(
+                "{records} records ({megabytes:.1} MB) were written. Each was acknowledged \
+                 only once {disks}."
+            ),
+            format!(
+                "{crash} {waiting} records were on their way at that moment: the client \
+                 sent them again by itself."
+            ),
+            "All records were read back, from the beginning, from an offset and from a date, \
+             and compared with the input."
+                .to_owned(),
         ]
     }
 }
@@ -152,6 +198,9 @@ mod tests {
     #[test]
     fn percentiles_use_nearest_rank() {
         let waits: Vec<Duration> = (1..=200).map(Duration::from_nanos).collect();
-        assert_eq!((percentile(&waits, 0.5), percentile(&waits, 0.99), percentile(&[], 0.5)), (100, 198, 0));
+        assert_eq!(
+            (percentile(&waits, 0.5), percentile(&waits, 0.99), percentile(&[], 0.5)),
+            (100, 198, 0)
+        );
     }
 }

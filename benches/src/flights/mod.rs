@@ -1,4 +1,5 @@
-//! The flights out of New York in 2013: real events, each with a time and a key, that the demonstration loads.
+//! The flights out of New York in 2013: real events, each with a time and a key, that the
+//! demonstration loads.
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
@@ -99,11 +100,21 @@ fn lines(mut from: impl BufRead, max: usize) -> Result<Vec<Flight>> {
         if from.by_ref().take(LINE_BYTES_MAX).read_line(&mut line)? == 0 {
             break;
         }
-        ensure!((line.len() as u64) < LINE_BYTES_MAX, "line {} is longer than {LINE_BYTES_MAX} bytes", flights.len() + 1);
+        ensure!(
+            (line.len() as u64) < LINE_BYTES_MAX,
+            "line {} is longer than {LINE_BYTES_MAX} bytes",
+            flights.len() + 1
+        );
         let text = line.trim_end();
-        let head: Head<'_> = serde_json::from_str(text).with_context(|| format!("line {}", flights.len() + 1))?;
-        let time: jiff::Timestamp = head.ts.parse().with_context(|| format!("the time in line {}", flights.len() + 1))?;
-        flights.push(Flight { time_ms: time.as_millisecond(), key: head.key.into(), line: text.into() });
+        let head: Head<'_> =
+            serde_json::from_str(text).with_context(|| format!("line {}", flights.len() + 1))?;
+        let time: jiff::Timestamp =
+            head.ts.parse().with_context(|| format!("the time in line {}", flights.len() + 1))?;
+        flights.push(Flight {
+            time_ms: time.as_millisecond(),
+            key: head.key.into(),
+            line: text.into(),
+        });
     }
     ensure!(!flights.is_empty(), "the input contains no flights");
     Ok(flights)

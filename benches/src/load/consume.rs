@@ -1,9 +1,9 @@
 //! Consumer load: tailing the log or reading it in bulk.
 
-use super::{Measured, Window, Work, try_join_all, produce::record_arrivals, unshare};
+use super::{Measured, Window, Work, produce::record_arrivals, try_join_all, unshare};
 use crate::{
     batches::Shape,
-    system::{Chunk, Consumer, ConsumerSpec, ReadMode, ConnectionIndex, System, Topic},
+    system::{Chunk, ConnectionIndex, Consumer, ConsumerSpec, ReadMode, System, Topic},
 };
 use anyhow::Result;
 use std::{
@@ -12,7 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum time that tailing consumers keep reading after the window, to receive the records sent within it.
+/// Maximum time that tailing consumers keep reading after the window, to receive the records sent
+/// within it.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A consumer workload.
@@ -56,7 +57,9 @@ impl<S: System> Work for Consume<S> {
     async fn run(&self, open: Vec<(usize, S::Consumer)>, window: Window) -> Result<Measured> {
         let measured = Rc::new(RefCell::new(Measured::new(&window, self.is_finite())));
         let since = self.stamps.as_ref().map(|(_, since)| *since);
-        let read = |(_, consumer): (usize, S::Consumer)| read(consumer, self.reading, since, window, Rc::clone(&measured));
+        let read = |(_, consumer): (usize, S::Consumer)| {
+            read(consumer, self.reading, since, window, Rc::clone(&measured))
+        };
         try_join_all(open.into_iter().map(read).collect()).await?;
         unshare(measured)
     }
@@ -78,17 +81,24 @@ async fn read(
     loop {
         match reading {
             ReadMode::Once { .. } => consumer.next(&mut chunk).await?,
-            ReadMode::Tail | ReadMode::Repeat { .. } => match tokio::time::timeout_at(end.into(), consumer.next(&mut chunk)).await {
-                Ok(read) => read?,
-                Err(_) => return Ok(()),
-            },
+            ReadMode::Tail | ReadMode::Repeat { .. } => {
+                match tokio::time::timeout_at(end.into(), consumer.next(&mut chunk)).await {
+                    Ok(read) => read?,
+                    Err(_) => return Ok(()),
+                }
+            }
         }
         let now = Instant::now();
         let mut measured = measured.borrow_mut();
         if let Some(requested_at) = chunk.requested_at
             && chunk.bytes > 0
         {
-            measured.requests.record_completion(now, now - requested_at, chunk.records, chunk.bytes);
+            measured.requests.record_completion(
+                now,
+                now - requested_at,
+                chunk.records,
+                chunk.bytes,
+            );
             measured.requests.record_latency(requested_at, now - requested_at);
             measured.ended = measured.ended.max(now);
         }

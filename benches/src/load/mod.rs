@@ -1,14 +1,15 @@
 //! The load generator: threads, connections and the measurement window.
 //!
-//! Each thread is pinned to a CPU and runs its connections on a current-thread runtime. All threads first open their connections and then start at the same instant.
+//! Each thread is pinned to a CPU and runs its connections on a current-thread runtime. All threads
+//! first open their connections and then start at the same instant.
 //!
 //! - [`produce`]: closed-loop and open-loop producers
 //! - [`consume`]: tailing and bulk consumers
 //! - `schedule`: the intended send times of an open loop
 
 pub mod consume;
-pub mod schedule;
 pub mod produce;
+pub mod schedule;
 #[cfg(test)]
 mod tests;
 
@@ -55,7 +56,8 @@ pub struct Window {
 pub struct Measured {
     /// Request throughput, and latency from the intended send time to the response.
     pub requests: Recorder,
-    /// Latency from a batch's intended send time to its arrival at a consumer; empty without tailing consumers.
+    /// Latency from a batch's intended send time to its arrival at a consumer; empty without
+    /// tailing consumers.
     pub end_to_end: Histogram<u64>,
     /// Scheduling delay of the generator itself.
     pub late: Histogram<u64>,
@@ -68,7 +70,11 @@ pub struct Measured {
 impl Measured {
     fn new(window: &Window, is_finite: bool) -> Self {
         let hist = crate::measure::latencies;
-        let requests = if is_finite { Recorder::open_ended(window.from) } else { Recorder::new(window.from, window.to - window.from) };
+        let requests = if is_finite {
+            Recorder::open_ended(window.from)
+        } else {
+            Recorder::new(window.from, window.to - window.from)
+        };
         Self { requests, end_to_end: hist(), late: hist(), refused: 0, ended: window.from }
     }
 
@@ -93,9 +99,14 @@ pub trait Work: Sync {
     fn open(&self, number: usize) -> impl Future<Output = Result<Self::Open>>;
 
     /// Runs one thread's numbered connections to completion.
-    fn run(&self, open: Vec<(usize, Self::Open)>, window: Window) -> impl Future<Output = Result<Measured>>;
+    fn run(
+        &self,
+        open: Vec<(usize, Self::Open)>,
+        window: Window,
+    ) -> impl Future<Output = Result<Measured>>;
 
-    /// Returns whether the workload runs until its data is exhausted, which may exceed the planned window.
+    /// Returns whether the workload runs until its data is exhausted, which may exceed the planned
+    /// window.
     fn is_finite(&self) -> bool {
         false
     }
@@ -106,7 +117,11 @@ pub trait Work: Sync {
 /// # Errors
 /// The first error of any thread.
 pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result<Measured> {
-    let cpus: Vec<Option<usize>> = if plan.cpus.is_empty() { vec![None] } else { plan.cpus.iter().copied().map(Some).collect() };
+    let cpus: Vec<Option<usize>> = if plan.cpus.is_empty() {
+        vec![None]
+    } else {
+        plan.cpus.iter().copied().map(Some).collect()
+    };
     let threads = cpus.len().min(work.connections());
     let (ready, is_ready) = mpsc::channel::<bool>();
     std::thread::scope(|scope| {
@@ -127,7 +142,11 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
         let all_open = is_ready.iter().take(threads).filter(|open| *open).count() == threads;
         if all_open {
             let begin = Instant::now() + START_DELAY;
-            let window = Window { begin, from: begin + plan.warm_up, to: begin + plan.warm_up + plan.duration };
+            let window = Window {
+                begin,
+                from: begin + plan.warm_up,
+                to: begin + plan.warm_up + plan.duration,
+            };
             for start in &starts {
                 // If the thread has exited, its error is returned below.
                 let _ = start.send(window);
@@ -137,7 +156,9 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
         drop(starts);
         let mut all: Option<Measured> = None;
         for thread in running {
-            let measured = thread.join().unwrap_or_else(|_| bail!("a thread of the load generator panicked"))?;
+            let measured = thread
+                .join()
+                .unwrap_or_else(|_| bail!("a thread of the load generator panicked"))?;
             match (&mut all, measured) {
                 (_, None) => {}
                 (Some(all), Some(measured)) => all.merge(&measured),
@@ -184,11 +205,16 @@ impl<A: Work, B: Work> Work for EndToEnd<A, B> {
         let (mut producers, mut consumers) = (Vec::new(), Vec::new());
         for (number, one) in open {
             match one {
-                Either::Producer(one) => producers.push((number - self.consumers.connections(), one)),
+                Either::Producer(one) => {
+                    producers.push((number - self.consumers.connections(), one))
+                }
                 Either::Consumer(one) => consumers.push((number, one)),
             }
         }
-        let (mut sent, seen) = tokio::try_join!(self.producers.run(producers, window), self.consumers.run(consumers, window))?;
+        let (mut sent, seen) = tokio::try_join!(
+            self.producers.run(producers, window),
+            self.consumers.run(consumers, window)
+        )?;
         sent.end_to_end = seen.end_to_end;
         Ok(sent)
     }
@@ -196,9 +222,14 @@ impl<A: Work, B: Work> Work for EndToEnd<A, B> {
 
 fn configure_thread(cpu: Option<usize>, low_priority: bool) -> Result<()> {
     if let Some(cpu) = cpu {
-        sys::pin_thread(&[cpu]).with_context(|| format!("binding the load generator to CPU {cpu}"))?;
+        sys::pin_thread(&[cpu])
+            .with_context(|| format!("binding the load generator to CPU {cpu}"))?;
     }
-    if low_priority { sys::lower_priority().context("lowering the priority of a thread") } else { Ok(()) }
+    if low_priority {
+        sys::lower_priority().context("lowering the priority of a thread")
+    } else {
+        Ok(())
+    }
 }
 
 fn on_thread<W: Work>(
@@ -209,7 +240,10 @@ fn on_thread<W: Work>(
     ready: &mpsc::Sender<bool>,
     started: &mpsc::Receiver<Window>,
 ) -> Result<Option<Measured>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting a runtime")?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("starting a runtime")?;
     let local = LocalSet::new();
     local.block_on(&runtime, async {
         let mut open = Vec::new();
@@ -234,7 +268,9 @@ fn on_thread<W: Work>(
         let until = window.to + plan.duration + RESPONSE_TIMEOUT;
         match tokio::time::timeout_at(until.into(), measured).await {
             Ok(measured) => measured.map(Some),
-            Err(_) => bail!("a request got no response within {RESPONSE_TIMEOUT:?} after the end of the run"),
+            Err(_) => bail!(
+                "a request got no response within {RESPONSE_TIMEOUT:?} after the end of the run"
+            ),
         }
     })
 }
@@ -253,5 +289,8 @@ async fn try_join_all<F: Future<Output = Result<()>> + 'static>(futures: Vec<F>)
 
 /// Unwraps an `Rc` that has no other owners.
 fn unshare<T>(shared: Rc<std::cell::RefCell<T>>) -> Result<T> {
-    Rc::try_unwrap(shared).map(std::cell::RefCell::into_inner).ok().context("a connection's task outlived the run")
+    Rc::try_unwrap(shared)
+        .map(std::cell::RefCell::into_inner)
+        .ok()
+        .context("a connection's task outlived the run")
 }

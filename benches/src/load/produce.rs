@@ -1,20 +1,22 @@
-//! Producer load, in a closed loop (a fixed number of requests in flight) or an open loop (scheduled send times, independent of the responses).
+//! Producer load, in a closed loop (a fixed number of requests in flight) or an open loop
+//! (scheduled send times, independent of the responses).
 
 use super::{
-    Measured, Window, Work, try_join_all,
+    Measured, Window, Work,
     schedule::{DueQueue, Gaps, dispatch},
-    unshare,
+    try_join_all, unshare,
 };
 use crate::{
     args::{Arrivals, Distribution},
     batches::{Picker, Shape},
     measure::record,
-    system::{Acks, Producer, ProducerSpec, ConnectionIndex, System, Topic},
+    system::{Acks, ConnectionIndex, Producer, ProducerSpec, System, Topic},
 };
 use anyhow::{Result, ensure};
 use std::{cell::RefCell, rc::Rc, time::Instant};
 
-/// Maximum requests in flight per connection in an open loop, far more than a system that keeps up needs.
+/// Maximum requests in flight per connection in an open loop, far more than a system that keeps up
+/// needs.
 ///
 /// Further sends queue in the generator; their latency still counts from the intended time.
 const OPEN_IN_FLIGHT: usize = 256;
@@ -53,7 +55,8 @@ pub struct Produce<S> {
     pub acks: Acks,
     /// Whether the producers are idempotent.
     pub idempotent: bool,
-    /// Expected send interval for correcting coordinated omission in a closed loop: a stall adds one sample per interval.
+    /// Expected send interval for correcting coordinated omission in a closed loop: a stall adds
+    /// one sample per interval.
     pub correct_omission: Option<std::time::Duration>,
     /// See [`ProducerSpec::stamp_since`].
     pub stamp_since: Option<Instant>,
@@ -84,7 +87,11 @@ impl<S: System> Work for Produce<S> {
         let measured = Rc::new(RefCell::new(Measured::new(&window, self.is_finite())));
         let mine = open.len();
         let task = |(number, producer): (usize, S::Producer)| Sender {
-            partitions: PartitionPicker::new(&self.shape, producer.partition_count(), number as u64),
+            partitions: PartitionPicker::new(
+                &self.shape,
+                producer.partition_count(),
+                number as u64,
+            ),
             batch: producer.batch(),
             producer,
             measured: Rc::clone(&measured),
@@ -94,13 +101,22 @@ impl<S: System> Work for Produce<S> {
         };
         let senders: Vec<_> = open.into_iter().map(task).collect();
         match self.mode {
-            LoopMode::Closed { in_flight } => try_join_all(senders.into_iter().map(|s| s.closed(in_flight)).collect()).await?,
+            LoopMode::Closed { in_flight } => {
+                try_join_all(senders.into_iter().map(|s| s.closed(in_flight)).collect()).await?
+            }
             LoopMode::Open { per_s, arrivals } => {
-                let due: Vec<Rc<DueQueue>> = senders.iter().map(|_| Rc::new(DueQueue::default())).collect();
-                let gaps = Gaps::new(per_s * mine as f64 / self.connections as f64, arrivals, self.shape.seed);
+                let due: Vec<Rc<DueQueue>> =
+                    senders.iter().map(|_| Rc::new(DueQueue::default())).collect();
+                let gaps = Gaps::new(
+                    per_s * mine as f64 / self.connections as f64,
+                    arrivals,
+                    self.shape.seed,
+                );
                 let late = Rc::new(RefCell::new(crate::measure::latencies()));
                 let pacer = dispatch(gaps, window, due.clone(), Rc::clone(&late));
-                let sending = try_join_all(senders.into_iter().zip(due).map(|(s, due)| s.open(due)).collect());
+                let sending = try_join_all(
+                    senders.into_iter().zip(due).map(|(s, due)| s.open(due)).collect(),
+                );
                 tokio::try_join!(pacer, sending)?;
                 measured.borrow_mut().late = unshare(late)?;
             }
@@ -121,9 +137,19 @@ struct PartitionPicker {
 
 impl PartitionPicker {
     fn new(shape: &Shape, partitions: usize, seed: u64) -> Self {
-        let (bound, distribution) =
-            if shape.keys == 0 { (partitions as u64, Distribution::Sequential) } else { (shape.keys, shape.distribution) };
-        Self { picker: Picker::new(bound, distribution, shape.seed ^ seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)), partitions: partitions as u64 }
+        let (bound, distribution) = if shape.keys == 0 {
+            (partitions as u64, Distribution::Sequential)
+        } else {
+            (shape.keys, shape.distribution)
+        };
+        Self {
+            picker: Picker::new(
+                bound,
+                distribution,
+                shape.seed ^ seed.wrapping_mul(0x9E37_79B9_7F4A_7C15),
+            ),
+            partitions: partitions as u64,
+        }
     }
 
     fn next(&mut self) -> usize {
@@ -149,7 +175,11 @@ impl<P: Producer> Sender<P> {
         let mut acks = Vec::with_capacity(in_flight);
         loop {
             let now = Instant::now();
-            let goes_on = if self.bytes_left == u64::MAX { now < self.window.to } else { self.bytes_left > 0 };
+            let goes_on = if self.bytes_left == u64::MAX {
+                now < self.window.to
+            } else {
+                self.bytes_left > 0
+            };
             while let Some(slot) = free.pop_if(|_| goes_on && self.bytes_left > 0) {
                 let partition = self.partitions.next();
                 self.producer.put(slot, partition, now)?;
@@ -227,17 +257,31 @@ impl<S> Produce<S> {
     /// # Errors
     /// If a parameter is out of range or the parameters conflict.
     pub fn check(&self) -> Result<()> {
-        ensure!(self.connections >= 1 && !self.topics.is_empty(), "a run needs a connection and a topic");
+        ensure!(
+            self.connections >= 1 && !self.topics.is_empty(),
+            "a run needs a connection and a topic"
+        );
         if let LoopMode::Closed { in_flight } = self.mode {
-            ensure!((1..=100_000).contains(&in_flight), "requests in flight must be between 1 and 100,000");
+            ensure!(
+                (1..=100_000).contains(&in_flight),
+                "requests in flight must be between 1 and 100,000"
+            );
         }
-        ensure!(self.bytes_total.is_none() || matches!(self.mode, LoopMode::Closed { .. }), "a byte limit requires a closed loop");
+        ensure!(
+            self.bytes_total.is_none() || matches!(self.mode, LoopMode::Closed { .. }),
+            "a byte limit requires a closed loop"
+        );
         Ok(())
     }
 }
 
 /// Records the end-to-end latency of each received timestamp that lies within the window.
-pub(super) fn record_arrivals(measured: &mut Measured, since: Instant, window: &Window, stamps: &[u64]) {
+pub(super) fn record_arrivals(
+    measured: &mut Measured,
+    since: Instant,
+    window: &Window,
+    stamps: &[u64],
+) {
     let now = Instant::now();
     for ns in stamps {
         let intended = since + std::time::Duration::from_nanos(*ns);

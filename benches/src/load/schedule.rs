@@ -1,6 +1,8 @@
 //! The intended send times of an open loop.
 //!
-//! One task per thread uses a microsecond timer to dispatch send times to the connections. A busy connection takes them from its queue later, but its latencies still count from the intended times. This avoids coordinated omission.
+//! One task per thread uses a microsecond timer to dispatch send times to the connections. A busy
+//! connection takes them from its queue later, but its latencies still count from the intended
+//! times. This avoids coordinated omission.
 
 use super::Window;
 use crate::{args::Arrivals, measure::record, sys::Timer};
@@ -81,7 +83,12 @@ impl Gaps {
 }
 
 /// Dispatches send times until the window ends, and records each dispatch delay in `late`.
-pub(super) async fn dispatch(mut gaps: Gaps, window: Window, connections: Vec<Rc<DueQueue>>, late: Rc<RefCell<Histogram<u64>>>) -> Result<()> {
+pub(super) async fn dispatch(
+    mut gaps: Gaps,
+    window: Window,
+    connections: Vec<Rc<DueQueue>>,
+    late: Rc<RefCell<Histogram<u64>>>,
+) -> Result<()> {
     let timer = Timer::new().context("creating a timer")?;
     let (mut at_ns, mut n) = (gaps.next_ns(), 0_u64);
     'all: loop {

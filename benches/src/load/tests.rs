@@ -1,7 +1,7 @@
 use super::{
     consume::Consume,
-    schedule::{DueQueue, Gaps, dispatch},
     produce::{LoopMode, Produce},
+    schedule::{DueQueue, Gaps, dispatch},
     *,
 };
 use crate::{
@@ -21,7 +21,8 @@ fn plan(duration: Duration) -> Plan {
 fn produce(mock: &Mock, connections: usize, mode: LoopMode) -> Produce<Native> {
     let system = Native::new(std::slice::from_ref(&mock.address));
     let topic = Topic { name: "t".into(), partitions: 3 };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(system.create(&topic)).expect("the mock creates the topic");
     Produce {
         system,
@@ -53,7 +54,10 @@ fn a_closed_loop_counts_what_it_sent() {
     // Records sent during the warm-up are stored but not counted.
     assert!(stored(&mock) >= totals.records);
     assert_eq!(measured.refused, 0);
-    assert!(mock.state().topics["t"].iter().all(|p| !p.batches.is_empty()), "every partition got some");
+    assert!(
+        mock.state().topics["t"].iter().all(|p| !p.batches.is_empty()),
+        "every partition got some"
+    );
 }
 
 #[test]
@@ -61,7 +65,10 @@ fn byte_limited_run_is_read_back_completely() {
     let mock = Mock::start();
     let mut work = produce(&mock, 4, LoopMode::Closed { in_flight: 8 });
     work.bytes_total = Some(2_000_000);
-    let sent = run(&work, &Plan { warm_up: Duration::ZERO, ..plan(MS) }, |_| ()).expect("it runs").requests.totals();
+    let sent = run(&work, &Plan { warm_up: Duration::ZERO, ..plan(MS) }, |_| ())
+        .expect("it runs")
+        .requests
+        .totals();
     assert_eq!(sent.records, stored(&mock));
     assert!((2_000_000..2_000_000 + 4 * 8 * 5_000).contains(&sent.bytes), "{sent:?}");
     let read = Consume {
@@ -73,7 +80,10 @@ fn byte_limited_run_is_read_back_completely() {
         verify: true,
         stamps: None,
     };
-    let read = run(&read, &Plan { warm_up: Duration::ZERO, ..plan(MS) }, |_| ()).expect("it runs").requests.totals();
+    let read = run(&read, &Plan { warm_up: Duration::ZERO, ..plan(MS) }, |_| ())
+        .expect("it runs")
+        .requests
+        .totals();
     assert_eq!((read.records, read.bytes), (sent.records, sent.bytes));
 }
 
@@ -100,9 +110,11 @@ fn repeated_reads_fill_the_window() {
 fn open_loop_keeps_its_rate_and_avoids_coordinated_omission() {
     let mock = Mock::start();
     let work = produce(&mock, 1, LoopMode::Open { per_s: 1000.0, arrivals: Arrivals::Even });
-    // One response takes 200 ms. A closed loop with one request in flight would record one slow request; here every request due during the stall is late.
+    // One response takes 200 ms. A closed loop with one request in flight would record one slow
+    // request; here every request due during the stall is late.
     mock.state().stalls = vec![200 * MS];
-    let measured = run(&work, &Plan { warm_up: Duration::ZERO, ..plan(600 * MS) }, |_| ()).expect("it runs");
+    let measured =
+        run(&work, &Plan { warm_up: Duration::ZERO, ..plan(600 * MS) }, |_| ()).expect("it runs");
     let sent = measured.requests.latency().len();
     assert!((590..=600).contains(&sent), "{sent} were to be sent in the window");
     let late = measured.requests.latency().count_between(50_000_000, u64::MAX);
@@ -126,7 +138,8 @@ fn tailing_consumer_sees_every_batch_scheduled_in_the_window() {
         verify: true,
         stamps: Some((work.shape.clone(), since)),
     };
-    let both = run(&EndToEnd { producers: work, consumers: follow }, &plan(300 * MS), |_| ()).expect("both run");
+    let both = run(&EndToEnd { producers: work, consumers: follow }, &plan(300 * MS), |_| ())
+        .expect("both run");
     assert!(both.requests.latency().len() > 50);
     assert_eq!(both.end_to_end.len(), both.requests.latency().len());
     assert!(both.end_to_end.max() < 1_000_000_000);
@@ -138,7 +151,8 @@ fn overload_rejections_are_counted_separately() {
     let mut work = produce(&mock, 1, LoopMode::Closed { in_flight: 1 });
     work.idempotent = false;
     mock.state().overloaded = 7;
-    let measured = run(&work, &Plan { warm_up: Duration::ZERO, ..plan(100 * MS) }, |_| ()).expect("it runs");
+    let measured =
+        run(&work, &Plan { warm_up: Duration::ZERO, ..plan(100 * MS) }, |_| ()).expect("it runs");
     assert_eq!(measured.refused, 7);
     // The last response may have arrived after the window.
     assert!((0..=4).contains(&(stored(&mock) - measured.requests.totals().records)));
@@ -164,15 +178,19 @@ fn poisson_and_even_arrivals_have_the_same_rate() {
 
 #[test]
 fn send_times_are_dispatched_round_robin_and_never_early() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let begin = Instant::now();
         let window = Window { begin, from: begin, to: begin + 20 * MS };
         let due: Vec<Rc<DueQueue>> = (0..3).map(|_| Rc::default()).collect();
         let late = Rc::new(std::cell::RefCell::new(crate::measure::latencies()));
-        dispatch(Gaps::new(1000.0, Arrivals::Even, 1), window, due.clone(), Rc::clone(&late)).await.expect("a timer");
+        dispatch(Gaps::new(1000.0, Arrivals::Even, 1), window, due.clone(), Rc::clone(&late))
+            .await
+            .expect("a timer");
         assert_eq!(late.borrow().len(), 19);
-        let moments: Vec<Vec<Instant>> = due.iter().map(|due| std::iter::from_fn(|| due.pop()).collect()).collect();
+        let moments: Vec<Vec<Instant>> =
+            due.iter().map(|due| std::iter::from_fn(|| due.pop()).collect()).collect();
         assert_eq!(moments.iter().map(Vec::len).collect::<Vec<_>>(), [7, 6, 6]);
         assert_eq!(moments[1][0], begin + 2 * MS);
         assert!(due.iter().all(|due| due.is_over()));

@@ -1,6 +1,8 @@
-//! The block device under a directory: its name, and its counters (Documentation/block/stat.rst of the kernel).
+//! The block device under a directory: its name, and its counters (Documentation/block/stat.rst of
+//! the kernel).
 //!
-//! Cache flushes per ack show the actual durability: a write acknowledged without a flush is not durable. The counters cover the whole device, including I/O by other processes.
+//! Cache flushes per ack show the actual durability: a write acknowledged without a flush is not
+//! durable. The counters cover the whole device, including I/O by other processes.
 
 use serde::{Deserialize, Serialize};
 use std::{
@@ -32,10 +34,17 @@ pub struct Counters {
 
 impl Counters {
     fn parse(text: &str) -> Option<Self> {
-        let fields: Vec<u64> = text.split_ascii_whitespace().map_while(|n| n.parse().ok()).collect();
+        let fields: Vec<u64> =
+            text.split_ascii_whitespace().map_while(|n| n.parse().ok()).collect();
         let at = |n: usize| fields.get(n).copied();
         // These files count 512-byte sectors regardless of the device's sector size.
-        Some(Self { reads: at(0)?, read_bytes: at(2)? * 512, writes: at(4)?, written_bytes: at(6)? * 512, flushes: at(15)? })
+        Some(Self {
+            reads: at(0)?,
+            read_bytes: at(2)? * 512,
+            writes: at(4)?,
+            written_bytes: at(6)? * 512,
+            flushes: at(15)?,
+        })
     }
 
     /// Returns the change since `before`.
@@ -52,13 +61,16 @@ impl Counters {
 }
 
 impl Device {
-    /// Returns the device that holds `path`, or `None` if the kernel shows none (tmpfs, overlays, network file systems).
+    /// Returns the device that holds `path`, or `None` if the kernel shows none (tmpfs, overlays,
+    /// network file systems).
     pub fn under(path: &Path) -> io::Result<Option<Self>> {
         let dev = fs::metadata(path)?.dev();
-        let sys = PathBuf::from(format!("/sys/dev/block/{}:{}", libc::major(dev), libc::minor(dev)));
+        let sys =
+            PathBuf::from(format!("/sys/dev/block/{}:{}", libc::major(dev), libc::minor(dev)));
         let Ok(sys) = fs::canonicalize(sys) else { return Ok(None) };
         // Flushes are counted for the whole disk.
-        let whole = if sys.join("partition").exists() { sys.parent().map(Path::to_owned) } else { None };
+        let whole =
+            if sys.join("partition").exists() { sys.parent().map(Path::to_owned) } else { None };
         let device = Self { sys: whole.unwrap_or(sys) };
         Ok(device.counters().is_some().then_some(device))
     }
@@ -72,8 +84,14 @@ impl Device {
     /// Returns a human-readable description: name, model, scheduler and write cache.
     #[must_use]
     pub fn describe(&self) -> String {
-        let read = |name: &str| fs::read_to_string(self.sys.join(name)).ok().map(|text| text.trim().to_owned());
-        let name = self.sys.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        let read = |name: &str| {
+            fs::read_to_string(self.sys.join(name)).ok().map(|text| text.trim().to_owned())
+        };
+        let name = self
+            .sys
+            .file_name()
+            .map(|name| name.to_string_lossy().into_owned())
+            .unwrap_or_default();
         let scheduler = read("queue/scheduler").map(|all| match (all.find('['), all.find(']')) {
             (Some(from), Some(to)) if from < to => all[from + 1..to].to_owned(),
             _ => all,
@@ -81,7 +99,8 @@ impl Device {
         let facts = [
             Some(name),
             read("device/model").filter(|model| !model.is_empty()),
-            read("queue/rotational").map(|is| if is == "0" { "not rotating".into() } else { "rotating".into() }),
+            read("queue/rotational")
+                .map(|is| if is == "0" { "not rotating".into() } else { "rotating".into() }),
             read("queue/write_cache").map(|cache| format!("cache {cache}")),
             scheduler.map(|scheduler| format!("scheduler {scheduler}")),
         ];

@@ -43,22 +43,29 @@ fn file_system(mounts: &str, path: &Path) -> Option<String> {
         let mut fields = line.split_ascii_whitespace().skip(1);
         Some((Path::new(fields.next()?), fields.next()?))
     });
-    rows.filter(|(at, _)| path.starts_with(at)).max_by_key(|(at, _)| at.components().count()).map(|(_, kind)| kind.to_owned())
+    rows.filter(|(at, _)| path.starts_with(at))
+        .max_by_key(|(at, _)| at.components().count())
+        .map(|(_, kind)| kind.to_owned())
 }
 
 impl Facts {
-    /// Collects the facts, leaving unavailable ones empty. `data` is a directory on the measured disk.
+    /// Collects the facts, leaving unavailable ones empty. `data` is a directory on the measured
+    /// disk.
     #[must_use]
     pub fn read(data: &Path, started_ms: u64) -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let cpuinfo = text("/proc/cpuinfo");
-        let memory_kib = first_of(&text("/proc/meminfo"), "MemTotal").and_then(|t| t.split(' ').next()?.parse::<u64>().ok());
+        let memory_kib = first_of(&text("/proc/meminfo"), "MemTotal")
+            .and_then(|t| t.split(' ').next()?.parse::<u64>().ok());
         let flags = first_of(&cpuinfo, "flags").unwrap_or_default();
         Self {
             version: concat!("millpond ", env!("CARGO_PKG_VERSION")).into(),
-            commit: option_env!("MILLPOND_COMMIT").map(str::to_owned).filter(|commit| !commit.is_empty()),
+            commit: option_env!("MILLPOND_COMMIT")
+                .map(str::to_owned)
+                .filter(|commit| !commit.is_empty()),
             kernel: text("/proc/sys/kernel/osrelease").trim().to_owned(),
-            cpu: first_of(&cpuinfo, "model name").unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
+            cpu: first_of(&cpuinfo, "model name")
+                .unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
             cpus: crate::sys::cpus_allowed().map_or(0, |cpus| cpus.len()),
             memory_bytes: memory_kib.unwrap_or(0) * 1024,
             virtual_machine: flags.split(' ').any(|flag| flag == "hypervisor"),

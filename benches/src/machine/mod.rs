@@ -1,4 +1,5 @@
-//! Information about the benchmark machine: its description ([`facts`]), disk counters ([`device`]) and process resource usage ([`usage`]).
+//! Information about the benchmark machine: its description ([`facts`]), disk counters ([`device`])
+//! and process resource usage ([`usage`]).
 
 pub mod device;
 pub mod facts;

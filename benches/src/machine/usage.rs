@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fs, io};
 
-/// Clock ticks per second in /proc; fixed in the kernel's interface on every architecture that Rust's std runs on.
+/// Clock ticks per second in /proc; fixed in the kernel's interface on every architecture that
+/// Rust's std runs on.
 const TICKS_PER_S: f64 = 100.0;
 
 /// CPU time, in seconds.
@@ -25,7 +26,10 @@ impl Cpu {
     /// Returns the CPU time used since `before`.
     #[must_use]
     pub fn since(self, before: Self) -> Self {
-        Self { user_s: (self.user_s - before.user_s).max(0.0), system_s: (self.system_s - before.system_s).max(0.0) }
+        Self {
+            user_s: (self.user_s - before.user_s).max(0.0),
+            system_s: (self.system_s - before.system_s).max(0.0),
+        }
     }
 }
 
@@ -42,7 +46,8 @@ pub struct Process {
     pub rss_peak_bytes: u64,
 }
 
-/// Parses the name and CPU time from a `stat` line. The name is in parentheses and may contain more of them.
+/// Parses the name and CPU time from a `stat` line. The name is in parentheses and may contain more
+/// of them.
 fn stat(line: &str) -> Option<(String, Cpu)> {
     let (head, tail) = line.rsplit_once(')')?;
     let name = head.split_once('(')?.1;
@@ -60,20 +65,30 @@ fn status_bytes(status: &str, name: &str) -> u64 {
 impl Process {
     /// Samples the resource usage of process `pid`.
     pub fn sample(pid: u32) -> io::Result<Self> {
-        let bad = || io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat"));
+        let bad =
+            || io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat"));
         let (_, cpu) = stat(&fs::read_to_string(format!("/proc/{pid}/stat"))?).ok_or_else(bad)?;
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let mut threads: BTreeMap<String, Cpu> = BTreeMap::new();
         for task in fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
             // A thread may have ended since the directory was read.
-            let Some((name, cpu)) = fs::read_to_string(task.path().join("stat")).ok().as_deref().and_then(stat) else { continue };
+            let Some((name, cpu)) =
+                fs::read_to_string(task.path().join("stat")).ok().as_deref().and_then(stat)
+            else {
+                continue;
+            };
             // Kernel worker thread names end in the pid of their owner.
             let name = name.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
             let sum = threads.entry(name).or_default();
             sum.user_s += cpu.user_s;
             sum.system_s += cpu.system_s;
         }
-        Ok(Self { cpu, threads, rss_bytes: status_bytes(&status, "VmRSS"), rss_peak_bytes: status_bytes(&status, "VmHWM") })
+        Ok(Self {
+            cpu,
+            threads,
+            rss_bytes: status_bytes(&status, "VmRSS"),
+            rss_peak_bytes: status_bytes(&status, "VmHWM"),
+        })
     }
 }
 
@@ -91,7 +106,8 @@ fn busy_of(counts: impl Fn(usize) -> bool) -> io::Result<f64> {
     let text = fs::read_to_string("/proc/stat")?;
     let busy = |line: &str| -> Option<f64> {
         let (name, ticks) = line.strip_prefix("cpu")?.split_once(' ')?;
-        let ticks: Vec<f64> = ticks.split_ascii_whitespace().filter_map(|n| n.parse().ok()).collect();
+        let ticks: Vec<f64> =
+            ticks.split_ascii_whitespace().filter_map(|n| n.parse().ok()).collect();
         // user, nice, system, (idle, iowait), irq, softirq
         let busy = [0, 1, 2, 5, 6].iter().filter_map(|at| ticks.get(*at)).sum::<f64>();
         counts(name.parse().ok()?).then_some(busy / TICKS_PER_S)

@@ -45,7 +45,10 @@ fn series_includes_trailing_empty_slots() {
     let from = Instant::now();
     let mut recorder = Recorder::new(from, 1000 * MS);
     recorder.record_completion(from, MS, 1, 1);
-    assert_eq!(recorder.series().iter().map(|slot| slot.requests).collect::<Vec<_>>(), [1, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(
+        recorder.series().iter().map(|slot| slot.requests).collect::<Vec<_>>(),
+        [1, 0, 0, 0, 0, 0, 0, 0, 0, 0]
+    );
 }
 
 #[test]

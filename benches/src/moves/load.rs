@@ -1,18 +1,23 @@
-//! The workload: one writer per partition sends at a fixed rate without waiting for acks, and one reader tails all partitions.
+//! The workload: one writer per partition sends at a fixed rate without waiting for acks, and one
+//! reader tails all partitions.
 //!
-//! Writers use the default client settings and enter every record in the ledger. Latency counts from the send, or from the scheduled time if the writer was late. A partition's stall runs from its previous ack or the next record's send, whichever is later, to its next ack.
+//! Writers use the default client settings and enter every record in the ledger. Latency counts
+//! from the send, or from the scheduled time if the writer was late. A partition's stall runs from
+//! its previous ack or the next record's send, whichever is later, to its next ack.
 
 use crate::{
     cluster::timeline::Timeline,
     crash::{
-        ledger::{SendOutcome, Guarantee, Read, key, time_ms, value},
+        ledger::{Guarantee, Read, SendOutcome, key, time_ms, value},
         work::Shared,
     },
     measure::{latencies, record},
 };
 use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
-use millpond_client::{Acks, Client, Delivery, Effect, OffsetReset, Position, Producer, ProducerRecord};
+use millpond_client::{
+    Acks, Client, Delivery, Effect, OffsetReset, Position, Producer, ProducerRecord,
+};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -51,7 +56,13 @@ pub(super) struct Measured {
 
 impl Default for Measured {
     fn default() -> Self {
-        Self { latency: latencies(), failed: 0, pause: Duration::ZERO, paused_partition: 0, read: 0 }
+        Self {
+            latency: latencies(),
+            failed: 0,
+            pause: Duration::ZERO,
+            paused_partition: 0,
+            read: 0,
+        }
     }
 }
 
@@ -83,7 +94,12 @@ pub(super) struct Monitor {
 
 impl Monitor {
     pub(super) fn new(timeline: Arc<Timeline>) -> Self {
-        Self { shared: Shared::default(), timeline, measured: Arc::default(), failures: Arc::default() }
+        Self {
+            shared: Shared::default(),
+            timeline,
+            measured: Arc::default(),
+            failures: Arc::default(),
+        }
     }
 
     fn measured(&self) -> MutexGuard<'_, Measured> {
@@ -126,7 +142,8 @@ struct Writer {
 }
 
 impl Load {
-    /// Preloads the partitions with `fill_bytes` in total, then starts sending `rate` records per second.
+    /// Preloads the partitions with `fill_bytes` in total, then starts sending `rate` records per
+    /// second.
     pub(super) async fn begin(
         servers: &str,
         partitions: usize,
@@ -137,14 +154,24 @@ impl Load {
     ) -> Result<Self> {
         let mut shared = Vec::new();
         for number in 0..producers.min(partitions) {
-            let client = Client::builder().bootstrap(servers).client_id(format!("producer-{number}")).connect().await?;
+            let client = Client::builder()
+                .bootstrap(servers)
+                .client_id(format!("producer-{number}"))
+                .connect()
+                .await?;
             shared.push(client.producer().acks(Acks::All).build().await?);
         }
         let (running_tx, running) = watch::channel(true);
         let writer = |partition: usize| {
             let number = partition % shared.len();
             let label = monitor.shared.ledger().label(TOPIC, partition as u32);
-            Writer { producer: shared[number].clone(), number: number as u32, partition: partition as u32, label, monitor: monitor.clone() }
+            Writer {
+                producer: shared[number].clone(),
+                number: number as u32,
+                partition: partition as u32,
+                label,
+                monitor: monitor.clone(),
+            }
         };
         let mut filling = JoinSet::new();
         for partition in 0..partitions {
@@ -183,7 +210,11 @@ impl Load {
             ended.context("a writer")??;
         }
         let failures = self.monitor.failures();
-        if failures.is_empty() { Ok(()) } else { bail!("requests failed:\n  {}", failures.join("\n  ")) }
+        if failures.is_empty() {
+            Ok(())
+        } else {
+            bail!("requests failed:\n  {}", failures.join("\n  "))
+        }
     }
 }
 
@@ -193,7 +224,10 @@ impl Writer {
     async fn send(&self) -> Result<(crate::crash::ledger::Id, Delivery, u64)> {
         let id = self.monitor.shared.ledger().sending(&self.label, self.number, GUARANTEE);
         let (key, value) = (key(id), value(&self.label, id));
-        let record = ProducerRecord::to(TOPIC).partition(self.partition).timestamp_ms(time_ms(id)).value(&value);
+        let record = ProducerRecord::to(TOPIC)
+            .partition(self.partition)
+            .timestamp_ms(time_ms(id))
+            .value(&value);
         let record = if let Some(key) = &key { record.key(key) } else { record };
         Ok((id, self.producer.send(record).await.context("sending a record")?, value.len() as u64))
     }
@@ -215,7 +249,12 @@ impl Writer {
     }
 
     /// Sends at a fixed rate until stopped, then waits for outstanding sends.
-    async fn write(self, first: At, every: Duration, mut running: watch::Receiver<bool>) -> Result<()> {
+    async fn write(
+        self,
+        first: At,
+        every: Duration,
+        mut running: watch::Receiver<bool>,
+    ) -> Result<()> {
         let (sent, acks) = mpsc::channel::<Sent>(UNACKED_MAX);
         let sending = async {
             // Dropping the sender at the end of this block stops the ack receiver.
@@ -244,7 +283,9 @@ impl Writer {
             let now = Instant::now();
             let pause = now.saturating_duration_since(last.max(sent));
             if pause > PAUSE_LOG_THRESHOLD {
-                self.monitor.timeline.record(&format!("partition {} stalled for {pause:.1?}", self.partition))?;
+                self.monitor
+                    .timeline
+                    .record(&format!("partition {} stalled for {pause:.1?}", self.partition))?;
             }
             let mut measured = self.monitor.measured();
             record(&mut measured.latency, now - sent);
@@ -259,7 +300,11 @@ impl Writer {
             Ok(delivered) => SendOutcome::Acked(delivered.offset),
             Err(error) => {
                 self.monitor.failed(format!("{}: {id}: {error}", self.label));
-                if error.effect() == Effect::None { SendOutcome::Refused } else { SendOutcome::Unknown }
+                if error.effect() == Effect::None {
+                    SendOutcome::Refused
+                } else {
+                    SendOutcome::Unknown
+                }
             }
         };
         self.monitor.shared.ledger().record_outcome(&self.label, id, outcome);
@@ -267,9 +312,17 @@ impl Writer {
 }
 
 /// Tails all partitions and checks for offset gaps until stopped.
-async fn tail_topic(servers: String, monitor: Monitor, mut running: watch::Receiver<bool>) -> Result<()> {
+async fn tail_topic(
+    servers: String,
+    monitor: Monitor,
+    mut running: watch::Receiver<bool>,
+) -> Result<()> {
     let client = Client::builder().bootstrap(&servers).client_id("reader").connect().await?;
-    let consumer = client.consumer().topics([TOPIC]).start(Position::Latest).offset_reset(OffsetReset::Earliest);
+    let consumer = client
+        .consumer()
+        .topics([TOPIC])
+        .start(Position::Latest)
+        .offset_reset(OffsetReset::Earliest);
     let mut consumer = consumer.build().await.context("creating a consumer")?;
     let mut next = std::collections::BTreeMap::<u32, u64>::new();
     loop {
@@ -291,6 +344,9 @@ async fn tail_topic(servers: String, monitor: Monitor, mut running: watch::Recei
             ledger.check_next_offset(&label, due, record.offset());
         }
         let (key, value) = (record.key().map(|key| &**key), record.value().map(|value| &**value));
-        ledger.record_read(&label, &Read { offset: record.offset(), time_ms: record.timestamp_ms(), key, value });
+        ledger.record_read(
+            &label,
+            &Read { offset: record.offset(), time_ms: record.timestamp_ms(), key, value },
+        );
     }
 }

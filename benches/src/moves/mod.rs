@@ -1,6 +1,10 @@
-//! `millpond bench moves`: measures the effect on clients of restarting, adding, replacing and removing nodes.
+//! `millpond bench moves`: measures the effect on clients of restarting, adding, replacing and
+//! removing nodes.
 //!
-//! Three nodes on loopback run a steady load well below their capacity. After a baseline period, each operation is performed with the command an operator would use. The load is measured until the cluster is healthy and leadership is stable. Finally all acknowledged records are verified and the replicas are compared.
+//! Three nodes on loopback run a steady load well below their capacity. After a baseline period,
+//! each operation is performed with the command an operator would use. The load is measured until
+//! the cluster is healthy and leadership is stable. Finally all acknowledged records are verified
+//! and the replicas are compared.
 //!
 //! - [`load`]: the workload
 //! - [`summary`]: the final report
@@ -17,7 +21,7 @@ use crate::{
     node::{Scratch, interrupted},
 };
 use anyhow::{Context, Result, bail, ensure};
-use load::{Load, Measured, TOPIC, Monitor};
+use load::{Load, Measured, Monitor, TOPIC};
 use millpond_client::{Client, NewTopic};
 use std::{
     collections::BTreeMap,
@@ -44,8 +48,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the benchmark. The servers are always terminated; the directory is kept if a check failed.
 pub(crate) fn run(args: &MovesArgs, common: &Common) -> Result<()> {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the moves benchmark")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("starting the moves benchmark")?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = moves(args, common) => done,
@@ -61,7 +68,9 @@ pub(crate) fn run(args: &MovesArgs, common: &Common) -> Result<()> {
 async fn moves(args: &MovesArgs, common: &Common) -> Result<Summary> {
     let mut scratch = Scratch::new(args.dir.as_deref(), "moves", args.keep)?;
     let done = all(args, common, &scratch).await;
-    let done = done.with_context(|| format!("data and logs are in {}", scratch.path().display())).inspect_err(|_| scratch.keep())?;
+    let done = done
+        .with_context(|| format!("data and logs are in {}", scratch.path().display()))
+        .inspect_err(|_| scratch.keep())?;
     if done.error_count() > 0 {
         scratch.keep();
     }
@@ -127,17 +136,37 @@ impl Test {
         let timeline = Arc::new(Timeline::new(scratch.path())?);
         let monitor = Monitor::new(Arc::clone(&timeline));
         monitor.shared.ledger().creating(TOPIC);
-        let topic = NewTopic::new(TOPIC).partitions(u32::try_from(args.partitions)?).set("retention.ms", "-1");
+        let topic = NewTopic::new(TOPIC)
+            .partitions(u32::try_from(args.partitions)?)
+            .set("retention.ms", "-1");
         admin.create_topic(topic).await.context("creating the topic")?;
         monitor.shared.ledger().created(TOPIC);
         cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
         if !common.quiet {
             eprintln!("{NODES} nodes at {servers}: filling {} partitions", args.partitions);
         }
-        let load = Load::begin(&servers, args.partitions, args.producers, args.rate, args.load_bytes, &monitor).await?;
+        let load = Load::begin(
+            &servers,
+            args.partitions,
+            args.producers,
+            args.rate,
+            args.load_bytes,
+            &monitor,
+        )
+        .await?;
         let meter = CpuMeter::default();
         let summary = Summary::new(args);
-        Ok(Self { cluster, program, monitor, load, timeline, meter, summary, stable_for: args.calm, show_progress: !common.quiet })
+        Ok(Self {
+            cluster,
+            program,
+            monitor,
+            load,
+            timeline,
+            meter,
+            summary,
+            stable_for: args.calm,
+            show_progress: !common.quiet,
+        })
     }
 
     /// Measures the load on an undisturbed cluster.
@@ -161,7 +190,9 @@ impl Test {
             self.timeline.record(&format!("node {id} is started"))?;
             self.cluster.start_all().await?;
             self.timeline.record(&format!("node {id} is ready"))?;
-            self.wait_stable(&mut phase).await.with_context(|| format!("after a restart of node {id}"))?;
+            self.wait_stable(&mut phase)
+                .await
+                .with_context(|| format!("after a restart of node {id}"))?;
         }
         self.end_phase("drain and restart", Target::NoPause, phase)
     }
@@ -191,7 +222,9 @@ impl Test {
         let mut phase = self.begin_phase()?;
         self.timeline.record(&format!("a node is started in the place of node {id}"))?;
         self.cluster.replace(number, id).await?;
-        self.wait_stable(&mut phase).await.with_context(|| format!("after node {id} was replaced"))?;
+        self.wait_stable(&mut phase)
+            .await
+            .with_context(|| format!("after node {id} was replaced"))?;
         self.end_phase("replace", Target::Even, phase)
     }
 
@@ -204,7 +237,9 @@ impl Test {
         self.timeline.record(&format!("node {id} is stopped"))?;
         self.cluster.stop_one(number).await?;
         self.cluster.forget(number);
-        self.wait_stable(&mut phase).await.with_context(|| format!("after node {id} was decommissioned"))?;
+        self.wait_stable(&mut phase)
+            .await
+            .with_context(|| format!("after node {id} was decommissioned"))?;
         self.end_phase("decommission", Target::Even, phase)
     }
 
@@ -215,8 +250,12 @@ impl Test {
         self.load.end().await?;
         let servers = self.cluster.addresses().join(",");
         let auditor = work::auditor(&servers, REQUEST_TIMEOUT).await?;
-        timeout(AUDIT_TIMEOUT, audit::audit(&auditor, &self.monitor.shared)).await.context("the audit timed out")??;
-        let compared = timeout(AUDIT_TIMEOUT, replicas::compare(&self.cluster.addresses()[0])).await.context("the replica comparison timed out")??;
+        timeout(AUDIT_TIMEOUT, audit::audit(&auditor, &self.monitor.shared))
+            .await
+            .context("the audit timed out")??;
+        let compared = timeout(AUDIT_TIMEOUT, replicas::compare(&self.cluster.addresses()[0]))
+            .await
+            .context("the replica comparison timed out")??;
         self.cluster.check_nodes().await?;
         self.cluster.stop().await?;
         self.summary.checked(&self.monitor.shared.ledger(), &compared);
@@ -224,7 +263,12 @@ impl Test {
     }
 
     fn id(&self, number: usize) -> Result<u64> {
-        self.cluster.ids().get(number).copied().flatten().with_context(|| format!("node {} is not running", number + 1))
+        self.cluster
+            .ids()
+            .get(number)
+            .copied()
+            .flatten()
+            .with_context(|| format!("node {} is not running", number + 1))
     }
 
     fn print_progress(&self, what: &str) {
@@ -236,7 +280,11 @@ impl Test {
     fn begin_phase(&mut self) -> Result<Phase> {
         self.load.check_running()?;
         drop(self.monitor.take());
-        Ok(Phase { began: Instant::now(), cpu_s: self.meter.read(&self.cluster), busy: Measured::default() })
+        Ok(Phase {
+            began: Instant::now(),
+            cpu_s: self.meter.read(&self.cluster),
+            busy: Measured::default(),
+        })
     }
 
     fn end_phase(&mut self, name: &str, wanted: Target, phase: Phase) -> Result<()> {
@@ -254,15 +302,25 @@ impl Test {
         self.timeline.record(&format!("millpond {}", words.join(" ")))?;
         let servers = self.cluster.serving().join(",");
         let mut command = Command::new(&self.program);
-        command.args(words).args(["--quiet", "--server", &servers]).stdin(Stdio::null()).kill_on_drop(true);
+        command
+            .args(words)
+            .args(["--quiet", "--server", &servers])
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
         let out = timeout(HEALTHY_TIMEOUT, command.output()).await;
         let doing = || format!("running `millpond {}`", words.join(" "));
         let out = out.with_context(doing)?.with_context(doing)?;
-        ensure!(out.status.success(), "{}: {}", doing(), String::from_utf8_lossy(&out.stderr).trim());
+        ensure!(
+            out.status.success(),
+            "{}: {}",
+            doing(),
+            String::from_utf8_lossy(&out.stderr).trim()
+        );
         self.timeline.record("command finished")
     }
 
-    /// Waits until the cluster is healthy and leadership is stable. Measurements count up to the last observed change.
+    /// Waits until the cluster is healthy and leadership is stable. Measurements count up to the
+    /// last observed change.
     async fn wait_stable(&mut self, phase: &mut Phase) -> Result<()> {
         let began = Instant::now();
         let (mut leaders, mut since, mut rest) = (Vec::new(), Instant::now(), Measured::default());
@@ -271,12 +329,17 @@ impl Test {
             self.load.check_running()?;
             self.cluster.check_nodes().await?;
             let serving = self.cluster.serving();
-            let missing = health::problem_at(&serving[0], serving.len()).await.unwrap_or_else(|error| Some(format!("{error:#}")));
+            let missing = health::problem_at(&serving[0], serving.len())
+                .await
+                .unwrap_or_else(|error| Some(format!("{error:#}")));
             let now = self.cluster.leaders(TOPIC).await.unwrap_or_default();
             rest.add(&self.monitor.take());
             self.meter.read(&self.cluster);
             if missing.is_some() || now.is_empty() || now != leaders {
-                self.timeline.record(&format!("leaders: {now:?}; problem: {}", missing.as_deref().unwrap_or("none")))?;
+                self.timeline.record(&format!(
+                    "leaders: {now:?}; problem: {}",
+                    missing.as_deref().unwrap_or("none")
+                ))?;
                 (leaders, since) = (now, Instant::now());
                 phase.busy.add(&std::mem::take(&mut rest));
             }

@@ -51,7 +51,13 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn of(name: &str, wanted: Target, took: Duration, cpu_s: f64, measured: &Measured) -> Self {
+    pub(super) fn of(
+        name: &str,
+        wanted: Target,
+        took: Duration,
+        cpu_s: f64,
+        measured: &Measured,
+    ) -> Self {
         let at = |share| measured.latency.value_at_quantile(share);
         Self {
             name: name.to_owned(),
@@ -154,7 +160,8 @@ impl Summary {
     pub(super) fn checked(&mut self, ledger: &Ledger, compared: &CompareStats) {
         self.sums.add(ledger.sums);
         (self.replicas_compared, self.bytes_compared) = (compared.replicas, compared.bytes);
-        (self.differences, self.differ) = (ledger.violations.count, ledger.violations.listed.clone());
+        (self.differences, self.differ) =
+            (ledger.violations.count, ledger.violations.listed.clone());
     }
 
     /// Returns the number of failed requests plus differences.
@@ -167,31 +174,53 @@ impl Summary {
         if self.error_count() == 0 {
             return Ok(());
         }
-        bail!("{} requests failed, {} differences:\n  {}", self.error_count() - self.differences, self.differences, self.differ.join("\n  "))
+        bail!(
+            "{} requests failed, {} differences:\n  {}",
+            self.error_count() - self.differences,
+            self.differences,
+            self.differ.join("\n  ")
+        )
     }
 
     /// Prints the report to standard output.
     pub(super) fn print(&self, json: bool) -> Result<()> {
-        let text = if json { serde_json::to_string(self).context("writing results as JSON")? } else { self.text() };
+        let text = if json {
+            serde_json::to_string(self).context("writing results as JSON")?
+        } else {
+            self.text()
+        };
         match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("writing to standard output"),
+            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+                Err(error).context("writing to standard output")
+            }
             _ => Ok(()),
         }
     }
 
     fn text(&self) -> String {
         let count = |n: u64| show_count(n as f64);
-        let mut out = format!("{} records/s to {} partitions with {} in them\n", self.rate, self.partitions, show_bytes(self.load_bytes));
-        out += "                    records failed       p50       p99       max  ratio     pause    took  CPUs\n";
+        let mut out = format!(
+            "{} records/s to {} partitions with {} in them\n",
+            self.rate,
+            self.partitions,
+            show_bytes(self.load_bytes)
+        );
+        out += "                    records failed       p50       p99       max  ratio     \
+                pause    took  CPUs\n";
         self.rows.iter().for_each(|row| out += &format!("{}\n", row.line()));
         let sums = &self.sums;
         out += &format!(
-            "{} records acknowledged, {} read and compared; {} replicas compared, {} each time: {}\n",
+            "{} records acknowledged, {} read and compared; {} replicas compared, {} each time: \
+             {}\n",
             count(sums.acked),
             count(sums.read),
             count(self.replicas_compared),
             show_bytes(self.bytes_compared),
-            if self.differences == 0 { "nothing lost, repeated, reordered or changed" } else { "differences found" }
+            if self.differences == 0 {
+                "nothing lost, repeated, reordered or changed"
+            } else {
+                "differences found"
+            }
         );
         out
     }

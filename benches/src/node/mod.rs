@@ -1,6 +1,7 @@
 //! A server child process for crash tests, which keeps its directory and ports across restarts.
 //!
-//! Its ports are below the ephemeral range. Otherwise, while the server is down, a reconnecting client could get the server's port as its source port and connect to itself.
+//! Its ports are below the ephemeral range. Otherwise, while the server is down, a reconnecting
+//! client could get the server's port as its source port and connect to itself.
 
 use crate::{
     process::Process,
@@ -51,7 +52,8 @@ pub(crate) struct NodeSpec {
 }
 
 impl NodeSpec {
-    /// Creates a spec with currently free ports. `cores` is the value of `millpond serve --cores` and defaults to all.
+    /// Creates a spec with currently free ports. `cores` is the value of `millpond serve --cores`
+    /// and defaults to all.
     pub(crate) fn new(program: Option<&Path>, dir: &Path, cores: Option<&str>) -> Result<Self> {
         let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
         let count = cpus(cores.unwrap_or("all"), &allowed)?.len();
@@ -86,9 +88,14 @@ impl NodeSpec {
 
     /// Spawns the server without waiting for it to recover and become ready.
     pub(crate) fn launch(&self) -> Result<Launch> {
-        fs::create_dir_all(&self.dir).with_context(|| format!("creating {}", self.dir.display()))?;
+        fs::create_dir_all(&self.dir)
+            .with_context(|| format!("creating {}", self.dir.display()))?;
         let log = self.log();
-        let stderr = File::options().create(true).append(true).open(&log).with_context(|| format!("opening {}", log.display()))?;
+        let stderr = File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .with_context(|| format!("opening {}", log.display()))?;
         let mut command = match &self.netns {
             None => Command::new(&self.program),
             // `ip` execs the server, so the child's pid is the server's.
@@ -99,7 +106,9 @@ impl NodeSpec {
             }
         };
         // Do not inherit settings meant for another server.
-        for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_")) {
+        for (name, _) in
+            env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_"))
+        {
             command.env_remove(name);
         }
         command.args(["serve", "--json", "--http", "off", "--cores", &self.cores]);
@@ -124,7 +133,8 @@ impl NodeSpec {
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
         let began = Instant::now();
-        let mut process = Process::spawn(command, &[]).with_context(|| format!("starting {}", self.program.display()))?;
+        let mut process = Process::spawn(command, &[])
+            .with_context(|| format!("starting {}", self.program.display()))?;
         let stdout = process.stdout().context("server stdout is not a pipe")?;
         Ok(Launch { process, lines: BufReader::new(stdout).lines(), log, began })
     }
@@ -151,12 +161,21 @@ impl Launch {
         let took = self.began.elapsed();
         let why = match first_line {
             Ok(Ok(Some(line))) => match serde_json::from_str::<Ready>(&line) {
-                Ok(Ready { node_id }) => return Ok(Node { process: self.process, id: node_id, _lines: self.lines, startup_time: took }),
+                Ok(Ready { node_id }) => {
+                    return Ok(Node {
+                        process: self.process,
+                        id: node_id,
+                        _lines: self.lines,
+                        startup_time: took,
+                    });
+                }
                 Err(_) => format!("unexpected output: {line}"),
             },
             Ok(Ok(None)) => "the process exited".to_owned(),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("not ready after {START_TIMEOUT:?}; threads: {}", self.process.threads()),
+            Err(_) => {
+                format!("not ready after {START_TIMEOUT:?}; threads: {}", self.process.threads())
+            }
         };
         self.process.kill()?;
         bail!("the server did not start: {why}; the end of its log:\n{}", tail(&self.log))
@@ -247,10 +266,18 @@ pub(crate) struct Scratch {
 impl Scratch {
     /// Uses `dir`, which must be empty or missing, or creates a directory in the current one.
     pub(crate) fn new(dir: Option<&Path>, name: &str, keep: bool) -> Result<Self> {
-        let path = dir.map_or_else(|| PathBuf::from(format!("millpond-{name}-{}", std::process::id())), Path::to_owned);
+        let path = dir.map_or_else(
+            || PathBuf::from(format!("millpond-{name}-{}", std::process::id())),
+            Path::to_owned,
+        );
         fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
-        let mut inside = fs::read_dir(&path).with_context(|| format!("listing {}", path.display()))?;
-        ensure!(inside.next().is_none(), "{} is not empty; specify an empty or nonexistent directory", path.display());
+        let mut inside =
+            fs::read_dir(&path).with_context(|| format!("listing {}", path.display()))?;
+        ensure!(
+            inside.next().is_none(),
+            "{} is not empty; specify an empty or nonexistent directory",
+            path.display()
+        );
         Ok(Self { path, keep })
     }
 
@@ -278,7 +305,11 @@ impl Drop for Scratch {
 pub(crate) async fn interrupted() -> &'static str {
     use tokio::signal::unix::{SignalKind, signal};
     let listen_for = |kind| signal(kind).ok();
-    let (mut int, mut term, mut hup) = (listen_for(SignalKind::interrupt()), listen_for(SignalKind::terminate()), listen_for(SignalKind::hangup()));
+    let (mut int, mut term, mut hup) = (
+        listen_for(SignalKind::interrupt()),
+        listen_for(SignalKind::terminate()),
+        listen_for(SignalKind::hangup()),
+    );
     async fn one(signal: &mut Option<tokio::signal::unix::Signal>) {
         match signal {
             Some(signal) => drop(signal.recv().await),

@@ -34,7 +34,9 @@ async fn process_is_pinned_to_the_given_cpus() {
     let mut command = Command::new("sleep");
     command.arg("60");
     let process = Process::spawn(command, &[cpu]).expect("there is sleep");
-    let status = fs::read_to_string(format!("/proc/{}/status", process.pid().expect("it runs"))).expect("readable");
-    let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).map(str::trim);
+    let status = fs::read_to_string(format!("/proc/{}/status", process.pid().expect("it runs")))
+        .expect("readable");
+    let allowed =
+        status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).map(str::trim);
     assert_eq!(allowed, Some(cpu.to_string().as_str()));
 }

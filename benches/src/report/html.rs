@@ -35,7 +35,9 @@ fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
 }
 
 fn list<'a>(rows: impl Iterator<Item = (&'a str, String)>) -> String {
-    let all: String = rows.map(|(name, value)| format!("<dt>{}</dt><dd>{}</dd>", escape(name), escape(&value))).collect();
+    let all: String = rows
+        .map(|(name, value)| format!("<dt>{}</dt><dd>{}</dd>", escape(name), escape(&value)))
+        .collect();
     format!("<dl>{all}</dl>")
 }
 
@@ -44,20 +46,43 @@ fn facts(results: &Results) -> String {
     let unknown = || "unknown".to_owned();
     let mut rows = vec![
         ("system", results.system.clone()),
-        ("harness", facts.commit.as_ref().map_or_else(|| facts.version.clone(), |commit| format!("{} ({commit})", facts.version))),
-        ("CPU", format!("{}, {} usable{}", facts.cpu, facts.cpus, if facts.virtual_machine { ", virtual machine" } else { "" })),
+        (
+            "harness",
+            facts.commit.as_ref().map_or_else(
+                || facts.version.clone(),
+                |commit| format!("{} ({commit})", facts.version),
+            ),
+        ),
+        (
+            "CPU",
+            format!(
+                "{}, {} usable{}",
+                facts.cpu,
+                facts.cpus,
+                if facts.virtual_machine { ", virtual machine" } else { "" }
+            ),
+        ),
         ("memory", show_bytes(facts.memory_bytes)),
         ("kernel", facts.kernel.clone()),
         ("disk", facts.disk.clone().unwrap_or_else(unknown)),
         ("file system", facts.file_system.clone().unwrap_or_else(unknown)),
     ];
     if let Some(placement) = &results.placement {
-        rows.push(("CPUs", format!("server {:?}, load generator {:?}, over loopback", placement.server, placement.client)));
+        rows.push((
+            "CPUs",
+            format!(
+                "server {:?}, load generator {:?}, over loopback",
+                placement.server, placement.client
+            ),
+        ));
     }
     rows.push(("command", facts.command.clone()));
     rows.push((
         "started",
-        humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + std::time::Duration::from_millis(facts.started_ms)).to_string(),
+        humantime::format_rfc3339_seconds(
+            std::time::UNIX_EPOCH + std::time::Duration::from_millis(facts.started_ms),
+        )
+        .to_string(),
     ));
     list(rows.into_iter())
 }
@@ -69,10 +94,20 @@ fn suite(rows: &[Row]) -> String {
         let turns: Vec<String> = row.turns.iter().map(|turn| show_result(turn.result)).collect();
         let notes: String = row.notes.iter().map(|note| format!("<br>{}", escape(note))).collect();
         vec![
-            format!("<b>{}</b> {}<br><small>against {}{notes}</small>", escape(&row.name), escape(&row.what), escape(&row.against)),
+            format!(
+                "<b>{}</b> {}<br><small>against {}{notes}</small>",
+                escape(&row.name),
+                escape(&row.what),
+                escape(&row.against)
+            ),
             side(row.side(|turn| turn.ours)),
             side(row.side(|turn| turn.other)),
-            format!("{}<br><small>{}: {}</small>", show_result(row.result()), escape(&row.how), turns.join(", ")),
+            format!(
+                "{}<br><small>{}: {}</small>",
+                show_result(row.result()),
+                escape(&row.how),
+                turns.join(", ")
+            ),
             escape(&show_target(row)),
             format!("{:.0} %", row.core * 100.0),
             format!("<span class=\"{class}\">{}</span>", row.verdict()),
@@ -85,8 +120,12 @@ fn suite(rows: &[Row]) -> String {
 fn runs(runs: &[Run]) -> String {
     let cells = |run: &Run| {
         let ns = |ns: u64| if run.latency.count == 0 { String::new() } else { show_ns(ns as f64) };
-        let used = run.server.as_ref().map_or_else(String::new, |used| format!("{:.0} %", used.cpu_s / used.seconds.max(1e-9) * 100.0));
-        let flushes = run.flushes_per_request().map_or_else(String::new, |(device, _)| format!("{device:.3}"));
+        let used = run.server.as_ref().map_or_else(String::new, |used| {
+            format!("{:.0} %", used.cpu_s / used.seconds.max(1e-9) * 100.0)
+        });
+        let flushes = run
+            .flushes_per_request()
+            .map_or_else(String::new, |(device, _)| format!("{device:.3}"));
         vec![
             escape(&run.name),
             run.offered_per_s.map_or_else(|| "closed".into(), show_count),
@@ -101,8 +140,19 @@ fn runs(runs: &[Run]) -> String {
             flushes,
         ]
     };
-    let heads =
-        ["run", "offered/s", "requests/s", "records/s", "throughput", "p50", "p99", "p99.9", "max", "server CPU", "device flushes/request"];
+    let heads = [
+        "run",
+        "offered/s",
+        "requests/s",
+        "records/s",
+        "throughput",
+        "p50",
+        "p99",
+        "p99.9",
+        "max",
+        "server CPU",
+        "device flushes/request",
+    ];
     table(&heads, &runs.iter().map(cells).collect::<Vec<_>>())
 }
 
@@ -114,7 +164,11 @@ fn percentile(odds: f64) -> String {
 
 fn curve(name: String, latency: &crate::measure::Latency) -> Line {
     // Skip the last point: quantile 1 has no position on the 1 / (1 - q) axis.
-    let points = latency.curve.iter().filter(|(share, _)| *share < 1.0).map(|(share, ns)| (1.0 / (1.0 - share), *ns as f64));
+    let points = latency
+        .curve
+        .iter()
+        .filter(|(share, _)| *share < 1.0)
+        .map(|(share, ns)| (1.0 / (1.0 - share), *ns as f64));
     Line { name, points: points.collect() }
 }
 
@@ -124,10 +178,17 @@ fn latencies(runs: &[&Run]) -> String {
     let mut lines = Vec::new();
     for run in runs.iter().filter(|run| run.latency.count > 0) {
         lines.push(curve(run.name.clone(), &run.latency));
-        lines.extend(run.end_to_end.as_ref().map(|latency| curve(format!("{}: end to end", run.name), latency)));
+        lines.extend(
+            run.end_to_end
+                .as_ref()
+                .map(|latency| curve(format!("{}: end to end", run.name), latency)),
+        );
     }
     let x = Axis { label: "percentile", log: true, show: &percentile };
-    titled("Latency from the intended send time", &plot(&x, &Axis { label: "latency", log: true, show: &NS }, &lines))
+    titled(
+        "Latency from the intended send time",
+        &plot(&x, &Axis { label: "latency", log: true, show: &NS }, &lines),
+    )
 }
 
 fn over_time(runs: &[&Run]) -> String {
@@ -136,10 +197,15 @@ fn over_time(runs: &[&Run]) -> String {
         name: run.name.clone(),
         points: run.series.iter().map(|slot| (slot.at_s + slot.len_s / 2.0, of(slot))).collect(),
     };
-    let rates: Vec<Line> = runs.iter().map(|run| line(run, &|slot| slot.bytes as f64 / slot.len_s.max(1e-9))).collect();
+    let rates: Vec<Line> = runs
+        .iter()
+        .map(|run| line(run, &|slot| slot.bytes as f64 / slot.len_s.max(1e-9)))
+        .collect();
     let slow: Vec<Line> = runs.iter().map(|run| line(run, &|slot| slot.p99_ns as f64)).collect();
-    titled("Throughput over time", &plot(&x, &Axis { label: "throughput", log: false, show: &show_rate }, &rates))
-        + &titled("p99 over time", &plot(&x, &Axis { label: "p99", log: true, show: &NS }, &slow))
+    titled(
+        "Throughput over time",
+        &plot(&x, &Axis { label: "throughput", log: false, show: &show_rate }, &rates),
+    ) + &titled("p99 over time", &plot(&x, &Axis { label: "p99", log: true, show: &NS }, &slow))
 }
 
 fn steps(runs: &[&Run]) -> String {
@@ -149,16 +215,31 @@ fn steps(runs: &[&Run]) -> String {
     }
     let line = |name: &str, of: fn(&Run) -> u64| Line {
         name: name.to_owned(),
-        points: stepped.iter().map(|run| (run.offered_per_s.unwrap_or(0.0), of(run) as f64)).collect(),
+        points: stepped
+            .iter()
+            .map(|run| (run.offered_per_s.unwrap_or(0.0), of(run) as f64))
+            .collect(),
     };
-    let lines = [line("p50", |run| run.latency.p50_ns), line("p99", |run| run.latency.p99_ns), line("p99.9", |run| run.latency.p999_ns)];
+    let lines = [
+        line("p50", |run| run.latency.p50_ns),
+        line("p99", |run| run.latency.p99_ns),
+        line("p99.9", |run| run.latency.p999_ns),
+    ];
     let x = Axis { label: "offered requests per second", log: false, show: &show_count };
     let reached = [Line {
         name: "reached".into(),
-        points: stepped.iter().map(|run| (run.offered_per_s.unwrap_or(0.0), run.requests_per_s())).collect(),
+        points: stepped
+            .iter()
+            .map(|run| (run.offered_per_s.unwrap_or(0.0), run.requests_per_s()))
+            .collect(),
     }];
-    titled("Latency by offered rate", &plot(&x, &Axis { label: "latency", log: true, show: &NS }, &lines))
-        + &titled("Reached by offered rate", &plot(&x, &Axis { label: "requests per second", log: false, show: &show_count }, &reached))
+    titled(
+        "Latency by offered rate",
+        &plot(&x, &Axis { label: "latency", log: true, show: &NS }, &lines),
+    ) + &titled(
+        "Reached by offered rate",
+        &plot(&x, &Axis { label: "requests per second", log: false, show: &show_count }, &reached),
+    )
 }
 
 fn titled(title: &str, plot: &str) -> String {
@@ -176,8 +257,15 @@ fn limits(limits: &[Limit]) -> String {
             ("sequential read".to_owned(), &limit.read),
         ];
         for (name, figure) in figures.iter().filter(|(_, figure)| figure.latency.count > 0) {
-            let times = [figure.latency.p50_ns, figure.latency.p99_ns, figure.latency.max_ns].map(|ns| show_ns(ns as f64));
-            rows.push([vec![escape(name), show_count(figure.ops_per_s), show_rate(figure.bytes_per_s)], times.to_vec()].concat());
+            let times = [figure.latency.p50_ns, figure.latency.p99_ns, figure.latency.max_ns]
+                .map(|ns| show_ns(ns as f64));
+            rows.push(
+                [
+                    vec![escape(name), show_count(figure.ops_per_s), show_rate(figure.bytes_per_s)],
+                    times.to_vec(),
+                ]
+                .concat(),
+            );
         }
     }
     table(&["raw io_uring on the same disk", "ops/s", "throughput", "p50", "p99", "max"], &rows)
@@ -185,14 +273,16 @@ fn limits(limits: &[Limit]) -> String {
 
 fn comparison(compared: &Comparison) -> String {
     let table_of = compared.table();
-    let (heads, rows) = table_of.split_first().map_or((&[][..], &[][..]), |(heads, rows)| (heads.as_slice(), rows));
+    let (heads, rows) =
+        table_of.split_first().map_or((&[][..], &[][..]), |(heads, rows)| (heads.as_slice(), rows));
     let heads: Vec<&str> = heads.iter().map(String::as_str).collect();
     let coloured = |cell: &String| match cell.rsplit_once(": ") {
         Some((_, "met")) => format!("<span class=\"yes\">{}</span>", escape(cell)),
         Some((_, "missed")) => format!("<span class=\"no\">{}</span>", escape(cell)),
         _ => escape(cell),
     };
-    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(coloured).collect()).collect();
+    let rows: Vec<Vec<String>> =
+        rows.iter().map(|row| row.iter().map(coloured).collect()).collect();
     let (met, all) = compared.met();
     let mut out = format!("<h2>Side by side</h2>{}", table(&heads, &rows));
     if all > 0 {
@@ -203,7 +293,12 @@ fn comparison(compared: &Comparison) -> String {
     }
     out += &list(compared.on.iter().map(|(name, value)| (name.as_str(), value.clone())));
     for side in &compared.systems {
-        let _ = write!(out, "<h3>{}</h3>{}", escape(&side.name), list(side.on.iter().map(|(name, value)| (name.as_str(), value.clone()))));
+        let _ = write!(
+            out,
+            "<h3>{}</h3>{}",
+            escape(&side.name),
+            list(side.on.iter().map(|(name, value)| (name.as_str(), value.clone())))
+        );
     }
     out
 }
@@ -211,9 +306,15 @@ fn comparison(compared: &Comparison) -> String {
 /// Renders the complete HTML report.
 #[must_use]
 pub fn page(results: &Results) -> String {
-    let mut out =
-        String::from("<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">");
-    let _ = write!(out, "<title>Millpond: measured</title><style>{STYLE}</style><h1>Millpond: measured</h1>{}", facts(results));
+    let mut out = String::from(
+        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" \
+         content=\"width=device-width\">",
+    );
+    let _ = write!(
+        out,
+        "<title>Millpond: measured</title><style>{STYLE}</style><h1>Millpond: measured</h1>{}",
+        facts(results)
+    );
     if let Some(compared) = &results.compared {
         out += &comparison(compared);
     }

@@ -1,4 +1,5 @@
-//! Human-readable results: [`table`] for the console, [`html`] for a self-contained page and [`svg`] for its plots.
+//! Human-readable results: [`table`] for the console, [`html`] for a self-contained page and
+//! [`svg`] for its plots.
 
 pub mod html;
 pub mod svg;

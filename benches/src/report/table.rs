@@ -3,14 +3,16 @@
 use crate::{
     limit::{Figure, Limit},
     results::{Results, Row, Run, Target, compared::Comparison},
-    units::{show_count, show_ns, show_rate, show_number},
+    units::{show_count, show_ns, show_number, show_rate},
 };
 use std::fmt::Write;
 
 /// Formats rows as aligned columns. All columns but the first are right-aligned.
 pub(crate) fn columns(rows: &[Vec<String>]) -> String {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |n: usize| rows.iter().filter_map(|row| row.get(n)).map(|cell| cell.chars().count()).max().unwrap_or(0);
+    let width = |n: usize| {
+        rows.iter().filter_map(|row| row.get(n)).map(|cell| cell.chars().count()).max().unwrap_or(0)
+    };
     let widths: Vec<usize> = (0..count).map(width).collect();
     let mut out = String::new();
     for row in rows {
@@ -58,7 +60,9 @@ pub fn row_line(row: &Row) -> String {
 fn suite(rows: &[Row]) -> String {
     let heads = ["row", "ours", "other", "result", "wanted", "core", "met"];
     let mut table = vec![heads.map(str::to_owned).to_vec()];
-    let side = |value: Option<crate::results::Value>| value.map_or_else(String::new, crate::results::Value::show);
+    let side = |value: Option<crate::results::Value>| {
+        value.map_or_else(String::new, crate::results::Value::show)
+    };
     for row in rows {
         table.push(vec![
             row.name.clone(),
@@ -74,7 +78,15 @@ fn suite(rows: &[Row]) -> String {
     out.push('\n');
     for row in rows {
         let turns: Vec<String> = row.turns.iter().map(|turn| show_result(turn.result)).collect();
-        let _ = writeln!(out, "{}: {}; against {}. {} = {}", row.name, row.what, row.against, row.how, turns.join(", "));
+        let _ = writeln!(
+            out,
+            "{}: {}; against {}. {} = {}",
+            row.name,
+            row.what,
+            row.against,
+            row.how,
+            turns.join(", ")
+        );
         for note in &row.notes {
             let _ = writeln!(out, "  {note}");
         }
@@ -83,11 +95,25 @@ fn suite(rows: &[Row]) -> String {
 }
 
 fn runs(runs: &[Run]) -> String {
-    let heads = ["run", "batches/s", "records/s", "throughput", "p50", "p99", "p99.9", "max", "server CPU", "flushes/ack"];
+    let heads = [
+        "run",
+        "batches/s",
+        "records/s",
+        "throughput",
+        "p50",
+        "p99",
+        "p99.9",
+        "max",
+        "server CPU",
+        "flushes/ack",
+    ];
     let mut table = vec![heads.map(str::to_owned).to_vec()];
     for run in runs {
         let ns = |ns: u64| if run.latency.count == 0 { String::new() } else { show_ns(ns as f64) };
-        let cpu = run.server.as_ref().map(|used| format!("{:.0} %", used.cpu_s / used.seconds.max(1e-9) * 100.0));
+        let cpu = run
+            .server
+            .as_ref()
+            .map(|used| format!("{:.0} %", used.cpu_s / used.seconds.max(1e-9) * 100.0));
         let flushes = run.flushes_per_request().map(|(device, _)| format!("{device:.3}"));
         table.push(vec![
             run.name.clone(),
@@ -103,18 +129,29 @@ fn runs(runs: &[Run]) -> String {
         ]);
         if let Some(latency) = &run.end_to_end {
             let name = format!("  end to end ({})", show_count(latency.count as f64));
-            let times = [latency.p50_ns, latency.p99_ns, latency.p999_ns, latency.max_ns].map(|ns| show_ns(ns as f64));
-            table.push([vec![name, String::new(), String::new(), String::new()], times.to_vec()].concat());
+            let times = [latency.p50_ns, latency.p99_ns, latency.p999_ns, latency.max_ns]
+                .map(|ns| show_ns(ns as f64));
+            table.push(
+                [vec![name, String::new(), String::new(), String::new()], times.to_vec()].concat(),
+            );
         }
     }
     let mut out = columns(&table);
     for run in runs {
         if run.refused > 0 {
-            let _ = writeln!(out, "{}: the overloaded server rejected {} requests", run.name, run.refused);
+            let _ = writeln!(
+                out,
+                "{}: the overloaded server rejected {} requests",
+                run.name, run.refused
+            );
         }
         if let Some(late) = run.late.as_ref().filter(|late| late.p99_ns > run.latency.p50_ns) {
-            let _ =
-                writeln!(out, "{}: the load generator was late by {} at p99; it is the bottleneck", run.name, show_ns(late.p99_ns as f64));
+            let _ = writeln!(
+                out,
+                "{}: the load generator was late by {} at p99; it is the bottleneck",
+                run.name,
+                show_ns(late.p99_ns as f64)
+            );
         }
     }
     out
@@ -127,8 +164,15 @@ fn limits(limits: &[Limit]) -> String {
         let bytes = crate::units::show_bytes(limit.write_bytes as u64);
         let mut row = |name: String, figure: &Figure| {
             if figure.latency.count > 0 {
-                let times = [figure.latency.p50_ns, figure.latency.p99_ns, figure.latency.max_ns].map(|ns| show_ns(ns as f64));
-                table.push([vec![name, show_count(figure.ops_per_s), show_rate(figure.bytes_per_s)], times.to_vec()].concat());
+                let times = [figure.latency.p50_ns, figure.latency.p99_ns, figure.latency.max_ns]
+                    .map(|ns| show_ns(ns as f64));
+                table.push(
+                    [
+                        vec![name, show_count(figure.ops_per_s), show_rate(figure.bytes_per_s)],
+                        times.to_vec(),
+                    ]
+                    .concat(),
+                );
             }
         };
         row(format!("write {bytes}, fdatasync"), &limit.one_by_one);
@@ -145,7 +189,8 @@ fn comparison(compared: &Comparison) -> String {
         let _ = writeln!(out, "{name}: {value}");
     }
     for side in &compared.systems {
-        let on: Vec<String> = side.on.iter().map(|(name, value)| format!("{name} {value}")).collect();
+        let on: Vec<String> =
+            side.on.iter().map(|(name, value)| format!("{name} {value}")).collect();
         let _ = writeln!(out, "{}: {}", side.name, on.join(", "));
     }
     let (met, all) = compared.met();
@@ -164,17 +209,35 @@ fn comparison(compared: &Comparison) -> String {
 pub fn text(results: &Results) -> String {
     let mut out = String::new();
     let facts = &results.facts;
-    let place = results.placement.as_ref().map(|p| format!(", server on CPU {:?}, load on {:?}", p.server, p.client));
-    let _ = writeln!(out, "{}; {} on {}, {} CPUs{}", results.system, facts.version, facts.cpu, facts.cpus, place.unwrap_or_default());
+    let place = results
+        .placement
+        .as_ref()
+        .map(|p| format!(", server on CPU {:?}, load on {:?}", p.server, p.client));
+    let _ = writeln!(
+        out,
+        "{}; {} on {}, {} CPUs{}",
+        results.system,
+        facts.version,
+        facts.cpu,
+        facts.cpus,
+        place.unwrap_or_default()
+    );
     let disk = facts.disk.as_deref().unwrap_or("unknown disk");
-    let _ = writeln!(out, "Linux {}, {}, {disk}", facts.kernel, facts.file_system.as_deref().unwrap_or("unknown file system"));
+    let _ = writeln!(
+        out,
+        "Linux {}, {}, {disk}",
+        facts.kernel,
+        facts.file_system.as_deref().unwrap_or("unknown file system")
+    );
     if let Some(compared) = &results.compared {
         let _ = writeln!(out, "\n{}", comparison(compared).trim_end());
     }
     if !results.rows.is_empty() {
         let _ = writeln!(out, "\n{}", suite(&results.rows).trim_end());
     }
-    if let Some(run) = results.runs.iter().rev().find(|run| results.rows.is_empty() && !run.on.is_empty()) {
+    if let Some(run) =
+        results.runs.iter().rev().find(|run| results.rows.is_empty() && !run.on.is_empty())
+    {
         out.push('\n');
         for (name, value) in &run.on {
             let _ = writeln!(out, "{name}: {value}");

@@ -5,7 +5,7 @@ use super::{
 use crate::{
     measure::{Latency, Recorder, Totals},
     results::{
-        Results, Row, Run, Turn, Value, Target,
+        Results, Row, Run, Target, Turn, Value,
         compared::{self, Comparison},
     },
 };
@@ -32,7 +32,11 @@ fn run(name: &str, offered: Option<f64>) -> Run {
 }
 
 fn row(result: f64, core: f64) -> Row {
-    let turn = |result| Turn { ours: Value::BytesPerS(result * 1e9), other: Value::BytesPerS(1e9), result };
+    let turn = |result| Turn {
+        ours: Value::BytesPerS(result * 1e9),
+        other: Value::BytesPerS(1e9),
+        result,
+    };
     Row {
         name: "produce".into(),
         what: "16 KiB & more".into(),
@@ -47,7 +51,11 @@ fn row(result: f64, core: f64) -> Row {
 }
 
 fn results() -> Results {
-    Results { rows: vec![row(0.9, 0.5)], runs: vec![run("one", Some(1000.0)), run("two", Some(2000.0))], ..Results::default() }
+    Results {
+        rows: vec![row(0.9, 0.5)],
+        runs: vec![run("one", Some(1000.0)), run("two", Some(2000.0))],
+        ..Results::default()
+    }
 }
 
 #[test]
@@ -74,7 +82,13 @@ fn the_table_names_every_run_and_row() {
 #[test]
 fn page_is_self_contained_and_escaped() {
     let page = html::page(&results());
-    for part in ["Latency by offered rate", "Throughput over time", "all &lt;synced&gt;", "16 KiB &amp; more", "99.9 %"] {
+    for part in [
+        "Latency by offered rate",
+        "Throughput over time",
+        "all &lt;synced&gt;",
+        "16 KiB &amp; more",
+        "99.9 %",
+    ] {
         assert!(page.contains(part), "{part} is missing");
     }
     for foreign in ["<script", "http://", "https://", "src=", "NaN", ">inf", "\"inf"] {
@@ -106,7 +120,10 @@ fn results_survive_json() {
 #[test]
 fn comparison_appears_in_text_and_html() {
     let figure = |value, wanted| compared::Figure { turns: vec![value], wanted };
-    let side = |name: &str| compared::SystemInfo { name: name.into(), on: vec![("syncs".into(), "<always>".into())] };
+    let side = |name: &str| compared::SystemInfo {
+        name: name.into(),
+        on: vec![("syncs".into(), "<always>".into())],
+    };
     let row = compared::Row {
         name: "throughput".into(),
         unit: compared::Unit::BytesPerS,
@@ -120,12 +137,20 @@ fn comparison_appears_in_text_and_html() {
     };
     let results = Results { compared: Some(compared), ..Results::default() };
     let text = table::text(&results);
-    for part in ["partitions: 100", "they: syncs <always>", "≥ 10.0: missed", "0 of 1 bounds met", "they were slow"] {
+    for part in [
+        "partitions: 100",
+        "they: syncs <always>",
+        "≥ 10.0: missed",
+        "0 of 1 bounds met",
+        "they were slow",
+    ] {
         assert!(text.contains(part), "{part} is missing in\n{text}");
     }
     let page = html::page(&results);
     assert!(
-        page.contains("<span class=\"no\">≥ 10.0: missed</span>") && page.contains("&lt;always&gt;") && page.contains("they were slow"),
+        page.contains("<span class=\"no\">≥ 10.0: missed</span>")
+            && page.contains("&lt;always&gt;")
+            && page.contains("they were slow"),
         "{page}"
     );
 }

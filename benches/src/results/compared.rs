@@ -1,10 +1,13 @@
-//! Results of a comparison: each Millpond metric against those of the other systems, and whether its target is met.
+//! Results of a comparison: each Millpond metric against those of the other systems, and whether
+//! its target is met.
 //!
-//! A *ratio* is normalized so that a value above 1 means Millpond is better. It is computed within a round, whose runs are consecutive. Reports show the median, minimum and maximum over the rounds.
+//! A *ratio* is normalized so that a value above 1 means Millpond is better. It is computed within
+//! a round, whose runs are consecutive. Reports show the median, minimum and maximum over the
+//! rounds.
 
 use crate::{
     measure::median,
-    units::{show_bytes, show_count, show_ns, show_rate, show_number},
+    units::{show_bytes, show_count, show_ns, show_number, show_rate},
 };
 use serde::{Deserialize, Serialize};
 
@@ -82,7 +85,8 @@ pub struct Row {
 pub struct Figure {
     /// The value in each round.
     pub turns: Vec<f64>,
-    /// Factor by which Millpond should beat this system; `None` without a target and for Millpond itself.
+    /// Factor by which Millpond should beat this system; `None` without a target and for Millpond
+    /// itself.
     pub wanted: Option<f64>,
 }
 
@@ -126,7 +130,8 @@ impl Row {
     pub fn ratio(&self, system: usize) -> Option<Spread> {
         let (ours, theirs) = (&self.figures.first()?.turns, &self.figures.get(system)?.turns);
         let better = |(ours, theirs): (&f64, &f64)| {
-            let (above, below) = if self.unit.more_is_better() { (ours, theirs) } else { (theirs, ours) };
+            let (above, below) =
+                if self.unit.more_is_better() { (ours, theirs) } else { (theirs, ours) };
             above / below.max(f64::MIN_POSITIVE)
         };
         Spread::of(&ours.iter().zip(theirs).map(better).collect::<Vec<_>>())
@@ -144,10 +149,16 @@ impl Row {
     /// Formats the target against `system` and whether it is met; empty without a target.
     #[must_use]
     pub fn verdict(&self, system: usize) -> String {
-        let Some((wanted, is_met)) = self.figures.get(system).and_then(|figure| figure.wanted).zip(self.is_met(system)) else {
+        let Some((wanted, is_met)) =
+            self.figures.get(system).and_then(|figure| figure.wanted).zip(self.is_met(system))
+        else {
             return String::new();
         };
-        let bound = if wanted > 1.0 { format!("≥ {}", show_number(wanted)) } else { format!("> {}", show_number(wanted)) };
+        let bound = if wanted > 1.0 {
+            format!("≥ {}", show_number(wanted))
+        } else {
+            format!("> {}", show_number(wanted))
+        };
         format!("{bound}: {}", if is_met { "met" } else { "missed" })
     }
 }
@@ -166,9 +177,14 @@ impl Comparison {
         let cells = |row: &Row| {
             let mut out = vec![row.name.clone()];
             for system in 0..self.systems.len() {
-                out.push(row.figure(system).map_or_else(String::new, |figure| figure.show(|v| row.unit.show(v))));
+                out.push(
+                    row.figure(system)
+                        .map_or_else(String::new, |figure| figure.show(|v| row.unit.show(v))),
+                );
                 if system > 0 {
-                    out.push(row.ratio(system).map_or_else(String::new, |ratio| ratio.show(show_number)));
+                    out.push(
+                        row.ratio(system).map_or_else(String::new, |ratio| ratio.show(show_number)),
+                    );
                     out.push(row.verdict(system));
                 }
             }
@@ -180,7 +196,10 @@ impl Comparison {
     /// Returns the number of targets met and the total number of targets.
     #[must_use]
     pub fn met(&self) -> (usize, usize) {
-        let verdicts = self.rows.iter().flat_map(|row| (1..self.systems.len()).filter_map(|system| row.is_met(system)));
+        let verdicts = self
+            .rows
+            .iter()
+            .flat_map(|row| (1..self.systems.len()).filter_map(|system| row.is_met(system)));
         verdicts.fold((0, 0), |(met, all), is_met| (met + usize::from(is_met), all + 1))
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     },
     measure::Latency,
     results::{Results, Run},
-    server::{ServerSample, Placement, Server, ServerSpec, ServerUsage, sample},
+    server::{Placement, Server, ServerSample, ServerSpec, ServerUsage, sample},
     sys,
     system::{System, Topic, native::Native},
 };
@@ -43,7 +43,10 @@ impl Drop for Scratch {
 
 impl Scratch {
     fn of(dir: Option<&Path>) -> Result<Self> {
-        let path = dir.map_or_else(|| PathBuf::from(format!("millpond-bench-{}", std::process::id())), Path::to_owned);
+        let path = dir.map_or_else(
+            || PathBuf::from(format!("millpond-bench-{}", std::process::id())),
+            Path::to_owned,
+        );
         let remove = !path.exists();
         fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
         Ok(Self { path, remove })
@@ -83,8 +86,10 @@ struct Sample {
 
 impl Probe {
     fn sample(&self) -> Result<Sample> {
-        let server = self.server.as_ref().map(|(pid, http, cpus)| sample(*pid, *http, cpus)).transpose()?;
-        let own = Process::sample(std::process::id()).context("reading the harness's resource usage")?;
+        let server =
+            self.server.as_ref().map(|(pid, http, cpus)| sample(*pid, *http, cpus)).transpose()?;
+        let own =
+            Process::sample(std::process::id()).context("reading the harness's resource usage")?;
         let device = self.device.as_ref().and_then(Device::counters);
         Ok(Sample { at: Instant::now(), server, device, own_cpu_s: own.cpu.total_s() })
     }
@@ -126,9 +131,17 @@ impl Bench {
             Some(program) => program.clone(),
             None => std::env::current_exe().context("finding this program")?,
         };
-        let spec =
-            ServerSpec { program, data: scratch.path.join("data-0"), cpus: placement.server.clone(), memory: args.server_memory.clone() };
-        let results = Results { facts: facts(&scratch.path), placement: Some(placement.clone()), ..Results::default() };
+        let spec = ServerSpec {
+            program,
+            data: scratch.path.join("data-0"),
+            cpus: placement.server.clone(),
+            memory: args.server_memory.clone(),
+        };
+        let results = Results {
+            facts: facts(&scratch.path),
+            placement: Some(placement.clone()),
+            ..Results::default()
+        };
         progress.set_message("starting the server");
         let server = Server::start(&spec)?;
         let system = Native::new(std::slice::from_ref(&server.listen));
@@ -152,15 +165,19 @@ impl Bench {
         Ok(self)
     }
 
-    /// Restarts the spawned server, on an empty directory if `fresh`. Returns `false` for an external server.
+    /// Restarts the spawned server, on an empty directory if `fresh`. Returns `false` for an
+    /// external server.
     pub(super) fn restart(&mut self, fresh: bool) -> Result<bool> {
-        let (Some(server), Some(mut spec)) = (self.server.take(), self.spec.take()) else { return Ok(false) };
+        let (Some(server), Some(mut spec)) = (self.server.take(), self.spec.take()) else {
+            return Ok(false);
+        };
         self.progress.set_message("restarting the server");
         server.stop()?;
         if fresh {
             self.data_dir_number += 1;
             let next = spec.data.with_file_name(format!("data-{}", self.data_dir_number));
-            fs::remove_dir_all(&spec.data).with_context(|| format!("removing {}", spec.data.display()))?;
+            fs::remove_dir_all(&spec.data)
+                .with_context(|| format!("removing {}", spec.data.display()))?;
             spec.data = next;
         }
         let server = Server::start(&spec)?;
@@ -189,7 +206,8 @@ impl Bench {
         let mut out = Vec::new();
         for _ in 0..count {
             self.topics += 1;
-            let topic = Topic { name: format!("bench-{}-{}", std::process::id(), self.topics), partitions };
+            let topic =
+                Topic { name: format!("bench-{}-{}", std::process::id(), self.topics), partitions };
             self.progress.set_message(format!("creating topic {}", topic.name));
             wait(self.system.create(&topic))?;
             out.push(topic);
@@ -206,7 +224,10 @@ impl Bench {
     pub(super) fn measure<W: Work>(&self, name: &str, work: &W, plan: &Plan) -> Result<Run> {
         self.progress.set_message(name.to_owned());
         let probe = Probe {
-            server: self.server.as_ref().map(|server| (server.pid(), server.http, server.cpus().to_vec())),
+            server: self
+                .server
+                .as_ref()
+                .map(|server| (server.pid(), server.http, server.cpus().to_vec())),
             device: self.dir().and_then(|dir| Device::under(dir).ok().flatten()),
         };
         let is_finite = work.is_finite();
@@ -220,7 +241,8 @@ impl Bench {
                     sleep_until(window.to);
                 }
                 // The receiver is gone only if the run failed.
-                let _ = samples_tx.send((before, if is_finite { None } else { Some(watch.sample()) }));
+                let _ =
+                    samples_tx.send((before, if is_finite { None } else { Some(watch.sample()) }));
             });
         })?;
         let (before, after) = sampled.recv().context("the sampling thread exited")?;
@@ -238,9 +260,22 @@ impl Bench {
     }
 }
 
-fn summarize(name: &str, measured: &Measured, plan: &Plan, is_finite: bool, before: &Sample, after: &Sample) -> Run {
-    let seconds = if is_finite { (measured.ended - measured.requests.from()).as_secs_f64() } else { plan.duration.as_secs_f64() };
-    let filled = |histogram: &hdrhistogram::Histogram<u64>| (!histogram.is_empty()).then(|| Latency::of(histogram));
+fn summarize(
+    name: &str,
+    measured: &Measured,
+    plan: &Plan,
+    is_finite: bool,
+    before: &Sample,
+    after: &Sample,
+) -> Run {
+    let seconds = if is_finite {
+        (measured.ended - measured.requests.from()).as_secs_f64()
+    } else {
+        plan.duration.as_secs_f64()
+    };
+    let filled = |histogram: &hdrhistogram::Histogram<u64>| {
+        (!histogram.is_empty()).then(|| Latency::of(histogram))
+    };
     let sampled = (after.at - before.at).as_secs_f64();
     Run {
         name: name.to_owned(),
@@ -251,7 +286,11 @@ fn summarize(name: &str, measured: &Measured, plan: &Plan, is_finite: bool, befo
         late: filled(&measured.late),
         refused: measured.refused,
         series: measured.requests.series(),
-        server: before.server.as_ref().zip(after.server.as_ref()).map(|(before, after)| ServerUsage::between(before, after, sampled)),
+        server: before
+            .server
+            .as_ref()
+            .zip(after.server.as_ref())
+            .map(|(before, after)| ServerUsage::between(before, after, sampled)),
         client_cpu_s: after.own_cpu_s - before.own_cpu_s,
         device: before.device.zip(after.device).map(|(before, after)| after.since(before)),
         ..Run::default()
@@ -260,6 +299,9 @@ fn summarize(name: &str, measured: &Measured, plan: &Plan, is_finite: bool, befo
 
 /// Waits for a request to the server.
 pub(super) fn wait<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting a runtime")?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("starting a runtime")?;
     runtime.block_on(request)
 }

@@ -1,6 +1,7 @@
 //! `millpond bench groups`: measures the overhead of many Raft groups.
 //!
-//! One part alternates the same load between few and many partitions, on one node and on three. The other kills and restarts a node of a cluster with thousands of quiescent groups.
+//! One part alternates the same load between few and many partitions, on one node and on three. The
+//! other kills and restarts a node of a cluster with thousands of quiescent groups.
 
 mod storm;
 mod summary;
@@ -25,7 +26,11 @@ const CLUSTER_SIZES: [usize; 2] = [1, 3];
 
 /// Runs the benchmark. The servers are terminated afterwards, even on failure.
 pub(super) fn run(args: &GroupsArgs, common: &Common, progress: &ProgressBar) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("starting the servers")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .context("starting the servers")?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = parts(args, progress) => done,
@@ -43,10 +48,12 @@ async fn parts(args: &GroupsArgs, progress: &ProgressBar) -> Result<Summary> {
     let wants = |part| args.only.is_empty() || args.only.contains(&part);
     if wants(GroupsPart::Active) {
         for nodes in CLUSTER_SIZES {
-            let mut cluster = start(args, &scratch, nodes, &format!("active-{nodes}"), progress).await?;
+            let mut cluster =
+                start(args, &scratch, nodes, &format!("active-{nodes}"), progress).await?;
             let (of, addresses, shown) = (args.clone(), cluster.addresses(), progress.clone());
             // The load generator starts its own threads and runtimes.
-            let measured = tokio::task::spawn_blocking(move || run_alternating(&of, addresses, &shown)).await;
+            let measured =
+                tokio::task::spawn_blocking(move || run_alternating(&of, addresses, &shown)).await;
             summary.turns.extend(measured.context("joining the measurement thread")??);
             cluster.stop().await?;
         }
@@ -59,7 +66,13 @@ async fn parts(args: &GroupsArgs, progress: &ProgressBar) -> Result<Summary> {
     Ok(summary)
 }
 
-async fn start(args: &GroupsArgs, scratch: &Scratch, nodes: usize, name: &str, progress: &ProgressBar) -> Result<Cluster> {
+async fn start(
+    args: &GroupsArgs,
+    scratch: &Scratch,
+    nodes: usize,
+    name: &str,
+    progress: &ProgressBar,
+) -> Result<Cluster> {
     progress.set_message(format!("starting {nodes} {}", if nodes == 1 { "node" } else { "nodes" }));
     let spec = ClusterSpec {
         program: args.program.clone(),
@@ -75,8 +88,19 @@ async fn start(args: &GroupsArgs, scratch: &Scratch, nodes: usize, name: &str, p
 }
 
 /// Runs the load alternately on few and on many partitions.
-fn run_alternating(args: &GroupsArgs, addresses: Vec<String>, progress: &ProgressBar) -> Result<Vec<Turn>> {
-    let server = ServerArgs { spawn: false, dir: None, server_cpus: None, client_cpus: Vec::new(), server_memory: None, program: None };
+fn run_alternating(
+    args: &GroupsArgs,
+    addresses: Vec<String>,
+    progress: &ProgressBar,
+) -> Result<Vec<Turn>> {
+    let server = ServerArgs {
+        spawn: false,
+        dir: None,
+        server_cpus: None,
+        client_cpus: Vec::new(),
+        server_memory: None,
+        program: None,
+    };
     let nodes = addresses.len();
     let common = Common { servers: addresses.clone(), json: false, quiet: true };
     let mut bench = Bench::of(&server, &common, progress)?;
@@ -87,9 +111,24 @@ fn run_alternating(args: &GroupsArgs, addresses: Vec<String>, progress: &Progres
     let mut turns = Vec::new();
     for turn in 0..args.turns {
         for (topics, partitions) in [(&few, args.few), (&many, args.active)] {
-            let name = format!("turn {} of {}, {nodes} nodes, {partitions} partitions", turn + 1, args.turns);
-            let run: Run = produce_run(&bench, &name, &args.work(), topics, LoopMode::Closed { in_flight: args.in_flight }, &plan)?;
-            ensure!(run.refused == 0, "the overloaded server rejected {} batches: use fewer connections", run.refused);
+            let name = format!(
+                "turn {} of {}, {nodes} nodes, {partitions} partitions",
+                turn + 1,
+                args.turns
+            );
+            let run: Run = produce_run(
+                &bench,
+                &name,
+                &args.work(),
+                topics,
+                LoopMode::Closed { in_flight: args.in_flight },
+                &plan,
+            )?;
+            ensure!(
+                run.refused == 0,
+                "the overloaded server rejected {} batches: use fewer connections",
+                run.refused
+            );
             turns.push(Turn {
                 nodes,
                 partitions,

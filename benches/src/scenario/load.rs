@@ -1,8 +1,9 @@
-//! The single-workload scenarios: produce, consume, end-to-end, replay, and produce during a replay.
+//! The single-workload scenarios: produce, consume, end-to-end, replay, and produce during a
+//! replay.
 
 use super::bench::Bench;
 use crate::{
-    args::{AcksArg, Codec, LoadArgs, RateArgs, Payload, Rate, WorkArgs},
+    args::{AcksArg, Codec, LoadArgs, Payload, Rate, RateArgs, WorkArgs},
     batches::Shape,
     load::{
         EndToEnd, Plan,
@@ -24,7 +25,11 @@ const LOAD_IN_FLIGHT: usize = 8;
 const MIXED_RATE_FRACTION: f64 = 0.3;
 
 /// Returns the producer settings for the report.
-pub(super) fn producer_settings(work: &WorkArgs, shape: &Shape, pace: &LoopMode) -> Vec<(String, String)> {
+pub(super) fn producer_settings(
+    work: &WorkArgs,
+    shape: &Shape,
+    pace: &LoopMode,
+) -> Vec<(String, String)> {
     let acks = match work.acks {
         AcksArg::All => "all: every replica has synced (fdatasync) before the ack",
         AcksArg::Leader => "leader: in memory, not synced",
@@ -35,10 +40,19 @@ pub(super) fn producer_settings(work: &WorkArgs, shape: &Shape, pace: &LoopMode)
         Payload::Compressible => "one repeated line",
     };
     let loop_of = match pace {
-        LoopMode::Closed { in_flight } => format!("closed loop, {in_flight} in flight per connection"),
-        LoopMode::Open { per_s, arrivals } => format!("open loop, {} batches/s, {arrivals:?} arrivals", show_count(*per_s)).to_lowercase(),
+        LoopMode::Closed { in_flight } => {
+            format!("closed loop, {in_flight} in flight per connection")
+        }
+        LoopMode::Open { per_s, arrivals } => {
+            format!("open loop, {} batches/s, {arrivals:?} arrivals", show_count(*per_s))
+                .to_lowercase()
+        }
     };
-    let codec = if work.compression == Codec::None { "none".into() } else { format!("{:?}", work.compression).to_lowercase() };
+    let codec = if work.compression == Codec::None {
+        "none".into()
+    } else {
+        format!("{:?}", work.compression).to_lowercase()
+    };
     let row = |name: &str, value: String| (name.to_owned(), value);
     vec![
         row("acks", acks.into()),
@@ -47,14 +61,26 @@ pub(super) fn producer_settings(work: &WorkArgs, shape: &Shape, pace: &LoopMode)
         row("connections", work.connections.to_string()),
         row("topics × partitions", format!("{} × {}", work.topics, work.partitions)),
         row("batch", format!("{} records of {} B ({})", shape.records, shape.value_bytes, payload)),
-        row("keys", if shape.keys == 0 { "none".into() } else { format!("{} {:?}", shape.keys, shape.distribution).to_lowercase() }),
+        row(
+            "keys",
+            if shape.keys == 0 {
+                "none".into()
+            } else {
+                format!("{} {:?}", shape.keys, shape.distribution).to_lowercase()
+            },
+        ),
         row("producer's compression", codec),
         row("idempotent", work.idempotent.to_string()),
     ]
 }
 
 /// Builds the producer workload from the command-line options.
-pub(super) fn producers(bench: &Bench, work: &WorkArgs, topics: &[Topic], pace: LoopMode) -> Result<Produce<Native>> {
+pub(super) fn producers(
+    bench: &Bench,
+    work: &WorkArgs,
+    topics: &[Topic],
+    pace: LoopMode,
+) -> Result<Produce<Native>> {
     let produce = Produce {
         system: bench.system.clone(),
         topics: topics.to_vec(),
@@ -75,7 +101,12 @@ pub(super) fn producers(bench: &Bench, work: &WorkArgs, topics: &[Topic], pace: 
 }
 
 /// Builds the consumer workload from the command-line options.
-pub(super) fn consumers(bench: &Bench, work: &WorkArgs, topics: &[Topic], reading: ReadMode) -> Consume<Native> {
+pub(super) fn consumers(
+    bench: &Bench,
+    work: &WorkArgs,
+    topics: &[Topic],
+    reading: ReadMode,
+) -> Consume<Native> {
     let all = topics.iter().map(|topic| topic.partitions).sum();
     Consume {
         system: bench.system.clone(),
@@ -89,11 +120,24 @@ pub(super) fn consumers(bench: &Bench, work: &WorkArgs, topics: &[Topic], readin
 }
 
 /// One run of producers.
-pub(super) fn produce_run(bench: &Bench, name: &str, work: &WorkArgs, topics: &[Topic], pace: LoopMode, plan: &Plan) -> Result<Run> {
+pub(super) fn produce_run(
+    bench: &Bench,
+    name: &str,
+    work: &WorkArgs,
+    topics: &[Topic],
+    pace: LoopMode,
+    plan: &Plan,
+) -> Result<Run> {
     run_producers(bench, name, work, producers(bench, work, topics, pace)?, plan)
 }
 
-fn run_producers(bench: &Bench, name: &str, work: &WorkArgs, produce: Produce<Native>, plan: &Plan) -> Result<Run> {
+fn run_producers(
+    bench: &Bench,
+    name: &str,
+    work: &WorkArgs,
+    produce: Produce<Native>,
+    plan: &Plan,
+) -> Result<Run> {
     let mut run = bench.measure(name, &produce, plan)?;
     run.on = producer_settings(work, &produce.shape, &produce.mode);
     run.offered_per_s = offered(&produce.mode);
@@ -106,17 +150,28 @@ fn offered(pace: &LoopMode) -> Option<f64> {
 
 /// Preloads the topics with `bytes` bytes at full speed.
 pub(super) fn load(bench: &Bench, work: &WorkArgs, topics: &[Topic], bytes: u64) -> Result<Run> {
-    let mut produce = producers(bench, work, topics, LoopMode::Closed { in_flight: LOAD_IN_FLIGHT })?;
+    let mut produce =
+        producers(bench, work, topics, LoopMode::Closed { in_flight: LOAD_IN_FLIGHT })?;
     produce.bytes_total = Some(bytes);
     let name = format!("load {}", show_bytes(bytes));
-    let mut run = bench.measure(&name, &produce, &bench.plan(Duration::ZERO, Duration::from_secs(1)))?;
-    ensure!(run.refused == 0, "the server refused {} batches while {} were loaded", run.refused, show_bytes(bytes));
+    let mut run =
+        bench.measure(&name, &produce, &bench.plan(Duration::ZERO, Duration::from_secs(1)))?;
+    ensure!(
+        run.refused == 0,
+        "the server refused {} batches while {} were loaded",
+        run.refused,
+        show_bytes(bytes)
+    );
     run.on = producer_settings(work, &produce.shape, &produce.mode);
     Ok(run)
 }
 
 /// Returns the name and mode of each step. `of_max` measures the closed-loop rate.
-fn steps(pace: &RateArgs, in_flight: usize, mut of_max: impl FnMut() -> Result<f64>) -> Result<Vec<(String, LoopMode)>> {
+fn steps(
+    pace: &RateArgs,
+    in_flight: usize,
+    mut of_max: impl FnMut() -> Result<f64>,
+) -> Result<Vec<(String, LoopMode)>> {
     if pace.rate.is_empty() {
         return Ok(vec![("closed loop".into(), LoopMode::Closed { in_flight })]);
     }
@@ -133,7 +188,10 @@ fn steps(pace: &RateArgs, in_flight: usize, mut of_max: impl FnMut() -> Result<f
                 share * max
             }
         };
-        out.push((format!("{}/s", show_count(per_s)), LoopMode::Open { per_s, arrivals: pace.arrivals }));
+        out.push((
+            format!("{}/s", show_count(per_s)),
+            LoopMode::Open { per_s, arrivals: pace.arrivals },
+        ));
     }
     Ok(out)
 }
@@ -161,13 +219,22 @@ pub(super) fn consume(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     let topics = bench.topics(args.work.topics, args.work.partitions)?;
     let loaded = load(&bench, &args.work, &topics, args.work.load_bytes)?;
     let consume = consumers(&bench, &args.work, &topics, ReadMode::Repeat { background: false });
-    let mut run = bench.measure("consume", &consume, &bench.plan(args.pace.warm_up, args.pace.duration))?;
-    run.on = consumer_settings(&args.work, consume.connections, "from the start to the end, again and again");
+    let mut run =
+        bench.measure("consume", &consume, &bench.plan(args.pace.warm_up, args.pace.duration))?;
+    run.on = consumer_settings(
+        &args.work,
+        consume.connections,
+        "from the start to the end, again and again",
+    );
     finish(bench, args, &topics, vec![loaded, run])
 }
 
 /// Returns the consumer settings for the report.
-pub(super) fn consumer_settings(work: &WorkArgs, connections: usize, what: &str) -> Vec<(String, String)> {
+pub(super) fn consumer_settings(
+    work: &WorkArgs,
+    connections: usize,
+    what: &str,
+) -> Vec<(String, String)> {
     let row = |name: &str, value: String| (name.to_owned(), value);
     vec![
         row("reading", what.into()),
@@ -191,7 +258,10 @@ pub(super) fn end_to_end(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     for (name, pace) in steps {
         let since = Instant::now();
         let mut produce = producers(&bench, &args.work, &topics, pace)?;
-        ensure!(produce.shape.supports_stamps(), "end-to-end latency requires values of at least 8 bytes and no producer compression");
+        ensure!(
+            produce.shape.supports_stamps(),
+            "end-to-end latency requires values of at least 8 bytes and no producer compression"
+        );
         produce.stamp_since = Some(since);
         let mut follow = consumers(&bench, &args.work, &topics, ReadMode::Tail);
         follow.stamps = Some((produce.shape.clone(), since));
@@ -209,15 +279,27 @@ pub(super) fn replay(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     let topics = bench.topics(args.work.topics, args.work.partitions)?;
     let loaded = load(&bench, &args.work, &topics, args.work.load_bytes)?;
     let cold = bench.restart(false)?;
-    let (run, _) = replay_run(&bench, &args.work, &topics, if cold { "replay, cold" } else { "replay" })?;
-    ensure!(run.totals.records == loaded.totals.records, "{} records were loaded, {} came back", loaded.totals.records, run.totals.records);
+    let (run, _) =
+        replay_run(&bench, &args.work, &topics, if cold { "replay, cold" } else { "replay" })?;
+    ensure!(
+        run.totals.records == loaded.totals.records,
+        "{} records were loaded, {} came back",
+        loaded.totals.records,
+        run.totals.records
+    );
     finish(bench, args, &topics, vec![loaded, run])
 }
 
 /// Reads everything once.
-pub(super) fn replay_run(bench: &Bench, work: &WorkArgs, topics: &[Topic], name: &str) -> Result<(Run, usize)> {
+pub(super) fn replay_run(
+    bench: &Bench,
+    work: &WorkArgs,
+    topics: &[Topic],
+    name: &str,
+) -> Result<(Run, usize)> {
     let consume = consumers(bench, work, topics, REPLAY);
-    let mut run = bench.measure(name, &consume, &bench.plan(Duration::ZERO, Duration::from_secs(1)))?;
+    let mut run =
+        bench.measure(name, &consume, &bench.plan(Duration::ZERO, Duration::from_secs(1)))?;
     run.on = consumer_settings(work, consume.connections, "everything once, as a replay");
     Ok((run, consume.connections))
 }
@@ -233,8 +315,13 @@ pub(super) fn mixed(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
         [Rate::PerSecond(per_s)] => LoopMode::Open { per_s, arrivals: args.pace.arrivals },
         [_, _, ..] => bail!("a mixed run takes one rate"),
         [] | [Rate::OfMax(_)] => {
-            let share = if let [Rate::OfMax(share)] = args.pace.rate[..] { share } else { MIXED_RATE_FRACTION };
-            let run = produce_run(&bench, "produce, closed loop", &args.work, &live, closed, &plan)?;
+            let share = if let [Rate::OfMax(share)] = args.pace.rate[..] {
+                share
+            } else {
+                MIXED_RATE_FRACTION
+            };
+            let run =
+                produce_run(&bench, "produce, closed loop", &args.work, &live, closed, &plan)?;
             let per_s = share * run.requests_per_s();
             runs.push(run);
             LoopMode::Open { per_s, arrivals: args.pace.arrivals }
@@ -257,13 +344,19 @@ pub(super) fn produce_with_replay(
 ) -> Result<(Run, Run)> {
     let mut consume = consumers(bench, work, old, ReadMode::Repeat { background: true });
     consume.connections = consume.connections.min(4);
-    let longer =
-        Plan { warm_up: Duration::ZERO, duration: plan.warm_up + plan.duration + Duration::from_secs(1), low_priority: true, ..plan.clone() };
+    let longer = Plan {
+        warm_up: Duration::ZERO,
+        duration: plan.warm_up + plan.duration + Duration::from_secs(1),
+        low_priority: true,
+        ..plan.clone()
+    };
     std::thread::scope(|scope| {
         let replay = scope.spawn(|| bench.measure("replay beside produce", &consume, &longer));
         let run = produce_run(bench, "produce beside a replay", work, live, pace, plan);
-        let mut replay = replay.join().unwrap_or_else(|_| bail!("the thread of the replay panicked"))?;
-        replay.on = consumer_settings(work, consume.connections, "everything again and again, as a replay");
+        let mut replay =
+            replay.join().unwrap_or_else(|_| bail!("the thread of the replay panicked"))?;
+        replay.on =
+            consumer_settings(work, consume.connections, "everything again and again, as a replay");
         Ok((run?, replay))
     })
 }

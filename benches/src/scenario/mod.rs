@@ -44,11 +44,21 @@ pub(crate) fn run(args: &BenchArgs, common: &Common) -> Result<()> {
 fn measure(args: &BenchArgs, common: &Common) -> Result<Results> {
     let progress = spinner(common);
     let (results, out) = match &args.scenario {
-        Scenario::Produce(args) => (load::produce(Bench::of(&args.server, common, &progress)?, args)?, &args.out),
-        Scenario::Consume(args) => (load::consume(Bench::of(&args.server, common, &progress)?, args)?, &args.out),
-        Scenario::EndToEnd(args) => (load::end_to_end(Bench::of(&args.server, common, &progress)?, args)?, &args.out),
-        Scenario::Replay(args) => (load::replay(Bench::of(&args.server, common, &progress)?, args)?, &args.out),
-        Scenario::Mixed(args) => (load::mixed(Bench::of(&args.server, common, &progress)?, args)?, &args.out),
+        Scenario::Produce(args) => {
+            (load::produce(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
+        }
+        Scenario::Consume(args) => {
+            (load::consume(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
+        }
+        Scenario::EndToEnd(args) => {
+            (load::end_to_end(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
+        }
+        Scenario::Replay(args) => {
+            (load::replay(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
+        }
+        Scenario::Mixed(args) => {
+            (load::mixed(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
+        }
         Scenario::Limit(args) => (run_limit(args, &progress)?, &args.out),
         Scenario::Suite(args) => (suite::run(args, common, &progress)?, &args.out),
         Scenario::Compare(args) => (compare::run(args, common, &progress)?, &args.out),
@@ -90,14 +100,19 @@ fn write(results: &Results, out: &OutArgs) -> Result<()> {
         fs::write(path, json).with_context(|| format!("writing {}", path.display()))?;
     }
     if let Some(path) = &out.report {
-        fs::write(path, report::html::page(results)).with_context(|| format!("writing {}", path.display()))?;
+        fs::write(path, report::html::page(results))
+            .with_context(|| format!("writing {}", path.display()))?;
     }
     Ok(())
 }
 
 fn print(results: &Results, common: &Common) -> Result<()> {
     use std::io::Write;
-    let text = if common.json { serde_json::to_string(results).context("writing results as JSON")? } else { report::table::text(results) };
+    let text = if common.json {
+        serde_json::to_string(results).context("writing results as JSON")?
+    } else {
+        report::table::text(results)
+    };
     match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
         // The reader of stdout has exited.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),

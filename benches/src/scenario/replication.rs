@@ -1,8 +1,13 @@
-//! Measures replication overhead by alternating the same load between a single node and a cluster, both running throughout.
+//! Measures replication overhead by alternating the same load between a single node and a cluster,
+//! both running throughout.
 //!
-//! Throughput is measured in a closed loop. Ack latency is compared at equal rates, [`RATE_SHARES`] of the slower side's throughput. In a CPU-bound closed loop, mean latency is just requests in flight divided by throughput (Little's law) and adds no information.
+//! Throughput is measured in a closed loop. Ack latency is compared at equal rates, [`RATE_SHARES`]
+//! of the slower side's throughput. In a CPU-bound closed loop, mean latency is just requests in
+//! flight divided by throughput (Little's law) and adds no information.
 //!
-//! For the same reason, the latency target applies only to rates at which the cluster run keeps CPU utilization at or below [`BUSY_MAX`]. All nodes share this machine's CPUs, so above that limit requests queue for a CPU as they would on undersized machines. All rates are printed.
+//! For the same reason, the latency target applies only to rates at which the cluster run keeps CPU
+//! utilization at or below [`BUSY_MAX`]. All nodes share this machine's CPUs, so above that limit
+//! requests queue for a CPU as they would on undersized machines. All rates are printed.
 
 use super::{bench::Bench, load::produce_run};
 use crate::{
@@ -14,7 +19,7 @@ use crate::{
     node::{Scratch, interrupted},
     results::Run,
     system::native::{Native, conn::Conn},
-    units::{show_count, show_ns, show_rate, show_number},
+    units::{show_count, show_ns, show_number, show_rate},
 };
 use anyhow::{Context, Result, bail, ensure};
 use indicatif::ProgressBar;
@@ -88,7 +93,11 @@ impl AckLatency {
 /// Runs the benchmark. The servers are terminated afterwards, even on failure.
 pub(super) fn run(args: &ReplicationArgs, common: &Common, progress: &ProgressBar) -> Result<()> {
     ensure!((2..=9).contains(&args.nodes), "--nodes must be between 2 and 9");
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("starting the servers")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .context("starting the servers")?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = measure_both(args, progress) => done,
@@ -105,7 +114,8 @@ async fn measure_both(args: &ReplicationArgs, progress: &ProgressBar) -> Result<
     let scratch = Scratch::new(args.dir.as_deref(), "replication", false)?;
     let mut clusters = Vec::new();
     for nodes in [1, args.nodes] {
-        progress.set_message(format!("starting {nodes} {}", if nodes == 1 { "node" } else { "nodes" }));
+        progress
+            .set_message(format!("starting {nodes} {}", if nodes == 1 { "node" } else { "nodes" }));
         let spec = ClusterSpec {
             program: args.program.clone(),
             nodes,
@@ -126,11 +136,20 @@ async fn measure_both(args: &ReplicationArgs, progress: &ProgressBar) -> Result<
             for cluster in &clusters {
                 let (nodes, addresses) = (cluster.addresses().len(), cluster.addresses());
                 let rate_per_s = share.map(|share| slower * share);
-                let at = rate_per_s.map_or_else(String::new, |rate| format!(" at {} batches/s", show_count(rate)));
-                let name = format!("turn {} of {}, {nodes} {}{at}", turn + 1, args.turns, if nodes == 1 { "node" } else { "nodes" });
+                let at = rate_per_s
+                    .map_or_else(String::new, |rate| format!(" at {} batches/s", show_count(rate)));
+                let name = format!(
+                    "turn {} of {}, {nodes} {}{at}",
+                    turn + 1,
+                    args.turns,
+                    if nodes == 1 { "node" } else { "nodes" }
+                );
                 let (args, progress) = (args.clone(), progress.clone());
                 // The load generator starts its own threads and runtimes.
-                let measured = tokio::task::spawn_blocking(move || measure(&args, addresses, rate_per_s, &name, &progress)).await;
+                let measured = tokio::task::spawn_blocking(move || {
+                    measure(&args, addresses, rate_per_s, &name, &progress)
+                })
+                .await;
                 let (run, cpus_busy) = measured.context("joining the measurement thread")??;
                 if share.is_none() {
                     slower = slower.min(run.requests_per_s());
@@ -174,12 +193,17 @@ fn measure(
     super::bench::wait(crate::cluster::health::wait_healthy(&addresses, HEALTHY_TIMEOUT))?;
     let plan = bench.plan(args.warm_up, args.duration);
     let closed = LoopMode::Closed { in_flight: args.work.in_flight };
-    let mode = rate_per_s.map_or(closed, |per_s| LoopMode::Open { per_s, arrivals: Arrivals::Poisson });
+    let mode =
+        rate_per_s.map_or(closed, |per_s| LoopMode::Open { per_s, arrivals: Arrivals::Poisson });
     let count = std::thread::available_parallelism().map_or(1, usize::from) as f64;
     let (began, busy) = (Instant::now(), all_busy_s()?);
     let run = produce_run(&bench, name, &args.work, &topics, mode, &plan)?;
     let cpus_busy = (all_busy_s()? - busy) / began.elapsed().as_secs_f64() / count;
-    ensure!(run.refused == 0, "the overloaded server rejected {} batches: use fewer connections", run.refused);
+    ensure!(
+        run.refused == 0,
+        "the overloaded server rejected {} batches: use fewer connections",
+        run.refused
+    );
     bench.drop_topics(&topics)?;
     Ok((run, cpus_busy))
 }
@@ -201,12 +225,21 @@ fn summarize(nodes: usize, round_trip_p50_ns: f64, turns: Vec<Turn>) -> Summary 
         let fits = |turn: &&Turn| turn.nodes == of && turn.share == share;
         median(&turns.iter().filter(fits).map(what).collect::<Vec<_>>())
     };
-    let ratio = |share, what: &dyn Fn(&Turn) -> f64| side(nodes, share, what) / side(1, share, what).max(f64::MIN_POSITIVE);
+    let ratio = |share, what: &dyn Fn(&Turn) -> f64| {
+        side(nodes, share, what) / side(1, share, what).max(f64::MIN_POSITIVE)
+    };
     let ack = |turn: &Turn| turn.ack_p50_ns as f64;
     let at = |share: f64| {
         let cpus_busy = side(nodes, Some(share), &|turn| turn.cpus_busy);
-        let ratio_max = ACK_MAX + round_trip_p50_ns / side(1, Some(share), &ack).max(f64::MIN_POSITIVE);
-        AckLatency { share, cpus_busy, p50_ratio: ratio(Some(share), &ack), ratio_max, counts: cpus_busy <= BUSY_MAX }
+        let ratio_max =
+            ACK_MAX + round_trip_p50_ns / side(1, Some(share), &ack).max(f64::MIN_POSITIVE);
+        AckLatency {
+            share,
+            cpus_busy,
+            p50_ratio: ratio(Some(share), &ack),
+            ratio_max,
+            counts: cpus_busy <= BUSY_MAX,
+        }
     };
     let acks: Vec<AckLatency> = RATE_SHARES.into_iter().map(at).collect();
     let throughput_ratio = ratio(None, &|turn| turn.bytes_per_s);
@@ -216,23 +249,32 @@ fn summarize(nodes: usize, round_trip_p50_ns: f64, turns: Vec<Turn>) -> Summary 
         throughput_ratio,
         closed_ack_p50_ratio: ratio(None, &ack),
         throughput_is_met: throughput_ratio >= THROUGHPUT_MIN,
-        ack_is_met: acks.iter().any(|ack| ack.counts) && acks.iter().all(|ack| !ack.counts || ack.is_met()),
+        ack_is_met: acks.iter().any(|ack| ack.counts)
+            && acks.iter().all(|ack| !ack.counts || ack.is_met()),
         acks,
         turns,
     }
 }
 
 fn print(summary: &Summary, json: bool) -> Result<()> {
-    let text = if json { serde_json::to_string(summary).context("writing results as JSON")? } else { text(summary) };
+    let text = if json {
+        serde_json::to_string(summary).context("writing results as JSON")?
+    } else {
+        text(summary)
+    };
     match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("writing to standard output"),
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            Err(error).context("writing to standard output")
+        }
         _ => Ok(()),
     }
 }
 
 fn text(summary: &Summary) -> String {
     let percent = |share: f64| format!("{:.0} %", share * 100.0);
-    let mut out = String::from("nodes     load           throughput   batches/s      ack p50      ack p99    CPUs busy\n");
+    let mut out = String::from(
+        "nodes     load           throughput   batches/s      ack p50      ack p99    CPUs busy\n",
+    );
     for turn in &summary.turns {
         out += &format!(
             "{:<9} {:<10} {:>14} {:>11} {:>12} {:>12} {:>12}\n",
@@ -252,9 +294,11 @@ fn text(summary: &Summary) -> String {
         met(summary.throughput_is_met)
     );
     for ack in &summary.acks {
-        let verdict = if ack.counts { met(ack.is_met()) } else { "not counted, the CPUs are too busy" };
+        let verdict =
+            if ack.counts { met(ack.is_met()) } else { "not counted, the CPUs are too busy" };
         out += &format!(
-            "ack p50     {} times that of a single node at 1/{:.0} of the maximum rate of {} nodes, CPUs {} busy; target below {}: {verdict}\n",
+            "ack p50     {} times that of a single node at 1/{:.0} of the maximum rate of {} \
+             nodes, CPUs {} busy; target below {}: {verdict}\n",
             show_number(ack.p50_ratio),
             1.0 / ack.share,
             summary.nodes,
@@ -263,7 +307,8 @@ fn text(summary: &Summary) -> String {
         );
     }
     out += &format!(
-        "overall     target: ack p50 below {ACK_MAX} times plus a round trip ({}) with CPUs at most {} busy: {}; {} times in a closed loop\n",
+        "overall     target: ack p50 below {ACK_MAX} times plus a round trip ({}) with CPUs at \
+         most {} busy: {}; {} times in a closed loop\n",
         show_ns(summary.round_trip_p50_ns),
         percent(BUSY_MAX),
         met(summary.ack_is_met),

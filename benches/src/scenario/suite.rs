@@ -1,17 +1,18 @@
 //! The benchmark suite behind the table in the README.
 //!
-//! Each row starts a new server and measures it and a baseline back to back on the same machine. The result is usually the ratio of the two.
+//! Each row starts a new server and measures it and a baseline back to back on the same machine.
+//! The result is usually the ratio of the two.
 
 use super::{
     bench::Bench,
-    load::{produce_with_replay, consumers, load, produce_run, consumer_settings, replay_run},
+    load::{consumer_settings, consumers, load, produce_run, produce_with_replay, replay_run},
 };
 use crate::{
     args::{AcksArg, Arrivals, Codec, Common, Distribution, Payload, SuiteArgs, WorkArgs},
     limit::{self, Limit, LimitSpec},
     load::produce::LoopMode,
     measure::median,
-    results::{Results, Row, Run, Turn, Value, Target},
+    results::{Results, Row, Run, Target, Turn, Value},
     system::ReadMode,
 };
 use anyhow::{Context, Result, ensure};
@@ -26,7 +27,8 @@ const LIMIT_DURATION: Duration = Duration::from_secs(3);
 const MEMORY: &str = "1GiB";
 /// Data size of the `recent` row, which fits in the in-memory tail.
 const RECENT_BYTES: u64 = 256 << 20;
-/// Bytes written before each row, so that the measured server reuses journal files and memory instead of allocating them.
+/// Bytes written before each row, so that the measured server reuses journal files and memory
+/// instead of allocating them.
 const PRIME_BYTES: u64 = 768 << 20;
 /// Pause between the steps of a row, for background work to finish.
 const COOLDOWN: Duration = Duration::from_millis(300);
@@ -59,7 +61,11 @@ struct Suite<'a> {
 pub(super) fn run(args: &SuiteArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
     for name in &args.only {
         let known: Vec<&str> = ROWS.iter().map(|row| row.0).collect();
-        ensure!(known.contains(&name.as_str()), "the suite has no row `{name}`, only {}", known.join(", "));
+        ensure!(
+            known.contains(&name.as_str()),
+            "the suite has no row `{name}`, only {}",
+            known.join(", ")
+        );
     }
     let mut server = args.server.clone();
     server.server_memory.get_or_insert_with(|| MEMORY.to_owned());
@@ -131,7 +137,14 @@ impl Suite<'_> {
         let topics = self.bench.topics(work.topics, work.partitions)?;
         std::thread::sleep(COOLDOWN);
         let plan = self.bench.plan(self.args.warm_up, self.args.duration);
-        let run = produce_run(&self.bench, &format!("{}: {name}", self.name), work, &topics, mode, &plan)?;
+        let run = produce_run(
+            &self.bench,
+            &format!("{}: {name}", self.name),
+            work,
+            &topics,
+            mode,
+            &plan,
+        )?;
         self.bench.drop_topics(&topics)?;
         ensure!(run.totals.requests > 0, "nothing was acknowledged");
         Ok(self.keep(run))
@@ -152,11 +165,16 @@ impl Suite<'_> {
             writers,
             file_bytes: LIMIT_FILE_BYTES,
             duration: self.args.duration.min(LIMIT_DURATION),
-            cpu: self.bench.placement.as_ref().and_then(|placement| placement.server.first().copied()),
+            cpu: self
+                .bench
+                .placement
+                .as_ref()
+                .and_then(|placement| placement.server.first().copied()),
             writes: !reads,
             reads,
         };
-        let limit = limit::run(&spec, |what| self.bench.set_status(format!("{}: {what}", self.name)))?;
+        let limit =
+            limit::run(&spec, |what| self.bench.set_status(format!("{}: {what}", self.name)))?;
         self.limits.push(limit.clone());
         Ok(limit)
     }
@@ -178,7 +196,8 @@ impl Suite<'_> {
 
 /// Returns the median CPU utilization of the server over `runs`.
 fn median_utilization(runs: &[&Run]) -> f64 {
-    let shares: Vec<f64> = runs.iter().filter_map(|run| Some(run.server.as_ref()?.utilization())).collect();
+    let shares: Vec<f64> =
+        runs.iter().filter_map(|run| Some(run.server.as_ref()?.utilization())).collect();
     median(&shares)
 }
 
@@ -187,8 +206,14 @@ fn ratio(ours: Value, other: Value) -> Turn {
 }
 
 fn produce(suite: &mut Suite<'_>) -> Result<Row> {
-    let against = "raw io_uring: the same 64 writes, then one fdatasync (the faster of one batched write and 64 concurrent ones)";
-    let mut row = suite.row("produce, 16 KiB × 64 connections, synced before each ack", against, "ours / limit", Target::AtLeast(0.8));
+    let against = "raw io_uring: the same 64 writes, then one fdatasync (the faster of one batched \
+             write and 64 concurrent ones)";
+    let mut row = suite.row(
+        "produce, 16 KiB × 64 connections, synced before each ack",
+        against,
+        "ours / limit",
+        Target::AtLeast(0.8),
+    );
     row.core_counts = true;
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
@@ -199,8 +224,12 @@ fn produce(suite: &mut Suite<'_>) -> Result<Row> {
         runs.push(run);
     }
     // More requests in flight per connection show the cost of network round trips.
-    let deep = suite.produce("64 connections, 8 in flight", &work(), LoopMode::Closed { in_flight: 8 })?;
-    row.notes.push(format!("with 8 requests in flight per connection: {}", Value::BytesPerS(deep.bytes_per_s()).show()));
+    let deep =
+        suite.produce("64 connections, 8 in flight", &work(), LoopMode::Closed { in_flight: 8 })?;
+    row.notes.push(format!(
+        "with 8 requests in flight per connection: {}",
+        Value::BytesPerS(deep.bytes_per_s()).show()
+    ));
     row.core = median_utilization(&runs.iter().collect::<Vec<_>>());
     Ok(row)
 }
@@ -208,26 +237,42 @@ fn produce(suite: &mut Suite<'_>) -> Result<Row> {
 fn ack(suite: &mut Suite<'_>) -> Result<Row> {
     let against = "raw io_uring: one 16 KiB write and its fdatasync, median";
     let how = "ours - limit, in µs";
-    let mut row = suite.row("ack of a 16 KiB batch, 1 connection, median", against, how, Target::AtMost(90.0));
+    let mut row = suite.row(
+        "ack of a 16 KiB batch, 1 connection, median",
+        against,
+        how,
+        Target::AtMost(90.0),
+    );
     let one = WorkArgs { connections: 1, partitions: 1, ..work() };
     for _ in 0..suite.args.turns {
         let limit = suite.limit(16 << 10, 1, false)?;
         let run = suite.produce("1 connection", &one, CLOSED)?;
         let (ours, raw) = (run.latency.p50_ns as f64, limit.one_by_one.latency.p50_ns as f64);
-        row.turns.push(Turn { ours: Value::Ns(ours), other: Value::Ns(raw), result: (ours - raw) / 1e3 });
+        row.turns.push(Turn {
+            ours: Value::Ns(ours),
+            other: Value::Ns(raw),
+            result: (ours - raw) / 1e3,
+        });
         row.core = row.core.max(median_utilization(&[&run]));
     }
     Ok(row)
 }
 
 fn partitions(suite: &mut Suite<'_>) -> Result<Row> {
-    let mut row =
-        suite.row("1 KiB batches over 1,000 partitions, 64 connections", "the same to 1 partition", "ours / other", Target::AtLeast(0.7));
+    let mut row = suite.row(
+        "1 KiB batches over 1,000 partitions, 64 connections",
+        "the same to 1 partition",
+        "ours / other",
+        Target::AtLeast(0.7),
+    );
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
         let one = suite.produce("1 partition", &single(64, 1), CLOSED)?;
         let many = suite.produce("1,000 partitions", &single(64, 1000), CLOSED)?;
-        row.turns.push(ratio(Value::AcksPerS(many.requests_per_s()), Value::AcksPerS(one.requests_per_s())));
+        row.turns.push(ratio(
+            Value::AcksPerS(many.requests_per_s()),
+            Value::AcksPerS(one.requests_per_s()),
+        ));
         runs.push(many);
     }
     row.core = median_utilization(&runs.iter().collect::<Vec<_>>());
@@ -235,16 +280,24 @@ fn partitions(suite: &mut Suite<'_>) -> Result<Row> {
 }
 
 fn tail(suite: &mut Suite<'_>) -> Result<Row> {
-    let what = "p99.9 of acks, 16 KiB × 64 connections, open loop at 70 % of the closed loop's rate";
+    let what =
+        "p99.9 of acks, 16 KiB × 64 connections, open loop at 70 % of the closed loop's rate";
     let mut row = suite.row(what, "p50 of the same run", "p99.9 / p50", Target::AtMost(10.0));
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
         let closed = suite.produce("closed loop", &work(), CLOSED)?;
-        let mode = LoopMode::Open { per_s: 0.7 * closed.requests_per_s(), arrivals: Arrivals::Even };
+        let mode =
+            LoopMode::Open { per_s: 0.7 * closed.requests_per_s(), arrivals: Arrivals::Even };
         let run = suite.produce("70 %", &work(), mode)?;
-        row.turns.push(ratio(Value::Ns(run.latency.p999_ns as f64), Value::Ns(run.latency.p50_ns as f64)));
+        row.turns.push(ratio(
+            Value::Ns(run.latency.p999_ns as f64),
+            Value::Ns(run.latency.p50_ns as f64),
+        ));
         if let Some(late) = &run.late {
-            row.notes.push(format!("the generator itself was late by {} at p99.9", Value::Ns(late.p999_ns as f64).show()));
+            row.notes.push(format!(
+                "the generator itself was late by {} at p99.9",
+                Value::Ns(late.p999_ns as f64).show()
+            ));
         }
         runs.push(run);
     }
@@ -254,14 +307,25 @@ fn tail(suite: &mut Suite<'_>) -> Result<Row> {
 
 fn small(suite: &mut Suite<'_>) -> Result<Row> {
     let what = "records of 1 KiB one by one, 16 connections, synced before each ack";
-    let mut row = suite.row(what, "device flushes per ack, at most 0.15", "acks per second", Target::AtLeast(31_000.0));
+    let mut row = suite.row(
+        what,
+        "device flushes per ack, at most 0.15",
+        "acks per second",
+        Target::AtLeast(31_000.0),
+    );
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
         let run = suite.produce("16 connections", &single(16, 1), CLOSED)?;
         let acks = run.requests_per_s();
         let (device, journal) = run.flushes_per_request().unwrap_or((f64::NAN, f64::NAN));
-        row.turns.push(Turn { ours: Value::AcksPerS(acks), other: Value::Plain(device), result: acks });
-        row.notes.push(format!("flushes per ack: {device:.3} counted by the device, {journal:.3} syncs of the journal"));
+        row.turns.push(Turn {
+            ours: Value::AcksPerS(acks),
+            other: Value::Plain(device),
+            result: acks,
+        });
+        row.notes.push(format!(
+            "flushes per ack: {device:.3} counted by the device, {journal:.3} syncs of the journal"
+        ));
         runs.push(run);
     }
     row.core = median_utilization(&runs.iter().collect::<Vec<_>>());
@@ -280,7 +344,11 @@ fn single_connection(suite: &mut Suite<'_>) -> Result<Row> {
         let limit = suite.limit(4 << 10, 1, false)?;
         let run = suite.produce("1 connection", &single(1, 1), CLOSED)?;
         let acks = run.requests_per_s();
-        row.turns.push(Turn { ours: Value::AcksPerS(acks), other: Value::AcksPerS(limit.one_by_one.ops_per_s), result: acks });
+        row.turns.push(Turn {
+            ours: Value::AcksPerS(acks),
+            other: Value::AcksPerS(limit.one_by_one.ops_per_s),
+            result: acks,
+        });
         row.core = row.core.max(median_utilization(&[&run]));
     }
     Ok(row)
@@ -299,13 +367,26 @@ fn recent(suite: &mut Suite<'_>) -> Result<Row> {
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
         std::thread::sleep(COOLDOWN);
-        let mut consume = consumers(&suite.bench, &load_work, &topics, ReadMode::Repeat { background: false });
+        let mut consume =
+            consumers(&suite.bench, &load_work, &topics, ReadMode::Repeat { background: false });
         consume.connections = 4;
-        let mut run = suite.bench.measure("recent: bulk read", &consume, &suite.bench.plan(suite.args.warm_up, suite.args.duration))?;
-        run.on = consumer_settings(&load_work, 4, "from memory, from the start to the end, again and again");
+        let mut run = suite.bench.measure(
+            "recent: bulk read",
+            &consume,
+            &suite.bench.plan(suite.args.warm_up, suite.args.duration),
+        )?;
+        run.on = consumer_settings(
+            &load_work,
+            4,
+            "from memory, from the start to the end, again and again",
+        );
         let run = suite.keep(run);
         let rate = run.bytes_per_s();
-        row.turns.push(Turn { ours: Value::BytesPerS(rate), other: Value::Plain(cores), result: rate / 1e9 / cores });
+        row.turns.push(Turn {
+            ours: Value::BytesPerS(rate),
+            other: Value::Plain(cores),
+            result: rate / 1e9 / cores,
+        });
         let (memory, disk) = run.server.as_ref().map_or((0.0, 0.0), |used| used.reads);
         row.notes.push(format!("{memory:.0} reads from memory, {disk:.0} from segments"));
         runs.push(run);
@@ -325,7 +406,12 @@ fn replay_json(suite: &mut Suite<'_>) -> Result<Row> {
 
 fn cold(suite: &mut Suite<'_>, of: &str, payload: Payload) -> Result<Row> {
     let against = "raw io_uring: reading a file in order, 8 × 1 MiB in flight";
-    let mut row = suite.row(&format!("cold replay from disk, {of}"), against, "ours / limit", Target::AtLeast(0.7));
+    let mut row = suite.row(
+        &format!("cold replay from disk, {of}"),
+        against,
+        "ours / limit",
+        Target::AtLeast(0.7),
+    );
     row.core_counts = true;
     let load_work = WorkArgs { batch_bytes: 64 << 10, payload, connections: 4, ..work() };
     let topics = suite.bench.topics(1, load_work.partitions)?;
@@ -333,16 +419,28 @@ fn cold(suite: &mut Suite<'_>, of: &str, payload: Payload) -> Result<Row> {
     let loaded = suite.keep(loaded);
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
-        // After a restart only unflushed entries are in memory, and file reads bypass the page cache.
+        // After a restart only unflushed entries are in memory, and file reads bypass the page
+        // cache.
         suite.bench.restart(false)?;
         let limit = suite.limit(16 << 10, 1, true)?;
-        let (run, _) = replay_run(&suite.bench, &load_work, &topics, &format!("{}: everything once", suite.name))?;
+        let (run, _) = replay_run(
+            &suite.bench,
+            &load_work,
+            &topics,
+            &format!("{}: everything once", suite.name),
+        )?;
         let run = suite.keep(run);
         let (replayed, written) = (run.totals.records, loaded.totals.records);
         ensure!(replayed == written, "{written} records were loaded, {replayed} came back");
-        row.turns.push(ratio(Value::BytesPerS(run.bytes_per_s()), Value::BytesPerS(limit.read.bytes_per_s)));
+        row.turns.push(ratio(
+            Value::BytesPerS(run.bytes_per_s()),
+            Value::BytesPerS(limit.read.bytes_per_s),
+        ));
         if let Some(device) = run.device {
-            row.notes.push(format!("{} read from the device", crate::units::show_bytes(device.read_bytes)));
+            row.notes.push(format!(
+                "{} read from the device",
+                crate::units::show_bytes(device.read_bytes)
+            ));
         }
         runs.push(run);
     }
@@ -352,8 +450,10 @@ fn cold(suite: &mut Suite<'_>, of: &str, payload: Payload) -> Result<Row> {
 }
 
 fn mixed(suite: &mut Suite<'_>) -> Result<Row> {
-    let what = "p99 of acks with a full-speed replay of another topic beside it, 16 KiB × 16 connections, open loop at 30 %";
-    let mut row = suite.row(what, "the same without the replay", "with / without", Target::AtMost(2.0));
+    let what = "p99 of acks with a full-speed replay of another topic beside it, 16 KiB × 16 \
+             connections, open loop at 30 %";
+    let mut row =
+        suite.row(what, "the same without the replay", "with / without", Target::AtMost(2.0));
     let live_work = WorkArgs { connections: 16, ..work() };
     let old_work = WorkArgs { batch_bytes: 64 << 10, ..work() };
     let old = suite.bench.topics(1, old_work.partitions)?;
@@ -367,11 +467,16 @@ fn mixed(suite: &mut Suite<'_>) -> Result<Row> {
         let live = suite.bench.topics(1, live_work.partitions)?;
         std::thread::sleep(COOLDOWN);
         let plan = suite.bench.plan(suite.args.warm_up, suite.args.duration);
-        let (mut with, mut beside) = produce_with_replay(&suite.bench, &live_work, (&live, &old), mode, &plan)?;
+        let (mut with, mut beside) =
+            produce_with_replay(&suite.bench, &live_work, (&live, &old), mode, &plan)?;
         suite.bench.drop_topics(&live)?;
         (with.name, beside.name) = ("mixed: with a replay".into(), "mixed: the replay".into());
-        row.turns.push(ratio(Value::Ns(with.latency.p99_ns as f64), Value::Ns(without.latency.p99_ns as f64)));
-        row.notes.push(format!("the replay ran at {}", Value::BytesPerS(beside.bytes_per_s()).show()));
+        row.turns.push(ratio(
+            Value::Ns(with.latency.p99_ns as f64),
+            Value::Ns(without.latency.p99_ns as f64),
+        ));
+        row.notes
+            .push(format!("the replay ran at {}", Value::BytesPerS(beside.bytes_per_s()).show()));
         row.core = row.core.max(median_utilization(&[&with]));
         suite.keep(with);
         suite.keep(beside);

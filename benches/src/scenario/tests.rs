@@ -13,8 +13,15 @@ fn results_of(mock: &Mock, command: &str) -> Results {
     let dir = tempfile::tempdir().expect("a directory");
     let (json, html) = (dir.path().join("r.json"), dir.path().join("r.html"));
     let words = ["bench"].into_iter().chain(command.split(' ')).map(str::to_owned);
-    let out = ["--results".to_owned(), json.display().to_string(), "--report".to_owned(), html.display().to_string()];
-    let cli = Cli::try_parse_from(words.chain(out)).map_err(|e| e.to_string()).expect("a valid command line");
+    let out = [
+        "--results".to_owned(),
+        json.display().to_string(),
+        "--report".to_owned(),
+        html.display().to_string(),
+    ];
+    let cli = Cli::try_parse_from(words.chain(out))
+        .map_err(|e| e.to_string())
+        .expect("a valid command line");
     let common = Common { servers: vec![mock.address.clone()], json: false, quiet: true };
     measure(&cli.bench, &common).expect("it runs");
     assert!(fs::read_to_string(&html).expect("a report").ends_with("</html>\n"));
@@ -22,7 +29,8 @@ fn results_of(mock: &Mock, command: &str) -> Results {
     serde_json::from_str(&fs::read_to_string(json).expect("results")).expect("results as written")
 }
 
-const SMALL: &str = "--partitions 3 --connections 4 --message-size 200 --batch-bytes 2KiB --warm-up 10ms --duration 150ms";
+const SMALL: &str = "--partitions 3 --connections 4 --message-size 200 --batch-bytes 2KiB --warm-up 10ms \
+         --duration 150ms";
 
 #[test]
 fn produce_in_steps_measures_the_closed_loop_first() {
@@ -56,14 +64,19 @@ fn end_to_end_and_mixed_have_both_sides() {
     assert_eq!(latency.count, results.runs[0].latency.count);
     let results = results_of(&mock, &format!("mixed {SMALL} --rate 300 --load-bytes 200KiB"));
     let names: Vec<&str> = results.runs.iter().map(|run| run.name.as_str()).collect();
-    assert_eq!(names, ["load 200 KiB", "produce alone", "produce beside a replay", "replay beside produce"]);
+    assert_eq!(
+        names,
+        ["load 200 KiB", "produce alone", "produce beside a replay", "replay beside produce"]
+    );
     assert!(results.runs.iter().all(|run| run.totals.requests > 0));
 }
 
 #[test]
 fn unknown_suite_row_error_lists_valid_names() {
     let mock = Mock::start();
-    let cli = Cli::try_parse_from(["bench", "suite", "--only", "nothing"]).map_err(|e| e.to_string()).expect("it parses");
+    let cli = Cli::try_parse_from(["bench", "suite", "--only", "nothing"])
+        .map_err(|e| e.to_string())
+        .expect("it parses");
     let common = Common { servers: vec![mock.address.clone()], json: false, quiet: true };
     let error = measure(&cli.bench, &common).expect_err("no such row");
     assert!(suite::names().iter().all(|name| error.to_string().contains(name)), "{error}");

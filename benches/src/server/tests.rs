@@ -13,12 +13,20 @@ fn args(server: Option<&str>, client: &[usize]) -> ServerArgs {
 
 #[test]
 fn the_server_has_one_cpu_and_the_client_the_others() {
-    let of = |server, client: &[usize]| Placement::of(&args(server, client), &[0, 1, 4, 5]).map(|p| (p.server, p.client));
+    let of = |server, client: &[usize]| {
+        Placement::of(&args(server, client), &[0, 1, 4, 5]).map(|p| (p.server, p.client))
+    };
     assert_eq!(of(None, &[]).expect("fits"), (vec![0], vec![1, 4, 5]));
     assert_eq!(of(Some("2"), &[]).expect("fits"), (vec![0, 1], vec![4, 5]));
     assert_eq!(of(Some("4-5"), &[1]).expect("fits"), (vec![4, 5], vec![1]));
     assert_eq!(of(Some("all"), &[]).expect("fits"), (vec![0, 1, 4, 5], vec![]));
-    for (server, client) in [(Some("9"), vec![]), (Some("2-3"), vec![]), (Some("x"), vec![]), (Some("5-4"), vec![]), (None, vec![7])] {
+    for (server, client) in [
+        (Some("9"), vec![]),
+        (Some("2-3"), vec![]),
+        (Some("x"), vec![]),
+        (Some("5-4"), vec![]),
+        (None, vec![7]),
+    ] {
         assert!(of(server, &client).is_err(), "{server:?} {client:?}");
     }
 }
@@ -38,9 +46,14 @@ fn metrics_are_added_up_over_their_labels() {
 fn usage_is_the_difference_of_two_samples() {
     let sample_of = |syncs: f64, user_s: f64| {
         let cpu = crate::machine::usage::Cpu { user_s, system_s: 1.0 };
-        let process = Process { cpu, threads: [("core-0".to_owned(), cpu)].into(), ..Process::default() };
+        let process =
+            Process { cpu, threads: [("core-0".to_owned(), cpu)].into(), ..Process::default() };
         let cpus_busy_s = Some(10.0 + 1.5 * user_s);
-        ServerSample { process, cpus_busy_s, metrics: Metrics([("millpond_journal_syncs_total".to_owned(), syncs)].into()) }
+        ServerSample {
+            process,
+            cpus_busy_s,
+            metrics: Metrics([("millpond_journal_syncs_total".to_owned(), syncs)].into()),
+        }
     };
     let used = ServerUsage::between(&sample_of(10.0, 1.0), &sample_of(110.0, 3.0), 4.0);
     assert_eq!((used.syncs, used.cpu_s), (100.0, 2.0));
@@ -51,8 +64,14 @@ fn usage_is_the_difference_of_two_samples() {
 
 #[test]
 fn exit_during_startup_is_an_error() {
-    let data = std::env::temp_dir().join(format!("millpond-bench-no-server-{}", std::process::id()));
-    let spec = ServerSpec { program: "/bin/false".into(), data: data.clone(), cpus: vec![0], memory: None };
+    let data =
+        std::env::temp_dir().join(format!("millpond-bench-no-server-{}", std::process::id()));
+    let spec = ServerSpec {
+        program: "/bin/false".into(),
+        data: data.clone(),
+        cpus: vec![0],
+        memory: None,
+    };
     let error = Server::start(&spec).expect_err("it does not serve");
     assert!(format!("{error:#}").contains("exited before it was ready"), "{error:#}");
     let _ = fs::remove_dir_all(&data);

@@ -1,6 +1,8 @@
-//! Safe wrappers for system calls that std lacks. All `unsafe` code of this crate is in this module.
+//! Safe wrappers for system calls that std lacks. All `unsafe` code of this crate is in this
+//! module.
 //!
-//! They cover CPU affinity, a microsecond timer, signals and file preallocation. [`ring`] wraps io_uring with aligned memory for the raw disk benchmark.
+//! They cover CPU affinity, a microsecond timer, signals and file preallocation. [`ring`] wraps
+//! io_uring with aligned memory for the raw disk benchmark.
 
 #![expect(unsafe_code, reason = "std has no safe API for affinity, timerfd, signals or io_uring")]
 
@@ -17,7 +19,8 @@ use tokio::io::{Interest, unix::AsyncFd};
 
 /// CPUs that this thread may run on, in order.
 pub fn cpus_allowed() -> io::Result<Vec<usize>> {
-    // SAFETY: `cpu_set_t` is a plain array of bits, for which all zeros is a value; the call writes at most its size.
+    // SAFETY: `cpu_set_t` is a plain array of bits, for which all zeros is a value; the call writes
+    // at most its size.
     let set = unsafe {
         let mut set: libc::cpu_set_t = mem::zeroed();
         if libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), &mut set) != 0 {
@@ -26,7 +29,9 @@ pub fn cpus_allowed() -> io::Result<Vec<usize>> {
         set
     };
     // SAFETY: the index stays below the size of the set.
-    Ok((0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect())
+    Ok((0..libc::CPU_SETSIZE as usize)
+        .filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) })
+        .collect())
 }
 
 /// Binds this thread, and those that it starts later, to these CPUs.
@@ -49,14 +54,16 @@ pub fn lower_priority() -> io::Result<()> {
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Sends SIGTERM to a child process. The child must not have been reaped, or its pid may have been reused.
+/// Sends SIGTERM to a child process. The child must not have been reaped, or its pid may have been
+/// reused.
 pub fn terminate(pid: u32) -> io::Result<()> {
     signal(pid, libc::SIGTERM)
 }
 
 /// Allocates `bytes` of disk space for `file` at offset `at` (`fallocate`).
 pub fn allocate(file: &mut File, at: u64, bytes: u64) -> io::Result<()> {
-    let offset = |n: u64| libc::off_t::try_from(n).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput));
+    let offset =
+        |n: u64| libc::off_t::try_from(n).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput));
     // SAFETY: no memory is involved, and the descriptor is open as long as the file is.
     let done = unsafe { libc::fallocate(file.as_raw_fd(), 0, offset(at)?, offset(bytes)?) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -80,13 +87,17 @@ pub fn resume(pid: u32) -> io::Result<()> {
 }
 
 fn signal(pid: u32, signal: libc::c_int) -> io::Result<()> {
-    let pid = libc::pid_t::try_from(pid).ok().filter(|pid| *pid > 0).ok_or(io::ErrorKind::InvalidInput)?;
+    let pid = libc::pid_t::try_from(pid)
+        .ok()
+        .filter(|pid| *pid > 0)
+        .ok_or(io::ErrorKind::InvalidInput)?;
     // SAFETY: no memory is involved. A positive pid means one process.
     let done = unsafe { libc::kill(pid, signal) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// A timer with microsecond precision for open-loop send times; Tokio's has only millisecond precision.
+/// A timer with microsecond precision for open-loop send times; Tokio's has only millisecond
+/// precision.
 #[derive(Debug)]
 pub struct Timer {
     fd: AsyncFd<File>,
@@ -97,13 +108,15 @@ impl Timer {
     pub fn new() -> io::Result<Self> {
         // SAFETY: no memory is involved, and the returned descriptor has no other owner.
         let fd = unsafe {
-            let fd = libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC);
+            let fd =
+                libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC);
             if fd < 0 {
                 return Err(io::Error::last_os_error());
             }
             OwnedFd::from_raw_fd(fd)
         };
-        // SAFETY: the file is moved into the `AsyncFd`, stays open until that is dropped, and always returns the same descriptor.
+        // SAFETY: the file is moved into the `AsyncFd`, stays open until that is dropped, and
+        // always returns the same descriptor.
         let fd = unsafe { AsyncFd::register_with_interest(File::from(fd), Interest::READABLE)? };
         Ok(Self { fd })
     }
@@ -129,10 +142,17 @@ impl Timer {
     }
 
     fn arm(&self, left: Duration) -> io::Result<()> {
-        let value = libc::timespec { tv_sec: left.as_secs() as libc::time_t, tv_nsec: libc::c_long::from(left.subsec_nanos() as i32) };
-        let spec = libc::itimerspec { it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
+        let value = libc::timespec {
+            tv_sec: left.as_secs() as libc::time_t,
+            tv_nsec: libc::c_long::from(left.subsec_nanos() as i32),
+        };
+        let spec = libc::itimerspec {
+            it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 },
+            it_value: value,
+        };
         // SAFETY: `spec` outlives the call, and the old-value pointer may be null.
-        let done = unsafe { libc::timerfd_settime(self.fd.as_raw_fd(), 0, &spec, std::ptr::null_mut()) };
+        let done =
+            unsafe { libc::timerfd_settime(self.fd.as_raw_fd(), 0, &spec, std::ptr::null_mut()) };
         if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 }

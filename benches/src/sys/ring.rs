@@ -1,6 +1,9 @@
-//! A minimal io_uring wrapper for the raw disk benchmark, with one registered file and owned buffers.
+//! A minimal io_uring wrapper for the raw disk benchmark, with one registered file and owned
+//! buffers.
 //!
-//! The kernel accesses the buffers while operations are in flight. The API is safe because a [`Ring`] owns both the file and the memory, lends the memory only while nothing is in flight ([`Ring::memory`]), and waits for all operations on drop.
+//! The kernel accesses the buffers while operations are in flight. The API is safe because a
+//! [`Ring`] owns both the file and the memory, lends the memory only while nothing is in flight
+//! ([`Ring::memory`]), and waits for all operations on drop.
 
 use io_uring::{IoUring, opcode, squeue, types};
 use std::{
@@ -23,19 +26,22 @@ struct Memory {
 impl Memory {
     fn new(len: usize) -> io::Result<Self> {
         let bad = || io::Error::new(io::ErrorKind::InvalidInput, "invalid ring buffer size");
-        let layout = Layout::from_size_align(len.next_multiple_of(ALIGN), ALIGN).map_err(|_| bad())?;
+        let layout =
+            Layout::from_size_align(len.next_multiple_of(ALIGN), ALIGN).map_err(|_| bad())?;
         if layout.size() == 0 {
             return Err(bad());
         }
         // SAFETY: the layout's size is not zero.
-        let start = NonNull::new(unsafe { alloc_zeroed(layout) }).unwrap_or_else(|| handle_alloc_error(layout));
+        let start = NonNull::new(unsafe { alloc_zeroed(layout) })
+            .unwrap_or_else(|| handle_alloc_error(layout));
         Ok(Self { start, layout })
     }
 }
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        // SAFETY: allocated with this layout, and no references remain: the ring has waited for its operations.
+        // SAFETY: allocated with this layout, and no references remain: the ring has waited for its
+        // operations.
         unsafe { dealloc(self.start.as_ptr(), self.layout) }
     }
 }
@@ -59,9 +65,11 @@ pub struct Completed {
 }
 
 impl Ring {
-    /// Creates a ring with capacity for `depth` operations and `memory_bytes` of zeroed buffer memory.
+    /// Creates a ring with capacity for `depth` operations and `memory_bytes` of zeroed buffer
+    /// memory.
     pub fn new(file: File, depth: usize, memory_bytes: usize) -> io::Result<Self> {
-        let depth = u32::try_from(depth.next_power_of_two()).map_err(|_| io::Error::other("ring depth is too large"))?;
+        let depth = u32::try_from(depth.next_power_of_two())
+            .map_err(|_| io::Error::other("ring depth is too large"))?;
         let ring = IoUring::builder().setup_single_issuer().setup_coop_taskrun().build(depth)?;
         ring.submitter().register_files(&[file.as_raw_fd()])?;
         Ok(Self { ring, memory: Memory::new(memory_bytes)?, in_flight: 0, _file: file })
@@ -73,13 +81,18 @@ impl Ring {
     /// If operations are in flight.
     pub fn memory(&mut self) -> &mut [u8] {
         assert_eq!(self.in_flight, 0, "the kernel still uses the memory");
-        // SAFETY: the memory is owned by `self`, initialised and of this length, and no operation is in flight.
-        unsafe { std::slice::from_raw_parts_mut(self.memory.start.as_ptr(), self.memory.layout.size()) }
+        // SAFETY: the memory is owned by `self`, initialised and of this length, and no operation
+        // is in flight.
+        unsafe {
+            std::slice::from_raw_parts_mut(self.memory.start.as_ptr(), self.memory.layout.size())
+        }
     }
 
     fn at(&self, from: usize, len: usize) -> io::Result<*mut u8> {
         let end = from.checked_add(len).filter(|end| *end <= self.memory.layout.size());
-        end.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "range exceeds the ring's buffer"))?;
+        end.ok_or_else(|| {
+            io::Error::new(io::ErrorKind::InvalidInput, "range exceeds the ring's buffer")
+        })?;
         // SAFETY: just checked to lie inside the allocation.
         Ok(unsafe { self.memory.start.as_ptr().add(from) })
     }
@@ -87,29 +100,47 @@ impl Ring {
     /// Queues a write of `len` bytes of the memory from `from` on, to `position` of the file.
     pub fn write(&mut self, tag: u64, from: usize, len: usize, position: u64) -> io::Result<()> {
         let at = self.at(from, len)?;
-        self.push(opcode::Write::new(types::Fixed(0), at, len as u32).offset(position).build().user_data(tag))
+        self.push(
+            opcode::Write::new(types::Fixed(0), at, len as u32)
+                .offset(position)
+                .build()
+                .user_data(tag),
+        )
     }
 
     /// Queues a read of `len` bytes from `position` of the file into the memory at `from`.
     pub fn read(&mut self, tag: u64, from: usize, len: usize, position: u64) -> io::Result<()> {
         let at = self.at(from, len)?;
-        self.push(opcode::Read::new(types::Fixed(0), at, len as u32).offset(position).build().user_data(tag))
+        self.push(
+            opcode::Read::new(types::Fixed(0), at, len as u32)
+                .offset(position)
+                .build()
+                .user_data(tag),
+        )
     }
 
     /// Queues an fdatasync. It does not wait for what was queued before.
     pub fn sync(&mut self, tag: u64) -> io::Result<()> {
-        self.push(opcode::Fsync::new(types::Fixed(0)).flags(types::FsyncFlags::DATASYNC).build().user_data(tag))
+        self.push(
+            opcode::Fsync::new(types::Fixed(0))
+                .flags(types::FsyncFlags::DATASYNC)
+                .build()
+                .user_data(tag),
+        )
     }
 
     fn push(&mut self, entry: squeue::Entry) -> io::Result<()> {
-        // SAFETY: the memory that the entry names is owned by this ring and neither moved, freed nor handed out before the
-        // operation has completed (`in_flight`); the registered file stays open as long as the ring.
-        unsafe { self.ring.submission().push(&entry) }.map_err(|_| io::Error::other("the ring is full"))?;
+        // SAFETY: the memory that the entry names is owned by this ring and neither moved, freed
+        // nor handed out before the operation has completed (`in_flight`); the registered file
+        // stays open as long as the ring.
+        unsafe { self.ring.submission().push(&entry) }
+            .map_err(|_| io::Error::other("the ring is full"))?;
         self.in_flight += 1;
         Ok(())
     }
 
-    /// Submits queued operations, waits for at least `wanted` completions and calls `each` for every successful one.
+    /// Submits queued operations, waits for at least `wanted` completions and calls `each` for
+    /// every successful one.
     ///
     /// Returns an error if any operation failed.
     pub fn wait(&mut self, wanted: usize, mut each: impl FnMut(Completed)) -> io::Result<()> {
@@ -132,9 +163,11 @@ impl Drop for Ring {
     fn drop(&mut self) {
         while self.in_flight > 0 {
             let before = self.in_flight;
-            // A failed operation counts as completed. If the ring itself is broken, leak the memory, because the kernel may still use it.
+            // A failed operation counts as completed. If the ring itself is broken, leak the
+            // memory, because the kernel may still use it.
             if self.wait(1, |_| ()).is_err() && self.in_flight == before {
-                let leaked = Memory::new(ALIGN).map(|small| std::mem::replace(&mut self.memory, small));
+                let leaked =
+                    Memory::new(ALIGN).map(|small| std::mem::replace(&mut self.memory, small));
                 std::mem::forget(leaked);
                 return;
             }

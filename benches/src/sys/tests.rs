@@ -15,7 +15,8 @@ fn pinning_restricts_thread_affinity() {
 
 #[test]
 fn the_timer_never_fires_early_and_fires_again() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let timer = Timer::new().expect("a timer");
         for micros in [0, 50, 300, 3_000] {
@@ -26,6 +27,9 @@ fn the_timer_never_fires_early_and_fires_again() {
         let far = timer.until(Instant::now() + Duration::from_secs(3600));
         let near = tokio::time::timeout(Duration::from_millis(5), far).await;
         assert!(near.is_err());
-        timer.until(Instant::now() + Duration::from_micros(100)).await.expect("the timer can be rearmed");
+        timer
+            .until(Instant::now() + Duration::from_micros(100))
+            .await
+            .expect("the timer can be rearmed");
     });
 }

@@ -1,6 +1,7 @@
 //! The traits through which the harness drives a system under test.
 //!
-//! [`native`] implements them for Millpond's own protocol. Another system needs a sibling module that implements the same three traits.
+//! [`native`] implements them for Millpond's own protocol. Another system needs a sibling module
+//! that implements the same three traits.
 //!
 //! ```text
 //!   System ── create / drop a topic
@@ -8,7 +9,9 @@
 //!     └── consumer(spec): one connection    next() ──> bytes, records, stamps
 //! ```
 //!
-//! The load generator controls timing: a producer neither delays sends nor measures them. Batches are built before the run ([`crate::batches`]), so the generator takes little CPU from a server on the same machine.
+//! The load generator controls timing: a producer neither delays sends nor measures them. Batches
+//! are built before the run ([`crate::batches`]), so the generator takes little CPU from a server
+//! on the same machine.
 
 pub mod native;
 
@@ -90,7 +93,8 @@ pub struct ConsumerSpec {
     pub fetch_bytes: usize,
     /// Check the checksum of every batch.
     pub verify: bool,
-    /// If set, extracts the send times from batches of this shape, as written with [`ProducerSpec::stamp_since`].
+    /// If set, extracts the send times from batches of this shape, as written with
+    /// [`ProducerSpec::stamp_since`].
     pub stamps_of: Option<Rc<Shape>>,
 }
 
@@ -146,7 +150,8 @@ pub trait Producer {
     /// Returns the number of partitions that this connection writes to; at least 1.
     fn partition_count(&self) -> usize;
 
-    /// Queues a batch for a partition. `slot` is returned with its ack; `intended` is its scheduled send time.
+    /// Queues a batch for a partition. `slot` is returned with its ack; `intended` is its scheduled
+    /// send time.
     ///
     /// # Errors
     /// If the connection is broken.
@@ -154,7 +159,8 @@ pub trait Producer {
 
     /// Sends queued batches, waits for at least one ack and appends the acks to `acks`.
     ///
-    /// Waits forever if nothing is in flight. Cancel safe: dropping the future loses neither bytes nor acks.
+    /// Waits forever if nothing is in flight. Cancel safe: dropping the future loses neither bytes
+    /// nor acks.
     fn receive_acks(&mut self, acks: &mut Vec<Ack>) -> impl Future<Output = Result<()>>;
 
     /// Returns the number of records and bytes per batch.

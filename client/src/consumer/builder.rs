@@ -24,7 +24,10 @@ pub(super) struct Settings {
 
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Settings").field("group", &self.group).field("reset", &self.reset).finish_non_exhaustive()
+        f.debug_struct("Settings")
+            .field("group", &self.group)
+            .field("reset", &self.reset)
+            .finish_non_exhaustive()
     }
 }
 
@@ -62,13 +65,15 @@ impl ConsumerBuilder {
         Self { client, topics: Vec::new(), settings }
     }
 
-    /// Sets the consumer group. Its members share the partitions of their topics, and the server stores its committed offsets.
+    /// Sets the consumer group. Its members share the partitions of their topics, and the server
+    /// stores its committed offsets.
     pub fn group(mut self, name: impl Into<String>) -> Self {
         self.settings.group = Some(name.into());
         self
     }
 
-    /// Adds topics to read. With a group the consumer subscribes to them; otherwise it reads all their current partitions.
+    /// Adds topics to read. With a group the consumer subscribes to them; otherwise it reads all
+    /// their current partitions.
     pub fn topics<T: Into<String>>(mut self, topics: impl IntoIterator<Item = T>) -> Self {
         self.topics.extend(topics.into_iter().map(Into::into));
         self
@@ -80,31 +85,37 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets the start position for partitions without a committed offset. Default: follows [`ConsumerBuilder::offset_reset`].
+    /// Sets the start position for partitions without a committed offset. Default: follows
+    /// [`ConsumerBuilder::offset_reset`].
     pub fn start(mut self, position: Position) -> Self {
         self.settings.start = Some(position);
         self
     }
 
-    /// Sets the isolation level. Default: [`Isolation::ReadCommitted`] (Kafka's clients default to read-uncommitted).
+    /// Sets the isolation level. Default: [`Isolation::ReadCommitted`] (Kafka's clients default to
+    /// read-uncommitted).
     pub fn isolation(mut self, isolation: Isolation) -> Self {
         self.settings.limits.isolation = isolation;
         self
     }
 
-    /// Sets the auto-commit interval; `None` disables auto-commit. Default: every 5 s, and when a partition is revoked.
+    /// Sets the auto-commit interval; `None` disables auto-commit. Default: every 5 s, and when a
+    /// partition is revoked.
     pub fn auto_commit(mut self, every: Option<Duration>) -> Self {
         self.settings.auto_commit = every;
         self
     }
 
-    /// Sets how long a member may miss heartbeats before it is removed from the group: 1 s to 30 minutes. Default: 45 s.
+    /// Sets how long a member may miss heartbeats before it is removed from the group: 1 s to 30
+    /// minutes. Default: 45 s.
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.session_timeout = timeout.clamp(Duration::from_secs(1), Duration::from_secs(1_800));
+        self.settings.session_timeout =
+            timeout.clamp(Duration::from_secs(1), Duration::from_secs(1_800));
         self
     }
 
-    /// Sets the size of the prefetch buffer in bytes. Each partition gets at least 128 KiB. Default: 32 MiB.
+    /// Sets the size of the prefetch buffer in bytes. Each partition gets at least 128 KiB.
+    /// Default: 32 MiB.
     pub fn buffer_bytes(mut self, bytes: usize) -> Self {
         self.settings.limits.buffer_bytes = bytes;
         self
@@ -116,19 +127,24 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets how long the server may hold a fetch while there are no records, up to 60 s. Records are sent as soon as they arrive. Default: 500 ms.
+    /// Sets how long the server may hold a fetch while there are no records, up to 60 s. Records
+    /// are sent as soon as they arrive. Default: 500 ms.
     pub fn fetch_wait(mut self, wait: Duration) -> Self {
         self.settings.limits.wait = wait.min(Duration::from_secs(60));
         self
     }
 
     /// Sets a listener for assignment changes. It is called between heartbeats and must not block.
-    pub fn on_rebalance(mut self, listener: impl Fn(Rebalance<'_>) + Send + Sync + 'static) -> Self {
+    pub fn on_rebalance(
+        mut self,
+        listener: impl Fn(Rebalance<'_>) + Send + Sync + 'static,
+    ) -> Self {
         self.settings.listener = Some(Arc::new(listener));
         self
     }
 
-    /// Builds the consumer. Without topics it reads nothing until [`Consumer::subscribe`] or [`Consumer::assign`].
+    /// Builds the consumer. Without topics it reads nothing until [`Consumer::subscribe`] or
+    /// [`Consumer::assign`].
     ///
     /// # Errors
     /// If there is no group and a topic does not exist. A group waits for topics to be created.
@@ -149,7 +165,12 @@ impl ConsumerBuilder {
             consumer.subscribe(topics)?;
             return Ok(consumer);
         }
-        let start = start.ok_or_else(|| Error::Invalid("a consumer without a group needs a start position or an offset reset policy".into()))?;
+        let start = start.ok_or_else(|| {
+            Error::Invalid(
+                "a consumer without a group needs a start position or an offset reset policy"
+                    .into(),
+            )
+        })?;
         for topic in topics {
             consumer.assign_topic(&topic, start).await?;
         }

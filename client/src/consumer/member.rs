@@ -1,11 +1,13 @@
-//! Consumer group membership: reports the owned partitions in heartbeats and reconciles them with the server's assignment.
+//! Consumer group membership: reports the owned partitions in heartbeats and reconciles them with
+//! the server's assignment.
 //!
 //! ```text
 //!   heartbeat -> assignment -> revoked partitions: stop, commit, heartbeat immediately
 //!                           -> new partitions: fetch from the committed offset or start position
 //! ```
 //!
-//! A partition is revoked before another member receives it, so the next owner sees the committed offset. An unknown or fenced member immediately stops reading and rejoins with the same id.
+//! A partition is revoked before another member receives it, so the next owner sees the committed
+//! offset. An unknown or fenced member immediately stops reading and rejoins with the same id.
 
 use super::{Rebalance, Shared, TopicPartition};
 use crate::{
@@ -38,7 +40,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
             Ok(reply) => {
                 shared.lock().epoch = reply.member_epoch;
                 let revoked_any = shared.reconcile(&reply.assigned).await;
-                if revoked_any { Duration::ZERO } else { Duration::from_millis(u64::from(reply.heartbeat_ms.clamp(10, 60_000))) }
+                if revoked_any {
+                    Duration::ZERO
+                } else {
+                    Duration::from_millis(u64::from(reply.heartbeat_ms.clamp(10, 60_000)))
+                }
             }
             Err(error) if is_membership_lost(&error) => {
                 shared.lose_all();
@@ -46,7 +52,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 if epoch == 0 { HEARTBEAT_BACKOFF } else { Duration::ZERO }
             }
             Err(error) => {
-                // Heartbeats failed for the whole API timeout, so the partitions may have been reassigned.
+                // Heartbeats failed for the whole API timeout, so the partitions may have been
+                // reassigned.
                 shared.lose_all();
                 shared.fetcher.report_error(error);
                 HEARTBEAT_BACKOFF
@@ -76,18 +83,23 @@ impl Shared {
 
     /// Commits the processed offsets and reports a failure to the reader.
     async fn commit_processed(&self, handles: &[Arc<Handle>]) {
-        // Heartbeats must continue, so a slow commit times out and the next commit covers its offsets. Only this task ends a membership.
+        // Heartbeats must continue, so a slow commit times out and the next commit covers its
+        // offsets. Only this task ends a membership.
         let committing = self.commit(self.membership(), handles, Handle::processed);
         match timeout(self.settings.session_timeout / 3, committing).await {
             Ok(Ok(())) => {}
-            // The next heartbeat gets the same error, and reading restarts from the last committed offsets.
+            // The next heartbeat gets the same error, and reading restarts from the last committed
+            // offsets.
             Ok(Err(error)) if is_membership_lost(&error) => {}
             Ok(Err(error)) => self.fetcher.report_error(error),
-            Err(_) => tracing::warn!(group = self.settings.group, "offset commit timed out, will retry"),
+            Err(_) => {
+                tracing::warn!(group = self.settings.group, "offset commit timed out, will retry")
+            }
         }
     }
 
-    /// Revokes and acquires partitions to match the assignment. Returns true if any was revoked, which requires an immediate heartbeat.
+    /// Revokes and acquires partitions to match the assignment. Returns true if any was revoked,
+    /// which requires an immediate heartbeat.
     async fn reconcile(&self, assigned: &[TopicPartitions]) -> bool {
         let mut wanted: BTreeSet<TopicPartition> = BTreeSet::new();
         for topic in assigned {
@@ -105,7 +117,8 @@ impl Shared {
                 self.commit_processed(&handles).await;
             }
             self.notify_listener(Rebalance::Revoked(&parts));
-            // Acknowledge the revocation first. New partitions are acquired after the next heartbeat.
+            // Acknowledge the revocation first. New partitions are acquired after the next
+            // heartbeat.
             return true;
         }
         let new: Vec<TopicPartition> = {
@@ -119,14 +132,18 @@ impl Shared {
             Ok(Ok(())) => self.notify_listener(Rebalance::Assigned(&new)),
             // The partitions stay assigned, so this is retried after the next heartbeat.
             Ok(Err(error)) => self.fetcher.report_error(error),
-            Err(_) => tracing::warn!(group = self.settings.group, "fetching committed offsets timed out, will retry"),
+            Err(_) => tracing::warn!(
+                group = self.settings.group,
+                "fetching committed offsets timed out, will retry"
+            ),
         }
         false
     }
 
     /// Starts reading partitions from the group's committed offsets.
     async fn acquire(&self, new: &[TopicPartition]) -> Result<()> {
-        // A commit from an earlier membership may still be in flight. Wait for it to succeed or fail before fetching the committed offsets.
+        // A commit from an earlier membership may still be in flight. Wait for it to succeed or
+        // fail before fetching the committed offsets.
         let _guard = self.committing.lock().await;
         let mut topics: BTreeMap<&Arc<str>, Vec<u32>> = BTreeMap::new();
         new.iter().for_each(|(topic, partition)| topics.entry(topic).or_default().push(*partition));
@@ -137,12 +154,21 @@ impl Shared {
             if partitions.iter().any(|p| *p as usize >= meta.owners.len()) {
                 meta = self.client.refresh_topic(topic).await?;
             }
-            let fresh: Vec<u32> = partitions.iter().copied().filter(|p| !committed.contains_key(&(topic.to_string(), *p))).collect();
+            let fresh: Vec<u32> = partitions
+                .iter()
+                .copied()
+                .filter(|p| !committed.contains_key(&(topic.to_string(), *p)))
+                .collect();
             let starts = self.start_offsets(topic, &fresh).await?;
             for partition in partitions {
-                let Some(owner) = meta.owners.get(partition as usize) else { return Err(super::no_partition(topic, partition)) };
+                let Some(owner) = meta.owners.get(partition as usize) else {
+                    return Err(super::no_partition(topic, partition));
+                };
                 let committed_offset = committed.get(&(topic.to_string(), partition)).copied();
-                let Some(offset) = committed_offset.or_else(|| starts.get(&partition).copied()) else { continue };
+                let Some(offset) = committed_offset.or_else(|| starts.get(&partition).copied())
+                else {
+                    continue;
+                };
                 let handle = Handle::new(Arc::clone(topic), partition, offset);
                 handle.committed.store(committed_offset.unwrap_or(u64::MAX), Ordering::Release);
                 added.push((handle, Arc::clone(owner), offset, None));
@@ -157,12 +183,19 @@ impl Shared {
         Ok(())
     }
 
-    async fn committed(&self, topics: &BTreeMap<&Arc<str>, Vec<u32>>) -> Result<HashMap<(String, u32), u64>> {
+    async fn committed(
+        &self,
+        topics: &BTreeMap<&Arc<str>, Vec<u32>>,
+    ) -> Result<HashMap<(String, u32), u64>> {
         let group = self.settings.group.clone().unwrap_or_default();
         let doing = format!("fetching committed offsets of group {group}");
-        let requested = topics.iter().map(|(t, partitions)| TopicPartitions { topic: t.to_string(), partitions: partitions.clone() });
+        let requested = topics.iter().map(|(t, partitions)| TopicPartitions {
+            topic: t.to_string(),
+            partitions: partitions.clone(),
+        });
         let request = FetchOffsets { group, partitions: requested.collect() };
-        let reply: FetchOffsetsReply = self.client.request(&doing, Kind::FetchOffsets, &request, RetryPolicy::Always).await?;
+        let reply: FetchOffsetsReply =
+            self.client.request(&doing, Kind::FetchOffsets, &request, RetryPolicy::Always).await?;
         Ok(reply.offsets.into_iter().map(|p| ((p.topic, p.partition), p.offset)).collect())
     }
 
@@ -174,7 +207,11 @@ impl Shared {
             return Err(Error::NoPosition { topic: topic.to_string(), partition: *first, why });
         };
         let requested: Vec<_> = fresh.iter().map(|p| (*p, start)).collect();
-        Ok(fresh.iter().copied().zip(resolve(&self.client, self.settings.limits.isolation, topic, &requested).await?).collect())
+        Ok(fresh
+            .iter()
+            .copied()
+            .zip(resolve(&self.client, self.settings.limits.isolation, topic, &requested).await?)
+            .collect())
     }
 
     /// Drops all partitions and ends the membership, because the server may have reassigned them.

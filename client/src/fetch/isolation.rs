@@ -1,15 +1,20 @@
 //! Isolation levels and the filtering of aborted transactions.
 //!
-//! A read-committed fetch returns records up to the last stable offset and, per partition, the producer id and first offset of each aborted transaction. As in Kafka's clients, that producer's batches are skipped from the first offset to the abort marker. The list applies only to the batches of the same response.
+//! A read-committed fetch returns records up to the last stable offset and, per partition, the
+//! producer id and first offset of each aborted transaction. As in Kafka's clients, that producer's
+//! batches are skipped from the first offset to the abort marker. The list applies only to the
+//! batches of the same response.
 
 use millpond_batch::{Header, Marker};
 use millpond_wire::messages::AbortedTransaction;
 use std::collections::BTreeSet;
 
-/// The isolation level, as Kafka's `isolation.level`. Offsets are log offsets at both levels, so skipped records leave gaps.
+/// The isolation level, as Kafka's `isolation.level`. Offsets are log offsets at both levels, so
+/// skipped records leave gaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Isolation {
-    /// Reads non-transactional records and committed transactions. Reading waits at the first open transaction until it ends.
+    /// Reads non-transactional records and committed transactions. Reading waits at the first open
+    /// transaction until it ends.
     #[default]
     ReadCommitted,
     /// Reads all records, including those of open and aborted transactions.
@@ -37,12 +42,17 @@ impl AbortedFilter {
         Self { upcoming: aborted_txns, aborted_producers: BTreeSet::new() }
     }
 
-    /// Whether a batch belongs to an aborted transaction. Must be called for all batches in order, including markers.
+    /// Whether a batch belongs to an aborted transaction. Must be called for all batches in order,
+    /// including markers.
     pub(crate) fn is_aborted(&mut self, header: &Header) -> bool {
-        while let Some(begun) = self.upcoming.pop_if(|aborted| aborted.first_offset < header.next_offset()) {
+        while let Some(begun) =
+            self.upcoming.pop_if(|aborted| aborted.first_offset < header.next_offset())
+        {
             self.aborted_producers.insert(begun.producer_id);
         }
-        header.is_transactional() && u64::try_from(header.producer_id).is_ok_and(|id| self.aborted_producers.contains(&id))
+        header.is_transactional()
+            && u64::try_from(header.producer_id)
+                .is_ok_and(|id| self.aborted_producers.contains(&id))
     }
 
     /// Handles a transaction marker. An abort marker ends the skipping of its producer.
@@ -70,7 +80,10 @@ mod tests {
         }
         let headers: [(&[u8], Option<&[u8]>); 0] = [];
         builder.append(0, None, Some(b"value"), &headers);
-        stamped(builder.build(Some(Producer { id, epoch: 0, base_sequence: 0 })).expect("built"), offset)
+        stamped(
+            builder.build(Some(Producer { id, epoch: 0, base_sequence: 0 })).expect("built"),
+            offset,
+        )
     }
 
     fn end(filter: &mut AbortedFilter, id: i64, offset: u64, commit: bool) {
@@ -82,13 +95,18 @@ mod tests {
 
     #[test]
     fn skips_aborted_batches_from_first_offset_to_marker() {
-        let aborted_txns = |producer_id, first_offset| AbortedTransaction { producer_id, first_offset };
-        let mut filter = AbortedFilter::new(vec![aborted_txns(1, 3), aborted_txns(2, 1), aborted_txns(1, 7)]);
+        let aborted_txns =
+            |producer_id, first_offset| AbortedTransaction { producer_id, first_offset };
+        let mut filter =
+            AbortedFilter::new(vec![aborted_txns(1, 3), aborted_txns(2, 1), aborted_txns(1, 7)]);
         assert!(!filter.is_aborted(&data(1, 0, true)), "belongs to an earlier transaction");
         assert!(filter.is_aborted(&data(2, 1, true)));
         end(&mut filter, 1, 2, true);
         assert!(filter.is_aborted(&data(1, 3, true)) && filter.is_aborted(&data(2, 4, true)));
-        assert!(!filter.is_aborted(&data(3, 4, true)) && !filter.is_aborted(&data(-1, 4, false)), "belong to other producers");
+        assert!(
+            !filter.is_aborted(&data(3, 4, true)) && !filter.is_aborted(&data(-1, 4, false)),
+            "belong to other producers"
+        );
         end(&mut filter, 1, 5, false);
         assert!(!filter.is_aborted(&data(1, 6, false)) && filter.is_aborted(&data(2, 6, true)));
         assert!(filter.is_aborted(&data(1, 7, true)));

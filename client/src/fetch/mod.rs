@@ -1,6 +1,9 @@
 //! The fetcher, which prefetches records for consumers and replays.
 //!
-//! Each partition being read has a [`Part`](parts::Part). Partitions with buffer space are fetched together, grouped by owning core. There is no fetcher task: the connection's task handles each response and sends the next request, so reading history needs no wake-ups in between. Fetches use dedicated connections because they may wait long for records.
+//! Each partition being read has a [`Part`](parts::Part). Partitions with buffer space are fetched
+//! together, grouped by owning core. There is no fetcher task: the connection's task handles each
+//! response and sends the next request, so reading history needs no wake-ups in between. Fetches
+//! use dedicated connections because they may wait long for records.
 //!
 //! ```text
 //!   partitions -> plan -> requests (`concurrency` per core) -> responses -> chunks -> reader
@@ -22,7 +25,7 @@ pub(crate) mod times;
 use crate::{
     admin::OffsetSpec,
     client::{self, Client},
-    conn::{ConnError, Conn},
+    conn::{Conn, ConnError},
     error::{Error, Result},
     metadata::redirection,
 };
@@ -32,8 +35,8 @@ use millpond_wire::{
     frame::Frame,
     messages::{Code, FetchReply, FetchedPartition, Kind},
 };
-use parts::{PartitionData, PlannedFetch, Parts};
 pub(crate) use parts::{Chunk, Handle, Limits};
+use parts::{PartitionData, Parts, PlannedFetch};
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard},
@@ -63,7 +66,8 @@ impl OffsetReset {
     }
 }
 
-/// Delay before a partition is retried after a persistent failure. Each such failure is reported to the reader.
+/// Delay before a partition is retried after a persistent failure. Each such failure is reported to
+/// the reader.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(5);
 
 struct State {
@@ -111,7 +115,10 @@ impl Fetcher {
     }
 
     /// Starts fetching partitions, given as (handle, owner, first offset, exclusive end offset).
-    pub(crate) fn add(&self, parts: impl IntoIterator<Item = (Arc<Handle>, Arc<str>, u64, Option<u64>)>) {
+    pub(crate) fn add(
+        &self,
+        parts: impl IntoIterator<Item = (Arc<Handle>, Arc<str>, u64, Option<u64>)>,
+    ) {
         let mut state = self.shared.lock();
         for (handle, owner, from, end) in parts {
             state.parts.add(handle, owner, from, end);
@@ -120,7 +127,10 @@ impl Fetcher {
     }
 
     /// Adds partitions that are fetched from a same-rack follower for as long as it returns data.
-    pub(crate) fn add_from_follower(&self, parts: impl IntoIterator<Item = (Arc<Handle>, Arc<str>, u64, Option<u64>)>) {
+    pub(crate) fn add_from_follower(
+        &self,
+        parts: impl IntoIterator<Item = (Arc<Handle>, Arc<str>, u64, Option<u64>)>,
+    ) {
         let mut state = self.shared.lock();
         for (handle, follower, from, end) in parts {
             state.parts.add_from_follower(handle, follower, from, end);
@@ -155,13 +165,18 @@ impl Fetcher {
         state.wake_reader();
     }
 
-    /// The next chunk of any partition, in the order of arrival; `None` when every partition was read to its end.
+    /// The next chunk of any partition, in the order of arrival; `None` when every partition was
+    /// read to its end.
     pub(crate) fn poll_chunk(&self, cx: &mut Context<'_>) -> Poll<Option<Result<Chunk>>> {
         self.poll_with(cx, Parts::take, Parts::is_finished)
     }
 
     /// The next chunk of one partition; `None` when it was read to its end.
-    pub(crate) fn poll_chunk_of(&self, id: u64, cx: &mut Context<'_>) -> Poll<Option<Result<Chunk>>> {
+    pub(crate) fn poll_chunk_of(
+        &self,
+        id: u64,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Chunk>>> {
         self.poll_with(cx, |parts| parts.take_of(id), |parts| parts.is_finished_part(id))
     }
 
@@ -226,7 +241,8 @@ impl Shared {
         let mut ready = Vec::with_capacity(planned_fetches.len());
         for (planned, request) in planned_fetches {
             let slot = state.conns.entry((Arc::clone(&planned.endpoint), planned.slot));
-            let conn = slot.or_insert_with(|| self.client.private_conn(&planned.endpoint, Duration::ZERO));
+            let conn =
+                slot.or_insert_with(|| self.client.private_conn(&planned.endpoint, Duration::ZERO));
             if !conn.is_alive() {
                 *conn = self.client.private_conn(&planned.endpoint, Duration::ZERO);
             }
@@ -284,7 +300,14 @@ impl Shared {
         self.send_fetches(state);
     }
 
-    fn handle_partitions(self: &Arc<Self>, state: &mut State, planned: &PlannedFetch, parts: Vec<FetchedPartition>, mut payload: Bytes, now: Instant) {
+    fn handle_partitions(
+        self: &Arc<Self>,
+        state: &mut State,
+        planned: &PlannedFetch,
+        parts: Vec<FetchedPartition>,
+        mut payload: Bytes,
+        now: Instant,
+    ) {
         let mut woken = false;
         for (requested, got) in planned.requested.iter().zip(parts) {
             let bytes = payload.split_to(got.len as usize);
@@ -292,18 +315,36 @@ impl Shared {
                 None => {
                     // With read-committed, open transactions do not count towards lag.
                     let is_committed = self.limits.isolation.is_committed();
-                    let log_end = if is_committed { got.stable_offset.min(got.end_offset) } else { got.end_offset };
-                    let arrived = PartitionData { bytes, next: got.next_offset, log_end, aborted: got.aborted };
+                    let log_end = if is_committed {
+                        got.stable_offset.min(got.end_offset)
+                    } else {
+                        got.end_offset
+                    };
+                    let arrived = PartitionData {
+                        bytes,
+                        next: got.next_offset,
+                        log_end,
+                        aborted: got.aborted,
+                    };
                     woken |= state.parts.on_data(*requested, arrived, now);
                     if state.parts.is_follower_stalled(requested.0) {
                         self.fall_back_to_leader(state, requested.0, now);
                     }
                 }
-                Some(_) if state.parts.is_on_follower(requested.0) => self.fall_back_to_leader(state, requested.0, now),
-                Some(failure) if failure.code() == Code::OffsetOutOfRange => self.out_of_range(state, requested.0, &failure.message, now),
+                Some(_) if state.parts.is_on_follower(requested.0) => {
+                    self.fall_back_to_leader(state, requested.0, now)
+                }
+                Some(failure) if failure.code() == Code::OffsetOutOfRange => {
+                    self.out_of_range(state, requested.0, &failure.message, now)
+                }
                 // Follow the former leader's hint, which is the most recent information.
-                Some(failure) if redirection(&failure).is_some_and(|there| state.parts.redirect(requested.0, &planned.endpoint, &there)) => {}
-                Some(failure) => self.failed(state, requested.0, Error::refused(DOING, failure), now),
+                Some(failure)
+                    if redirection(&failure).is_some_and(|there| {
+                        state.parts.redirect(requested.0, &planned.endpoint, &there)
+                    }) => {}
+                Some(failure) => {
+                    self.failed(state, requested.0, Error::refused(DOING, failure), now)
+                }
             }
         }
         if woken || state.parts.is_finished() || !state.errors.is_empty() {
@@ -319,7 +360,8 @@ impl Shared {
         self.find_owners(state, topic);
     }
 
-    /// Refreshes a topic's metadata in the background. Its partitions resume as soon as their owners are known.
+    /// Refreshes a topic's metadata in the background. Its partitions resume as soon as their
+    /// owners are known.
     fn find_owners(self: &Arc<Self>, state: &mut State, topic: Arc<str>) {
         if state.refreshing.insert(Arc::clone(&topic)) {
             let shared = Arc::clone(self);
@@ -327,7 +369,8 @@ impl Shared {
         }
     }
 
-    /// Handles a failed fetch of a partition. Transient errors are retried, and reported to the reader only after the API timeout.
+    /// Handles a failed fetch of a partition. Transient errors are retried, and reported to the
+    /// reader only after the API timeout.
     fn failed(self: &Arc<Self>, state: &mut State, id: u64, error: Error, now: Instant) {
         let Some(part) = state.parts.part(id) else { return };
         let topic = Arc::clone(&part.handle.topic);
@@ -336,8 +379,10 @@ impl Shared {
         let timed_out = now.duration_since(*first) >= timeout;
         part.failures += 1;
         let wait = self.client.backoff().after(part.failures).max(error.retry_after());
-        let is_moved = matches!(error.code(), Some(Code::NotOwner | Code::UnknownTopic)) || error.code().is_none();
-        let is_transient = error.is_retryable() || error.code() == Some(Code::UnknownTopic) && part.failures <= 3;
+        let is_moved = matches!(error.code(), Some(Code::NotOwner | Code::UnknownTopic))
+            || error.code().is_none();
+        let is_transient =
+            error.is_retryable() || error.code() == Some(Code::UnknownTopic) && part.failures <= 3;
         if timed_out || !is_transient {
             part.failed_since = None;
             state.errors.push_back(error);
@@ -374,11 +419,20 @@ impl Shared {
             Some(spec) => {
                 let shared = Arc::clone(self);
                 tokio::spawn(async move {
-                    let found =
-                        shared.client.admin().list_offsets_by(shared.limits.isolation, &handle.topic, &[(handle.partition, spec)]).await;
+                    let found = shared
+                        .client
+                        .admin()
+                        .list_offsets_by(
+                            shared.limits.isolation,
+                            &handle.topic,
+                            &[(handle.partition, spec)],
+                        )
+                        .await;
                     let mut state = shared.lock();
                     match found {
-                        Ok(found) => found.iter().for_each(|found| state.parts.reposition(handle.id, found.offset)),
+                        Ok(found) => found
+                            .iter()
+                            .for_each(|found| state.parts.reposition(handle.id, found.offset)),
                         Err(error) => {
                             state.errors.push_back(error);
                             state.wake_reader();
@@ -393,17 +447,31 @@ impl Shared {
 
 /// Validates a fetch response against its request.
 fn check(planned: &PlannedFetch, reply: &FetchReply, payload: &Bytes) -> Result<()> {
-    let malformed = |what: String| Error::Protocol { doing: DOING.into(), endpoint: planned.endpoint.to_string(), what };
+    let malformed = |what: String| Error::Protocol {
+        doing: DOING.into(),
+        endpoint: planned.endpoint.to_string(),
+        what,
+    };
     if reply.partitions.len() != planned.requested.len() {
-        return Err(malformed(format!("requested {} partitions, received {}", planned.requested.len(), reply.partitions.len())));
+        return Err(malformed(format!(
+            "requested {} partitions, received {}",
+            planned.requested.len(),
+            reply.partitions.len()
+        )));
     }
     let declared: u64 = reply.partitions.iter().map(|p| u64::from(p.len)).sum();
     if declared != payload.len() as u64 {
-        return Err(malformed(format!("response declares {declared} bytes of batches but contains {}", payload.len())));
+        return Err(malformed(format!(
+            "response declares {declared} bytes of batches but contains {}",
+            payload.len()
+        )));
     }
     for ((_, requested), got) in planned.requested.iter().zip(&reply.partitions) {
         if got.failure.is_none() && got.next_offset < *requested {
-            return Err(malformed(format!("requested offset {requested}, but the returned next offset is {}", got.next_offset)));
+            return Err(malformed(format!(
+                "requested offset {requested}, but the returned next offset is {}",
+                got.next_offset
+            )));
         }
     }
     Ok(())

@@ -9,7 +9,9 @@
 //! - done: it has reached its end offset
 //! - idle: queued under its owner for the next request
 //!
-//! Bounds: each partition requests `part_bytes` at a time, and nothing while `capacity_bytes` of it are buffered. The total is about `buffer_bytes`, but at least 128 KiB per partition. A larger batch is fetched whole.
+//! Bounds: each partition requests `part_bytes` at a time, and nothing while `capacity_bytes` of it
+//! are buffered. The total is about `buffer_bytes`, but at least 128 KiB per partition. A larger
+//! batch is fetched whole.
 
 use super::{isolation::Isolation, times::TimeRange};
 use bytes::Bytes;
@@ -27,7 +29,8 @@ use std::{
 const PART_BYTES_MIN: usize = 64 * 1024;
 /// Maximum fetch size per request, in bytes.
 const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Maximum consecutive redirects before backing off. Redirect loops occur while servers disagree about the leader.
+/// Maximum consecutive redirects before backing off. Redirect loops occur while servers disagree
+/// about the leader.
 const REDIRECTS_MAX: u32 = 3;
 /// Maximum number of partitions per request.
 const REQUEST_PARTS_MAX: usize = 1_000;
@@ -44,7 +47,8 @@ pub(crate) struct Limits {
     pub(crate) part_bytes_max: usize,
     /// Maximum in-flight requests per core, each on its own connection.
     pub(crate) concurrency: usize,
-    /// Whether partitions are spread over the concurrent requests. Otherwise each request includes all partitions with buffer space.
+    /// Whether partitions are spread over the concurrent requests. Otherwise each request includes
+    /// all partitions with buffer space.
     pub(crate) spread: bool,
     /// How long the server may wait for records.
     pub(crate) wait: Duration,
@@ -66,7 +70,8 @@ pub(crate) struct Handle {
     pub(crate) partition: u32,
     /// Offset after the last delivered record.
     delivered: AtomicU64,
-    /// Offset after the last processed record. A record is processed once the next one is requested.
+    /// Offset after the last processed record. A record is processed once the next one is
+    /// requested.
     processed: AtomicU64,
     /// The last committed offset, or `u64::MAX` if there is none.
     pub(crate) committed: AtomicU64,
@@ -109,7 +114,8 @@ impl Handle {
         self.processed.store(self.delivered.load(Ordering::Relaxed), Ordering::Release);
     }
 
-    /// Number of records between the position and the last known end offset, or `None` before the first response.
+    /// Number of records between the position and the last known end offset, or `None` before the
+    /// first response.
     pub(crate) fn lag(&self) -> Option<u64> {
         let end = self.end.load(Ordering::Acquire);
         (end != 0).then(|| (end - 1).saturating_sub(self.delivered()))
@@ -215,19 +221,37 @@ pub(crate) struct Parts {
 
 impl Parts {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self { limits, parts: HashMap::new(), owners: BTreeMap::new(), retry_timers: BTreeSet::new(), ready: VecDeque::new() }
+        Self {
+            limits,
+            parts: HashMap::new(),
+            owners: BTreeMap::new(),
+            retry_timers: BTreeSet::new(),
+            ready: VecDeque::new(),
+        }
     }
 
     pub(crate) fn part(&mut self, id: u64) -> Option<&mut Part> {
         self.parts.get_mut(&id)
     }
 
-    pub(crate) fn add(&mut self, handle: Arc<Handle>, owner: Arc<str>, from: u64, end: Option<u64>) {
+    pub(crate) fn add(
+        &mut self,
+        handle: Arc<Handle>,
+        owner: Arc<str>,
+        from: u64,
+        end: Option<u64>,
+    ) {
         self.add_at(handle, owner, None, (from, end));
     }
 
     /// Adds a partition that is fetched from a follower.
-    pub(crate) fn add_from_follower(&mut self, handle: Arc<Handle>, replica: Arc<str>, from: u64, end: Option<u64>) {
+    pub(crate) fn add_from_follower(
+        &mut self,
+        handle: Arc<Handle>,
+        replica: Arc<str>,
+        from: u64,
+        end: Option<u64>,
+    ) {
         self.add_at(handle, replica, Some(0), (from, end));
     }
 
@@ -238,10 +262,18 @@ impl Parts {
 
     /// Whether a partition's follower has returned too many consecutive empty responses.
     pub(crate) fn is_follower_stalled(&self, id: u64) -> bool {
-        self.parts.get(&id).is_some_and(|part| part.follower_empty_fetches.is_some_and(|count| count >= FOLLOWER_EMPTY_FETCHES_MAX))
+        self.parts.get(&id).is_some_and(|part| {
+            part.follower_empty_fetches.is_some_and(|count| count >= FOLLOWER_EMPTY_FETCHES_MAX)
+        })
     }
 
-    fn add_at(&mut self, handle: Arc<Handle>, owner: Arc<str>, follower: Option<u32>, (from, end): (u64, Option<u64>)) {
+    fn add_at(
+        &mut self,
+        handle: Arc<Handle>,
+        owner: Arc<str>,
+        follower: Option<u32>,
+        (from, end): (u64, Option<u64>),
+    ) {
         let id = handle.id;
         self.owners.entry(Arc::clone(&owner)).or_default().parts += 1;
         let part = Part {
@@ -281,7 +313,8 @@ impl Parts {
             part.paused = paused;
             part.handle.paused.store(paused, Ordering::Release);
             if !paused {
-                self.ready.extend(std::iter::repeat_n(id, std::mem::take(&mut part.deferred_chunks)));
+                self.ready
+                    .extend(std::iter::repeat_n(id, std::mem::take(&mut part.deferred_chunks)));
             }
             self.enqueue(id);
         }
@@ -298,7 +331,8 @@ impl Parts {
         }
     }
 
-    /// Drops a partition's buffered chunks and refetches from the reader's position at `until`. Used when fetched data is corrupt.
+    /// Drops a partition's buffered chunks and refetches from the reader's position at `until`.
+    /// Used when fetched data is corrupt.
     pub(crate) fn refetch(&mut self, id: u64, until: Instant) {
         let Some(part) = self.parts.get_mut(&id) else { return };
         part.chunks.clear();
@@ -310,14 +344,25 @@ impl Parts {
 
     /// Updates the owners of a topic's partitions.
     pub(crate) fn update_owners(&mut self, topic: &str, owners: &[Arc<str>]) {
-        let owner = |part: &Part| owners.get(part.handle.partition as usize).filter(|owner| **owner != part.owner).cloned();
+        let owner = |part: &Part| {
+            owners
+                .get(part.handle.partition as usize)
+                .filter(|owner| **owner != part.owner)
+                .cloned()
+        };
         let of_topic = self.parts.iter().filter(|(_, part)| &*part.handle.topic == topic);
-        let moved: Vec<(u64, Arc<str>)> = of_topic.filter_map(|(id, part)| Some((*id, owner(part)?))).collect();
+        let moved: Vec<(u64, Arc<str>)> =
+            of_topic.filter_map(|(id, part)| Some((*id, owner(part)?))).collect();
         for (id, owner) in moved {
             self.move_to(id, &owner);
         }
         // Resume partitions that were fetched from a follower and were waiting for this metadata.
-        let follower: Vec<u64> = self.parts.iter().filter(|(_, p)| &*p.handle.topic == topic && p.follower_empty_fetches.is_some()).map(|(id, _)| *id).collect();
+        let follower: Vec<u64> = self
+            .parts
+            .iter()
+            .filter(|(_, p)| &*p.handle.topic == topic && p.follower_empty_fetches.is_some())
+            .map(|(id, _)| *id)
+            .collect();
         for id in follower {
             if let Some(part) = self.parts.get_mut(&id) {
                 part.follower_empty_fetches = None;
@@ -336,9 +381,14 @@ impl Parts {
         }
     }
 
-    /// Follows a redirect from endpoint `from` to `there`. Returns false, meaning back off instead, for a self-redirect or too many redirects.
+    /// Follows a redirect from endpoint `from` to `there`. Returns false, meaning back off instead,
+    /// for a self-redirect or too many redirects.
     pub(crate) fn redirect(&mut self, id: u64, from: &Arc<str>, there: &Arc<str>) -> bool {
-        let Some(part) = self.parts.get_mut(&id).filter(|part| from != there && part.failures < REDIRECTS_MAX) else { return false };
+        let Some(part) =
+            self.parts.get_mut(&id).filter(|part| from != there && part.failures < REDIRECTS_MAX)
+        else {
+            return false;
+        };
         part.failures += 1;
         self.move_to(id, there);
         self.enqueue(id);
@@ -411,12 +461,17 @@ impl Parts {
                 wake_at = Some(wake_at.map_or(until, |t| t.min(until)));
                 continue;
             }
-            let each = if self.limits.spread { owner.parts.div_ceil(self.limits.concurrency).max(1) } else { REQUEST_PARTS_MAX };
+            let each = if self.limits.spread {
+                owner.parts.div_ceil(self.limits.concurrency).max(1)
+            } else {
+                REQUEST_PARTS_MAX
+            };
             for slot in 0..self.limits.concurrency {
                 if owner.idle.is_empty() || !owner.busy.insert(slot) {
                     continue;
                 }
-                let mut planned = PlannedFetch { endpoint: Arc::clone(endpoint), slot, requested: Vec::new() };
+                let mut planned =
+                    PlannedFetch { endpoint: Arc::clone(endpoint), slot, requested: Vec::new() };
                 let mut request = Fetch::default();
                 while let Some(id) = owner.idle.pop_front() {
                     let Some(part) = self.parts.get_mut(&id) else { continue };
@@ -443,7 +498,8 @@ impl Parts {
                     break;
                 }
                 request.bytes_min = 1;
-                request.bytes_max = (part_bytes * planned.requested.len()).min(REQUEST_BYTES_MAX) as u32;
+                request.bytes_max =
+                    (part_bytes * planned.requested.len()).min(REQUEST_BYTES_MAX) as u32;
                 request.wait_ms_max = self.limits.wait.as_millis() as u32;
                 request.replay = self.limits.replay;
                 request.committed = self.limits.isolation.is_committed();
@@ -453,7 +509,8 @@ impl Parts {
         (planned_fetches, wake_at)
     }
 
-    /// Marks a request as finished, successfully or not, and throttles its endpoint until `throttled_until`.
+    /// Marks a request as finished, successfully or not, and throttles its endpoint until
+    /// `throttled_until`.
     pub(crate) fn finish_request(&mut self, planned: &PlannedFetch, throttled_until: Instant) {
         if let Some(owner) = self.owners.get_mut(&planned.endpoint) {
             owner.busy.remove(&planned.slot);
@@ -470,7 +527,12 @@ impl Parts {
     }
 
     /// Buffers a partition's fetched batches. Returns true if the reader has a new chunk.
-    pub(crate) fn on_data(&mut self, (id, requested_offset): (u64, u64), arrived: PartitionData, now: Instant) -> bool {
+    pub(crate) fn on_data(
+        &mut self,
+        (id, requested_offset): (u64, u64),
+        arrived: PartitionData,
+        now: Instant,
+    ) -> bool {
         let PartitionData { bytes, next, log_end, aborted } = arrived;
         let Some(part) = self.parts.get_mut(&id) else { return false };
         if requested_offset != part.next {
@@ -481,11 +543,13 @@ impl Parts {
         (part.failures, part.failed_since) = (0, None);
         part.handle.set_end_offset(log_end);
         let advanced = next > part.next;
-        part.follower_empty_fetches = part.follower_empty_fetches.map(|count| if advanced { 0 } else { count + 1 });
+        part.follower_empty_fetches =
+            part.follower_empty_fetches.map(|count| if advanced { 0 } else { count + 1 });
         if advanced {
             let end = part.end.unwrap_or(u64::MAX);
             let (handle, times) = (Arc::clone(&part.handle), self.limits.times);
-            let chunk = Chunk { handle, from: part.next, next: next.min(end), end, bytes, aborted, times };
+            let chunk =
+                Chunk { handle, from: part.next, next: next.min(end), end, bytes, aborted, times };
             part.next = next;
             part.buffered_bytes += chunk.bytes.len();
             part.chunks.push_back(chunk);
@@ -493,7 +557,8 @@ impl Parts {
                 self.ready.push_back(id);
             }
         } else if !bytes.is_empty() {
-            // The batches did not advance the offset. Back off to avoid refetching them in a busy loop.
+            // The batches did not advance the offset. Back off to avoid refetching them in a busy
+            // loop.
             self.back_off(id, now + Duration::from_millis(100));
         }
         self.enqueue(id);
@@ -520,7 +585,8 @@ impl Parts {
         Some(chunk)
     }
 
-    /// Whether every partition was read to its end. False if any has no end offset, or if there are no partitions.
+    /// Whether every partition was read to its end. False if any has no end offset, or if there are
+    /// no partitions.
     pub(crate) fn is_finished(&self) -> bool {
         !self.parts.is_empty() && self.parts.values().all(|p| p.is_done() && p.chunks.is_empty())
     }

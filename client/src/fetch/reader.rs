@@ -1,6 +1,7 @@
 //! Decodes chunks into batches and records on demand.
 //!
-//! The reader tracks each partition's position. A record is *delivered* when it is returned, and *processed* when the caller marks it so.
+//! The reader tracks each partition's position. A record is *delivered* when it is returned, and
+//! *processed* when the caller marks it so.
 
 use super::{
     Chunk, Fetcher, Handle,
@@ -41,7 +42,8 @@ impl ChunkCursor {
         damaged(&self.chunk.handle.topic, self.chunk.handle.partition, offset, source)
     }
 
-    /// Returns the next data batch, skipping control and aborted batches, or `None` at the end of the chunk.
+    /// Returns the next data batch, skipping control and aborted batches, or `None` at the end of
+    /// the chunk.
     pub(crate) fn next_batch(&mut self) -> Option<Result<RecordBatch>> {
         while !self.chunk.bytes.is_empty() {
             let at = self.chunk.handle.delivered().max(self.chunk.from);
@@ -49,7 +51,9 @@ impl ChunkCursor {
                 Ok(header) if header.batch_len <= self.chunk.bytes.len() => header,
                 Ok(header) => {
                     let (claimed, found) = (header.batch_len as i64, self.chunk.bytes.len());
-                    return Some(Err(self.fail(at, millpond_batch::BatchError::Length { claimed, found })));
+                    return Some(Err(
+                        self.fail(at, millpond_batch::BatchError::Length { claimed, found })
+                    ));
                 }
                 Err(error) => return Some(Err(self.fail(at, error))),
             };
@@ -91,12 +95,18 @@ impl ChunkCursor {
             if let Some((records, base)) = &mut self.records {
                 let base = *base;
                 let Chunk { from, end, times, .. } = self.chunk;
-                let wanted = |record: &Record| (from..end).contains(&record.offset) && times.contains(record.timestamp);
+                let wanted = |record: &Record| {
+                    (from..end).contains(&record.offset) && times.contains(record.timestamp)
+                };
                 match records.find(|r| r.as_ref().map_or(true, wanted)) {
                     Some(Ok(record)) => {
                         let handle = &self.chunk.handle;
                         handle.deliver(record.offset + 1);
-                        return Some(Ok(ConsumerRecord { topic: Arc::clone(&handle.topic), partition: handle.partition, record }));
+                        return Some(Ok(ConsumerRecord {
+                            topic: Arc::clone(&handle.topic),
+                            partition: handle.partition,
+                            record,
+                        }));
                     }
                     Some(Err(error)) => return Some(Err(self.fail(base, error))),
                     None => self.records = None,
@@ -140,11 +150,15 @@ impl Reader {
     }
 
     /// The next record; `None` when all partitions were read to their end.
-    pub(crate) fn poll_record(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecord>>> {
+    pub(crate) fn poll_record(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<ConsumerRecord>>> {
         self.poll(cx, ChunkCursor::next_record)
     }
 
-    /// Polls for the next batch. A batch that [`Reader::poll_record`] has started is not returned again.
+    /// Polls for the next batch. A batch that [`Reader::poll_record`] has started is not returned
+    /// again.
     pub(crate) fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<RecordBatch>>> {
         self.poll(cx, |open| {
             open.records = None;
@@ -156,7 +170,11 @@ impl Reader {
         })
     }
 
-    fn poll<T>(&mut self, cx: &mut Context<'_>, mut next: impl FnMut(&mut ChunkCursor) -> Option<Result<T>>) -> Poll<Option<Result<T>>> {
+    fn poll<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut next: impl FnMut(&mut ChunkCursor) -> Option<Result<T>>,
+    ) -> Poll<Option<Result<T>>> {
         loop {
             if let Some(paused) = self.open.take_if(|open| open.handle().is_paused()) {
                 self.parked.push(paused);

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 /// A consumed record.
 ///
-/// The record shares its buffer with the fetch response (a few MiB) and keeps all of it alive. Copy data that is retained for long.
+/// The record shares its buffer with the fetch response (a few MiB) and keeps all of it alive. Copy
+/// data that is retained for long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerRecord {
     /// Topic.
@@ -65,7 +66,8 @@ impl ConsumerRecord {
 
 /// A whole batch as it is in the log (Kafka's RecordBatch, version 2); its checksum was checked.
 ///
-/// It may contain records outside the range of offsets or times that was requested; [`RecordBatch::records`] leaves those out.
+/// It may contain records outside the range of offsets or times that was requested;
+/// [`RecordBatch::records`] leaves those out.
 #[derive(Clone, Debug)]
 pub struct RecordBatch {
     pub(crate) topic: Arc<str>,
@@ -105,14 +107,21 @@ impl RecordBatch {
     /// Iterates over the records within the requested range. Uncompressed records are not copied.
     ///
     /// # Errors
-    /// If the batch cannot be decompressed. If a record cannot be parsed, the iterator yields an error and ends.
+    /// If the batch cannot be decompressed. If a record cannot be parsed, the iterator yields an
+    /// error and ends.
     pub fn records(&self) -> Result<impl Iterator<Item = Result<ConsumerRecord>> + '_> {
         let damaged = |source: BatchError| self.damaged(source);
         let all = records(&self.bytes, DecompressLimits::default()).map_err(damaged)?;
-        let in_range = |r: &Record| (self.from..self.end).contains(&r.offset) && self.times.contains(r.timestamp);
+        let in_range = |r: &Record| {
+            (self.from..self.end).contains(&r.offset) && self.times.contains(r.timestamp)
+        };
         let wanted = all.filter(move |r| r.as_ref().map_or(true, in_range));
         Ok(wanted.map(move |record| match record {
-            Ok(record) => Ok(ConsumerRecord { topic: Arc::clone(&self.topic), partition: self.partition, record }),
+            Ok(record) => Ok(ConsumerRecord {
+                topic: Arc::clone(&self.topic),
+                partition: self.partition,
+                record,
+            }),
             Err(source) => Err(self.damaged(source)),
         }))
     }

@@ -11,7 +11,8 @@ pub(crate) struct TimeRange {
 
 impl TimeRange {
     pub(crate) fn contains(self, timestamp_ms: i64) -> bool {
-        self.from_ms.is_none_or(|from| timestamp_ms >= from) && self.to_ms.is_none_or(|to| timestamp_ms < to)
+        self.from_ms.is_none_or(|from| timestamp_ms >= from)
+            && self.to_ms.is_none_or(|to| timestamp_ms < to)
     }
 }
 

@@ -20,26 +20,45 @@ fn user_name_is_escaped_and_nonce_is_unique() {
     assert_ne!(other, another, "a nonce is used once");
 }
 
-/// Verifies the proof as a server does: recovers the client key and compares its digest with the stored key.
+/// Verifies the proof as a server does: recovers the client key and compares its digest with the
+/// stored key.
 #[test]
 fn proof_matches_stored_key_and_server_signature_is_verified() {
     let first = format!("r=ourstheirs,s={SALT},i=4096");
     let (proven, message) = prove(&first).expect("valid challenge");
     let mut salted = [0; KEY_BYTES];
-    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, NonZeroU32::new(4_096).expect("not zero"), b"salt", b"secret", &mut salted);
+    pbkdf2::derive(
+        pbkdf2::PBKDF2_HMAC_SHA512,
+        NonZeroU32::new(4_096).expect("not zero"),
+        b"salt",
+        b"secret",
+        &mut salted,
+    );
     let stored_key = digest::digest(&digest::SHA512, sign(&salted, b"Client Key").as_ref());
     let (without_proof, proof) = message.rsplit_once(",p=").expect("there is a proof");
     assert_eq!(without_proof, "c=biws,r=ourstheirs");
     let signed = format!("n=a=3Db=2Cc,r=ours,{first},{without_proof}");
     let proof = BASE64_STANDARD.decode(proof).expect("base64");
-    let key: Vec<u8> = proof.iter().zip(sign(stored_key.as_ref(), signed.as_bytes()).as_ref()).map(|(a, b)| a ^ b).collect();
+    let key: Vec<u8> = proof
+        .iter()
+        .zip(sign(stored_key.as_ref(), signed.as_bytes()).as_ref())
+        .map(|(a, b)| a ^ b)
+        .collect();
     assert_eq!(digest::digest(&digest::SHA512, &key).as_ref(), stored_key.as_ref());
 
-    let signature = BASE64_STANDARD.encode(sign(sign(&salted, b"Server Key").as_ref(), signed.as_bytes()));
+    let signature =
+        BASE64_STANDARD.encode(sign(sign(&salted, b"Server Key").as_ref(), signed.as_bytes()));
     proven.check(format!("v={signature}").as_bytes()).expect("valid server signature");
     proven.check(format!("v={signature},x=y").as_bytes()).expect("extensions are ignored");
     let other = BASE64_STANDARD.encode([7; KEY_BYTES]);
-    for wrong in [format!("v={other}"), "v=".into(), "v=!".into(), signature, "e=other-error".into(), String::new()] {
+    for wrong in [
+        format!("v={other}"),
+        "v=".into(),
+        "v=!".into(),
+        signature,
+        "e=other-error".into(),
+        String::new(),
+    ] {
         proven.check(wrong.as_bytes()).expect_err("invalid server signature");
     }
     proven.check(&[0xff]).expect_err("invalid UTF-8");

@@ -1,6 +1,9 @@
 //! Producer settings, their defaults, and producer construction.
 
-use super::{Handle, IN_FLIGHT_MAX, Inbox, Producer, RECORD_BYTES_MAX, Shared, send_queue::SendConfig, partitioner::Partitioner, sender::Sender};
+use super::{
+    Handle, IN_FLIGHT_MAX, Inbox, Producer, RECORD_BYTES_MAX, Shared, partitioner::Partitioner,
+    send_queue::SendConfig, sender::Sender,
+};
 use crate::{
     client::{Client, RetryPolicy},
     error::Result,
@@ -48,15 +51,18 @@ impl ProducerBuilder {
         }
     }
 
-    /// Sets the partitioner for records without an explicit partition. Default: by key, as in Kafka.
+    /// Sets the partitioner for records without an explicit partition. Default: by key, as in
+    /// Kafka.
     pub fn partitioner(mut self, partitioner: Partitioner) -> Self {
         self.partitioner = partitioner;
         self
     }
 
-    /// Sets the acknowledgement level. Default: [`Acks::All`], which waits for the replicas' disks to sync.
+    /// Sets the acknowledgement level. Default: [`Acks::All`], which waits for the replicas' disks
+    /// to sync.
     ///
-    /// With [`Acks::Leader`], a server crash loses unsynced records. With [`Acks::None`], the server sends no response and the producer is not idempotent.
+    /// With [`Acks::Leader`], a server crash loses unsynced records. With [`Acks::None`], the
+    /// server sends no response and the producer is not idempotent.
     pub fn acks(mut self, acks: Acks) -> Self {
         self.acks = acks;
         self
@@ -64,7 +70,8 @@ impl ProducerBuilder {
 
     /// Sets whether the server deduplicates retried batches. Default: true.
     ///
-    /// Without idempotence a record may be appended twice, and order is preserved only with `in_flight_max(1)`.
+    /// Without idempotence a record may be appended twice, and order is preserved only with
+    /// `in_flight_max(1)`.
     pub fn idempotent(mut self, idempotent: bool) -> Self {
         self.idempotent = idempotent;
         self
@@ -72,13 +79,16 @@ impl ProducerBuilder {
 
     /// Sets how long a batch waits for more records.
     ///
-    /// By default a batch is sent immediately if its partition has nothing in flight. Otherwise it waits for a response, for at most 5 ms. A single record is thus not delayed, and batches grow under load.
+    /// By default a batch is sent immediately if its partition has nothing in flight. Otherwise it
+    /// waits for a response, for at most 5 ms. A single record is thus not delayed, and batches
+    /// grow under load.
     pub fn linger(mut self, linger: Duration) -> Self {
         self.linger = Some(linger);
         self
     }
 
-    /// Sets the maximum batch size in bytes before compression: 1 KiB to 16 MiB. Default: 256 KiB, or the topic's limit if smaller.
+    /// Sets the maximum batch size in bytes before compression: 1 KiB to 16 MiB. Default: 256 KiB,
+    /// or the topic's limit if smaller.
     ///
     /// A larger record gets its own batch.
     pub fn batch_bytes(mut self, bytes: usize) -> Self {
@@ -98,7 +108,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets the buffer size for undelivered records, in bytes. [`Producer::send`] waits while it is full. Default: 64 MiB.
+    /// Sets the buffer size for undelivered records, in bytes. [`Producer::send`] waits while it is
+    /// full. Default: 64 MiB.
     pub fn buffer_bytes(mut self, bytes: usize) -> Self {
         self.buffer_bytes = bytes.clamp(1024, Semaphore::MAX_PERMITS);
         self
@@ -116,8 +127,15 @@ impl ProducerBuilder {
     /// If the request times out.
     pub async fn build(self) -> Result<Producer> {
         let producer_id = if self.idempotent && self.acks != Acks::None {
-            let reply: InitProducerReply =
-                self.client.request("requesting a producer id", Kind::InitProducer, &InitProducer {}, RetryPolicy::Always).await?;
+            let reply: InitProducerReply = self
+                .client
+                .request(
+                    "requesting a producer id",
+                    Kind::InitProducer,
+                    &InitProducer {},
+                    RetryPolicy::Always,
+                )
+                .await?;
             Some(reply.producer_id as i64)
         } else {
             None

@@ -64,7 +64,8 @@ impl Completion {
 
 /// A future that resolves when a record is acknowledged or has failed.
 ///
-/// Awaiting it is optional: dropping it has no effect, and [`Producer::flush`](super::Producer::flush) also reports failures.
+/// Awaiting it is optional: dropping it has no effect, and
+/// [`Producer::flush`](super::Producer::flush) also reports failures.
 #[derive(Debug)]
 pub struct Delivery {
     done: Arc<Completion>,

@@ -1,6 +1,8 @@
 //! The producer: batches records, sends the batches in order and reports delivery results.
 //!
-//! [`Producer::send`] appends to the open batch of the record's partition under that partition's lock, and returns. One sender task per producer groups ready batches into one frame per core and submits it to that core's connection. Responses complete their batches as they are read.
+//! [`Producer::send`] appends to the open batch of the record's partition under that partition's
+//! lock, and returns. One sender task per producer groups ready batches into one frame per core and
+//! submits it to that core's connection. Responses complete their batches as they are read.
 //!
 //! - `record`: the record type
 //! - `builder`: settings
@@ -11,9 +13,9 @@
 
 mod builder;
 mod delivery;
-mod send_queue;
 mod partitioner;
 mod record;
+mod send_queue;
 mod sender;
 
 pub use builder::ProducerBuilder;
@@ -26,10 +28,10 @@ use crate::{
     error::{Error, Result},
     metadata::TopicMeta,
 };
-use send_queue::{Appended, SendQueue, SendConfig};
 use millpond_batch::Builder;
 use millpond_wire::messages::{Acks, Code};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
+use send_queue::{Appended, SendConfig, SendQueue};
 use serde::Serialize;
 use std::{
     collections::{BTreeSet, HashMap},
@@ -101,7 +103,8 @@ pub(crate) struct Shared {
     next_sink: AtomicU64,
     /// Queues of deleted topics that may still have batches in flight.
     retired: Mutex<Vec<Arc<Sink>>>,
-    /// Initial epoch for new queues, by name of a retired topic. The topic may in fact still exist and remember the old sequences.
+    /// Initial epoch for new queues, by name of a retired topic. The topic may in fact still exist
+    /// and remember the old sequences.
     epochs: Mutex<HashMap<Box<str>, i16>>,
 }
 
@@ -117,7 +120,8 @@ pub(crate) struct Inbox {
 
 /// Sends records. Cheap to clone; clones share all state.
 ///
-/// After the last clone is dropped, buffered records are still sent in the background while the runtime lives. [`Producer::close`] waits for them.
+/// After the last clone is dropped, buffered records are still sent in the background while the
+/// runtime lives. [`Producer::close`] waits for them.
 ///
 /// ```no_run
 /// # async fn example() -> millpond_client::Result<()> {
@@ -149,19 +153,24 @@ impl Drop for Handle {
 
 impl std::fmt::Debug for Producer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Producer").field("config", &self.handle.shared.config).finish_non_exhaustive()
+        f.debug_struct("Producer")
+            .field("config", &self.handle.shared.config)
+            .finish_non_exhaustive()
     }
 }
 
 impl Producer {
-    /// Queues a record and returns a [`Delivery`] that resolves when it is acknowledged or has failed.
+    /// Queues a record and returns a [`Delivery`] that resolves when it is acknowledged or has
+    /// failed.
     ///
     /// Waits while the buffer is full and, for a topic's first record, for the topic's metadata.
     ///
-    /// Records that one caller sends to one partition, one after the other, are appended in that order.
+    /// Records that one caller sends to one partition, one after the other, are appended in that
+    /// order.
     ///
     /// # Errors
-    /// If the topic or partition does not exist, the record is too large, or the producer is closed. The record is not sent in these cases.
+    /// If the topic or partition does not exist, the record is too large, or the producer is
+    /// closed. The record is not sent in these cases.
     pub async fn send(&self, record: ProducerRecord<'_>) -> Result<Delivery> {
         let shared = &self.handle.shared;
         let mut reserved = Reservation { capacity: &shared.capacity, bytes: 0 };
@@ -194,20 +203,27 @@ impl Producer {
     ///
     /// # Errors
     /// If the value cannot be serialized as JSON, and as [`Producer::send`].
-    pub async fn send_json<T: Serialize + ?Sized>(&self, record: ProducerRecord<'_>, value: &T) -> Result<Delivery> {
-        let json = serde_json::to_vec(value).map_err(|e| Error::json("writing a value as JSON", &e))?;
+    pub async fn send_json<T: Serialize + ?Sized>(
+        &self,
+        record: ProducerRecord<'_>,
+        value: &T,
+    ) -> Result<Delivery> {
+        let json =
+            serde_json::to_vec(value).map_err(|e| Error::json("writing a value as JSON", &e))?;
         self.send(ProducerRecord { value: Some(&json), ..record }).await
     }
 
     /// Sends all buffered records without lingering and waits for their results.
     ///
     /// # Errors
-    /// The first failure of any record since the last flush, even if its delivery already reported it.
+    /// The first failure of any record since the last flush, even if its delivery already reported
+    /// it.
     pub async fn flush(&self) -> Result<()> {
         self.handle.shared.flush().await
     }
 
-    /// Closes the producer and flushes it as [`Producer::flush`] does. Later sends on any clone fail.
+    /// Closes the producer and flushes it as [`Producer::flush`] does. Later sends on any clone
+    /// fail.
     ///
     /// # Errors
     /// As [`Producer::flush`].
@@ -216,12 +232,14 @@ impl Producer {
         self.handle.shared.flush().await
     }
 
-    /// Returns the first failure of any record since the last flush, without waiting for in-flight records. Lets callers fail fast.
+    /// Returns the first failure of any record since the last flush, without waiting for in-flight
+    /// records. Lets callers fail fast.
     ///
     /// # Errors
     /// That failure. [`Producer::flush`] returns it as well.
     pub fn check(&self) -> Result<()> {
-        let failure = self.handle.shared.failure.lock().expect("no code panics while it holds this lock");
+        let failure =
+            self.handle.shared.failure.lock().expect("no code panics while it holds this lock");
         failure.clone().map_or(Ok(()), Err)
     }
 
@@ -242,7 +260,8 @@ enum Append {
     NeedsMetadata,
 }
 
-/// Buffer memory that is reserved but not yet charged to a batch. The remainder is released on drop.
+/// Buffer memory that is reserved but not yet charged to a batch. The remainder is released on
+/// drop.
 struct Reservation<'a> {
     capacity: &'a Semaphore,
     bytes: usize,
@@ -264,7 +283,9 @@ impl Shared {
             return Err(Error::Closed("producer"));
         }
         let topics = self.topics.read().expect("no code panics while it holds this lock");
-        let Some((topic, sinks)) = topics.get(record.topic).map(|s| &**s) else { return Ok(Append::NeedsMetadata) };
+        let Some((topic, sinks)) = topics.get(record.topic).map(|s| &**s) else {
+            return Ok(Append::NeedsMetadata);
+        };
         let len = Builder::record_len_max(record.key, record.value, &record.headers);
         let limit = RECORD_BYTES_MAX.min(self.buffer_bytes);
         if len > limit {
@@ -272,20 +293,28 @@ impl Shared {
         }
         let partition = self.partition_of(record, topic, sinks.len() as u32, len);
         let Some(sink) = sinks.get(partition as usize) else {
-            return Err(Error::Invalid(format!("{} has {} partitions, there is no {partition}", record.topic, sinks.len())));
+            return Err(Error::Invalid(format!(
+                "{} has {} partitions, there is no {partition}",
+                record.topic,
+                sinks.len()
+            )));
         };
         let timestamp = record.timestamp_ms.unwrap_or_else(now_ms);
         let config = &self.config;
         let batch_bytes = config.batch_bytes.min(topic.batch_bytes);
         let (done, index, wake_sender) = loop {
-            let appended = sink.lock().append(config, batch_bytes, Instant::now, len, reserved, |builder| {
-                builder.append(timestamp, record.key, record.value, &record.headers);
-            });
+            let appended =
+                sink.lock().append(config, batch_bytes, Instant::now, len, reserved, |builder| {
+                    builder.append(timestamp, record.key, record.value, &record.headers);
+                });
             match appended {
                 Appended::Done { done, index, wake_sender } => break (done, index, wake_sender),
                 Appended::NeedsMemory(bytes) => {
                     // Fast path: reserve free memory without waiting.
-                    let Ok(permit) = self.capacity.try_acquire_many((bytes - *reserved) as u32) else { return Ok(Append::NeedsMemory(bytes)) };
+                    let Ok(permit) = self.capacity.try_acquire_many((bytes - *reserved) as u32)
+                    else {
+                        return Ok(Append::NeedsMemory(bytes));
+                    };
                     permit.forget();
                     *reserved = bytes;
                 }
@@ -297,21 +326,34 @@ impl Shared {
         Ok(Append::Done(Delivery::new(done, index)))
     }
 
-    fn partition_of(&self, record: &ProducerRecord<'_>, topic: &TopicSink, partitions: u32, len: usize) -> u32 {
+    fn partition_of(
+        &self,
+        record: &ProducerRecord<'_>,
+        topic: &TopicSink,
+        partitions: u32,
+        len: usize,
+    ) -> u32 {
         if let Some(partition) = record.partition {
             return partition;
         }
         match (&self.partitioner, record.key) {
             (Partitioner::Key, Some(key)) => partition_of_key(key, partitions),
             (Partitioner::Key, None) => {
-                if topic.sticky_bytes.fetch_add(len, Ordering::Relaxed) > topic.batch_bytes.min(self.config.batch_bytes) {
+                if topic.sticky_bytes.fetch_add(len, Ordering::Relaxed)
+                    > topic.batch_bytes.min(self.config.batch_bytes)
+                {
                     topic.sticky_bytes.store(len, Ordering::Relaxed);
                     topic.sticky.fetch_add(1, Ordering::Relaxed);
                 }
                 topic.sticky.load(Ordering::Relaxed) % partitions
             }
-            (Partitioner::RoundRobin, _) => topic.round_robin.fetch_add(1, Ordering::Relaxed) % partitions,
-            (Partitioner::Custom(choose), key) => choose(Choice { topic: record.topic, key, value: record.value, partitions }) % partitions,
+            (Partitioner::RoundRobin, _) => {
+                topic.round_robin.fetch_add(1, Ordering::Relaxed) % partitions
+            }
+            (Partitioner::Custom(choose), key) => {
+                choose(Choice { topic: record.topic, key, value: record.value, partitions })
+                    % partitions
+            }
         }
     }
 
@@ -321,7 +363,9 @@ impl Shared {
         // The guard decrements the count even if the wait is cancelled.
         let _guard = WaiterGuard(&self.waiting);
         self.wake.notify_one();
-        if let Ok(permit) = self.capacity.acquire_many(bytes.saturating_sub(reserved.bytes) as u32).await {
+        if let Ok(permit) =
+            self.capacity.acquire_many(bytes.saturating_sub(reserved.bytes) as u32).await
+        {
             permit.forget();
             reserved.bytes = bytes;
         }
@@ -344,12 +388,24 @@ impl Shared {
                 left.insert(before);
             }
         }
-        let epoch = self.epochs.lock().expect("no code panics while it holds this lock").get(&*meta.name).copied().unwrap_or(0);
+        let epoch = self
+            .epochs
+            .lock()
+            .expect("no code panics while it holds this lock")
+            .get(&*meta.name)
+            .copied()
+            .unwrap_or(0);
         for (partition, owner) in meta.owners.iter().enumerate().skip(sinks.len()) {
-            let queue = SendQueue::new(Arc::clone(&topic.name), partition as u32, Arc::clone(owner), epoch);
+            let queue =
+                SendQueue::new(Arc::clone(&topic.name), partition as u32, Arc::clone(owner), epoch);
             let id = self.next_sink.fetch_add(1, Ordering::Relaxed);
-            let sink =
-                Sink { id, topic: Arc::clone(&topic), partition: partition as u32, queue: Mutex::new(queue), scheduled: AtomicBool::new(false) };
+            let sink = Sink {
+                id,
+                topic: Arc::clone(&topic),
+                partition: partition as u32,
+                queue: Mutex::new(queue),
+                scheduled: AtomicBool::new(false),
+            };
             sinks.push(Arc::new(sink));
         }
         if !sinks.is_empty() {
@@ -357,10 +413,12 @@ impl Shared {
         }
         drop(topics);
         moved.iter().for_each(|sink| self.schedule(sink));
-        left.iter().for_each(|endpoint| self.client.abort_reconnect(endpoint, client::ConnKind::Produce));
+        left.iter()
+            .for_each(|endpoint| self.client.abort_reconnect(endpoint, client::ConnKind::Produce));
     }
 
-    /// Whether any partition of a topic has pending batches and no acknowledgement since its last failure.
+    /// Whether any partition of a topic has pending batches and no acknowledgement since its last
+    /// failure.
     fn has_failing_partition(&self, topic: &Arc<TopicSink>) -> bool {
         let topics = self.topics.read().expect("no code panics while it holds this lock");
         let known = topics.get(&*topic.name).filter(|known| Arc::ptr_eq(&known.0, topic)).cloned();
@@ -396,12 +454,17 @@ impl Shared {
 
     fn take_inbox(&self) -> Inbox {
         let mut inbox = self.inbox();
-        Inbox { sinks: std::mem::take(&mut inbox.sinks), throttles: std::mem::take(&mut inbox.throttles), ended: inbox.ended }
+        Inbox {
+            sinks: std::mem::take(&mut inbox.sinks),
+            throttles: std::mem::take(&mut inbox.throttles),
+            ended: inbox.ended,
+        }
     }
 
     fn all_sinks(&self) -> Vec<Arc<Sink>> {
         let topics = self.topics.read().expect("no code panics while it holds this lock");
-        let mut all: Vec<Arc<Sink>> = topics.values().flat_map(|topic| topic.1.iter().cloned()).collect();
+        let mut all: Vec<Arc<Sink>> =
+            topics.values().flat_map(|topic| topic.1.iter().cloned()).collect();
         drop(topics);
         let mut retired = self.retired.lock().expect("no code panics while it holds this lock");
         retired.retain(|sink| !sink.lock().is_idle());
@@ -428,11 +491,20 @@ impl Shared {
                 match shared.client.refresh_topic(&topic.name).await {
                     Ok(meta) if meta.topic_id == topic.topic_id => shared.add_topic(&meta),
                     // Topic ids only increase, so this server's metadata is stale.
-                    Ok(meta) if meta.topic_id < topic.topic_id => tracing::debug!(topic = %topic.name, "ignoring stale metadata with an older topic id"),
-                    Ok(_) => shared.retire(&topic, &Error::Invalid(format!("{} was deleted and recreated", topic.name))),
-                    Err(error) if error.code() == Some(Code::UnknownTopic) => shared.retire(&topic, &error),
+                    Ok(meta) if meta.topic_id < topic.topic_id => {
+                        tracing::debug!(topic = %topic.name, "ignoring stale metadata with an older topic id")
+                    }
+                    Ok(_) => shared.retire(
+                        &topic,
+                        &Error::Invalid(format!("{} was deleted and recreated", topic.name)),
+                    ),
+                    Err(error) if error.code() == Some(Code::UnknownTopic) => {
+                        shared.retire(&topic, &error)
+                    }
                     // The batches' own retries report the error.
-                    Err(error) => tracing::debug!(topic = %topic.name, %error, "metadata refresh failed"),
+                    Err(error) => {
+                        tracing::debug!(topic = %topic.name, %error, "metadata refresh failed")
+                    }
                 }
                 // Keep polling, so that a new leader is found without waiting for the next retry.
                 if shared.inbox().ended || !shared.has_failing_partition(&topic) {
@@ -452,14 +524,24 @@ impl Shared {
         topics.iter().for_each(|topic| self.refresh(topic));
     }
 
-    /// Fails the queued batches of a deleted topic. The next record for that name fetches metadata again.
+    /// Fails the queued batches of a deleted topic. The next record for that name fetches metadata
+    /// again.
     fn retire(&self, topic: &Arc<TopicSink>, error: &Error) {
         let mut topics = self.topics.write().expect("no code panics while it holds this lock");
-        let Some(sinks) = topics.get(&*topic.name).filter(|t| Arc::ptr_eq(&t.0, topic)).cloned() else { return };
+        let Some(sinks) = topics.get(&*topic.name).filter(|t| Arc::ptr_eq(&t.0, topic)).cloned()
+        else {
+            return;
+        };
         topics.remove(&*topic.name);
-        self.retired.lock().expect("no code panics while it holds this lock").extend(sinks.1.iter().cloned());
+        self.retired
+            .lock()
+            .expect("no code panics while it holds this lock")
+            .extend(sinks.1.iter().cloned());
         if let Some(epoch) = sinks.1.iter().map(|sink| sink.lock().epoch_after()).max() {
-            self.epochs.lock().expect("no code panics while it holds this lock").insert((*topic.name).into(), epoch);
+            self.epochs
+                .lock()
+                .expect("no code panics while it holds this lock")
+                .insert((*topic.name).into(), epoch);
         }
         drop(topics);
         self.client.forget_topic(&topic.name);
@@ -493,11 +575,18 @@ impl Shared {
     }
 
     /// Completes the deliveries of finished batches and frees their memory.
-    fn complete_batches(&self, finished: impl IntoIterator<Item = send_queue::Finished>, freed: usize) {
+    fn complete_batches(
+        &self,
+        finished: impl IntoIterator<Item = send_queue::Finished>,
+        freed: usize,
+    ) {
         self.capacity.add_permits(freed);
         for send_queue::Finished { done, outcome } in finished {
             if let Err(error) = &outcome {
-                self.failure.lock().expect("no code panics while it holds this lock").get_or_insert_with(|| error.clone());
+                self.failure
+                    .lock()
+                    .expect("no code panics while it holds this lock")
+                    .get_or_insert_with(|| error.clone());
             }
             done.complete(outcome);
         }

@@ -21,7 +21,8 @@ type Custom = dyn Fn(Choice<'_>) -> u32 + Send + Sync;
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// Partitions by key hash, compatible with Kafka's Java client. Records without a key stick to one partition for about a batch, which yields fewer, larger batches.
+    /// Partitions by key hash, compatible with Kafka's Java client. Records without a key stick to
+    /// one partition for about a batch, which yields fewer, larger batches.
     #[default]
     Key,
     /// Cycles through the partitions, ignoring the key.
@@ -53,7 +54,8 @@ impl fmt::Debug for Partitioner {
     }
 }
 
-/// Returns the partition that Kafka's default partitioner chooses for a key. `partitions` is at least 1.
+/// Returns the partition that Kafka's default partitioner chooses for a key. `partitions` is at
+/// least 1.
 #[must_use]
 pub fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
     (murmur2(key) as u32 & 0x7fff_ffff) % partitions.max(1)

@@ -31,7 +31,8 @@ impl<'a> ProducerRecord<'a> {
         self
     }
 
-    /// Sets the value. A record without a value is a tombstone, which deletes its key in a compacted topic.
+    /// Sets the value. A record without a value is a tombstone, which deletes its key in a
+    /// compacted topic.
     #[must_use]
     pub fn value<V: AsRef<[u8]> + ?Sized>(mut self, value: &'a V) -> Self {
         self.value = Some(value.as_ref());

@@ -5,13 +5,20 @@
 //!                        retry <-'  (resent before any newer batch)
 //! ```
 //!
-//! Batches are numbered in record order and sent in that order. These rules preserve the order on the server when requests are lost or rejected:
+//! Batches are numbered in record order and sent in that order. These rules preserve the order on
+//! the server when requests are lost or rejected:
 //!
 //! - A retry is sent before all newer batches, and only when no newer batch is in flight.
-//! - An idempotent producer's batches carry consecutive sequence numbers, and the server rejects gaps. A batch keeps its sequence across retries, so it is never appended twice.
-//! - A server accepts any sequence from an unknown producer. So only one batch is in flight until one of this epoch is acknowledged, and again after a long idle period.
-//! - The server remembers a producer's last five batches. So no batch is sent five or more places after the oldest one with an unknown outcome, even if those in between were acknowledged. If all responses are lost again, the server must still remember the oldest.
-//! - A failed or expired batch leaves a sequence gap. Once nothing is in flight, the next batch starts a new epoch at sequence 0, which also fences delayed copies of the failed batch. A queue that replaces one whose topic was reported deleted starts a new epoch too.
+//! - An idempotent producer's batches carry consecutive sequence numbers, and the server rejects
+//!   gaps. A batch keeps its sequence across retries, so it is never appended twice.
+//! - A server accepts any sequence from an unknown producer. So only one batch is in flight until
+//!   one of this epoch is acknowledged, and again after a long idle period.
+//! - The server remembers a producer's last five batches. So no batch is sent five or more places
+//!   after the oldest one with an unknown outcome, even if those in between were acknowledged. If
+//!   all responses are lost again, the server must still remember the oldest.
+//! - A failed or expired batch leaves a sequence gap. Once nothing is in flight, the next batch
+//!   starts a new epoch at sequence 0, which also fences delayed copies of the failed batch. A
+//!   queue that replaces one whose topic was reported deleted starts a new epoch too.
 
 use super::delivery::{Acked, Completion};
 use crate::{
@@ -31,7 +38,8 @@ use std::{
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Default linger time while other batches are in flight.
 pub(crate) const LINGER_BUSY: Duration = Duration::from_millis(5);
-/// Maximum consecutive redirects before backing off. Redirect loops occur while servers disagree about the leader.
+/// Maximum consecutive redirects before backing off. Redirect loops occur while servers disagree
+/// about the leader.
 const REDIRECTS_MAX: u32 = 3;
 /// Initial capacity of a batch, in bytes.
 const BATCH_BYTES_FIRST: usize = 1024;
@@ -71,13 +79,15 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Returns the bytes to send. Builds and compresses the batch, or updates its producer fields, if needed.
+    /// Returns the bytes to send. Builds and compresses the batch, or updates its producer fields,
+    /// if needed.
     pub(crate) fn bytes(&mut self) -> std::io::Result<Bytes> {
         if let Some(builder) = self.builder.take() {
             self.bytes = builder.build(self.stamp)?.freeze();
         } else if let (false, Some(stamp)) = (self.stamped, self.stamp) {
             let bytes = std::mem::take(&mut self.bytes);
-            let mut bytes = bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+            let mut bytes =
+                bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
             stamp_producer(&mut bytes, stamp);
             self.bytes = bytes.freeze();
         }
@@ -141,7 +151,8 @@ pub(crate) enum Next {
 
 /// Result of an append.
 pub(crate) enum Appended {
-    /// The record was added to a batch at `index`. `wake_sender` is set if the sender should poll the queue.
+    /// The record was added to a batch at `index`. `wake_sender` is set if the sender should poll
+    /// the queue.
     Done { done: Arc<Completion>, index: u32, wake_sender: bool },
     /// The batch needs this many more bytes of buffer memory.
     NeedsMemory(usize),
@@ -195,7 +206,8 @@ impl SendQueue {
         }
     }
 
-    /// Sets the partition's owner and returns whether it changed. A change cancels the retry backoff.
+    /// Sets the partition's owner and returns whether it changed. A change cancels the retry
+    /// backoff.
     pub(crate) fn move_to(&mut self, owner: &Arc<str>) -> bool {
         if self.owner == *owner {
             return false;
@@ -205,7 +217,8 @@ impl SendQueue {
         true
     }
 
-    /// Follows a redirect from endpoint `from` to `there`. Returns false, meaning back off instead, for a self-redirect or too many redirects.
+    /// Follows a redirect from endpoint `from` to `there`. Returns false, meaning back off instead,
+    /// for a self-redirect or too many redirects.
     pub(crate) fn redirect(&mut self, from: &Arc<str>, there: &Arc<str>) -> bool {
         if from == there {
             return false;
@@ -221,9 +234,11 @@ impl SendQueue {
         true
     }
 
-    /// Appends a record of at most `len` bytes to a batch limited to about `batch_bytes`, if enough memory is reserved.
+    /// Appends a record of at most `len` bytes to a batch limited to about `batch_bytes`, if enough
+    /// memory is reserved.
     ///
-    /// `reserved` is the memory reserved by the caller. The bytes that the batch needs are deducted from it.
+    /// `reserved` is the memory reserved by the caller. The bytes that the batch needs are deducted
+    /// from it.
     pub(crate) fn append(
         &mut self,
         config: &SendConfig,
@@ -242,7 +257,10 @@ impl SendQueue {
                 wake_sender = true;
             }
         }
-        let (bytes, charged) = self.open.as_ref().map_or((0, 0), |b| (b.builder.as_ref().map_or(0, Builder::len), b.charged));
+        let (bytes, charged) = self
+            .open
+            .as_ref()
+            .map_or((0, 0), |b| (b.builder.as_ref().map_or(0, Builder::len), b.charged));
         if bytes + len > charged {
             let first = if charged == 0 { self.size_hint } else { charged * 2 };
             let wanted = first.min(batch_bytes).max(bytes + len) - charged;
@@ -292,7 +310,8 @@ impl SendQueue {
             return Next::Wait(until);
         }
         self.not_before = None;
-        let known_to_server = config.producer_id.is_none() || self.last_acked_at.is_some_and(|t| now.duration_since(t) < IDLE_MAX);
+        let known_to_server = config.producer_id.is_none()
+            || self.last_acked_at.is_some_and(|t| now.duration_since(t) < IDLE_MAX);
         let window = if known_to_server { config.in_flight_max } else { 1 };
         if self.in_flight.len() >= window || (self.gap && !self.in_flight.is_empty()) {
             return Next::Idle;
@@ -325,42 +344,64 @@ impl SendQueue {
         Next::Wait(until)
     }
 
-    /// Whether sending the next batch could push the oldest batch with an unknown outcome out of the server's deduplication window.
+    /// Whether sending the next batch could push the oldest batch with an unknown outcome out of
+    /// the server's deduplication window.
     fn exceeds_dedup_window(&self, config: &SendConfig) -> bool {
-        let oldest = self.in_flight.front().map(|f| f.number).into_iter().chain(self.retries.front().map(|b| b.number)).min();
-        let next = self.retries.front().or(self.closed.front()).or(self.open.as_ref()).map(|b| b.number);
+        let oldest = self
+            .in_flight
+            .front()
+            .map(|f| f.number)
+            .into_iter()
+            .chain(self.retries.front().map(|b| b.number))
+            .min();
+        let next =
+            self.retries.front().or(self.closed.front()).or(self.open.as_ref()).map(|b| b.number);
         let far = |(oldest, next): (u64, u64)| next >= oldest + config.in_flight_max as u64;
         config.producer_id.is_some() && oldest.zip(next).is_some_and(far)
     }
 
-    fn launch(&mut self, config: &SendConfig, take: impl FnOnce(&mut Self) -> Option<Batch>) -> Next {
+    fn launch(
+        &mut self,
+        config: &SendConfig,
+        take: impl FnOnce(&mut Self) -> Option<Batch>,
+    ) -> Next {
         let Some(mut batch) = take(self) else { return Next::Idle };
         if let (Some(id), None) = (config.producer_id, batch.stamp) {
-            batch.stamp = Some(Producer { id, epoch: self.epoch, base_sequence: self.next_sequence });
+            batch.stamp =
+                Some(Producer { id, epoch: self.epoch, base_sequence: self.next_sequence });
             batch.stamped = false;
             self.next_sequence = advance(self.next_sequence, batch.count);
         }
-        let flight = InFlight { number: batch.number, done: Arc::clone(&batch.done), charged: batch.charged, stage: Stage::Building };
+        let flight = InFlight {
+            number: batch.number,
+            done: Arc::clone(&batch.done),
+            charged: batch.charged,
+            stage: Stage::Building,
+        };
         self.in_flight.push_back(flight);
         Next::Send(Box::new(batch))
     }
 
-    /// Takes back a batch returned by [`SendQueue::next`], just before it is submitted to a connection.
+    /// Takes back a batch returned by [`SendQueue::next`], just before it is submitted to a
+    /// connection.
     pub(crate) fn sent(&mut self, batch: Box<Batch>) {
         let flight = self.in_flight.iter_mut().find(|f| f.number == batch.number);
         flight.expect("a batch that is sent was launched").stage = Stage::Submitted(batch);
     }
 
-    /// Returns the next producer epoch. It wraps to 0 after 32,767; by then the server has either expired the old state or rejects the epoch.
+    /// Returns the next producer epoch. It wraps to 0 after 32,767; by then the server has either
+    /// expired the old state or rejects the epoch.
     pub(crate) fn epoch_after(&self) -> i16 {
         self.epoch.wrapping_add(1).max(0)
     }
 
     /// Starts a new epoch after a sequence gap. Nothing is in flight.
     ///
-    /// Each remaining batch either was certainly not appended or has an unknown outcome. The latter are retried first, in the old epoch.
+    /// Each remaining batch either was certainly not appended or has an unknown outcome. The latter
+    /// are retried first, in the old epoch.
     fn begin_epoch(&mut self) {
-        // A batch with an unknown outcome keeps its epoch and sequence, so the server can deduplicate it.
+        // A batch with an unknown outcome keeps its epoch and sequence, so the server can
+        // deduplicate it.
         if self.retries.iter().any(|b| b.maybe_done) {
             return;
         }
@@ -373,7 +414,8 @@ impl SendQueue {
         }
     }
 
-    /// Applies the outcome of an in-flight batch. Returns its final result, if any, and the bytes of memory freed.
+    /// Applies the outcome of an in-flight batch. Returns its final result, if any, and the bytes
+    /// of memory freed.
     pub(crate) fn on_outcome(
         &mut self,
         config: &SendConfig,
@@ -382,8 +424,12 @@ impl SendQueue {
         outcome: Outcome,
         backoff: impl FnOnce(u32) -> Duration,
     ) -> (Option<Finished>, usize) {
-        let Some(at) = self.in_flight.iter().position(|f| f.number == number) else { return (None, 0) };
-        let Some(InFlight { done, charged, stage, .. }) = self.in_flight.remove(at) else { return (None, 0) };
+        let Some(at) = self.in_flight.iter().position(|f| f.number == number) else {
+            return (None, 0);
+        };
+        let Some(InFlight { done, charged, stage, .. }) = self.in_flight.remove(at) else {
+            return (None, 0);
+        };
         let Stage::Submitted(mut batch) = stage else {
             // The batch expired, and its deliveries have already failed.
             return (None, charged);
@@ -396,7 +442,10 @@ impl SendQueue {
             }
             Outcome::Failed(error) => {
                 self.gap |= idempotent;
-                (Some(Finished { done, outcome: Err(with_effect(error, batch.maybe_done)) }), charged)
+                (
+                    Some(Finished { done, outcome: Err(with_effect(error, batch.maybe_done)) }),
+                    charged,
+                )
             }
             Outcome::Retry { error, wait } => {
                 self.failures += 1;
@@ -414,9 +463,11 @@ impl SendQueue {
                 (None, 0)
             }
             Outcome::Gap(error) => {
-                let older = self.retries.iter().any(|b| b.number < number) || self.in_flight.iter().any(|f| f.number < number);
+                let older = self.retries.iter().any(|b| b.number < number)
+                    || self.in_flight.iter().any(|f| f.number < number);
                 if !older && !self.gap {
-                    // All earlier batches were acknowledged, so the server lost them or this producer's state.
+                    // All earlier batches were acknowledged, so the server lost them or this
+                    // producer's state.
                     self.failures += 1;
                     self.not_before = Some(now + backoff(self.failures));
                     self.gap = true;
@@ -434,16 +485,23 @@ impl SendQueue {
         self.retries.insert(at, batch);
     }
 
-    /// Fails the batches that exceeded the delivery timeout. Returns them and the bytes of memory freed.
+    /// Fails the batches that exceeded the delivery timeout. Returns them and the bytes of memory
+    /// freed.
     pub(crate) fn expire(&mut self, config: &SendConfig, now: Instant) -> (Vec<Finished>, usize) {
         let is_late = |created: Instant| created + config.delivery_timeout <= now;
         let (mut finished, mut freed) = (Vec::new(), 0);
         for flight in &mut self.in_flight {
             let Stage::Submitted(batch) = &flight.stage else { continue };
             if is_late(batch.created) {
-                let Stage::Submitted(batch) = std::mem::replace(&mut flight.stage, Stage::Expired) else { continue };
+                let Stage::Submitted(batch) = std::mem::replace(&mut flight.stage, Stage::Expired)
+                else {
+                    continue;
+                };
                 let maybe_done = batch.maybe_done || batch.frame.get().is_none_or(Sent::is_written);
-                finished.push(Finished { done: batch.done, outcome: Err(timed_out(config, batch.last, maybe_done)) });
+                finished.push(Finished {
+                    done: batch.done,
+                    outcome: Err(timed_out(config, batch.last, maybe_done)),
+                });
                 self.gap |= config.producer_id.is_some();
             }
         }
@@ -452,12 +510,18 @@ impl SendQueue {
                 let Some(batch) = queue.pop_front() else { break };
                 self.gap |= batch.stamp.is_some();
                 freed += batch.charged;
-                finished.push(Finished { done: batch.done, outcome: Err(timed_out(config, batch.last, batch.maybe_done)) });
+                finished.push(Finished {
+                    done: batch.done,
+                    outcome: Err(timed_out(config, batch.last, batch.maybe_done)),
+                });
             }
         }
         if let Some(open) = self.open.take_if(|b| is_late(b.created)) {
             freed += open.charged;
-            finished.push(Finished { done: open.done, outcome: Err(timed_out(config, open.last, false)) });
+            finished.push(Finished {
+                done: open.done,
+                outcome: Err(timed_out(config, open.last, false)),
+            });
         }
         (finished, freed)
     }
@@ -469,37 +533,60 @@ impl SendQueue {
         for batch in waiting {
             self.gap |= batch.stamp.is_some();
             freed += batch.charged;
-            finished.push(Finished { done: batch.done, outcome: Err(with_effect(error.clone(), batch.maybe_done)) });
+            finished.push(Finished {
+                done: batch.done,
+                outcome: Err(with_effect(error.clone(), batch.maybe_done)),
+            });
         }
         (finished, freed)
     }
 
     /// Returns the time at which the oldest batch expires.
     pub(crate) fn deadline(&self, config: &SendConfig) -> Option<Instant> {
-        let out = self.in_flight.iter().filter_map(|f| if let Stage::Submitted(b) = &f.stage { Some(b.created) } else { None });
-        let waiting = self.retries.front().into_iter().chain(self.closed.front()).chain(&self.open).map(|b| b.created);
+        let out = self.in_flight.iter().filter_map(|f| {
+            if let Stage::Submitted(b) = &f.stage { Some(b.created) } else { None }
+        });
+        let waiting = self
+            .retries
+            .front()
+            .into_iter()
+            .chain(self.closed.front())
+            .chain(&self.open)
+            .map(|b| b.created);
         out.chain(waiting).min().map(|t| t + config.delivery_timeout)
     }
 
     /// Disables lingering for all current batches and returns their pending completions.
     pub(crate) fn flush(&mut self) -> Vec<Arc<Completion>> {
         self.flush_to = self.next_number - 1;
-        let out = self.in_flight.iter().filter(|f| !matches!(f.stage, Stage::Expired)).map(|f| &f.done);
+        let out =
+            self.in_flight.iter().filter(|f| !matches!(f.stage, Stage::Expired)).map(|f| &f.done);
         let waiting = self.retries.iter().chain(&self.closed).chain(&self.open).map(|b| &b.done);
         out.chain(waiting).cloned().collect()
     }
 
     /// Whether the queue holds no batches.
     pub(crate) fn is_idle(&self) -> bool {
-        self.open.is_none() && self.closed.is_empty() && self.retries.is_empty() && self.in_flight.is_empty()
+        self.open.is_none()
+            && self.closed.is_empty()
+            && self.retries.is_empty()
+            && self.in_flight.is_empty()
     }
 
     /// Asserts the queue's invariants.
     pub(crate) fn check(&self, config: &SendConfig) {
-        assert!(self.in_flight.len() <= config.in_flight_max, "{} batches in flight", self.in_flight.len());
+        assert!(
+            self.in_flight.len() <= config.in_flight_max,
+            "{} batches in flight",
+            self.in_flight.len()
+        );
         let sorted = |a: u64, b: u64| assert!(a < b, "batch {b} is out of order after batch {a}");
-        self.in_flight.iter().zip(self.in_flight.iter().skip(1)).for_each(|(a, b)| sorted(a.number, b.number));
-        let waiting: Vec<u64> = self.retries.iter().chain(&self.closed).chain(&self.open).map(|b| b.number).collect();
+        self.in_flight
+            .iter()
+            .zip(self.in_flight.iter().skip(1))
+            .for_each(|(a, b)| sorted(a.number, b.number));
+        let waiting: Vec<u64> =
+            self.retries.iter().chain(&self.closed).chain(&self.open).map(|b| b.number).collect();
         waiting.windows(2).for_each(|w| sorted(w[0], w[1]));
     }
 }
@@ -518,20 +605,30 @@ fn timed_out(config: &SendConfig, last: Option<Error>, maybe_done: bool) -> Erro
     }
 }
 
-/// Returns the last attempt's error, with an unknown effect if an earlier attempt may have succeeded.
+/// Returns the last attempt's error, with an unknown effect if an earlier attempt may have
+/// succeeded.
 fn with_effect(mut error: Error, maybe_done: bool) -> Error {
     if !maybe_done {
         return error;
     }
     match &mut error {
-        Error::Refused { effect, .. } | Error::Lost { effect, .. } | Error::Timeout { effect, .. } => *effect = Effect::Unknown,
+        Error::Refused { effect, .. }
+        | Error::Lost { effect, .. }
+        | Error::Timeout { effect, .. } => *effect = Effect::Unknown,
         // The other variants imply that nothing was sent, which may be false here.
         other => {
-            let failure = Failure::new(Code::MaybeDone, other.to_string(), "it may have taken effect: check before retrying");
+            let failure = Failure::new(
+                Code::MaybeDone,
+                other.to_string(),
+                "it may have taken effect: check before retrying",
+            );
             error = Error::refused("delivering records", failure);
         }
     }
-    assert!(error.effect() == Effect::Unknown, "the outcome is unknown, but the error reports a definite effect: {error}");
+    assert!(
+        error.effect() == Effect::Unknown,
+        "the outcome is unknown, but the error reports a definite effect: {error}"
+    );
     error
 }
 

@@ -1,6 +1,9 @@
-//! The producer's sender task: takes ready batches from the send queues, groups them into frames per core, and submits them to that core's connection. Responses are handled on the connection's task.
+//! The producer's sender task: takes ready batches from the send queues, groups them into frames
+//! per core, and submits them to that core's connection. Responses are handled on the connection's
+//! task.
 //!
-//! One pass over the scheduled queues produces one frame, and so one write, per connection and 2 MiB. Only this task takes batches from the queues, so they are written in queue order.
+//! One pass over the scheduled queues produces one frame, and so one write, per connection and 2
+//! MiB. Only this task takes batches from the queues, so they are written in queue order.
 
 use super::{
     Inbox, Shared, Sink,
@@ -8,7 +11,7 @@ use super::{
 };
 use crate::{
     client,
-    conn::{ConnError, Conn, Sent},
+    conn::{Conn, ConnError, Sent},
     error::Error,
     metadata::redirection,
     producer::delivery::Acked,
@@ -52,7 +55,13 @@ pub(super) struct Sender {
 impl Sender {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let refresh_at = Instant::now() + REFRESH;
-        Self { shared, timers: BTreeSet::new(), due: HashMap::new(), throttled_until: HashMap::new(), refresh_at }
+        Self {
+            shared,
+            timers: BTreeSet::new(),
+            due: HashMap::new(),
+            throttled_until: HashMap::new(),
+            refresh_at,
+        }
     }
 
     /// Runs until the producer is closed and all batches have completed.
@@ -94,7 +103,11 @@ impl Sender {
     /// Polls the scheduled queues and those with expired timers, and sends the ready batches.
     fn send_ready(&mut self, scheduled: Vec<Arc<Sink>>, now: Instant, closing: bool) {
         // Skip lingering while a caller is waiting for memory.
-        let all = if self.shared.waiting.load(Ordering::Acquire) > 0 { self.shared.all_sinks() } else { Vec::new() };
+        let all = if self.shared.waiting.load(Ordering::Acquire) > 0 {
+            self.shared.all_sinks()
+        } else {
+            Vec::new()
+        };
         let skip_linger = closing || !all.is_empty();
         let mut by_endpoint = BTreeMap::new();
         for sink in scheduled {
@@ -116,7 +129,13 @@ impl Sender {
     }
 
     /// Expires overdue batches of one queue and takes those that are ready to send.
-    fn poll_queue(&mut self, sink: &Arc<Sink>, now: Instant, skip_linger: bool, by_endpoint: &mut BTreeMap<Arc<str>, EndpointBatches>) {
+    fn poll_queue(
+        &mut self,
+        sink: &Arc<Sink>,
+        now: Instant,
+        skip_linger: bool,
+        by_endpoint: &mut BTreeMap<Arc<str>, EndpointBatches>,
+    ) {
         let config = &self.shared.config;
         let mut queue = sink.lock();
         let (late, freed) = queue.expire(config, now);
@@ -128,7 +147,11 @@ impl Sender {
                 match queue.next(config, now, skip_linger) {
                     Next::Send(batch) => {
                         sooner(now + config.delivery_timeout);
-                        by_endpoint.entry(Arc::clone(&queue.owner)).or_default().batches.push((Arc::clone(sink), batch));
+                        by_endpoint
+                            .entry(Arc::clone(&queue.owner))
+                            .or_default()
+                            .batches
+                            .push((Arc::clone(sink), batch));
                     }
                     Next::Wait(until) => {
                         sooner(until);
@@ -180,7 +203,11 @@ impl Sender {
             batch.frame = Arc::clone(&frame.submitted);
             sink.lock().sent(batch);
             frame.bytes += bytes.len();
-            let at = ProduceBatch { topic: sink.topic.name.to_string(), partition: sink.partition, len: bytes.len() as u32 };
+            let at = ProduceBatch {
+                topic: sink.topic.name.to_string(),
+                partition: sink.partition,
+                len: bytes.len() as u32,
+            };
             frame.message.batches.push(at);
             frame.payload.push(bytes);
             frame.sent.push((sink, number));
@@ -207,21 +234,34 @@ impl FrameBuilder {
         }
         self.message.acks = shared.acks as i32;
         if shared.acks == Acks::None {
-            let no_ack =
-                |(bytes, (sink, number))| Bytes::from_owner(NoAckBatch { bytes, sink: Some(sink), number, shared: Arc::clone(shared) });
+            let no_ack = |(bytes, (sink, number))| {
+                Bytes::from_owner(NoAckBatch {
+                    bytes,
+                    sink: Some(sink),
+                    number,
+                    shared: Arc::clone(shared),
+                })
+            };
             let payload: Vec<Bytes> = self.payload.into_iter().zip(self.sent).map(no_ack).collect();
             conn.submit(Kind::Produce, &self.message, &payload, Duration::ZERO, None);
             return;
         }
         let (sent, shared, endpoint) = (self.sent, Arc::clone(shared), Arc::clone(conn.endpoint()));
         let callback = Box::new(move |replied| shared.on_response(&endpoint, sent, replied));
-        let submitted = conn.submit(Kind::Produce, &self.message, &self.payload, Duration::ZERO, Some(callback));
+        let submitted = conn.submit(
+            Kind::Produce,
+            &self.message,
+            &self.payload,
+            Duration::ZERO,
+            Some(callback),
+        );
         // Cannot fail: the cell is set only here.
         let _ = self.submitted.set(submitted);
     }
 }
 
-/// The bytes of a batch sent with `Acks::None`. The connection drops them once they are written or lost, which completes the batch and frees its memory.
+/// The bytes of a batch sent with `Acks::None`. The connection drops them once they are written or
+/// lost, which completes the batch and frees its memory.
 struct NoAckBatch {
     bytes: Bytes,
     sink: Option<Arc<Sink>>,
@@ -238,7 +278,11 @@ impl AsRef<[u8]> for NoAckBatch {
 impl Drop for NoAckBatch {
     fn drop(&mut self) {
         if let Some(sink) = self.sink.take() {
-            self.shared.on_outcome(&sink, self.number, Outcome::Acked(Acked { base_offset: None, append_time_ms: None }));
+            self.shared.on_outcome(
+                &sink,
+                self.number,
+                Outcome::Acked(Acked { base_offset: None, append_time_ms: None }),
+            );
         }
     }
 }
@@ -247,18 +291,32 @@ const DOING: &str = "delivering records";
 
 impl Shared {
     /// Handles the response to a produce frame, or its connection error.
-    fn on_response(self: &Arc<Self>, endpoint: &Arc<str>, sent: Vec<(Arc<Sink>, u64)>, replied: Result<Frame, ConnError>) {
-        let reply = replied.map_err(|broken| broken.error(DOING)).and_then(|frame| client::decode_response::<ProduceReply>(DOING, &frame));
+    fn on_response(
+        self: &Arc<Self>,
+        endpoint: &Arc<str>,
+        sent: Vec<(Arc<Sink>, u64)>,
+        replied: Result<Frame, ConnError>,
+    ) {
+        let reply = replied
+            .map_err(|broken| broken.error(DOING))
+            .and_then(|frame| client::decode_response::<ProduceReply>(DOING, &frame));
         let reply = reply.and_then(|reply| {
             let (wanted, got) = (sent.len(), reply.results.len());
             let what = || format!("sent {wanted} batches, received {got} results");
-            let malformed = || Error::Protocol { doing: DOING.into(), endpoint: endpoint.to_string(), what: what() };
+            let malformed = || Error::Protocol {
+                doing: DOING.into(),
+                endpoint: endpoint.to_string(),
+                what: what(),
+            };
             if wanted == got { Ok(reply) } else { Err(malformed()) }
         });
         match reply {
             Ok(ProduceReply { results, throttle_ms }) => {
                 if throttle_ms > 0 {
-                    self.inbox().throttles.push((Arc::clone(endpoint), Duration::from_millis(u64::from(throttle_ms))));
+                    self.inbox().throttles.push((
+                        Arc::clone(endpoint),
+                        Duration::from_millis(u64::from(throttle_ms)),
+                    ));
                 }
                 for ((sink, number), result) in sent.iter().zip(results) {
                     let outcome = self.outcome(endpoint, sink, result);
@@ -286,7 +344,12 @@ impl Shared {
         }
     }
 
-    fn outcome(self: &Arc<Self>, endpoint: &Arc<str>, sink: &Arc<Sink>, result: ProduceResult) -> Outcome {
+    fn outcome(
+        self: &Arc<Self>,
+        endpoint: &Arc<str>,
+        sink: &Arc<Sink>,
+        result: ProduceResult,
+    ) -> Outcome {
         let Some(failure) = result.failure else {
             let append_time_ms = (result.append_time_ms >= 0).then_some(result.append_time_ms);
             return Outcome::Acked(Acked { base_offset: Some(result.base_offset), append_time_ms });
@@ -295,14 +358,19 @@ impl Shared {
         let error = Error::refused(DOING, failure);
         match code {
             // Follow the former leader's hint, which is the most recent information.
-            Code::NotOwner if there.is_some_and(|there| sink.lock().redirect(endpoint, &there)) => Outcome::Moved(error),
+            Code::NotOwner if there.is_some_and(|there| sink.lock().redirect(endpoint, &there)) => {
+                Outcome::Moved(error)
+            }
             Code::OutOfOrderSequence if self.config.producer_id.is_some() => Outcome::Gap(error),
-            // Refresh to confirm that the topic is really gone: cores apply metadata changes at different times.
+            // Refresh to confirm that the topic is really gone: cores apply metadata changes at
+            // different times.
             Code::NotOwner | Code::UnknownTopic => {
                 self.refresh(&sink.topic);
                 Outcome::Retry { wait: error.retry_after(), error }
             }
-            _ if error.is_retryable() && !self.client.fails_fast(&error) => Outcome::Retry { wait: error.retry_after(), error },
+            _ if error.is_retryable() && !self.client.fails_fast(&error) => {
+                Outcome::Retry { wait: error.retry_after(), error }
+            }
             _ => Outcome::Failed(error),
         }
     }
@@ -311,7 +379,10 @@ impl Shared {
     pub(super) fn on_outcome(&self, sink: &Arc<Sink>, number: u64, outcome: Outcome) {
         let mut queue = sink.lock();
         let backoff = self.client.backoff();
-        let (finished, freed) = queue.on_outcome(&self.config, Instant::now(), number, outcome, |failures| backoff.after(failures));
+        let (finished, freed) =
+            queue.on_outcome(&self.config, Instant::now(), number, outcome, |failures| {
+                backoff.after(failures)
+            });
         let idle = queue.is_idle();
         drop(queue);
         self.complete_batches(finished, freed);

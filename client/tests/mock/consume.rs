@@ -22,14 +22,21 @@ async fn produce(client: &Client, partitions: u32, from: usize, to: usize) {
     let producer = client.producer().build().await.expect("built");
     for n in from..to {
         let value = n.to_string();
-        producer.send(ProducerRecord::to("t").partition(n as u32 % partitions).value(&value)).await.expect("queued");
+        producer
+            .send(ProducerRecord::to("t").partition(n as u32 % partitions).value(&value))
+            .await
+            .expect("queued");
     }
     producer.close().await.expect("delivered");
 }
 
 async fn next(consumer: &mut Consumer) -> usize {
     let began = tokio::time::Instant::now();
-    let record = tokio::time::timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("not the end").expect("read");
+    let record = tokio::time::timeout(TIMEOUT, consumer.next())
+        .await
+        .expect("in time")
+        .expect("not the end")
+        .expect("read");
     // `timeout` polls once more when it expires, which would hide a lost wake-up.
     assert!(began.elapsed() < TIMEOUT, "lost wake-up");
     std::str::from_utf8(record.value().expect("a value")).expect("text").parse().expect("a number")
@@ -52,12 +59,23 @@ async fn consumer_follows_redirect() {
     let client = Client::builder().bootstrap(&mock.address()).backoff(2 * TIMEOUT, 2 * TIMEOUT);
     let client = client.connect().await.expect("connected");
     let producer = client.producer().build().await.expect("built");
-    let mut consumer = client.consumer().topics(["t"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
+    let mut consumer = client
+        .consumer()
+        .topics(["t"])
+        .offset_reset(OffsetReset::Earliest)
+        .build()
+        .await
+        .expect("built");
     for (round, owner) in [0, 1, 2, 1, 0].into_iter().enumerate() {
         mock.state().topics.get_mut("t").expect("created").partitions[0].owner = owner;
         for n in round * 10..round * 10 + 10 {
             let value = n.to_string();
-            producer.send(ProducerRecord::to("t").value(&value)).await.expect("queued").await.expect("delivered");
+            producer
+                .send(ProducerRecord::to("t").value(&value))
+                .await
+                .expect("queued")
+                .await
+                .expect("delivered");
             assert_eq!(next(&mut consumer).await, n);
         }
         mock.hook(|_, kind, _, _| (kind == Kind::Metadata).then_some(Fault::Silence));
@@ -69,7 +87,13 @@ async fn delivers_records_as_they_are_produced() {
     let mock = Mock::start(2).await;
     mock.topic("t", 1);
     let client = client(&mock).await;
-    let mut consumer = client.consumer().topics(["t"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
+    let mut consumer = client
+        .consumer()
+        .topics(["t"])
+        .offset_reset(OffsetReset::Earliest)
+        .build()
+        .await
+        .expect("built");
     for round in 0..10 {
         produce(&client, 1, round * 10, round * 10 + 10).await;
         for n in round * 10..round * 10 + 10 {
@@ -93,13 +117,19 @@ async fn paused_partition_delivers_nothing() {
     mock.topic("t", 2);
     let client = client(&mock).await;
     let mut consumer = client.consumer().build().await.expect("built");
-    consumer.assign("t", &[(0, Position::Earliest), (1, Position::Earliest)]).await.expect("assigned");
+    consumer
+        .assign("t", &[(0, Position::Earliest), (1, Position::Earliest)])
+        .await
+        .expect("assigned");
     consumer.pause("t", 0).expect("read");
     produce(&client, 2, 0, 10).await;
     for n in [1, 3, 5, 7, 9] {
         assert_eq!(next(&mut consumer).await, n);
     }
-    assert!(tokio::time::timeout(Duration::from_millis(100), consumer.next()).await.is_err(), "the paused partition must deliver nothing");
+    assert!(
+        tokio::time::timeout(Duration::from_millis(100), consumer.next()).await.is_err(),
+        "the paused partition must deliver nothing"
+    );
     consumer.resume("t", 0).expect("read");
     for n in [0, 2] {
         assert_eq!(next(&mut consumer).await, n);
@@ -120,7 +150,15 @@ async fn group_resumes_from_committed_offset() {
     mock.topic("t", 1);
     let client = client(&mock).await;
     produce(&client, 1, 0, 100).await;
-    let member = |client: &Client| client.consumer().group("g").topics(["t"]).offset_reset(OffsetReset::Earliest).auto_commit(None).build();
+    let member = |client: &Client| {
+        client
+            .consumer()
+            .group("g")
+            .topics(["t"])
+            .offset_reset(OffsetReset::Earliest)
+            .auto_commit(None)
+            .build()
+    };
     let mut consumer = member(&client).await.expect("built");
     for n in 0..30 {
         assert_eq!(next(&mut consumer).await, n);
@@ -133,7 +171,15 @@ async fn group_resumes_from_committed_offset() {
     let mut consumer = member(&client).await.expect("built");
     assert_eq!(next(&mut consumer).await, 30);
     consumer.close().await.expect("left");
-    assert_eq!(client.admin().committed_offsets("g").await.expect("request succeeds").get(&("t".to_owned(), 0)), Some(&30));
+    assert_eq!(
+        client
+            .admin()
+            .committed_offsets("g")
+            .await
+            .expect("request succeeds")
+            .get(&("t".to_owned(), 0)),
+        Some(&30)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -157,7 +203,10 @@ async fn auto_commit_commits_processed_records() {
     eventually("four records are committed", || mock.committed("g", "t", 0) == Some(4)).await;
     let rest = consumer.poll(100, TIMEOUT).await.expect("read");
     assert_eq!(rest.len(), 5);
-    eventually("the records before the poll are committed", || mock.committed("g", "t", 0) == Some(5)).await;
+    eventually("the records before the poll are committed", || {
+        mock.committed("g", "t", 0) == Some(5)
+    })
+    .await;
     consumer.close().await.expect("left");
     assert_eq!(mock.committed("g", "t", 0), Some(10), "close commits all delivered records");
 }
@@ -171,7 +220,11 @@ async fn rebalance_moves_partitions_between_members() {
     let log = Arc::clone(&events);
     let one = client.consumer().group("g").topics(["t"]).offset_reset(OffsetReset::Earliest);
     let mut one = one
-        .on_rebalance(move |change| log.lock().expect("not poisoned").push(format!("{change:?}").split('(').next().map(str::to_owned)))
+        .on_rebalance(move |change| {
+            log.lock()
+                .expect("not poisoned")
+                .push(format!("{change:?}").split('(').next().map(str::to_owned))
+        })
         .build()
         .await
         .expect("built");
@@ -181,15 +234,24 @@ async fn rebalance_moves_partitions_between_members() {
     for _ in 0..100 {
         seen.insert(next(&mut one).await);
     }
-    let mut two = client.consumer().group("g").topics(["t"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
-    eventually("both have two", || one.assignment().len() == 2 && two.assignment().len() == 2).await;
+    let mut two = client
+        .consumer()
+        .group("g")
+        .topics(["t"])
+        .offset_reset(OffsetReset::Earliest)
+        .build()
+        .await
+        .expect("built");
+    eventually("both have two", || one.assignment().len() == 2 && two.assignment().len() == 2)
+        .await;
     assert!(one.assignment().iter().all(|part| !two.assignment().contains(part)));
     produce(&client, 4, 100, 200).await;
     for _ in 0..50 {
         let n = next(&mut one).await;
         assert!(seen.insert(n), "{n} twice");
     }
-    // The last record before the rebalance was delivered but not processed, so it may be redelivered.
+    // The last record before the rebalance was delivered but not processed, so it may be
+    // redelivered.
     let mut again = 0;
     while seen.len() < 200 {
         again += u32::from(!seen.insert(next(&mut two).await));
@@ -198,7 +260,8 @@ async fn rebalance_moves_partitions_between_members() {
     two.close().await.expect("left");
     eventually("one has all again", || one.assignment().len() == 4).await;
     drop(one);
-    let kinds: Vec<String> = events.lock().expect("not poisoned").iter().flatten().cloned().collect();
+    let kinds: Vec<String> =
+        events.lock().expect("not poisoned").iter().flatten().cloned().collect();
     assert_eq!(kinds, ["Assigned", "Revoked", "Assigned"]);
 }
 
@@ -208,7 +271,14 @@ async fn unknown_member_rejoins() {
     mock.topic("t", 1);
     let client = client(&mock).await;
     produce(&client, 1, 0, 10).await;
-    let mut consumer = client.consumer().group("g").topics(["t"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
+    let mut consumer = client
+        .consumer()
+        .group("g")
+        .topics(["t"])
+        .offset_reset(OffsetReset::Earliest)
+        .build()
+        .await
+        .expect("built");
     for n in 0..10 {
         assert_eq!(next(&mut consumer).await, n);
     }
@@ -226,7 +296,12 @@ async fn unknown_member_rejoins() {
 async fn ten_read_and_five_committed(mock: &Mock, client: &Client) -> Consumer {
     mock.topic("t", 1);
     produce(client, 1, 0, 100).await;
-    let consumer = client.consumer().group("g").topics(["t"]).offset_reset(OffsetReset::Earliest).auto_commit(None);
+    let consumer = client
+        .consumer()
+        .group("g")
+        .topics(["t"])
+        .offset_reset(OffsetReset::Earliest)
+        .auto_commit(None);
     let mut consumer = consumer.build().await.expect("built");
     for n in 0..10 {
         assert_eq!(next(&mut consumer).await, n);
@@ -235,14 +310,16 @@ async fn ten_read_and_five_committed(mock: &Mock, client: &Client) -> Consumer {
     consumer
 }
 
-/// The group is empty, so it would accept a non-member commit, and the next member would skip those records.
+/// The group is empty, so it would accept a non-member commit, and the next member would skip those
+/// records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_member_cannot_commit() {
     let mock = Mock::start(1).await;
     let client = client(&mock).await;
     let consumer = ten_read_and_five_committed(&mock, &client).await;
     mock.hook(|_, kind, _, _| {
-        (kind == Kind::GroupHeartbeat).then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "unknown member", "join")))
+        (kind == Kind::GroupHeartbeat)
+            .then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "unknown member", "join")))
     });
     mock.forget_members();
     eventually("the assignment is lost", || consumer.assignment().is_empty()).await;
@@ -258,8 +335,14 @@ async fn offsets_from_previous_membership_are_not_committed() {
     let mut consumer = ten_read_and_five_committed(&mock, &client).await;
     let joins = mock.count(Kind::FetchOffsets);
     mock.forget_members();
-    eventually("it is a member again", || mock.count(Kind::FetchOffsets) > joins && !consumer.assignment().is_empty()).await;
-    let error = consumer.commit_offsets([("t".into(), 0, 10)]).await.expect_err("read in the previous membership");
+    eventually("it is a member again", || {
+        mock.count(Kind::FetchOffsets) > joins && !consumer.assignment().is_empty()
+    })
+    .await;
+    let error = consumer
+        .commit_offsets([("t".into(), 0, 10)])
+        .await
+        .expect_err("read in the previous membership");
     assert_eq!(error.code(), Some(Code::UnknownMember));
     assert_eq!(mock.committed("g", "t", 0), Some(5));
     assert_eq!(next(&mut consumer).await, 5);
@@ -267,7 +350,8 @@ async fn offsets_from_previous_membership_are_not_committed() {
     assert_eq!(mock.committed("g", "t", 0), Some(6));
 }
 
-/// A commit is retried after a lost connection while the member loses and regains its partition. If the commit succeeds, the member resumes from it.
+/// A commit is retried after a lost connection while the member loses and regains its partition. If
+/// the commit succeeds, the member resumes from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejoined_member_resumes_from_last_commit() {
     let mock = Mock::start(1).await;
@@ -278,7 +362,8 @@ async fn rejoined_member_resumes_from_last_commit() {
         // The server still knows the member; only the client considers the membership lost.
         Kind::GroupHeartbeat => {
             heartbeats += 1;
-            (heartbeats == 1).then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "unknown member", "join")))
+            (heartbeats == 1)
+                .then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "unknown member", "join")))
         }
         Kind::FetchOffsets => {
             fetched_offsets = true;
@@ -293,7 +378,10 @@ async fn rejoined_member_resumes_from_last_commit() {
     });
     let committed = consumer.commit_offsets([("t".into(), 0, 10)]).await;
     let joined = mock.count(Kind::FetchOffsets);
-    eventually("the committed offsets are fetched", || mock.count(Kind::FetchOffsets) >= joined.max(2)).await;
+    eventually("the committed offsets are fetched", || {
+        mock.count(Kind::FetchOffsets) >= joined.max(2)
+    })
+    .await;
     eventually("it reads again", || !consumer.assignment().is_empty()).await;
     let at = mock.committed("g", "t", 0).expect("a committed offset");
     assert_eq!(at, if committed.is_ok() { 10 } else { 5 });
@@ -308,7 +396,10 @@ async fn consumer_survives_lost_connections() {
         let client = client(&mock).await;
         let again = fault.clone();
         mock.hook(move |_, kind, before, _| {
-            let hit = matches!(kind, Kind::Fetch | Kind::GroupHeartbeat | Kind::FetchOffsets | Kind::CommitOffsets);
+            let hit = matches!(
+                kind,
+                Kind::Fetch | Kind::GroupHeartbeat | Kind::FetchOffsets | Kind::CommitOffsets
+            );
             (hit && before % 4 == 1 && before < 20).then(|| again.clone())
         });
         let mut consumer = client
@@ -329,7 +420,11 @@ async fn consumer_survives_lost_connections() {
             }
         }
         consumer.commit().await.expect("committed in the end");
-        assert_eq!((mock.committed("g", "t", 0), mock.committed("g", "t", 1)), (Some(50), Some(50)), "{fault:?}");
+        assert_eq!(
+            (mock.committed("g", "t", 0), mock.committed("g", "t", 1)),
+            (Some(50), Some(50)),
+            "{fault:?}"
+        );
         consumer.close().await.expect("left");
     }
 }
@@ -341,11 +436,17 @@ async fn out_of_range_offset_follows_reset_policy() {
     let client = client(&mock).await;
     produce(&client, 1, 0, 20).await;
     client.admin().delete_records("t", 0, 10).await.expect("trimmed");
-    let mut consumer = client.consumer().offset_reset(OffsetReset::Earliest).build().await.expect("built");
+    let mut consumer =
+        client.consumer().offset_reset(OffsetReset::Earliest).build().await.expect("built");
     consumer.assign("t", &[(0, Position::Offset(3))]).await.expect("assigned");
     let first = consumer.next().await.expect("a record").expect("read");
-    assert!((8..=10).contains(&first.offset()), "the batch that holds offset 10 is whole: {}", first.offset());
-    let mut consumer = client.consumer().offset_reset(OffsetReset::Fail).build().await.expect("built");
+    assert!(
+        (8..=10).contains(&first.offset()),
+        "the batch that holds offset 10 is whole: {}",
+        first.offset()
+    );
+    let mut consumer =
+        client.consumer().offset_reset(OffsetReset::Fail).build().await.expect("built");
     consumer.assign("t", &[(0, Position::Offset(3))]).await.expect("assigned");
     assert!(matches!(consumer.next().await, Some(Err(Error::NoPosition { .. }))));
 }
@@ -362,16 +463,28 @@ async fn json_values_round_trip() {
     let client = client(&mock).await;
     let producer = client.producer().build().await.expect("built");
     let order = Order { customer: "Ada".into(), total: 12 };
-    producer.send_json(ProducerRecord::to("t").key("1").header("v", "2"), &order).await.expect("queued");
+    producer
+        .send_json(ProducerRecord::to("t").key("1").header("v", "2"), &order)
+        .await
+        .expect("queued");
     producer.send(ProducerRecord::to("t").value("no json")).await.expect("queued");
     producer.close().await.expect("delivered");
-    let mut consumer = client.consumer().topics(["t"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
+    let mut consumer = client
+        .consumer()
+        .topics(["t"])
+        .offset_reset(OffsetReset::Earliest)
+        .build()
+        .await
+        .expect("built");
     let (read, record) = consumer.next_json::<Order>().await.expect("a record").expect("read");
     assert_eq!(read, order);
     let headers: Vec<_> = record.headers().map(|h| (h.key, h.value)).collect();
     assert_eq!(headers, [("v".into(), Some("2".into()))]);
     let error = consumer.next_json::<Order>().await.expect("a record").expect_err("no JSON");
-    assert!(matches!(error, Error::Json { .. }) && error.to_string().contains("t-0 at offset 1"), "{error}");
+    assert!(
+        matches!(error, Error::Json { .. }) && error.to_string().contains("t-0 at offset 1"),
+        "{error}"
+    );
     let error = client.consumer().topics(["nowhere"]).build().await.expect_err("no such topic");
     assert_eq!(error.code(), Some(Code::UnknownTopic));
 }

@@ -5,7 +5,8 @@ use crate::{
     server::{Fault, Mock},
 };
 use millpond_client::{
-    Acks, Client, Code, Compression, Delivery, Effect, Error, Partitioner, Producer, ProducerRecord,
+    Acks, Client, Code, Compression, Delivery, Effect, Error, Partitioner, Producer,
+    ProducerRecord,
     messages::{Failure, Kind},
     partition_of_key,
 };
@@ -29,7 +30,14 @@ async fn records_arrive_in_order_and_deliveries_report_offsets() {
     mock.topic("t", 1);
     for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {
         let start = mock.state().topics["t"].partitions[0].end;
-        let producer = client(&mock).await.producer().compression(compression).batch_bytes(2048).build().await.expect("built");
+        let producer = client(&mock)
+            .await
+            .producer()
+            .compression(compression)
+            .batch_bytes(2048)
+            .build()
+            .await
+            .expect("built");
         let mut deliveries = Vec::new();
         for n in 0..5_000 {
             deliveries.push(send(&producer, n).await);
@@ -38,7 +46,12 @@ async fn records_arrive_in_order_and_deliveries_report_offsets() {
             assert_eq!(delivery.await.expect("delivered").offset, Some(start + n as u64));
         }
         producer.close().await.expect("nothing failed");
-        assert!(producer.send(ProducerRecord::to("t")).await.is_err_and(|e| matches!(e, Error::Closed(_))));
+        assert!(
+            producer
+                .send(ProducerRecord::to("t"))
+                .await
+                .is_err_and(|e| matches!(e, Error::Closed(_)))
+        );
     }
     assert_eq!(mock.values("t", 0), [expected(5_000), expected(5_000), expected(5_000)].concat());
     // Batches of 2 KiB, many in a frame, are far fewer than records.
@@ -48,13 +61,17 @@ async fn records_arrive_in_order_and_deliveries_report_offsets() {
 /// Whatever happens to connections and replies, each record is appended once and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retries_preserve_order_without_duplicates() {
-    let faults = [Fault::DropBefore, Fault::DropAfter, Fault::HalfReply, Fault::Garbage, Fault::Silence];
+    let faults =
+        [Fault::DropBefore, Fault::DropAfter, Fault::HalfReply, Fault::Garbage, Fault::Silence];
     for (round, fault) in faults.into_iter().enumerate() {
         let mock = Mock::start(1).await;
         mock.topic("t", 1);
         let again = fault.clone();
-        mock.hook(move |_, kind, before, _| (kind == Kind::Produce && before % 7 == 3 && before < 60).then(|| again.clone()));
-        let producer = client(&mock).await.producer().batch_bytes(1024).build().await.expect("built");
+        mock.hook(move |_, kind, before, _| {
+            (kind == Kind::Produce && before % 7 == 3 && before < 60).then(|| again.clone())
+        });
+        let producer =
+            client(&mock).await.producer().batch_bytes(1024).build().await.expect("built");
         let mut deliveries = Vec::new();
         for n in 0..2_000 {
             deliveries.push(send(&producer, n).await);
@@ -111,9 +128,17 @@ async fn producer_follows_redirect() {
     mock.topic("t", 1);
     mock.0.redirects.store(true, Ordering::Relaxed);
     // Any backoff would exceed the delivery timeout.
-    let client = Client::builder().bootstrap(&mock.address()).backoff(Duration::from_secs(60), Duration::from_secs(60));
+    let client = Client::builder()
+        .bootstrap(&mock.address())
+        .backoff(Duration::from_secs(60), Duration::from_secs(60));
     let client = client.connect().await.expect("connected");
-    let producer = client.producer().batch_bytes(1024).delivery_timeout(Duration::from_secs(20)).build().await.expect("built");
+    let producer = client
+        .producer()
+        .batch_bytes(1024)
+        .delivery_timeout(Duration::from_secs(20))
+        .build()
+        .await
+        .expect("built");
     send(&producer, 0).await.await.expect("delivered");
     mock.hook(|_, kind, _, _| (kind == Kind::Metadata).then_some(Fault::Silence));
     let mut sent = 1;
@@ -135,7 +160,12 @@ async fn reconnect_skips_elapsed_backoff() {
     mock.topic("t", 1);
     mock.0.redirects.store(true, Ordering::Relaxed);
     let wait = Duration::from_millis(400);
-    let client = Client::builder().bootstrap(&mock.address_of(1)).backoff(wait, wait).connect().await.expect("connected");
+    let client = Client::builder()
+        .bootstrap(&mock.address_of(1))
+        .backoff(wait, wait)
+        .connect()
+        .await
+        .expect("connected");
     let producer = client.producer().build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
     // The old owner closes the connection, which stays closed while the producer sends elsewhere.
@@ -156,10 +186,21 @@ async fn reconnect_skips_elapsed_backoff() {
 async fn owner_change_aborts_pending_reconnect() {
     let (mock, partitions) = (Mock::start(2).await, 16);
     mock.topic("t", partitions);
-    let owned_by = |owner| mock.state().topics.get_mut("t").expect("created").partitions.iter_mut().for_each(|p| p.owner = owner);
+    let owned_by = |owner| {
+        mock.state()
+            .topics
+            .get_mut("t")
+            .expect("created")
+            .partitions
+            .iter_mut()
+            .for_each(|p| p.owner = owner)
+    };
     owned_by(1);
-    let client = Client::builder().bootstrap(&mock.address()).backoff(Duration::from_millis(300), Duration::from_secs(60));
-    let producer = client.connect().await.expect("connected").producer().build().await.expect("built");
+    let client = Client::builder()
+        .bootstrap(&mock.address())
+        .backoff(Duration::from_millis(300), Duration::from_secs(60));
+    let producer =
+        client.connect().await.expect("connected").producer().build().await.expect("built");
     let send_all = async |value: &str| {
         let mut sent = Vec::new();
         for partition in 0..partitions as u32 {
@@ -182,7 +223,8 @@ async fn owner_change_aborts_pending_reconnect() {
         delivery.await.expect("delivered");
     }
     assert!(began.elapsed() < Duration::from_millis(500), "it took {:?}", began.elapsed());
-    (0..partitions).for_each(|partition| assert_eq!(mock.values("t", partition), ["first", "second"]));
+    (0..partitions)
+        .for_each(|partition| assert_eq!(mock.values("t", partition), ["first", "second"]));
 }
 
 /// Two servers that redirect to each other do not cause a busy loop.
@@ -191,7 +233,13 @@ async fn redirect_loop_backs_off() {
     let mock = Mock::start(2).await;
     mock.topic("t", 1);
     mock.0.redirects.store(true, Ordering::Relaxed);
-    let producer = client(&mock).await.producer().delivery_timeout(Duration::from_millis(600)).build().await.expect("built");
+    let producer = client(&mock)
+        .await
+        .producer()
+        .delivery_timeout(Duration::from_millis(600))
+        .build()
+        .await
+        .expect("built");
     send(&producer, 0).await.await.expect("delivered");
     mock.state().topics.get_mut("t").expect("created").partitions[0].owner = usize::MAX;
     let error = send(&producer, 1).await.await.expect_err("the partition has no owner");
@@ -203,8 +251,17 @@ async fn redirect_loop_backs_off() {
 async fn memory_is_bounded_and_senders_wait() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
-    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then_some(Fault::Late(Duration::from_millis(5))));
-    let producer = client(&mock).await.producer().buffer_bytes(64 * 1024).batch_bytes(8 * 1024).build().await.expect("built");
+    mock.hook(|_, kind, _, _| {
+        (kind == Kind::Produce).then_some(Fault::Late(Duration::from_millis(5)))
+    });
+    let producer = client(&mock)
+        .await
+        .producer()
+        .buffer_bytes(64 * 1024)
+        .batch_bytes(8 * 1024)
+        .build()
+        .await
+        .expect("built");
     let value = "x".repeat(1000);
     let mut waited = false;
     for _ in 0..500 {
@@ -233,14 +290,26 @@ async fn errors_report_their_effect() {
     let short = |c: &Client| c.producer().delivery_timeout(Duration::from_millis(300));
     let client = client(&mock).await;
     // Permanent error: definitely not appended.
-    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "fix it"))));
+    mock.hook(|_, kind, _, _| {
+        (kind == Kind::Produce)
+            .then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "fix it")))
+    });
     let producer = short(&client).build().await.expect("built");
     let error = send(&producer, 0).await.await.expect_err("refused");
-    assert_eq!((error.effect(), error.code(), error.advice()), (Effect::None, Some(Code::BadBatch), "fix it"));
-    assert_eq!(producer.flush().await.expect_err("flush also reports the failure").code(), Some(Code::BadBatch));
+    assert_eq!(
+        (error.effect(), error.code(), error.advice()),
+        (Effect::None, Some(Code::BadBatch), "fix it")
+    );
+    assert_eq!(
+        producer.flush().await.expect_err("flush also reports the failure").code(),
+        Some(Code::BadBatch)
+    );
     producer.flush().await.expect("the failure is reported once");
     // Transient errors until the timeout: definitely not appended.
-    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::DiskFull, "full", "free disk space"))));
+    mock.hook(|_, kind, _, _| {
+        (kind == Kind::Produce)
+            .then(|| Fault::Refuse(Failure::new(Code::DiskFull, "full", "free disk space")))
+    });
     let error = send(&producer, 1).await.await.expect_err("disk full");
     assert!(matches!(error, Error::Timeout { .. }), "{error}");
     assert_eq!((error.effect(), error.code()), (Effect::None, Some(Code::DiskFull)));
@@ -252,7 +321,9 @@ async fn errors_report_their_effect() {
     assert_eq!(mock.values("t", 0), ["2"], "appended once despite retries");
     // No connection was ever made: surely not appended.
     let producer = short(&crate::client(&mock).await).build().await.expect("built");
-    mock.hook(|_, kind, _, _| matches!(kind, Kind::Produce | Kind::Hello).then_some(Fault::DropBefore));
+    mock.hook(|_, kind, _, _| {
+        matches!(kind, Kind::Produce | Kind::Hello).then_some(Fault::DropBefore)
+    });
     let error = send(&producer, 3).await.await.expect_err("server unreachable");
     assert_eq!(error.effect(), Effect::None, "{error}");
 }
@@ -264,7 +335,10 @@ async fn failed_batch_leaves_no_sequence_gap() {
     mock.topic("t", 1);
     let producer = client(&mock).await.producer().build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
-    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "fix it"))));
+    mock.hook(|_, kind, _, _| {
+        (kind == Kind::Produce)
+            .then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "fix it")))
+    });
     send(&producer, 99).await.await.expect_err("refused");
     mock.hook(|_, _, _, _| None);
     for n in 1..100 {
@@ -282,19 +356,37 @@ async fn keys_and_partitioners_choose_partitions() {
     let producer = client.producer().build().await.expect("built");
     for n in 0..50 {
         let key = format!("key-{n}");
-        let delivery = producer.send(ProducerRecord::to("t").key(&key).value("x")).await.expect("queued");
+        let delivery =
+            producer.send(ProducerRecord::to("t").key(&key).value("x")).await.expect("queued");
         assert_eq!(delivery.partition(), partition_of_key(key.as_bytes(), 4));
-        assert_eq!(delivery.await.expect("delivered").partition, partition_of_key(key.as_bytes(), 4));
+        assert_eq!(
+            delivery.await.expect("delivered").partition,
+            partition_of_key(key.as_bytes(), 4)
+        );
     }
-    let round_robin = client.producer().partitioner(Partitioner::RoundRobin).build().await.expect("built");
+    let round_robin =
+        client.producer().partitioner(Partitioner::RoundRobin).build().await.expect("built");
     let mut counts = [0; 4];
     for _ in 0..40 {
-        counts[round_robin.send(ProducerRecord::to("t").value("x")).await.expect("queued").partition() as usize] += 1;
+        counts[round_robin
+            .send(ProducerRecord::to("t").value("x"))
+            .await
+            .expect("queued")
+            .partition() as usize] += 1;
     }
     assert_eq!(counts, [10; 4]);
-    let own = client.producer().partitioner(Partitioner::custom(|c| c.value.map_or(0, |v| v.len() as u32))).build().await.expect("built");
-    assert_eq!(own.send(ProducerRecord::to("t").value("12345")).await.expect("queued").partition(), 1);
-    let error = own.send(ProducerRecord::to("t").partition(9)).await.expect_err("no such partition");
+    let own = client
+        .producer()
+        .partitioner(Partitioner::custom(|c| c.value.map_or(0, |v| v.len() as u32)))
+        .build()
+        .await
+        .expect("built");
+    assert_eq!(
+        own.send(ProducerRecord::to("t").value("12345")).await.expect("queued").partition(),
+        1
+    );
+    let error =
+        own.send(ProducerRecord::to("t").partition(9)).await.expect_err("no such partition");
     assert!(matches!(error, Error::Invalid(_)), "{error}");
     let error = own.send(ProducerRecord::to("nowhere")).await.expect_err("no such topic");
     assert_eq!((error.code(), error.effect()), (Some(Code::UnknownTopic), Effect::None));
@@ -336,7 +428,8 @@ async fn deleted_topic_fails_pending_records_and_recreated_topic_is_found() {
     assert_eq!(send(&producer, 2).await.await.expect("delivered").offset, Some(0));
 }
 
-/// A server wrongly reports the topic as deleted, or returns an older topic id, while the topic keeps its producer state. Later batches must not be mistaken for duplicates.
+/// A server wrongly reports the topic as deleted, or returns an older topic id, while the topic
+/// keeps its producer state. Later batches must not be mistaken for duplicates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_topic_metadata_causes_no_false_duplicates() {
     let mock = Mock::start(1).await;
@@ -344,17 +437,23 @@ async fn stale_topic_metadata_causes_no_false_duplicates() {
     mock.topic("t", 1);
     let producer = client(&mock).await.producer().build().await.expect("built");
     for round in 0..3_usize {
-        assert_eq!(send(&producer, round).await.await.expect("delivered").offset, Some(round as u64));
+        assert_eq!(
+            send(&producer, round).await.await.expect("delivered").offset,
+            Some(round as u64)
+        );
         let hidden = mock.state().topics.remove("t").expect("there");
         send(&producer, 100).await.await.expect_err("it is gone");
         mock.state().topics.insert("t".into(), hidden);
     }
-    // Older topic id: a server with stale metadata rejects the next batch and also serves the refresh.
+    // Older topic id: a server with stale metadata rejects the next batch and also serves the
+    // refresh.
     let id = std::mem::replace(&mut mock.state().topics.get_mut("t").expect("there").id, 0);
     let first = mock.count(Kind::Produce);
     mock.hook(move |_, kind, before, _| {
         let refuse = kind == Kind::Produce && before == first;
-        refuse.then(|| Fault::Refuse(Failure::new(Code::NotOwner, "ask another one", "refresh").retry_after(1)))
+        refuse.then(|| {
+            Fault::Refuse(Failure::new(Code::NotOwner, "ask another one", "refresh").retry_after(1))
+        })
     });
     let delivered = send(&producer, 3).await.await.expect("delivered");
     mock.state().topics.get_mut("t").expect("there").id = id;
@@ -366,7 +465,13 @@ async fn stale_topic_metadata_causes_no_false_duplicates() {
 async fn a_dropped_producer_still_delivers() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
-    let producer = client(&mock).await.producer().linger(Duration::from_secs(60)).build().await.expect("built");
+    let producer = client(&mock)
+        .await
+        .producer()
+        .linger(Duration::from_secs(60))
+        .build()
+        .await
+        .expect("built");
     let delivery = send(&producer, 0).await;
     drop(producer);
     delivery.await.expect("delivered without lingering");
@@ -376,14 +481,19 @@ async fn a_dropped_producer_still_delivers() {
 async fn many_tasks_share_a_producer() {
     let mock = Mock::start(2).await;
     mock.topic("t", 4);
-    let producer = Arc::new(client(&mock).await.producer().buffer_bytes(256 * 1024).build().await.expect("built"));
+    let producer = Arc::new(
+        client(&mock).await.producer().buffer_bytes(256 * 1024).build().await.expect("built"),
+    );
     let mut tasks = Vec::new();
     for task in 0..8 {
         let producer = Arc::clone(&producer);
         tasks.push(tokio::spawn(async move {
             for n in 0..1_000 {
                 let (key, value) = (format!("{task}"), format!("{task} {n}"));
-                producer.send(ProducerRecord::to("t").key(&key).value(&value)).await.expect("queued");
+                producer
+                    .send(ProducerRecord::to("t").key(&key).value(&value))
+                    .await
+                    .expect("queued");
             }
         }));
     }
@@ -394,21 +504,29 @@ async fn many_tasks_share_a_producer() {
     let mut last = [None; 8];
     for value in (0..4).flat_map(|p| mock.values("t", p)) {
         let (task, n) = value.split_once(' ').expect("two numbers");
-        let (task, n): (usize, usize) = (task.parse().expect("a number"), n.parse().expect("a number"));
+        let (task, n): (usize, usize) =
+            (task.parse().expect("a number"), n.parse().expect("a number"));
         assert_eq!(last[task].map_or(0, |l: usize| l + 1), n, "task {task}");
         last[task] = Some(n);
     }
     assert_eq!(last, [Some(999); 8]);
 }
 
-/// The topic is recreated while the producer has the old metadata, so a batch is appended to the new topic by name. Its response is lost. The changed topic id does not reveal whether it was appended.
+/// The topic is recreated while the producer has the old metadata, so a batch is appended to the
+/// new topic by name. Its response is lost. The changed topic id does not reveal whether it was
+/// appended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_response_from_recreated_topic_has_unknown_effect() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     let client = client(&mock).await;
     let producer = client.producer().build().await.expect("built");
-    producer.send(ProducerRecord::to("t").value("before")).await.expect("queued").await.expect("delivered");
+    producer
+        .send(ProducerRecord::to("t").value("before"))
+        .await
+        .expect("queued")
+        .await
+        .expect("delivered");
     mock.topic("t", 1);
     mock.hook(|_, kind, _, _| (kind == Kind::Produce).then_some(Fault::DropAfter));
     let delivery = producer.send(ProducerRecord::to("t").value("after")).await.expect("queued");

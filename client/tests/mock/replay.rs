@@ -7,14 +7,18 @@ use crate::{
 use millpond_client::{Code, Error, Position, ProducerRecord, messages::Kind};
 use tokio_stream::StreamExt;
 
-/// Fills a topic: record N of a partition has the value "partition N" and the timestamp 1000·N + partition.
+/// Fills a topic: record N of a partition has the value "partition N" and the timestamp 1000·N +
+/// partition.
 async fn fill(mock: &Mock, partitions: usize, records: usize) {
     mock.topic("t", partitions);
     let producer = client(mock).await.producer().batch_bytes(1024).build().await.expect("built");
     for n in 0..records {
         for p in 0..partitions {
             let value = format!("{p} {n}");
-            let record = ProducerRecord::to("t").partition(p as u32).timestamp_ms((1000 * n + p) as i64).value(&value);
+            let record = ProducerRecord::to("t")
+                .partition(p as u32)
+                .timestamp_ms((1000 * n + p) as i64)
+                .value(&value);
             producer.send(record).await.expect("queued");
         }
     }
@@ -33,7 +37,10 @@ async fn delivers_every_record_once_in_order() {
         let record = record.expect("read");
         let at = &mut next[record.partition as usize];
         assert_eq!(record.offset(), *at);
-        assert_eq!(record.value().expect("a value"), format!("{} {at}", record.partition).as_bytes());
+        assert_eq!(
+            record.value().expect("a value"),
+            format!("{} {at}", record.partition).as_bytes()
+        );
         *at += 1;
     }
     assert_eq!(next, [3_000; 5]);
@@ -53,12 +60,22 @@ async fn range_starts_and_ends_at_requested_positions() {
             records.into_iter().map(|r| r.expect("read").offset()).collect::<Vec<u64>>()
         }
     };
-    assert_eq!(offsets(Position::Offset(10), Position::Offset(500)).await, (10..500).collect::<Vec<_>>());
-    assert_eq!(offsets(Position::Time(20_000), Position::Time(30_002)).await, (20..31).collect::<Vec<_>>());
-    assert_eq!(offsets(Position::Offset(990), Position::Latest).await, (990..1_000).collect::<Vec<_>>());
+    assert_eq!(
+        offsets(Position::Offset(10), Position::Offset(500)).await,
+        (10..500).collect::<Vec<_>>()
+    );
+    assert_eq!(
+        offsets(Position::Time(20_000), Position::Time(30_002)).await,
+        (20..31).collect::<Vec<_>>()
+    );
+    assert_eq!(
+        offsets(Position::Offset(990), Position::Latest).await,
+        (990..1_000).collect::<Vec<_>>()
+    );
     assert_eq!(offsets(Position::Latest, Position::Latest).await, Vec::<u64>::new());
     assert_eq!(offsets(Position::Offset(5), Position::Offset(5)).await, Vec::<u64>::new());
-    let missing = client.replay("t").partitions([7]).records().await.expect_err("no such partition");
+    let missing =
+        client.replay("t").partitions([7]).records().await.expect_err("no such partition");
     assert!(matches!(missing, Error::Invalid(_)));
     let missing = client.replay("nowhere").records().await.expect_err("no such topic");
     assert_eq!(missing.code(), Some(Code::UnknownTopic));
@@ -72,22 +89,55 @@ async fn time_range_selects_records_by_timestamp_in_any_order() {
     let producer = client.producer().batch_bytes(1024).build().await.expect("built");
     let times: Vec<i64> = (0..1_000).map(|n| n * 7_919 % 1_000).collect();
     for ms in &times {
-        producer.send(ProducerRecord::to("t").timestamp_ms(*ms).value("value")).await.expect("sent");
+        producer
+            .send(ProducerRecord::to("t").timestamp_ms(*ms).value("value"))
+            .await
+            .expect("sent");
     }
     producer.close().await.expect("delivered");
-    let expected = |from: i64, to: i64| times.iter().copied().filter(|ms| (from..to).contains(ms)).collect::<Vec<_>>();
+    let expected = |from: i64, to: i64| {
+        times.iter().copied().filter(|ms| (from..to).contains(ms)).collect::<Vec<_>>()
+    };
     for (from, to) in [(200, 300), (0, 1), (999, 1_000), (500, 500), (-1, 5_000)] {
         let range = || client.replay("t").from(Position::Time(from)).to(Position::Time(to));
-        let records: Vec<_> = range().records().await.expect("started").map(|r| r.expect("read").timestamp_ms()).collect().await;
+        let records: Vec<_> = range()
+            .records()
+            .await
+            .expect("started")
+            .map(|r| r.expect("read").timestamp_ms())
+            .collect()
+            .await;
         assert_eq!(records, expected(from, to), "{from}..{to}");
-        let merged: Vec<_> = range().merged().await.expect("started").map(|r| r.expect("read").timestamp_ms()).collect().await;
+        let merged: Vec<_> = range()
+            .merged()
+            .await
+            .expect("started")
+            .map(|r| r.expect("read").timestamp_ms())
+            .collect()
+            .await;
         assert_eq!(merged, expected(from, to), "{from}..{to}, merged");
-        let batches: Vec<_> = range().batches().await.expect("started").map(|batch| batch.expect("read")).collect().await;
-        let in_batches = batches.iter().flat_map(|b| b.records().expect("decoded")).map(|r| r.expect("decoded").timestamp_ms());
+        let batches: Vec<_> = range()
+            .batches()
+            .await
+            .expect("started")
+            .map(|batch| batch.expect("read"))
+            .collect()
+            .await;
+        let in_batches = batches
+            .iter()
+            .flat_map(|b| b.records().expect("decoded"))
+            .map(|r| r.expect("decoded").timestamp_ms());
         assert_eq!(in_batches.collect::<Vec<_>>(), expected(from, to), "{from}..{to}, in batches");
     }
-    let open: Vec<_> =
-        client.replay("t").from(Position::Offset(10)).to(Position::Time(100)).records().await.expect("started").collect().await;
+    let open: Vec<_> = client
+        .replay("t")
+        .from(Position::Offset(10))
+        .to(Position::Time(100))
+        .records()
+        .await
+        .expect("started")
+        .collect()
+        .await;
     assert_eq!(open.len(), times[10..].iter().filter(|ms| **ms < 100).count());
 }
 
@@ -96,8 +146,11 @@ async fn reversed_range_is_an_error() {
     let mock = Mock::start(1).await;
     fill(&mock, 1, 10).await;
     let client = client(&mock).await;
-    let reversed =
-        [(Position::Offset(5), Position::Offset(3)), (Position::Time(5), Position::Time(3)), (Position::Latest, Position::Earliest)];
+    let reversed = [
+        (Position::Offset(5), Position::Offset(3)),
+        (Position::Time(5), Position::Time(3)),
+        (Position::Latest, Position::Earliest),
+    ];
     for (from, to) in reversed {
         let refused = client.replay("t").from(from).to(to).records().await.expect_err("reversed");
         assert!(matches!(refused, Error::Invalid(_)), "{refused}");
@@ -109,7 +162,13 @@ async fn range_beyond_log_end_waits_for_records() {
     let mock = Mock::start(1).await;
     fill(&mock, 1, 10).await;
     let client = client(&mock).await;
-    let mut replay = client.replay("t").from(Position::Offset(8)).to(Position::Offset(12)).records().await.expect("begun");
+    let mut replay = client
+        .replay("t")
+        .from(Position::Offset(8))
+        .to(Position::Offset(12))
+        .records()
+        .await
+        .expect("begun");
     let producer = client.producer().build().await.expect("built");
     for offset in 8..12 {
         if offset >= 10 {
@@ -124,7 +183,8 @@ async fn range_beyond_log_end_waits_for_records() {
 async fn partitions_are_merged_by_time() {
     let mock = Mock::start(2).await;
     fill(&mock, 3, 2_000).await;
-    let mut merged = client(&mock).await.replay("t").buffer_bytes(1 << 20).merged().await.expect("begun");
+    let mut merged =
+        client(&mock).await.replay("t").buffer_bytes(1 << 20).merged().await.expect("begun");
     let mut last = -1;
     let mut count = 0;
     while let Some(record) = merged.next().await {
@@ -140,7 +200,14 @@ async fn partitions_are_merged_by_time() {
 async fn batches_are_delivered_intact() {
     let mock = Mock::start(1).await;
     fill(&mock, 1, 1_000).await;
-    let mut batches = client(&mock).await.replay("t").from(Position::Offset(3)).to(Position::Offset(997)).batches().await.expect("begun");
+    let mut batches = client(&mock)
+        .await
+        .replay("t")
+        .from(Position::Offset(3))
+        .to(Position::Offset(997))
+        .batches()
+        .await
+        .expect("begun");
     let mut next = 3;
     while let Some(batch) = batches.next().await {
         let batch = batch.expect("read");
@@ -160,9 +227,17 @@ async fn lost_connections_and_moves_do_not_lose_records() {
         fill(&mock, 3, 2_000).await;
         mock.state().topics.get_mut("t").expect("filled").partitions[0].owner = 1;
         let again = fault.clone();
-        mock.hook(move |_, kind, before, _| (kind == Kind::Fetch && before % 3 == 1 && before < 40).then(|| again.clone()));
+        mock.hook(move |_, kind, before, _| {
+            (kind == Kind::Fetch && before % 3 == 1 && before < 40).then(|| again.clone())
+        });
         let client = client(&mock).await;
-        let mut replay = client.replay("t").fetch_bytes(64 * 1024).buffer_bytes(256 * 1024).records().await.expect("begun");
+        let mut replay = client
+            .replay("t")
+            .fetch_bytes(64 * 1024)
+            .buffer_bytes(256 * 1024)
+            .records()
+            .await
+            .expect("begun");
         mock.state().topics.get_mut("t").expect("filled").partitions[0].owner = 0;
         let mut next = [0; 3];
         while let Some(record) = replay.next().await {
@@ -185,7 +260,10 @@ async fn corruption_and_deleted_offsets_are_reported() {
     assert!(replay.next().await.is_none());
     {
         let mut state = mock.state();
-        let batch = state.topics.get_mut("t").expect("filled").partitions[0].batches.last_mut().expect("a batch");
+        let batch = state.topics.get_mut("t").expect("filled").partitions[0]
+            .batches
+            .last_mut()
+            .expect("a batch");
         let mut bytes = batch.to_vec();
         *bytes.last_mut().expect("a byte") ^= 1;
         *batch = bytes.into();
@@ -206,7 +284,10 @@ async fn prefetch_is_bounded() {
     let producer = client.producer().batch_bytes(16 * 1024).build().await.expect("built");
     let value = "x".repeat(1000);
     for n in 0..4_000 {
-        producer.send(ProducerRecord::to("t").partition(n % 2).value(&value)).await.expect("queued");
+        producer
+            .send(ProducerRecord::to("t").partition(n % 2).value(&value))
+            .await
+            .expect("queued");
     }
     producer.close().await.expect("delivered");
     let mut replay = client.replay("t").buffer_bytes(256 * 1024).records().await.expect("begun");

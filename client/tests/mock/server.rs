@@ -1,6 +1,8 @@
 //! A mock server for the native protocol, with in-memory topics and fault injection.
 //!
-//! It follows the real server's documented behaviour: responses in request order, batches with base offsets, and deduplication of a producer's last five batches. Each node is a listener, and each partition has one owning node.
+//! It follows the real server's documented behaviour: responses in request order, batches with base
+//! offsets, and deduplication of a producer's last five batches. Each node is a listener, and each
+//! partition has one owning node.
 
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Header, check, stamp};
@@ -43,7 +45,8 @@ pub(crate) enum Fault {
     Garbage,
 }
 
-/// A fault injection hook. Receives the node, the request kind, the number of earlier requests of that kind, and the frame.
+/// A fault injection hook. Receives the node, the request kind, the number of earlier requests of
+/// that kind, and the frame.
 pub(crate) type Hook = Box<dyn FnMut(usize, Kind, u64, &Frame) -> Option<Fault> + Send>;
 
 #[derive(Default)]
@@ -162,7 +165,10 @@ impl Mock {
     }
 
     /// Installs `hook` for all later requests.
-    pub(crate) fn hook(&self, hook: impl FnMut(usize, Kind, u64, &Frame) -> Option<Fault> + Send + 'static) {
+    pub(crate) fn hook(
+        &self,
+        hook: impl FnMut(usize, Kind, u64, &Frame) -> Option<Fault> + Send + 'static,
+    ) {
         self.state().hook = Some(Box::new(hook));
     }
 
@@ -173,9 +179,15 @@ impl Mock {
         state.next_id += 1;
         let id = state.next_id;
         let partition = |n| Partition { owner: n % nodes, ..Partition::default() };
-        state
-            .topics
-            .insert(name.into(), Topic { id, partitions: (0..partitions).map(partition).collect(), settings: Vec::new(), attempt: 0 });
+        state.topics.insert(
+            name.into(),
+            Topic {
+                id,
+                partitions: (0..partitions).map(partition).collect(),
+                settings: Vec::new(),
+                attempt: 0,
+            },
+        );
     }
 
     pub(crate) fn count(&self, kind: Kind) -> u64 {
@@ -187,10 +199,14 @@ impl Mock {
         let state = self.state();
         let mut values = Vec::new();
         for batch in &state.topics[topic].partitions[partition].batches {
-            for record in millpond_batch::records(batch, Default::default()).expect("a stored batch") {
+            for record in
+                millpond_batch::records(batch, Default::default()).expect("a stored batch")
+            {
                 let record = record.expect("a stored record");
                 assert_eq!(record.offset, values.len() as u64, "offsets are dense");
-                values.push(String::from_utf8(record.value.expect("a value").to_vec()).expect("text"));
+                values.push(
+                    String::from_utf8(record.value.expect("a value").to_vec()).expect("text"),
+                );
             }
         }
         values
@@ -231,7 +247,15 @@ impl Server {
                     Some(Fault::DropBefore) => return Ok(()),
                     Some(Fault::Silence) => continue,
                     Some(Fault::Refuse(failure)) => {
-                        stream.write_all(&encode(frame.kind, Flags::FAILURE, frame.correlation, &failure, 0)).await?;
+                        stream
+                            .write_all(&encode(
+                                frame.kind,
+                                Flags::FAILURE,
+                                frame.correlation,
+                                &failure,
+                                0,
+                            ))
+                            .await?;
                         continue;
                     }
                     _ => {}
@@ -239,8 +263,12 @@ impl Server {
                 let Some(reply) = self.execute(node, &frame).await else { continue };
                 match fault {
                     Some(Fault::DropAfter) => return Ok(()),
-                    Some(Fault::HalfReply) => return stream.write_all(&reply[..reply.len() / 2]).await,
-                    Some(Fault::Garbage) => stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await?,
+                    Some(Fault::HalfReply) => {
+                        return stream.write_all(&reply[..reply.len() / 2]).await;
+                    }
+                    Some(Fault::Garbage) => {
+                        stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await?
+                    }
                     Some(Fault::Late(by)) => {
                         tokio::time::sleep(by).await;
                         stream.write_all(&reply).await?;
@@ -257,15 +285,22 @@ impl Server {
     async fn execute(&self, node: usize, frame: &Frame) -> Option<Vec<u8>> {
         fn respond<M: Message>(frame: &Frame, result: Result<M, Failure>) -> Option<Vec<u8>> {
             Some(match result {
-                Ok(message) => encode(frame.kind, Flags::REPLY, frame.correlation, &message, 0).to_vec(),
-                Err(failure) => encode(frame.kind, Flags::FAILURE, frame.correlation, &failure, 0).to_vec(),
+                Ok(message) => {
+                    encode(frame.kind, Flags::REPLY, frame.correlation, &message, 0).to_vec()
+                }
+                Err(failure) => {
+                    encode(frame.kind, Flags::FAILURE, frame.correlation, &failure, 0).to_vec()
+                }
             })
         }
         fn decode<M: Message + Default>(frame: &Frame) -> M {
             frame.message().expect("the client's messages parse")
         }
         match frame.kind {
-            Kind::Hello => respond(frame, Ok(Welcome { version: 1, software: "mock".into(), ..Welcome::default() })),
+            Kind::Hello => respond(
+                frame,
+                Ok(Welcome { version: 1, software: "mock".into(), ..Welcome::default() }),
+            ),
             Kind::Metadata => respond(frame, Ok(self.metadata(&decode(frame)))),
             Kind::CreateTopic => respond(frame, self.create(&decode(frame))),
             Kind::DeleteTopic => respond(frame, self.delete(&decode(frame))),
@@ -288,7 +323,9 @@ impl Server {
                 self.lock().quotas.push(decode(frame));
                 respond(frame, Ok(Done {}))
             }
-            Kind::ListQuotas => respond(frame, Ok(ListQuotasReply { quotas: self.lock().quotas.clone() })),
+            Kind::ListQuotas => {
+                respond(frame, Ok(ListQuotasReply { quotas: self.lock().quotas.clone() }))
+            }
             Kind::Ping => respond(frame, Ok(Done {})),
             // Inter-node and operator requests are not implemented.
             _ => None,
@@ -314,8 +351,12 @@ impl Server {
 
     fn metadata(&self, request: &Metadata) -> MetadataReply {
         let state = self.lock();
-        let endpoint =
-            |(n, a): (usize, &SocketAddr)| Endpoint { node_id: n as u64, core: 0, host: a.ip().to_string(), port: u32::from(a.port()) };
+        let endpoint = |(n, a): (usize, &SocketAddr)| Endpoint {
+            node_id: n as u64,
+            core: 0,
+            host: a.ip().to_string(),
+            port: u32::from(a.port()),
+        };
         let missing = |name: &String| TopicInfo {
             name: name.clone(),
             failure: Some(failure(Code::UnknownTopic, "no such topic")),
@@ -324,10 +365,16 @@ impl Server {
         let topics = if request.topics.is_empty() {
             state.topics.iter().map(|(name, topic)| Self::info(name, topic)).collect()
         } else {
-            let one = |name: &String| state.topics.get(name).map_or_else(|| missing(name), |t| Self::info(name, t));
+            let one = |name: &String| {
+                state.topics.get(name).map_or_else(|| missing(name), |t| Self::info(name, t))
+            };
             request.topics.iter().map(one).collect()
         };
-        MetadataReply { endpoints: self.addrs.iter().enumerate().map(endpoint).collect(), topics, ..MetadataReply::default() }
+        MetadataReply {
+            endpoints: self.addrs.iter().enumerate().map(endpoint).collect(),
+            topics,
+            ..MetadataReply::default()
+        }
     }
 
     fn create(&self, request: &CreateTopic) -> Result<TopicReply, Failure> {
@@ -337,13 +384,21 @@ impl Server {
             if !is_retry && !request.if_not_exists {
                 return Err(failure(Code::TopicExists, "topic already exists"));
             }
-            return Ok(TopicReply { topic: Some(Self::info(&request.name, topic)), changed: is_retry });
+            return Ok(TopicReply {
+                topic: Some(Self::info(&request.name, topic)),
+                changed: is_retry,
+            });
         }
         state.next_id += 1;
         let nodes = self.addrs.len();
         let partition = |n| Partition { owner: n % nodes, ..Partition::default() };
         let partitions = (0..request.partitions.max(1) as usize).map(partition).collect();
-        let topic = Topic { id: state.next_id, partitions, settings: request.settings.clone(), attempt: request.attempt };
+        let topic = Topic {
+            id: state.next_id,
+            partitions,
+            settings: request.settings.clone(),
+            attempt: request.attempt,
+        };
         let info = Self::info(&request.name, &topic);
         if !request.dry_run {
             state.topics.insert(request.name.clone(), topic);
@@ -353,21 +408,31 @@ impl Server {
 
     fn delete(&self, request: &DeleteTopic) -> Result<Done, Failure> {
         let gone = self.lock().topics.remove(&request.name).is_some();
-        if gone || request.if_exists { Ok(Done {}) } else { Err(failure(Code::UnknownTopic, "no such topic")) }
+        if gone || request.if_exists {
+            Ok(Done {})
+        } else {
+            Err(failure(Code::UnknownTopic, "no such topic"))
+        }
     }
 
     fn alter(&self, request: &AlterTopic) -> Result<TopicReply, Failure> {
         let mut state = self.lock();
         let nodes = self.addrs.len();
-        let topic = state.topics.get_mut(&request.name).ok_or_else(|| failure(Code::UnknownTopic, "no such topic"))?;
+        let topic = state
+            .topics
+            .get_mut(&request.name)
+            .ok_or_else(|| failure(Code::UnknownTopic, "no such topic"))?;
         while topic.partitions.len() < request.partitions as usize {
-            topic.partitions.push(Partition { owner: topic.partitions.len() % nodes, ..Partition::default() });
+            topic
+                .partitions
+                .push(Partition { owner: topic.partitions.len() % nodes, ..Partition::default() });
         }
         topic.settings.extend(request.settings.iter().cloned());
         Ok(TopicReply { topic: Some(Self::info(&request.name, topic)), changed: true })
     }
 
-    /// Builds a `NotOwner` error, naming the owner if redirects are enabled. For a partition without an owner, each node names the next.
+    /// Builds a `NotOwner` error, naming the owner if redirects are enabled. For a partition
+    /// without an owner, each node names the next.
     fn not_owner(&self, node: usize, owner: usize) -> Failure {
         let failure = failure(Code::NotOwner, "another core has it");
         if !self.redirects.load(Ordering::Relaxed) {
@@ -375,7 +440,12 @@ impl Server {
         }
         let there = if owner < self.addrs.len() { owner } else { (node + 1) % self.addrs.len() };
         let at = self.addrs[there];
-        Failure { host: at.ip().to_string(), port: u32::from(at.port()), node_id: there as u64 + 1, ..failure }
+        Failure {
+            host: at.ip().to_string(),
+            port: u32::from(at.port()),
+            node_id: there as u64 + 1,
+            ..failure
+        }
     }
 
     fn produce(&self, node: usize, frame: &Frame) -> Option<Vec<u8>> {
@@ -385,15 +455,27 @@ impl Server {
         for batch in &request.batches {
             let bytes = payload.split_to(batch.len as usize);
             let mut state = self.lock();
-            let partition = state.topics.get_mut(&batch.topic).and_then(|t| t.partitions.get_mut(batch.partition as usize));
+            let partition = state
+                .topics
+                .get_mut(&batch.topic)
+                .and_then(|t| t.partitions.get_mut(batch.partition as usize));
             let appended = match partition {
                 None => Err(failure(Code::UnknownTopic, "no such partition")),
                 Some(p) if p.owner != node => Err(self.not_owner(node, p.owner)),
                 Some(p) => p.append(bytes),
             };
             results.push(match appended {
-                Ok((base_offset, duplicate)) => ProduceResult { base_offset, duplicate, append_time_ms: -1, ..ProduceResult::default() },
-                Err(failure) => ProduceResult { append_time_ms: -1, failure: Some(failure), ..ProduceResult::default() },
+                Ok((base_offset, duplicate)) => ProduceResult {
+                    base_offset,
+                    duplicate,
+                    append_time_ms: -1,
+                    ..ProduceResult::default()
+                },
+                Err(failure) => ProduceResult {
+                    append_time_ms: -1,
+                    failure: Some(failure),
+                    ..ProduceResult::default()
+                },
             });
         }
         assert!(payload.is_empty(), "trailing bytes after the declared batches");
@@ -407,15 +489,21 @@ impl Server {
 
     async fn fetch(&self, node: usize, frame: &Frame) -> Vec<u8> {
         let request: Fetch = frame.message().expect("the client's messages parse");
-        let until = tokio::time::Instant::now() + Duration::from_millis(u64::from(request.wait_ms_max));
+        let until =
+            tokio::time::Instant::now() + Duration::from_millis(u64::from(request.wait_ms_max));
         loop {
             let grown = self.grown.notified();
             tokio::pin!(grown);
             grown.as_mut().enable();
             let (reply, payload) = self.read(node, &request);
             let failed = reply.partitions.iter().any(|p| p.failure.is_some());
-            if payload.len() >= request.bytes_min as usize || failed || tokio::time::Instant::now() >= until {
-                let mut out = encode(frame.kind, Flags::REPLY, frame.correlation, &reply, payload.len()).to_vec();
+            if payload.len() >= request.bytes_min as usize
+                || failed
+                || tokio::time::Instant::now() >= until
+            {
+                let mut out =
+                    encode(frame.kind, Flags::REPLY, frame.correlation, &reply, payload.len())
+                        .to_vec();
                 out.extend_from_slice(&payload);
                 return out;
             }
@@ -430,8 +518,13 @@ impl Server {
         let state = self.lock();
         let (mut reply, mut payload) = (FetchReply::default(), Vec::new());
         for requested in &request.partitions {
-            let mut got = FetchedPartition { next_offset: requested.offset, ..FetchedPartition::default() };
-            match state.topics.get(&requested.topic).and_then(|t| t.partitions.get(requested.partition as usize)) {
+            let mut got =
+                FetchedPartition { next_offset: requested.offset, ..FetchedPartition::default() };
+            match state
+                .topics
+                .get(&requested.topic)
+                .and_then(|t| t.partitions.get(requested.partition as usize))
+            {
                 None => got.failure = Some(failure(Code::UnknownTopic, "no such partition")),
                 Some(p) if p.owner != node => got.failure = Some(self.not_owner(node, p.owner)),
                 Some(p) if requested.offset < p.start || requested.offset > p.end => {
@@ -463,15 +556,32 @@ impl Server {
     fn list_offsets(&self, request: &ListOffsets) -> ListOffsetsReply {
         let state = self.lock();
         let one = |requested: &ListOffset| {
-            let Some(p) = state.topics.get(&requested.topic).and_then(|t| t.partitions.get(requested.partition as usize)) else {
-                return ListedOffset { failure: Some(failure(Code::UnknownTopic, "no such partition")), ..ListedOffset::default() };
+            let Some(p) = state
+                .topics
+                .get(&requested.topic)
+                .and_then(|t| t.partitions.get(requested.partition as usize))
+            else {
+                return ListedOffset {
+                    failure: Some(failure(Code::UnknownTopic, "no such partition")),
+                    ..ListedOffset::default()
+                };
             };
-            let records = || p.batches.iter().flat_map(|b| millpond_batch::records(b, Default::default()).expect("a stored batch"));
+            let records = || {
+                p.batches.iter().flat_map(|b| {
+                    millpond_batch::records(b, Default::default()).expect("a stored batch")
+                })
+            };
             let found = match requested.time_ms {
                 -1 => (p.end, -1),
                 -2 => (p.start, -1),
-                -3 => records().flatten().max_by_key(|r| r.timestamp).map_or((p.end, -1), |r| (r.offset, r.timestamp)),
-                ms => records().flatten().find(|r| r.timestamp >= ms).map_or((p.end, -1), |r| (r.offset, r.timestamp)),
+                -3 => records()
+                    .flatten()
+                    .max_by_key(|r| r.timestamp)
+                    .map_or((p.end, -1), |r| (r.offset, r.timestamp)),
+                ms => records()
+                    .flatten()
+                    .find(|r| r.timestamp >= ms)
+                    .map_or((p.end, -1), |r| (r.offset, r.timestamp)),
             };
             ListedOffset { offset: found.0, time_ms: found.1, ..ListedOffset::default() }
         };
@@ -480,7 +590,10 @@ impl Server {
 
     fn delete_records(&self, request: &DeleteRecords) -> Result<DeleteRecordsReply, Failure> {
         let mut state = self.lock();
-        let p = state.topics.get_mut(&request.topic).and_then(|t| t.partitions.get_mut(request.partition as usize));
+        let p = state
+            .topics
+            .get_mut(&request.topic)
+            .and_then(|t| t.partitions.get_mut(request.partition as usize));
         let p = p.ok_or_else(|| failure(Code::UnknownTopic, "no such partition"))?;
         if request.before > p.end {
             return Err(failure(Code::OffsetOutOfRange, "past the end"));
@@ -489,10 +602,12 @@ impl Server {
         Ok(DeleteRecordsReply { start_offset: p.start })
     }
 
-    /// Assigns partitions round-robin. A partition is withheld until its previous owner stops reporting it.
+    /// Assigns partitions round-robin. A partition is withheld until its previous owner stops
+    /// reporting it.
     fn heartbeat(&self, request: &GroupHeartbeat) -> Result<GroupHeartbeatReply, Failure> {
         let mut state = self.lock();
-        let counts: BTreeMap<String, u32> = state.topics.iter().map(|(n, t)| (n.clone(), t.partitions.len() as u32)).collect();
+        let counts: BTreeMap<String, u32> =
+            state.topics.iter().map(|(n, t)| (n.clone(), t.partitions.len() as u32)).collect();
         let group = state.groups.entry(request.group.clone()).or_default();
         if request.member_epoch == -1 {
             group.members.remove(&request.member_id);
@@ -508,14 +623,17 @@ impl Server {
         }
         member.topics = request.topics.clone();
         if request.member_epoch != 0 || !known {
-            let flat = |t: &TopicPartitions| t.partitions.iter().map(|p| (t.topic.clone(), *p)).collect::<Vec<_>>();
+            let flat = |t: &TopicPartitions| {
+                t.partitions.iter().map(|p| (t.topic.clone(), *p)).collect::<Vec<_>>()
+            };
             member.owned = request.owned.iter().flat_map(flat).collect();
         }
         let ids: Vec<String> = group.members.keys().cloned().collect();
         let place = ids.iter().position(|id| *id == request.member_id).expect("inserted above");
         let mut target = Vec::new();
         for topic in &request.topics {
-            let mine = (0..counts.get(topic).copied().unwrap_or(0)).filter(|p| *p as usize % ids.len() == place);
+            let mine = (0..counts.get(topic).copied().unwrap_or(0))
+                .filter(|p| *p as usize % ids.len() == place);
             target.extend(mine.map(|p| (topic.clone(), p)));
         }
         let held: Vec<(String, u32)> = group
@@ -525,7 +643,8 @@ impl Server {
             .flat_map(|(_, m)| m.owned.iter().chain(&m.assigned).cloned().collect::<Vec<_>>())
             .collect();
         target.retain(|part| !held.contains(part));
-        let changed = group.members[&request.member_id].assigned != target || group.members[&request.member_id].epoch == 0;
+        let changed = group.members[&request.member_id].assigned != target
+            || group.members[&request.member_id].epoch == 0;
         if changed {
             group.epoch += 1;
         }
@@ -538,7 +657,10 @@ impl Server {
         }
         let mut assigned: BTreeMap<String, Vec<u32>> = BTreeMap::new();
         member.assigned.iter().for_each(|(t, p)| assigned.entry(t.clone()).or_default().push(*p));
-        let assigned = assigned.into_iter().map(|(topic, partitions)| TopicPartitions { topic, partitions }).collect();
+        let assigned = assigned
+            .into_iter()
+            .map(|(topic, partitions)| TopicPartitions { topic, partitions })
+            .collect();
         Ok(GroupHeartbeatReply { member_epoch: member.epoch, assigned, heartbeat_ms: 20 })
     }
 
@@ -550,7 +672,10 @@ impl Server {
                 return Err(failure(Code::GroupNotEmpty, "it has members"));
             }
         } else {
-            let member = group.members.get(&request.member_id).ok_or_else(|| failure(Code::UnknownMember, "unknown member"))?;
+            let member = group
+                .members
+                .get(&request.member_id)
+                .ok_or_else(|| failure(Code::UnknownMember, "unknown member"))?;
             if !(member.joined..=member.epoch).contains(&request.member_epoch) {
                 return Err(failure(Code::FencedMember, "not an epoch of this membership"));
             }
@@ -565,7 +690,11 @@ impl Server {
         let state = self.lock();
         let all = state.groups.get(&request.group).into_iter().flat_map(|g| &g.offsets);
         let wanted = |(topic, partition): &(String, u32)| {
-            request.partitions.is_empty() || request.partitions.iter().any(|t| t.topic == *topic && t.partitions.contains(partition))
+            request.partitions.is_empty()
+                || request
+                    .partitions
+                    .iter()
+                    .any(|t| t.topic == *topic && t.partitions.contains(partition))
         };
         let position = |((topic, partition), offset): (&(String, u32), &u64)| Position {
             topic: topic.clone(),
@@ -589,8 +718,15 @@ impl Server {
 
     fn describe_group(&self, request: &DescribeGroup) -> Result<DescribeGroupReply, Failure> {
         let state = self.lock();
-        let group = state.groups.get(&request.group).ok_or_else(|| failure(Code::UnknownGroup, "no such group"))?;
-        let member = |(id, m): (&String, &Member)| MemberInfo { member_id: id.clone(), epoch: m.epoch, ..MemberInfo::default() };
+        let group = state
+            .groups
+            .get(&request.group)
+            .ok_or_else(|| failure(Code::UnknownGroup, "no such group"))?;
+        let member = |(id, m): (&String, &Member)| MemberInfo {
+            member_id: id.clone(),
+            epoch: m.epoch,
+            ..MemberInfo::default()
+        };
         Ok(DescribeGroupReply {
             group: request.group.clone(),
             epoch: group.epoch,
@@ -608,7 +744,8 @@ impl Server {
 }
 
 impl Partition {
-    /// Appends a batch unless it duplicates a recent batch of its producer. Returns the base offset and whether it was a duplicate.
+    /// Appends a batch unless it duplicates a recent batch of its producer. Returns the base offset
+    /// and whether it was a duplicate.
     fn append(&mut self, mut bytes: BytesMut) -> Result<(u64, bool), Failure> {
         let header = check(&bytes).map_err(|e| failure(Code::BadBatch, &e.to_string()))?;
         if header.is_idempotent() {
@@ -616,7 +753,9 @@ impl Partition {
             let last = first + header.last_offset_delta as i32;
             let known = self.producers.get_mut(&header.producer_id);
             match known {
-                Some((epoch, _)) if header.producer_epoch < *epoch => return Err(failure(Code::ProducerFenced, "an older epoch")),
+                Some((epoch, _)) if header.producer_epoch < *epoch => {
+                    return Err(failure(Code::ProducerFenced, "an older epoch"));
+                }
                 Some((epoch, window)) if header.producer_epoch == *epoch => {
                     if let Some(seen) = window.iter().find(|w| (w.0, w.1) == (first, last)) {
                         return Ok((seen.2, true));
@@ -629,7 +768,9 @@ impl Partition {
                         window.pop_front();
                     }
                 }
-                Some(_) if first != 0 => return Err(failure(Code::OutOfOrderSequence, "a new epoch begins at 0")),
+                Some(_) if first != 0 => {
+                    return Err(failure(Code::OutOfOrderSequence, "a new epoch begins at 0"));
+                }
                 _ => {
                     let window = VecDeque::from([(first, last, self.end)]);
                     self.producers.insert(header.producer_id, (header.producer_epoch, window));

@@ -5,9 +5,9 @@
 //!   | len | kind | flags | correlation | meta_len | meta: a prost message | payload: whole record batches |
 //! ```
 //!
-//! `len` counts what follows it. `kind` is a [`Kind`], the same in a request and its reply. `flags`: 1 reply, 2 failure
-//! (`meta` is then a [`Failure`](crate::messages::Failure)); other bits are refused. Replies of one connection come in the order
-//! of its requests.
+//! `len` counts what follows it. `kind` is a [`Kind`], the same in a request and its reply.
+//! `flags`: 1 reply, 2 failure (`meta` is then a [`Failure`](crate::messages::Failure)); other bits
+//! are refused. Replies of one connection come in the order of its requests.
 
 use crate::messages::Kind;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -63,7 +63,8 @@ pub struct Frame {
 impl Frame {
     /// Decodes the message.
     pub fn message<M: Message + Default>(&self) -> Result<M, FrameError> {
-        M::decode(self.meta.clone()).map_err(|e| FrameError::Message { kind: self.kind, what: e.to_string() })
+        M::decode(self.meta.clone())
+            .map_err(|e| FrameError::Message { kind: self.kind, what: e.to_string() })
     }
 }
 
@@ -72,7 +73,9 @@ impl Frame {
 #[non_exhaustive]
 pub enum FrameError {
     /// The frame exceeds the size limit.
-    #[error("frame of {claimed} bytes exceeds the limit of {limit}; is the peer using another protocol?")]
+    #[error(
+        "frame of {claimed} bytes exceeds the limit of {limit}; is the peer using another protocol?"
+    )]
     TooLarge {
         /// The length declared in the header, in bytes.
         claimed: u64,
@@ -113,19 +116,24 @@ pub struct Decoder {
 impl Decoder {
     /// Removes and returns the next complete frame from `buf`.
     ///
-    /// Returns `None` if more bytes are needed, after reserving space for some of them. The stream is unusable after an error.
+    /// Returns `None` if more bytes are needed, after reserving space for some of them. The stream
+    /// is unusable after an error.
     pub fn decode(&self, buf: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let Some(mut head) = buf.get(..LEN_BYTES) else { return Ok(None) };
         let len = head.get_u32_le();
         if len as usize > self.frame_bytes_max {
-            return Err(FrameError::TooLarge { claimed: u64::from(len), limit: self.frame_bytes_max });
+            return Err(FrameError::TooLarge {
+                claimed: u64::from(len),
+                limit: self.frame_bytes_max,
+            });
         }
         if (len as usize) < HEAD_BYTES - LEN_BYTES {
             return Err(FrameError::Lengths { len, meta_len: 0 });
         }
         let whole = LEN_BYTES + len as usize;
         let Some(mut head) = buf.get(LEN_BYTES..HEAD_BYTES) else { return Ok(None) };
-        let (kind, flags, correlation, meta_len) = (head.get_u16_le(), head.get_u16_le(), head.get_u64_le(), head.get_u32_le());
+        let (kind, flags, correlation, meta_len) =
+            (head.get_u16_le(), head.get_u16_le(), head.get_u64_le(), head.get_u32_le());
         let known = Kind::try_from(i32::from(kind)).ok().filter(|k| *k != Kind::Unknown);
         let kind = known.ok_or(FrameError::Kind(kind))?;
         if ![Flags::REQUEST.0, Flags::REPLY.0, Flags::FAILURE.0].contains(&flags) {
@@ -145,8 +153,15 @@ impl Decoder {
     }
 }
 
-/// Encodes a frame's header and message. The caller must send `payload_len` bytes of payload after them.
-pub fn encode(kind: Kind, flags: Flags, correlation: u64, meta: &impl Message, payload_len: usize) -> Bytes {
+/// Encodes a frame's header and message. The caller must send `payload_len` bytes of payload after
+/// them.
+pub fn encode(
+    kind: Kind,
+    flags: Flags,
+    correlation: u64,
+    meta: &impl Message,
+    payload_len: usize,
+) -> Bytes {
     let meta_len = meta.encoded_len();
     let mut out = BytesMut::with_capacity(HEAD_BYTES + meta_len);
     encode_into(&mut out, kind, flags, correlation, meta, payload_len);
@@ -154,7 +169,14 @@ pub fn encode(kind: Kind, flags: Flags, correlation: u64, meta: &impl Message, p
 }
 
 /// Like [`encode`], but appends to `out`, so that many small frames share one buffer.
-pub fn encode_into(out: &mut BytesMut, kind: Kind, flags: Flags, correlation: u64, meta: &impl Message, payload_len: usize) {
+pub fn encode_into(
+    out: &mut BytesMut,
+    kind: Kind,
+    flags: Flags,
+    correlation: u64,
+    meta: &impl Message,
+    payload_len: usize,
+) {
     let meta_len = meta.encoded_len();
     let len = HEAD_BYTES - LEN_BYTES + meta_len + payload_len;
     out.reserve(HEAD_BYTES + meta_len);
@@ -169,7 +191,10 @@ pub fn encode_into(out: &mut BytesMut, kind: Kind, flags: Flags, correlation: u6
 /// Like [`encode_into`], for a message that is already encoded, such as a forwarded one.
 pub fn encode_as_is(out: &mut BytesMut, kind: Kind, flags: Flags, correlation: u64, meta: &[u8]) {
     out.reserve(HEAD_BYTES + meta.len());
-    out.put_u32_le(u32::try_from(HEAD_BYTES - LEN_BYTES + meta.len()).expect("it came in a frame, whose length is bounded"));
+    out.put_u32_le(
+        u32::try_from(HEAD_BYTES - LEN_BYTES + meta.len())
+            .expect("it came in a frame, whose length is bounded"),
+    );
     out.put_u16_le(kind as u16);
     out.put_u16_le(flags.0);
     out.put_u64_le(correlation);

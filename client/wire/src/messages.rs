@@ -1,6 +1,7 @@
 //! The messages of the native protocol.
 //!
-//! Requests and replies are prost messages. Record batches are not copied into them: they follow in the frame's payload (see [`crate::frame`]), and the message gives their lengths.
+//! Requests and replies are prost messages. Record batches are not copied into them: they follow in
+//! the frame's payload (see [`crate::frame`]), and the message gives their lengths.
 //!
 //! Fields are only ever added, with new tags. An absent field has its default value, as in proto3.
 
@@ -50,11 +51,13 @@ pub enum Kind {
     ListQuotas = 18,
     /// [`Ping`] → [`Pong`].
     Ping = 19,
-    /// [`JoinCluster`] → [`JoinReply`]. Sent by a node to the cluster that it belongs to or wants to join.
+    /// [`JoinCluster`] → [`JoinReply`]. Sent by a node to the cluster that it belongs to or wants
+    /// to join.
     Join = 20,
     /// [`DescribeCluster`] → [`DescribeClusterReply`].
     DescribeCluster = 21,
-    /// [`Moved`] → [`Done`]. From the leader of a group, or a node whose replica is broken, to the leader of the meta group.
+    /// [`Moved`] → [`Done`]. From the leader of a group, or a node whose replica is broken, to the
+    /// leader of the meta group.
     Moved = 22,
     /// [`AlterNode`] → [`Done`].
     AlterNode = 23,
@@ -64,11 +67,14 @@ pub enum Kind {
     Leads = 25,
     /// [`Rebalance`] → [`RebalanceReply`].
     Rebalance = 26,
-    /// [`Starts`] → [`Starts`]. Sends a leader's log start offsets to a node with replicas of those groups, which returns its own.
+    /// [`Starts`] → [`Starts`]. Sends a leader's log start offsets to a node with replicas of those
+    /// groups, which returns its own.
     Starts = 27,
-    /// [`JoinTransaction`] → [`JoinTransactionReply`]. From a partition leader or group coordinator to the transaction coordinator.
+    /// [`JoinTransaction`] → [`JoinTransactionReply`]. From a partition leader or group coordinator
+    /// to the transaction coordinator.
     JoinTransaction = 28,
-    /// [`EndTransaction`] → [`EndTransactionReply`]. From the coordinator of a transaction to leaders of partitions and coordinators of groups.
+    /// [`EndTransaction`] → [`EndTransactionReply`]. From the coordinator of a transaction to
+    /// leaders of partitions and coordinators of groups.
     EndTransaction = 29,
     /// [`AlterUser`] → [`Done`].
     AlterUser = 30,
@@ -76,7 +82,8 @@ pub enum Kind {
     ListUsers = 31,
     /// [`AlterAcls`] → [`Done`].
     AlterAcls = 32,
-    /// [`DisownTransaction`] → [`DisownTransactionReply`]. From the leader of a partition to all coordinators of transactions.
+    /// [`DisownTransaction`] → [`DisownTransactionReply`]. From the leader of a partition to all
+    /// coordinators of transactions.
     DisownTransaction = 33,
     /// [`Leads`] → [`Leads`]. Requests another node's view of the leaders of these groups.
     WhoLeads = 34,
@@ -88,8 +95,11 @@ impl Kind {
     /// Whether this is an ordinary client request, as opposed to one for nodes and operators.
     #[must_use]
     pub fn is_for_clients(self) -> bool {
-        let later = matches!(self, Self::AlterUser | Self::ListUsers | Self::AlterAcls | Self::Login);
-        later || !matches!(self, Self::Unknown | Self::Hello | Self::Ping) && (self as i32) < Self::Join as i32
+        let later =
+            matches!(self, Self::AlterUser | Self::ListUsers | Self::AlterAcls | Self::Login);
+        later
+            || !matches!(self, Self::Unknown | Self::Hello | Self::Ping)
+                && (self as i32) < Self::Join as i32
     }
 
     /// Whether this request is only sent between nodes.
@@ -109,7 +119,8 @@ impl Kind {
     }
 }
 
-/// A machine-readable error code. [`Failure::message`] and [`Failure::advice`] hold the human-readable text.
+/// A machine-readable error code. [`Failure::message`] and [`Failure::advice`] hold the
+/// human-readable text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum Code {
@@ -224,7 +235,8 @@ pub struct Failure {
     /// With [`Code::InvalidArgument`]: the invalid argument.
     #[prost(enumeration = "Argument", tag = "8")]
     pub argument: i32,
-    /// With [`Code::BadBatch`] and [`Code::BadTimestamp`]: the first invalid records, if individual records caused the rejection.
+    /// With [`Code::BadBatch`] and [`Code::BadTimestamp`]: the first invalid records, if individual
+    /// records caused the rejection.
     #[prost(message, repeated, tag = "9")]
     pub bad_records: Vec<BadRecord>,
 }
@@ -383,7 +395,8 @@ pub struct PartitionInfo {
     /// The log start offset.
     #[prost(uint64, tag = "4")]
     pub start_offset: u64,
-    /// Offset after the last committed record. Set only when the owner handles a describe request, not for plain metadata.
+    /// Offset after the last committed record. Set only when the owner handles a describe request,
+    /// not for plain metadata.
     #[prost(uint64, tag = "5")]
     pub end_offset: u64,
     /// Bytes on disk.
@@ -392,7 +405,8 @@ pub struct PartitionInfo {
     /// The partition's replicas; empty if it is unreplicated.
     #[prost(message, repeated, tag = "7")]
     pub replicas: Vec<ReplicaInfo>,
-    /// A replica in the client's rack if the leader is in another, as an index into [`MetadataReply::endpoints`].
+    /// A replica in the client's rack if the leader is in another, as an index into
+    /// [`MetadataReply::endpoints`].
     #[prost(uint32, optional, tag = "8")]
     pub rack_replica: Option<u32>,
 }
@@ -429,7 +443,8 @@ pub struct TopicInfo {
     /// Whether the topic is managed by the system.
     #[prost(bool, tag = "5")]
     pub internal: bool,
-    /// Set if a topic requested by name could not be described. The only other field set is then `name`.
+    /// Set if a topic requested by name could not be described. The only other field set is then
+    /// `name`.
     #[prost(message, optional, tag = "6")]
     pub failure: Option<Failure>,
 }
@@ -469,18 +484,22 @@ pub struct CreateTopic {
     /// Whether to only validate the request.
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
-    /// Replicas of each partition; 0 means the server's default: three, or as many as there are nodes.
+    /// Replicas of each partition; 0 means the server's default: three, or as many as there are
+    /// nodes.
     #[prost(uint32, tag = "6")]
     pub replication: u32,
     /// The [`MetadataReply::epoch`] that the request is based on; 0 disables the check.
     ///
-    /// The request fails with [`Code::Outdated`] if a topic was deleted since, so that a delayed request cannot recreate a deleted topic.
+    /// The request fails with [`Code::Outdated`] if a topic was deleted since, so that a delayed
+    /// request cannot recreate a deleted topic.
     #[prost(uint64, tag = "7")]
     pub as_of: u64,
-    /// A unique idempotency token, or 0 for none. A retry with the same token returns the topic that the earlier attempt created.
+    /// A unique idempotency token, or 0 for none. A retry with the same token returns the topic
+    /// that the earlier attempt created.
     #[prost(uint64, tag = "8")]
     pub attempt: u64,
-    /// Explicit replica placements, for all partitions or none. If set, `partitions` and `replication` are 0.
+    /// Explicit replica placements, for all partitions or none. If set, `partitions` and
+    /// `replication` are 0.
     #[prost(message, repeated, tag = "9")]
     pub placements: Vec<Placement>,
 }
@@ -511,7 +530,8 @@ pub struct Placement {
     /// The partition.
     #[prost(uint32, tag = "1")]
     pub partition: u32,
-    /// Distinct node ids, the preferred leader first. An empty list cancels any reassignment and keeps the current replicas.
+    /// Distinct node ids, the preferred leader first. An empty list cancels any reassignment and
+    /// keeps the current replicas.
     #[prost(uint64, repeated, tag = "2")]
     pub nodes: Vec<u64>,
 }
@@ -536,9 +556,11 @@ pub struct DeleteTopic {
     /// Whether to succeed if the topic does not exist.
     #[prost(bool, tag = "2")]
     pub if_exists: bool,
-    /// The expected topic id, or 0 if the client knows no such topic. If absent, the id is not checked.
+    /// The expected topic id, or 0 if the client knows no such topic. If absent, the id is not
+    /// checked.
     ///
-    /// The request fails with [`Code::Outdated`] on a mismatch, so that a delayed request cannot delete a newly created topic.
+    /// The request fails with [`Code::Outdated`] on a mismatch, so that a delayed request cannot
+    /// delete a newly created topic.
     #[prost(uint64, optional, tag = "3")]
     pub topic_id: Option<u64>,
 }
@@ -597,7 +619,8 @@ pub struct ProduceResult {
     /// Offset of its first record.
     #[prost(uint64, tag = "1")]
     pub base_offset: u64,
-    /// Whether an earlier attempt with the same producer id and sequence had already appended the batch.
+    /// Whether an earlier attempt with the same producer id and sequence had already appended the
+    /// batch.
     #[prost(bool, tag = "2")]
     pub duplicate: bool,
     /// The log append time if the topic uses it, otherwise -1.
@@ -632,7 +655,8 @@ pub struct Fetch {
     /// Marks a full-speed read of history, which may be scheduled at lower priority.
     #[prost(bool, tag = "6")]
     pub replay: bool,
-    /// Whether a follower may respond, with the records it knows to be committed. Otherwise only leaders do.
+    /// Whether a follower may respond, with the records it knows to be committed. Otherwise only
+    /// leaders do.
     #[prost(bool, tag = "7")]
     pub any_replica: bool,
     /// Read-committed isolation: stops at the last stable offset and lists aborted transactions.
@@ -655,15 +679,18 @@ pub struct FetchPartition {
     /// At most about this many bytes from this partition.
     #[prost(uint32, tag = "4")]
     pub bytes_max: u32,
-    /// The client's current leader epoch. The request fails if it does not match; if absent, it is not checked.
+    /// The client's current leader epoch. The request fails if it does not match; if absent, it is
+    /// not checked.
     #[prost(sint32, optional, tag = "5")]
     pub leader_epoch: Option<i32>,
-    /// The leader epoch of the client's record before `offset`. If the server's log differs, no records are returned.
+    /// The leader epoch of the client's record before `offset`. If the server's log differs, no
+    /// records are returned.
     #[prost(sint32, optional, tag = "6")]
     pub last_epoch: Option<i32>,
 }
 
-/// Response to [`Fetch`]. The batches follow in the payload, partition after partition in this order.
+/// Response to [`Fetch`]. The batches follow in the payload, partition after partition in this
+/// order.
 #[derive(Clone, PartialEq, Message)]
 pub struct FetchReply {
     /// One result per requested partition, in request order.
@@ -695,10 +722,12 @@ pub struct FetchedPartition {
     /// The last stable offset: no earlier record belongs to an open transaction.
     #[prost(uint64, tag = "6")]
     pub stable_offset: u64,
-    /// With read-committed isolation, the aborted transactions that have records in the returned batches.
+    /// With read-committed isolation, the aborted transactions that have records in the returned
+    /// batches.
     #[prost(message, repeated, tag = "7")]
     pub aborted: Vec<AbortedTransaction>,
-    /// Set if the client's log diverges from the server's: the epoch and offset up to which they may agree.
+    /// Set if the client's log diverges from the server's: the epoch and offset up to which they
+    /// may agree.
     #[prost(message, optional, tag = "8")]
     pub diverging: Option<EpochEnd>,
 }
@@ -714,7 +743,8 @@ pub struct EpochEnd {
     pub end_offset: u64,
 }
 
-/// An aborted transaction. It covers the producer's records from `first_offset` up to the abort marker.
+/// An aborted transaction. It covers the producer's records from `first_offset` up to the abort
+/// marker.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct AbortedTransaction {
     /// The producer id.
@@ -742,14 +772,15 @@ pub struct ListOffset {
     /// Partition.
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// Milliseconds since 1970: the first record at or after it. -1 is the end, -2 the start, -3 the record of the
-    /// largest timestamp, as in Kafka (KIP-734).
+    /// Milliseconds since 1970: the first record at or after it. -1 is the end, -2 the start, -3
+    /// the record of the largest timestamp, as in Kafka (KIP-734).
     #[prost(sint64, tag = "3")]
     pub time_ms: i64,
     /// Read-committed isolation: the log ends at the last stable offset.
     #[prost(bool, tag = "4")]
     pub committed: bool,
-    /// The client's current leader epoch. The request fails if it does not match; if absent, it is not checked.
+    /// The client's current leader epoch. The request fails if it does not match; if absent, it is
+    /// not checked.
     #[prost(sint32, optional, tag = "5")]
     pub leader_epoch: Option<i32>,
 }
@@ -827,7 +858,8 @@ pub struct TopicPartitions {
     pub partitions: Vec<u32>,
 }
 
-/// A group member's heartbeat (modelled on KIP-848). Reports the owned partitions; the response carries the assignment.
+/// A group member's heartbeat (modelled on KIP-848). Reports the owned partitions; the response
+/// carries the assignment.
 #[derive(Clone, PartialEq, Message)]
 pub struct GroupHeartbeat {
     /// Consumer group.
@@ -859,7 +891,8 @@ pub struct GroupHeartbeatReply {
     /// To be sent with the next heartbeat and with commits.
     #[prost(sint64, tag = "1")]
     pub member_epoch: i64,
-    /// The member's assignment. The member revokes and commits all other partitions, then sends the next heartbeat immediately.
+    /// The member's assignment. The member revokes and commits all other partitions, then sends the
+    /// next heartbeat immediately.
     #[prost(message, repeated, tag = "2")]
     pub assigned: Vec<TopicPartitions>,
     /// Send the next heartbeat within this time, in ms.
@@ -893,7 +926,8 @@ pub struct CommitOffsets {
     /// Consumer group.
     #[prost(string, tag = "1")]
     pub group: String,
-    /// The member id. Empty for a non-member commit (offset reset, plain offset storage), which requires an empty group.
+    /// The member id. Empty for a non-member commit (offset reset, plain offset storage), which
+    /// requires an empty group.
     #[prost(string, tag = "2")]
     pub member_id: String,
     /// The member's epoch; 0 with an empty id.
@@ -902,7 +936,8 @@ pub struct CommitOffsets {
     /// The offsets to commit.
     #[prost(message, repeated, tag = "4")]
     pub offsets: Vec<Position>,
-    /// The client's commit sequence number, or 0 if unused. Increases with each commit and stays the same on a retry. The server discards a commit that a newer one has overtaken.
+    /// The client's commit sequence number, or 0 if unused. Increases with each commit and stays
+    /// the same on a retry. The server discards a commit that a newer one has overtaken.
     #[prost(uint64, tag = "5")]
     pub sequence: u64,
     /// For a non-member commit, the random client id that `sequence` belongs to; 0 if unused.
@@ -966,16 +1001,19 @@ pub struct GroupListing {
     /// Name.
     #[prost(string, tag = "1")]
     pub group: String,
-    /// `empty`, `stable` or `reconciling`; a classic group is `preparing-rebalance` and `completing-rebalance` instead of the last.
+    /// `empty`, `stable` or `reconciling`; a classic group is `preparing-rebalance` and
+    /// `completing-rebalance` instead of the last.
     #[prost(string, tag = "2")]
     pub state: String,
     /// Number of members.
     #[prost(uint32, tag = "3")]
     pub members: u32,
-    /// The protocol type of a Kafka classic group (client-side assignment), such as `consumer`; otherwise empty.
+    /// The protocol type of a Kafka classic group (client-side assignment), such as `consumer`;
+    /// otherwise empty.
     #[prost(string, tag = "4")]
     pub classic: String,
-    /// The group protocol of the members: `native`, Kafka's `classic` or Kafka's newer `consumer`; empty if there are none.
+    /// The group protocol of the members: `native`, Kafka's `classic` or Kafka's newer `consumer`;
+    /// empty if there are none.
     #[prost(string, tag = "5")]
     pub sort: String,
 }
@@ -994,7 +1032,8 @@ pub struct DescribeGroupReply {
     /// Name.
     #[prost(string, tag = "1")]
     pub group: String,
-    /// `empty`, `stable` or `reconciling`; a classic group is `preparing-rebalance` and `completing-rebalance` instead of the last.
+    /// `empty`, `stable` or `reconciling`; a classic group is `preparing-rebalance` and
+    /// `completing-rebalance` instead of the last.
     #[prost(string, tag = "2")]
     pub state: String,
     /// The group epoch. Increases with every membership or subscription change.
@@ -1006,10 +1045,12 @@ pub struct DescribeGroupReply {
     /// The committed offsets, with each partition's end offset for computing lag.
     #[prost(message, repeated, tag = "5")]
     pub offsets: Vec<GroupPosition>,
-    /// The protocol type of a Kafka classic group (client-side assignment), such as `consumer`; otherwise empty.
+    /// The protocol type of a Kafka classic group (client-side assignment), such as `consumer`;
+    /// otherwise empty.
     #[prost(string, tag = "6")]
     pub classic: String,
-    /// The group protocol of the members: `native`, Kafka's `classic` or Kafka's newer `consumer`; empty if there are none.
+    /// The group protocol of the members: `native`, Kafka's `classic` or Kafka's newer `consumer`;
+    /// empty if there are none.
     #[prost(string, tag = "7")]
     pub sort: String,
 }
@@ -1046,7 +1087,8 @@ pub struct GroupPosition {
     /// The log start offset.
     #[prost(uint64, tag = "2")]
     pub start_offset: u64,
-    /// Offset after the last committed record. The lag is its distance from the group's committed offset.
+    /// Offset after the last committed record. The lag is its distance from the group's committed
+    /// offset.
     #[prost(uint64, tag = "3")]
     pub end_offset: u64,
 }
@@ -1123,7 +1165,8 @@ pub struct AlterUser {
     /// Mechanisms whose credentials are deleted. The request fails if one does not exist.
     #[prost(uint32, repeated, tag = "3")]
     pub forget: Vec<u32>,
-    /// Marks a retry that may already have been applied. Deleting a missing credential is then not an error.
+    /// Marks a retry that may already have been applied. Deleting a missing credential is then not
+    /// an error.
     #[prost(bool, tag = "4")]
     pub again: bool,
 }
@@ -1177,7 +1220,8 @@ pub struct AclEntry {
     pub permission: i32,
 }
 
-/// Atomically adds and removes ACLs. Adding an existing entry or removing a missing one has no effect.
+/// Atomically adds and removes ACLs. Adding an existing entry or removing a missing one has no
+/// effect.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct AlterAcls {
     /// The entries to add.
@@ -1221,7 +1265,8 @@ pub struct NodeInfo {
     /// The node's rack; empty if none.
     #[prost(string, tag = "6")]
     pub rack: String,
-    /// The state: `in`, `drained` (leads nothing until it restarts) or `leaving` (its replicas are being moved away).
+    /// The state: `in`, `drained` (leads nothing until it restarts) or `leaving` (its replicas are
+    /// being moved away).
     #[prost(string, tag = "7")]
     pub state: String,
     /// Number of log directories.
@@ -1592,7 +1637,8 @@ pub struct EndTransaction {
     pub groups: Vec<String>,
 }
 
-/// Checks with the producer's coordinator whether it will end a transaction that is open in a partition.
+/// Checks with the producer's coordinator whether it will end a transaction that is open in a
+/// partition.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct DisownTransaction {
     /// The producer id.
@@ -1618,7 +1664,8 @@ pub struct DisownTransactionReply {
     /// The reason that the requester must not end the transaction, if any.
     #[prost(enumeration = "TransactionRefusal", tag = "2")]
     pub refusal: i32,
-    /// A transaction number that the producer has never used and never will; 0 if no coordinator here manages the producer.
+    /// A transaction number that the producer has never used and never will; 0 if no coordinator
+    /// here manages the producer.
     #[prost(uint32, tag = "3")]
     pub number: u32,
 }

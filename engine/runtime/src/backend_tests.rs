@@ -1,7 +1,14 @@
 //! Conformance tests for the production backends, instantiated for each by [`tests_of`].
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real threads and sockets, in real time")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "real threads and sockets, in real time"
+)]
 
-use crate::{Backend, Conn, ConnRead, ConnWrite, Cores, CoresConfig, File, IoBuf, IoError, Listener, Open, SchedulingClass, mailbox::mailbox};
+use crate::{
+    Backend, Conn, ConnRead, ConnWrite, Cores, CoresConfig, File, IoBuf, IoError, Listener, Open,
+    SchedulingClass, mailbox::mailbox,
+};
 use bytes::{Bytes, BytesMut};
 use std::{
     future::Future,
@@ -22,7 +29,8 @@ where
     F: Fn(B, PathBuf) -> Fut + Clone + Send + 'static,
     Fut: Future<Output = T> + 'static,
 {
-    let dir = tempfile::Builder::new().prefix("millpond-cores-").tempdir().expect("a scratch directory");
+    let dir =
+        tempfile::Builder::new().prefix("millpond-cores-").tempdir().expect("a scratch directory");
     let path = dir.path().to_path_buf();
     let config = CoresConfig {
         cpus: vec![None; cores],
@@ -56,7 +64,10 @@ pub(crate) fn file_round_trips_and_rejects_unaligned_io<B: Backend>() {
         let mut odd = file.buf(100);
         odd.put(&[1; 100]);
         assert!(matches!(file.write_at(0, odd).await, Err(IoError::Unaligned { .. })));
-        assert!(matches!(file.read_at(100, 4096).await.map(|_| ()), Err(IoError::Unaligned { .. })));
+        assert!(matches!(
+            file.read_at(100, 4096).await.map(|_| ()),
+            Err(IoError::Unaligned { .. })
+        ));
         file.close().await.expect("close");
         rt.rename(&path, &dir.join("renamed")).await.expect("rename");
         rt.sync_dir(&dir).await.expect("sync the directory");
@@ -72,21 +83,30 @@ pub(crate) fn file_round_trips_and_rejects_unaligned_io<B: Backend>() {
 pub(crate) fn large_write_is_written_completely<B: Backend>() {
     run(1, |rt: B, dir| async move {
         let file = rt.open(&dir.join("large"), Open::Create).await.expect("create");
-        let bytes: Vec<u8> = (0..(5_u32 << 17)).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
+        let bytes: Vec<u8> =
+            (0..(5_u32 << 17)).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
         let mut buf = file.buf(bytes.len() + 4096);
         buf.put(&bytes);
         buf.put_zeros(4096);
         buf.truncate(bytes.len());
         file.write_synced_at(4096, buf).await.expect("write");
-        assert_eq!(file.len().await.expect("len"), 4096 + bytes.len() as u64, "truncated bytes are not written");
+        assert_eq!(
+            file.len().await.expect("len"),
+            4096 + bytes.len() as u64,
+            "truncated bytes are not written"
+        );
         assert!(file.read_at(4096, bytes.len()).await.expect("read")[..] == bytes[..]);
     });
 }
 
 pub(crate) fn a_panic_in_a_job_is_an_error_and_the_pool_goes_on<B: Backend>() {
     run(1, |rt: B, _| async move {
-        let panicked = rt.offload("panics", || panic!("on purpose")).await.expect_err("it panicked");
-        assert!(matches!(&panicked, IoError::JobPanicked { message, .. } if message == "on purpose"), "{panicked}");
+        let panicked =
+            rt.offload("panics", || panic!("on purpose")).await.expect_err("it panicked");
+        assert!(
+            matches!(&panicked, IoError::JobPanicked { message, .. } if message == "on purpose"),
+            "{panicked}"
+        );
         for n in 0..500 {
             assert_eq!(rt.offload("adds", move || n + 1).await.expect("a job"), n + 1);
         }
@@ -100,7 +120,11 @@ pub(crate) fn both_directions_of_a_connection_carry_megabytes_at_once<B: Backend
         let at = listener.local();
         let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
         for side in 0..2 {
-            let conn = if side == 0 { rt.dial(at).await.expect("dial") } else { listener.accept().await.expect("accept") };
+            let conn = if side == 0 {
+                rt.dial(at).await.expect("dial")
+            } else {
+                listener.accept().await.expect("accept")
+            };
             let (mut reader, mut writer) = conn.split();
             let done = done.clone();
             rt.spawn("writer", SchedulingClass::Serve, async move {
@@ -108,14 +132,20 @@ pub(crate) fn both_directions_of_a_connection_carry_megabytes_at_once<B: Backend
                 let mut left = BYTES;
                 while left > 0 {
                     let n = left.min(piece.len());
-                    writer.send(&[piece.slice(..n / 3), Bytes::new(), piece.slice(n / 3..n)]).await.expect("send");
+                    writer
+                        .send(&[piece.slice(..n / 3), Bytes::new(), piece.slice(n / 3..n)])
+                        .await
+                        .expect("send");
                     left -= n;
                 }
             });
             rt.spawn("reader", SchedulingClass::Serve, async move {
                 let (mut got, mut buf) = (0_usize, BytesMut::with_capacity(65536));
                 while got < BYTES {
-                    assert!(reader.recv(&mut buf).await.expect("receive") > 0, "the stream ended after {got} bytes");
+                    assert!(
+                        reader.recv(&mut buf).await.expect("receive") > 0,
+                        "the stream ended after {got} bytes"
+                    );
                     for b in &buf {
                         assert_eq!(*b, (got % 1_000_003) as u8, "byte {got}");
                         got += 1;
@@ -157,11 +187,13 @@ impl Drop for Spinners {
     }
 }
 
-/// An executor that is preempted at the wrong moment parks with runnable tasks and must recover. The test hangs on failure.
+/// An executor that is preempted at the wrong moment parks with runnable tasks and must recover.
+/// The test hangs on failure.
 pub(crate) fn a_core_with_nothing_but_timers_goes_on_under_contention<B: Backend>() {
     let _spinners = Spinners::start();
     run(1, |rt: B, _| async move {
-        // Spin for up to more than a preemption interval so that the thread is often preempted, and sleep so that it often parks.
+        // Spin for up to more than a preemption interval so that the thread is often preempted, and
+        // sleep so that it often parks.
         for n in 0..2_000_u64 {
             let began = std::time::Instant::now();
             while began.elapsed() < std::time::Duration::from_micros(n * 7919 % 1_500) {
@@ -175,14 +207,17 @@ pub(crate) fn a_core_with_nothing_but_timers_goes_on_under_contention<B: Backend
     });
 }
 
-/// Cross-thread wake-ups must not be lost under CPU contention, as they are in glommio's latency queues. The test hangs on failure.
+/// Cross-thread wake-ups must not be lost under CPU contention, as they are in glommio's latency
+/// queues. The test hangs on failure.
 pub(crate) fn foreign_wake_ups_arrive_under_contention<B: Backend>() {
-    let rounds: u64 = std::env::var("SOAK_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(20_000);
+    let rounds: u64 =
+        std::env::var("SOAK_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(20_000);
     let _spinners = Spinners::start();
     let (request_tx, requests) = mailbox::<(u64, tokio::sync::oneshot::Sender<u64>)>(4);
     let requests = Arc::new(std::sync::Mutex::new(Some(requests)));
     let foreign = thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a tokio runtime");
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().build().expect("a tokio runtime");
         runtime.block_on(async move {
             for n in 0..rounds {
                 let (answer, answered) = tokio::sync::oneshot::channel();
@@ -237,11 +272,19 @@ pub(crate) fn thousands_of_reads_at_once_all_come_back<B: Backend>() {
         let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
         for n in 0..6_000_u64 {
             let (file, done) = (std::rc::Rc::clone(&file), done.clone());
-            rt.spawn("read", if n % 2 == 0 { SchedulingClass::Serve } else { SchedulingClass::Background }, async move {
-                let read = file.read_at(n % BLOCKS * 4096, 4096).await.expect("read");
-                assert!(read.len() == 4096 && read.iter().all(|b| u64::from(*b) == n % BLOCKS), "block {}", n % BLOCKS);
-                done.send(()).expect("the test waits");
-            });
+            rt.spawn(
+                "read",
+                if n % 2 == 0 { SchedulingClass::Serve } else { SchedulingClass::Background },
+                async move {
+                    let read = file.read_at(n % BLOCKS * 4096, 4096).await.expect("read");
+                    assert!(
+                        read.len() == 4096 && read.iter().all(|b| u64::from(*b) == n % BLOCKS),
+                        "block {}",
+                        n % BLOCKS
+                    );
+                    done.send(()).expect("the test waits");
+                },
+            );
         }
         drop(done);
         let mut count = 0;
@@ -272,7 +315,10 @@ pub(crate) fn cancelled_writes_do_not_corrupt_data<B: Backend>() {
         }
         file.sync().await.expect("sync");
         let old = file.read_at(0, 8 * 65536).await.expect("read");
-        assert!(old.iter().all(|b| *b == 0xAA || *b == 0), "the range holds only data of the cancelled writes");
+        assert!(
+            old.iter().all(|b| *b == 0xAA || *b == 0),
+            "the range holds only data of the cancelled writes"
+        );
         file.close().await.expect("close");
     });
 }
@@ -304,7 +350,8 @@ pub(crate) fn dropped_connections_end_at_their_peers<B: Backend>() {
     });
 }
 
-/// Background tasks get a nonzero but minor share of a saturated core. Not run on glommio, whose shares also count time during which the thread was preempted.
+/// Background tasks get a nonzero but minor share of a saturated core. Not run on glommio, whose
+/// shares also count time during which the thread was preempted.
 pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
     run(1, |rt: B, _| async move {
         let began = rt.mono();
@@ -330,7 +377,10 @@ pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
         while let Some((class, rounds)) = finished.recv().await {
             *(if class == SchedulingClass::Serve { &mut serve } else { &mut background }) += rounds;
         }
-        assert!(background > 0 && background < serve / 2, "{background} rounds in the background, {serve} serving");
+        assert!(
+            background > 0 && background < serve / 2,
+            "{background} rounds in the background, {serve} serving"
+        );
     });
 }
 
@@ -338,7 +388,11 @@ pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
 pub(crate) fn priority_task_runs_first_and_yields_to_others<B: Backend>() {
     run(1, |rt: B, _| async move {
         let (done, mut ran) = tokio::sync::mpsc::unbounded_channel();
-        for (name, class) in [("one", SchedulingClass::Serve), ("two", SchedulingClass::Serve), ("first", SchedulingClass::First)] {
+        for (name, class) in [
+            ("one", SchedulingClass::Serve),
+            ("two", SchedulingClass::Serve),
+            ("first", SchedulingClass::First),
+        ] {
             let (task, done) = (rt.clone(), done.clone());
             rt.spawn(name, class, async move {
                 done.send(name).expect("the test waits");
@@ -376,7 +430,8 @@ pub(crate) fn fast_sender_lets_other_tasks_run<B: Backend>() {
         let shared = std::rc::Rc::clone(&progress);
         rt.spawn("reader", SchedulingClass::Serve, async move {
             while shared.get().0 < BYTES {
-                let received = reader.recv(&mut BytesMut::with_capacity(PIECE_BYTES)).await.expect("receive");
+                let received =
+                    reader.recv(&mut BytesMut::with_capacity(PIECE_BYTES)).await.expect("receive");
                 let (bytes, receives) = shared.get();
                 shared.set((bytes + received, receives + 1));
             }
@@ -389,7 +444,10 @@ pub(crate) fn fast_sender_lets_other_tasks_run<B: Backend>() {
             before = receives;
         }
         sender.join().expect("the sender ended well");
-        assert!(most < RECEIVES_BETWEEN_TURNS_MAX, "the task received {most} times between two turns of another one");
+        assert!(
+            most < RECEIVES_BETWEEN_TURNS_MAX,
+            "the task received {most} times between two turns of another one"
+        );
     });
 }
 

@@ -1,6 +1,7 @@
 //! Bounds-checked little-endian decoding for Millpond's own formats.
 //!
-//! A [`Reader`] returns [`UnexpectedEof`] instead of panicking, so parsers of untrusted bytes can use `?`. For encoding, use `bytes::BufMut` (`put_u32_le` etc.).
+//! A [`Reader`] returns [`UnexpectedEof`] instead of panicking, so parsers of untrusted bytes can
+//! use `?`. For encoding, use `bytes::BufMut` (`put_u32_le` etc.).
 
 /// The input ended in the middle of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

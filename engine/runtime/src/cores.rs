@@ -1,5 +1,9 @@
 //! Starting the cores of a node, one thread each, on either production backend.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the runtime spawns the core threads")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the runtime spawns the core threads"
+)]
 
 use crate::{
     CoreId, Nanos, Rt,
@@ -34,7 +38,8 @@ pub struct CoresConfig {
     pub cpus: Vec<Option<usize>>,
     /// Number of threads in the blocking pool.
     pub pool_threads: usize,
-    /// Time that an idle core busy-polls before it sleeps, while disk I/O is in flight or a client request is expected. Zero disables polling and saves its CPU time.
+    /// Time that an idle core busy-polls before it sleeps, while disk I/O is in flight or a client
+    /// request is expected. Zero disables polling and saves its CPU time.
     pub idle_poll: Duration,
     /// The seed of all randomness.
     pub seed: u64,
@@ -48,12 +53,15 @@ pub struct CoresConfig {
 pub enum StartError {
     /// The kernel refuses io_uring.
     #[error(
-        "io_uring is not available: {0}. Millpond needs Linux 5.13 or newer with io_uring allowed: check `sysctl kernel.io_uring_disabled` and the seccomp profile of the container"
+        "io_uring is not available: {0}. Millpond needs Linux 5.13 or newer with io_uring \
+         allowed: check `sysctl kernel.io_uring_disabled` and the seccomp profile of the \
+         container"
     )]
     NoRing(io::Error),
     /// Too little memory may be locked.
     #[error(
-        "only {found} bytes of memory may be locked, {needed} are needed: raise the limit (`ulimit -l 8192`, or LimitMEMLOCK=8M in the unit)"
+        "only {found} bytes of memory may be locked, {needed} are needed: raise the limit \
+         (`ulimit -l 8192`, or LimitMEMLOCK=8M in the unit)"
     )]
     Memlock {
         /// Current memlock limit, in bytes.
@@ -101,7 +109,8 @@ pub trait Backend: Rt {
 
     /// Checks the backend's prerequisites, before any core is created.
     fn prepare() -> Result<(), StartError>;
-    /// Creates an executor on the current thread, which is already pinned and bound to its NUMA node.
+    /// Creates an executor on the current thread, which is already pinned and bound to its NUMA
+    /// node.
     fn make(plan: &CorePlan) -> Result<Self::Executor, String>;
     /// Calls `main` with the core's runtime handle and runs the executor until it completes.
     fn run<T: 'static, Fut: Future<Output = T> + 'static>(
@@ -120,9 +129,11 @@ pub struct Cores<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> Cores<T> {
-    /// Starts one core per configured CPU and runs `main` on each. On error, `main` runs on none. A panic in `main` halts the node, like a panic in any task.
+    /// Starts one core per configured CPU and runs `main` on each. On error, `main` runs on none. A
+    /// panic in `main` halts the node, like a panic in any task.
     ///
-    /// A pinned core allocates from the NUMA node of its CPU. The open file limit is raised to the hard limit.
+    /// A pinned core allocates from the NUMA node of its CPU. The open file limit is raised to the
+    /// hard limit.
     pub fn start<B, F, Fut>(config: &CoresConfig, main: F) -> Result<Self, StartError>
     where
         B: Backend,
@@ -131,16 +142,28 @@ impl<T: Send + 'static> Cores<T> {
     {
         prepare::<B>(config)?;
         let topology = Topology::read();
-        let pool = start_pool(config, &topology).map_err(|e| StartError::Core { core: 0, message: e.to_string() })?;
+        let pool = start_pool(config, &topology)
+            .map_err(|e| StartError::Core { core: 0, message: e.to_string() })?;
         let (made, reports) = mpsc::channel();
         let (mut threads, mut start_signals) = (Vec::new(), Vec::new());
         for (n, cpu) in config.cpus.iter().enumerate() {
-            let core = CoreId(u16::try_from(n).map_err(|_| StartError::Core { core: u16::MAX, message: "too many cores".into() })?);
+            let core = CoreId(u16::try_from(n).map_err(|_| StartError::Core {
+                core: u16::MAX,
+                message: "too many cores".into(),
+            })?);
             let seed = config.seed ^ (n as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-            let plan = CorePlan { core, cpu: *cpu, cores: config.cpus.len(), idle_poll: config.idle_poll, seed };
+            let plan = CorePlan {
+                core,
+                cpu: *cpu,
+                cores: config.cpus.len(),
+                idle_poll: config.idle_poll,
+                seed,
+            };
             // No binding is needed with a single NUMA node.
-            let node = cpu.and_then(|cpu| topology.node_of(cpu)).filter(|_| topology.nodes().len() > 1);
-            let (main, pool, dirs, made) = (main.clone(), pool.clone(), config.data_dirs.clone(), made.clone());
+            let node =
+                cpu.and_then(|cpu| topology.node_of(cpu)).filter(|_| topology.nodes().len() > 1);
+            let (main, pool, dirs, made) =
+                (main.clone(), pool.clone(), config.data_dirs.clone(), made.clone());
             let (go, wait) = mpsc::channel::<()>();
             start_signals.push(go);
             let body = move || {
@@ -159,11 +182,16 @@ impl<T: Send + 'static> Cores<T> {
                 Some(B::run(executor, &plan, pool, move |rt: B| run_core(rt, dirs, main)))
             };
             let thread = thread::Builder::new().name(format!("core-{n}")).spawn(body);
-            threads.push(thread.map_err(|e| StartError::Core { core: core.0, message: e.to_string() })?);
+            threads.push(
+                thread.map_err(|e| StartError::Core { core: core.0, message: e.to_string() })?,
+            );
         }
         drop(made);
         // A thread that exited without reporting has panicked; the message is on stderr.
-        let ended = |_| StartError::Core { core: u16::MAX, message: "the thread exited during initialization".into() };
+        let ended = |_| StartError::Core {
+            core: u16::MAX,
+            message: "the thread exited during initialization".into(),
+        };
         for _ in &threads {
             reports.recv().map_err(ended)??;
         }
@@ -177,10 +205,13 @@ impl<T: Send + 'static> Cores<T> {
     /// Waits for all cores to exit and returns their results, in core order.
     pub fn join(self) -> Vec<Result<T, StartError>> {
         let outcome = |(n, thread): (usize, JoinHandle<Option<T>>)| {
-            let ended = |message| StartError::Core { core: u16::try_from(n).unwrap_or(u16::MAX), message };
+            let ended =
+                |message| StartError::Core { core: u16::try_from(n).unwrap_or(u16::MAX), message };
             match thread.join() {
                 Ok(outcome) => outcome.ok_or_else(|| ended("it was never started".into())),
-                Err(panic) => Err(ended(format!("its thread panicked: {}", panic_message(&*panic)))),
+                Err(panic) => {
+                    Err(ended(format!("its thread panicked: {}", panic_message(&*panic))))
+                }
             }
         };
         self.threads.into_iter().enumerate().map(outcome).collect()
@@ -192,7 +223,9 @@ fn prepare<B: Backend>(config: &CoresConfig) -> Result<(), StartError> {
     io_uring::IoUring::new(8).map_err(StartError::NoRing)?;
     B::prepare()?;
     if !sys::keep_freed_memory() {
-        tracing::debug!("allocator could not be configured to retain freed memory; expect more page faults");
+        tracing::debug!(
+            "allocator could not be configured to retain freed memory; expect more page faults"
+        );
     }
     match sys::raise_open_files() {
         Ok(files) => tracing::debug!(files, "open file limit"),
@@ -218,7 +251,11 @@ fn bind_thread(plan: &CorePlan, node: Option<usize>) -> Result<(), String> {
 }
 
 /// Main task of a core: checks the data directories, then runs `main`.
-async fn run_core<B: Backend, T, Fut: Future<Output = T>>(rt: B, dirs: Vec<PathBuf>, main: impl Fn(B) -> Fut) -> T {
+async fn run_core<B: Backend, T, Fut: Future<Output = T>>(
+    rt: B,
+    dirs: Vec<PathBuf>,
+    main: impl Fn(B) -> Fut,
+) -> T {
     warm_up(&rt, &dirs).await;
     match AssertUnwindSafe(async { main(rt.clone()).await }).catch_unwind().await {
         Ok(outcome) => outcome,
@@ -226,7 +263,8 @@ async fn run_core<B: Backend, T, Fut: Future<Output = T>>(rt: B, dirs: Vec<PathB
     }
 }
 
-/// Reads one block in each data directory to verify early that direct I/O works. glommio also needs this, because its polled I/O probe requires a non-empty file.
+/// Reads one block in each data directory to verify early that direct I/O works. glommio also needs
+/// this, because its polled I/O probe requires a non-empty file.
 async fn warm_up<B: Backend>(rt: &B, dirs: &[PathBuf]) {
     use crate::{File, Open};
     for dir in dirs {
@@ -239,7 +277,10 @@ async fn warm_up<B: Backend>(rt: &B, dirs: &[PathBuf]) {
         };
         match read.await {
             Ok(BLOCK_BYTES) => {}
-            Ok(n) => rt.halt(&format!("read {n} bytes of {} where {BLOCK_BYTES} were written", path.display())),
+            Ok(n) => rt.halt(&format!(
+                "read {n} bytes of {} where {BLOCK_BYTES} were written",
+                path.display()
+            )),
             Err(e) => rt.halt(&format!("direct I/O does not work in {}: {e}", dir.display())),
         }
     }
@@ -263,7 +304,8 @@ fn make_probe(dir: &Path) -> io::Result<()> {
     if std::fs::metadata(&path).is_ok_and(|m| m.len() >= BLOCK_BYTES as u64) {
         return Ok(());
     }
-    let mut text = b"Read by each core at its start; may be deleted while no server runs.\n".to_vec();
+    let mut text =
+        b"Read by each core at its start; may be deleted while no server runs.\n".to_vec();
     text.resize(BLOCK_BYTES, b'\n');
     std::fs::write(&path, text)?;
     std::fs::File::open(&path)?.sync_all()

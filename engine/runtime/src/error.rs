@@ -28,7 +28,8 @@ pub enum IoError {
         source: io::Error,
     },
     /// A position, length or buffer is not block-aligned. This is always a bug in the caller.
-    #[error("{doing} {}: position {position} and length {len} must be whole blocks of {block} bytes", path.display())]
+    #[error("{doing} {}: position {position} and length {len} must be whole blocks of {block} \
+             bytes", path.display())]
     Unaligned {
         /// "read" or "write".
         doing: &'static str,
@@ -56,7 +57,9 @@ impl IoError {
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         match self {
-            Self::Disk { source, .. } => matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded),
+            Self::Disk { source, .. } => {
+                matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            }
             _ => false,
         }
     }

@@ -1,21 +1,31 @@
 //! Hash maps with a deterministic iteration order.
 //!
-//! std's `HashMap` is randomly keyed per process, so iterating over one would make simulations irreproducible. These aliases use rustc's Fx hasher (one multiplication per word). It does not resist hash flooding: use `BTreeMap` for untrusted keys. The order is still arbitrary, so sort before anything leaves the process.
+//! std's `HashMap` is randomly keyed per process, so iterating over one would make simulations
+//! irreproducible. These aliases use rustc's Fx hasher (one multiplication per word). It does not
+//! resist hash flooding: use `BTreeMap` for untrusted keys. The order is still arbitrary, so sort
+//! before anything leaves the process.
 
 use std::hash::{BuildHasherDefault, Hasher};
 
 /// A map with a fixed hasher. Keys must not come from untrusted input.
-#[expect(clippy::disallowed_types, reason = "with a fixed hasher the order is the same in every run")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "with a fixed hasher the order is the same in every run"
+)]
 pub type FxHashMap<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<FxHasher>>;
 
 /// A set with a fixed hasher. Keys must not come from untrusted input.
-#[expect(clippy::disallowed_types, reason = "with a fixed hasher the order is the same in every run")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "with a fixed hasher the order is the same in every run"
+)]
 pub type FxHashSet<K> = std::collections::HashSet<K, BuildHasherDefault<FxHasher>>;
 
 /// 2^64 divided by the golden ratio, as in splitmix64: odd, with well-mixed bits.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The hasher of [`FxHashMap`]. The same bytes give the same hash on every machine and in every version.
+/// The hasher of [`FxHashMap`]. The same bytes give the same hash on every machine and in every
+/// version.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FxHasher(u64);
 
@@ -62,7 +72,8 @@ impl Hasher for FxHasher {
     }
 
     fn finish(&self) -> u64 {
-        // The product's high bits are the good ones and the table takes its bucket from the low ones.
+        // The product's high bits are the good ones and the table takes its bucket from the low
+        // ones.
         self.0.rotate_left(26)
     }
 }

@@ -1,6 +1,7 @@
 //! Newtypes for numbers that could be confused.
 //!
-//! `Offset` counts records, `Index` and `Term` are Raft's. Byte positions are plain `u64` named `position`.
+//! `Offset` counts records, `Index` and `Term` are Raft's. Byte positions are plain `u64` named
+//! `position`.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

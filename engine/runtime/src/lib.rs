@@ -1,6 +1,9 @@
 //! The runtime abstraction: cores, mesh, disk, network, clock and randomness.
 //!
-//! All crates above this one are generic over [`Rt`] and run unchanged on each backend. Production uses one io_uring and event loop per core with O_DIRECT ([`ring`], or glommio with the feature `glommio`). Tests use the simulator: one thread, one seed, disk and network faults. No other crate accesses io_uring, clocks, randomness, threads or files directly.
+//! All crates above this one are generic over [`Rt`] and run unchanged on each backend. Production
+//! uses one io_uring and event loop per core with O_DIRECT ([`ring`], or glommio with the feature
+//! `glommio`). Tests use the simulator: one thread, one seed, disk and network faults. No other
+//! crate accesses io_uring, clocks, randomness, threads or files directly.
 //!
 //! Modules, in reading order:
 //! - [`ids`]: newtypes for identifiers
@@ -48,4 +51,7 @@ pub use cores::{Backend, Cores, CoresConfig, StartError};
 pub use error::{IoError, Result};
 pub use hash::{FxHashMap, FxHashSet};
 pub use ids::{CoreId, GroupId, Index, NodeId, Offset, Term};
-pub use rt::{Conn, ConnRead, ConnWrite, Deadline, File, IoBuf, Listener, Nanos, Open, Rt, SchedulingClass, TransportSecurity, Space};
+pub use rt::{
+    Conn, ConnRead, ConnWrite, Deadline, File, IoBuf, Listener, Nanos, Open, Rt, SchedulingClass,
+    Space, TransportSecurity,
+};

@@ -1,6 +1,8 @@
 //! Bounded multi-producer, single-consumer queues between cores, and from other threads to a core.
 //!
-//! They depend only on wakers, so they work on every backend. When the queue is full, senders wait in FIFO order; nothing is dropped. After the receiver is dropped, sending returns the message. After the last sender is dropped and the queue is drained, the receiver gets `None`.
+//! They depend only on wakers, so they work on every backend. When the queue is full, senders wait
+//! in FIFO order; nothing is dropped. After the receiver is dropped, sending returns the message.
+//! After the last sender is dropped and the queue is drained, the receiver gets `None`.
 
 use crossbeam::queue::ArrayQueue;
 use futures_util::task::AtomicWaker;
@@ -58,11 +60,15 @@ pub fn mailbox<M: Send>(capacity: usize) -> (Sender<M>, Receiver<M>) {
 impl<M> Shared<M> {
     /// Enqueues a message for which a permit has been acquired.
     ///
-    /// The receiver may be dropped at the same time. Each side first writes and then, behind a fence, reads what the other writes (the queue, the
-    /// flag), so that at least one of the two sees the message and drops it. A message that stayed in the queue would keep its reply channel open, and
-    /// its sender would wait for a reply for ever.
+    /// The receiver may be dropped at the same time. Each side first writes and then, behind a
+    /// fence, reads what the other writes (the queue, the flag), so that at least one of the two
+    /// sees the message and drops it. A message that stayed in the queue would keep its reply
+    /// channel open, and its sender would wait for a reply for ever.
     fn enqueue(&self, message: M) {
-        assert!(self.queue.push(message).is_ok(), "the queue is full although a permit was acquired");
+        assert!(
+            self.queue.push(message).is_ok(),
+            "the queue is full although a permit was acquired"
+        );
         fence(Ordering::SeqCst);
         if self.receiver_gone.load(Ordering::Relaxed) {
             return self.clear();
@@ -98,7 +104,8 @@ impl<M: Send> Sender<M> {
         }
     }
 
-    /// Sends a message, waiting for capacity. Cancel-safe: if dropped while waiting, nothing is sent.
+    /// Sends a message, waiting for capacity. Cancel-safe: if dropped while waiting, nothing is
+    /// sent.
     pub async fn send(&self, message: M) -> Result<(), Closed<M>> {
         match self.0.free_slots.acquire().await {
             Ok(permit) if !self.0.receiver_gone.load(Ordering::Acquire) => {
@@ -133,14 +140,16 @@ impl<M> Drop for Sender<M> {
 }
 
 impl<M: Send> Receiver<M> {
-    /// The next message, or `None` once all senders are gone and the queue is empty. Dropping a pending call loses nothing.
+    /// The next message, or `None` once all senders are gone and the queue is empty. Dropping a
+    /// pending call loses nothing.
     pub async fn recv(&mut self) -> Option<M> {
         poll_fn(|cx| {
             if let Some(message) = self.0.take() {
                 return Poll::Ready(Some(message));
             }
             self.0.receiver.register(cx.waker());
-            // Check again, so that a send or the drop of the last sender just before the registration is not missed.
+            // Check again, so that a send or the drop of the last sender just before the
+            // registration is not missed.
             let closed = self.0.senders.load(Ordering::Acquire) == 0;
             match self.0.take() {
                 Some(message) => Poll::Ready(Some(message)),
@@ -156,7 +165,8 @@ impl<M: Send> Receiver<M> {
         self.0.take()
     }
 
-    /// Waits for a message and appends it and up to `max - 1` more to `into`; 0 once all senders are gone.
+    /// Waits for a message and appends it and up to `max - 1` more to `into`; 0 once all senders
+    /// are gone.
     pub async fn recv_many(&mut self, into: &mut Vec<M>, max: usize) -> usize {
         let Some(first) = self.recv().await else { return 0 };
         into.push(first);

@@ -1,5 +1,10 @@
-//! Blocking file system metadata operations, run on the thread pool. Shared by all production backends.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the runtime implements file system access")]
+//! Blocking file system metadata operations, run on the thread pool. Shared by all production
+//! backends.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the runtime implements file system access"
+)]
 
 use crate::{IoError, Result, Space, pool::Pool, sys};
 use std::{
@@ -18,7 +23,9 @@ const WAITS_PER_WARNING: u32 = 1000;
 
 /// Runs a blocking call on a path. Errors include the path.
 ///
-/// Retries until a file descriptor is available, since exhaustion by connections is not a disk failure. Each wait occupies a pool thread only for [`DESCRIPTOR_WAIT`], because files are also closed on the pool.
+/// Retries until a file descriptor is available, since exhaustion by connections is not a disk
+/// failure. Each wait occupies a pool thread only for [`DESCRIPTOR_WAIT`], because files are also
+/// closed on the pool.
 pub(crate) async fn call<T: Send + 'static>(
     pool: &Pool,
     doing: &'static str,
@@ -38,10 +45,17 @@ pub(crate) async fn call<T: Send + 'static>(
         match done.await? {
             Err(error) if is_out_of_descriptors(&error) => {
                 if waits % WAITS_PER_WARNING == 0 {
-                    tracing::warn!(path = %path.display(), "{doing} waits for a file descriptor: too many files and connections are open (see `ulimit -n`)");
+                    tracing::warn!(path = %path.display(), "{doing} waits for a file descriptor: too many files and \
+                             connections are open (see `ulimit -n`)");
                 }
             }
-            done => return done.map_err(|source| IoError::Disk { doing, path: path.to_path_buf(), source }),
+            done => {
+                return done.map_err(|source| IoError::Disk {
+                    doing,
+                    path: path.to_path_buf(),
+                    source,
+                });
+            }
         }
     }
     unreachable!("the call is repeated until it returns something else")

@@ -1,6 +1,8 @@
 //! Assigns cores and pool threads to CPUs, as a pure function of the topology.
 //!
-//! Cores go to distinct physical cores first, evenly across NUMA nodes. SMT siblings are used only if more cores are requested than there are physical cores. The plan for n cores is a prefix of the plan for n + 1, so existing cores keep their NUMA node when cores are added.
+//! Cores go to distinct physical cores first, evenly across NUMA nodes. SMT siblings are used only
+//! if more cores are requested than there are physical cores. The plan for n cores is a prefix of
+//! the plan for n + 1, so existing cores keep their NUMA node when cores are added.
 
 use crate::topology::{Topology, list_text};
 use std::collections::BTreeMap;
@@ -67,9 +69,14 @@ impl PlacementError {
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self {
-            Self::TooMany { .. } => "configure fewer cores or all, or give the container more CPUs (cpuset)",
+            Self::TooMany { .. } => {
+                "configure fewer cores or all, or give the container more CPUs (cpuset)"
+            }
             Self::NoCore => "configure at least one core",
-            Self::NotAllowed { .. } => "list only allowed CPUs, or give the process more (taskset, cpuset of the container)",
+            Self::NotAllowed { .. } => {
+                "list only allowed CPUs, or give the process more (taskset, cpuset of the \
+                 container)"
+            }
             Self::Twice { .. } => "name each CPU once",
         }
     }
@@ -83,12 +90,19 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Places the requested cores. With `pin` each gets its own CPU; otherwise the OS scheduler decides.
-    pub fn plan(topology: &Topology, wanted: impl Into<CoreSelection>, pin: bool) -> Result<Self, PlacementError> {
+    /// Places the requested cores. With `pin` each gets its own CPU; otherwise the OS scheduler
+    /// decides.
+    pub fn plan(
+        topology: &Topology,
+        wanted: impl Into<CoreSelection>,
+        pin: bool,
+    ) -> Result<Self, PlacementError> {
         let order = preference(topology);
         let allowed = || topology.cpus().iter().map(|cpu| cpu.id).collect::<Vec<_>>();
         let chosen = match wanted.into() {
-            CoreSelection::All => order[..topology.physical_cores().min(topology.granted())].to_vec(),
+            CoreSelection::All => {
+                order[..topology.physical_cores().min(topology.granted())].to_vec()
+            }
             CoreSelection::Count(asked) => match order.get(..asked) {
                 Some(chosen) => chosen.to_vec(),
                 None => return Err(PlacementError::TooMany { asked, allowed: allowed() }),
@@ -108,7 +122,13 @@ impl Placement {
         if chosen.is_empty() {
             return Err(PlacementError::NoCore);
         }
-        let spot = |cpu: usize| if pin { CoreAffinity { cpu: Some(cpu), node: topology.node_of(cpu) } } else { CoreAffinity::default() };
+        let spot = |cpu: usize| {
+            if pin {
+                CoreAffinity { cpu: Some(cpu), node: topology.node_of(cpu) }
+            } else {
+                CoreAffinity::default()
+            }
+        };
         Ok(Self { spots: chosen.into_iter().map(spot).collect() })
     }
 
@@ -119,16 +139,23 @@ impl Placement {
     }
 }
 
-/// Returns the CPUs without a pinned core, for `threads` pool threads. Returns `None` (no affinity) if no core is pinned, or if there are fewer such CPUs than threads, which would delay jobs.
-pub(crate) fn spare_cpus(topology: &Topology, cores: &[Option<usize>], threads: usize) -> Option<Vec<usize>> {
+/// Returns the CPUs without a pinned core, for `threads` pool threads. Returns `None` (no affinity)
+/// if no core is pinned, or if there are fewer such CPUs than threads, which would delay jobs.
+pub(crate) fn spare_cpus(
+    topology: &Topology,
+    cores: &[Option<usize>],
+    threads: usize,
+) -> Option<Vec<usize>> {
     if cores.iter().all(Option::is_none) {
         return None;
     }
-    let left: Vec<usize> = topology.cpus().iter().map(|cpu| cpu.id).filter(|id| !cores.contains(&Some(*id))).collect();
+    let left: Vec<usize> =
+        topology.cpus().iter().map(|cpu| cpu.id).filter(|id| !cores.contains(&Some(*id))).collect();
     (left.len() >= threads.max(1)).then_some(left)
 }
 
-/// Returns all CPUs in order of preference: round-robin over NUMA nodes, all physical cores before any SMT sibling.
+/// Returns all CPUs in order of preference: round-robin over NUMA nodes, all physical cores before
+/// any SMT sibling.
 fn preference(topology: &Topology) -> Vec<usize> {
     let mut met: BTreeMap<usize, usize> = BTreeMap::new();
     let mut turns: BTreeMap<(usize, Option<usize>), usize> = BTreeMap::new();

@@ -1,15 +1,22 @@
-//! Thread pool for work that would stall a core: CPU-bound jobs (compression, verifying large blocks) and blocking system calls (directory operations).
+//! Thread pool for work that would stall a core: CPU-bound jobs (compression, verifying large
+//! blocks) and blocking system calls (directory operations).
 //!
 //! ```text
 //!   compute -> queue -> a fixed number of threads, as batch work
 //!   call    -> queue -> a few threads
 //! ```
 //!
-//! Compute threads run under `SCHED_BATCH`: they get a fair CPU share but do not preempt a core when they wake up. A lower priority causes priority inversion, because cores and jobs share locks, mainly the allocator's (a core frees what a job allocated). With nice 19 or `SCHED_IDLE`, acknowledgements during a replay took 10 to 40 times longer.
+//! Compute threads run under `SCHED_BATCH`: they get a fair CPU share but do not preempt a core
+//! when they wake up. A lower priority causes priority inversion, because cores and jobs share
+//! locks, mainly the allocator's (a core frees what a job allocated). With nice 19 or `SCHED_IDLE`,
+//! acknowledgements during a replay took 10 to 40 times longer.
 //!
-//! Blocking calls have separate threads because the journal waits for some of them. There are several because removing or closing a large file can be slow; an append queued behind one waited 0.7 s.
+//! Blocking calls have separate threads because the journal waits for some of them. There are
+//! several because removing or closing a large file can be slow; an append queued behind one waited
+//! 0.7 s.
 //!
-//! Queues are bounded, and callers wait for capacity. A job that panics returns an error, and its thread keeps running.
+//! Queues are bounded, and callers wait for capacity. A job that panics returns an error, and its
+//! thread keeps running.
 #![expect(clippy::disallowed_methods, reason = "the runtime spawns the threads for Rt::offload")]
 
 use crate::{IoError, Result, sys};
@@ -38,8 +45,14 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Starts `threads` compute threads (at least 1) and a few for blocking calls. Each kind queues up to `queue` jobs (at least 1). Each thread first calls `on_start` with its number, e.g. to set its CPU affinity.
-    pub fn new(threads: usize, queue: usize, on_start: impl Fn(usize) + Send + Sync + 'static) -> std::io::Result<Self> {
+    /// Starts `threads` compute threads (at least 1) and a few for blocking calls. Each kind queues
+    /// up to `queue` jobs (at least 1). Each thread first calls `on_start` with its number, e.g. to
+    /// set its CPU affinity.
+    pub fn new(
+        threads: usize,
+        queue: usize,
+        on_start: impl Fn(usize) + Send + Sync + 'static,
+    ) -> std::io::Result<Self> {
         let threads = threads.max(1);
         let on_start = Arc::new(on_start);
         let start = Arc::clone(&on_start);
@@ -49,16 +62,29 @@ impl Pool {
             }
             start(n);
         })?;
-        Ok(Self { computing, calls: WorkQueue::start("calls", BLOCKING_THREADS, queue, move |n| on_start(threads + n))? })
+        Ok(Self {
+            computing,
+            calls: WorkQueue::start("calls", BLOCKING_THREADS, queue, move |n| {
+                on_start(threads + n)
+            })?,
+        })
     }
 
     /// Runs a CPU-bound job. The job is skipped if the future is dropped before it starts.
-    pub async fn compute<T: Send + 'static>(&self, name: &'static str, job: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    pub async fn compute<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
         self.computing.run(name, true, job).await
     }
 
     /// Runs a job that blocks in system calls and uses little CPU.
-    pub async fn call<T: Send + 'static>(&self, name: &'static str, job: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    pub async fn call<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
         self.calls.run(name, false, job).await
     }
 
@@ -90,7 +116,12 @@ struct WorkQueue {
 }
 
 impl WorkQueue {
-    fn start(name: &str, threads: usize, queue: usize, on_start: impl Fn(usize) + Send + Sync + 'static) -> std::io::Result<Self> {
+    fn start(
+        name: &str,
+        threads: usize,
+        queue: usize,
+        on_start: impl Fn(usize) + Send + Sync + 'static,
+    ) -> std::io::Result<Self> {
         let queue = queue.max(1);
         let (jobs, work) = channel::bounded::<Job>(queue);
         let on_start = Arc::new(on_start);
@@ -118,7 +149,10 @@ impl WorkQueue {
         skips_if_dropped: bool,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
-        let permit = Arc::clone(&self.free_slots).acquire_owned().await.expect("the pool never closes its semaphore");
+        let permit = Arc::clone(&self.free_slots)
+            .acquire_owned()
+            .await
+            .expect("the pool never closes its semaphore");
         let (answer, outcome) = oneshot::channel();
         let in_flight = Arc::clone(&self.in_flight);
         in_flight.fetch_add(1, Ordering::Relaxed);
@@ -136,7 +170,9 @@ impl WorkQueue {
         self.put(boxed);
         match outcome.await {
             Ok(Ok(value)) => Ok(value),
-            Ok(Err(panic)) => Err(IoError::JobPanicked { job: name, message: panic_message(&*panic) }),
+            Ok(Err(panic)) => {
+                Err(IoError::JobPanicked { job: name, message: panic_message(&*panic) })
+            }
             Err(_) => Err(IoError::JobPanicked { job: name, message: "its thread ended".into() }),
         }
     }

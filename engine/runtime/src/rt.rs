@@ -1,6 +1,8 @@
 //! The runtime traits. All futures are `!Send`: a task stays on the core that spawned it.
 //!
-//! All backends give the same guarantees. They reject unaligned disk access ([`check_aligned`]). A write is durable only after [`File::sync`] returns, and a create, rename or remove only after [`Rt::sync_dir`] returns.
+//! All backends give the same guarantees. They reject unaligned disk access ([`check_aligned`]). A
+//! write is durable only after [`File::sync`] returns, and a create, rename or remove only after
+//! [`Rt::sync_dir`] returns.
 
 use crate::{CoreId, IoError, Result, limits::BLOCK_BYTES};
 use bytes::{Bytes, BytesMut};
@@ -19,7 +21,8 @@ pub type Nanos = u64;
 /// Scheduling class of a task, which selects its run queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SchedulingClass {
-    /// Like [`SchedulingClass::Serve`], but runs first. For short tasks that others wait for, such as the journal writer.
+    /// Like [`SchedulingClass::Serve`], but runs first. For short tasks that others wait for, such
+    /// as the journal writer.
     First,
     /// Latency-sensitive work: requests, Raft. 1000 shares.
     Serve,
@@ -64,7 +67,8 @@ pub trait Rt: Clone + 'static {
     fn wall_ms(&self) -> i64;
     /// 64 seeded random bits. Not for secrets.
     fn rand(&self) -> u64;
-    /// Whether this core's CPU has recently been contended, in which case optional work such as compression should be skipped. False if unknown.
+    /// Whether this core's CPU has recently been contended, in which case optional work such as
+    /// compression should be skipped. False if unknown.
     fn is_cpu_contended(&self) -> bool;
 
     /// Waits at least `d`.
@@ -74,15 +78,23 @@ pub trait Rt: Clone + 'static {
     /// Yields if the time slice has expired. Call it at least every 200 µs of computation.
     fn yield_if_needed(&self) -> impl Future<Output = ()> + 'static;
 
-    /// Spawns a detached task on this core. A panic in it halts the node, because it may leave state shared with other tasks half updated.
-    fn spawn(&self, name: &'static str, class: SchedulingClass, task: impl Future<Output = ()> + 'static);
-    /// Runs `job` on the thread pool. Use it for work that would block a core for more than about 200 µs, such as compression. The queue is bounded; callers wait for capacity.
+    /// Spawns a detached task on this core. A panic in it halts the node, because it may leave
+    /// state shared with other tasks half updated.
+    fn spawn(
+        &self,
+        name: &'static str,
+        class: SchedulingClass,
+        task: impl Future<Output = ()> + 'static,
+    );
+    /// Runs `job` on the thread pool. Use it for work that would block a core for more than about
+    /// 200 µs, such as compression. The queue is bounded; callers wait for capacity.
     fn offload<T: Send + 'static>(
         &self,
         name: &'static str,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = Result<T>> + 'static;
-    /// Stops the node at once, without another write: a failed sync, a broken invariant. Exit code 70 (EX_SOFTWARE).
+    /// Stops the node at once, without another write: a failed sync, a broken invariant. Exit code
+    /// 70 (EX_SOFTWARE).
     fn halt(&self, why: &str) -> !;
 
     /// Opens a file for O_DIRECT access.
@@ -91,7 +103,8 @@ pub trait Rt: Clone + 'static {
     fn rename(&self, from: &Path, to: &Path) -> impl Future<Output = Result<()>>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> impl Future<Output = Result<()>>;
-    /// Returns a file's hard link count. It can exceed 1 after a crash if the file system restores the old name of a renamed file.
+    /// Returns a file's hard link count. It can exceed 1 after a crash if the file system restores
+    /// the old name of a renamed file.
     fn links(&self, path: &Path) -> impl Future<Output = Result<u64>>;
     /// Creates a directory and its parents; existing ones are fine.
     fn create_dir_all(&self, dir: &Path) -> impl Future<Output = Result<()>>;
@@ -108,14 +121,18 @@ pub trait Rt: Clone + 'static {
     fn dial(&self, to: SocketAddr) -> impl Future<Output = Result<Self::Conn>>;
     /// Listens with `SO_REUSEPORT`, so that several cores may share an address. Port 0 picks one.
     fn listen(&self, at: SocketAddr) -> impl Future<Output = Result<Self::Listener>>;
-    /// Listens without `SO_REUSEPORT`: fails if the address is in use, and prevents others from binding it. Backends that serve no real clients may still share the address.
+    /// Listens without `SO_REUSEPORT`: fails if the address is in use, and prevents others from
+    /// binding it. Backends that serve no real clients may still share the address.
     fn listen_exclusive(&self, at: SocketAddr) -> impl Future<Output = Result<Self::Listener>> {
         self.listen(at)
     }
 }
 
 /// A file under O_DIRECT. Positions and lengths are whole blocks ([`BLOCK_BYTES`]).
-#[expect(clippy::len_without_is_empty, reason = "len is an async system call, and no caller needs is_empty")]
+#[expect(
+    clippy::len_without_is_empty,
+    reason = "len is an async system call, and no caller needs is_empty"
+)]
 pub trait File: 'static {
     /// Memory to write from.
     type Buf: IoBuf;
@@ -130,14 +147,19 @@ pub trait File: 'static {
     fn buf(&self, capacity: usize) -> Self::Buf;
     /// Up to `len` bytes from `position`; fewer only at the end of the file.
     fn read_at(&self, position: u64, len: usize) -> impl Future<Output = Result<Self::Read>>;
-    /// Writes all of `buf`. After an error the range's contents are undefined, and a dropped future may still write. Large writes may be split so that others can interleave.
+    /// Writes all of `buf`. After an error the range's contents are undefined, and a dropped future
+    /// may still write. Large writes may be split so that others can interleave.
     fn write_at(&self, position: u64, buf: Self::Buf) -> impl Future<Output = Result<()>>;
-    /// Returns once everything whose `write_at` returned before this call is on stable media (fdatasync).
-    /// After an error nothing may be assumed of unsynced writes, and a later success does not cover them.
+    /// Returns once everything whose `write_at` returned before this call is on stable media
+    /// (fdatasync). After an error nothing may be assumed of unsynced writes, and a later success
+    /// does not cover them.
     fn sync(&self) -> impl Future<Output = Result<()>>;
-    /// Overwrites part of the file with `buf` and returns once that data is durable. Earlier writes are not synced. After an error the range's contents are undefined.
+    /// Overwrites part of the file with `buf` and returns once that data is durable. Earlier writes
+    /// are not synced. After an error the range's contents are undefined.
     ///
-    /// To extend a file, use [`File::write_at`] and [`File::sync`] instead. ext4 before Linux 6.7 updates the length after reporting the write as synced (fixed by Linux commit 91562895f803), so a power failure can lose the appended data.
+    /// To extend a file, use [`File::write_at`] and [`File::sync`] instead. ext4 before Linux 6.7
+    /// updates the length after reporting the write as synced (fixed by Linux commit 91562895f803),
+    /// so a power failure can lose the appended data.
     fn write_synced_at(&self, position: u64, buf: Self::Buf) -> impl Future<Output = Result<()>> {
         async move {
             self.write_at(position, buf).await?;
@@ -215,7 +237,8 @@ pub trait Conn: 'static {
     fn local(&self) -> SocketAddr;
     /// Two halves for two tasks. The socket closes when both are dropped.
     fn split(self) -> (Self::Read, Self::Write);
-    /// Performs the TLS handshake of an accepted connection, if any, without a timeout. Outgoing connections are already open.
+    /// Performs the TLS handshake of an accepted connection, if any, without a timeout. Outgoing
+    /// connections are already open.
     fn open(self) -> impl Future<Output = Result<Self>>
     where
         Self: Sized,
@@ -245,7 +268,8 @@ pub enum TransportSecurity {
 
 /// The half of a connection that receives. Dropping a pending `recv` loses nothing.
 pub trait ConnRead: 'static {
-    /// Appends at most the spare capacity of `into` (which must not be zero); `Ok(0)` is the end of the stream.
+    /// Appends at most the spare capacity of `into` (which must not be zero); `Ok(0)` is the end of
+    /// the stream.
     fn recv(&mut self, into: &mut BytesMut) -> impl Future<Output = Result<usize>>;
 }
 
@@ -276,7 +300,12 @@ pub fn check_aligned(doing: &'static str, path: &Path, position: u64, len: usize
 }
 
 /// Returns the buffer index and the position in that buffer after `sent` more bytes.
-pub(crate) fn advance(pieces: &[Bytes], mut piece: usize, mut within: usize, mut sent: usize) -> (usize, usize) {
+pub(crate) fn advance(
+    pieces: &[Bytes],
+    mut piece: usize,
+    mut within: usize,
+    mut sent: usize,
+) -> (usize, usize) {
     while sent > 0 {
         let left = pieces[piece].len() - within;
         if sent < left {
@@ -288,7 +317,8 @@ pub(crate) fn advance(pieces: &[Bytes], mut piece: usize, mut within: usize, mut
     (piece, within)
 }
 
-/// Returns the time until the next multiple of `every`, or the one after if the next is imminent. This aligns the periodic tasks of all cores, so an idle node wakes up less often.
+/// Returns the time until the next multiple of `every`, or the one after if the next is imminent.
+/// This aligns the periodic tasks of all cores, so an idle node wakes up less often.
 pub fn to_next<R: Rt>(rt: &R, every: Duration) -> Duration {
     let every = u64::try_from(every.as_nanos()).unwrap_or(u64::MAX).max(1);
     let left = every - rt.mono() % every;
@@ -301,7 +331,11 @@ pub fn to_next<R: Rt>(rt: &R, every: Duration) -> Duration {
 pub struct Deadline(pub Duration);
 
 /// Runs `future` for at most `d`; it is dropped when time is up.
-pub async fn timeout<R: Rt, T>(rt: &R, d: Duration, future: impl Future<Output = T>) -> Result<T, Deadline> {
+pub async fn timeout<R: Rt, T>(
+    rt: &R,
+    d: Duration,
+    future: impl Future<Output = T>,
+) -> Result<T, Deadline> {
     futures_lite::future::or(async { Ok(future.await) }, async {
         rt.sleep(d).await;
         Err(Deadline(d))

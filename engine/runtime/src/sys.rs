@@ -1,4 +1,5 @@
-//! Safe wrappers for system calls that our dependencies do not cover: resource limits, CPU affinity, NUMA policy and clock synchronisation status.
+//! Safe wrappers for system calls that our dependencies do not cover: resource limits, CPU
+//! affinity, NUMA policy and clock synchronisation status.
 #![expect(unsafe_code, reason = "these system calls have no safe API in our dependencies")]
 
 use std::{
@@ -46,7 +47,8 @@ pub fn create_private_files() {
     unsafe { libc::umask(0o077) };
 }
 
-/// Raises the open file limit to the hard limit and returns the new value. The usual 1024 would limit the number of connections.
+/// Raises the open file limit to the hard limit and returns the new value. The usual 1024 would
+/// limit the number of connections.
 pub fn raise_open_files() -> io::Result<u64> {
     let Limit { soft, hard } = open_files();
     if soft >= hard {
@@ -62,16 +64,19 @@ pub fn raise_open_files() -> io::Result<u64> {
 
 fn limit(resource: libc::__rlimit_resource_t) -> Limit {
     let mut found = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `found` is valid for writes. Both resources exist on every Linux, so the call cannot fail.
+    // SAFETY: `found` is valid for writes. Both resources exist on every Linux, so the call cannot
+    // fail.
     unsafe { libc::getrlimit(resource, &raw mut found) };
     Limit { soft: found.rlim_cur, hard: found.rlim_max }
 }
 
-/// The CPUs that the calling thread may run on, ascending: what a cgroup, `taskset` or a container left of the machine's.
+/// The CPUs that the calling thread may run on, ascending: what a cgroup, `taskset` or a container
+/// left of the machine's.
 pub fn allowed_cpus() -> io::Result<Vec<usize>> {
     let mut mask = [0_u64; CPUS_MAX / WORD_BITS];
     // SAFETY: the mask has the size passed, and any bit pattern is valid.
-    let failed = unsafe { libc::sched_getaffinity(0, size_of_val(&mask), mask.as_mut_ptr().cast()) };
+    let failed =
+        unsafe { libc::sched_getaffinity(0, size_of_val(&mask), mask.as_mut_ptr().cast()) };
     if failed != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -83,7 +88,10 @@ pub fn run_on(cpus: &[usize]) -> io::Result<()> {
     let mut mask = [0_u64; CPUS_MAX / WORD_BITS];
     for cpu in cpus {
         let Some(word) = mask.get_mut(cpu / WORD_BITS) else {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("CPU {cpu} is beyond the {CPUS_MAX} that are supported")));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("CPU {cpu} is beyond the {CPUS_MAX} that are supported"),
+            ));
         };
         *word |= 1 << (cpu % WORD_BITS);
     }
@@ -99,20 +107,32 @@ pub fn run_on(cpus: &[usize]) -> io::Result<()> {
 pub fn set_sched_batch() -> io::Result<()> {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: 0 is the calling thread, and the call only reads the parameter.
-    if unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const param) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const param) } == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
-/// Configures the allocator to retain freed memory, which avoids faulting it in again. The server allocates buffers constantly, and its budgets already bound them. Returns false if the allocator does not support this.
+/// Configures the allocator to retain freed memory, which avoids faulting it in again. The server
+/// allocates buffers constantly, and its budgets already bound them. Returns false if the allocator
+/// does not support this.
 pub fn keep_freed_memory() -> bool {
     #[cfg(target_env = "gnu")]
     {
         /// The mmap threshold in bytes: the largest value that glibc accepts.
         const MAPPED_FROM: libc::c_int = 32 << 20;
-        /// Arena growth step in bytes: the size of one per-thread heap. With less, glibc releases empty heaps.
+        /// Arena growth step in bytes: the size of one per-thread heap. With less, glibc releases
+        /// empty heaps.
         const GROW_BY: libc::c_int = 64 << 20;
-        let advice = [(libc::M_MMAP_THRESHOLD, MAPPED_FROM), (libc::M_TRIM_THRESHOLD, libc::c_int::MAX), (libc::M_TOP_PAD, GROW_BY)];
+        let advice = [
+            (libc::M_MMAP_THRESHOLD, MAPPED_FROM),
+            (libc::M_TRIM_THRESHOLD, libc::c_int::MAX),
+            (libc::M_TOP_PAD, GROW_BY),
+        ];
         // SAFETY: takes two numbers, and locks the allocator itself.
-        advice.iter().filter(|(what, bytes)| unsafe { libc::mallopt(*what, *bytes) } == 1).count() == advice.len()
+        advice.iter().filter(|(what, bytes)| unsafe { libc::mallopt(*what, *bytes) } == 1).count()
+            == advice.len()
     }
     #[cfg(not(target_env = "gnu"))]
     {
@@ -120,17 +140,24 @@ pub fn keep_freed_memory() -> bool {
     }
 }
 
-/// Memory that the calling thread touches first comes from NUMA node `node`, or from another once that one is full.
+/// Memory that the calling thread touches first comes from NUMA node `node`, or from another once
+/// that one is full.
 pub fn prefer_node(node: usize) -> io::Result<()> {
     // The kernel reads words of its own size: 64 bits, on all that we run on.
     const _: () = assert!(libc::c_ulong::BITS == u64::BITS);
     let mut mask = [0_u64; NODES_MAX / WORD_BITS];
     let Some(word) = mask.get_mut(node / WORD_BITS) else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("NUMA node {node} is beyond the {NODES_MAX} that are supported")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("NUMA node {node} is beyond the {NODES_MAX} that are supported"),
+        ));
     };
     *word |= 1 << (node % WORD_BITS);
-    // SAFETY: the mask has the size passed (the kernel reads `maxnode - 1` bits), and the call only reads it.
-    let failed = unsafe { libc::syscall(libc::SYS_set_mempolicy, libc::MPOL_PREFERRED, mask.as_ptr(), NODES_MAX + 1) };
+    // SAFETY: the mask has the size passed (the kernel reads `maxnode - 1` bits), and the call only
+    // reads it.
+    let failed = unsafe {
+        libc::syscall(libc::SYS_set_mempolicy, libc::MPOL_PREFERRED, mask.as_ptr(), NODES_MAX + 1)
+    };
     if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -161,10 +188,15 @@ pub fn eventfd() -> io::Result<OwnedFd> {
 /// Closes a file and returns any error, which dropping would ignore.
 pub fn close(file: OwnedFd) -> io::Result<()> {
     // SAFETY: `into_raw_fd` transfers exclusive ownership of the descriptor.
-    if unsafe { libc::close(file.into_raw_fd()) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if unsafe { libc::close(file.into_raw_fd()) } == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
-/// Ends the process at once: no destructors, no exit handlers, nothing that could wait for another thread.
+/// Ends the process at once: no destructors, no exit handlers, nothing that could wait for another
+/// thread.
 pub(crate) fn exit_now(code: i32) -> ! {
     // SAFETY: takes a number and does not return.
     unsafe { libc::_exit(code) }
@@ -200,13 +232,16 @@ mod tests;
 pub struct Sleeper(libc::pid_t);
 
 impl Sleeper {
-    /// The calling thread. From now on SIGURG interrupts system calls of this process, and does nothing else.
+    /// The calling thread. From now on SIGURG interrupts system calls of this process, and does
+    /// nothing else.
     pub fn here() -> io::Result<Self> {
         extern "C" fn nothing(_: libc::c_int) {}
-        // SAFETY: an all-zero sigaction is valid: no flags (so no `SA_RESTART`) and no blocked signals.
+        // SAFETY: an all-zero sigaction is valid: no flags (so no `SA_RESTART`) and no blocked
+        // signals.
         let mut action: libc::sigaction = unsafe { MaybeUninit::zeroed().assume_init() };
         action.sa_sigaction = nothing as extern "C" fn(libc::c_int) as usize;
-        // SAFETY: the handler touches nothing, so it may run at any moment; the old action is not asked for.
+        // SAFETY: the handler touches nothing, so it may run at any moment; the old action is not
+        // asked for.
         if unsafe { libc::sigaction(libc::SIGURG, &raw const action, ptr::null_mut()) } != 0 {
             return Err(io::Error::last_os_error());
         }
@@ -216,7 +251,8 @@ impl Sleeper {
 
     /// Makes the thread's current blocking system call fail with EINTR.
     pub fn interrupt(self) {
-        // SAFETY: a signal to a thread of this process, whose handler does nothing; a thread that has ended is an error, no harm.
+        // SAFETY: a signal to a thread of this process, whose handler does nothing; a thread that
+        // has ended is an error, no harm.
         let _ = unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), self.0, libc::SIGURG) };
     }
 }

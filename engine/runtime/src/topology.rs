@@ -1,7 +1,12 @@
 //! CPU topology: the CPUs available to this process, their physical cores and their NUMA nodes.
 //!
-//! Read at startup for [`crate::placement`]. Uses hwloc (feature `numa`) and falls back to /sys. If neither works, each CPU in the affinity mask counts as a physical core. CPUs excluded by a cgroup, container or `taskset` are omitted.
-#![expect(clippy::disallowed_methods, reason = "inspects the real machine and does not run on a core")]
+//! Read at startup for [`crate::placement`]. Uses hwloc (feature `numa`) and falls back to /sys. If
+//! neither works, each CPU in the affinity mask counts as a physical core. CPUs excluded by a
+//! cgroup, container or `taskset` are omitted.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "inspects the real machine and does not run on a core"
+)]
 
 use crate::sys;
 use std::{collections::BTreeSet, fmt::Write, fs, path::Path, thread};
@@ -35,12 +40,16 @@ impl Topology {
         Self::new(found, &allowed, granted)
     }
 
-    /// Restricts `found` to the `allowed` CPUs. An allowed CPU that was not found counts as a separate physical core.
+    /// Restricts `found` to the `allowed` CPUs. An allowed CPU that was not found counts as a
+    /// separate physical core.
     fn new(found: Vec<Cpu>, allowed: &[usize], granted: usize) -> Self {
         let known = |id: usize| found.iter().find(|cpu| cpu.id == id).copied();
         // Greater than every known core number.
         let first_unused = found.iter().map(|cpu| cpu.core + 1).max().unwrap_or(0);
-        let mut cpus: Vec<Cpu> = allowed.iter().map(|&id| known(id).unwrap_or(Cpu { id, core: first_unused + id, node: None })).collect();
+        let mut cpus: Vec<Cpu> = allowed
+            .iter()
+            .map(|&id| known(id).unwrap_or(Cpu { id, core: first_unused + id, node: None }))
+            .collect();
         if cpus.is_empty() {
             cpus = if found.is_empty() { vec![Cpu { id: 0, core: 0, node: None }] } else { found };
         }
@@ -113,13 +122,16 @@ fn from_sys(root: &Path, ids: &[usize]) -> Vec<Cpu> {
     let mut nodes = Vec::new();
     for entry in fs::read_dir(root.join("devices/system/node")).into_iter().flatten().flatten() {
         let name = entry.file_name();
-        if let Some(node) = name.to_str().and_then(|name| name.strip_prefix("node")?.parse::<usize>().ok()) {
+        if let Some(node) =
+            name.to_str().and_then(|name| name.strip_prefix("node")?.parse::<usize>().ok())
+        {
             nodes.push((node, list(&entry.path().join("cpulist")).unwrap_or_default()));
         }
     }
     nodes.sort();
     let cpu = |&id: &usize| {
-        let siblings = list(&root.join(format!("devices/system/cpu/cpu{id}/topology/thread_siblings_list")));
+        let siblings =
+            list(&root.join(format!("devices/system/cpu/cpu{id}/topology/thread_siblings_list")));
         // A core is identified by its first CPU.
         let core = siblings.and_then(|list| list.first().copied()).unwrap_or(id);
         let node = nodes.iter().find(|(_, cpus)| cpus.contains(&id)).map(|(node, _)| *node);
@@ -153,7 +165,11 @@ pub(crate) fn list_text(numbers: &[usize]) -> String {
         let run = rest.iter().enumerate().take_while(|(n, number)| **number == first + n).count();
         let comma = if text.is_empty() { "" } else { "," };
         // Writing to a string cannot fail.
-        let _ = if run == 1 { write!(text, "{comma}{first}") } else { write!(text, "{comma}{first}-{}", first + run - 1) };
+        let _ = if run == 1 {
+            write!(text, "{comma}{first}")
+        } else {
+            write!(text, "{comma}{first}-{}", first + run - 1)
+        };
         rest = &rest[run..];
     }
     text

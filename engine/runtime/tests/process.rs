@@ -1,6 +1,7 @@
 //! Process-level tests of the cores: idle CPU use and exit behaviour.
 //!
-//! Tests re-execute this binary as a child, selected by an environment variable, so that other tests are neither measured nor terminated with them.
+//! Tests re-execute this binary as a child, selected by an environment variable, so that other
+//! tests are neither measured nor terminated with them.
 #![expect(clippy::disallowed_methods, reason = "real processes, in real time")]
 
 use millpond_runtime::{
@@ -27,7 +28,10 @@ fn child(test: &str, part: &str) -> Output {
     let dir = tempfile::tempdir().expect("a scratch directory");
     let program = env::current_exe().expect("this program");
     let mut command = Command::new(program);
-    command.args([test, "--exact", "--nocapture", "--test-threads=1"]).env(PART, part).env(DIR, dir.path());
+    command
+        .args([test, "--exact", "--nocapture", "--test-threads=1"])
+        .env(PART, part)
+        .env(DIR, dir.path());
     command.output().expect("the child was started")
 }
 
@@ -38,8 +42,16 @@ fn part() -> Option<(String, PathBuf)> {
 
 fn config(cores: usize, pin: bool, dir: &Path) -> CoresConfig {
     let cores = cores.min(Topology::read().cpus().len());
-    let cpus = Placement::plan(&Topology::read(), Some(cores), pin).expect("no more than there are").cpus();
-    CoresConfig { cpus, pool_threads: 1, idle_poll: Duration::ZERO, seed: 1, data_dirs: vec![dir.to_path_buf()] }
+    let cpus = Placement::plan(&Topology::read(), Some(cores), pin)
+        .expect("no more than there are")
+        .cpus();
+    CoresConfig {
+        cpus,
+        pool_threads: 1,
+        idle_poll: Duration::ZERO,
+        seed: 1,
+        data_dirs: vec![dir.to_path_buf()],
+    }
 }
 
 /// CPU time of all threads of this process so far.
@@ -62,7 +74,9 @@ fn idle_cores_take_less_than_a_hundredth_of_their_cpus() {
         std::thread::sleep(Duration::from_millis(250));
         let (before, begun) = (cpu_time(), Instant::now());
         std::thread::sleep(WATCHED);
-        let share = (cpu_time() - before).as_secs_f64() / begun.elapsed().as_secs_f64() / config.cpus.len() as f64;
+        let share = (cpu_time() - before).as_secs_f64()
+            / begun.elapsed().as_secs_f64()
+            / config.cpus.len() as f64;
         assert!(cores.join().iter().all(Result::is_ok), "the cores went on well meanwhile");
         println!("share: {share}");
         return;
@@ -100,7 +114,9 @@ fn panic_on_core_0(dir: &Path, panics: impl Fn(&RingRt) + Clone + Send + 'static
 #[test]
 fn a_panic_in_a_task_ends_the_process() {
     if let Some((_, dir)) = part() {
-        return panic_on_core_0(&dir, |rt| rt.spawn("bad", SchedulingClass::Background, async { panic!("on purpose") }));
+        return panic_on_core_0(&dir, |rt| {
+            rt.spawn("bad", SchedulingClass::Background, async { panic!("on purpose") })
+        });
     }
     panicking("a_panic_in_a_task_ends_the_process", "panic");
 }
@@ -120,7 +136,11 @@ fn cores_are_pinned_and_the_pool_uses_spare_cpus() {
     let cpu = config.cpus[0].expect("pinned");
     let main = |rt: RingRt| async move {
         let here = millpond_runtime::sys::allowed_cpus().expect("the CPUs of the core");
-        let beside = rt.offload("where", millpond_runtime::sys::allowed_cpus).await.expect("a job").expect("the CPUs of the pool");
+        let beside = rt
+            .offload("where", millpond_runtime::sys::allowed_cpus)
+            .await
+            .expect("a job")
+            .expect("the CPUs of the pool");
         (here, beside)
     };
     let mut outcome = Cores::start(&config, main).expect("cores start").join();
@@ -147,12 +167,17 @@ fn no_core_runs_if_one_fails_to_start() {
     assert!(!ran.load(std::sync::atomic::Ordering::SeqCst), "the core that could be made ran");
 }
 
-/// Runs `test` in a child and passes its stderr to `with_stderr`. Returns the exit code, or `None` after 20 s.
+/// Runs `test` in a child and passes its stderr to `with_stderr`. Returns the exit code, or `None`
+/// after 20 s.
 fn exit_code(test: &str, with_stderr: impl FnOnce(std::process::ChildStderr)) -> Option<i32> {
     let dir = tempfile::tempdir().expect("a scratch directory");
     let mut command = Command::new(env::current_exe().expect("this program"));
-    command.args([test, "--exact", "--nocapture", "--test-threads=1"]).env(PART, "halt").env(DIR, dir.path());
-    let mut child = command.stderr(std::process::Stdio::piped()).spawn().expect("the child was started");
+    command
+        .args([test, "--exact", "--nocapture", "--test-threads=1"])
+        .env(PART, "halt")
+        .env(DIR, dir.path());
+    let mut child =
+        command.stderr(std::process::Stdio::piped()).spawn().expect("the child was started");
     with_stderr(child.stderr.take().expect("it is piped"));
     let until = Instant::now() + Duration::from_secs(20);
     while Instant::now() < until {
@@ -199,12 +224,14 @@ fn halt_ends_the_process_when_stderr_is_full() {
         return halt_core_0(&dir, "a failed sync ".repeat(100_000));
     }
     let mut unread = None;
-    let code = exit_code("halt_ends_the_process_when_stderr_is_full", |stderr| unread = Some(stderr));
+    let code =
+        exit_code("halt_ends_the_process_when_stderr_is_full", |stderr| unread = Some(stderr));
     assert_eq!(code, Some(EXIT_HALTED));
     drop(unread);
 }
 
-/// Connections can use up the file descriptors of the process. Storage then waits for one instead of failing.
+/// Connections can use up the file descriptors of the process. Storage then waits for one instead
+/// of failing.
 #[test]
 #[expect(clippy::disallowed_types, reason = "these files stand for connections")]
 fn opening_a_file_waits_for_a_file_descriptor() {
@@ -232,7 +259,14 @@ fn opening_a_file_waits_for_a_file_descriptor() {
     }
     let dir = tempfile::tempdir().expect("a scratch directory");
     let mut limited = Command::new("sh");
-    limited.args(["-c", "ulimit -n 200 && exec \"$0\" \"$@\""]).arg(env::current_exe().expect("this program"));
-    let output = limited.args([NAME, "--exact", "--nocapture"]).env(PART, "open").env(DIR, dir.path()).output().expect("sh runs");
+    limited
+        .args(["-c", "ulimit -n 200 && exec \"$0\" \"$@\""])
+        .arg(env::current_exe().expect("this program"));
+    let output = limited
+        .args([NAME, "--exact", "--nocapture"])
+        .env(PART, "open")
+        .env(DIR, dir.path())
+        .output()
+        .expect("sh runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

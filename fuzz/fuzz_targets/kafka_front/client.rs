@@ -1,12 +1,15 @@
 //! Clients that execute steps and check the responses.
 
-use super::steps::{Step, Action, frame};
+use super::steps::{Action, Step, frame};
 use bytes::{Buf, Bytes, BytesMut};
-use millpond::kafka::wire::versions::{self, API_VERSIONS, FETCH, JOIN_GROUP, METADATA, PRODUCE, SYNC_GROUP};
+use millpond::kafka::wire::versions::{
+    self, API_VERSIONS, FETCH, JOIN_GROUP, METADATA, PRODUCE, SYNC_GROUP,
+};
 use millpond_runtime::{Conn, ConnRead, ConnWrite, Rt, SchedulingClass, rt::timeout, sim::SimRt};
 use std::{cell::RefCell, collections::VecDeque, net::SocketAddr, rc::Rc, time::Duration};
 
-/// Send timeout. After it, the server is assumed to have stopped reading until pending responses complete.
+/// Send timeout. After it, the server is assumed to have stopped reading until pending responses
+/// complete.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Response timeout for non-blocking requests. It allows for requests with many catalog changes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -30,8 +33,13 @@ struct ConnState {
 impl ConnState {
     /// Consumes and checks the complete responses in the buffer.
     fn check_responses(&mut self) {
-        while let Some(len) = self.buf.first_chunk::<4>().map(|len| u32::from_be_bytes(*len) as usize) {
-            assert!(self.desynced || (4..RESPONSE_BYTES_MAX).contains(&len), "invalid response length {len}");
+        while let Some(len) =
+            self.buf.first_chunk::<4>().map(|len| u32::from_be_bytes(*len) as usize)
+        {
+            assert!(
+                self.desynced || (4..RESPONSE_BYTES_MAX).contains(&len),
+                "invalid response length {len}"
+            );
             if self.desynced || self.buf.len() < 4 + len {
                 return;
             }
@@ -56,7 +64,8 @@ impl ConnState {
     fn is_done(&self) -> bool {
         let first = self.waiting.iter().find(|(_, key)| *key != PRODUCE.key);
         // A blocking request may wait for its full timeout, and delays all later responses.
-        let waits = first.is_none_or(|(_, key)| [FETCH.key, JOIN_GROUP.key, SYNC_GROUP.key].contains(key));
+        let waits =
+            first.is_none_or(|(_, key)| [FETCH.key, JOIN_GROUP.key, SYNC_GROUP.key].contains(key));
         self.ended || self.desynced || waits
     }
 }
@@ -119,7 +128,10 @@ impl Clients {
         let connection = self.connection(on).await;
         if !connection.stuck && !bytes.is_empty() {
             // Ignore send errors: the reader task detects a closed connection.
-            connection.stuck = timeout(&rt, SEND_TIMEOUT, connection.write.send(&[Bytes::from(bytes)])).await.is_err();
+            connection.stuck =
+                timeout(&rt, SEND_TIMEOUT, connection.write.send(&[Bytes::from(bytes)]))
+                    .await
+                    .is_err();
             connection.state.borrow_mut().desynced |= connection.stuck;
         }
     }
@@ -127,7 +139,9 @@ impl Clients {
     /// Executes a step.
     pub async fn execute(&mut self, Step { on, action: what }: Step) {
         match what {
-            Action::Request(key, version, body, bytewise) => self.send_request(on, (key, version), &body, bytewise).await,
+            Action::Request(key, version, body, bytewise) => {
+                self.send_request(on, (key, version), &body, bytewise).await
+            }
             Action::WrongLength(lie, key, version, body) => {
                 let mut bytes = frame(0, key, version, &body);
                 let len = match lie {
@@ -151,7 +165,13 @@ impl Clients {
         }
     }
 
-    async fn send_request(&mut self, on: usize, (key, version): (i16, i16), body: &[u8], bytewise: bool) {
+    async fn send_request(
+        &mut self,
+        on: usize,
+        (key, version): (i16, i16),
+        body: &[u8],
+        bytewise: bool,
+    ) {
         self.number += 1;
         let number = self.number;
         let state = Rc::clone(&self.connection(on).await.state);
@@ -173,8 +193,11 @@ impl Clients {
     pub async fn finish(&mut self) {
         let mut left = RESPONSE_TIMEOUT;
         while !self.open.iter().flatten().all(|connection| connection.state.borrow().is_done()) {
-            let waiting: Vec<_> = self.open.iter().flatten().map(|c| c.state.borrow().waiting.clone()).collect();
-            left = left.checked_sub(POLL_INTERVAL).unwrap_or_else(|| panic!("neither answered nor closed: {waiting:?}"));
+            let waiting: Vec<_> =
+                self.open.iter().flatten().map(|c| c.state.borrow().waiting.clone()).collect();
+            left = left
+                .checked_sub(POLL_INTERVAL)
+                .unwrap_or_else(|| panic!("neither answered nor closed: {waiting:?}"));
             self.rt.sleep(POLL_INTERVAL).await;
         }
         self.open = [None, None];

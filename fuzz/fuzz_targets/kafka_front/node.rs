@@ -1,8 +1,12 @@
 //! A simulated single-core node with the production startup path, and its invariants.
 
 use millpond::{
-    boot::{self, Started, Start},
-    node::{NodeConfig, Shared, config::{Security, TopicDefaults}, mesh},
+    boot::{self, Start, Started},
+    node::{
+        NodeConfig, Shared,
+        config::{Security, TopicDefaults},
+        mesh,
+    },
 };
 use millpond_log::LogConfig;
 use millpond_runtime::{
@@ -72,8 +76,13 @@ impl Node {
         let here = Rc::clone(&begun);
         sim.node(SERVER).start(CoreId(0), move |rt| async move {
             let (calls, called) = mailbox(mesh::DEPTH);
-            let start =
-                Start { config: Arc::new(config()), shared: Arc::new(Shared::new()), calls: called, mesh: vec![calls], busy: |_| 0 };
+            let start = Start {
+                config: Arc::new(config()),
+                shared: Arc::new(Shared::new()),
+                calls: called,
+                mesh: vec![calls],
+                busy: |_| 0,
+            };
             let started = boot::begin(rt, start).await.expect("a first start");
             *here.borrow_mut() = Some(started.expect("startup is not interrupted"));
             pending().await
@@ -83,7 +92,10 @@ impl Node {
     }
 
     /// Runs the clients to completion.
-    pub fn run<F: Future<Output = ()> + 'static>(&self, clients: impl FnOnce(SimRt, SocketAddr) -> F) {
+    pub fn run<F: Future<Output = ()> + 'static>(
+        &self,
+        clients: impl FnOnce(SimRt, SocketAddr) -> F,
+    ) {
         let at = self.sim.node(SERVER).addr(PORT);
         self.sim.block_on(CLIENT, |rt| clients(rt, at)).expect("clients come to their end");
         assert!(self.sim.node(SERVER).is_up(), "the node went down: {:?}", self.sim.halted(SERVER));
@@ -91,15 +103,29 @@ impl Node {
 
     /// Asserts that the frontend eventually has no connections and holds no memory.
     pub fn check_idle(&self) {
-        let is = || self.begun.borrow().as_ref().map(|begun| (begun.front.connections(), begun.front.memory_used()));
+        let is = || {
+            self.begun
+                .borrow()
+                .as_ref()
+                .map(|begun| (begun.front.connections(), begun.front.memory_used()))
+        };
         let quiet = self.sim.run_until(|| is() == Some((0, 0)), IDLE_WITHIN);
-        quiet.unwrap_or_else(|stopped| panic!("connections and bytes that are left: {:?}, {stopped}", is()));
+        quiet.unwrap_or_else(|stopped| {
+            panic!("connections and bytes that are left: {:?}, {stopped}", is())
+        });
     }
 
     /// Asserts that `peak` bytes are within the budget.
     pub fn check_memory(&self, peak: usize) {
-        let partitions = self.begun.borrow().as_ref().map_or(0, |begun| begun.core.catalog.borrow().partitions());
-        assert!(peak <= MEMORY_BYTES + partitions * PARTITION_BYTES, "{peak} bytes were taken, with {partitions} partitions");
+        let partitions = self
+            .begun
+            .borrow()
+            .as_ref()
+            .map_or(0, |begun| begun.core.catalog.borrow().partitions());
+        assert!(
+            peak <= MEMORY_BYTES + partitions * PARTITION_BYTES,
+            "{peak} bytes were taken, with {partitions} partitions"
+        );
     }
 }
 

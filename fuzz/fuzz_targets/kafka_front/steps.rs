@@ -21,7 +21,8 @@ pub struct Step {
 pub enum Action {
     /// A request: its API, its version, its body, and whether it comes byte by byte.
     Request(i16, i16, Vec<u8>, bool),
-    /// A request with a wrong length prefix. The first field is the difference, or selects an extreme length.
+    /// A request with a wrong length prefix. The first field is the difference, or selects an
+    /// extreme length.
     WrongLength(i8, i16, i16, Vec<u8>),
     /// Raw bytes.
     Raw(Vec<u8>),
@@ -58,7 +59,12 @@ impl Input {
             }
             2 => {
                 let (version, acks) = (i16::from(self.u8()?), self.u8()?);
-                Action::Request(versions::PRODUCE.key, version, produce(version, acks, &fix_header(self.bytes()?)), false)
+                Action::Request(
+                    versions::PRODUCE.key,
+                    version,
+                    produce(version, acks, &fix_header(self.bytes()?)),
+                    false,
+                )
             }
             3 => {
                 let lie = self.u8()? as i8;

@@ -36,7 +36,14 @@ impl Builder {
     pub fn new(compression: Compression, capacity: usize) -> Self {
         let mut bytes = BytesMut::with_capacity(capacity.max(HEADER_BYTES));
         bytes.put_bytes(0, HEADER_BYTES);
-        Self { bytes, compression, base_timestamp: 0, max_timestamp: i64::MIN, count: 0, transactional: false }
+        Self {
+            bytes,
+            compression,
+            base_timestamp: 0,
+            max_timestamp: i64::MIN,
+            count: 0,
+            transactional: false,
+        }
     }
 
     /// Marks the batch as part of a transaction.
@@ -64,12 +71,20 @@ impl Builder {
 
     /// Bytes that [`Builder::append`] would add at most.
     #[must_use]
-    pub fn record_len_max(key: Option<&[u8]>, value: Option<&[u8]>, headers: &[(impl AsRef<[u8]>, Option<impl AsRef<[u8]>>)]) -> usize {
-        let headers: usize = headers.iter().map(|(k, v)| k.as_ref().len() + v.as_ref().map_or(0, |v| v.as_ref().len()) + 10).sum();
+    pub fn record_len_max(
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(impl AsRef<[u8]>, Option<impl AsRef<[u8]>>)],
+    ) -> usize {
+        let headers: usize = headers
+            .iter()
+            .map(|(k, v)| k.as_ref().len() + v.as_ref().map_or(0, |v| v.as_ref().len()) + 10)
+            .sum();
         key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len) + headers + 40
     }
 
-    /// Appends a record; offsets follow one another. A batch holds fewer than 2^31 records and bytes.
+    /// Appends a record; offsets follow one another. A batch holds fewer than 2^31 records and
+    /// bytes.
     pub fn append(
         &mut self,
         timestamp: i64,
@@ -110,7 +125,11 @@ impl Builder {
 }
 
 /// Compresses the bytes after the header space, then writes the header and CRC.
-pub(crate) fn finish(mut bytes: BytesMut, mut header: Header, compression: Compression) -> std::io::Result<BytesMut> {
+pub(crate) fn finish(
+    mut bytes: BytesMut,
+    mut header: Header,
+    compression: Compression,
+) -> std::io::Result<BytesMut> {
     if compression != Compression::None {
         let packed = compress(compression, &bytes[HEADER_BYTES..])?;
         bytes.truncate(HEADER_BYTES);
@@ -131,8 +150,13 @@ pub(crate) fn put_record(
     value: Option<&[u8]>,
     headers: &[(impl AsRef<[u8]>, Option<impl AsRef<[u8]>>)],
 ) {
-    let nullable = |bytes: Option<&[u8]>| bytes.map_or(1, |b| varint::len(b.len() as i64) + b.len());
-    let mut len = 1 + varint::len(timestamp_delta) + varint::len(i64::from(offset_delta)) + nullable(key) + nullable(value);
+    let nullable =
+        |bytes: Option<&[u8]>| bytes.map_or(1, |b| varint::len(b.len() as i64) + b.len());
+    let mut len = 1
+        + varint::len(timestamp_delta)
+        + varint::len(i64::from(offset_delta))
+        + nullable(key)
+        + nullable(value);
     len += varint::len(headers.len() as i64);
     for (k, v) in headers {
         len += nullable(Some(k.as_ref())) + nullable(v.as_ref().map(AsRef::as_ref));
@@ -163,7 +187,10 @@ fn put_nullable(out: &mut BytesMut, bytes: Option<&[u8]>) {
 
 /// Builds a single-record batch with the server's timestamp, as used in internal topics.
 pub fn single(now_ms: i64, key: &[u8], value: Option<&[u8]>) -> std::io::Result<BytesMut> {
-    let mut builder = Builder::new(Compression::None, HEADER_BYTES + 64 + key.len() + value.map_or(0, <[u8]>::len));
+    let mut builder = Builder::new(
+        Compression::None,
+        HEADER_BYTES + 64 + key.len() + value.map_or(0, <[u8]>::len),
+    );
     builder.append(now_ms, Some(key), value, &[] as &[(&[u8], Option<&[u8]>)]);
     let mut bytes = builder.build(None)?;
     stamp_append_time(&mut bytes, now_ms);

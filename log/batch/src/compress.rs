@@ -1,6 +1,9 @@
 //! Kafka's five compression codecs, with limits on the decompressed size.
 //!
-//! Decompression does not trust declared sizes: the output grows as data is decoded, up to the limit. The absolute limit protects memory. The ratio limit protects the CPU and applies only above the size of legitimate batches, because these can be very compressible: zstd shrinks a million identical lines 10,000 times.
+//! Decompression does not trust declared sizes: the output grows as data is decoded, up to the
+//! limit. The absolute limit protects memory. The ratio limit protects the CPU and applies only
+//! above the size of legitimate batches, because these can be very compressible: zstd shrinks a
+//! million identical lines 10,000 times.
 
 use crate::BatchError;
 use bytes::Bytes;
@@ -65,13 +68,16 @@ impl std::str::FromStr for Compression {
         [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd]
             .into_iter()
             .find(|c| c.name() == name)
-            .ok_or_else(|| format!("unknown compression codec {name:?}: use none, gzip, snappy, lz4 or zstd"))
+            .ok_or_else(|| {
+                format!("unknown compression codec {name:?}: use none, gzip, snappy, lz4 or zstd")
+            })
     }
 }
 
 /// Limits on the decompressed size of a batch.
 ///
-/// The size never exceeds `bytes_max`. Above `ratio_from` it is also limited to `ratio_max` times the compressed size.
+/// The size never exceeds `bytes_max`. Above `ratio_from` it is also limited to `ratio_max` times
+/// the compressed size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecompressLimits {
     /// Decompressed bytes at most.
@@ -83,7 +89,8 @@ pub struct DecompressLimits {
 }
 
 impl Default for DecompressLimits {
-    /// Allows 128 MiB, eight times the largest configurable batch size (16 MiB). The 100:1 ratio limit applies only above 16 MiB, since smaller batches could have been sent uncompressed.
+    /// Allows 128 MiB, eight times the largest configurable batch size (16 MiB). The 100:1 ratio
+    /// limit applies only above 16 MiB, since smaller batches could have been sent uncompressed.
     fn default() -> Self {
         Self { bytes_max: 128 * 1024 * 1024, ratio_from: 16 * 1024 * 1024, ratio_max: 100 }
     }
@@ -103,7 +110,8 @@ impl DecompressLimits {
     }
 }
 
-/// Bounds of the zstd window size limit, as log2. The lower is what RFC 8878 recommends for every decoder; the upper is what client libraries use at their highest level.
+/// Bounds of the zstd window size limit, as log2. The lower is what RFC 8878 recommends for every
+/// decoder; the upper is what client libraries use at their highest level.
 const ZSTD_WINDOW_LOG: std::ops::RangeInclusive<u32> = 23..=27;
 
 /// Head of xerial's framing: its magic, then two version numbers that readers ignore.
@@ -142,16 +150,23 @@ pub(crate) fn compress(codec: Compression, bytes: &[u8]) -> std::io::Result<Vec<
 }
 
 /// Decompresses the records of a batch.
-pub(crate) fn decompress(codec: Compression, bytes: &Bytes, limits: DecompressLimits) -> Result<Bytes, BatchError> {
+pub(crate) fn decompress(
+    codec: Compression,
+    bytes: &Bytes,
+    limits: DecompressLimits,
+) -> Result<Bytes, BatchError> {
     let limit = limits.ceiling(bytes.len());
     match codec {
         Compression::None => Ok(bytes.clone()),
         Compression::Gzip => drain(codec, flate2::read::MultiGzDecoder::new(&bytes[..]), limit),
         Compression::Lz4 => drain(codec, lz4_flex::frame::FrameDecoder::new(&bytes[..]), limit),
         Compression::Zstd => {
-            let mut decoder = zstd::stream::read::Decoder::with_buffer(&bytes[..]).map_err(|e| decompress_error(codec, e))?;
-            // zstd allocates the window size that the frame declares, but touches only as much as it outputs.
-            let window_log = (usize::BITS - limit.leading_zeros()).clamp(*ZSTD_WINDOW_LOG.start(), *ZSTD_WINDOW_LOG.end());
+            let mut decoder = zstd::stream::read::Decoder::with_buffer(&bytes[..])
+                .map_err(|e| decompress_error(codec, e))?;
+            // zstd allocates the window size that the frame declares, but touches only as much as
+            // it outputs.
+            let window_log = (usize::BITS - limit.leading_zeros())
+                .clamp(*ZSTD_WINDOW_LOG.start(), *ZSTD_WINDOW_LOG.end());
             decoder.window_log_max(window_log).map_err(|e| decompress_error(codec, e))?;
             drain(codec, decoder, limit)
         }
@@ -179,22 +194,25 @@ impl fmt::Debug for Scratch {
     }
 }
 
-/// Maximum context size that [`Scratch`] retains, in bytes: enough for the 2 MiB window of zstd's default level.
+/// Maximum context size that [`Scratch`] retains, in bytes: enough for the 2 MiB window of zstd's
+/// default level.
 const SCRATCH_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Maximum zstd window of a typical stream, in bytes.
 const STREAM_WINDOW_BYTES_MAX: u64 = 1 << *ZSTD_WINDOW_LOG.start();
-/// Output limit, in bytes, for data whose decoder needs as much memory as it outputs: an unframed snappy block, or zstd with a larger window.
+/// Output limit, in bytes, for data whose decoder needs as much memory as it outputs: an unframed
+/// snappy block, or zstd with a larger window.
 const STREAM_WHOLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Returns the output limit of [`stream`], in bytes.
 pub(crate) fn stream_limit(codec: Compression, bytes: &[u8], limits: DecompressLimits) -> usize {
     let limit = limits.ceiling(bytes.len());
-    let has_large_window = codec == Compression::Zstd && zstd_window(bytes) > STREAM_WINDOW_BYTES_MAX;
+    let has_large_window =
+        codec == Compression::Zstd && zstd_window(bytes) > STREAM_WINDOW_BYTES_MAX;
     if has_large_window { limit.min(STREAM_WHOLE_BYTES_MAX) } else { limit }
 }
 
-/// The records of a batch as a stream. It takes no more memory than the codec's window or block, [`STREAM_WHOLE_BYTES_MAX`] at the most, and ends one byte past
-/// [`stream_limit`].
+/// The records of a batch as a stream. It takes no more memory than the codec's window or block,
+/// [`STREAM_WHOLE_BYTES_MAX`] at the most, and ends one byte past [`stream_limit`].
 pub(crate) fn stream<'a>(
     codec: Compression,
     bytes: &'a [u8],
@@ -216,11 +234,14 @@ pub(crate) fn stream<'a>(
             decoder.window_log_max(*window_log).map_err(|e| decompress_error(codec, e))?;
             Box::new(decoder.take(end))
         }
-        Compression::Snappy => Box::new(SnappyStream::new(bytes, STREAM_WHOLE_BYTES_MAX.min(limit))?.take(end)),
+        Compression::Snappy => {
+            Box::new(SnappyStream::new(bytes, STREAM_WHOLE_BYTES_MAX.min(limit))?.take(end))
+        }
     })
 }
 
-/// Returns the window size of the first frame in bytes (RFC 8878, 3.1.1.1), or 0 if there is no frame.
+/// Returns the window size of the first frame in bytes (RFC 8878, 3.1.1.1), or 0 if there is no
+/// frame.
 fn zstd_window(bytes: &[u8]) -> u64 {
     match bytes {
         [_, _, _, _, descriptor, ..] if descriptor & 0x20 != 0 => {
@@ -252,7 +273,11 @@ impl<'a> SnappyStream<'a> {
     }
 
     fn next_block(&mut self) -> Result<(), BatchError> {
-        let block = if self.is_framed { xerial_block(&mut self.rest)? } else { std::mem::take(&mut self.rest) };
+        let block = if self.is_framed {
+            xerial_block(&mut self.rest)?
+        } else {
+            std::mem::take(&mut self.rest)
+        };
         self.block.clear();
         self.read = 0;
         snappy_block(block, &mut self.block, self.block_bytes_max)
@@ -277,7 +302,10 @@ pub(crate) fn decompress_error(codec: Compression, why: impl fmt::Display) -> Ba
 /// Reads `decoder` to the end. Fails if the output exceeds `limit`.
 fn drain(codec: Compression, decoder: impl Read, limit: usize) -> Result<Bytes, BatchError> {
     let mut out = Vec::new();
-    decoder.take((limit as u64).saturating_add(1)).read_to_end(&mut out).map_err(|e| decompress_error(codec, e))?;
+    decoder
+        .take((limit as u64).saturating_add(1))
+        .read_to_end(&mut out)
+        .map_err(|e| decompress_error(codec, e))?;
     if out.len() > limit {
         return Err(BatchError::TooLarge { limit });
     }
@@ -308,14 +336,16 @@ fn xerial_blocks(bytes: &[u8]) -> Result<&[u8], BatchError> {
 
 /// The next block in xerial's framing, advancing `rest`.
 fn xerial_block<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], BatchError> {
-    let (head, behind) = rest.split_first_chunk::<4>().ok_or_else(|| xerial_short(4, rest.len()))?;
+    let (head, behind) =
+        rest.split_first_chunk::<4>().ok_or_else(|| xerial_short(4, rest.len()))?;
     let len = u32::from_be_bytes(*head) as usize;
     let block = behind.get(..len).ok_or_else(|| xerial_short(len, behind.len()))?;
     *rest = &behind[len..];
     Ok(block)
 }
 
-/// Decompresses one raw block. Its declared length is checked against snappy's maximum expansion (about 64 times) before memory is allocated.
+/// Decompresses one raw block. Its declared length is checked against snappy's maximum expansion
+/// (about 64 times) before memory is allocated.
 fn snappy_block(block: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), BatchError> {
     let codec = Compression::Snappy;
     let len = snap::raw::decompress_len(block).map_err(|e| decompress_error(codec, e))?;
@@ -324,11 +354,16 @@ fn snappy_block(block: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), Bat
     }
     // A two-byte snappy element yields at most 64 bytes.
     if len > block.len().saturating_mul(64) {
-        return Err(decompress_error(codec, format!("a block of {} bytes cannot decompress to {len} bytes", block.len())));
+        return Err(decompress_error(
+            codec,
+            format!("a block of {} bytes cannot decompress to {len} bytes", block.len()),
+        ));
     }
     let from = out.len();
     out.resize(from + len, 0);
-    let n = snap::raw::Decoder::new().decompress(block, &mut out[from..]).map_err(|e| decompress_error(codec, e))?;
+    let n = snap::raw::Decoder::new()
+        .decompress(block, &mut out[from..])
+        .map_err(|e| decompress_error(codec, e))?;
     out.truncate(from + n);
     Ok(())
 }

@@ -6,7 +6,8 @@ use std::fmt;
 /// Maximum number of rejected records reported individually per batch.
 pub const RECORD_ERRORS_MAX: usize = 10;
 
-/// Reason why a batch is invalid. Every variant is caused by the input and is returned to the sender.
+/// Reason why a batch is invalid. Every variant is caused by the input and is returned to the
+/// sender.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BatchError {
@@ -68,7 +69,10 @@ pub enum BatchError {
     #[error("{0} bytes follow the last record")]
     Trailing(usize),
     /// A produced batch is empty or has gaps in its offsets.
-    #[error("{count} records over {offsets} offsets: a produced batch must have at least one record and no offset gaps")]
+    #[error(
+        "{count} records over {offsets} offsets: a produced batch must have at least one record \
+         and no offset gaps"
+    )]
     Count {
         /// Records.
         count: u32,
@@ -129,10 +133,18 @@ impl fmt::Display for RecordFault {
         match self {
             Self::NoKey => f.write_str("a compacted topic does not accept records without a key"),
             Self::Timestamp { found, min, .. } if found < min => {
-                write!(f, "timestamp {found} is too far in the past: the earliest that the topic accepts now is {min}")
+                write!(
+                    f,
+                    "timestamp {found} is too far in the past: the earliest that the topic \
+                     accepts now is {min}"
+                )
             }
             Self::Timestamp { found, max, .. } => {
-                write!(f, "timestamp {found} is too far in the future: the latest that the topic accepts now is {max}")
+                write!(
+                    f,
+                    "timestamp {found} is too far in the future: the latest that the topic \
+                     accepts now is {max}"
+                )
             }
         }
     }

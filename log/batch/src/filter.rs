@@ -1,8 +1,12 @@
 //! Filters the records of a batch for compaction.
 //!
-//! As in Kafka, offsets, timestamps, producer fields and `lastOffsetDelta` are preserved, so offset ranges can be read from the headers alone. The result may have no records.
+//! As in Kafka, offsets, timestamps, producer fields and `lastOffsetDelta` are preserved, so offset
+//! ranges can be read from the headers alone. The result may have no records.
 //!
-//! A tombstone must be retained for a while after its first compaction, or a consumer that read the value could miss the deletion. The delete horizon is stored in the batch (KIP-534): an attribute bit marks the base timestamp as the time from which tombstones may be removed, and the records' deltas are relative to it.
+//! A tombstone must be retained for a while after its first compaction, or a consumer that read the
+//! value could miss the deletion. The delete horizon is stored in the batch (KIP-534): an attribute
+//! bit marks the base timestamp as the time from which tombstones may be removed, and the records'
+//! deltas are relative to it.
 
 use crate::{
     BatchError, DecompressLimits, HEADER_BYTES, Record, TimestampType, builder,
@@ -11,9 +15,11 @@ use crate::{
 };
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Rebuilds the batch with only the records that `keep` accepts. Returns `None` if nothing changes, or if compression runs out of memory.
+/// Rebuilds the batch with only the records that `keep` accepts. Returns `None` if nothing changes,
+/// or if compression runs out of memory.
 ///
-/// `horizon_ms` is stored as [`Header::delete_horizon`] if a retained record is a tombstone. Fails if the batch cannot be parsed completely.
+/// `horizon_ms` is stored as [`Header::delete_horizon`] if a retained record is a tombstone. Fails
+/// if the batch cannot be parsed completely.
 pub fn retain(
     batch: &Bytes,
     limits: DecompressLimits,
@@ -54,7 +60,14 @@ fn rebuild(mut header: Header, kept: &[Record], capacity: usize) -> Option<Bytes
         };
         let delta = (record.offset - header.base_offset) as u32;
         let headers: Vec<_> = record.headers().map(|h| (h.key, h.value)).collect();
-        builder::put_record(&mut bytes, timestamp, delta, record.key.as_deref(), record.value.as_deref(), &headers);
+        builder::put_record(
+            &mut bytes,
+            timestamp,
+            delta,
+            record.key.as_deref(),
+            record.value.as_deref(),
+            &headers,
+        );
     }
     header.count = kept.len() as u32;
     if header.timestamp_type() == TimestampType::Create {

@@ -43,7 +43,8 @@ pub struct Header {
     pub attributes: u16,
     /// Offset of the last record less that of the first.
     pub last_offset_delta: u32,
-    /// Base of the records' timestamp deltas, in Unix milliseconds: the first record's timestamp or, after compaction, [`Header::delete_horizon`].
+    /// Base of the records' timestamp deltas, in Unix milliseconds: the first record's timestamp
+    /// or, after compaction, [`Header::delete_horizon`].
     pub base_timestamp: i64,
     /// The largest timestamp, in milliseconds since 1970.
     pub max_timestamp: i64,
@@ -68,10 +69,15 @@ fn field(name: &'static str, ok: bool, value: i64) -> Result<(), BatchError> {
 }
 
 impl Header {
-    /// Parses a header and checks the ranges of its fields. The records and CRC are not checked, and `batch_len` may exceed `bytes.len()`.
+    /// Parses a header and checks the ranges of its fields. The records and CRC are not checked,
+    /// and `batch_len` may exceed `bytes.len()`.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         if bytes.len() < HEADER_BYTES {
-            return Err(BatchError::Short { what: "batch header", wanted: HEADER_BYTES, left: bytes.len() });
+            return Err(BatchError::Short {
+                what: "batch header",
+                wanted: HEADER_BYTES,
+                left: bytes.len(),
+            });
         }
         let magic = bytes[16] as i8;
         if magic != 2 {
@@ -85,7 +91,11 @@ impl Header {
         let count = i32::from_be_bytes(array(bytes, 57));
         field("lastOffsetDelta", last_offset_delta >= 0, i64::from(last_offset_delta))?;
         // A compacted batch may have fewer records than offsets, never more.
-        field("recordsCount", count >= 0 && i64::from(count) <= i64::from(last_offset_delta) + 1, i64::from(count))?;
+        field(
+            "recordsCount",
+            count >= 0 && i64::from(count) <= i64::from(last_offset_delta) + 1,
+            i64::from(count),
+        )?;
         let end = base_offset.checked_add(i64::from(last_offset_delta) + 1);
         field("baseOffset", end.is_some(), base_offset)?;
         Ok(Self {
@@ -124,7 +134,11 @@ impl Header {
     /// Returns the source of the timestamps.
     #[must_use]
     pub fn timestamp_type(&self) -> TimestampType {
-        if self.attributes & LOG_APPEND_TIME == 0 { TimestampType::Create } else { TimestampType::LogAppend }
+        if self.attributes & LOG_APPEND_TIME == 0 {
+            TimestampType::Create
+        } else {
+            TimestampType::LogAppend
+        }
     }
 
     /// Whether the batch belongs to a transaction.
@@ -139,7 +153,8 @@ impl Header {
         self.attributes & CONTROL != 0
     }
 
-    /// Returns the time from which compaction may remove the batch's tombstones, in Unix milliseconds (KIP-534). Only compaction sets it; a value from a producer must be ignored.
+    /// Returns the time from which compaction may remove the batch's tombstones, in Unix
+    /// milliseconds (KIP-534). Only compaction sets it; a value from a producer must be ignored.
     #[must_use]
     pub fn delete_horizon(&self) -> Option<i64> {
         (self.attributes & DELETE_HORIZON != 0).then_some(self.base_timestamp)
@@ -151,7 +166,8 @@ impl Header {
         self.producer_id >= 0
     }
 
-    /// Writes the header over that of a batch whose CRC is right, and corrects the CRC. Returns the header as it is now.
+    /// Writes the header over that of a batch whose CRC is right, and corrects the CRC. Returns the
+    /// header as it is now.
     pub(crate) fn rewrite(self, bytes: &mut [u8]) -> Self {
         reseal(bytes, |bytes| self.write(bytes));
         Self { crc: u32::from_be_bytes(array(bytes, CRC_AT)), ..self }
@@ -191,7 +207,8 @@ pub fn check(bytes: &[u8]) -> Result<Header, BatchError> {
     Ok(header)
 }
 
-/// Sets the leader-assigned fields, which the CRC does not cover. `bytes` must have passed [`check`].
+/// Sets the leader-assigned fields, which the CRC does not cover. `bytes` must have passed
+/// [`check`].
 pub fn stamp(bytes: &mut [u8], base_offset: u64, leader_epoch: i32) {
     bytes[0..8].copy_from_slice(&(base_offset as i64).to_be_bytes());
     bytes[12..16].copy_from_slice(&leader_epoch.to_be_bytes());
@@ -206,7 +223,8 @@ pub fn stamp_append_time(bytes: &mut [u8], ms: i64) {
     });
 }
 
-/// Replaces the producer fields and recomputes the CRC, for a resend in a new epoch. `bytes` must come from [`Builder::build`](crate::Builder::build).
+/// Replaces the producer fields and recomputes the CRC, for a resend in a new epoch. `bytes` must
+/// come from [`Builder::build`](crate::Builder::build).
 pub fn stamp_producer(bytes: &mut [u8], producer: Producer) {
     bytes[43..51].copy_from_slice(&producer.id.to_be_bytes());
     bytes[51..53].copy_from_slice(&producer.epoch.to_be_bytes());
@@ -214,7 +232,8 @@ pub fn stamp_producer(bytes: &mut [u8], producer: Producer) {
     seal(bytes);
 }
 
-/// Modifies the header of a batch with a valid CRC and updates the CRC without reading the records. A CRC is linear, so the change in the header's CRC determines the change in the batch's.
+/// Modifies the header of a batch with a valid CRC and updates the CRC without reading the records.
+/// A CRC is linear, so the change in the header's CRC determines the change in the batch's.
 fn reseal(bytes: &mut [u8], change: impl FnOnce(&mut [u8])) {
     let of_header = |bytes: &[u8]| crc32c::crc32c(&bytes[CRC_FROM..HEADER_BYTES]);
     let (crc, before) = (u32::from_be_bytes(array(bytes, CRC_AT)), of_header(bytes));
@@ -223,13 +242,15 @@ fn reseal(bytes: &mut [u8], change: impl FnOnce(&mut [u8])) {
     bytes[CRC_AT..CRC_FROM].copy_from_slice(&(crc ^ changed).to_be_bytes());
 }
 
-/// Recomputes and stores the CRC after fields were changed in place. `bytes` must have passed [`check`].
+/// Recomputes and stores the CRC after fields were changed in place. `bytes` must have passed
+/// [`check`].
 pub fn seal(bytes: &mut [u8]) {
     let crc = crc32c::crc32c(&bytes[CRC_FROM..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// Iterates over concatenated batches, yielding each header and the batch's bytes. Stops after the first error. CRCs are not checked.
+/// Iterates over concatenated batches, yielding each header and the batch's bytes. Stops after the
+/// first error. CRCs are not checked.
 pub fn split(bytes: &[u8]) -> impl Iterator<Item = Result<(Header, &[u8]), BatchError>> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
@@ -240,7 +261,10 @@ pub fn split(bytes: &[u8]) -> impl Iterator<Item = Result<(Header, &[u8]), Batch
             Ok(header) if header.batch_len <= rest.len() => header,
             Ok(header) => {
                 let left = std::mem::take(&mut rest).len();
-                return Some(Err(BatchError::Length { claimed: header.batch_len as i64, found: left }));
+                return Some(Err(BatchError::Length {
+                    claimed: header.batch_len as i64,
+                    found: left,
+                }));
             }
             Err(error) => {
                 rest = &[];

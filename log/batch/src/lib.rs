@@ -1,6 +1,7 @@
 //! Kafka's RecordBatch v2: read, check, stamp and build, over plain bytes.
 //!
-//! All integers big-endian, as Kafka has them (Kafka protocol guide, "Record Batch"; KIP-98 for the producer fields).
+//! All integers big-endian, as Kafka has them (Kafka protocol guide, "Record Batch"; KIP-98 for the
+//! producer fields).
 //!
 //! ```text
 //!   0        8      12      16      17    21     23         27       35      43        51     55      57    61
@@ -8,9 +9,12 @@
 //!   | offset | len  | epoch | = 2   |     |      | delta    | time   | time  | id      |      | seq.  |     |
 //! ```
 //!
-//! `batch len` counts the bytes after it; `crc` is CRC-32C over everything from `attr` on. The leader can set the fields before `attr` without changing the CRC. Records are concatenated, use varint fields, and are compressed together with the codec in `attr`.
+//! `batch len` counts the bytes after it; `crc` is CRC-32C over everything from `attr` on. The
+//! leader can set the fields before `attr` without changing the CRC. Records are concatenated, use
+//! varint fields, and are compressed together with the codec in `attr`.
 //!
-//! This crate does no I/O. It never panics on untrusted bytes and does not allocate by a declared length before the data is present.
+//! This crate does no I/O. It never panics on untrusted bytes and does not allocate by a declared
+//! length before the data is present.
 //!
 //! Modules, in reading order:
 //! - [`header`]: the first 61 bytes
@@ -38,7 +42,9 @@ mod varint;
 pub use builder::{Builder, Producer};
 pub use compress::{Compression, DecompressLimits, Scratch};
 pub use error::{BatchError, RECORD_ERRORS_MAX, RecordError, RecordFault};
-pub use header::{HEADER_BYTES, Header, TimestampType, check, split, stamp, stamp_append_time, stamp_producer};
+pub use header::{
+    HEADER_BYTES, Header, TimestampType, check, split, stamp, stamp_append_time, stamp_producer,
+};
 pub use marker::Marker;
 pub use record::{HeaderRef, Record};
 pub use records::{Records, records};

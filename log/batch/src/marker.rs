@@ -6,9 +6,13 @@
 //!   value  | version i16 = 0 | coordinator epoch i32 |
 //! ```
 //!
-//! Kafka's coordinator epoch field, used to detect stale markers, holds the producer's transaction number here.
+//! Kafka's coordinator epoch field, used to detect stale markers, holds the producer's transaction
+//! number here.
 
-use crate::{Builder, Compression, HEADER_BYTES, Header, Producer, builder::NO_HEADERS, header::CONTROL, header::seal, records};
+use crate::{
+    Builder, Compression, HEADER_BYTES, Header, Producer, builder::NO_HEADERS, header::CONTROL,
+    header::seal, records,
+};
 use bytes::{Bytes, BytesMut};
 
 /// A transaction's commit or abort marker.
@@ -25,7 +29,12 @@ impl Marker {
     ///
     /// # Errors
     /// As [`Builder::build`].
-    pub fn batch(self, producer_id: i64, producer_epoch: i16, now_ms: i64) -> std::io::Result<BytesMut> {
+    pub fn batch(
+        self,
+        producer_id: i64,
+        producer_epoch: i16,
+        now_ms: i64,
+    ) -> std::io::Result<BytesMut> {
         let mut key = [0; 4];
         key[2..].copy_from_slice(&i16::from(self.commit).to_be_bytes());
         let mut value = [0; 6];
@@ -33,7 +42,11 @@ impl Marker {
         let mut builder = Builder::new(Compression::None, HEADER_BYTES + 32);
         builder.set_transactional();
         builder.append(now_ms, Some(&key), Some(&value), NO_HEADERS);
-        let mut batch = builder.build(Some(Producer { id: producer_id, epoch: producer_epoch, base_sequence: -1 }))?;
+        let mut batch = builder.build(Some(Producer {
+            id: producer_id,
+            epoch: producer_epoch,
+            base_sequence: -1,
+        }))?;
         let attributes = u16::from_be_bytes([batch[21], batch[22]]) | CONTROL;
         batch[21..23].copy_from_slice(&attributes.to_be_bytes());
         seal(&mut batch);
@@ -48,7 +61,9 @@ impl Marker {
         }
         let record = records(batch, crate::DecompressLimits::default()).ok()?.next()?.ok()?;
         let (key, value) = (record.key?, record.value?);
-        let ([0, 0, 0, kind @ (0 | 1)], [0, 0, number @ ..]) = (&key[..], &value[..]) else { return None };
+        let ([0, 0, 0, kind @ (0 | 1)], [0, 0, number @ ..]) = (&key[..], &value[..]) else {
+            return None;
+        };
         let number = i32::from_be_bytes(number.try_into().ok()?);
         (number > 0).then_some(Self { commit: *kind == 1, number })
     }
@@ -60,11 +75,16 @@ mod tests {
 
     #[test]
     fn marker_round_trips_and_data_is_not_a_marker() {
-        for marker in [Marker { commit: true, number: 1 }, Marker { commit: false, number: i32::MAX }] {
+        for marker in
+            [Marker { commit: true, number: 1 }, Marker { commit: false, number: i32::MAX }]
+        {
             let batch = marker.batch(7, 3, 1_700_000_000_000).expect("built").freeze();
             let header = crate::check(&batch).expect("sound");
             assert!(header.is_control() && header.is_transactional() && header.is_idempotent());
-            assert_eq!((header.producer_id, header.producer_epoch, header.base_sequence, header.count), (7, 3, -1, 1));
+            assert_eq!(
+                (header.producer_id, header.producer_epoch, header.base_sequence, header.count),
+                (7, 3, -1, 1)
+            );
             assert_eq!(Marker::of(&batch, &header), Some(marker));
             for at in HEADER_BYTES..batch.len() {
                 let mut other = BytesMut::from(&batch[..]);
@@ -75,7 +95,10 @@ mod tests {
         }
         let mut data = Builder::new(Compression::None, 100);
         data.append(1, Some(&[0, 0, 0, 1]), Some(&[0, 0, 0, 0, 0, 1]), NO_HEADERS);
-        let data = data.build(Some(Producer { id: 7, epoch: 3, base_sequence: 0 })).expect("built").freeze();
+        let data = data
+            .build(Some(Producer { id: 7, epoch: 3, base_sequence: 0 }))
+            .expect("built")
+            .freeze();
         assert_eq!(Marker::of(&data, &crate::check(&data).expect("sound")), None);
     }
 }

@@ -75,20 +75,24 @@ impl<'a> Cursor<'a> {
         if len == -1 {
             return Ok(None);
         }
-        let len = usize::try_from(len).map_err(|_| BatchError::Field { field: what, value: len })?;
+        let len =
+            usize::try_from(len).map_err(|_| BatchError::Field { field: what, value: len })?;
         let (from, to) = self.skip(len, what)?;
         Ok(Some(self.all.slice(from..to)))
     }
 
     fn header(&mut self) -> Result<HeaderRef, BatchError> {
-        let key = self.nullable("record header key")?.ok_or(BatchError::Field { field: "record header key", value: -1 })?;
+        let key = self
+            .nullable("record header key")?
+            .ok_or(BatchError::Field { field: "record header key", value: -1 })?;
         Ok(HeaderRef { key, value: self.nullable("record header value")? })
     }
 
     /// Parses the next record and its offset and timestamp deltas.
     pub(crate) fn record(&mut self) -> Result<(Deltas, Record), BatchError> {
         let len = self.varint("record length")?;
-        let len = usize::try_from(len).map_err(|_| BatchError::Field { field: "record length", value: len })?;
+        let len = usize::try_from(len)
+            .map_err(|_| BatchError::Field { field: "record length", value: len })?;
         let (at, end) = self.skip(len, "record")?;
         Body { all: self.all, at, end }.record()
     }
@@ -115,7 +119,8 @@ impl Body<'_> {
             return Ok(None);
         }
         let left = self.end - self.at;
-        let len = usize::try_from(len).map_err(|_| BatchError::Field { field: what, value: len })?;
+        let len =
+            usize::try_from(len).map_err(|_| BatchError::Field { field: what, value: len })?;
         if len > left {
             return Err(BatchError::Short { what, wanted: len, left });
         }
@@ -130,7 +135,8 @@ impl Body<'_> {
         self.at += 1;
         let timestamp = self.varint("timestampDelta")?;
         let offset = self.varint("offsetDelta")?;
-        let offset = u32::try_from(offset).map_err(|_| BatchError::Field { field: "offsetDelta", value: offset })?;
+        let offset = u32::try_from(offset)
+            .map_err(|_| BatchError::Field { field: "offsetDelta", value: offset })?;
         let key = self.nullable("record key")?;
         let value = self.nullable("record value")?;
         let count = self.varint("record headers count")?;
@@ -140,7 +146,8 @@ impl Body<'_> {
             return Err(BatchError::Field { field: "record headers count", value: count });
         }
         let headers = self.all.slice(self.at..self.end);
-        let record = Record { offset: 0, timestamp: 0, key, value, headers, headers_count: count as u32 };
+        let record =
+            Record { offset: 0, timestamp: 0, key, value, headers, headers_count: count as u32 };
         record.check_headers()?;
         Ok((Deltas { offset, timestamp }, record))
     }

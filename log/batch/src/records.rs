@@ -1,6 +1,9 @@
 //! All records of a batch, one after the other.
 
-use crate::{BatchError, DecompressLimits, HEADER_BYTES, Header, Record, TimestampType, compress, record::Cursor};
+use crate::{
+    BatchError, DecompressLimits, HEADER_BYTES, Header, Record, TimestampType, compress,
+    record::Cursor,
+};
 use bytes::Bytes;
 
 /// An iterator over the records of a batch. After an error it ends.
@@ -12,8 +15,9 @@ pub struct Records {
     left: u32,
 }
 
-/// Opens a batch for reading its records, decompressing them within `limits` where they are compressed. `batch` is one whole
-/// batch; its CRC is not checked here. Records of an uncompressed batch share its bytes.
+/// Opens a batch for reading its records, decompressing them within `limits` where they are
+/// compressed. `batch` is one whole batch; its CRC is not checked here. Records of an uncompressed
+/// batch share its bytes.
 pub fn records(batch: &Bytes, limits: DecompressLimits) -> Result<Records, BatchError> {
     let header = Header::parse(batch)?;
     if header.batch_len != batch.len() {
@@ -35,7 +39,10 @@ impl Records {
         let (deltas, mut record) = cursor.record()?;
         self.at = cursor.at();
         if deltas.offset > self.header.last_offset_delta {
-            return Err(BatchError::Field { field: "offsetDelta", value: i64::from(deltas.offset) });
+            return Err(BatchError::Field {
+                field: "offsetDelta",
+                value: i64::from(deltas.offset),
+            });
         }
         record.offset = self.header.base_offset + u64::from(deltas.offset);
         record.timestamp = match self.header.timestamp_type() {

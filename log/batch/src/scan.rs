@@ -1,6 +1,7 @@
 //! Scans the offsets and timestamps of records, skipping keys and values.
 //!
-//! The batch is decompressed as a stream and discarded, so memory use does not grow with its decompressed size. Skipped bytes are not validated.
+//! The batch is decompressed as a stream and discarded, so memory use does not grow with its
+//! decompressed size. Skipped bytes are not validated.
 
 use crate::{BatchError, DecompressLimits, HEADER_BYTES, Header, TimestampType, compress};
 use bytes::Bytes;
@@ -12,22 +13,32 @@ use std::{
 /// Read buffer size, in bytes.
 const PIECE_BYTES: usize = 16 * 1024;
 
-/// Returns the offset and timestamp (Unix milliseconds) of the first record for which `wanted` is true.
+/// Returns the offset and timestamp (Unix milliseconds) of the first record for which `wanted` is
+/// true.
 ///
 /// # Errors
-/// If the batch cannot be decompressed up to that record within `limits`, or an earlier record is malformed.
-pub fn find(batch: &Bytes, limits: DecompressLimits, wanted: impl Fn(u64, i64) -> bool) -> Result<Option<(u64, i64)>, BatchError> {
+/// If the batch cannot be decompressed up to that record within `limits`, or an earlier record is
+/// malformed.
+pub fn find(
+    batch: &Bytes,
+    limits: DecompressLimits,
+    wanted: impl Fn(u64, i64) -> bool,
+) -> Result<Option<(u64, i64)>, BatchError> {
     let header = Header::parse(batch)?;
     if header.batch_len != batch.len() {
         return Err(BatchError::Length { claimed: header.batch_len as i64, found: batch.len() });
     }
     let codec = header.compression()?;
     let mut context = None;
-    let mut stream = BufReader::with_capacity(PIECE_BYTES, compress::stream(codec, &batch[HEADER_BYTES..], limits, &mut context)?);
+    let mut stream = BufReader::with_capacity(
+        PIECE_BYTES,
+        compress::stream(codec, &batch[HEADER_BYTES..], limits, &mut context)?,
+    );
     let failed = |e: std::io::Error| BatchError::Decompress { codec, message: e.to_string() };
     for _ in 0..header.count {
         let len = varint(&mut stream, "record length", failed)?;
-        let len = u64::try_from(len).map_err(|_| BatchError::Field { field: "record length", value: len })?;
+        let len = u64::try_from(len)
+            .map_err(|_| BatchError::Field { field: "record length", value: len })?;
         let mut record = (&mut stream).take(len);
         let mut attributes = [0];
         record.read_exact(&mut attributes).map_err(failed)?;
@@ -47,19 +58,27 @@ pub fn find(batch: &Bytes, limits: DecompressLimits, wanted: impl Fn(u64, i64) -
         }
         skip(&mut record).map_err(failed)?;
         if record.limit() > 0 {
-            return Err(BatchError::Short { what: "record", wanted: len as usize, left: (len - record.limit()) as usize });
+            return Err(BatchError::Short {
+                what: "record",
+                wanted: len as usize,
+                left: (len - record.limit()) as usize,
+            });
         }
     }
     Ok(None)
 }
 
-/// Whether the header has no max timestamp although the first record has a timestamp. Such batches were stored before [`crate::validate`] began to correct them.
+/// Whether the header has no max timestamp although the first record has a timestamp. Such batches
+/// were stored before [`crate::validate`] began to correct them.
 #[must_use]
 pub fn lacks_max_timestamp(header: &Header) -> bool {
-    header.max_timestamp < 0 && header.base_timestamp >= 0 && header.timestamp_type() == TimestampType::Create
+    header.max_timestamp < 0
+        && header.base_timestamp >= 0
+        && header.timestamp_type() == TimestampType::Create
 }
 
-/// Returns the largest timestamp of a batch in Unix milliseconds, or `None` if its records have none. Scans the records if the header [omits it](lacks_max_timestamp).
+/// Returns the largest timestamp of a batch in Unix milliseconds, or `None` if its records have
+/// none. Scans the records if the header [omits it](lacks_max_timestamp).
 #[must_use]
 pub fn batch_max_timestamp(batch: &Bytes, header: &Header) -> Option<i64> {
     if !lacks_max_timestamp(header) {
@@ -85,7 +104,11 @@ fn skip(stream: &mut impl BufRead) -> std::io::Result<()> {
     }
 }
 
-fn varint(stream: &mut impl Read, field: &'static str, failed: impl Fn(std::io::Error) -> BatchError) -> Result<i64, BatchError> {
+fn varint(
+    stream: &mut impl Read,
+    field: &'static str,
+    failed: impl Fn(std::io::Error) -> BatchError,
+) -> Result<i64, BatchError> {
     let mut z = 0_u64;
     for n in 0..10 {
         let mut byte = [0];

@@ -7,7 +7,13 @@ mod golden;
 type Headers = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 type Row = (i64, Option<Vec<u8>>, Option<Vec<u8>>, Headers);
 
-const CODECS: [Compression; 5] = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+const CODECS: [Compression; 5] = [
+    Compression::None,
+    Compression::Gzip,
+    Compression::Snappy,
+    Compression::Lz4,
+    Compression::Zstd,
+];
 
 fn build(codec: Compression, rows: &[Row], producer: Option<Producer>) -> BytesMut {
     let mut builder = Builder::new(codec, 1024);
@@ -31,12 +37,20 @@ fn rows_of(batch: &Bytes) -> Vec<(u64, Row)> {
 }
 
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
-    prop_oneof![proptest::collection::vec(any::<u8>(), 0..40), proptest::collection::vec(Just(7_u8), 0..2000)]
+    prop_oneof![
+        proptest::collection::vec(any::<u8>(), 0..40),
+        proptest::collection::vec(Just(7_u8), 0..2000)
+    ]
 }
 
 fn row() -> impl Strategy<Value = Row> {
     let headers = proptest::collection::vec((bytes(), proptest::option::of(bytes())), 0..3);
-    (0..4_000_000_000_000_i64, proptest::option::of(bytes()), proptest::option::of(bytes()), headers)
+    (
+        0..4_000_000_000_000_i64,
+        proptest::option::of(bytes()),
+        proptest::option::of(bytes()),
+        headers,
+    )
 }
 
 proptest! {
@@ -106,7 +120,8 @@ proptest! {
     }
 }
 
-/// Built by hand after the protocol guide: one record, key "k", value "v", timestamp 1,000, offset 0.
+/// Built by hand after the protocol guide: one record, key "k", value "v", timestamp 1,000,
+/// offset 0.
 #[test]
 fn encoding_matches_the_kafka_spec() {
     let mut builder = Builder::new(Compression::None, 0);
@@ -128,7 +143,9 @@ fn encoding_matches_the_kafka_spec() {
 fn a_small_record_is_small() {
     let mut builder = Builder::new(Compression::None, 0);
     builder.append(1_700_000_000_000, None, Some(&[b'x'; 128]), builder::NO_HEADERS);
-    let batch = builder.build(Some(Producer { id: 1 << 40, epoch: 0, base_sequence: 1 << 30 })).expect("a batch");
+    let batch = builder
+        .build(Some(Producer { id: 1 << 40, epoch: 0, base_sequence: 1 << 30 }))
+        .expect("a batch");
     assert!(batch.len() <= 61 + 128 + 9, "{} bytes", batch.len());
 }
 
@@ -156,27 +173,44 @@ fn decompression_bombs_are_rejected() {
     }
 }
 
-/// Repetitive data is accepted at any ratio up to `ratio_from`. Above that the ratio limit applies; the absolute limit always does.
+/// Repetitive data is accepted at any ratio up to `ratio_from`. Above that the ratio limit applies;
+/// the absolute limit always does.
 #[test]
 fn the_ratio_counts_only_for_large_batches() {
     let limits = DecompressLimits { bytes_max: 8 << 20, ratio_from: 1 << 20, ratio_max: 100 };
-    let of = |len: usize, codec| build(codec, &[(0, None, Some(b"the same line\n".repeat(len / 14)), Vec::new())], None).freeze();
+    let of = |len: usize, codec| {
+        build(codec, &[(0, None, Some(b"the same line\n".repeat(len / 14)), Vec::new())], None)
+            .freeze()
+    };
     for codec in [Compression::Gzip, Compression::Zstd] {
         let (small, large) = (of(1_000_000, codec), of(4 << 20, codec));
         assert!(small.len() * 100 < 1_000_000, "{codec} packs it better than 100 to 1");
         assert_eq!(records(&small, limits).expect("within the limits").count(), 1);
         let ceiling = limits.ceiling(large.len() - HEADER_BYTES);
         assert!(ceiling < 4 << 20);
-        assert_eq!(records(&large, limits).map(|_| ()), Err(BatchError::TooLarge { limit: ceiling }), "{codec}");
-        assert_eq!(records(&large, DecompressLimits::default()).expect("below 16 MiB any ratio is fine").count(), 1);
+        assert_eq!(
+            records(&large, limits).map(|_| ()),
+            Err(BatchError::TooLarge { limit: ceiling }),
+            "{codec}"
+        );
+        assert_eq!(
+            records(&large, DecompressLimits::default())
+                .expect("below 16 MiB any ratio is fine")
+                .count(),
+            1
+        );
     }
-    assert_eq!((limits.ceiling(1), limits.ceiling(50_000), limits.ceiling(usize::MAX)), (1 << 20, 5_000_000, 8 << 20));
+    assert_eq!(
+        (limits.ceiling(1), limits.ceiling(50_000), limits.ceiling(usize::MAX)),
+        (1 << 20, 5_000_000, 8 << 20)
+    );
 }
 
 /// Bare snappy, without xerial's framing, is what some clients send.
 #[test]
 fn bare_snappy_is_read() {
-    let plain = build(Compression::None, &[(5, Some(b"k".to_vec()), Some(vec![9; 500]), Vec::new())], None);
+    let plain =
+        build(Compression::None, &[(5, Some(b"k".to_vec()), Some(vec![9; 500]), Vec::new())], None);
     let packed = snap::raw::Encoder::new().compress_vec(&plain[HEADER_BYTES..]).expect("packs");
     let mut header = Header::parse(&plain).expect("a batch");
     header.attributes |= Compression::Snappy as u16;
@@ -191,16 +225,24 @@ fn bare_snappy_is_read() {
 #[test]
 fn a_delete_horizon_changes_no_record() {
     for codec in CODECS {
-        let rows: Vec<Row> = vec![(500, Some(vec![1]), None, Vec::new()), (700, Some(vec![2]), Some(vec![3]), Vec::new())];
+        let rows: Vec<Row> = vec![
+            (500, Some(vec![1]), None, Vec::new()),
+            (700, Some(vec![2]), Some(vec![3]), Vec::new()),
+        ];
         let batch = build(codec, &rows, None).freeze();
         let limits = DecompressLimits::default();
-        let stamped = filter::retain(&batch, limits, Some(90_000), |_| true).expect("a batch").expect("rebuilt").freeze();
+        let stamped = filter::retain(&batch, limits, Some(90_000), |_| true)
+            .expect("a batch")
+            .expect("rebuilt")
+            .freeze();
         let header = check(&stamped).expect("a sound batch");
         assert_eq!((header.delete_horizon(), header.max_timestamp), (Some(90_000), 700));
         assert_eq!(rows_of(&stamped), rows_of(&batch));
         assert_eq!(filter::retain(&stamped, limits, None, |_| true).expect("a batch"), None);
         // No delete horizon is set if no tombstone is retained.
-        let kept = filter::retain(&batch, limits, Some(90_000), |r| !r.is_tombstone()).expect("a batch").expect("rebuilt");
+        let kept = filter::retain(&batch, limits, Some(90_000), |r| !r.is_tombstone())
+            .expect("a batch")
+            .expect("rebuilt");
         assert_eq!(check(&kept).expect("a sound batch").delete_horizon(), None);
     }
 }
@@ -221,7 +263,10 @@ fn concatenated_batches_are_split() {
 #[test]
 fn stamp_producer_matches_a_fresh_build() {
     let rows = vec![(5, Some(b"k".to_vec()), Some(b"v".to_vec()), Vec::new()); 3];
-    let (old, new) = (Producer { id: 7, epoch: 0, base_sequence: 40 }, Producer { id: 7, epoch: 1, base_sequence: 0 });
+    let (old, new) = (
+        Producer { id: 7, epoch: 0, base_sequence: 40 },
+        Producer { id: 7, epoch: 1, base_sequence: 0 },
+    );
     for codec in CODECS {
         let mut batch = build(codec, &rows, Some(old));
         stamp_producer(&mut batch, new);

@@ -1,11 +1,13 @@
 //! Validates produced batches without trusting their headers.
 //!
-//! The checks are those of Kafka's `LogValidator`: the checksum, each field of the header, and every record, decompressed where
-//! it is compressed. The largest timestamp is computed from the records, since retention and lookups by time depend on it.
-//! [`Validated::apply`] then corrects the header.
+//! The checks are those of Kafka's `LogValidator`: the checksum, each field of the header, and
+//! every record, decompressed where it is compressed. The largest timestamp is computed from the
+//! records, since retention and lookups by time depend on it. [`Validated::apply`] then corrects
+//! the header.
 //!
-//! Validation reads the batch once, in steps of bounded work between which the caller may let other tasks run. It keeps no
-//! record: decompressed bytes pass through a window of [`WINDOW_BYTES`] and are dropped.
+//! Validation reads the batch once, in steps of bounded work between which the caller may let other
+//! tasks run. It keeps no record: decompressed bytes pass through a window of [`WINDOW_BYTES`] and
+//! are dropped.
 
 mod parser;
 
@@ -14,8 +16,8 @@ use crate::{
     compress::{self, Scratch},
     header::{self, CRC_FROM},
 };
-use std::io::Read;
 use parser::RecordParser;
+use std::io::Read;
 
 /// Size of the buffer for decompressed records.
 pub const WINDOW_BYTES: usize = 64 * 1024;
@@ -31,7 +33,8 @@ const STEP_CRC_BYTES: usize = 1024 * 1024;
 pub struct Rules {
     /// Whether every record needs a key, as in a compacted topic.
     pub needs_keys: bool,
-    /// Whether the topic uses `LogAppendTime`. Producers must then not set that timestamp type themselves.
+    /// Whether the topic uses `LogAppendTime`. Producers must then not set that timestamp type
+    /// themselves.
     pub append_time: bool,
     /// The earliest timestamp that is accepted, in milliseconds since 1970.
     pub timestamp_min: i64,
@@ -41,7 +44,12 @@ pub struct Rules {
 
 impl Rules {
     /// Records with any timestamp, with or without keys.
-    pub const ANY: Self = Self { needs_keys: false, append_time: false, timestamp_min: i64::MIN, timestamp_max: i64::MAX };
+    pub const ANY: Self = Self {
+        needs_keys: false,
+        append_time: false,
+        timestamp_min: i64::MIN,
+        timestamp_max: i64::MAX,
+    };
 }
 
 /// The validation of one batch.
@@ -97,13 +105,29 @@ impl std::fmt::Debug for Input<'_> {
 
 impl<'a> Validation<'a> {
     /// Starts validating `batch`, which must be exactly one batch. Parses the header immediately.
-    pub fn begin(batch: &'a [u8], rules: Rules, limits: DecompressLimits, scratch: &'a mut Scratch) -> Result<Self, BatchError> {
+    pub fn begin(
+        batch: &'a [u8],
+        rules: Rules,
+        limits: DecompressLimits,
+        scratch: &'a mut Scratch,
+    ) -> Result<Self, BatchError> {
         let header = Header::parse(batch)?;
         if header.batch_len != batch.len() {
-            return Err(BatchError::Length { claimed: header.batch_len as i64, found: batch.len() });
+            return Err(BatchError::Length {
+                claimed: header.batch_len as i64,
+                found: batch.len(),
+            });
         }
         let walk = RecordParser::new(&header, rules);
-        Ok(Self { batch, header, summed: CRC_FROM, crc: 0, limits, walk, input: Input::Closed(scratch) })
+        Ok(Self {
+            batch,
+            header,
+            summed: CRC_FROM,
+            crc: 0,
+            limits,
+            walk,
+            input: Input::Closed(scratch),
+        })
     }
 
     /// Whether the batch holds memory of a decompressor between steps.
@@ -112,7 +136,8 @@ impl<'a> Validation<'a> {
         matches!(self.input, Input::Stream(_))
     }
 
-    /// Does the next step, of a fraction of a millisecond. Returns the result once the whole batch was checked.
+    /// Does the next step, of a fraction of a millisecond. Returns the result once the whole batch
+    /// was checked.
     pub fn step(&mut self) -> Result<Option<Validated>, BatchError> {
         if let Input::Closed(_) = self.input {
             if !self.sum()? {
@@ -134,8 +159,12 @@ impl<'a> Validation<'a> {
         }
         let max_timestamp = self.walk.finish()?;
         if max_timestamp < 0 && self.header.base_timestamp >= 0 {
-            // The header has a timestamp but no record does. The log would mistake this for an unvalidated batch.
-            return Err(BatchError::Field { field: "baseTimestamp", value: self.header.base_timestamp });
+            // The header has a timestamp but no record does. The log would mistake this for an
+            // unvalidated batch.
+            return Err(BatchError::Field {
+                field: "baseTimestamp",
+                value: self.header.base_timestamp,
+            });
         }
         Ok(Some(Validated { header: self.header, max_timestamp }))
     }
@@ -156,7 +185,10 @@ impl<'a> Validation<'a> {
 
     fn open(&mut self) -> Result<(), BatchError> {
         let codec = self.header.compression()?;
-        let Input::Closed(scratch) = std::mem::replace(&mut self.input, Input::Plain(HEADER_BYTES)) else { return Ok(()) };
+        let Input::Closed(scratch) = std::mem::replace(&mut self.input, Input::Plain(HEADER_BYTES))
+        else {
+            return Ok(());
+        };
         if codec == Compression::None {
             return Ok(());
         }
@@ -164,7 +196,13 @@ impl<'a> Validation<'a> {
         let bytes_max = compress::stream_limit(codec, body, self.limits);
         scratch.window.resize(WINDOW_BYTES, 0);
         let source = compress::stream(codec, body, self.limits, &mut scratch.zstd)?;
-        self.input = Input::Stream(Stream { source, window: &mut scratch.window, filled: 0, bytes: 0, bytes_max });
+        self.input = Input::Stream(Stream {
+            source,
+            window: &mut scratch.window,
+            filled: 0,
+            bytes: 0,
+            bytes_max,
+        });
         Ok(())
     }
 }
@@ -180,7 +218,11 @@ impl Stream<'_> {
             self.filled -= parsed;
             if walk.is_done() {
                 // The end of the stream is read as well: some codecs have a checksum there.
-                return end_of_records(if self.filled == 0 && !is_last { self.read(walk)? } else { self.filled });
+                return end_of_records(if self.filled == 0 && !is_last {
+                    self.read(walk)?
+                } else {
+                    self.filled
+                });
             }
             if is_last {
                 return Err(walk.short());
@@ -204,7 +246,10 @@ impl Stream<'_> {
     }
 
     fn read(&mut self, walk: &RecordParser) -> Result<usize, BatchError> {
-        let n = self.source.read(&mut self.window[self.filled..]).map_err(|e| compress::decompress_error(walk.codec(), e))?;
+        let n = self
+            .source
+            .read(&mut self.window[self.filled..])
+            .map_err(|e| compress::decompress_error(walk.codec(), e))?;
         self.bytes += n;
         if self.bytes > self.bytes_max {
             return Err(BatchError::TooLarge { limit: self.bytes_max });
@@ -217,7 +262,8 @@ fn end_of_records(left: usize) -> Result<bool, BatchError> {
     if left == 0 { Ok(true) } else { Err(BatchError::Trailing(left)) }
 }
 
-/// Checks the header fields set by the producer. Leader-assigned fields are ignored, except that the base offset must be 0, as in Kafka.
+/// Checks the header fields set by the producer. Leader-assigned fields are ignored, except that
+/// the base offset must be 0, as in Kafka.
 fn check_header(header: &Header, append_time: bool) -> Result<(), BatchError> {
     let field = |field, value| Err(BatchError::Field { field, value });
     if header.base_offset != 0 {
@@ -233,7 +279,11 @@ fn check_header(header: &Header, append_time: bool) -> Result<(), BatchError> {
         return Err(BatchError::AppendTime);
     }
     if !header.is_idempotent() {
-        return if header.is_transactional() { field("producerId", header.producer_id) } else { Ok(()) };
+        return if header.is_transactional() {
+            field("producerId", header.producer_id)
+        } else {
+            Ok(())
+        };
     }
     if header.producer_epoch < 0 {
         return field("producerEpoch", i64::from(header.producer_epoch));
@@ -245,7 +295,8 @@ fn check_header(header: &Header, append_time: bool) -> Result<(), BatchError> {
 }
 
 impl Validated {
-    /// Corrects the max timestamp and clears attributes that producers may not set. Returns the updated header. `batch` must be the validated batch.
+    /// Corrects the max timestamp and clears attributes that producers may not set. Returns the
+    /// updated header. `batch` must be the validated batch.
     pub fn apply(self, batch: &mut [u8]) -> Header {
         let attributes = self.header.attributes & header::PRODUCER_ATTRIBUTES;
         let corrected = Header { attributes, max_timestamp: self.max_timestamp, ..self.header };

@@ -8,7 +8,13 @@ const BOTH: Pressure = Pressure { memory: true, files: true };
 /// Groups from 300 on are the largest.
 fn picked(ready: &[u64], need: &[(u64, u64)], pressure: Pressure) -> Pick {
     let largest = |n: usize| (300..400).take(n).map(GroupId).collect();
-    pick(ready.iter().map(|g| GroupId(*g)), need.iter().map(|(f, g)| (*f, GroupId(*g))), largest, pressure, 3)
+    pick(
+        ready.iter().map(|g| GroupId(*g)),
+        need.iter().map(|(f, g)| (*f, GroupId(*g))),
+        largest,
+        pressure,
+        3,
+    )
 }
 
 #[test]
@@ -30,7 +36,10 @@ fn file_pressure_prioritizes_groups_pinning_the_oldest_file() {
 fn memory_pressure_disables_compression_and_picks_the_largest() {
     assert_eq!(picked(&[], &[(1, 1)], MEMORY).level, 0);
     let most = picked(&[4], &[(1, 1)], MEMORY).groups;
-    assert!(most.len() == ROUND_MAX && most[0] == GroupId(300) && !most.contains(&GroupId(1)), "the largest, not the oldest: {most:?}");
+    assert!(
+        most.len() == ROUND_MAX && most[0] == GroupId(300) && !most.contains(&GroupId(1)),
+        "the largest, not the oldest: {most:?}"
+    );
     // With file pressure too, groups that pin the journal still get their half.
     let need: Vec<(u64, u64)> = (100..200).map(|g| (1, g)).collect();
     let both = picked(&[], &need, BOTH).groups;

@@ -32,7 +32,10 @@ fn five() -> Group {
 #[test]
 fn batches_take_dense_offsets_and_indexes() {
     let group = five();
-    assert_eq!((group.last_index, group.end_offset, group.max_timestamp), (Index(5), Offset(10), Some(101)));
+    assert_eq!(
+        (group.last_index, group.end_offset, group.max_timestamp),
+        (Index(5), Offset(10), Some(101))
+    );
     group.check();
 }
 
@@ -49,13 +52,22 @@ fn trim_at_or_past_the_flush_position_starts_a_new_segment() {
     let at = group.trimmed(Offset(4)).expect("later than the start");
     assert_eq!((at.index, at.next_offset, at.segment), (Index(2), Offset(4), None));
     let inside_a_batch = group.trimmed(Offset(7)).expect("later than the start");
-    assert_eq!((inside_a_batch.index, inside_a_batch.next_offset), (Index(3), Offset(6)), "half a batch is kept whole");
+    assert_eq!(
+        (inside_a_batch.index, inside_a_batch.next_offset),
+        (Index(3), Offset(6)),
+        "half a batch is kept whole"
+    );
 }
 
 #[test]
 fn invalid_control_frames_are_rejected() {
     let mut group = five();
-    let note = |index, next| Flushed { index: Index(index), term: TERM, next_offset: Offset(next), segment: None };
+    let note = |index, next| Flushed {
+        index: Index(index),
+        term: TERM,
+        next_offset: Offset(next),
+        segment: None,
+    };
     assert!(group.apply_flushed(note(2, 4)).is_err(), "already flushed");
     assert!(group.apply_flushed(note(6, 10)).is_err(), "past the end");
     assert!(group.apply_trim(Offset(11), note(5, 10)).is_err(), "past the end");

@@ -16,8 +16,15 @@ fn push(groups: &mut Groups, id: u64, file: u64) {
         g.last_index = index;
         g.end_offset = base.plus(1);
         let payload = Bytes::from(vec![0; PAYLOAD]);
-        let entry = Entry { index, term: Term(1), kind: EntryKind::Batch, base_offset: base, payload };
-        g.tail.push(TailEntry { entry, next_offset: base.plus(1), max_timestamp: 0, arrived_ms: 0, file_seq: file });
+        let entry =
+            Entry { index, term: Term(1), kind: EntryKind::Batch, base_offset: base, payload };
+        g.tail.push(TailEntry {
+            entry,
+            next_offset: base.plus(1),
+            max_timestamp: 0,
+            arrived_ms: 0,
+            file_seq: file,
+        });
     });
 }
 
@@ -39,7 +46,11 @@ fn unflushed_entries_pin_their_journal_file() {
     groups.release(GroupId(1), Index(1), Offset(0));
     assert_eq!(groups.by_oldest_file().collect::<Vec<_>>(), [(1, GroupId(2)), (2, GroupId(1))]);
     groups.remove(GroupId(2));
-    assert_eq!(groups.needed_file(), Some(1), "until the drop is synced, a crash would bring the group back");
+    assert_eq!(
+        groups.needed_file(),
+        Some(1),
+        "until the drop is synced, a crash would bring the group back"
+    );
     groups.forget(GroupId(2));
     assert_eq!(groups.needed_file(), Some(2));
 }
@@ -71,11 +82,13 @@ fn largest_orders_groups_by_flushable_bytes() {
         }
     }
     groups.insert(Group::new(GroupId(6), GroupConfig::default()));
-    let largest = |groups: &Groups, n| groups.largest(n).iter().map(|group| group.0).collect::<Vec<_>>();
+    let largest =
+        |groups: &Groups, n| groups.largest(n).iter().map(|group| group.0).collect::<Vec<_>>();
     assert_eq!(largest(&groups, 3), [5, 2, 3], "unsynced entries cannot be flushed");
     assert_eq!(largest(&groups, 10), [5, 2, 3, 1]);
     assert_eq!(largest(&groups, 0), [0_u64; 0]);
-    // Flushed, but the frame is not yet synced: the entries still use memory, and another flush would free little.
+    // Flushed, but the frame is not yet synced: the entries still use memory, and another flush
+    // would free little.
     groups.get_mut(GroupId(5)).expect("it is there").flushed.index = Index(8);
     assert_eq!(largest(&groups, 10), [2, 3, 1]);
     groups.release(GroupId(5), Index(8), Offset(0));
@@ -89,7 +102,11 @@ fn only_synced_entries_are_flushed() {
     push(&mut groups, 1, 1);
     sync(&mut groups, 1, 1);
     push(&mut groups, 1, 1);
-    let indexes: Vec<u64> = groups.flushable(GroupId(1), Index(u64::MAX), 10_000).iter().map(|e| e.entry.index.0).collect();
+    let indexes: Vec<u64> = groups
+        .flushable(GroupId(1), Index(u64::MAX), 10_000)
+        .iter()
+        .map(|e| e.entry.index.0)
+        .collect();
     assert_eq!(indexes, [1]);
 }
 
@@ -159,13 +176,22 @@ fn truncated_entries_pin_their_file_until_synced() {
     groups.insert(Group { replica, ..Group::new(GroupId(1), GroupConfig::default()) });
     let cost = PAYLOAD + crate::tail::ENTRY_OVERHEAD_BYTES;
     for file in [3, 4] {
-        groups.push(GroupId(1), cost, |g| g.push(Term(1), Bytes::from(vec![0; PAYLOAD]), None, file, 0));
+        groups.push(GroupId(1), cost, |g| {
+            g.push(Term(1), Bytes::from(vec![0; PAYLOAD]), None, file, 0)
+        });
     }
-    let gone = groups.get(GroupId(1)).and_then(|g| g.replica.as_ref()?.truncation(Index(0))).expect("nothing is committed");
+    let gone = groups
+        .get(GroupId(1))
+        .and_then(|g| g.replica.as_ref()?.truncation(Index(0)))
+        .expect("nothing is committed");
     let file = groups.get(GroupId(1)).and_then(|g| g.tail.needed_file());
     groups.truncate(GroupId(1), &gone, file.expect("nothing is flushed"));
     groups.check();
-    assert_eq!((file, groups.needed_file(), groups.unflushed_bytes()), (Some(3), Some(3), 0), "a crash now would bring them back");
+    assert_eq!(
+        (file, groups.needed_file(), groups.unflushed_bytes()),
+        (Some(3), Some(3), 0),
+        "a crash now would bring them back"
+    );
     groups.unpin(3);
     assert_eq!(groups.needed_file(), None);
 }
@@ -174,13 +200,24 @@ fn truncated_entries_pin_their_file_until_synced() {
 fn flush_thresholds_are_staggered() {
     let bytes: usize = 4 << 20;
     let of = |node, id, flushed| flush_threshold(node, GroupId(id), Index(flushed), bytes);
-    let all: Vec<usize> = (0..16).flat_map(|id| [0, 1000, 2000].map(|flushed| of(1, id, flushed))).collect();
+    let all: Vec<usize> =
+        (0..16).flat_map(|id| [0, 1000, 2000].map(|flushed| of(1, id, flushed))).collect();
     assert!(all.iter().all(|one| (bytes / 2..=bytes).contains(one)), "{all:?}");
     for eighth in 4..8 {
-        let within = all.iter().filter(|one| (bytes / 8 * eighth..bytes / 8 * (eighth + 1)).contains(*one)).count();
-        assert!(within >= all.len() / 8, "{within} of {} lie in eighth {eighth}: {all:?}", all.len());
+        let within = all
+            .iter()
+            .filter(|one| (bytes / 8 * eighth..bytes / 8 * (eighth + 1)).contains(*one))
+            .count();
+        assert!(
+            within >= all.len() / 8,
+            "{within} of {} lie in eighth {eighth}: {all:?}",
+            all.len()
+        );
     }
     let near = |id: u64, (a, b): (u64, u64)| of(a, id, 0).abs_diff(of(b, id, 0)) < bytes / 32;
-    let together = (0..100).flat_map(|id| [(1, 2), (2, 3), (1, 3)].map(|pair| near(id, pair))).filter(|near| *near).count();
+    let together = (0..100)
+        .flat_map(|id| [(1, 2), (2, 3), (1, 3)].map(|pair| near(id, pair)))
+        .filter(|near| *near)
+        .count();
     assert!(together < 60, "replicas of one group are flushed at once, {together} pairs of 300");
 }

@@ -1,12 +1,13 @@
 use super::*;
 use crate::{
-    journal::{format::FrameHead, batch::JournalBatch, sector::Seal},
+    journal::{batch::JournalBatch, format::FrameHead, sector::Seal},
     lsn::Lsn,
 };
 use millpond_runtime::{GroupId, Index, Term};
 use proptest::prelude::*;
 
-const FILE: FileHeader = FileHeader { cluster_id: 1, node_id: 2, log_dir: 3, file_seq: 4, nonce: 5, file_len: 1 << 16 };
+const FILE: FileHeader =
+    FileHeader { cluster_id: 1, node_id: 2, log_dir: 3, file_seq: 4, nonce: 5, file_len: 1 << 16 };
 
 /// Returns a journal file with three commits: a control frame, a sync marker, a control frame.
 fn journal() -> Vec<u8> {
@@ -15,9 +16,21 @@ fn journal() -> Vec<u8> {
     let (mut position, mut prev_crc) = (FIRST_COMMIT as usize, 0);
     for (seq, payload) in [(7, Some([1u8; 8])), (8, None), (9, Some([2u8; 8]))] {
         let seal = Seal { nonce: FILE.nonce, stamp: seq as u32 };
-        let mut batch = JournalBatch::new(Vec::with_capacity(1 << 20), seal, FILE.file_seq, position as u64, Lsn(0));
+        let mut batch = JournalBatch::new(
+            Vec::with_capacity(1 << 20),
+            seal,
+            FILE.file_seq,
+            position as u64,
+            Lsn(0),
+        );
         if let Some(payload) = payload {
-            let head = FrameHead { kind: FrameKind::Trim, variant: 0, group: GroupId(6), index: Index(0), term: Term(0) };
+            let head = FrameHead {
+                kind: FrameKind::Trim,
+                variant: 0,
+                group: GroupId(6),
+                index: Index(0),
+                term: Term(0),
+            };
             batch.put(&head, &payload, Lsn(0));
         }
         let (commit, crc) = batch.finish(seq, prev_crc);

@@ -1,7 +1,8 @@
-//! Assembles a journal commit. Frames are copied directly into the I/O buffer, and each sector is checksummed as it fills.
+//! Assembles a journal commit. Frames are copied directly into the I/O buffer, and each sector is
+//! checksummed as it fills.
 
 use super::{
-    format::{COMMIT_HEADER_BYTES, FRAME_HEAD_BYTES, CommitHeader, FrameHead, commit_disk_len},
+    format::{COMMIT_HEADER_BYTES, CommitHeader, FRAME_HEAD_BYTES, FrameHead, commit_disk_len},
     sector::{CONTENT_BYTES, SECTOR_BYTES, Seal},
 };
 use crate::lsn::Lsn;
@@ -31,7 +32,8 @@ pub(crate) enum AfterSync {
     Dropped(GroupId),
     /// A truncation is durable; unpins this journal file.
     Truncated(u64),
-    /// A snapshot is installed; unpins the journal file of the oldest replaced unflushed entry, if any.
+    /// A snapshot is installed; unpins the journal file of the oldest replaced unflushed entry, if
+    /// any.
     Installed(GroupId, Option<u64>),
     /// The checkpoint of this journal file is complete.
     Checkpointed(u64),
@@ -114,7 +116,8 @@ impl<B: IoBuf> JournalBatch<B> {
         self.last_lsn = lsn;
     }
 
-    /// Records a group's new log end and returns its slot. `slot` is the group's existing slot in this batch, if any.
+    /// Records a group's new log end and returns its slot. `slot` is the group's existing slot in
+    /// this batch, if any.
     pub(crate) fn touch(&mut self, touched: Touched, slot: Option<usize>) -> usize {
         match slot.and_then(|slot| self.touched.get_mut(slot)) {
             Some(earlier) => *earlier = touched,

@@ -12,9 +12,11 @@
 //! new replica  | settings | members |
 //! ```
 //!
-//! A journal file begins with a checkpoint: one frame per group with its state before the file's first entry, then `CheckpointEnd` with the group count. Recovery uses only the checkpoint of the oldest file.
+//! A journal file begins with a checkpoint: one frame per group with its state before the file's
+//! first entry, then `CheckpointEnd` with the group count. Recovery uses only the checkpoint of the
+//! oldest file.
 
-use super::format::{FormatError, Flushed};
+use super::format::{Flushed, FormatError};
 use crate::{config::GroupConfig, group::Group, producers::Producers, replica::Replica};
 use bytes::BufMut;
 use millpond_runtime::{GroupId, Index, Offset, codec::Reader};
@@ -36,7 +38,9 @@ fn read_opt(r: &mut Reader<'_>) -> Result<Option<u64>, FormatError> {
     match r.u8()? {
         0 => Ok(None),
         1 => Ok(Some(r.u64()?)),
-        other => Err(FormatError::Invalid { what: format!("flag of an optional number is {other}") }),
+        other => {
+            Err(FormatError::Invalid { what: format!("flag of an optional number is {other}") })
+        }
     }
 }
 
@@ -59,7 +63,9 @@ pub fn encode_config(config: &GroupConfig, out: &mut Vec<u8>) {
 pub fn decode_config(r: &mut Reader<'_>) -> Result<GroupConfig, FormatError> {
     let version = r.u8()?;
     if version != SETTINGS_VERSION && version != SETTINGS_VERSION_1 {
-        return Err(FormatError::Invalid { what: format!("settings of version {version}, this build reads {SETTINGS_VERSION}") });
+        return Err(FormatError::Invalid {
+            what: format!("settings of version {version}, this build reads {SETTINGS_VERSION}"),
+        });
     }
     let (retention_ms, retention_bytes) = (read_opt(r)?, read_opt(r)?);
     let (segment_bytes, segment_ms, flags) = (r.u64()?, r.u64()?, r.u8()?);

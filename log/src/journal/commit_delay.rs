@@ -1,8 +1,14 @@
-//! Decides whether a small journal commit waits briefly for more appends (PostgreSQL's `commit_delay`). No I/O.
+//! Decides whether a small journal commit waits briefly for more appends (PostgreSQL's
+//! `commit_delay`). No I/O.
 //!
-//! Clients acknowledged by the last commit often append again immediately. If the next commit starts without them, clients split into two alternating sets and every commit is half full. A commit therefore waits for as many entries as the last one acknowledged, for at most the duration of a commit, within which both sets benefit.
+//! Clients acknowledged by the last commit often append again immediately. If the next commit
+//! starts without them, clients split into two alternating sets and every commit is half full. A
+//! commit therefore waits for as many entries as the last one acknowledged, for at most the
+//! duration of a commit, within which both sets benefit.
 //!
-//! If a wait collects too few entries, as with one client or independent arrivals, the next commits skip it. The number of skips doubles after each useless wait and halves after each useful one, so that occasional random arrivals do not make every other commit wait.
+//! If a wait collects too few entries, as with one client or independent arrivals, the next commits
+//! skip it. The number of skips doubles after each useless wait and halves after each useful one,
+//! so that occasional random arrivals do not make every other commit wait.
 
 use std::time::Duration;
 
@@ -40,7 +46,11 @@ impl CommitDelay {
     pub(crate) fn synced(&mut self, entries: u64, took_us: u64) {
         self.expected = entries;
         // Clamp outliers, which do not predict the next commit.
-        let took_us = if self.commit_us == 0 { took_us } else { took_us.min(4 * self.commit_us + WAIT_US_MIN) };
+        let took_us = if self.commit_us == 0 {
+            took_us
+        } else {
+            took_us.min(4 * self.commit_us + WAIT_US_MIN)
+        };
         self.commit_us = (7 * self.commit_us + took_us).div_ceil(8);
     }
 
@@ -60,7 +70,11 @@ impl CommitDelay {
     /// Updates the backoff from the batch's entry counts before and after a wait.
     pub(crate) fn waited(&mut self, before: u64, now: u64) {
         // A wait is useful if at least half of the expected entries arrived.
-        self.skip_next = if now - before >= self.expected.max(1) { self.skip_next / 2 } else { (2 * self.skip_next).clamp(1, SKIP_MAX) };
+        self.skip_next = if now - before >= self.expected.max(1) {
+            self.skip_next / 2
+        } else {
+            (2 * self.skip_next).clamp(1, SKIP_MAX)
+        };
         self.skip = self.skip_next;
     }
 }
@@ -69,7 +83,8 @@ impl CommitDelay {
 mod tests {
     use super::*;
 
-    /// Simulates clients that append again `back_us` after each ack, with commits that take `commit_us`. Returns the steady-state entries per commit.
+    /// Simulates clients that append again `back_us` after each ack, with commits that take
+    /// `commit_us`. Returns the steady-state entries per commit.
     fn closed_loop(clients: u64, commit_us: u64, back_us: u64) -> f64 {
         let mut delay = CommitDelay::default();
         // Arrival times of the clients.
@@ -86,7 +101,8 @@ mod tests {
             if let Some(wait) = delay.wait(known as usize * 1100) {
                 let (before, until) = (known, now + wait.as_micros() as u64);
                 while delay.expected > 0 && now < until {
-                    let next = coming.iter().copied().filter(|at| *at > now).min().unwrap_or(u64::MAX);
+                    let next =
+                        coming.iter().copied().filter(|at| *at > now).min().unwrap_or(u64::MAX);
                     now = next.min(until);
                     if next <= until {
                         known += 1;
@@ -113,8 +129,9 @@ mod tests {
 
     #[test]
     fn closed_loop_clients_share_each_commit() {
-        let shares: Vec<f64> =
-            [(2, 100), (16, 100), (64, 200)].map(|(clients, back)| closed_loop(clients, 400, back) / clients as f64).into();
+        let shares: Vec<f64> = [(2, 100), (16, 100), (64, 200)]
+            .map(|(clients, back)| closed_loop(clients, 400, back) / clients as f64)
+            .into();
         assert!(shares.iter().all(|share| *share > 0.9), "{shares:?}");
     }
 
@@ -134,11 +151,14 @@ mod tests {
 
     #[test]
     fn random_arrivals_rarely_cause_a_delay() {
-        // An append arrives during two of five commits, as with 1,700 entries/s and 300 µs per commit.
+        // An append arrives during two of five commits, as with 1,700 entries/s and 300 µs per
+        // commit.
         let mut delay = CommitDelay::default();
         let mut bits = 1_u64;
         let mut comes = || {
-            bits = bits.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            bits = bits
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             bits >> 33 < (1 << 31) * 2 / 5
         };
         let waits = (0..10_000).filter(|_| {

@@ -6,10 +6,16 @@
 //! | `NNNNNNNN.spare` | written once from end to end, not in use; its header is marked unused or ignored |
 //! | `*.tmp` | being created; removed at startup |
 //!
-//! A file is zero-filled before it is renamed into use, so a commit never allocates: it cannot hit a full disk, and its sync records no new extents. A retired file is renamed and the directory synced before its contents change, so every `.jnl` file left by a crash is intact.
+//! A file is zero-filled before it is renamed into use, so a commit never allocates: it cannot hit
+//! a full disk, and its sync records no new extents. A retired file is renamed and the directory
+//! synced before its contents change, so every `.jnl` file left by a crash is intact.
 //!
-//! After a failed directory sync, a rename may be visible but never become durable, and later syncs do not report that. The next power loss restores the old name of a file that may have been reused since. An unused file is therefore [marked](mark) in its header after the rename, and startup marks all spare files again. Recovery removes a stale name, which it recognizes by that mark, or by a header with a different number and a nonce also found under another name.
-//! another name has, too, and removes it.
+//! After a failed directory sync, a rename may be visible but never become durable, and later syncs
+//! do not report that. The next power loss restores the old name of a file that may have been
+//! reused since. An unused file is therefore [marked](mark) in its header after the rename, and
+//! startup marks all spare files again. Recovery removes a stale name, which it recognizes by that
+//! mark, or by a header with a different number and a nonce also found under another name. another
+//! name has, too, and removes it.
 
 use super::format::{FIRST_COMMIT, FileHeader, NOT_IN_USE};
 use crate::error::Result;
@@ -76,12 +82,20 @@ pub fn spare_name(seq: u64) -> String {
     format!("{seq:08}.spare")
 }
 
-/// Creates a zero-filled spare file. Awaits `throttle` with the bytes written so far before each write. Removes the file if writing fails.
-pub async fn make_spare<R: Rt>(rt: &R, dir: &Path, seq: u64, len: u64, throttle: impl AsyncFn(u64)) -> Result<()> {
+/// Creates a zero-filled spare file. Awaits `throttle` with the bytes written so far before each
+/// write. Removes the file if writing fails.
+pub async fn make_spare<R: Rt>(
+    rt: &R,
+    dir: &Path,
+    seq: u64,
+    len: u64,
+    throttle: impl AsyncFn(u64),
+) -> Result<()> {
     let tmp = dir.join(format!("{seq:08}.tmp"));
     let made = write_zeros(rt, &tmp, len, throttle).await;
     if let Err(error) = made {
-        // Free the space in case the disk is full. If this fails too, the next startup removes the file.
+        // Free the space in case the disk is full. If this fails too, the next startup removes the
+        // file.
         let _ = rt.remove(&tmp).await;
         return Err(error);
     }
@@ -90,7 +104,12 @@ pub async fn make_spare<R: Rt>(rt: &R, dir: &Path, seq: u64, len: u64, throttle:
     Ok(())
 }
 
-async fn write_zeros<R: Rt>(rt: &R, path: &Path, len: u64, throttle: impl AsyncFn(u64)) -> Result<()> {
+async fn write_zeros<R: Rt>(
+    rt: &R,
+    path: &Path,
+    len: u64,
+    throttle: impl AsyncFn(u64),
+) -> Result<()> {
     let file = rt.open(path, Open::Create).await?;
     let mut at = 0;
     while at < len {
@@ -107,8 +126,14 @@ async fn write_zeros<R: Rt>(rt: &R, path: &Path, len: u64, throttle: impl AsyncF
     Ok(())
 }
 
-/// Turns a spare file into journal file `header.file_seq`: writes the header, then renames. Durable on return.
-pub async fn prepare<R: Rt>(rt: &R, dir: &Path, spare: u64, header: FileHeader) -> Result<JournalFile<R>> {
+/// Turns a spare file into journal file `header.file_seq`: writes the header, then renames. Durable
+/// on return.
+pub async fn prepare<R: Rt>(
+    rt: &R,
+    dir: &Path,
+    spare: u64,
+    header: FileHeader,
+) -> Result<JournalFile<R>> {
     let from = spare_path(dir, spare);
     let file = rt.open(&from, Open::ReadWrite).await?;
     let mut block = file.buf(BLOCK_BYTES);

@@ -1,4 +1,5 @@
-//! On-disk format of a journal file: file header, commit headers and frames. No I/O. Integers are little-endian, except inside record batches.
+//! On-disk format of a journal file: file header, commit headers and frames. No I/O. Integers are
+//! little-endian, except inside record batches.
 //!
 //! ```text
 //! file      | block 0: file header | commit | commit | ... | stale data or zeros |
@@ -22,9 +23,15 @@
 //!   | len | head crc | kind | variant| zeros  | group | index | term | payload |
 //! ```
 //!
-//! `crc` is the CRC-32 of the preceding bytes. Sector checksums cover the payloads; a frame's `head crc` covers only the rest of its head. Every sector of a commit ends with `stamp`. `prev crc` is the header CRC of the previous commit, which chains the commits across files.
+//! `crc` is the CRC-32 of the preceding bytes. Sector checksums cover the payloads; a frame's
+//! `head crc` covers only the rest of its head. Every sector of a commit ends with `stamp`.
+//! `prev crc` is the header CRC of the previous commit, which chains the commits across files.
 //!
-//! A commit header is valid only at its own `position` and with its file's `nonce`. The nonce is chosen randomly when a file is created or recycled, so neither stale data nor a malicious payload can pass as a commit. A commit starts only after the previous sync has returned, so a valid header proves that **everything before it was synced**. When the journal goes idle, an empty commit (a sync marker) provides that proof for the last one.
+//! A commit header is valid only at its own `position` and with its file's `nonce`. The nonce is
+//! chosen randomly when a file is created or recycled, so neither stale data nor a malicious
+//! payload can pass as a commit. A commit starts only after the previous sync has returned, so a
+//! valid header proves that **everything before it was synced**. When the journal goes idle, an
+//! empty commit (a sync marker) provides that proof for the last one.
 //!
 //! Written by `writer`, read by `recovery` and `inspect`.
 
@@ -258,7 +265,8 @@ pub fn commit_disk_len(body_len: usize) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
-    /// An entry of a group's log; the variant says which [`crate::EntryKind`]. A batch's base offset is in the batch.
+    /// An entry of a group's log; the variant says which [`crate::EntryKind`]. A batch's base
+    /// offset is in the batch.
     Entry = 1,
     /// A group was created. Payload: its settings.
     GroupCreate = 2,
@@ -395,7 +403,13 @@ impl<'a> Frames<'a> {
         let kind = FrameKind::decode(r.u8()?)?;
         let variant = r.u8()?;
         r.u16()?;
-        let head = FrameHead { kind, variant, group: GroupId(r.u64()?), index: Index(r.u64()?), term: Term(r.u64()?) };
+        let head = FrameHead {
+            kind,
+            variant,
+            group: GroupId(r.u64()?),
+            index: Index(r.u64()?),
+            term: Term(r.u64()?),
+        };
         let frame = Frame { at: self.at, head, payload: &bytes[FRAME_HEAD_BYTES..len] };
         self.at += len;
         Ok(frame)
@@ -460,7 +474,11 @@ impl Flushed {
         let (index, term, next_offset) = (Index(r.u64()?), Term(r.u64()?), Offset(r.u64()?));
         let segment = match r.u8()? {
             0 => None,
-            1 => Some(SegmentMark { base_offset: Offset(r.u64()?), generation: r.u32()?, position: r.u64()? }),
+            1 => Some(SegmentMark {
+                base_offset: Offset(r.u64()?),
+                generation: r.u32()?,
+                position: r.u64()?,
+            }),
             other => return invalid(format!("segment flag {other}")),
         };
         Ok(Self { index, term, next_offset, segment })

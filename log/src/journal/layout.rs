@@ -1,6 +1,9 @@
 //! Space accounting for journal files. No I/O.
 //!
-//! Entries leave a reserve for control frames. Ordinary control frames leave half of it for those that reclaim journal space (flush, drop, retention), so a full journal can always be drained. If that is exhausted too, one file beyond the configured maximum is created, for reclaiming frames only.
+//! Entries leave a reserve for control frames. Ordinary control frames leave half of it for those
+//! that reclaim journal space (flush, drop, retention), so a full journal can always be drained. If
+//! that is exhausted too, one file beyond the configured maximum is created, for reclaiming frames
+//! only.
 
 use super::format::FIRST_COMMIT;
 
@@ -69,7 +72,8 @@ impl Layout {
             Fit::Here
         } else if self.position + len > self.file_len
             && self.prepared > 0
-            && (class == Class::Reclaim || self.prepared >= FIRST_COMMIT + len + self.must_leave(class))
+            && (class == Class::Reclaim
+                || self.prepared >= FIRST_COMMIT + len + self.must_leave(class))
         {
             Fit::Next
         } else {

@@ -1,6 +1,9 @@
-//! Prepares journal files in advance and recycles the oldest once their contents are no longer needed.
+//! Prepares journal files in advance and recycles the oldest once their contents are no longer
+//! needed.
 //!
-//! Zero-filling a new file costs as much I/O as thousands of commits and is rarely urgent. It is throttled to a low rate or to the fill rate of the current file, to limit its effect on write latency. The throttle is lifted when the journal is out of space.
+//! Zero-filling a new file costs as much I/O as thousands of commits and is rarely urgent. It is
+//! throttled to a low rate or to the fill rate of the current file, to limit its effect on write
+//! latency. The throttle is lifted when the journal is out of space.
 
 use super::{
     Journal,
@@ -26,14 +29,16 @@ impl<R: Rt> Journal<R> {
     /// Records that a live file's checkpoint is complete and synced.
     pub(crate) fn checkpointed(&self, file_seq: u64) {
         let mut state = self.state.borrow_mut();
-        if let Some(live) = state.live.iter_mut().find(|live| live.file.header.file_seq == file_seq) {
+        if let Some(live) = state.live.iter_mut().find(|live| live.file.header.file_seq == file_seq)
+        {
             live.checkpointed = true;
         }
         drop(state);
         self.files.notify_one();
     }
 
-    /// Takes the oldest live file if all its entries are flushed or removed and recovery can start from a later file.
+    /// Takes the oldest live file if all its entries are flushed or removed and recovery can start
+    /// from a later file.
     fn take_free(&self, needed: Option<u64>) -> Option<Rc<JournalFile<R>>> {
         let mut state = self.state.borrow_mut();
         let seq = state.live.front()?.file.header.file_seq;
@@ -47,8 +52,10 @@ impl<R: Rt> Journal<R> {
     /// Whether another file is to be prepared, and where from.
     fn wanted(&self) -> Want {
         let state = self.state.borrow();
-        // Allow an extra file when space for control frames runs out; otherwise the journal could never be drained.
-        let starved = state.prepared.is_empty() && state.file_len - state.position < self.config.control_reserve_bytes() / 2;
+        // Allow an extra file when space for control frames runs out; otherwise the journal could
+        // never be drained.
+        let starved = state.prepared.is_empty()
+            && state.file_len - state.position < self.config.control_reserve_bytes() / 2;
         if state.prepared.len() >= PREPARED_TARGET {
             Want::Nothing
         } else if let Some(spare) = state.spares.first() {
@@ -90,8 +97,8 @@ async fn step<R: Rt>(log_dir: &Rc<LogDir<R>>) -> Result<bool> {
     let needed = log_dir.groups.borrow().needed_file();
     if let Some(free) = journal.take_free(needed) {
         // The one being freed is no longer counted.
-        let keep =
-            free.header.file_len == journal.config.journal_file_bytes && journal.state.borrow().files() < journal.config.journal_files_max;
+        let keep = free.header.file_len == journal.config.journal_file_bytes
+            && journal.state.borrow().files() < journal.config.journal_files_max;
         let seq = file::retire(&log_dir.rt, &journal.dir, free).await?;
         if keep {
             journal.state.borrow_mut().spares.insert(seq);
@@ -115,7 +122,14 @@ async fn step<R: Rt>(log_dir: &Rc<LogDir<R>>) -> Result<bool> {
             log_dir.ensure_disk_space(block_up(journal.config.journal_file_bytes), reserve).await?;
             let began = log_dir.rt.mono();
             let pace = async |made| throttle_fill(log_dir, began, made).await;
-            file::make_spare(&log_dir.rt, &journal.dir, seq, journal.config.journal_file_bytes, pace).await?;
+            file::make_spare(
+                &log_dir.rt,
+                &journal.dir,
+                seq,
+                journal.config.journal_file_bytes,
+                pace,
+            )
+            .await?;
             let mut state = journal.state.borrow_mut();
             state.spares.insert(seq);
             state.stats.files_made += 1;
@@ -127,13 +141,19 @@ async fn step<R: Rt>(log_dir: &Rc<LogDir<R>>) -> Result<bool> {
     Ok(true)
 }
 
-/// Waits until the zero-fill started at `began`, with `made` bytes written, is within its rate limit.
+/// Waits until the zero-fill started at `began`, with `made` bytes written, is within its rate
+/// limit.
 async fn throttle_fill<R: Rt>(log_dir: &LogDir<R>, began: Nanos, made: u64) {
     loop {
-        let (passed, written) = (log_dir.rt.mono() - began, log_dir.journal.state.borrow().position);
+        let (passed, written) =
+            (log_dir.rt.mono() - began, log_dir.journal.state.borrow().position);
         let due = u128::from(made) * 1_000_000_000 / u128::from(FILL_BYTES_PER_SECOND);
         let due = Nanos::try_from(due).unwrap_or(Nanos::MAX);
-        if due <= passed || made <= written.saturating_mul(FILL_AHEAD_FACTOR) || !log_dir.journal.has_capacity_after(0, 0) || log_dir.stopping() {
+        if due <= passed
+            || made <= written.saturating_mul(FILL_AHEAD_FACTOR)
+            || !log_dir.journal.has_capacity_after(0, 0)
+            || log_dir.stopping()
+        {
             return;
         }
         log_dir.sleep_or_close(Duration::from_nanos(due - passed).min(FILL_POLL_INTERVAL)).await;

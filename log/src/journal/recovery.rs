@@ -1,12 +1,21 @@
 //! Journal recovery at startup.
 //!
-//! Reads the files and classifies their commits with [`super::walk`]. Changes only file names: it removes unfinished files and stale names restored by a power loss ([`super::file`]). `invalidate_torn` then discards a torn commit. The commit stays recognizably torn until it is erased, so recovery can crash at any point and run again.
+//! Reads the files and classifies their commits with [`super::walk`]. Changes only file names: it
+//! removes unfinished files and stale names restored by a power loss ([`super::file`]).
+//! `invalidate_torn` then discards a torn commit. The commit stays recognizably torn until it is
+//! erased, so recovery can crash at any point and run again.
 //!
-//! Live files have consecutive numbers and each begins with a complete checkpoint. File 1 may be empty if the journal was never synced, and the last file is discarded if its checkpoint is incomplete. Commit numbers continue across files. The journal ends where the next number is missing and no later commit proves that it was synced.
+//! Live files have consecutive numbers and each begins with a complete checkpoint. File 1 may be
+//! empty if the journal was never synced, and the last file is discarded if its checkpoint is
+//! incomplete. Commit numbers continue across files. The journal ends where the next number is
+//! missing and no later commit proves that it was synced.
 
 use super::{
     file::{JournalFile, Name, journal_path, parse_name, retire, spare_path},
-    format::{FIRST_COMMIT, COMMIT_HEADER_BYTES, FileHeader, CommitHeader, FormatError, Frames, NOT_IN_USE},
+    format::{
+        COMMIT_HEADER_BYTES, CommitHeader, FIRST_COMMIT, FileHeader, FormatError, Frames,
+        NOT_IN_USE,
+    },
     replay::Replay,
     sector::{SECTOR_BYTES, clear_stamps, disk_offset},
     walk::{Chain, Fault, Probe, Proof, find_proof, probe, read_body},
@@ -63,7 +72,8 @@ impl<'a, R: Rt> Windowed<'a, R> {
         Self { file, at: 0, bytes: None, read: 0 }
     }
 
-    /// At least `len` bytes at `position`, or what the file has of them; more if they were read anyway.
+    /// At least `len` bytes at `position`, or what the file has of them; more if they were read
+    /// anyway.
     async fn at(&mut self, position: u64, len: usize) -> Result<&[u8]> {
         let within = |at: u64, have: usize| -> Option<Range<usize>> {
             let from = usize::try_from(position.checked_sub(at)?).ok()?;
@@ -76,7 +86,9 @@ impl<'a, R: Rt> Windowed<'a, R> {
                 let left = self.file.header.file_len.saturating_sub(position) as usize;
                 let want = len.next_multiple_of(BLOCK_BYTES).max(WINDOW_BYTES).min(left);
                 let read = self.file.file.read_at(position, want).await;
-                let read = read.map_err(|error| corrupt(&self.file.path, position, want as u64, format!("unreadable: {error}")))?;
+                let read = read.map_err(|error| {
+                    corrupt(&self.file.path, position, want as u64, format!("unreadable: {error}"))
+                })?;
                 self.read += read.len() as u64;
                 self.at = position;
                 0..self.bytes.insert(read).len()
@@ -120,8 +132,14 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Re
     let cut_short = without.is_some_and(|i| i > 0 && i + 1 == found.live.len());
     if (without.is_some() && !cut_short) || (found.live.is_empty() && base.header.file_seq > 1) {
         let file = &files[without.unwrap_or(0)];
-        let what = "the checkpoint is damaged or missing; it was synced, since later data exists or the previous file was retired";
-        return Err(corrupt(&file.path, FIRST_COMMIT, file.header.file_len - FIRST_COMMIT, what.into()));
+        let what = "the checkpoint is damaged or missing; it was synced, since later data exists \
+                 or the previous file was retired";
+        return Err(corrupt(
+            &file.path,
+            FIRST_COMMIT,
+            file.header.file_len - FIRST_COMMIT,
+            what.into(),
+        ));
     }
     if let Some(header) = &end.suspect {
         let file = files[end.file].path.clone();
@@ -135,13 +153,22 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Re
     Ok(found)
 }
 
-/// Retires the last file, whose checkpoint was interrupted by a crash, and the prepared files after it.
+/// Retires the last file, whose checkpoint was interrupted by a crash, and the prepared files after
+/// it.
 ///
-/// The file holds nothing else, and recovery could never start from it. The journal end is reset to `before`.
-async fn discard_last_file<R: Rt>(rt: &R, dir: &Path, found: &mut RecoveredJournal<R>, before: (u64, Chain)) -> Result<()> {
+/// The file holds nothing else, and recovery could never start from it. The journal end is reset to
+/// `before`.
+async fn discard_last_file<R: Rt>(
+    rt: &R,
+    dir: &Path,
+    found: &mut RecoveredJournal<R>,
+    before: (u64, Chain),
+) -> Result<()> {
     let last = found.live.pop().map(|(file, _)| file);
     // Newest first, so that a crash leaves no gap in the file numbers.
-    for file in last.into_iter().chain(found.prepared.drain(..)).collect::<Vec<_>>().into_iter().rev() {
+    for file in
+        last.into_iter().chain(found.prepared.drain(..)).collect::<Vec<_>>().into_iter().rev()
+    {
         found.spares.insert(retire(rt, dir, file).await?);
     }
     (found.position, found.chain) = before;
@@ -151,7 +178,9 @@ async fn discard_last_file<R: Rt>(rt: &R, dir: &Path, found: &mut RecoveredJourn
 
 /// Erases a torn commit.
 ///
-/// Otherwise the next commit, if it goes to another file, would seem to prove that the torn one was synced. Also, an overwrite may itself tear inside a sector (see [`super::sector`]), so the stamps are cleared and synced before the header is erased.
+/// Otherwise the next commit, if it goes to another file, would seem to prove that the torn one was
+/// synced. Also, an overwrite may itself tear inside a sector (see [`super::sector`]), so the
+/// stamps are cleared and synced before the header is erased.
 pub async fn invalidate_torn<R: Rt>(found: &RecoveredJournal<R>) -> Result<()> {
     let Some(torn) = &found.torn else { return Ok(()) };
     let mut files = found.live.iter().map(|(file, _)| file).chain(&found.prepared);
@@ -160,8 +189,14 @@ pub async fn invalidate_torn<R: Rt>(found: &RecoveredJournal<R>) -> Result<()> {
         return Ok(());
     };
     let bytes = file.file.read_at(torn.position, torn.len as usize).await?;
-    let (header, _) = CommitHeader::decode(&bytes)
-        .map_err(|error| corrupt(&file.path, torn.position, torn.len, format!("commit header changed during recovery: {error}")))?;
+    let (header, _) = CommitHeader::decode(&bytes).map_err(|error| {
+        corrupt(
+            &file.path,
+            torn.position,
+            torn.len,
+            format!("commit header changed during recovery: {error}"),
+        )
+    })?;
     let mut stampless = file.file.buf(bytes.len());
     stampless.put(&bytes);
     clear_stamps(&header.seal(), stampless.filled());
@@ -174,8 +209,12 @@ pub async fn invalidate_torn<R: Rt>(found: &RecoveredJournal<R>) -> Result<()> {
     Ok(())
 }
 
-/// Replays the commits of all files. Returns the end, and the position and chain before the last non-empty file.
-async fn walk_files<R: Rt>(files: &[Rc<JournalFile<R>>], found: &mut RecoveredJournal<R>) -> Result<(End, (u64, Chain))> {
+/// Replays the commits of all files. Returns the end, and the position and chain before the last
+/// non-empty file.
+async fn walk_files<R: Rt>(
+    files: &[Rc<JournalFile<R>>],
+    found: &mut RecoveredJournal<R>,
+) -> Result<(End, (u64, Chain))> {
     let mut i = 0;
     let mut before_last = (found.position, found.chain);
     loop {
@@ -191,11 +230,20 @@ async fn walk_files<R: Rt>(files: &[Rc<JournalFile<R>>], found: &mut RecoveredJo
             before_last = before;
         }
         let end = End { file: i, position, suspect };
-        let Some(next) = files.get(i + 1).filter(|_| end.suspect.is_none()) else { return Ok((end, before_last)) };
+        let Some(next) = files.get(i + 1).filter(|_| end.suspect.is_none()) else {
+            return Ok((end, before_last));
+        };
         let mut window = Windowed::new(next);
-        match probe(window.at(FIRST_COMMIT, BLOCK_BYTES).await?, &next.header, FIRST_COMMIT, &found.chain) {
+        match probe(
+            window.at(FIRST_COMMIT, BLOCK_BYTES).await?,
+            &next.header,
+            FIRST_COMMIT,
+            &found.chain,
+        ) {
             Probe::Expected(..) if position > FIRST_COMMIT => i += 1,
-            Probe::Expected(..) | Probe::Later(_) => return Err(missing(file, position, &found.chain, &next.path, FIRST_COMMIT)),
+            Probe::Expected(..) | Probe::Later(_) => {
+                return Err(missing(file, position, &found.chain, &next.path, FIRST_COMMIT));
+            }
             Probe::Unchained(_) => return Err(unchained(next, FIRST_COMMIT)),
             Probe::Corrupt(error) => return Err(corrupt_header(next, FIRST_COMMIT, &error)),
             Probe::Stale(_) | Probe::Nothing(_) => return Ok((end, before_last)),
@@ -203,15 +251,26 @@ async fn walk_files<R: Rt>(files: &[Rc<JournalFile<R>>], found: &mut RecoveredJo
     }
 }
 
-/// Replays the commits of one file. Returns the end position and the header of a torn commit there, if any.
-async fn walk<R: Rt>(window: &mut Windowed<'_, R>, found: &mut RecoveredJournal<R>) -> Result<(u64, Option<CommitHeader>)> {
+/// Replays the commits of one file. Returns the end position and the header of a torn commit there,
+/// if any.
+async fn walk<R: Rt>(
+    window: &mut Windowed<'_, R>,
+    found: &mut RecoveredJournal<R>,
+) -> Result<(u64, Option<CommitHeader>)> {
     let file = window.file;
     let mut position = FIRST_COMMIT;
     let mut body = Vec::new();
     while position + BLOCK_BYTES as u64 <= file.header.file_len {
-        let (header, crc) = match probe(window.at(position, BLOCK_BYTES).await?, &file.header, position, &found.chain) {
+        let (header, crc) = match probe(
+            window.at(position, BLOCK_BYTES).await?,
+            &file.header,
+            position,
+            &found.chain,
+        ) {
             Probe::Expected(header, crc) => (header, crc),
-            Probe::Later(_) => return Err(missing(file, position, &found.chain, &file.path, position)),
+            Probe::Later(_) => {
+                return Err(missing(file, position, &found.chain, &file.path, position));
+            }
             Probe::Unchained(_) => return Err(unchained(file, position)),
             Probe::Corrupt(error) => return Err(corrupt_header(file, position, &error)),
             Probe::Stale(_) | Probe::Nothing(_) => break,
@@ -225,10 +284,13 @@ async fn walk<R: Rt>(window: &mut Windowed<'_, R>, found: &mut RecoveredJournal<
                 let what = format!("corrupt sector in commit {}", header.commit_seq);
                 return Err(corrupt(&file.path, position, SECTOR_BYTES as u64, what));
             }
-            Err(Fault::Malformed(error)) => return Err(malformed(file, position, header.disk_len(), &error)),
+            Err(Fault::Malformed(error)) => {
+                return Err(malformed(file, position, header.disk_len(), &error));
+            }
         }
         for frame in Frames::new(&body) {
-            let frame = frame.map_err(|error| malformed(file, position, header.disk_len(), &error))?;
+            let frame =
+                frame.map_err(|error| malformed(file, position, header.disk_len(), &error))?;
             let applied = found.replay.apply(&frame);
             applied.map_err(|error| {
                 let at = position + disk_offset(COMMIT_HEADER_BYTES + frame.at) as u64;
@@ -243,10 +305,15 @@ async fn walk<R: Rt>(window: &mut Windowed<'_, R>, found: &mut RecoveredJournal<
 }
 
 /// Fails if a later commit exists past the apparent end, which means that synced data is corrupt.
-async fn ensure_no_later_commit<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, chain: &Chain) -> Result<()> {
+async fn ensure_no_later_commit<R: Rt>(
+    files: &[Rc<JournalFile<R>>],
+    end: &End,
+    chain: &Chain,
+) -> Result<()> {
     let ended = &files[end.file];
     for (i, file) in files.iter().enumerate().skip(end.file) {
-        let mut position = if i == end.file { end.position + BLOCK_BYTES as u64 } else { FIRST_COMMIT };
+        let mut position =
+            if i == end.file { end.position + BLOCK_BYTES as u64 } else { FIRST_COMMIT };
         let mut window = Windowed::new(file);
         while position + BLOCK_BYTES as u64 <= file.header.file_len {
             let bytes = window.at(position, BLOCK_BYTES).await?;
@@ -264,16 +331,25 @@ async fn ensure_no_later_commit<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, 
                         end.position,
                         header.disk_len(),
                         format!(
-                            "sectors of commit {} are missing; commit {} at byte {} of {} proves that it was synced",
+                            "sectors of commit {} are missing; commit {} at byte {} of {} \
+                             proves that it was synced",
                             header.commit_seq,
                             proof.commit_seq,
                             proof.position,
                             file.path.display()
                         ),
                     ),
-                    None if i == end.file => missing(ended, end.position, chain, &file.path, proof.position),
+                    None if i == end.file => {
+                        missing(ended, end.position, chain, &file.path, proof.position)
+                    }
                     // A later file holds commits, so the next file's first commit is missing.
-                    None => missing(&files[end.file + 1], FIRST_COMMIT, chain, &file.path, proof.position),
+                    None => missing(
+                        &files[end.file + 1],
+                        FIRST_COMMIT,
+                        chain,
+                        &file.path,
+                        proof.position,
+                    ),
                 });
             }
             position += bytes.len() as u64 / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
@@ -282,14 +358,33 @@ async fn ensure_no_later_commit<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, 
     Ok(())
 }
 
-fn missing<R: Rt>(file: &JournalFile<R>, position: u64, chain: &Chain, proof: &Path, at: u64) -> LogError {
-    let len = if proof == file.path { at.saturating_sub(position) } else { file.header.file_len.saturating_sub(position) };
-    let what = format!("commit {} is missing; a later commit at byte {at} of {} proves that it was synced", chain.next_seq, proof.display());
+fn missing<R: Rt>(
+    file: &JournalFile<R>,
+    position: u64,
+    chain: &Chain,
+    proof: &Path,
+    at: u64,
+) -> LogError {
+    let len = if proof == file.path {
+        at.saturating_sub(position)
+    } else {
+        file.header.file_len.saturating_sub(position)
+    };
+    let what = format!(
+        "commit {} is missing; a later commit at byte {at} of {} proves that it was synced",
+        chain.next_seq,
+        proof.display()
+    );
     corrupt(&file.path, position, len, what)
 }
 
 fn unchained<R: Rt>(file: &JournalFile<R>, position: u64) -> LogError {
-    corrupt(&file.path, position, BLOCK_BYTES as u64, "the commit does not follow the one before it".into())
+    corrupt(
+        &file.path,
+        position,
+        BLOCK_BYTES as u64,
+        "the commit does not follow the one before it".into(),
+    )
 }
 
 fn corrupt_header<R: Rt>(file: &JournalFile<R>, position: u64, error: &FormatError) -> LogError {
@@ -297,7 +392,12 @@ fn corrupt_header<R: Rt>(file: &JournalFile<R>, position: u64, error: &FormatErr
     corrupt(&file.path, position, SECTOR_BYTES as u64, what)
 }
 
-fn malformed<R: Rt>(file: &JournalFile<R>, position: u64, len: u64, error: &FormatError) -> LogError {
+fn malformed<R: Rt>(
+    file: &JournalFile<R>,
+    position: u64,
+    len: u64,
+    error: &FormatError,
+) -> LogError {
     corrupt(&file.path, position, len, format!("checksums are valid, but {error}"))
 }
 
@@ -307,13 +407,29 @@ async fn first_seq<R: Rt>(base: &JournalFile<R>) -> Result<u64> {
     let block = window.at(FIRST_COMMIT, BLOCK_BYTES).await?;
     match CommitHeader::decode(block) {
         Ok((header, _)) if header.belongs(&base.header, FIRST_COMMIT) => Ok(header.commit_seq),
-        Ok(_) => Err(corrupt(&base.path, FIRST_COMMIT, BLOCK_BYTES as u64, "the first commit belongs to another file or position".into())),
-        Err(error) => Err(corrupt(&base.path, FIRST_COMMIT, BLOCK_BYTES as u64, format!("the first commit: {error}"))),
+        Ok(_) => Err(corrupt(
+            &base.path,
+            FIRST_COMMIT,
+            BLOCK_BYTES as u64,
+            "the first commit belongs to another file or position".into(),
+        )),
+        Err(error) => Err(corrupt(
+            &base.path,
+            FIRST_COMMIT,
+            BLOCK_BYTES as u64,
+            format!("the first commit: {error}"),
+        )),
     }
 }
 
 /// Opens the journal files, removes stale names and checks that the numbers are consecutive.
-async fn open_all<R: Rt>(rt: &R, dir: &Path, seqs: &[u64], spares: &BTreeSet<u64>, config: &LogConfig) -> Result<Vec<Rc<JournalFile<R>>>> {
+async fn open_all<R: Rt>(
+    rt: &R,
+    dir: &Path,
+    seqs: &[u64],
+    spares: &BTreeSet<u64>,
+    config: &LogConfig,
+) -> Result<Vec<Rc<JournalFile<R>>>> {
     let (mut files, mut others) = (Vec::new(), Vec::new());
     for &seq in seqs {
         let file = open(rt, dir, seq, config).await?;
@@ -325,9 +441,13 @@ async fn open_all<R: Rt>(rt: &R, dir: &Path, seqs: &[u64], spares: &BTreeSet<u64
     }
     for (seq, JournalFile { header, path, file }) in others {
         file.close().await?;
-        let known = header.file_seq == NOT_IN_USE || files.iter().any(|file| file.header.nonce == header.nonce);
+        let known = header.file_seq == NOT_IN_USE
+            || files.iter().any(|file| file.header.nonce == header.nonce);
         if !known && !is_spare(rt, dir, spares, header.nonce).await? {
-            return Err(LogError::Foreign { file: path, what: format!("header has file number {}, expected {seq}", header.file_seq) });
+            return Err(LogError::Foreign {
+                file: path,
+                what: format!("header has file number {}, expected {seq}", header.file_seq),
+            });
         }
         tracing::warn!(file = %path.display(), "removing a stale name of a recycled or unused journal file");
         rt.remove(&path).await?;
@@ -337,7 +457,12 @@ async fn open_all<R: Rt>(rt: &R, dir: &Path, seqs: &[u64], spares: &BTreeSet<u64
         let (one, next) = (pair[0].header.file_seq, pair[1].header.file_seq);
         if next != one + 1 {
             let missing = journal_path(dir, one + 1);
-            return Err(corrupt(&missing, 0, 0, format!("journal file is missing between files {one} and {next}")));
+            return Err(corrupt(
+                &missing,
+                0,
+                0,
+                format!("journal file is missing between files {one} and {next}"),
+            ));
         }
     }
     Ok(files)
@@ -349,7 +474,9 @@ async fn is_spare<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, nonce: u64)
         let file = rt.open(&spare_path(dir, spare), Open::Read).await?;
         let block = file.read_at(0, BLOCK_BYTES).await;
         file.close().await?;
-        if block.is_ok_and(|block| FileHeader::decode(&block).is_ok_and(|header| header.nonce == nonce)) {
+        if block
+            .is_ok_and(|block| FileHeader::decode(&block).is_ok_and(|header| header.nonce == nonce))
+        {
             return Ok(true);
         }
     }
@@ -360,11 +487,16 @@ async fn open<R: Rt>(rt: &R, dir: &Path, seq: u64, config: &LogConfig) -> Result
     let path = journal_path(dir, seq);
     let file = rt.open(&path, Open::ReadWrite).await?;
     let block = file.read_at(0, BLOCK_BYTES).await;
-    let block = block.map_err(|error| corrupt(&path, 0, BLOCK_BYTES as u64, format!("unreadable: {error}")))?;
+    let block = block
+        .map_err(|error| corrupt(&path, 0, BLOCK_BYTES as u64, format!("unreadable: {error}")))?;
     let header = match FileHeader::decode(&block) {
         Ok(header) => header,
-        Err(error @ FormatError::Version { .. }) => return Err(LogError::Foreign { file: path, what: error.to_string() }),
-        Err(error) => return Err(corrupt(&path, 0, BLOCK_BYTES as u64, format!("the header: {error}"))),
+        Err(error @ FormatError::Version { .. }) => {
+            return Err(LogError::Foreign { file: path, what: error.to_string() });
+        }
+        Err(error) => {
+            return Err(corrupt(&path, 0, BLOCK_BYTES as u64, format!("the header: {error}")));
+        }
     };
     for (what, found, ours) in [
         ("cluster", header.cluster_id, config.cluster_id),
@@ -372,7 +504,10 @@ async fn open<R: Rt>(rt: &R, dir: &Path, seq: u64, config: &LogConfig) -> Result
         ("log directory", u64::from(header.log_dir), u64::from(config.log_dir)),
     ] {
         if found != ours {
-            return Err(LogError::Foreign { file: path, what: format!("header has {what} {found}, expected {ours}") });
+            return Err(LogError::Foreign {
+                file: path,
+                what: format!("header has {what} {found}, expected {ours}"),
+            });
         }
     }
     let len = file.len().await?;
@@ -394,7 +529,9 @@ async fn list<R: Rt>(rt: &R, dir: &Path) -> Result<(Vec<u64>, BTreeSet<u64>)> {
             Name::Journal(seq) => seqs.push(seq),
             Name::Spare(seq) => _ = spares.insert(seq),
             Name::Unfinished => rt.remove(&dir.join(name)).await?,
-            Name::Foreign => tracing::warn!(file = %dir.join(name).display(), "ignoring unknown file in the journal directory"),
+            Name::Foreign => {
+                tracing::warn!(file = %dir.join(name).display(), "ignoring unknown file in the journal directory")
+            }
         }
     }
     seqs.sort_unstable();

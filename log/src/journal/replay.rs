@@ -1,10 +1,12 @@
 //! Rebuilds group state from journal frames. No I/O.
 //!
-//! Recovery passes in the frames of all live files in order, starting with the checkpoint of the oldest. An inconsistent frame, such as an index gap or an unknown group, is reported as corruption that the checksums missed.
+//! Recovery passes in the frames of all live files in order, starting with the checkpoint of the
+//! oldest. An inconsistent frame, such as an index gap or an unknown group, is reported as
+//! corruption that the checksums missed.
 
 use super::{
     checkpoint::{decode_config, decode_group, encode_group},
-    format::{FormatError, Frame, FrameKind, Flushed},
+    format::{Flushed, FormatError, Frame, FrameKind},
 };
 use crate::{
     entry::EntryKind,
@@ -54,7 +56,9 @@ impl Replay {
     pub fn apply(&mut self, frame: &Frame<'_>) -> Result<(), FormatError> {
         let head = frame.head;
         let mut r = Reader::new(frame.payload);
-        if !self.complete && !matches!(head.kind, FrameKind::CheckpointGroup | FrameKind::CheckpointEnd) {
+        if !self.complete
+            && !matches!(head.kind, FrameKind::CheckpointGroup | FrameKind::CheckpointEnd)
+        {
             return invalid(format!("{:?} before the end of the file's checkpoint", head.kind));
         }
         match head.kind {
@@ -62,7 +66,10 @@ impl Replay {
             FrameKind::CheckpointEnd => {
                 let groups = r.u64()?;
                 if groups != self.parts {
-                    return invalid(format!("checkpoint of {} groups ends with {groups}", self.parts));
+                    return invalid(format!(
+                        "checkpoint of {} groups ends with {groups}",
+                        self.parts
+                    ));
                 }
                 self.complete = true;
                 return Ok(());
@@ -85,7 +92,10 @@ impl Replay {
         match head.kind {
             FrameKind::Entry => {
                 if head.index != group.last_index.next() {
-                    return invalid(format!("entry {} of group {} follows entry {}", head.index, head.group, group.last_index));
+                    return invalid(format!(
+                        "entry {} of group {} follows entry {}",
+                        head.index, head.group, group.last_index
+                    ));
                 }
                 push_entry(group, frame, self.file_seq)?;
                 self.entries += 1;
@@ -101,7 +111,9 @@ impl Replay {
             }
             FrameKind::Hard => {
                 let hard = HardState::decode(&mut r)?;
-                group.check_hard(&hard).or_else(|what| invalid(format!("group {}: {what}", head.group)))?;
+                group
+                    .check_hard(&hard)
+                    .or_else(|what| invalid(format!("group {}: {what}", head.group)))?;
                 group.apply_hard(hard);
                 group.commit(hard.commit);
             }
@@ -110,7 +122,10 @@ impl Replay {
             }
             FrameKind::Members => {
                 let Some(replica) = &mut group.replica else {
-                    return invalid(format!("members of group {}, which is not a replica", head.group));
+                    return invalid(format!(
+                        "members of group {}, which is not a replica",
+                        head.group
+                    ));
                 };
                 replica.members = Members::decode(&mut r)?;
             }
@@ -144,7 +159,11 @@ impl Replay {
     /// Checks that a later checkpoint matches the replayed state.
     fn compare(&self, read: &Group) -> Result<(), FormatError> {
         let bytes = |group: &Group| {
-            let mut group = Group { producers: Default::default(), tail: Default::default(), ..group_metadata(group) };
+            let mut group = Group {
+                producers: Default::default(),
+                tail: Default::default(),
+                ..group_metadata(group)
+            };
             group.queued = false;
             let mut out = Vec::new();
             encode_group(&group, &mut out);
@@ -152,7 +171,12 @@ impl Replay {
         };
         match self.groups.get(&read.id) {
             Some(ours) if bytes(ours) == bytes(read) => Ok(()),
-            Some(ours) => invalid(format!("checkpoint of group {} differs: {:?} and {:?}", read.id, group_metadata(read), group_metadata(ours))),
+            Some(ours) => invalid(format!(
+                "checkpoint of group {} differs: {:?} and {:?}",
+                read.id,
+                group_metadata(read),
+                group_metadata(ours)
+            )),
             None => invalid(format!("checkpoint of group {}, which is not known", read.id)),
         }
     }
@@ -165,7 +189,10 @@ impl Replay {
             let (start, flushed) = (group.start_offset, group.flushed.index);
             if start > group.high_watermark() {
                 let end = group.high_watermark();
-                return invalid(format!("group {} starts at offset {start}, past its high watermark {end}", group.id));
+                return invalid(format!(
+                    "group {} starts at offset {start}, past its high watermark {end}",
+                    group.id
+                ));
             }
             let _ = group.tail.trim(start, flushed);
             let _ = group.tail.release(flushed);
@@ -173,7 +200,8 @@ impl Replay {
             let missing = group.last_index.0 - flushed.0;
             if group.tail.unflushed() as u64 != missing {
                 return invalid(format!(
-                    "group {} has {missing} entries after the flushed entry {flushed}, of which the journal holds {}",
+                    "group {} has {missing} entries after the flushed entry {flushed}, of which \
+                     the journal holds {}",
                     group.id,
                     group.tail.unflushed()
                 ));
@@ -189,7 +217,10 @@ fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(),
     if let Some(replica) = &group.replica
         && replica.terms.last().is_some_and(|last| last > head.term)
     {
-        return invalid(format!("entry {} of group {} has stale term {}", head.index, head.group, head.term));
+        return invalid(format!(
+            "entry {} of group {} has stale term {}",
+            head.index, head.group, head.term
+        ));
     }
     let payload = || Bytes::copy_from_slice(frame.payload);
     if head.variant == EntryKind::Raft as u8 && group.replica.is_some() {
@@ -199,10 +230,14 @@ fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(),
     if head.variant != EntryKind::Batch as u8 {
         return invalid(format!("entry of kind {}", head.variant));
     }
-    let header = Header::parse(frame.payload).map_err(|error| FormatError::Invalid { what: error.to_string() })?;
+    let header = Header::parse(frame.payload)
+        .map_err(|error| FormatError::Invalid { what: error.to_string() })?;
     if Offset(header.base_offset) != group.end_offset || header.batch_len != frame.payload.len() {
         let (offset, end) = (header.base_offset, group.end_offset);
-        return invalid(format!("batch at offset {offset} of group {}, which ends at {end}", head.group));
+        return invalid(format!(
+            "batch at offset {offset} of group {}, which ends at {end}",
+            head.group
+        ));
     }
     check_producer(&header).map_err(|what| FormatError::Invalid { what })?;
     group.push(head.term, payload(), Some(&header), file_seq, UNKNOWN_MS);

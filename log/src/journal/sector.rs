@@ -5,13 +5,24 @@
 //!   | content of the commit... | crc u32  | stamp u32 |
 //! ```
 //!
-//! `stamp` is random per commit, from 1 to 2^31 - 1. The first sector of a commit, its head, also has the top bit set. `crc` is the CRC-32 of the content, seeded by [`Seal::start`] from the stamp, the file's nonce and the sector's position, so stale and misdirected sectors fail the check.
+//! `stamp` is random per commit, from 1 to 2^31 - 1. The first sector of a commit, its head, also
+//! has the top bit set. `crc` is the CRC-32 of the content, seeded by [`Seal::start`] from the
+//! stamp, the file's nonce and the sector's position, so stale and misdirected sectors fail the
+//! check.
 //!
-//! A disk writes a sector from first byte to last and may stop midway on power loss. The sectors of one write reach the disk in any order. In a commit that was never synced, some sectors therefore still end with an older stamp or zero. A sector that ends with the commit's stamp was fully written: if its `crc` is wrong, it is corrupt and is never treated as torn. Corruption of the stored stamp alone is harmless, because the `crc` does not cover it.
+//! A disk writes a sector from first byte to last and may stop midway on power loss. The sectors of
+//! one write reach the disk in any order. In a commit that was never synced, some sectors therefore
+//! still end with an older stamp or zero. A sector that ends with the commit's stamp was fully
+//! written: if its `crc` is wrong, it is corrupt and is never treated as torn. Corruption of the
+//! stored stamp alone is harmless, because the `crc` does not cover it.
 //!
-//! An unreadable head provides no trusted stamp. It is corrupt if it ends with the stamp of a valid sector after it.
+//! An unreadable head provides no trusted stamp. It is corrupt if it ends with the stamp of a valid
+//! sector after it.
 //!
-//! The next commit overwrites a torn one and may itself tear inside a sector, leaving new content with the old stamp. To keep that from looking like corruption, recovery first clears the old stamps (`clear_stamps`) and syncs. A sector with a valid CRC needs no stamp, so the commit stays torn however much of that write reaches the disk.
+//! The next commit overwrites a torn one and may itself tear inside a sector, leaving new content
+//! with the old stamp. To keep that from looking like corruption, recovery first clears the old
+//! stamps (`clear_stamps`) and syncs. A sector with a valid CRC needs no stamp, so the commit stays
+//! torn however much of that write reaches the disk.
 //!
 //! Written by `batch`, read by [`super::walk`].
 
@@ -42,7 +53,8 @@ const HEAD: u32 = 1 << 31;
 pub struct Stamps(u64);
 
 impl Stamps {
-    /// Creates a generator. Use a fresh seed at each startup: a stamp must not repeat at the position of a torn commit.
+    /// Creates a generator. Use a fresh seed at each startup: a stamp must not repeat at the
+    /// position of a torn commit.
     #[must_use]
     pub fn new(random: u64) -> Self {
         Self(random)
@@ -80,7 +92,8 @@ impl Seal {
         Self { stamp: self.stamp | HEAD, ..self }
     }
 
-    /// Returns the CRC seed for the sector at file byte `position`: the low 32 bits of splitmix64 over nonce, stamp and sector number.
+    /// Returns the CRC seed for the sector at file byte `position`: the low 32 bits of splitmix64
+    /// over nonce, stamp and sector number.
     #[must_use]
     pub fn start(&self, position: u64) -> u32 {
         mix(self.nonce ^ (u64::from(self.stamp) << 32) ^ (position / SECTOR_BYTES as u64)) as u32
@@ -89,7 +102,8 @@ impl Seal {
     /// Returns the CRC-32 of a sector's content, seeded with [`Seal::start`].
     fn crc(&self, position: u64, content: &[u8]) -> u32 {
         thread_local! {
-            /// Cloned for each sector: `Hasher::new` detects CPU features, which took a third of the time.
+            /// Cloned for each sector: `Hasher::new` detects CPU features, which took a third of
+            /// the time.
             static FRESH: crc32fast::Hasher = crc32fast::Hasher::new();
         }
         let mut hasher = FRESH.with(Clone::clone);
@@ -159,17 +173,23 @@ mod crc_seed {
     /// Returns the XOR difference, after [`CONTENT_BYTES`] bytes, between seeds `start` and 0.
     pub(super) fn contribution(start: u32) -> u32 {
         let [a, b, c, d] = start.to_le_bytes();
-        SUMS[0][usize::from(a)] ^ SUMS[1][usize::from(b)] ^ SUMS[2][usize::from(c)] ^ SUMS[3][usize::from(d)]
+        SUMS[0][usize::from(a)]
+            ^ SUMS[1][usize::from(b)]
+            ^ SUMS[2][usize::from(c)]
+            ^ SUMS[3][usize::from(d)]
     }
 }
 
 /// Returns a sector's `crc` and `stamp`.
 fn trailer(sector: &[u8]) -> (u32, u32) {
-    let number = |at: usize| u32::from_le_bytes([sector[at], sector[at + 1], sector[at + 2], sector[at + 3]]);
+    let number = |at: usize| {
+        u32::from_le_bytes([sector[at], sector[at + 1], sector[at + 2], sector[at + 3]])
+    };
     (number(CONTENT_BYTES), number(CONTENT_BYTES + 4))
 }
 
-/// Whether the undecodable first sector of a commit was fully written: it has the stamp of a valid later sector in the same block.
+/// Whether the undecodable first sector of a commit was fully written: it has the stamp of a valid
+/// later sector in the same block.
 #[must_use]
 pub fn head_is_corrupt(nonce: u64, position: u64, commit: &[u8]) -> bool {
     // Only the first block: later blocks may belong to an older torn commit.
@@ -177,7 +197,10 @@ pub fn head_is_corrupt(nonce: u64, position: u64, commit: &[u8]) -> bool {
     let mut sectors = block.chunks_exact(SECTOR_BYTES).zip((position..).step_by(SECTOR_BYTES));
     let Some(ours) = sectors.next().map(|(first, _)| trailer(first).1) else { return false };
     let seal = Seal { nonce, stamp: ours & !HEAD };
-    ours & HEAD != 0 && sectors.any(|(sector, at)| trailer(sector).1 == seal.stamp && seal.check(at, sector) == State::Good)
+    ours & HEAD != 0
+        && sectors.any(|(sector, at)| {
+            trailer(sector).1 == seal.stamp && seal.check(at, sector) == State::Good
+        })
 }
 
 /// Zeroes the seal's stamp in each sector of `commit` that has it.

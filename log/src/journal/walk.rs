@@ -1,6 +1,8 @@
 //! Distinguishes a torn journal tail from corruption. No I/O.
 //!
-//! Two facts decide. Each sector shows whether it was fully written (see [`super::sector`]). And a commit starts only after the previous sync has returned, so a valid commit header proves that everything before it was synced.
+//! Two facts decide. Each sector shows whether it was fully written (see [`super::sector`]). And a
+//! commit starts only after the previous sync has returned, so a valid commit header proves that
+//! everything before it was synced.
 //!
 //! | found at the expected place | anything valid and later | verdict |
 //! |---|---|---|
@@ -13,10 +15,12 @@
 //! | any of these | a fully written but invalid header | **corrupt** |
 //! | a valid header with a later number | (itself) | **corrupt**: commits between are missing |
 //!
-//! "Later" means a valid header with the right position and nonce and a higher commit number, in the rest of the file or any later file. A lower number is a remnant of an earlier crash and proves nothing.
+//! "Later" means a valid header with the right position and nonce and a higher commit number, in
+//! the rest of the file or any later file. A lower number is a remnant of an earlier crash and
+//! proves nothing.
 
 use super::{
-    format::{COMMIT_HEADER_BYTES, FileHeader, CommitHeader, FormatError, Frames},
+    format::{COMMIT_HEADER_BYTES, CommitHeader, FileHeader, FormatError, Frames},
     sector::{SECTOR_BYTES, State, copy_content, head_is_corrupt},
 };
 use millpond_runtime::limits::BLOCK_BYTES;
@@ -56,7 +60,9 @@ pub fn probe(block: &[u8], file: &FileHeader, position: u64, chain: &Chain) -> P
         Err(error) => return Probe::Nothing(error),
     };
     if !header.belongs(file, position) {
-        return Probe::Nothing(FormatError::Invalid { what: "commit belongs to another position or an earlier incarnation of the file".into() });
+        return Probe::Nothing(FormatError::Invalid {
+            what: "commit belongs to another position or an earlier incarnation of the file".into(),
+        });
     }
     if header.commit_seq > chain.next_seq {
         Probe::Later(header)
@@ -86,14 +92,18 @@ pub enum Fault {
     Malformed(FormatError),
 }
 
-/// Checks each sector of a commit and appends its frames to `body`. Sectors missing from `commit` count as unwritten.
+/// Checks each sector of a commit and appends its frames to `body`. Sectors missing from `commit`
+/// count as unwritten.
 pub fn read_body(header: &CommitHeader, commit: &[u8], body: &mut Vec<u8>) -> Result<(), Fault> {
     let mut torn = None;
     let len = header.disk_len() as usize;
     for at in (0..len).step_by(SECTOR_BYTES) {
         let position = header.position + at as u64;
         let seal = if at == 0 { header.seal().head() } else { header.seal() };
-        match commit.get(at..at + SECTOR_BYTES).map_or(State::Unwritten, |sector| seal.check(position, sector)) {
+        match commit
+            .get(at..at + SECTOR_BYTES)
+            .map_or(State::Unwritten, |sector| seal.check(position, sector))
+        {
             State::Good => {}
             // Report corruption even if the commit may never have been synced.
             State::Corrupt => return Err(Fault::Corrupt { position }),
@@ -110,7 +120,9 @@ pub fn read_body(header: &CommitHeader, commit: &[u8], body: &mut Vec<u8>) -> Re
         frames += 1;
     }
     if frames != header.frames {
-        return Err(Fault::Malformed(FormatError::Invalid { what: format!("{frames} frames, {} recorded", header.frames) }));
+        return Err(Fault::Malformed(FormatError::Invalid {
+            what: format!("{frames} frames, {} recorded", header.frames),
+        }));
     }
     Ok(())
 }
@@ -120,17 +132,21 @@ pub fn read_body(header: &CommitHeader, commit: &[u8], body: &mut Vec<u8>) -> Re
 pub enum Proof {
     /// A commit with a higher number.
     Later(CommitHeader),
-    /// A fully written but undecodable commit header at this file position. It cannot be left from an earlier torn commit, whose stamps were cleared.
+    /// A fully written but undecodable commit header at this file position. It cannot be left from
+    /// an earlier torn commit, whose stamps were cleared.
     Corrupt(u64, FormatError),
 }
 
-/// Searches `bytes`, whole blocks from `position`, for evidence that commit `chain.next_seq` was synced.
+/// Searches `bytes`, whole blocks from `position`, for evidence that commit `chain.next_seq` was
+/// synced.
 #[must_use]
 pub fn find_proof(bytes: &[u8], file: &FileHeader, position: u64, chain: &Chain) -> Option<Proof> {
-    bytes.chunks(BLOCK_BYTES).zip((position..).step_by(BLOCK_BYTES)).find_map(|(block, at)| match probe(block, file, at, chain) {
-        Probe::Later(header) => Some(Proof::Later(header)),
-        Probe::Corrupt(error) => Some(Proof::Corrupt(at, error)),
-        _ => None,
+    bytes.chunks(BLOCK_BYTES).zip((position..).step_by(BLOCK_BYTES)).find_map(|(block, at)| {
+        match probe(block, file, at, chain) {
+            Probe::Later(header) => Some(Proof::Later(header)),
+            Probe::Corrupt(error) => Some(Proof::Corrupt(at, error)),
+            _ => None,
+        }
     })
 }
 

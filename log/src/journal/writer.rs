@@ -1,27 +1,38 @@
 //! Group commit: one task writes the appends of all groups, one batch and one sync at a time.
 //!
-//! The next batch fills while a commit is in flight. After a sync, the writer updates the accounting, runs the callbacks, then wakes waiters in LSN order. A failed write or sync stops the journal and the node: the disk's contents are unknown, and a second sync would not restore lost data.
+//! The next batch fills while a commit is in flight. After a sync, the writer updates the
+//! accounting, runs the callbacks, then wakes waiters in LSN order. A failed write or sync stops
+//! the journal and the node: the disk's contents are unknown, and a second sync would not restore
+//! lost data.
 
 use super::{
     Buf, State,
+    batch::{AfterSync, JournalBatch, Touched},
     file::JournalFile,
-    batch::{JournalBatch, AfterSync, Touched},
     layout::Class,
 };
-use crate::{config::LogConfig, log_dir::LogDir, log::Advance};
+use crate::{config::LogConfig, log::Advance, log_dir::LogDir};
 use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
 use std::{rc::Rc, task::Waker};
 
 /// Below this batch size the writer yields once, so that runnable tasks can append.
 const SMALL_BATCH_BYTES: usize = 64 << 10;
 
-/// Commits up to this size are written and synced in one operation, saving an event loop iteration. Larger ones are faster in two (by half at 1 MiB).
+/// Commits up to this size are written and synced in one operation, saving an event loop iteration.
+/// Larger ones are faster in two (by half at 1 MiB).
 const ONE_OPERATION_BYTES: u64 = 128 << 10;
 
 /// Writes until the journal is closed or broken.
 pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
     loop {
-        if log_dir.journal.state.borrow().open.as_ref().is_some_and(|g| g.body_len() < SMALL_BATCH_BYTES) {
+        if log_dir
+            .journal
+            .state
+            .borrow()
+            .open
+            .as_ref()
+            .is_some_and(|g| g.body_len() < SMALL_BATCH_BYTES)
+        {
             log_dir.rt.yield_now().await;
             delay_commit(&log_dir).await;
         }
@@ -80,7 +91,8 @@ fn take_next<R: Rt>(state: &mut State<R>, config: &LogConfig) -> Option<Next<R>>
     Some((batch, file))
 }
 
-/// Queues a sync marker if it fits in the current file without using the space reserved for reclaiming.
+/// Queues a sync marker if it fits in the current file without using the space reserved for
+/// reclaiming.
 fn begin_mark<R: Rt>(state: &mut State<R>, config: &LogConfig) {
     state.mark_wanted = false;
     if !state.layout(config).fits_at(state.position, BLOCK_BYTES as u64, Class::Control) {
@@ -92,12 +104,21 @@ fn begin_mark<R: Rt>(state: &mut State<R>, config: &LogConfig) {
     state.capacity_hint = hint;
 }
 
-async fn commit<R: Rt>(log_dir: &Rc<LogDir<R>>, batch: JournalBatch<Buf<R>>, file: Rc<JournalFile<R>>) {
+async fn commit<R: Rt>(
+    log_dir: &Rc<LogDir<R>>,
+    batch: JournalBatch<Buf<R>>,
+    file: Rc<JournalFile<R>>,
+) {
     let commit_seq = log_dir.journal.state.borrow().commit_seq;
     let prev_crc = log_dir.journal.state.borrow().prev_crc;
     let (position, disk_len, is_mark) = (batch.position, batch.disk_len(), batch.body_len() == 0);
-    let mut done =
-        Completion { last_lsn: batch.last_lsn, entry_bytes: batch.entry_bytes, entries: batch.entries, touched: Vec::new(), after_sync: Vec::new() };
+    let mut done = Completion {
+        last_lsn: batch.last_lsn,
+        entry_bytes: batch.entry_bytes,
+        entries: batch.entries,
+        touched: Vec::new(),
+        after_sync: Vec::new(),
+    };
     let mut batch = batch;
     std::mem::swap(&mut done.touched, &mut batch.touched);
     std::mem::swap(&mut done.after_sync, &mut batch.after_sync);
@@ -113,7 +134,9 @@ async fn commit<R: Rt>(log_dir: &Rc<LogDir<R>>, batch: JournalBatch<Buf<R>>, fil
         }
     };
     if let Err(error) = written {
-        let why = format!("journal: {error}; a failed write or sync is not retried, since data may have been lost");
+        let why = format!(
+            "journal: {error}; a failed write or sync is not retried, since data may have been lost"
+        );
         log_dir.journal.stop(&why);
         log_dir.rt.halt(&why);
     }
@@ -146,7 +169,9 @@ fn complete<R: Rt>(log_dir: &Rc<LogDir<R>>, done: Completion) {
     let advances: Vec<Advance> = {
         let mut groups = log_dir.groups.borrow_mut();
         let threshold_bytes = log_dir.journal.config.flush_threshold_bytes;
-        let advance = |t: &Touched| Some(Advance { group: t.group, high_watermark: groups.synced(t, threshold_bytes)? });
+        let advance = |t: &Touched| {
+            Some(Advance { group: t.group, high_watermark: groups.synced(t, threshold_bytes)? })
+        };
         let mut advances: Vec<Advance> = done.touched.iter().filter_map(advance).collect();
         for then in &done.after_sync {
             match *then {
@@ -155,7 +180,11 @@ fn complete<R: Rt>(log_dir: &Rc<LogDir<R>>, done: Completion) {
                 AfterSync::Dropped(group) => groups.forget(group),
                 AfterSync::Truncated(file_seq) => groups.unpin(file_seq),
                 AfterSync::Installed(group, file_seq) => {
-                    advances.extend(groups.installed(group, threshold_bytes).map(|high_watermark| Advance { group, high_watermark }));
+                    advances.extend(
+                        groups
+                            .installed(group, threshold_bytes)
+                            .map(|high_watermark| Advance { group, high_watermark }),
+                    );
                     if let Some(file_seq) = file_seq {
                         groups.unpin(file_seq);
                     }
@@ -163,7 +192,8 @@ fn complete<R: Rt>(log_dir: &Rc<LogDir<R>>, done: Completion) {
                 AfterSync::Checkpointed(file_seq) => log_dir.journal.checkpointed(file_seq),
             }
         }
-        let cache_max = log_dir.journal.config.tail_bytes_max.saturating_sub(groups.unflushed_bytes());
+        let cache_max =
+            log_dir.journal.config.tail_bytes_max.saturating_sub(groups.unflushed_bytes());
         groups.evict_to(cache_max);
         advances
     };

@@ -29,19 +29,34 @@ fn sequence_epoch_and_expiry_rules() {
     p.record(&header(1, 0, 7, 3), None, Offset(100), 0);
     assert_eq!(p.check(&header(1, 0, 7, 3), 0, DAY).expect("a retry"), Some(Offset(100)));
     assert_eq!(p.check(&header(1, 0, 10, 1), 0, DAY).expect("the next"), None);
-    assert!(matches!(p.check(&header(1, 0, 11, 1), 0, DAY), Err(LogError::OutOfOrderSequence { expected: 10, found: 11, .. })));
+    assert!(matches!(
+        p.check(&header(1, 0, 11, 1), 0, DAY),
+        Err(LogError::OutOfOrderSequence { expected: 10, found: 11, .. })
+    ));
     // A partial overlap with an earlier batch is not a retry.
-    assert!(matches!(p.check(&header(1, 0, 8, 2), 0, DAY), Err(LogError::OutOfOrderSequence { .. })));
+    assert!(matches!(
+        p.check(&header(1, 0, 8, 2), 0, DAY),
+        Err(LogError::OutOfOrderSequence { .. })
+    ));
     // Epochs.
-    assert!(matches!(p.check(&header(1, 1, 3, 1), 0, DAY), Err(LogError::OutOfOrderSequence { expected: 0, .. })));
+    assert!(matches!(
+        p.check(&header(1, 1, 3, 1), 0, DAY),
+        Err(LogError::OutOfOrderSequence { expected: 0, .. })
+    ));
     assert_eq!(p.check(&header(1, 1, 0, 1), 0, DAY).expect("a new epoch"), None);
     p.record(&header(1, 1, 0, 1), None, Offset(103), 0);
-    assert!(matches!(p.check(&header(1, 0, 10, 1), 0, DAY), Err(LogError::ProducerFenced { current: 1, found: 0, .. })));
+    assert!(matches!(
+        p.check(&header(1, 0, 10, 1), 0, DAY),
+        Err(LogError::ProducerFenced { current: 1, found: 0, .. })
+    ));
     // Five are remembered, the sixth pushes the first out.
     for n in 1..=5 {
         p.record(&header(1, 1, n, 1), None, Offset(103 + n as u64), 0);
     }
-    assert!(matches!(p.check(&header(1, 1, 0, 1), 0, DAY), Err(LogError::DuplicateForgotten { found: 0, .. })));
+    assert!(matches!(
+        p.check(&header(1, 1, 0, 1), 0, DAY),
+        Err(LogError::DuplicateForgotten { found: 0, .. })
+    ));
     assert_eq!(p.check(&header(1, 1, 1, 1), 0, DAY).expect("remembered"), Some(Offset(104)));
     // Expiry.
     assert_eq!(p.check(&header(1, 0, 99, 1), DAY as i64 + 1, DAY).expect("expired"), None);
@@ -67,24 +82,34 @@ fn idle_producers_are_evicted_first() {
     }
     assert_eq!(p.len(), PRODUCERS_MAX + 1 - EVICT_AT_ONCE);
     let first = EVICT_AT_ONCE as i64;
-    assert_eq!(p.check(&header(first, 0, 0, 1), 0, DAY).expect("known"), Some(Offset(first as u64)));
+    assert_eq!(
+        p.check(&header(first, 0, 0, 1), 0, DAY).expect("known"),
+        Some(Offset(first as u64))
+    );
     assert_eq!(p.check(&header(first - 1, 0, 5, 1), 0, DAY).expect("forgotten"), None);
 }
 
-/// A new producer's first batch was rejected for lack of capacity and its second accepted. A retry of the first must not be reported as a duplicate.
+/// A new producer's first batch was rejected for lack of capacity and its second accepted. A retry
+/// of the first must not be reported as a duplicate.
 #[test]
 fn rejected_batch_is_not_a_duplicate() {
     let mut p = Producers::default();
     p.record(&header(1, 0, 3, 3), None, Offset(0), 0);
-    assert!(matches!(p.check(&header(1, 0, 0, 3), 0, DAY), Err(LogError::OutOfOrderSequence { expected: 6, found: 0, .. })));
+    assert!(matches!(
+        p.check(&header(1, 0, 0, 3), 0, DAY),
+        Err(LogError::OutOfOrderSequence { expected: 6, found: 0, .. })
+    ));
     // Nor a gap that lies across the wrap.
     let mut p = Producers::default();
     p.record(&header(2, 0, i32::MAX - 10, 3), None, Offset(0), 0);
-    assert!(matches!(p.check(&header(2, 0, i32::MAX, 2), 0, DAY), Err(LogError::OutOfOrderSequence { .. })));
+    assert!(matches!(
+        p.check(&header(2, 0, i32::MAX, 2), 0, DAY),
+        Err(LogError::OutOfOrderSequence { .. })
+    ));
 }
 
-/// A clock that has gone back makes the newest producer look like the oldest: it must not be the one that is forgotten, or
-/// its retry would be appended twice.
+/// A clock that has gone back makes the newest producer look like the oldest: it must not be the
+/// one that is forgotten, or its retry would be appended twice.
 #[test]
 fn a_clock_that_goes_back_does_not_forget_the_newest() {
     let mut p = Producers::default();
@@ -106,7 +131,8 @@ fn invalid_encoding_is_rejected() {
     let mut bytes = Vec::new();
     p.encode(&mut bytes);
     assert_eq!(Producers::decode(&mut Reader::new(&bytes)).expect("sound"), p);
-    // Layout: count 4, then per producer id 8, epoch 2, last seen 8, begun 4, batches 1, and 16 for each batch.
+    // Layout: count 4, then per producer id 8, epoch 2, last seen 8, begun 4, batches 1, and 16 for
+    // each batch.
     let head = 8 + 2 + 8 + 4 + 1;
     let one = head + 2 * 16;
     let spoiled: [(usize, u8, &str); 6] = [
@@ -174,7 +200,8 @@ impl Model {
 }
 
 proptest! {
-    /// Compares with the model for next batches, retries, gaps, partial overlaps, epoch changes and sequence wraps.
+    /// Compares with the model for next batches, retries, gaps, partial overlaps, epoch changes and
+    /// sequence wraps.
     #[test]
     fn takes_each_batch_once(begin in prop_oneof![Just(0), Just(i32::MAX - 12)], steps in proptest::collection::vec((0..3_i64, 0..10_u8, 1..9_usize, 1..4_u32), 1..200)) {
         let mut p = Producers::default();
@@ -202,7 +229,8 @@ proptest! {
                 Err(LogError::ProducerFenced { .. }) => Verdict::Fenced,
                 Err(other) => return Err(TestCaseError::fail(other.to_string())),
             };
-            // Appended sequences outside the window may be reported as a gap; both results reject the batch. A batch that was never appended must not be reported as a duplicate.
+            // Appended sequences outside the window may be reported as a gap; both results reject
+            // the batch. A batch that was never appended must not be reported as a duplicate.
             let cautious = expected == Verdict::Forgotten && found == Verdict::Gap;
             let plain = model.batches.len().checked_sub(WINDOW + back).is_some() && what < 7 && begin == 0;
             prop_assert!(found == expected || (cautious && !plain), "{found:?}, expected {expected:?} of {h:?}");
@@ -254,8 +282,14 @@ fn a_transaction_is_open_from_its_first_batch_to_its_marker() {
     assert_eq!(p.aborted(Offset(14), Offset(20)), []);
     assert_eq!(p.aborted(Offset(0), Offset(10)), [], "it starts after the range");
     // The marker has begun a new epoch, with sequences from 0 on.
-    assert!(matches!(p.check(&transactional(1, 0, 2), 0, DAY), Err(LogError::ProducerFenced { current: 1, .. })));
-    assert!(matches!(p.check(&transactional(1, 1, 2), 0, DAY), Err(LogError::OutOfOrderSequence { expected: 0, .. })));
+    assert!(matches!(
+        p.check(&transactional(1, 0, 2), 0, DAY),
+        Err(LogError::ProducerFenced { current: 1, .. })
+    ));
+    assert!(matches!(
+        p.check(&transactional(1, 1, 2), 0, DAY),
+        Err(LogError::OutOfOrderSequence { expected: 0, .. })
+    ));
     assert_eq!(p.check(&transactional(1, 1, 0), 0, DAY).expect("it begins"), None);
     // A late or duplicate marker has no effect.
     p.record(&transactional(1, 1, 0), None, Offset(14), 0);
@@ -263,9 +297,16 @@ fn a_transaction_is_open_from_its_first_batch_to_its_marker() {
     assert_eq!(p.view(1).and_then(|view| view.open), Some(Offset(14)));
     p.record(&marker(2, 0), end(true, 7), Offset(16), 0);
     assert_eq!(p.first_open(), Some(Offset(14)));
-    assert_eq!(p.check(&transactional(2, 0, 1), 0, DAY).expect("the first protocol keeps the epoch"), None);
+    assert_eq!(
+        p.check(&transactional(2, 0, 1), 0, DAY).expect("the first protocol keeps the epoch"),
+        None
+    );
     p.record(&marker(1, 1), end(true, 2), Offset(17), 0);
-    assert_eq!((p.first_open(), p.aborted(Offset(0), Offset(99)).len()), (None, 1), "committed transactions are not listed");
+    assert_eq!(
+        (p.first_open(), p.aborted(Offset(0), Offset(99)).len()),
+        (None, 1),
+        "committed transactions are not listed"
+    );
     p.trim(Offset(14));
     assert_eq!(p.aborted(Offset(0), Offset(99)), []);
     p.check_invariants();

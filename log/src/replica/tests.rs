@@ -20,8 +20,10 @@ fn producer(sequence: i32) -> Option<Producer> {
 
 /// Returns a group with three batches of one producer in term 1 and a Raft entry in term 3.
 fn four() -> Group {
-    let mut group =
-        Group { replica: Some(Box::new(Replica::new(Bytes::from_static(b"1 2 3")))), ..Group::new(GroupId(5), GroupConfig::default()) };
+    let mut group = Group {
+        replica: Some(Box::new(Replica::new(Bytes::from_static(b"1 2 3")))),
+        ..Group::new(GroupId(5), GroupConfig::default())
+    };
     for n in 0..3 {
         let (bytes, header) = batch(n, 1_000 + n as i64, producer(n as i32));
         group.push(Term(1), bytes, Some(&header), 1, 0);
@@ -42,17 +44,30 @@ fn truncation_restores_end_offset_timestamp_and_producers() {
     assert_eq!((truncation.end_offset, truncation.max_timestamp), (Offset(1), Some(1_000)));
     let _ = group.apply_truncation(&truncation).expect("a valid truncation");
     group.check();
-    assert_eq!((group.last_index, group.end_offset, group.max_timestamp), (Index(1), Offset(1), Some(1_000)));
+    assert_eq!(
+        (group.last_index, group.end_offset, group.max_timestamp),
+        (Index(1), Offset(1), Some(1_000))
+    );
     assert_eq!(replica(&group).terms.of(Index(2)), Some(Term(1)), "the last run is open-ended");
     let again = batch(1, 9, producer(1)).1;
-    assert!(matches!(group.producers.check(&again, 0, u64::MAX), Ok(None)), "its second batch is new again");
+    assert!(
+        matches!(group.producers.check(&again, 0, u64::MAX), Ok(None)),
+        "its second batch is new again"
+    );
     let first = batch(0, 9, producer(0)).1;
-    assert!(matches!(group.producers.check(&first, 0, u64::MAX), Ok(Some(Offset(0)))), "its first one is there");
+    assert!(
+        matches!(group.producers.check(&first, 0, u64::MAX), Ok(Some(Offset(0)))),
+        "its first one is there"
+    );
     // Truncating everything removes the producer.
     let mut none = four();
     let truncation = replica(&none).truncation(Index(0)).expect("nothing is committed");
     let _ = none.apply_truncation(&truncation).expect("a valid truncation");
-    assert!(none.producers.is_empty() && none.max_timestamp.is_none() && replica(&none).terms.last().is_none());
+    assert!(
+        none.producers.is_empty()
+            && none.max_timestamp.is_none()
+            && replica(&none).terms.last().is_none()
+    );
 }
 
 #[test]
@@ -60,7 +75,12 @@ fn committed_entries_cannot_be_truncated() {
     let mut group = four();
     group.commit(Index(3));
     assert_eq!(replica(&group).truncation(Index(2)), None);
-    let forged = Truncation { last_index: Index(2), end_offset: Offset(2), max_timestamp: None, producers: Vec::new() };
+    let forged = Truncation {
+        last_index: Index(2),
+        end_offset: Offset(2),
+        max_timestamp: None,
+        producers: Vec::new(),
+    };
     assert!(group.apply_truncation(&forged).is_err());
     assert_eq!(group.last_index, Index(4));
 }
@@ -107,7 +127,9 @@ fn hard_state_cannot_regress() {
     ] {
         assert!(group.check_hard(&wrong).is_err(), "{why}");
     }
-    group.check_hard(&HardState { term: Term(4), vote: 1, commit: Index(4) }).expect("a new term, a new vote");
+    group
+        .check_hard(&HardState { term: Term(4), vote: 1, commit: Index(4) })
+        .expect("a new term, a new vote");
 }
 
 proptest! {

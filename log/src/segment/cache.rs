@@ -1,13 +1,15 @@
 //! Cache of open segment files, indexes and blocks, shared by all groups of a log directory.
 //!
-//! Open files, including active segments, are limited by an LRU so that ten thousand partitions do not need ten thousand descriptors. Indexes of sealed segments are larger and have their own limit. Cached blocks and readahead each have a byte budget.
+//! Open files, including active segments, are limited by an LRU so that ten thousand partitions do
+//! not need ten thousand descriptors. Indexes of sealed segments are larger and have their own
+//! limit. Cached blocks and readahead each have a byte budget.
 
 use super::{
-    readahead::{Readahead, Run},
     file::{Bound, SegmentFile},
     format::{BlockIndex, SegmentName},
-    read_limiter::ReadLimiter,
     lru::Lru,
+    read_limiter::ReadLimiter,
+    readahead::{Readahead, Run},
 };
 use crate::{error::Result, trash::Trash};
 use bytes::Bytes;
@@ -38,7 +40,8 @@ pub struct Opened<R: Rt> {
     pub index: Rc<Vec<BlockIndex>>,
 }
 
-/// Cache key of a segment: group, name and segment set id. The id distinguishes segments of the same name before and after a snapshot install.
+/// Cache key of a segment: group, name and segment set id. The id distinguishes segments of the
+/// same name before and after a snapshot install.
 pub type Key = (GroupId, SegmentName, u64);
 /// A block of a segment, by its position.
 pub(super) type BlockKey = (Key, u64);
@@ -72,8 +75,8 @@ struct Cache {
 }
 
 impl<R: Rt> SegmentCache<R> {
-    /// At most `open_max` open files (one at least), and `cache_bytes_max` bytes of unpacked blocks, half of them for reading
-    /// ahead.
+    /// At most `open_max` open files (one at least), and `cache_bytes_max` bytes of unpacked
+    /// blocks, half of them for reading ahead.
     pub fn new(rt: R, trash: Rc<Trash<R>>, open_max: usize, cache_bytes_max: usize) -> Self {
         let half = cache_bytes_max / 2;
         let read_limiter = Rc::new(ReadLimiter::new(rt.clone()));
@@ -116,14 +119,24 @@ impl<R: Rt> SegmentCache<R> {
     }
 
     /// A segment's file, opened if it is not.
-    pub async fn file(&self, key: Key, how: Open, path: impl FnOnce() -> PathBuf) -> Result<Rc<SegmentFile<R>>> {
+    pub async fn file(
+        &self,
+        key: Key,
+        how: Open,
+        path: impl FnOnce() -> PathBuf,
+    ) -> Result<Rc<SegmentFile<R>>> {
         if let Some(file) = self.open.borrow_mut().get(&key) {
             return Ok(Rc::clone(file));
         }
         let forgotten = self.forgotten.get();
         let path = path();
         let guard = self.trash.guard(&path);
-        let file = Rc::new(SegmentFile::open(&self.rt, path, how, key.0).await?.with_limiter(&self.read_limiter).with_guard(guard));
+        let file = Rc::new(
+            SegmentFile::open(&self.rt, path, how, key.0)
+                .await?
+                .with_limiter(&self.read_limiter)
+                .with_guard(guard),
+        );
         // Do not cache a file deleted during the open: a later file may reuse its name.
         if self.forgotten.get() == forgotten {
             self.insert_file(key, Rc::clone(&file), None);
@@ -146,8 +159,14 @@ impl<R: Rt> SegmentCache<R> {
         Ok(Opened { key, file, index })
     }
 
-    /// Caches an open file, and its index if sealed, evicting the least recently used above the limit.
-    pub fn insert_file(&self, key: Key, file: Rc<SegmentFile<R>>, index: Option<Rc<Vec<BlockIndex>>>) {
+    /// Caches an open file, and its index if sealed, evicting the least recently used above the
+    /// limit.
+    pub fn insert_file(
+        &self,
+        key: Key,
+        file: Rc<SegmentFile<R>>,
+        index: Option<Rc<Vec<BlockIndex>>>,
+    ) {
         let mut open = self.open.borrow_mut();
         open.insert(key, file);
         while open.len() > self.open_max {
@@ -190,11 +209,17 @@ impl<R: Rt> SegmentCache<R> {
     }
 
     /// Takes about `bytes` of prefetched blocks starting at block `first`, if available.
-    pub(super) async fn read_ahead(&self, opened: &Opened<R>, first: usize, bytes: usize) -> Option<Run> {
+    pub(super) async fn read_ahead(
+        &self,
+        opened: &Opened<R>,
+        first: usize,
+        bytes: usize,
+    ) -> Option<Run> {
         self.readahead.take(opened, first, bytes).await
     }
 
-    /// Records a read of blocks `first..next` and, if it was sequential, prefetches runs of `bytes`.
+    /// Records a read of blocks `first..next` and, if it was sequential, prefetches runs of
+    /// `bytes`.
     pub(super) fn record_read(&self, opened: &Opened<R>, first: usize, next: usize, bytes: usize) {
         self.readahead.record_read(&self.rt, opened, first, next, bytes);
     }

@@ -46,11 +46,18 @@ struct OpenBlock {
     packed: usize,
 }
 
-/// Encodes `entries` (ordered, non-empty) as a chunk whose blocks cover all offsets from the first entry to `next_offset`.
+/// Encodes `entries` (ordered, non-empty) as a chunk whose blocks cover all offsets from the first
+/// entry to `next_offset`.
 ///
-/// `before` holds the preceding blocks for the chunk's [list](super::list); [`BEFORE_MAX`](super::list::BEFORE_MAX) + 1 are enough.
+/// `before` holds the preceding blocks for the chunk's [list](super::list);
+/// [`BEFORE_MAX`](super::list::BEFORE_MAX) + 1 are enough.
 #[must_use]
-pub fn encode_chunk(entries: &[Entry], next_offset: Offset, options: ChunkOptions, before: &[BlockIndex]) -> Chunk {
+pub fn encode_chunk(
+    entries: &[Entry],
+    next_offset: Offset,
+    options: ChunkOptions,
+    before: &[BlockIndex],
+) -> Chunk {
     let most = chunk_bytes_max(entries);
     // Assume 4:1 compression.
     let likely = if options.level > 0 { (most / 4 + BLOCK_RAW_BYTES).min(most) } else { most };
@@ -95,7 +102,9 @@ impl<B: IoBuf> Packer<B> {
     /// Adds an entry. Returns whether that closed a block.
     pub fn push(&mut self, entry: &Entry) -> bool {
         let bytes = &mut self.chunk.bytes;
-        let full = self.open.take_if(|o| o.raw_len(bytes) >= BLOCK_RAW_BYTES || o.header.term != entry.term);
+        let full = self
+            .open
+            .take_if(|o| o.raw_len(bytes) >= BLOCK_RAW_BYTES || o.header.term != entry.term);
         let ended = full.is_some();
         if let Some(full) = full {
             self.close(full, entry.index, entry.base_offset);
@@ -112,7 +121,13 @@ impl<B: IoBuf> Packer<B> {
         if let Some(last) = self.open.take() {
             self.close(last, self.next_index, next_offset);
         }
-        end_chunk(self.options.group, self.options.position, &self.chunk.index, before, &mut self.chunk.bytes);
+        end_chunk(
+            self.options.group,
+            self.options.position,
+            &self.chunk.index,
+            before,
+            &mut self.chunk.bytes,
+        );
         self.chunk
     }
 
@@ -125,7 +140,10 @@ impl<B: IoBuf> Packer<B> {
         header.last_index = header.last_index.max(Index(next_index.0 - 1));
         // Skip data that clients have compressed, and require 5% savings to justify decompression.
         let worth = self.options.level > 0 && packed * 2 < raw_len;
-        if worth && self.zip(at + BLOCK_HEADER_BYTES) && self.zipped.len() + self.zipped.len() / 20 < raw_len {
+        if worth
+            && self.zip(at + BLOCK_HEADER_BYTES)
+            && self.zipped.len() + self.zipped.len() / 20 < raw_len
+        {
             header.codec = Codec::Zstd;
             self.chunk.bytes.truncate(at + BLOCK_HEADER_BYTES);
             self.chunk.bytes.put(&self.zipped);
@@ -145,7 +163,9 @@ impl<B: IoBuf> Packer<B> {
         let raw = &self.chunk.bytes.filled()[from..];
         self.zipped.clear();
         self.zipped.reserve(zstd::zstd_safe::compress_bound(raw.len()));
-        self.zstd.as_mut().is_some_and(|zstd| zstd.compress_to_buffer(raw, &mut self.zipped).is_ok())
+        self.zstd
+            .as_mut()
+            .is_some_and(|zstd| zstd.compress_to_buffer(raw, &mut self.zipped).is_ok())
     }
 }
 
@@ -207,7 +227,8 @@ pub fn entries(raw: &Bytes) -> impl Iterator<Item = Result<(EntryKind, Bytes), U
             r.take(len)?;
             let from = at + ENTRY_HEADER_BYTES;
             // Treat unknown kinds from later versions as entries without records.
-            let kind = if kind == EntryKind::Batch as u8 { EntryKind::Batch } else { EntryKind::Raft };
+            let kind =
+                if kind == EntryKind::Batch as u8 { EntryKind::Batch } else { EntryKind::Raft };
             Ok((kind, from, from + len))
         })();
         match step {
@@ -223,20 +244,27 @@ pub fn entries(raw: &Bytes) -> impl Iterator<Item = Result<(EntryKind, Bytes), U
     })
 }
 
-/// Checks a block's entries against its header: matching count, no trailing bytes, and complete batches in order within the block's offset range.
+/// Checks a block's entries against its header: matching count, no trailing bytes, and complete
+/// batches in order within the block's offset range.
 pub fn check_entries(header: &BlockHeader, raw: &Bytes) -> Result<(), Damage> {
     let mut count = 0_u32;
     let mut at = header.first_offset.0;
     for entry in entries(raw) {
-        let (kind, payload) = entry.map_err(|short| Damage(format!("entry {count} of a block: {short}")))?;
+        let (kind, payload) =
+            entry.map_err(|short| Damage(format!("entry {count} of a block: {short}")))?;
         count += 1;
         if kind != EntryKind::Batch {
             continue;
         }
-        let batch = Header::parse(&payload).map_err(|e| Damage(format!("entry {count} of a block is not a batch: {e}")))?;
-        if batch.batch_len != payload.len() || batch.base_offset < at || batch.next_offset() > header.next_offset.0 {
+        let batch = Header::parse(&payload)
+            .map_err(|e| Damage(format!("entry {count} of a block is not a batch: {e}")))?;
+        if batch.batch_len != payload.len()
+            || batch.base_offset < at
+            || batch.next_offset() > header.next_offset.0
+        {
             return Err(Damage(format!(
-                "a batch of {} bytes (its header says {}) with offsets {}..{}, where {at}..{} are left",
+                "a batch of {} bytes (its header says {}) with offsets {}..{}, where {at}..{} \
+                 are left",
                 payload.len(),
                 batch.batch_len,
                 batch.base_offset,
@@ -246,5 +274,9 @@ pub fn check_entries(header: &BlockHeader, raw: &Bytes) -> Result<(), Damage> {
         }
         at = batch.next_offset();
     }
-    if count == header.count { Ok(()) } else { Err(Damage(format!("{count} entries in a block, its header says {}", header.count))) }
+    if count == header.count {
+        Ok(())
+    } else {
+        Err(Damage(format!("{count} entries in a block, its header says {}", header.count)))
+    }
 }

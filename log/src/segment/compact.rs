@@ -1,20 +1,33 @@
 //! Key compaction of sealed segments, like Kafka's log cleaner.
 //!
-//! A record is removed if a later record in the sealed segments has the same key. A tombstone is removed `delete.retention.ms` after its first compaction. That run stores the delete horizon in the batch (KIP-534), so lagging consumers see the tombstone whatever its timestamp. Records without a key, unparsable batches and transaction markers are kept. Transactional records supersede nothing, because this module does not know whether they committed. Offsets never change.
+//! A record is removed if a later record in the sealed segments has the same key. A tombstone is
+//! removed `delete.retention.ms` after its first compaction. That run stores the delete horizon in
+//! the batch (KIP-534), so lagging consumers see the tombstone whatever its timestamp. Records
+//! without a key, unparsable batches and transaction markers are kept. Transactional records
+//! supersede nothing, because this module does not know whether they committed. Offsets never
+//! change.
 //!
-//! Compacted segments (generation above 0) are clean: they hold one record per key. Only the keys of dirty segments enter the key offset map, whose size is bounded by [`Budget`]. Dirty segments that do not fit wait for the next run. A single segment with too many keys is scanned in several rounds, each for a subset of the keys, and superseded records are marked in a bitmap.
+//! Compacted segments (generation above 0) are clean: they hold one record per key. Only the keys
+//! of dirty segments enter the key offset map, whose size is bounded by [`Budget`]. Dirty segments
+//! that do not fit wait for the next run. A single segment with too many keys is scanned in several
+//! rounds, each for a subset of the keys, and superseded records are marked in a bitmap.
 //!
-//! Selection ([`pick`]) is pure. A run writes a segment of a higher generation under a temporary name, syncs it, renames it and deletes the inputs. After a crash either the inputs or the output are valid, and opening the group removes the rest. Outputs are written oldest first, so a tombstone is never removed before the records it deletes. Appends and trims continue concurrently. An output is abandoned if an input is trimmed or the group is dropped, and the run continues with the remaining segments.
+//! Selection ([`pick`]) is pure. A run writes a segment of a higher generation under a temporary
+//! name, syncs it, renames it and deletes the inputs. After a crash either the inputs or the output
+//! are valid, and opening the group removes the rest. Outputs are written oldest first, so a
+//! tombstone is never removed before the records it deletes. Appends and trims continue
+//! concurrently. An output is abandoned if an input is trimmed or the group is dropped, and the run
+//! continues with the remaining segments.
 
 use super::{
-    readahead::run_len,
+    cache::Opened,
     chunk::{Chunk, ChunkOptions, encode_chunk, entries},
     file::SegmentFile,
     format::{BlockIndex, HEADER_BYTES, SegmentHeader, SegmentName},
     group::{GroupSegments, Sealed},
-    cache::Opened,
-    list::last_blocks,
     key_offset_map::{KEYS_MAX, KeyOffsetMap, READ_BYTES},
+    list::last_blocks,
+    readahead::run_len,
 };
 use crate::{
     config::GroupConfig,
@@ -28,7 +41,8 @@ use std::{path::Path, slice};
 
 /// Bytes of entries buffered before a chunk is encoded.
 const PACK_BYTES: usize = 1024 * 1024;
-/// Fixed overhead of a small compacted segment: header, footer and padding. Excluded from the dirty ratio, or a tiny log would need thousands of new records to be compacted again.
+/// Fixed overhead of a small compacted segment: header, footer and padding. Excluded from the dirty
+/// ratio, or a tiny log would need thousands of new records to be compacted again.
 const OVERHEAD_BYTES: u64 = 3 * BLOCK_BYTES as u64;
 /// Approximate number of segments waiting for `min.compaction.lag.ms` at a time.
 const WAITING_MAX: i64 = 8;
@@ -56,7 +70,8 @@ impl Backlog {
     }
 
     fn add(&mut self, dirty_bytes: u64, since_ms: i64) {
-        (self.dirty_bytes, self.since_ms) = (self.dirty_bytes + dirty_bytes, self.since_ms.min(since_ms));
+        (self.dirty_bytes, self.since_ms) =
+            (self.dirty_bytes + dirty_bytes, self.since_ms.min(since_ms));
     }
 
     /// Returns the time at which `max.compaction.lag.ms` forces compaction.
@@ -67,7 +82,8 @@ impl Backlog {
     /// Whether `min.cleanable.dirty.ratio` is exceeded or compaction is overdue.
     fn should_compact(&self, config: &GroupConfig, now_ms: i64) -> bool {
         let total = u128::from(self.dirty_bytes + self.clean_bytes);
-        let is_much = u128::from(self.dirty_bytes) * 1_000_000 > total * u128::from(config.min_dirty_millionths);
+        let is_much = u128::from(self.dirty_bytes) * 1_000_000
+            > total * u128::from(config.min_dirty_millionths);
         config.compact && self.dirty_bytes > 0 && (is_much || self.overdue_ms(config) <= now_ms)
     }
 }
@@ -76,7 +92,8 @@ fn millis(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
-/// Returns the time at which a segment satisfies `min.compaction.lag.ms`. Future timestamps are capped at the arrival time.
+/// Returns the time at which a segment satisfies `min.compaction.lag.ms`. Future timestamps are
+/// capped at the arrival time.
 fn eligible_ms(sealed: &Sealed, config: &GroupConfig) -> i64 {
     match millis(config.min_compaction_lag_ms) {
         0 => i64::MIN,
@@ -84,16 +101,32 @@ fn eligible_ms(sealed: &Sealed, config: &GroupConfig) -> i64 {
     }
 }
 
-/// Returns the prefix of `sealed` that may be compacted. `active_base` is the base offset of the active segment according to the synced journal.
+/// Returns the prefix of `sealed` that may be compacted. `active_base` is the base offset of the
+/// active segment according to the synced journal.
 #[must_use]
-pub fn eligible(sealed: &[Sealed], active_base: Offset, config: &GroupConfig, now_ms: i64) -> std::ops::Range<usize> {
-    let is_eligible = |s: &&Sealed| s.name.base_offset < active_base && s.next_offset <= active_base && eligible_ms(s, config) <= now_ms;
+pub fn eligible(
+    sealed: &[Sealed],
+    active_base: Offset,
+    config: &GroupConfig,
+    now_ms: i64,
+) -> std::ops::Range<usize> {
+    let is_eligible = |s: &&Sealed| {
+        s.name.base_offset < active_base
+            && s.next_offset <= active_base
+            && eligible_ms(s, config) <= now_ms
+    };
     0..sealed.iter().take_while(is_eligible).count()
 }
 
-/// Returns the range of `sealed` to compact; empty if not worthwhile. `active_base` is as for `eligible`.
+/// Returns the range of `sealed` to compact; empty if not worthwhile. `active_base` is as for
+/// `eligible`.
 #[must_use]
-pub fn pick(sealed: &[Sealed], active_base: Offset, config: &GroupConfig, now_ms: i64) -> std::ops::Range<usize> {
+pub fn pick(
+    sealed: &[Sealed],
+    active_base: Offset,
+    config: &GroupConfig,
+    now_ms: i64,
+) -> std::ops::Range<usize> {
     let ripe = eligible(sealed, active_base, config, now_ms);
     if Backlog::of(&sealed[ripe.clone()]).should_compact(config, now_ms) { ripe } else { 0..0 }
 }
@@ -114,22 +147,39 @@ pub fn seal_after_ms(config: &GroupConfig) -> i64 {
     millis(age_ms).max(millis(config.min_compaction_lag_ms) / WAITING_MAX)
 }
 
-/// Whether the unsealed records are old enough to seal and would then be compacted. Sealing by age alone would accumulate small segments.
+/// Whether the unsealed records are old enough to seal and would then be compacted. Sealing by age
+/// alone would accumulate small segments.
 #[must_use]
-pub fn should_seal(sealed: &[Sealed], unsealed: Unsealed, config: &GroupConfig, now_ms: i64) -> bool {
+pub fn should_seal(
+    sealed: &[Sealed],
+    unsealed: Unsealed,
+    config: &GroupConfig,
+    now_ms: i64,
+) -> bool {
     let mut backlog = Backlog::of(sealed);
     backlog.add(unsealed.bytes, unsealed.since_ms);
-    unsealed.since_ms.saturating_add(seal_after_ms(config)) <= now_ms && backlog.should_compact(config, now_ms)
+    unsealed.since_ms.saturating_add(seal_after_ms(config)) <= now_ms
+        && backlog.should_compact(config, now_ms)
 }
 
 /// Returns the time of the next compaction check, assuming no appends; `i64::MAX` for never.
 #[must_use]
-pub fn next_check_ms(sealed: &[Sealed], unsealed: Option<Unsealed>, config: &GroupConfig, now_ms: i64) -> i64 {
+pub fn next_check_ms(
+    sealed: &[Sealed],
+    unsealed: Option<Unsealed>,
+    config: &GroupConfig,
+    now_ms: i64,
+) -> i64 {
     if !config.compact {
         return i64::MAX;
     }
     let mut backlog = Backlog::of(sealed);
-    let waits = sealed.iter().filter(|s| !is_clean(s)).map(|s| eligible_ms(s, config)).filter(|ms| *ms > now_ms).min();
+    let waits = sealed
+        .iter()
+        .filter(|s| !is_clean(s))
+        .map(|s| eligible_ms(s, config))
+        .filter(|ms| *ms > now_ms)
+        .min();
     let mut again_ms = waits.unwrap_or(i64::MAX);
     if let Some(unsealed) = unsealed {
         backlog.add(unsealed.bytes, unsealed.since_ms);
@@ -171,7 +221,8 @@ pub struct Compacted {
     pub interrupted: bool,
 }
 
-/// Compacts the sealed segments in `range`, which must start at 0, merging them up to the segment size.
+/// Compacts the sealed segments in `range`, which must start at 0, merging them up to the segment
+/// size.
 pub async fn run<R: Rt>(
     group: &GroupSegments<R>,
     range: std::ops::Range<usize>,
@@ -194,11 +245,15 @@ pub async fn run_within<R: Rt>(
     budget: Budget,
 ) -> Result<Compacted> {
     let all = group.sealed();
-    let Some(chosen) = all.get(range).filter(|c| !c.is_empty()) else { return Ok(Compacted::default()) };
+    let Some(chosen) = all.get(range).filter(|c| !c.is_empty()) else {
+        return Ok(Compacted::default());
+    };
     let (newest, known) = match KeyOffsetMap::build(group, chosen, budget).await {
         Ok(found) => found,
         // The inputs were trimmed or dropped during the scan.
-        Err(_) if !group.has(chosen) => return Ok(Compacted { interrupted: true, ..Compacted::default() }),
+        Err(_) if !group.has(chosen) => {
+            return Ok(Compacted { interrupted: true, ..Compacted::default() });
+        }
         Err(error) => return Err(error),
     };
     let survives_trim = newest.survives_trim();
@@ -246,12 +301,15 @@ struct Rules {
     now_ms: i64,
     /// Delete horizon for tombstones compacted for the first time.
     horizon_ms: i64,
-    /// End offset of the compacted range. The last record is kept even if it is an expired tombstone: Kafka clients advance by the records they receive and might otherwise never reach the high watermark.
+    /// End offset of the compacted range. The last record is kept even if it is an expired
+    /// tombstone: Kafka clients advance by the records they receive and might otherwise never reach
+    /// the high watermark.
     end: Offset,
 }
 
 impl Rules {
-    /// Filters a batch; returns `None` if nothing remains. `clean` is the state of its segment. `ordinal` counts keyed records in the same way as `KeyOffsetMap`.
+    /// Filters a batch; returns `None` if nothing remains. `clean` is the state of its segment.
+    /// `ordinal` counts keyed records in the same way as `KeyOffsetMap`.
     fn apply(&self, batch: Bytes, clean: bool, ordinal: &mut u64) -> Option<Bytes> {
         let header = Header::parse(&batch).ok()?;
         if header.is_control() {
@@ -312,7 +370,8 @@ impl<R: Rt> Output<R> {
         self.pending_bytes = 0;
         let options = ChunkOptions { group, position: self.position, level };
         let before = last_blocks(&self.index);
-        let chunk: Chunk = rt.offload("pack blocks", move || encode_chunk(&batch, next, options, &before)).await?;
+        let chunk: Chunk =
+            rt.offload("pack blocks", move || encode_chunk(&batch, next, options, &before)).await?;
         self.file.write_chunk(self.position, &chunk).await?;
         self.position += chunk.bytes.len() as u64;
         self.index.extend(chunk.index);
@@ -322,18 +381,39 @@ impl<R: Rt> Output<R> {
 }
 
 /// Adds the surviving batches of a block to the output.
-fn filter_block<R: Rt>(out: &mut Output<R>, clean: bool, block: &BlockIndex, raw: &Bytes, rules: &Rules, ordinal: &mut u64) {
+fn filter_block<R: Rt>(
+    out: &mut Output<R>,
+    clean: bool,
+    block: &BlockIndex,
+    raw: &Bytes,
+    rules: &Rules,
+    ordinal: &mut u64,
+) {
     // Drop Raft entries, which have already been applied.
     for (_, payload) in entries(raw).flatten().filter(|(kind, _)| *kind == EntryKind::Batch) {
         let Some(kept) = rules.apply(payload, clean, ordinal) else { continue };
-        let base_offset = Header::parse(&kept).map_or(block.first_offset, |h| Offset(h.base_offset));
+        let base_offset =
+            Header::parse(&kept).map_or(block.first_offset, |h| Offset(h.base_offset));
         out.pending_bytes += kept.len();
-        out.pending.push(Entry { index: block.first_index, term: block.term, kind: EntryKind::Batch, base_offset, payload: kept });
+        out.pending.push(Entry {
+            index: block.first_index,
+            term: block.term,
+            kind: EntryKind::Batch,
+            base_offset,
+            payload: kept,
+        });
     }
 }
 
-/// Replaces `inputs` with their compacted form. Returns its size, or `None` if they were trimmed concurrently.
-async fn rewrite<R: Rt>(group: &GroupSegments<R>, inputs: &[Sealed], rules: &Rules, ordinal: &mut u64, level: i32) -> Result<Option<u64>> {
+/// Replaces `inputs` with their compacted form. Returns its size, or `None` if they were trimmed
+/// concurrently.
+async fn rewrite<R: Rt>(
+    group: &GroupSegments<R>,
+    inputs: &[Sealed],
+    rules: &Rules,
+    ordinal: &mut u64,
+    level: i32,
+) -> Result<Option<u64>> {
     let generation = inputs.iter().map(|s| s.name.generation).max().unwrap_or(0) + 1;
     let name = SegmentName { base_offset: inputs[0].name.base_offset, generation };
     let temporary = group.dir().join(format!("{name}.tmp"));
@@ -341,7 +421,8 @@ async fn rewrite<R: Rt>(group: &GroupSegments<R>, inputs: &[Sealed], rules: &Rul
     let written = match write(group, inputs, rules, ordinal, level, (name, &temporary)).await {
         Ok(new) if group.has(inputs) => new,
         abandoned => {
-            // The file may be large and the disk full. If removal fails, the next startup removes it.
+            // The file may be large and the disk full. If removal fails, the next startup removes
+            // it.
             let _ = group.cache().trash().take_all(group.dir(), [format!("{name}.tmp")]).await;
             return abandoned.map(|_| None);
         }
@@ -351,7 +432,8 @@ async fn rewrite<R: Rt>(group: &GroupSegments<R>, inputs: &[Sealed], rules: &Rul
     Ok(group.replace(inputs, written).await?.then_some(written.bytes))
 }
 
-/// Writes the surviving records of `inputs` to a sealed and synced file at `temporary`, to be renamed to `name`.
+/// Writes the surviving records of `inputs` to a sealed and synced file at `temporary`, to be
+/// renamed to `name`.
 async fn write<R: Rt>(
     group: &GroupSegments<R>,
     inputs: &[Sealed],
@@ -362,7 +444,8 @@ async fn write<R: Rt>(
 ) -> Result<Sealed> {
     let rt = group.cache().rt();
     let (first, last) = (inputs[0], inputs[inputs.len() - 1]);
-    let header = SegmentHeader { generation: name.generation, ..open(group, &first).await?.file.header };
+    let header =
+        SegmentHeader { generation: name.generation, ..open(group, &first).await?.file.header };
     let mut out = Output {
         file: SegmentFile::create(rt, temporary.to_path_buf(), header).await?,
         position: HEADER_BYTES,

@@ -3,11 +3,11 @@
 use super::{
     chunk::{Chunk, check_entries},
     format::{
-        BlockIndex, Codec, Damage, HEADER_BYTES, SegmentHeader, TAIL_BYTES, Tail, check_block, decode_footer, decode_tail, encode_footer,
-        unpack,
+        BlockIndex, Codec, Damage, HEADER_BYTES, SegmentHeader, TAIL_BYTES, Tail, check_block,
+        decode_footer, decode_tail, encode_footer, unpack,
     },
-    read_limiter::ReadLimiter,
     list::{LIST_TAIL_BYTES, decode_list, decode_list_tail},
+    read_limiter::ReadLimiter,
 };
 use crate::{
     error::{LogError, Result},
@@ -67,7 +67,13 @@ impl<R: Rt> SegmentFile<R> {
     /// Creates a segment with only its header. Does not sync.
     pub async fn create(rt: &R, path: PathBuf, header: SegmentHeader) -> Result<Self> {
         let file = rt.open(&path, Open::Create).await?;
-        let this = Self { file, read_limiter: Rc::new(ReadLimiter::new(rt.clone())), _guard: None, path, header };
+        let this = Self {
+            file,
+            read_limiter: Rc::new(ReadLimiter::new(rt.clone())),
+            _guard: None,
+            path,
+            header,
+        };
         this.write(0, &header.encode()).await?;
         Ok(this)
     }
@@ -76,11 +82,23 @@ impl<R: Rt> SegmentFile<R> {
     pub async fn open(rt: &R, path: PathBuf, how: Open, group: GroupId) -> Result<Self> {
         let file = rt.open(&path, how).await?;
         let head = file.read_at(0, BLOCK_BYTES).await?;
-        let header = SegmentHeader::decode(&head).map_err(|d| corrupt(&path, 0, HEADER_BYTES, d))?;
+        let header =
+            SegmentHeader::decode(&head).map_err(|d| corrupt(&path, 0, HEADER_BYTES, d))?;
         if header.group != group {
-            return Err(corrupt(&path, 0, HEADER_BYTES, Damage(format!("a segment of group {}, expected {group}", header.group))));
+            return Err(corrupt(
+                &path,
+                0,
+                HEADER_BYTES,
+                Damage(format!("a segment of group {}, expected {group}", header.group)),
+            ));
         }
-        Ok(Self { file, read_limiter: Rc::new(ReadLimiter::new(rt.clone())), _guard: None, path, header })
+        Ok(Self {
+            file,
+            read_limiter: Rc::new(ReadLimiter::new(rt.clone())),
+            _guard: None,
+            path,
+            header,
+        })
     }
 
     /// Makes the file share a read limiter with other files.
@@ -127,8 +145,15 @@ impl<R: Rt> SegmentFile<R> {
         Ok(self.file.sync().await?)
     }
 
-    /// Writes the footer at `position`, truncates the file after it and syncs. Returns the file length.
-    pub async fn seal(&self, position: u64, index: &[BlockIndex], next_offset: Offset, last_index: Index) -> Result<u64> {
+    /// Writes the footer at `position`, truncates the file after it and syncs. Returns the file
+    /// length.
+    pub async fn seal(
+        &self,
+        position: u64,
+        index: &[BlockIndex],
+        next_offset: Offset,
+        last_index: Index,
+    ) -> Result<u64> {
         let footer = encode_footer(index, position, next_offset, last_index);
         let end = position + footer.len() as u64;
         self.write(position, &footer).await?;
@@ -144,10 +169,16 @@ impl<R: Rt> SegmentFile<R> {
         let len = self.file.len().await?;
         let from = len.saturating_sub(BLOCK_BYTES as u64);
         if len < HEADER_BYTES + BLOCK_BYTES as u64 || !len.is_multiple_of(BLOCK_BYTES as u64) {
-            return Err(corrupt(&self.path, from, len - from, Damage(format!("invalid length for a sealed segment: {len} bytes"))));
+            return Err(corrupt(
+                &self.path,
+                from,
+                len - from,
+                Damage(format!("invalid length for a sealed segment: {len} bytes")),
+            ));
         }
         let last = self.file.read_at(from, BLOCK_BYTES).await?;
-        let tail = decode_tail(&last, len).map_err(|d| corrupt(&self.path, len - TAIL_BYTES as u64, TAIL_BYTES as u64, d))?;
+        let tail = decode_tail(&last, len)
+            .map_err(|d| corrupt(&self.path, len - TAIL_BYTES as u64, TAIL_BYTES as u64, d))?;
         Ok((tail, len))
     }
 
@@ -157,7 +188,8 @@ impl<R: Rt> SegmentFile<R> {
             Bound::Sealed => {
                 let (tail, len) = self.tail().await?;
                 let footer = self.read(tail.footer, (len - tail.footer) as usize).await?;
-                decode_footer(&tail, &footer).map_err(|d| corrupt(&self.path, tail.footer, len - tail.footer, d))
+                decode_footer(&tail, &footer)
+                    .map_err(|d| corrupt(&self.path, tail.footer, len - tail.footer, d))
             }
             Bound::Position(end) => self.index_from_lists(rt, end).await,
         }
@@ -172,15 +204,25 @@ impl<R: Rt> SegmentFile<R> {
             let from = at.saturating_sub(BLOCK_BYTES as u64).max(HEADER_BYTES);
             let last = self.read(from, (at - from) as usize).await?;
             let tail_at = at - LIST_TAIL_BYTES as u64;
-            let tail = decode_list_tail(group, at, &last).map_err(|d| corrupt(&self.path, tail_at, LIST_TAIL_BYTES as u64, d))?;
-            let longer = if tail.position < from { self.read(tail.position, (at - tail.position) as usize).await? } else { Vec::new() };
-            let list = if longer.is_empty() { &last[(tail.position - from) as usize..] } else { &longer };
+            let tail = decode_list_tail(group, at, &last)
+                .map_err(|d| corrupt(&self.path, tail_at, LIST_TAIL_BYTES as u64, d))?;
+            let longer = if tail.position < from {
+                self.read(tail.position, (at - tail.position) as usize).await?
+            } else {
+                Vec::new()
+            };
+            let list =
+                if longer.is_empty() { &last[(tail.position - from) as usize..] } else { &longer };
             let damaged = |d| corrupt(&self.path, tail.position, at - tail.position, d);
             let mut blocks = decode_list(group, at, &tail, list).map_err(damaged)?;
-            if let (Some(last), Some(next)) = (blocks.last(), lists.last().and_then(|later| later.first()))
+            if let (Some(last), Some(next)) =
+                (blocks.last(), lists.last().and_then(|later| later.first()))
                 && last.next_offset != next.first_offset
             {
-                let what = format!("a block from offset {} follows one up to {}", next.first_offset, last.next_offset);
+                let what = format!(
+                    "a block from offset {} follows one up to {}",
+                    next.first_offset, last.next_offset
+                );
                 return Err(damaged(Damage(what)));
             }
             // The first listed block starts a chunk, so the previous list ends there.
@@ -192,7 +234,8 @@ impl<R: Rt> SegmentFile<R> {
         Ok(lists.into_iter().rev().flatten().collect())
     }
 
-    /// Reads `len` bytes at an unaligned position with concurrent reads. Returns each buffer with its wanted range. Fails if the file is too short.
+    /// Reads `len` bytes at an unaligned position with concurrent reads. Returns each buffer with
+    /// its wanted range. Fails if the file is too short.
     async fn pieces(&self, position: u64, len: usize) -> Result<Vec<Piece<R>>> {
         let (from, span) = aligned(position, len);
         let one = async |at: usize| {
@@ -210,7 +253,12 @@ impl<R: Rt> SegmentFile<R> {
             pieces.push((part, skip..skip + take));
             if !whole {
                 let at = position + (len - left) as u64;
-                return Err(corrupt(&self.path, at, left as u64, Damage("unexpected end of file".into())));
+                return Err(corrupt(
+                    &self.path,
+                    at,
+                    left as u64,
+                    Damage("unexpected end of file".into()),
+                ));
             }
             skip = 0;
         }
@@ -227,14 +275,30 @@ impl<R: Rt> SegmentFile<R> {
     }
 
     /// Rereads the header and index and checks that they match the copies in memory.
-    pub(super) async fn verify_metadata(&self, rt: &R, bound: Bound, index: &[BlockIndex]) -> Result<()> {
+    pub(super) async fn verify_metadata(
+        &self,
+        rt: &R,
+        bound: Bound,
+        index: &[BlockIndex],
+    ) -> Result<()> {
         let head = self.file.read_at(0, BLOCK_BYTES).await?;
-        let header = SegmentHeader::decode(&head).map_err(|d| corrupt(&self.path, 0, HEADER_BYTES, d))?;
+        let header =
+            SegmentHeader::decode(&head).map_err(|d| corrupt(&self.path, 0, HEADER_BYTES, d))?;
         if header != self.header {
-            return Err(corrupt(&self.path, 0, HEADER_BYTES, Damage("the header has changed since it was first read".into())));
+            return Err(corrupt(
+                &self.path,
+                0,
+                HEADER_BYTES,
+                Damage("the header has changed since it was first read".into()),
+            ));
         }
         if self.index(rt, bound).await? != index {
-            return Err(corrupt(&self.path, 0, 0, Damage("the index has changed since it was first read".into())));
+            return Err(corrupt(
+                &self.path,
+                0,
+                0,
+                Damage("the index has changed since it was first read".into()),
+            ));
         }
         Ok(())
     }
@@ -243,7 +307,8 @@ impl<R: Rt> SegmentFile<R> {
     pub(super) async fn verify_block(&self, block: &BlockIndex) -> Result<()> {
         let stored = self.read(block.position, block.len as usize).await?;
         let damaged = |d| corrupt(&self.path, block.position, u64::from(block.len), d);
-        let (header, _) = check_block(self.header.group, block.position, &stored).map_err(damaged)?;
+        let (header, _) =
+            check_block(self.header.group, block.position, &stored).map_err(damaged)?;
         if BlockIndex::of(block.position, &header) == *block {
             Ok(())
         } else {
@@ -253,7 +318,9 @@ impl<R: Rt> SegmentFile<R> {
 
     /// Reads, checks and decompresses consecutive blocks. Uncompressed blocks share one allocation.
     pub async fn read_blocks(&self, rt: &R, blocks: &[BlockIndex]) -> Result<Vec<Bytes>> {
-        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok(Vec::new()) };
+        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
+            return Ok(Vec::new());
+        };
         let from = first.position;
         let len = (last.end() - from) as usize;
         let mut stored = Vec::with_capacity(len);
@@ -265,9 +332,11 @@ impl<R: Rt> SegmentFile<R> {
         let (stored, group) = (Bytes::from(stored), self.header.group);
         let unpack_one = move |block: &BlockIndex| {
             let at = (block.position - from) as usize;
-            unpack_checked(group, block, &stored.slice(at..at + block.len as usize)).map_err(|d| (block.position, block.len, d))
+            unpack_checked(group, block, &stored.slice(at..at + block.len as usize))
+                .map_err(|d| (block.position, block.len, d))
         };
-        let packed: usize = blocks.iter().filter(|block| !block.is_raw()).map(|block| block.raw_len as usize).sum();
+        let packed: usize =
+            blocks.iter().filter(|block| !block.is_raw()).map(|block| block.raw_len as usize).sum();
         let unpacked = if packed < OFFLOAD_BYTES {
             let mut unpacked = Vec::with_capacity(blocks.len());
             for block in blocks {
@@ -277,7 +346,10 @@ impl<R: Rt> SegmentFile<R> {
             unpacked.into_iter().collect()
         } else {
             let index = blocks.to_vec();
-            rt.offload("unpack blocks", move || index.iter().map(unpack_one).collect::<Result<Vec<_>, _>>()).await?
+            rt.offload("unpack blocks", move || {
+                index.iter().map(unpack_one).collect::<Result<Vec<_>, _>>()
+            })
+            .await?
         };
         unpacked.map_err(|(position, len, d)| corrupt(&self.path, position, u64::from(len), d))
     }

@@ -14,7 +14,10 @@
 //!   | MPBK | crc | codec | 0 | raw len | stored len | count | term | first index | last index | first offset | next offset | max timestamp | data ...
 //! ```
 //!
-//! The CRC covers the rest of the block header, the data, and two values that are not stored: the group id and the block's file position. A misdirected block therefore fails the check. The block holds `count` entries with indexes in `first..=last` (all of them unless compacted) and covers the offsets `first..next`.
+//! The CRC covers the rest of the block header, the data, and two values that are not stored: the
+//! group id and the block's file position. A misdirected block therefore fails the check. The block
+//! holds `count` entries with indexes in `first..=last` (all of them unless compacted) and covers
+//! the offsets `first..next`.
 //!
 //! Each chunk ends with a [list](super::list) of its blocks.
 //!
@@ -31,7 +34,8 @@
 //!   tail, the last 48 bytes: | MPFT | tail crc | footer crc | n u32 | footer position u64 | next offset u64 | last index u64 | max timestamp i64 |
 //! ```
 //!
-//! The footer CRC covers the footer up to the tail. The tail has its own CRC over its remaining fields, because startup reads only the tails and deletes segments based on them.
+//! The footer CRC covers the footer up to the tail. The tail has its own CRC over its remaining
+//! fields, because startup reads only the tails and deletes segments based on them.
 
 use bytes::{Buf, BufMut};
 use millpond_runtime::{
@@ -75,7 +79,8 @@ fn damage<T>(what: impl Into<String>) -> Result<T, Damage> {
     Err(Damage(what.into()))
 }
 
-/// A segment's name: `<base offset, 20 digits>.<generation, 8 hex digits>.seg`. If two segments cover the same offsets, the higher generation wins.
+/// A segment's name: `<base offset, 20 digits>.<generation, 8 hex digits>.seg`. If two segments
+/// cover the same offsets, the higher generation wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentName {
     /// First offset covered.
@@ -95,7 +100,10 @@ impl SegmentName {
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (base, generation) = name.strip_suffix(".seg")?.split_once('.')?;
-        let parsed = Self { base_offset: Offset(base.parse().ok()?), generation: u32::from_str_radix(generation, 16).ok()? };
+        let parsed = Self {
+            base_offset: Offset(base.parse().ok()?),
+            generation: u32::from_str_radix(generation, 16).ok()?,
+        };
         (parsed.to_string() == name).then_some(parsed)
     }
 }
@@ -140,7 +148,10 @@ impl SegmentHeader {
         if r.take(4)? != HEADER_MAGIC {
             return damage("not a segment: the magic MPS1 is missing");
         }
-        let (expected, found) = (r.u32()?, crc32fast::hash(Reader::new(bytes.get(8..).unwrap_or_default()).take(HEADER_USED - 8)?));
+        let (expected, found) = (
+            r.u32()?,
+            crc32fast::hash(Reader::new(bytes.get(8..).unwrap_or_default()).take(HEADER_USED - 8)?),
+        );
         if expected != found {
             return damage(format!("header checksum {found:#010x}, expected {expected:#010x}"));
         }
@@ -149,7 +160,13 @@ impl SegmentHeader {
             return damage(format!("segment version {version}, this build reads {VERSION}"));
         }
         let generation = r.u32()?;
-        Ok(Self { generation, group: GroupId(r.u64()?), base_index: Index(r.u64()?), base_offset: Offset(r.u64()?), created_ms: r.i64()? })
+        Ok(Self {
+            generation,
+            group: GroupId(r.u64()?),
+            base_index: Index(r.u64()?),
+            base_offset: Offset(r.u64()?),
+            created_ms: r.i64()?,
+        })
     }
 }
 
@@ -188,7 +205,8 @@ pub struct BlockHeader {
     pub max_timestamp: i64,
 }
 
-/// The checksum of a block that lies at `position` of a segment of `group`; `covered` is the block from byte 8 on.
+/// The checksum of a block that lies at `position` of a segment of `group`; `covered` is the block
+/// from byte 8 on.
 fn block_crc(group: GroupId, position: u64, covered: &[u8]) -> u32 {
     let mut hash = crc32fast::Hasher::new();
     hash.update(&group.0.to_le_bytes());
@@ -198,7 +216,8 @@ fn block_crc(group: GroupId, position: u64, covered: &[u8]) -> u32 {
 }
 
 impl BlockHeader {
-    /// Writes the header and checksum into `block`, whose data is already in place after [`BLOCK_HEADER_BYTES`]. `position` is the block's file position.
+    /// Writes the header and checksum into `block`, whose data is already in place after
+    /// [`BLOCK_HEADER_BYTES`]. `position` is the block's file position.
     pub fn put(&self, group: GroupId, position: u64, block: &mut [u8]) {
         let mut out = &mut block[..BLOCK_HEADER_BYTES];
         out.put_slice(&BLOCK_MAGIC);
@@ -208,7 +227,13 @@ impl BlockHeader {
         for n in [self.raw_len, self.stored_len, self.count] {
             out.put_u32_le(n);
         }
-        for n in [self.term.0, self.first_index.0, self.last_index.0, self.first_offset.0, self.next_offset.0] {
+        for n in [
+            self.term.0,
+            self.first_index.0,
+            self.last_index.0,
+            self.first_offset.0,
+            self.next_offset.0,
+        ] {
             out.put_u64_le(n);
         }
         out.put_i64_le(self.max_timestamp);
@@ -246,7 +271,10 @@ impl BlockHeader {
             max_timestamp: r.i64()?,
         };
         if header.raw_len as usize > RAW_BYTES_MAX || header.stored_len as usize > RAW_BYTES_MAX {
-            return damage(format!("a block of {} bytes, {} raw, exceeds the maximum size", header.stored_len, header.raw_len));
+            return damage(format!(
+                "a block of {} bytes, {} raw, exceeds the maximum size",
+                header.stored_len, header.raw_len
+            ));
         }
         if header.first_index > header.last_index || header.first_offset > header.next_offset {
             return damage("a block's first index or offset is greater than its last".to_string());
@@ -267,9 +295,16 @@ impl BlockHeader {
     }
 }
 
-/// Verifies the block at the start of `bytes`, read from `position`. Returns its header and stored data.
-pub fn check_block(group: GroupId, position: u64, bytes: &[u8]) -> Result<(BlockHeader, &[u8]), Damage> {
-    let Some(header) = BlockHeader::decode(bytes)? else { return damage("a block was expected, there are zeros") };
+/// Verifies the block at the start of `bytes`, read from `position`. Returns its header and stored
+/// data.
+pub fn check_block(
+    group: GroupId,
+    position: u64,
+    bytes: &[u8],
+) -> Result<(BlockHeader, &[u8]), Damage> {
+    let Some(header) = BlockHeader::decode(bytes)? else {
+        return damage("a block was expected, there are zeros");
+    };
     let Some(block) = bytes.get(..header.len()) else {
         return damage(format!("a block of {} bytes ends after {}", header.len(), bytes.len()));
     };
@@ -285,10 +320,15 @@ pub fn check_block(group: GroupId, position: u64, bytes: &[u8]) -> Result<(Block
 pub fn unpack(header: &BlockHeader, data: &[u8]) -> Result<Vec<u8>, Damage> {
     let raw = match header.codec {
         Codec::Raw => data.to_vec(),
-        Codec::Zstd => zstd::bulk::decompress(data, header.raw_len as usize).map_err(|e| Damage(format!("block data: {e}")))?,
+        Codec::Zstd => zstd::bulk::decompress(data, header.raw_len as usize)
+            .map_err(|e| Damage(format!("block data: {e}")))?,
     };
     if raw.len() != header.raw_len as usize {
-        return damage(format!("a block of {} raw bytes, its header says {}", raw.len(), header.raw_len));
+        return damage(format!(
+            "a block of {} raw bytes, its header says {}",
+            raw.len(),
+            header.raw_len
+        ));
     }
     Ok(raw)
 }
@@ -387,7 +427,12 @@ pub struct Tail {
 
 /// Encodes the footer for `index`. Both `position` and the result's length are multiples of 4 KiB.
 #[must_use]
-pub fn encode_footer(index: &[BlockIndex], position: u64, next_offset: Offset, last_index: Index) -> Vec<u8> {
+pub fn encode_footer(
+    index: &[BlockIndex],
+    position: u64,
+    next_offset: Offset,
+    last_index: Index,
+) -> Vec<u8> {
     let mut out = Vec::with_capacity(index.len() * INDEX_ENTRY_BYTES + BLOCK_BYTES);
     index.iter().for_each(|block| block.encode(&mut out));
     let whole = (out.len() + TAIL_BYTES).next_multiple_of(BLOCK_BYTES);
@@ -409,31 +454,50 @@ pub fn encode_footer(index: &[BlockIndex], position: u64, next_offset: Offset, l
 
 /// Reads the tail that ends a file of `file_len` bytes; `last` is its last 4 KiB.
 pub fn decode_tail(last: &[u8], file_len: u64) -> Result<Tail, Damage> {
-    let Some(from) = last.len().checked_sub(TAIL_BYTES) else { return damage("too short for a footer") };
+    let Some(from) = last.len().checked_sub(TAIL_BYTES) else {
+        return damage("too short for a footer");
+    };
     let mut r = Reader::new(&last[from..]);
     if r.take(4)? != TAIL_MAGIC {
         return damage("the file does not end with a footer");
     }
     let (expected, found) = (r.u32()?, crc32fast::hash(&last[from + 8..]));
     if expected != found {
-        return damage(format!("checksum of the footer's tail {found:#010x}, expected {expected:#010x}"));
+        return damage(format!(
+            "checksum of the footer's tail {found:#010x}, expected {expected:#010x}"
+        ));
     }
     let (footer_crc, count) = (r.u32()?, r.u32()?);
-    let tail =
-        Tail { count, footer_crc, footer: r.u64()?, next_offset: Offset(r.u64()?), last_index: Index(r.u64()?), max_timestamp: r.i64()? };
-    let len = (count as usize * INDEX_ENTRY_BYTES + TAIL_BYTES).next_multiple_of(BLOCK_BYTES) as u64;
+    let tail = Tail {
+        count,
+        footer_crc,
+        footer: r.u64()?,
+        next_offset: Offset(r.u64()?),
+        last_index: Index(r.u64()?),
+        max_timestamp: r.i64()?,
+    };
+    let len =
+        (count as usize * INDEX_ENTRY_BYTES + TAIL_BYTES).next_multiple_of(BLOCK_BYTES) as u64;
     if tail.footer < HEADER_BYTES || tail.footer.checked_add(len) != Some(file_len) {
-        return damage(format!("a footer of {count} blocks at byte {} does not end a file of {file_len} bytes", tail.footer));
+        return damage(format!(
+            "a footer of {count} blocks at byte {} does not end a file of {file_len} bytes",
+            tail.footer
+        ));
     }
     Ok(tail)
 }
 
 /// Reads a whole footer.
 pub fn decode_footer(tail: &Tail, footer: &[u8]) -> Result<Vec<BlockIndex>, Damage> {
-    let Some(entries) = footer.len().checked_sub(TAIL_BYTES).map(|len| &footer[..len]) else { return damage("too short for a footer") };
+    let Some(entries) = footer.len().checked_sub(TAIL_BYTES).map(|len| &footer[..len]) else {
+        return damage("too short for a footer");
+    };
     let found = crc32fast::hash(entries);
     if tail.footer_crc != found {
-        return damage(format!("footer checksum {found:#010x}, expected {:#010x}", tail.footer_crc));
+        return damage(format!(
+            "footer checksum {found:#010x}, expected {:#010x}",
+            tail.footer_crc
+        ));
     }
     let mut r = Reader::new(entries);
     let mut index = Vec::with_capacity(entries.len() / INDEX_ENTRY_BYTES);

@@ -2,15 +2,17 @@
 //!
 //! Invariants:
 //! - The segments cover a contiguous offset range up to the end of the active segment.
-//! - At most one task appends or trims (the flusher) and at most one compacts, possibly concurrently. Reads may run at any time.
-//! - The active segment according to the *synced* journal, and any newer one, is never compacted or deleted.
+//! - At most one task appends or trims (the flusher) and at most one compacts, possibly
+//!   concurrently. Reads may run at any time.
+//! - The active segment according to the *synced* journal, and any newer one, is never compacted or
+//!   deleted.
 
 use super::{
+    cache::{Key, Opened, SegmentCache},
     chunk::{ChunkOptions, Packer, chunk_bytes_max, encode_chunk},
     compact::Unsealed,
     file::{Bound, SegmentFile, corrupt},
     format::{BlockIndex, Damage, HEADER_BYTES, SegmentHeader, SegmentName},
-    cache::{SegmentCache, Key, Opened},
     list::last_blocks,
 };
 use crate::{
@@ -52,7 +54,8 @@ pub struct Sealed {
     pub max_timestamp: i64,
     /// Creation time, in Unix milliseconds.
     pub created_ms: i64,
-    /// When the last of its records arrived, or a later time if that is not known, in milliseconds since 1970.
+    /// When the last of its records arrived, or a later time if that is not known, in milliseconds
+    /// since 1970.
     pub arrived_ms: i64,
 }
 
@@ -104,7 +107,8 @@ pub(super) struct State {
     dir_exists: bool,
 }
 
-/// Estimates each segment's last arrival time: the creation time of the next segment, or its own max timestamp if that is later.
+/// Estimates each segment's last arrival time: the creation time of the next segment, or its own
+/// max timestamp if that is later.
 fn estimate_arrivals(sealed: &mut [Sealed]) {
     let mut next_begun_ms = UNKNOWN_MS;
     for segment in sealed.iter_mut().rev() {
@@ -132,9 +136,11 @@ impl<R: Rt> GroupSegments<R> {
         self.deleted.set(true);
     }
 
-    /// Opens a group's segments at startup. `mark` is the active segment according to the journal, and `start` the log start offset.
+    /// Opens a group's segments at startup. `mark` is the active segment according to the journal,
+    /// and `start` the log start offset.
     ///
-    /// Removes files left by a crash: segments that are unknown to the journal, replaced by compaction or trimmed.
+    /// Removes files left by a crash: segments that are unknown to the journal, replaced by
+    /// compaction or trimmed.
     pub async fn open(
         cache: Rc<SegmentCache<R>>,
         dir: PathBuf,
@@ -146,25 +152,36 @@ impl<R: Rt> GroupSegments<R> {
         let rt = cache.rt().clone();
         let names = match rt.list(&dir).await {
             Ok(names) => names,
-            Err(e) if e.is_not_found() && mark.is_none() => return Ok(Self::new(cache, dir, group)),
+            Err(e) if e.is_not_found() && mark.is_none() => {
+                return Ok(Self::new(cache, dir, group));
+            }
             Err(e) => return Err(e.into()),
         };
         let mut found: Vec<SegmentName> = Vec::new();
         let mut leftover: Vec<String> = Vec::new();
         for name in names {
             match SegmentName::parse(&name) {
-                Some(segment) if mark.is_some_and(|m| segment.base_offset <= m.name.base_offset) => found.push(segment),
+                Some(segment)
+                    if mark.is_some_and(|m| segment.base_offset <= m.name.base_offset) =>
+                {
+                    found.push(segment)
+                }
                 Some(_) => leftover.push(name),
                 None if name.ends_with(".tmp") => leftover.push(name),
-                None => tracing::warn!(file = %dir.join(&name).display(), "ignoring unknown file in a segment directory"),
+                None => {
+                    tracing::warn!(file = %dir.join(&name).display(), "ignoring unknown file in a segment directory")
+                }
             }
         }
         let this = Self::new(cache, dir, group);
         let mut sealed: Vec<Sealed> = Vec::new();
-        // Of the segments that begin at or before `start`, only the last can hold retained data. The others are not read: they may be incomplete, for example if created on a full disk.
-        let bases = found.iter().map(|name| name.base_offset).chain(mark.map(|m| m.name.base_offset));
+        // Of the segments that begin at or before `start`, only the last can hold retained data.
+        // The others are not read: they may be incomplete, for example if created on a full disk.
+        let bases =
+            found.iter().map(|name| name.base_offset).chain(mark.map(|m| m.name.base_offset));
         let first = bases.filter(|base| *base <= start).max().unwrap_or_default();
-        let (trimmed, mut found): (Vec<_>, Vec<_>) = found.into_iter().partition(|name| name.base_offset < first);
+        let (trimmed, mut found): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(|name| name.base_offset < first);
         leftover.extend(trimmed.iter().map(ToString::to_string));
         // For each base offset keep the highest generation, and remove the segments it covers.
         found.sort_by_key(|n| (n.base_offset, std::cmp::Reverse(n.generation)));
@@ -179,14 +196,19 @@ impl<R: Rt> GroupSegments<R> {
                 continue;
             }
             let facts = this.read_metadata(name).await?;
-            if facts.next_offset <= start { leftover.push(name.to_string()) } else { sealed.push(facts) }
+            if facts.next_offset <= start {
+                leftover.push(name.to_string())
+            } else {
+                sealed.push(facts)
+            }
         }
         estimate_arrivals(&mut sealed);
         this.check_contiguous(&sealed, mark, start)?;
         this.cache.trash().take_all(&this.dir, leftover).await?;
         {
             let mut state = this.state.borrow_mut();
-            // Without a mark, the process may have died between creating the directory and syncing its parent.
+            // Without a mark, the process may have died between creating the directory and syncing
+            // its parent.
             (state.sealed, state.dir_exists) = (sealed, mark.is_some());
             state.active = mark.map(|m| Active {
                 name: m.name,
@@ -203,11 +225,15 @@ impl<R: Rt> GroupSegments<R> {
     /// Checks that the segments cover all offsets from `start` to the end of the active segment.
     fn check_contiguous(&self, sealed: &[Sealed], mark: Option<Mark>, start: Offset) -> Result<()> {
         let Some(mark) = mark else { return Ok(()) };
-        let mut expected = sealed.first().map_or(mark.name.base_offset, |s| s.name.base_offset).min(start);
-        let bases = sealed.iter().map(|s| (s.name, s.next_offset)).chain([(mark.name, mark.next_offset)]);
+        let mut expected =
+            sealed.first().map_or(mark.name.base_offset, |s| s.name.base_offset).min(start);
+        let bases =
+            sealed.iter().map(|s| (s.name, s.next_offset)).chain([(mark.name, mark.next_offset)]);
         for (n, (name, next)) in bases.enumerate() {
             if name.base_offset != expected && !(n == 0 && name.base_offset <= start) {
-                let what = format!("the segment from offset {expected} is missing: the next one is {name}");
+                let what = format!(
+                    "the segment from offset {expected} is missing: the next one is {name}"
+                );
                 return Err(corrupt(&self.path(name), 0, 0, Damage(what)));
             }
             expected = next;
@@ -216,7 +242,8 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     async fn read_metadata(&self, name: SegmentName) -> Result<Sealed> {
-        let file = SegmentFile::open(self.cache.rt(), self.path(name), Open::Read, self.group).await?;
+        let file =
+            SegmentFile::open(self.cache.rt(), self.path(name), Open::Read, self.group).await?;
         let (tail, bytes) = file.tail().await?;
         Ok(Sealed {
             name,
@@ -231,7 +258,11 @@ impl<R: Rt> GroupSegments<R> {
 
     /// Opens a segment. It stays readable while the handle lives, even if it is deleted.
     pub(crate) async fn open_held(&self, name: SegmentName) -> Result<Rc<SegmentFile<R>>> {
-        let how = if self.state.borrow().active.as_ref().is_some_and(|a| a.name == name) { Open::ReadWrite } else { Open::Read };
+        let how = if self.state.borrow().active.as_ref().is_some_and(|a| a.name == name) {
+            Open::ReadWrite
+        } else {
+            Open::Read
+        };
         self.cache.file(self.key(name), how, || self.path(name)).await
     }
 
@@ -257,14 +288,27 @@ impl<R: Rt> GroupSegments<R> {
         opened.file.verify_metadata(self.cache.rt(), bound, &opened.index).await?;
         let mut before: Option<&BlockIndex> = None;
         for block in opened.index.iter() {
-            let follows =
-                before.is_none_or(|b| b.next_offset == block.first_offset && b.first_index <= block.first_index && b.term <= block.term);
+            let follows = before.is_none_or(|b| {
+                b.next_offset == block.first_offset
+                    && b.first_index <= block.first_index
+                    && b.term <= block.term
+            });
             if !follows {
-                let what = format!("a block from offset {} in term {} does not follow the one before", block.first_offset, block.term);
-                return Err(corrupt(&opened.file.path, block.position, u64::from(block.len), Damage(what)));
+                let what = format!(
+                    "a block from offset {} in term {} does not follow the one before",
+                    block.first_offset, block.term
+                );
+                return Err(corrupt(
+                    &opened.file.path,
+                    block.position,
+                    u64::from(block.len),
+                    Damage(what),
+                ));
             }
             // Multi-block reads include the gaps between blocks, so these must be readable too.
-            if let Some(gap) = before.and_then(|b| block.position.checked_sub(b.end())).filter(|gap| *gap > 0) {
+            if let Some(gap) =
+                before.and_then(|b| block.position.checked_sub(b.end())).filter(|gap| *gap > 0)
+            {
                 opened.file.read(block.position - gap, gap as usize).await?;
             }
             opened.file.verify_block(block).await?;
@@ -283,7 +327,8 @@ impl<R: Rt> GroupSegments<R> {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let state = self.state.borrow();
-        state.sealed.iter().map(|s| s.bytes).sum::<u64>() + state.active.as_ref().map_or(0, |a| a.position)
+        state.sealed.iter().map(|s| s.bytes).sum::<u64>()
+            + state.active.as_ref().map_or(0, |a| a.position)
     }
 
     /// The sealed segments, oldest first.
@@ -297,20 +342,33 @@ impl<R: Rt> GroupSegments<R> {
         let mut state = self.state.borrow_mut();
         let State { sealed, active, .. } = &mut *state;
         let arrivals = sealed.iter_mut().map(|segment| &mut segment.arrived_ms);
-        arrivals.chain(active.as_mut().map(|active| &mut active.arrived_ms)).for_each(|arrived_ms| *arrived_ms = now_ms.min(*arrived_ms));
+        arrivals
+            .chain(active.as_mut().map(|active| &mut active.arrived_ms))
+            .for_each(|arrived_ms| *arrived_ms = now_ms.min(*arrived_ms));
     }
 
     /// Returns the active segment's retention metadata, if it has records.
     pub(crate) fn active_part(&self) -> Option<Part> {
         let state = self.state.borrow();
         let active = state.active.as_ref().filter(|a| a.next_offset > a.name.base_offset)?;
-        let newest = active.loaded.as_ref().and_then(|loaded| loaded.index.iter().map(|b| b.max_timestamp).max());
-        Some(Part { next_offset: active.next_offset, max_timestamp: newest.unwrap_or(i64::MAX), arrived_ms: active.arrived_ms })
+        let newest = active
+            .loaded
+            .as_ref()
+            .and_then(|loaded| loaded.index.iter().map(|b| b.max_timestamp).max());
+        Some(Part {
+            next_offset: active.next_offset,
+            max_timestamp: newest.unwrap_or(i64::MAX),
+            arrived_ms: active.arrived_ms,
+        })
     }
 
     /// Whether the active segment has blocks whose index is not yet loaded by `open_active`.
     pub(crate) fn needs_index_load(&self) -> bool {
-        self.state.borrow().active.as_ref().is_some_and(|a| a.loaded.is_none() && a.position > HEADER_BYTES)
+        self.state
+            .borrow()
+            .active
+            .as_ref()
+            .is_some_and(|a| a.loaded.is_none() && a.position > HEADER_BYTES)
     }
 
     /// Returns the active segment's compaction metadata, if it has records.
@@ -325,12 +383,31 @@ impl<R: Rt> GroupSegments<R> {
     #[must_use]
     pub fn next_offset(&self) -> Option<Offset> {
         let state = self.state.borrow();
-        state.active.as_ref().map(|a| a.next_offset).or_else(|| state.sealed.last().map(|s| s.next_offset))
+        state
+            .active
+            .as_ref()
+            .map(|a| a.next_offset)
+            .or_else(|| state.sealed.last().map(|s| s.next_offset))
     }
 
-    /// Appends and syncs the next entries, which end at `next_offset`. Rolls first if the active segment is full or old. Returns the mark to record in the journal.
-    pub async fn append(&self, batch: Vec<Entry>, next_offset: Offset, config: &GroupConfig, level: i32, now_ms: i64) -> Result<Mark> {
-        self.append_at(batch, next_offset, config, level, Times { now_ms, first_ms: now_ms, last_ms: now_ms }).await
+    /// Appends and syncs the next entries, which end at `next_offset`. Rolls first if the active
+    /// segment is full or old. Returns the mark to record in the journal.
+    pub async fn append(
+        &self,
+        batch: Vec<Entry>,
+        next_offset: Offset,
+        config: &GroupConfig,
+        level: i32,
+        now_ms: i64,
+    ) -> Result<Mark> {
+        self.append_at(
+            batch,
+            next_offset,
+            config,
+            level,
+            Times { now_ms, first_ms: now_ms, last_ms: now_ms },
+        )
+        .await
     }
 
     /// Like [`GroupSegments::append`], with explicit arrival times.
@@ -347,10 +424,13 @@ impl<R: Rt> GroupSegments<R> {
         };
         let (base_offset, base_index, last_index) = (first.base_offset, first.index, last.index);
         let mut growing = self.open_active().await?;
-        // Never seal an empty segment left by a failed append: the next one would have the same name.
+        // Never seal an empty segment left by a failed append: the next one would have the same
+        // name.
         let full = |position: u64, created_ms: i64| {
             let age = now_ms.saturating_sub(created_ms);
-            position > HEADER_BYTES && (position >= config.segment_bytes || age >= i64::try_from(config.segment_ms).unwrap_or(i64::MAX))
+            position > HEADER_BYTES
+                && (position >= config.segment_bytes
+                    || age >= i64::try_from(config.segment_ms).unwrap_or(i64::MAX))
         };
         let place = self.active_len_and_created();
         if let (Some(opened), Some((position, created_ms))) = (&growing, place)
@@ -366,18 +446,26 @@ impl<R: Rt> GroupSegments<R> {
         };
         let (position, before) = {
             let mut state = self.state.borrow_mut();
-            let active = state.active.as_mut().expect("loaded or created above; only the flusher removes it");
-            if let Some(loaded) = active.loaded.as_mut().filter(|_| active.position == HEADER_BYTES) {
+            let active = state
+                .active
+                .as_mut()
+                .expect("loaded or created above; only the flusher removes it");
+            if let Some(loaded) = active.loaded.as_mut().filter(|_| active.position == HEADER_BYTES)
+            {
                 // It may have been empty for long.
                 loaded.created_ms = first_ms;
             }
             assert_eq!(active.next_offset, base_offset, "flushed entries must follow the segment");
-            (active.position, active.loaded.as_ref().map_or_else(Vec::new, |loaded| last_blocks(&loaded.index)))
+            (
+                active.position,
+                active.loaded.as_ref().map_or_else(Vec::new, |loaded| last_blocks(&loaded.index)),
+            )
         };
         let options = ChunkOptions { group: self.group, position, level };
         let (len, blocks) = self.write(&file, batch, next_offset, options, before).await?;
         let mut state = self.state.borrow_mut();
-        let active = state.active.as_mut().expect("only this flush could remove the active segment");
+        let active =
+            state.active.as_mut().expect("only this flush could remove the active segment");
         (active.position, active.arrived_ms) = (position + len as u64, last_ms);
         (active.next_offset, active.last_index) = (next_offset, last_index);
         let loaded = active.loaded.as_mut().expect("loaded or begun above");
@@ -387,7 +475,8 @@ impl<R: Rt> GroupSegments<R> {
 
     /// Writes and syncs a chunk. Returns its length and its blocks.
     ///
-    /// Compression runs on the thread pool. An uncompressed chunk is built on this core, directly in the I/O buffer: producers may be waiting for memory, and the pool may be busy.
+    /// Compression runs on the thread pool. An uncompressed chunk is built on this core, directly
+    /// in the I/O buffer: producers may be waiting for memory, and the pool may be busy.
     async fn write(
         &self,
         file: &SegmentFile<R>,
@@ -398,7 +487,9 @@ impl<R: Rt> GroupSegments<R> {
     ) -> Result<(usize, Vec<BlockIndex>)> {
         let rt = self.cache.rt();
         if options.level > 0 {
-            let chunk = rt.offload("pack blocks", move || encode_chunk(&batch, next_offset, options, &before)).await?;
+            let chunk = rt
+                .offload("pack blocks", move || encode_chunk(&batch, next_offset, options, &before))
+                .await?;
             file.write_chunk(options.position, &chunk).await?;
             file.sync().await?;
             return Ok((chunk.bytes.len(), chunk.index));
@@ -426,12 +517,22 @@ impl<R: Rt> GroupSegments<R> {
         Some((active.position, active.loaded.as_ref()?.created_ms))
     }
 
-    /// Whether the active segment holds only Raft entries, so that the next one would have the same name.
+    /// Whether the active segment holds only Raft entries, so that the next one would have the same
+    /// name.
     fn is_without_records(&self) -> bool {
-        self.state.borrow().active.as_ref().is_some_and(|active| active.next_offset == active.name.base_offset)
+        self.state
+            .borrow()
+            .active
+            .as_ref()
+            .is_some_and(|active| active.next_offset == active.name.base_offset)
     }
 
-    async fn begin(&self, base_offset: Offset, base_index: Index, created_ms: i64) -> Result<Rc<SegmentFile<R>>> {
+    async fn begin(
+        &self,
+        base_offset: Offset,
+        base_index: Index,
+        created_ms: i64,
+    ) -> Result<Rc<SegmentFile<R>>> {
         let rt = self.cache.rt();
         if !self.state.borrow().dir_exists {
             rt.create_dir_all(&self.dir).await?;
@@ -440,9 +541,15 @@ impl<R: Rt> GroupSegments<R> {
             }
         }
         let name = SegmentName { base_offset, generation: 0 };
-        let header = SegmentHeader { group: self.group, generation: 0, base_index, base_offset, created_ms };
+        let header =
+            SegmentHeader { group: self.group, generation: 0, base_index, base_offset, created_ms };
         let guard = self.cache.trash().guard(&self.path(name));
-        let file = Rc::new(SegmentFile::create(rt, self.path(name), header).await?.with_limiter(self.cache.read_limiter()).with_guard(guard));
+        let file = Rc::new(
+            SegmentFile::create(rt, self.path(name), header)
+                .await?
+                .with_limiter(self.cache.read_limiter())
+                .with_guard(guard),
+        );
         rt.sync_dir(&self.dir).await?;
         self.cache.insert_file(self.key(name), Rc::clone(&file), None);
         let mut state = self.state.borrow_mut();
@@ -460,7 +567,9 @@ impl<R: Rt> GroupSegments<R> {
 
     /// Opens the active segment. The first call after startup loads its index from the block lists.
     pub(crate) async fn open_active(&self) -> Result<Option<Opened<R>>> {
-        let Some((name, position, next_offset)) = self.state.borrow().active.as_ref().map(|a| (a.name, a.position, a.next_offset)) else {
+        let Some((name, position, next_offset)) =
+            self.state.borrow().active.as_ref().map(|a| (a.name, a.position, a.next_offset))
+        else {
             return Ok(None);
         };
         let key = self.key(name);
@@ -471,14 +580,20 @@ impl<R: Rt> GroupSegments<R> {
         let index = file.index(self.cache.rt(), Bound::Position(position)).await?;
         let end = index.last().map_or(name.base_offset, |last| last.next_offset);
         if end < next_offset {
-            let what = format!("blocks up to byte {position} end at offset {end}, but the journal records {next_offset}");
+            let what = format!(
+                "blocks up to byte {position} end at offset {end}, but the journal records \
+                 {next_offset}"
+            );
             return Err(corrupt(&file.path, 0, position, Damage(what)));
         }
         {
             // Keep the index of a task that loaded it first: it may have appended since.
             let mut state = self.state.borrow_mut();
-            if let Some(active) = state.active.as_mut().filter(|a| a.name == name && a.loaded.is_none()) {
-                active.loaded = Some(Loaded { created_ms: file.header.created_ms, index: Rc::new(index) });
+            if let Some(active) =
+                state.active.as_mut().filter(|a| a.name == name && a.loaded.is_none())
+            {
+                active.loaded =
+                    Some(Loaded { created_ms: file.header.created_ms, index: Rc::new(index) });
             }
         }
         // `None` if it was sealed or deleted concurrently; the caller retries.
@@ -494,7 +609,8 @@ impl<R: Rt> GroupSegments<R> {
 
     /// Seals the active segment, `opened`, by writing its footer.
     async fn seal(&self, opened: &Opened<R>) -> Result<()> {
-        let facts = self.state.borrow().active.as_ref().map(|a| (a.position, a.next_offset, a.last_index));
+        let facts =
+            self.state.borrow().active.as_ref().map(|a| (a.position, a.next_offset, a.last_index));
         let Some((position, next_offset, last_index)) = facts else { return Ok(()) };
         let bytes = opened.file.seal(position, &opened.index, next_offset, last_index).await?;
         let mut state = self.state.borrow_mut();
@@ -506,7 +622,9 @@ impl<R: Rt> GroupSegments<R> {
             last_index,
             bytes,
             max_timestamp,
-            created_ms: active.loaded.map_or(opened.file.header.created_ms, |loaded| loaded.created_ms),
+            created_ms: active
+                .loaded
+                .map_or(opened.file.header.created_ms, |loaded| loaded.created_ms),
             arrived_ms: active.arrived_ms,
         });
         drop(state);
@@ -514,9 +632,13 @@ impl<R: Rt> GroupSegments<R> {
         Ok(())
     }
 
-    /// Seals the active segment and starts an empty one. Once the journal records the returned mark, all flushed data can be compacted. Returns `None` if the active segment has no records.
+    /// Seals the active segment and starts an empty one. Once the journal records the returned
+    /// mark, all flushed data can be compacted. Returns `None` if the active segment has no
+    /// records.
     pub(crate) async fn roll(&self, now_ms: i64) -> Result<Option<Mark>> {
-        let Some(opened) = self.open_active().await?.filter(|_| !self.is_without_records()) else { return Ok(None) };
+        let Some(opened) = self.open_active().await?.filter(|_| !self.is_without_records()) else {
+            return Ok(None);
+        };
         self.seal(&opened).await?;
         let Some(last) = self.state.borrow().sealed.last().copied() else { return Ok(None) };
         let file = self.begin(last.next_offset, last.last_index.next(), now_ms).await?;
@@ -527,17 +649,23 @@ impl<R: Rt> GroupSegments<R> {
 
     /// Deletes the segments that end at or before `start`. The trim must be synced in the journal.
     ///
-    /// Keeps an active segment based at `start` even if it holds only Raft entries, because the journal may refer to it.
+    /// Keeps an active segment based at `start` even if it holds only Raft entries, because the
+    /// journal may refer to it.
     pub async fn remove_before(&self, start: Offset) -> Result<()> {
         self.remove_up_to(start, |active| active.name.base_offset < start).await
     }
 
-    /// Like [`GroupSegments::remove_before`], but also deletes that active segment. Used when the journal refers to none.
+    /// Like [`GroupSegments::remove_before`], but also deletes that active segment. Used when the
+    /// journal refers to none.
     pub async fn remove_unknown(&self, start: Offset) -> Result<()> {
         self.remove_up_to(start, |_| true).await
     }
 
-    async fn remove_up_to(&self, start: Offset, growing: impl FnOnce(&Active) -> bool) -> Result<()> {
+    async fn remove_up_to(
+        &self,
+        start: Offset,
+        growing: impl FnOnce(&Active) -> bool,
+    ) -> Result<()> {
         let gone: Vec<SegmentName> = {
             let mut state = self.state.borrow_mut();
             let n = state.sealed.partition_point(|s| s.next_offset <= start);
@@ -586,7 +714,8 @@ impl<R: Rt> GroupSegments<R> {
     /// Whether all of `segments` are still present and the group is not being dropped.
     pub(super) fn has(&self, segments: &[Sealed]) -> bool {
         let state = self.state.borrow();
-        !self.deleted.get() && segments.iter().all(|s| state.sealed.iter().any(|have| have.name == s.name))
+        !self.deleted.get()
+            && segments.iter().all(|s| state.sealed.iter().any(|have| have.name == s.name))
     }
 
     /// Fails unless [`GroupSegments::has`] holds.
@@ -594,7 +723,8 @@ impl<R: Rt> GroupSegments<R> {
         if self.has(segments) { Ok(()) } else { Err(LogError::UnknownGroup { group: self.group }) }
     }
 
-    /// Replaces the consecutive segments `old` with the synced and renamed `new`, and deletes them. If one was trimmed or the group is being dropped, deletes `new` instead and returns false.
+    /// Replaces the consecutive segments `old` with the synced and renamed `new`, and deletes them.
+    /// If one was trimmed or the group is being dropped, deletes `new` instead and returns false.
     pub(super) async fn replace(&self, old: &[Sealed], new: Sealed) -> Result<bool> {
         let all = self.has(old);
         let gone: Vec<SegmentName> = if all {

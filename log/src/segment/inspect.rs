@@ -2,7 +2,10 @@
 
 use super::{
     chunk::entries,
-    format::{BLOCK_HEADER_BYTES, BlockHeader, HEADER_BYTES, SegmentHeader, check_block, decode_footer, decode_tail, unpack},
+    format::{
+        BLOCK_HEADER_BYTES, BlockHeader, HEADER_BYTES, SegmentHeader, check_block, decode_footer,
+        decode_tail, unpack,
+    },
     list::{decode_list, decode_list_tail, list_len},
 };
 use crate::entry::EntryKind;
@@ -11,7 +14,8 @@ use millpond_batch::Header;
 use millpond_runtime::{GroupId, limits::BLOCK_BYTES};
 use std::fmt::Write;
 
-/// Describes a segment file line by line; `entries_too` also lists each entry. Reports corruption and continues at the next 4 KiB boundary.
+/// Describes a segment file line by line; `entries_too` also lists each entry. Reports corruption
+/// and continues at the next 4 KiB boundary.
 #[must_use]
 pub fn describe(bytes: &[u8], entries_too: bool) -> String {
     let mut out = String::new();
@@ -39,7 +43,9 @@ pub fn describe(bytes: &[u8], entries_too: bool) -> String {
                 describe_block(&mut out, at, &h, data, entries_too);
                 at += h.len();
             }
-            Err(_) if list_len(&bytes[at..end]).is_some() => at += describe_list(&mut out, group, at, &bytes[at..end]),
+            Err(_) if list_len(&bytes[at..end]).is_some() => {
+                at += describe_list(&mut out, group, at, &bytes[at..end])
+            }
             Err(d) => {
                 let next = (at + 1).next_multiple_of(BLOCK_BYTES).min(end);
                 let padding = bytes[at..next].iter().all(|byte| *byte == 0);
@@ -54,7 +60,8 @@ pub fn describe(bytes: &[u8], entries_too: bool) -> String {
         Some((t, Ok(index))) => {
             let _ = writeln!(
                 out,
-                "sealed: footer at byte {} with {} blocks, up to offset {} (entry {}), newest {} ms",
+                "sealed: footer at byte {} with {} blocks, up to offset {} (entry {}), newest \
+                 {} ms",
                 t.footer,
                 index.len(),
                 t.next_offset,
@@ -90,7 +97,8 @@ fn describe_list(out: &mut String, group: GroupId, at: usize, bytes: &[u8]) -> u
 fn describe_block(out: &mut String, at: usize, h: &BlockHeader, data: &[u8], entries_too: bool) {
     let _ = writeln!(
         out,
-        "block at byte {at}: {} bytes ({} raw, {:?}), {} entries {}..={} of term {}, offsets {}..{}, newest {} ms",
+        "block at byte {at}: {} bytes ({} raw, {:?}), {} entries {}..={} of term {}, offsets \
+         {}..{}, newest {} ms",
         h.len(),
         h.raw_len,
         h.codec,
@@ -117,7 +125,8 @@ fn describe_block(out: &mut String, at: usize, h: &BlockHeader, data: &[u8], ent
             Ok((EntryKind::Batch, payload)) => match Header::parse(&payload) {
                 Ok(b) => writeln!(
                     out,
-                    "  batch of {} bytes: offsets {}..{}, {} records, producer {} epoch {} sequence {}, newest {} ms",
+                    "  batch of {} bytes: offsets {}..{}, {} records, producer {} epoch {} \
+                     sequence {}, newest {} ms",
                     payload.len(),
                     b.base_offset,
                     b.next_offset(),
@@ -129,7 +138,9 @@ fn describe_block(out: &mut String, at: usize, h: &BlockHeader, data: &[u8], ent
                 ),
                 Err(e) => writeln!(out, "  DAMAGED batch: {e}"),
             },
-            Ok((EntryKind::Raft, payload)) => writeln!(out, "  entry of {} bytes without records", payload.len()),
+            Ok((EntryKind::Raft, payload)) => {
+                writeln!(out, "  entry of {} bytes without records", payload.len())
+            }
             Err(short) => writeln!(out, "  DAMAGED entry: {short}"),
         };
     }

@@ -1,12 +1,13 @@
 //! Finds the newest record of each key in bounded memory, for [`super::compact`].
 //!
-//! Keys are identified by a 128-bit hash with a random seed per run, to keep clients from choosing colliding keys.
+//! Keys are identified by a 128-bit hash with a random seed per run, to keep clients from choosing
+//! colliding keys.
 
 use super::{
-    readahead::run_len,
     chunk::entries,
     compact::{Budget, is_clean, open},
     group::{GroupSegments, Sealed},
+    readahead::run_len,
 };
 use crate::{entry::EntryKind, error::Result};
 use bytes::Bytes;
@@ -28,7 +29,9 @@ struct Digest {
 impl Digest {
     /// Returns the 128-bit FNV-1a hash with the random basis.
     fn of(self, key: &[u8]) -> u128 {
-        let step = |hash: u128, byte: &u8| (hash ^ u128::from(*byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b);
+        let step = |hash: u128, byte: &u8| {
+            (hash ^ u128::from(*byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
+        };
         key.iter().fold(self.basis, step)
     }
 }
@@ -51,7 +54,8 @@ impl Keys {
     fn slot_of(&self, digest: u128) -> usize {
         let (high, low) = ((digest >> 64) as u64, digest as u64);
         let n = self.slots.len() as u64;
-        let mut at = ((u128::from(high.wrapping_mul(0x9e37_79b9_7f4a_7c15)) * u128::from(n)) >> 64) as usize;
+        let mut at =
+            ((u128::from(high.wrapping_mul(0x9e37_79b9_7f4a_7c15)) * u128::from(n)) >> 64) as usize;
         while self.slots[at].2 != 0 && (self.slots[at].0, self.slots[at].1) != (high, low) {
             at = (at + 1) % self.slots.len();
         }
@@ -100,14 +104,23 @@ struct Keyed {
 }
 
 impl KeyOffsetMap {
-    /// Scans the dirty segments of `chosen`. Also returns the length of the prefix of `chosen` that the map covers, which depends on the budget but includes at least one dirty segment.
-    pub(super) async fn build<R: Rt>(group: &GroupSegments<R>, chosen: &[Sealed], budget: Budget) -> Result<(Self, usize)> {
+    /// Scans the dirty segments of `chosen`. Also returns the length of the prefix of `chosen` that
+    /// the map covers, which depends on the budget but includes at least one dirty segment.
+    pub(super) async fn build<R: Rt>(
+        group: &GroupSegments<R>,
+        chosen: &[Sealed],
+        budget: Budget,
+    ) -> Result<(Self, usize)> {
         let rt = group.cache().rt();
         let digest = Digest { basis: u128::from(rt.rand()) << 64 | u128::from(rt.rand()) };
         let mut keys = Keys::new(budget.keys_max);
         let dirty = chosen.iter().enumerate().filter(|(_, s)| !is_clean(s));
         for (done, (n, sealed)) in dirty.enumerate() {
-            let fits = match walk(group, sealed, digest, |k| k.transactional || keys.insert(k.digest, k.offset)).await {
+            let fits = match walk(group, sealed, digest, |k| {
+                k.transactional || keys.insert(k.digest, k.offset)
+            })
+            .await
+            {
                 // Trimmed away meanwhile: it supersedes nothing that is left.
                 Err(_) if !group.has(slice::from_ref(sealed)) => continue,
                 walked => walked?,
@@ -125,29 +138,43 @@ impl KeyOffsetMap {
         Ok((Self { digest, found: Found::Keys(keys) }, chosen.len()))
     }
 
-    /// Whether the map stays valid if segments are trimmed. The bitmap does not, since it numbers the records of all segments.
+    /// Whether the map stays valid if segments are trimmed. The bitmap does not, since it numbers
+    /// the records of all segments.
     pub(super) fn survives_trim(&self) -> bool {
         matches!(self.found, Found::Keys(_))
     }
 
-    /// Whether to keep the record with `key` at `offset`; `ordinal` is its position among the keyed records.
+    /// Whether to keep the record with `key` at `offset`; `ordinal` is its position among the keyed
+    /// records.
     pub(super) fn keeps(&self, ordinal: u64, key: &[u8], offset: Offset) -> bool {
         match &self.found {
             Found::Keys(keys) => !keys.supersedes(self.digest.of(key), offset.0),
-            Found::Marks(marks) => marks.get((ordinal / 64) as usize).is_none_or(|bits| bits >> (ordinal % 64) & 1 == 0),
+            Found::Marks(marks) => marks
+                .get((ordinal / 64) as usize)
+                .is_none_or(|bits| bits >> (ordinal % 64) & 1 == 0),
         }
     }
 }
 
-/// Builds the bitmap of records superseded by the last of `segments`, the only dirty one, one hash partition of the keys at a time.
-async fn in_rounds<R: Rt>(group: &GroupSegments<R>, segments: &[Sealed], digest: Digest, budget: Budget) -> Result<Vec<u64>> {
+/// Builds the bitmap of records superseded by the last of `segments`, the only dirty one, one hash
+/// partition of the keys at a time.
+async fn in_rounds<R: Rt>(
+    group: &GroupSegments<R>,
+    segments: &[Sealed],
+    digest: Digest,
+    budget: Budget,
+) -> Result<Vec<u64>> {
     let Some(dirty) = segments.last() else { return Ok(Vec::new()) };
     let mut marks: Vec<u64> = Vec::new();
     let (mut shares, mut share) = (2_u128, 0_u128);
     while share < shares {
         let mine = |k: &Keyed| k.digest % shares == share;
         let mut keys = Keys::new(budget.keys_max);
-        if !walk(group, dirty, digest, |k| k.transactional || !mine(k) || keys.insert(k.digest, k.offset)).await? {
+        if !walk(group, dirty, digest, |k| {
+            k.transactional || !mine(k) || keys.insert(k.digest, k.offset)
+        })
+        .await?
+        {
             // Restart with smaller partitions; the existing marks stay valid.
             (shares, share) = (shares * 2, 0);
             continue;
@@ -172,7 +199,12 @@ async fn in_rounds<R: Rt>(group: &GroupSegments<R>, segments: &[Sealed], digest:
 }
 
 /// Calls `visit` for each keyed record of a segment. Stops and returns false if `visit` does.
-async fn walk<R: Rt>(group: &GroupSegments<R>, sealed: &Sealed, digest: Digest, mut visit: impl FnMut(&Keyed) -> bool) -> Result<bool> {
+async fn walk<R: Rt>(
+    group: &GroupSegments<R>,
+    sealed: &Sealed,
+    digest: Digest,
+    mut visit: impl FnMut(&Keyed) -> bool,
+) -> Result<bool> {
     let rt = group.cache().rt();
     let limits = group.cache().unpack_limits();
     let opened = open(group, sealed).await?;
@@ -181,7 +213,8 @@ async fn walk<R: Rt>(group: &GroupSegments<R>, sealed: &Sealed, digest: Digest, 
         let (run, behind) = rest.split_at(run_len(rest, 0, READ_BYTES));
         group.must_have(slice::from_ref(sealed))?;
         for raw in opened.file.read_blocks(rt, run).await? {
-            for (_, batch) in entries(&raw).flatten().filter(|(kind, _)| *kind == EntryKind::Batch) {
+            for (_, batch) in entries(&raw).flatten().filter(|(kind, _)| *kind == EntryKind::Batch)
+            {
                 if !keyed(&batch, digest, limits).iter().all(&mut visit) {
                     return Ok(false);
                 }

@@ -5,7 +5,9 @@
 //!   chunk: | block header, data | block header, data | ... | list of blocks, to a whole 4 KiB |
 //! ```
 //!
-//! A chunk is the output of one flush run, with one sync. The newest segment of a group is active, and the journal records its valid length. All others are sealed with a footer that holds the index. Valid data is never overwritten.
+//! A chunk is the output of one flush run, with one sync. The newest segment of a group is active,
+//! and the journal records its valid length. All others are sealed with a footer that holds the
+//! index. Valid data is never overwritten.
 //!
 //! - [`mod@format`]: on-disk layout
 //! - [`chunk`]: encoding entries into blocks
@@ -18,26 +20,26 @@
 //! - [`compact`], `key_offset_map`: key compaction
 //! - [`inspect`]: human-readable dumps
 
-mod readahead;
+pub mod cache;
 pub mod chunk;
 pub mod compact;
 pub mod file;
 pub mod format;
 pub mod group;
-pub mod cache;
 mod indexed;
 pub mod inspect;
-pub(crate) mod read_limiter;
+mod key_offset_map;
 pub mod list;
 mod lru;
-mod key_offset_map;
 mod read;
+pub(crate) mod read_limiter;
+mod readahead;
 mod terms;
 
+pub use cache::SegmentCache;
 pub use chunk::{Chunk, encode_chunk};
 pub use format::{BlockIndex, SegmentHeader, SegmentName};
 pub use group::GroupSegments;
-pub use cache::SegmentCache;
 pub(crate) use read::{first_at, may_reach};
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
 //! Reading across the segments of a group: by offset, and by time.
 //!
-//! Reads and appends do not block each other: valid blocks are immutable, and each reader holds a snapshot of the index.
+//! Reads and appends do not block each other: valid blocks are immutable, and each reader holds a
+//! snapshot of the index.
 
 use super::{
-    readahead::{RUN_RAW_BYTES_MAX, Run, run_len},
+    cache::Opened,
     chunk::entries,
     file::corrupt,
     format::{BlockIndex, Damage},
     group::{GroupSegments, Sealed},
-    cache::Opened,
+    readahead::{RUN_RAW_BYTES_MAX, Run, run_len},
 };
 use crate::{
     entry::EntryKind,
@@ -37,14 +38,21 @@ struct Source<R: Rt> {
 impl<R: Rt> GroupSegments<R> {
     /// Opens the segment that covers `from`; `None` past the last one.
     async fn source(&self, from: Offset) -> Result<Option<Source<R>>> {
-        let Some((opened, sealed)) = self.first_past(|next_offset, _| next_offset <= from).await? else { return Ok(None) };
+        let Some((opened, sealed)) = self.first_past(|next_offset, _| next_offset <= from).await?
+        else {
+            return Ok(None);
+        };
         let newest = || opened.index.iter().map(|b| b.max_timestamp).max().unwrap_or(i64::MIN);
         let max_timestamp = sealed.map_or_else(newest, |s| s.max_timestamp);
         Ok(Some(Source { opened, sealed_until: sealed.map(|s| s.next_offset), max_timestamp }))
     }
 
-    /// Opens the first segment for which `too_early(next_offset, last_index)` is false. Also returns its metadata if it is sealed.
-    pub(super) async fn first_past(&self, too_early: impl Fn(Offset, Index) -> bool) -> Result<Option<(Opened<R>, Option<Sealed>)>> {
+    /// Opens the first segment for which `too_early(next_offset, last_index)` is false. Also
+    /// returns its metadata if it is sealed.
+    pub(super) async fn first_past(
+        &self,
+        too_early: impl Fn(Offset, Index) -> bool,
+    ) -> Result<Option<(Opened<R>, Option<Sealed>)>> {
         loop {
             let sealed = {
                 let state = self.state.borrow();
@@ -52,9 +60,18 @@ impl<R: Rt> GroupSegments<R> {
                 state.sealed.get(n).copied()
             };
             if let Some(s) = sealed {
-                return Ok(Some((self.cache().sealed(self.key(s.name), || self.path(s.name)).await?, sealed)));
+                return Ok(Some((
+                    self.cache().sealed(self.key(s.name), || self.path(s.name)).await?,
+                    sealed,
+                )));
             }
-            if self.state.borrow().active.as_ref().is_none_or(|a| too_early(a.next_offset, a.last_index)) {
+            if self
+                .state
+                .borrow()
+                .active
+                .as_ref()
+                .is_none_or(|a| too_early(a.next_offset, a.last_index))
+            {
                 return Ok(None);
             }
             // Retry if it was sealed or deleted while being opened.
@@ -70,7 +87,9 @@ impl<R: Rt> GroupSegments<R> {
         let mut bytes = 0;
         while out.next < limits.end && bytes < limits.bytes_max.max(1) {
             let Some(source) = self.source(out.next).await? else { break };
-            let run = self.read_run(&source.opened, out.next, limits.bytes_max.saturating_sub(bytes)).await?;
+            let run = self
+                .read_run(&source.opened, out.next, limits.bytes_max.saturating_sub(bytes))
+                .await?;
             if run.is_empty() {
                 // The rest of this segment was compacted away.
                 match source.sealed_until {
@@ -94,7 +113,10 @@ impl<R: Rt> GroupSegments<R> {
         let bytes = bytes.min(RUN_RAW_BYTES_MAX);
         let first = index.partition_point(|b| b.next_offset <= from);
         let wanted = &index[first..first + run_len(index, first, bytes)];
-        let cached: Run = wanted.iter().map_while(|b| handles.cached(opened.key, b.position).map(|raw| (*b, raw))).collect();
+        let cached: Run = wanted
+            .iter()
+            .map_while(|b| handles.cached(opened.key, b.position).map(|raw| (*b, raw)))
+            .collect();
         if !cached.is_empty() || wanted.is_empty() {
             return Ok(cached);
         }
@@ -113,7 +135,8 @@ impl<R: Rt> GroupSegments<R> {
         Ok(run)
     }
 
-    /// The first record at or after `from` whose timestamp is at least `ms`: its offset and timestamp.
+    /// The first record at or after `from` whose timestamp is at least `ms`: its offset and
+    /// timestamp.
     ///
     /// The offset found never decreases as `ms` increases.
     pub async fn find_time(&self, ms: i64, from: Offset) -> Result<Option<(Offset, i64)>> {
@@ -137,9 +160,19 @@ impl<R: Rt> GroupSegments<R> {
         }
     }
 
-    async fn find_in(&self, opened: &Opened<R>, ms: i64, from: Offset) -> Result<Option<(Offset, i64)>> {
-        for block in opened.index.iter().filter(|b| may_reach(b.max_timestamp, ms) && b.next_offset > from) {
-            for (_, payload) in entries(&self.block(opened, block).await?).flatten().filter(|(kind, _)| *kind == EntryKind::Batch) {
+    async fn find_in(
+        &self,
+        opened: &Opened<R>,
+        ms: i64,
+        from: Offset,
+    ) -> Result<Option<(Offset, i64)>> {
+        for block in
+            opened.index.iter().filter(|b| may_reach(b.max_timestamp, ms) && b.next_offset > from)
+        {
+            for (_, payload) in entries(&self.block(opened, block).await?)
+                .flatten()
+                .filter(|(kind, _)| *kind == EntryKind::Batch)
+            {
                 if let Some(found) = first_at(&payload, ms, from) {
                     return Ok(Some(found));
                 }
@@ -163,14 +196,28 @@ impl<R: Rt> Opened<R> {
     /// The raw entries of one block.
     pub(super) async fn block(&self, rt: &R, block: &BlockIndex) -> Result<Bytes> {
         let raw = self.file.read_blocks(rt, std::slice::from_ref(block)).await?.pop();
-        raw.ok_or_else(|| corrupt(&self.file.path, block.position, u64::from(block.len), Damage("a block without data".into())))
+        raw.ok_or_else(|| {
+            corrupt(
+                &self.file.path,
+                block.position,
+                u64::from(block.len),
+                Damage("a block without data".into()),
+            )
+        })
     }
 }
 
 /// Collects the wanted batches of a block and returns true once the limits are reached.
 ///
-/// A small selection is copied so that it does not pin the block: callers account only for the bytes returned.
-fn collect(raw: &Bytes, block: &BlockIndex, limits: ReadLimits, bytes: &mut usize, out: &mut ReadOut) -> bool {
+/// A small selection is copied so that it does not pin the block: callers account only for the
+/// bytes returned.
+fn collect(
+    raw: &Bytes,
+    block: &BlockIndex,
+    limits: ReadLimits,
+    bytes: &mut usize,
+    out: &mut ReadOut,
+) -> bool {
     let (first, before) = (out.batches.len(), *bytes);
     let done = take(raw, block, limits, bytes, out);
     if (*bytes - before) * COPY_BELOW.1 < raw.len() * COPY_BELOW.0 {
@@ -179,9 +226,19 @@ fn collect(raw: &Bytes, block: &BlockIndex, limits: ReadLimits, bytes: &mut usiz
     done
 }
 
-fn take(raw: &Bytes, block: &BlockIndex, limits: ReadLimits, bytes: &mut usize, out: &mut ReadOut) -> bool {
+fn take(
+    raw: &Bytes,
+    block: &BlockIndex,
+    limits: ReadLimits,
+    bytes: &mut usize,
+    out: &mut ReadOut,
+) -> bool {
     for (kind, payload) in entries(raw).flatten() {
-        let Some(header) = (kind == EntryKind::Batch).then(|| Header::parse(&payload).ok()).flatten() else { continue };
+        let Some(header) =
+            (kind == EntryKind::Batch).then(|| Header::parse(&payload).ok()).flatten()
+        else {
+            continue;
+        };
         if header.next_offset() <= out.next.0 {
             continue;
         }
@@ -201,16 +258,20 @@ fn take(raw: &Bytes, block: &BlockIndex, limits: ReadLimits, bytes: &mut usize, 
 
 /// Whether a segment or block with this max timestamp may have records at or after `ms`.
 ///
-/// The max timestamp is `i64::MIN` if there is none. Segments of earlier versions store -1 if a producer omitted it.
+/// The max timestamp is `i64::MIN` if there is none. Segments of earlier versions store -1 if a
+/// producer omitted it.
 pub(crate) fn may_reach(max_timestamp: i64, ms: i64) -> bool {
     max_timestamp >= ms || max_timestamp == -1
 }
 
 /// The first record of a batch at or after `from` with a timestamp of at least `ms`.
 pub(crate) fn first_at(batch: &Bytes, ms: i64, from: Offset) -> Option<(Offset, i64)> {
-    let may_match = |h: &Header| (h.max_timestamp >= ms || lacks_max_timestamp(h)) && h.next_offset() > from.0;
+    let may_match =
+        |h: &Header| (h.max_timestamp >= ms || lacks_max_timestamp(h)) && h.next_offset() > from.0;
     let header = Header::parse(batch).ok().filter(may_match)?;
-    match scan::find(batch, DecompressLimits::default(), |offset, timestamp| timestamp >= ms && offset >= from.0) {
+    match scan::find(batch, DecompressLimits::default(), |offset, timestamp| {
+        timestamp >= ms && offset >= from.0
+    }) {
         Ok(found) => found.map(|(offset, timestamp)| (Offset(offset), timestamp)),
         // For an unparsable batch, fall back to its header.
         Err(_) => Some((Offset(header.base_offset).max(from), header.max_timestamp)),

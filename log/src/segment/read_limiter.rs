@@ -1,6 +1,7 @@
 //! Limits concurrent segment reads in a log directory.
 //!
-//! Allows enough reads to keep a fast disk busy, but only one while the journal is being written, because a commit queues behind all reads already submitted.
+//! Allows enough reads to keep a fast disk busy, but only one while the journal is being written,
+//! because a commit queues behind all reads already submitted.
 
 use millpond_runtime::{Nanos, Rt};
 use std::cell::Cell;

@@ -1,12 +1,16 @@
 //! Readahead, which overlaps disk reads, decompression and the consumer during sequential reads.
 //!
-//! A read is sequential if it starts a segment or continues where another read ended. Background tasks then read and decompress the next [`RUNS`] runs of blocks, each the size of that read. The reader takes a run when it reaches it, waits if it is in flight, and puts back the blocks it does not need.
+//! A read is sequential if it starts a segment or continues where another read ended. Background
+//! tasks then read and decompress the next [`RUNS`] runs of blocks, each the size of that read. The
+//! reader takes a run when it reaches it, waits if it is in flight, and puts back the blocks it
+//! does not need.
 //!
-//! Runs count against a limit of uncompressed bytes from the time they start. At the limit, a new run can only replace runs that have been unused for [`STALE`].
+//! Runs count against a limit of uncompressed bytes from the time they start. At the limit, a new
+//! run can only replace runs that have been unused for [`STALE`].
 
 use super::{
-    format::BlockIndex,
     cache::{BlockKey, Key, Opened},
+    format::BlockIndex,
     lru::Lru,
 };
 use bytes::Bytes;
@@ -62,7 +66,8 @@ impl Drop for Charge {
     }
 }
 
-/// Returns the number of blocks from `first` that cover `bytes` uncompressed bytes; at least one if any remain.
+/// Returns the number of blocks from `first` that cover `bytes` uncompressed bytes; at least one if
+/// any remain.
 pub(super) fn run_len(index: &[BlockIndex], first: usize, bytes: usize) -> usize {
     let mut raw = 0;
     let more = index[first..].iter().take_while(|block| {
@@ -75,7 +80,12 @@ pub(super) fn run_len(index: &[BlockIndex], first: usize, bytes: usize) -> usize
 
 impl Readahead {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes: Rc::default(), slots: RefCell::default(), ends: RefCell::default() }
+        Self {
+            bytes_max,
+            bytes: Rc::default(),
+            slots: RefCell::default(),
+            ends: RefCell::default(),
+        }
     }
 
     /// Raw bytes of runs.
@@ -89,8 +99,14 @@ impl Readahead {
     }
 
     /// See [`super::Handles::read_ahead`].
-    pub(super) async fn take<R: Rt>(&self, opened: &Opened<R>, first: usize, bytes: usize) -> Option<Run> {
-        let slot = self.slots.borrow_mut().remove(&(opened.key, opened.index.get(first)?.position))?;
+    pub(super) async fn take<R: Rt>(
+        &self,
+        opened: &Opened<R>,
+        first: usize,
+        bytes: usize,
+    ) -> Option<Run> {
+        let slot =
+            self.slots.borrow_mut().remove(&(opened.key, opened.index.get(first)?.position))?;
         let mut run = loop {
             let run = slot.run.borrow_mut().take();
             match run {
@@ -102,16 +118,30 @@ impl Readahead {
         let rest = run.split_off(wanted);
         if let Some(position) = rest.first().map(|(block, _)| block.position) {
             let charge = RefCell::new(slot.charge.take());
-            let back = Slot { next: slot.next, started_at: slot.started_at, run: RefCell::new(Some(rest)), done: Notify::new(), charge };
+            let back = Slot {
+                next: slot.next,
+                started_at: slot.started_at,
+                run: RefCell::new(Some(rest)),
+                done: Notify::new(),
+                charge,
+            };
             self.slots.borrow_mut().insert((opened.key, position), Rc::new(back));
         }
         (!run.is_empty()).then_some(run)
     }
 
     /// Records a read of blocks `first..next` and starts readahead if it was sequential.
-    pub(super) fn record_read<R: Rt>(&self, rt: &R, opened: &Opened<R>, first: usize, next: usize, bytes: usize) {
+    pub(super) fn record_read<R: Rt>(
+        &self,
+        rt: &R,
+        opened: &Opened<R>,
+        first: usize,
+        next: usize,
+        bytes: usize,
+    ) {
         let position = |n: usize| opened.index.get(n).map(|block| (opened.key, block.position));
-        let is_sequential = first == 0 || position(first).is_some_and(|at| self.ends.borrow_mut().remove(&at).is_some());
+        let is_sequential = first == 0
+            || position(first).is_some_and(|at| self.ends.borrow_mut().remove(&at).is_some());
         if let Some(at) = position(next) {
             let mut ends = self.ends.borrow_mut();
             ends.insert(at, ());
@@ -137,14 +167,26 @@ impl Readahead {
     }
 
     /// Starts a run and returns the index of the block after it; `None` at the memory limit.
-    fn begin<R: Rt>(&self, rt: &R, opened: &Opened<R>, first: usize, bytes: usize) -> Option<usize> {
+    fn begin<R: Rt>(
+        &self,
+        rt: &R,
+        opened: &Opened<R>,
+        first: usize,
+        bytes: usize,
+    ) -> Option<usize> {
         let next = first + run_len(&opened.index, first, bytes);
         let blocks = opened.index[first..next].to_vec();
         let raw: usize = blocks.iter().map(|block| block.raw_len as usize).sum();
         let now = rt.mono();
         self.evict_stale(raw, now)?;
         let charge = RefCell::new(Some(self.charge(raw)));
-        let slot = Rc::new(Slot { next, started_at: now, run: RefCell::new(None), done: Notify::new(), charge });
+        let slot = Rc::new(Slot {
+            next,
+            started_at: now,
+            run: RefCell::new(None),
+            done: Notify::new(),
+            charge,
+        });
         self.slots.borrow_mut().insert((opened.key, blocks[0].position), Rc::clone(&slot));
         let (task_rt, file) = (rt.clone(), Rc::clone(&opened.file));
         rt.spawn("read ahead", SchedulingClass::Background, async move {
@@ -159,7 +201,9 @@ impl Readahead {
     fn evict_stale(&self, raw: usize, now: Nanos) -> Option<()> {
         while self.bytes.get() + raw > self.bytes_max {
             let mut slots = self.slots.borrow_mut();
-            let stale = slots.oldest().is_some_and(|(_, slot)| now.saturating_sub(slot.started_at) > STALE && slot.run.borrow().is_some());
+            let stale = slots.oldest().is_some_and(|(_, slot)| {
+                now.saturating_sub(slot.started_at) > STALE && slot.run.borrow().is_some()
+            });
             if !stale {
                 return None;
             }

@@ -12,7 +12,9 @@ use crate::{
     trash::Trash,
 };
 use bytes::Bytes;
-use millpond_batch::{Builder, Compression, DecompressLimits, Producer, builder::NO_HEADERS, check, records, stamp};
+use millpond_batch::{
+    Builder, Compression, DecompressLimits, Producer, builder::NO_HEADERS, check, records, stamp,
+};
 use millpond_runtime::{
     GroupId, Index, NodeId, Offset, Open, Rt, Term,
     sim::{Sim, SimRt},
@@ -35,7 +37,9 @@ fn batch(base: u64, rows: &[Row<'_>]) -> Bytes {
     for (time, key, value) in rows {
         builder.append(*time, *key, *value, NO_HEADERS);
     }
-    let mut bytes = builder.build(Some(Producer { id: 1, epoch: 0, base_sequence: base as i32 })).expect("a batch");
+    let mut bytes = builder
+        .build(Some(Producer { id: 1, epoch: 0, base_sequence: base as i32 }))
+        .expect("a batch");
     stamp(&mut bytes, base, 1);
     bytes.freeze()
 }
@@ -49,7 +53,14 @@ fn make_entries(base: u64, count: u64, value: usize) -> Vec<Entry> {
             term: Term(1),
             kind: EntryKind::Batch,
             base_offset: Offset(base + n),
-            payload: batch(base + n, &[(1_000 + (base + n) as i64, Some(format!("key {}", n % 5).as_bytes()), Some(&value))]),
+            payload: batch(
+                base + n,
+                &[(
+                    1_000 + (base + n) as i64,
+                    Some(format!("key {}", n % 5).as_bytes()),
+                    Some(&value),
+                )],
+            ),
         })
         .collect()
 }
@@ -63,7 +74,11 @@ fn trash(rt: &SimRt) -> Rc<Trash<SimRt>> {
 }
 
 fn fresh(rt: &SimRt) -> GroupSegments<SimRt> {
-    GroupSegments::new(Rc::new(SegmentCache::new(rt.clone(), trash(rt), 4, 1 << 20)), PathBuf::from("/groups/7"), GROUP)
+    GroupSegments::new(
+        Rc::new(SegmentCache::new(rt.clone(), trash(rt), 4, 1 << 20)),
+        PathBuf::from("/groups/7"),
+        GROUP,
+    )
 }
 
 fn small() -> GroupConfig {
@@ -75,7 +90,11 @@ const ALL: ReadLimits = ReadLimits { bytes_max: usize::MAX, end: Offset(u64::MAX
 fn offsets(out: &crate::log::ReadOut) -> Vec<u64> {
     out.batches
         .iter()
-        .flat_map(|b| records(b, DecompressLimits::default()).expect("a batch").map(|r| r.expect("a record").offset))
+        .flat_map(|b| {
+            records(b, DecompressLimits::default())
+                .expect("a batch")
+                .map(|r| r.expect("a record").offset)
+        })
         .collect()
 }
 
@@ -87,14 +106,27 @@ async fn fill(group: &GroupSegments<SimRt>, runs: u64, each: u64, value: usize) 
     let mut mark = None;
     for run in 0..runs {
         let from = run * each;
-        mark = Some(group.append(make_entries(from, each, value), Offset(from + each), &small(), 1, 10_000).await.expect("append"));
+        mark = Some(
+            group
+                .append(make_entries(from, each, value), Offset(from + each), &small(), 1, 10_000)
+                .await
+                .expect("append"),
+        );
     }
     mark.expect("at least one run")
 }
 
 async fn reopen(rt: &SimRt, mark: Mark, start: u64) -> Result<GroupSegments<SimRt>, LogError> {
     let handles = Rc::new(SegmentCache::new(rt.clone(), trash(rt), 4, 1 << 20));
-    GroupSegments::open(handles, PathBuf::from("/groups/7"), GROUP, Some(mark), Index(mark.next_offset.0), Offset(start)).await
+    GroupSegments::open(
+        handles,
+        PathBuf::from("/groups/7"),
+        GROUP,
+        Some(mark),
+        Index(mark.next_offset.0),
+        Offset(start),
+    )
+    .await
 }
 
 #[test]
@@ -109,7 +141,12 @@ fn single_record_batches_have_low_overhead() {
             payload: batch(n, &[(1_700_000_000_000, None, Some(&value))]),
         })
         .collect();
-    let chunk = encode_chunk(&entries, Offset(1000), ChunkOptions { group: GROUP, position: 4096, level: 0 }, &[]);
+    let chunk = encode_chunk(
+        &entries,
+        Offset(1000),
+        ChunkOptions { group: GROUP, position: 4096, level: 0 },
+        &[],
+    );
     let index = chunk.index.len() * format::INDEX_ENTRY_BYTES;
     let each = (chunk.bytes.len() + index) as f64 / 1000.0;
     assert!(each <= 240.0, "{each} bytes a record, block heads, padding and index shared out");
@@ -126,21 +163,32 @@ fn appends_are_readable_across_segments_and_restarts() {
             assert_eq!(offsets(&all), (0..1200).collect::<Vec<_>>());
             assert_eq!(all.next, Offset(1200));
             for from in [0, 1, 99, 100, 577, 1199] {
-                let some = group.read(Offset(from), ReadLimits { bytes_max: 2000, end: Offset(1190) }).await.expect("read");
+                let some = group
+                    .read(Offset(from), ReadLimits { bytes_max: 2000, end: Offset(1190) })
+                    .await
+                    .expect("read");
                 let got = offsets(&some);
                 if from >= 1190 {
                     assert!(got.is_empty());
                     continue;
                 }
                 assert_eq!(got[0], from);
-                assert!(got.windows(2).all(|w| w[0] + 1 == w[1]) && *got.last().expect("some") < 1190);
+                assert!(
+                    got.windows(2).all(|w| w[0] + 1 == w[1]) && *got.last().expect("some") < 1190
+                );
                 assert_eq!(some.next.0, got.last().expect("some") + 1);
             }
             for (ms, offset) in [(0, 0), (1_000, 0), (1_001, 1), (1_650, 650), (2_199, 1199)] {
-                assert_eq!(group.find_time(ms, Offset(0)).await.expect("find"), Some((Offset(offset), 1_000 + offset as i64)));
+                assert_eq!(
+                    group.find_time(ms, Offset(0)).await.expect("find"),
+                    Some((Offset(offset), 1_000 + offset as i64))
+                );
             }
             assert_eq!(group.find_time(2_200, Offset(0)).await.expect("find"), None);
-            assert_eq!(group.find_time(0, Offset(30)).await.expect("find"), Some((Offset(30), 1_030)));
+            assert_eq!(
+                group.find_time(0, Offset(30)).await.expect("find"),
+                Some((Offset(30), 1_030))
+            );
             let (open, cached) = group.cache().used();
             assert!(open <= 4 && cached <= 1 << 20);
         }
@@ -155,7 +203,9 @@ fn trimmed_segments_go_and_stay_gone() {
         let first = group.sealed()[0];
         group.remove_before(Offset(first.next_offset.0 + 1)).await.expect("remove");
         let names = rt.list(group.dir()).await.expect("list");
-        assert!(!names.contains(&first.name.to_string()) && names.len() == group.sealed().len() + 1);
+        assert!(
+            !names.contains(&first.name.to_string()) && names.len() == group.sealed().len() + 1
+        );
         let start = first.next_offset.0 + 1;
         let group = reopen(&rt, mark, start).await.expect("opens");
         assert_eq!(group.read(Offset(start), ALL).await.expect("read").next, Offset(1200));
@@ -166,7 +216,9 @@ fn trimmed_segments_go_and_stay_gone() {
     });
 }
 
-/// A trim is journaled, a new segment with only Raft entries starts at the trim offset and is journaled, and then the trim's deletion runs. Regression from the cluster simulator (seed 39374): the new segment was deleted and the node failed to start.
+/// A trim is journaled, a new segment with only Raft entries starts at the trim offset and is
+/// journaled, and then the trim's deletion runs. Regression from the cluster simulator (seed
+/// 39374): the new segment was deleted and the node failed to start.
 #[test]
 fn delayed_trim_keeps_the_segment_based_at_its_offset() {
     on_sim(|rt| async move {
@@ -174,8 +226,15 @@ fn delayed_trim_keeps_the_segment_based_at_its_offset() {
         fill(&group, 3, 10, 200).await;
         group.remove_unknown(Offset(30)).await.expect("remove");
         assert_eq!(group.next_offset(), None);
-        let election = Entry { index: Index(31), term: Term(2), kind: EntryKind::Raft, base_offset: Offset(30), payload: Bytes::new() };
-        let mark = group.append(vec![election], Offset(30), &small(), 1, 10_000).await.expect("append");
+        let election = Entry {
+            index: Index(31),
+            term: Term(2),
+            kind: EntryKind::Raft,
+            base_offset: Offset(30),
+            payload: Bytes::new(),
+        };
+        let mark =
+            group.append(vec![election], Offset(30), &small(), 1, 10_000).await.expect("append");
         group.remove_before(Offset(30)).await.expect("remove");
         let group = reopen(&rt, mark, 30).await.expect("opens");
         group.open_active().await.expect("it is there").expect("and grows");
@@ -191,15 +250,36 @@ fn segments_unknown_to_the_journal_are_removed_and_rewritten() {
         let mark = fill(&group, 3, 100, 100).await;
         // Appended and sealed, but the node crashes before the journal records it.
         for run in 3..9 {
-            group.append(make_entries(run * 100, 100, 300), Offset((run + 1) * 100), &small(), 1, 10_000).await.expect("append");
+            group
+                .append(
+                    make_entries(run * 100, 100, 300),
+                    Offset((run + 1) * 100),
+                    &small(),
+                    1,
+                    10_000,
+                )
+                .await
+                .expect("append");
         }
         let group = reopen(&rt, mark, 0).await.expect("opens");
         assert_eq!(group.next_offset(), Some(Offset(300)));
         assert_eq!(group.read(Offset(0), ALL).await.expect("read").next, Offset(300));
         for run in 3..9 {
-            group.append(make_entries(run * 100, 100, 250), Offset((run + 1) * 100), &small(), 1, 10_000).await.expect("append");
+            group
+                .append(
+                    make_entries(run * 100, 100, 250),
+                    Offset((run + 1) * 100),
+                    &small(),
+                    1,
+                    10_000,
+                )
+                .await
+                .expect("append");
         }
-        assert_eq!(offsets(&group.read(Offset(0), ALL).await.expect("read")), (0..900).collect::<Vec<_>>());
+        assert_eq!(
+            offsets(&group.read(Offset(0), ALL).await.expect("read")),
+            (0..900).collect::<Vec<_>>()
+        );
     });
 }
 
@@ -210,16 +290,23 @@ fn segments_before_the_start_are_removed_unread() {
         rt.create_dir_all("/groups".as_ref()).await.expect("create");
         rt.sync_dir("/".as_ref()).await.expect("sync");
         let group = fresh(&rt);
-        let mark = group.append(make_entries(60, 5, 100), Offset(65), &small(), 1, 10_000).await.expect("append");
+        let mark = group
+            .append(make_entries(60, 5, 100), Offset(65), &small(), 1, 10_000)
+            .await
+            .expect("append");
         drop(group);
         let name = SegmentName { base_offset: Offset(54), generation: 0 };
         let begun = PathBuf::from("/groups/7").join(name.to_string());
         rt.open(&begun, Open::Create).await.expect("create");
         rt.sync_dir("/groups/7".as_ref()).await.expect("sync");
-        let needed = reopen(&rt, mark, 57).await.map(|_| ()).expect_err("offsets from 57 on are missing");
+        let needed =
+            reopen(&rt, mark, 57).await.map(|_| ()).expect_err("offsets from 57 on are missing");
         assert!(matches!(&needed, LogError::Corrupt { file, .. } if *file == begun), "{needed}");
         let group = reopen(&rt, mark, 60).await.expect("nothing of what is missing is needed");
-        assert_eq!(offsets(&group.read(Offset(60), ALL).await.expect("read")), [60, 61, 62, 63, 64]);
+        assert_eq!(
+            offsets(&group.read(Offset(60), ALL).await.expect("read")),
+            [60, 61, 62, 63, 64]
+        );
         assert_eq!(rt.list("/groups/7".as_ref()).await.expect("list"), [mark.name.to_string()]);
     });
 }
@@ -236,7 +323,11 @@ fn corruption_is_reported_and_never_served() {
     let disk = sim.node(NODE).disk();
     let mut reported = 0;
     for (path, len) in disk.files() {
-        let counts = if path.to_string_lossy().contains(&mark.name.to_string()) { mark.position } else { len };
+        let counts = if path.to_string_lossy().contains(&mark.name.to_string()) {
+            mark.position
+        } else {
+            len
+        };
         for n in 0..40 {
             let position = (n * 997 * 31 + 5) % counts;
             let damaged = path.clone();
@@ -249,10 +340,18 @@ fn corruption_is_reported_and_never_served() {
                 .expect("the simulation ends well");
             disk.flip(&damaged, position, 0x10).expect("flip back");
             match outcome {
-                Ok(out) => assert_eq!(offsets(&out), (0..600).collect::<Vec<_>>(), "{} byte {position}", path.display()),
+                Ok(out) => assert_eq!(
+                    offsets(&out),
+                    (0..600).collect::<Vec<_>>(),
+                    "{} byte {position}",
+                    path.display()
+                ),
                 Err(LogError::Corrupt { file, position: at, len, .. }) => {
                     assert_eq!(file, path);
-                    assert!(at <= position && position < at + len.max(1), "byte {position} is reported as {at}+{len}");
+                    assert!(
+                        at <= position && position < at + len.max(1),
+                        "byte {position} is reported as {at}+{len}"
+                    );
                     reported += 1;
                 }
                 Err(other) => panic!("{other}"),
@@ -265,7 +364,9 @@ fn corruption_is_reported_and_never_served() {
 #[test]
 fn misdirected_block_is_rejected() {
     let entries = make_entries(0, 10, 50);
-    let chunk = |position| encode_chunk(&entries, Offset(10), ChunkOptions { group: GROUP, position, level: 1 }, &[]);
+    let chunk = |position| {
+        encode_chunk(&entries, Offset(10), ChunkOptions { group: GROUP, position, level: 1 }, &[])
+    };
     assert!(format::check_block(GROUP, 4096, &chunk(4096).bytes).is_ok());
     assert!(format::check_block(GROUP, 8192, &chunk(4096).bytes).is_err());
     assert!(format::check_block(GroupId(8), 4096, &chunk(4096).bytes).is_err());
@@ -282,10 +383,19 @@ fn inspect_describes_a_segment() {
         let index = file.index(&rt, Bound::Sealed).await.expect("index");
         let bytes = {
             use millpond_runtime::File;
-            rt.open(&path, Open::Read).await.expect("open").read_at(0, 1 << 20).await.expect("read").to_vec()
+            rt.open(&path, Open::Read)
+                .await
+                .expect("open")
+                .read_at(0, 1 << 20)
+                .await
+                .expect("read")
+                .to_vec()
         };
         let text = inspect::describe(&bytes, true);
-        assert!(text.starts_with("segment of group 7, generation 0, from offset 0 (entry 1)"), "{text}");
+        assert!(
+            text.starts_with("segment of group 7, generation 0, from offset 0 (entry 1)"),
+            "{text}"
+        );
         assert_eq!(text.lines().filter(|l| l.starts_with("block at byte")).count(), index.len());
         assert!(text.contains("list at byte"), "{text}");
         assert!(text.contains("sealed: footer at byte") && !text.contains("DAMAGED"), "{text}");

@@ -4,7 +4,7 @@ use super::{Manifest, Received};
 use crate::{
     error::{LogError, Result},
     group::Group,
-    journal::{checkpoint::encode_group, format::FrameKind, batch::AfterSync, layout::Class},
+    journal::{batch::AfterSync, checkpoint::encode_group, format::FrameKind, layout::Class},
     log::Log,
     lsn::Lsn,
     replica::{HardState, MEMBERS_BYTES_MAX, Members, Replica},
@@ -40,11 +40,18 @@ impl<R: Rt> Ready<R> {
 impl<R: Rt> Log<R> {
     /// Replaces a replica's entries, segments, producers and members with a snapshot.
     ///
-    /// `members` is the snapshot's membership as this replica stores it. The replica keeps its settings, its vote in the current term and any higher log start offset. The snapshot becomes readable atomically when the returned LSN is synced.
+    /// `members` is the snapshot's membership as this replica stores it. The replica keeps its
+    /// settings, its vote in the current term and any higher log start offset. The snapshot becomes
+    /// readable atomically when the returned LSN is synced.
     ///
     /// # Errors
-    /// [`LogError::Replica`] if the replica has already committed the snapshot's index. [`LogError::Full`] if the journal is full; retry with the returned snapshot.
-    pub fn install(&self, ready: Ready<R>, members: Bytes) -> Result<Lsn, Box<(LogError, Received<R>)>> {
+    /// [`LogError::Replica`] if the replica has already committed the snapshot's index.
+    /// [`LogError::Full`] if the journal is full; retry with the returned snapshot.
+    pub fn install(
+        &self,
+        ready: Ready<R>,
+        members: Bytes,
+    ) -> Result<Lsn, Box<(LogError, Received<R>)>> {
         let next = match self.after_install(&ready, members) {
             Ok(next) => next,
             Err(error) => return Err(Box::new((error, ready.received))),
@@ -53,7 +60,13 @@ impl<R: Rt> Log<R> {
         let mut payload = Vec::with_capacity(256);
         encode_group(&next, &mut payload);
         let file = self.log_dir.groups.borrow().get(group).and_then(|g| g.tail.needed_file());
-        let lsn = match self.log_dir.put_control(Class::Reclaim, FrameKind::Install, group, &payload, Some(AfterSync::Installed(group, file))) {
+        let lsn = match self.log_dir.put_control(
+            Class::Reclaim,
+            FrameKind::Install,
+            group,
+            &payload,
+            Some(AfterSync::Installed(group, file)),
+        ) {
             Ok(lsn) => lsn,
             Err(error) => return Err(Box::new((error, ready.received))),
         };
@@ -76,11 +89,19 @@ impl<R: Rt> Log<R> {
         let group = *group;
         let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        let refuse = |what: String| LogError::Replica { group, what: format!("a snapshot of entry {}: {what}", m.index) };
-        let before = g.replica.as_ref().ok_or_else(|| refuse("the group is unreplicated".into()))?;
-        if m.index <= before.committed || *installs != before.installs + 1 || members.len() > MEMBERS_BYTES_MAX {
+        let refuse = |what: String| LogError::Replica {
+            group,
+            what: format!("a snapshot of entry {}: {what}", m.index),
+        };
+        let before =
+            g.replica.as_ref().ok_or_else(|| refuse("the group is unreplicated".into()))?;
+        if m.index <= before.committed
+            || *installs != before.installs + 1
+            || members.len() > MEMBERS_BYTES_MAX
+        {
             return Err(refuse(format!(
-                "cannot install with commit index {}, {} earlier installs and {} bytes of membership",
+                "cannot install with commit index {}, {} earlier installs and {} bytes of \
+                 membership",
                 before.committed,
                 before.installs,
                 members.len()
@@ -91,11 +112,20 @@ impl<R: Rt> Log<R> {
         if start_offset > m.start_offset && start_offset >= m.next_offset {
             flushed.segment = None;
         }
-        let (term, vote) = if before.hard.term < m.term { (m.term, 0) } else { (before.hard.term, before.hard.vote) };
+        let (term, vote) = if before.hard.term < m.term {
+            (m.term, 0)
+        } else {
+            (before.hard.term, before.hard.vote)
+        };
         let hard = HardState { term, vote, commit: m.index };
         let mut producers = m.producers.clone();
         producers.trim(start_offset);
-        let replica = Replica::from_snapshot(hard, Members { index: m.members.index, bytes: members }, m.terms.clone(), *installs);
+        let replica = Replica::from_snapshot(
+            hard,
+            Members { index: m.members.index, bytes: members },
+            m.terms.clone(),
+            *installs,
+        );
         Ok(Group {
             start_offset,
             last_index: m.index,

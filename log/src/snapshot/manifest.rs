@@ -8,7 +8,7 @@
 //! Members, terms and producers as in a checkpoint of the journal. Little-endian.
 
 use crate::{
-    journal::format::{FormatError, SegmentMark, Flushed},
+    journal::format::{Flushed, FormatError, SegmentMark},
     producers::Producers,
     replica::{Members, Terms},
     segment::{SegmentName, format::HEADER_BYTES},
@@ -48,7 +48,8 @@ pub struct Manifest {
     pub members: Members,
     pub(crate) terms: Terms,
     pub(crate) producers: Producers,
-    /// Segments, oldest first; the last is active and the others are sealed. Empty if nothing is retained.
+    /// Segments, oldest first; the last is active and the others are sealed. Empty if nothing is
+    /// retained.
     pub files: Vec<SnapshotFile>,
 }
 
@@ -92,13 +93,16 @@ impl Manifest {
 
     /// Decodes and validates a manifest.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let invalid = |what: String| Err(FormatError::Invalid { what: format!("invalid snapshot manifest: {what}") });
+        let invalid = |what: String| {
+            Err(FormatError::Invalid { what: format!("invalid snapshot manifest: {what}") })
+        };
         let mut r = Reader::new(bytes);
         let version = r.u8()?;
         if version != VERSION {
             return invalid(format!("version {version}, this build reads {VERSION}"));
         }
-        let (index, term, start_offset, next_offset) = (Index(r.u64()?), Term(r.u64()?), Offset(r.u64()?), Offset(r.u64()?));
+        let (index, term, start_offset, next_offset) =
+            (Index(r.u64()?), Term(r.u64()?), Offset(r.u64()?), Offset(r.u64()?));
         let max = r.i64()?;
         let mut this = Self {
             index,
@@ -129,22 +133,39 @@ impl Manifest {
     /// Returns the reason the manifest is invalid, if it is.
     fn validation_error(&self) -> Option<&'static str> {
         let bound = i64::MAX as u64;
-        if self.index.0 == 0 || self.index.0 > bound || self.next_offset.0 > bound || self.start_offset > self.next_offset {
+        if self.index.0 == 0
+            || self.index.0 > bound
+            || self.next_offset.0 > bound
+            || self.start_offset > self.next_offset
+        {
             return Some("it is empty, too long, or starts after its end");
         }
-        if self.members.index > self.index || self.terms.last() != Some(self.term) || self.terms.begins() > self.index {
+        if self.members.index > self.index
+            || self.terms.last() != Some(self.term)
+            || self.terms.begins() > self.index
+        {
             return Some("its members or terms are not those of its last entry");
         }
-        let whole =
-            |file: &SnapshotFile| file.bytes >= HEADER_BYTES && file.bytes.is_multiple_of(BLOCK_BYTES as u64) && file.bytes <= bound;
-        if !self.files.iter().all(whole) || self.files.iter().try_fold(0_u64, |sum, file| sum.checked_add(file.bytes)).is_none() {
+        let whole = |file: &SnapshotFile| {
+            file.bytes >= HEADER_BYTES
+                && file.bytes.is_multiple_of(BLOCK_BYTES as u64)
+                && file.bytes <= bound
+        };
+        if !self.files.iter().all(whole)
+            || self.files.iter().try_fold(0_u64, |sum, file| sum.checked_add(file.bytes)).is_none()
+        {
             return Some("a segment's length is not a whole number of blocks");
         }
         if self.files.windows(2).any(|pair| pair[0].name.base_offset >= pair[1].name.base_offset) {
             return Some("its segments are out of order");
         }
         match (self.files.first(), self.files.last()) {
-            (Some(first), Some(last)) if first.name.base_offset <= self.start_offset && last.name.base_offset <= self.next_offset => None,
+            (Some(first), Some(last))
+                if first.name.base_offset <= self.start_offset
+                    && last.name.base_offset <= self.next_offset =>
+            {
+                None
+            }
             (None, None) if self.start_offset == self.next_offset => None,
             _ => Some("its segments do not cover the retained offsets"),
         }

@@ -3,15 +3,16 @@
 use super::{Manifest, install::Ready};
 use crate::{
     error::{LogError, Result},
-    log_dir::LogDir,
     log::Log,
+    log_dir::LogDir,
     segment::{GroupSegments, SegmentName, group::Mark},
     store::Claim,
 };
 use millpond_runtime::{File, GroupId, IoBuf, IoError, Open, Rt, limits::BLOCK_BYTES};
 use std::{path::PathBuf, rc::Rc};
 
-/// A snapshot being received. Cancel with [`Receiving::abandon`]; after a crash, startup removes its files.
+/// A snapshot being received. Cancel with [`Receiving::abandon`]; after a crash, startup removes
+/// its files.
 pub struct Receiving<R: Rt> {
     log_dir: Rc<LogDir<R>>,
     group: GroupId,
@@ -39,14 +40,22 @@ impl<R: Rt> Log<R> {
     /// Starts receiving a snapshot for a local replica, at most one per group.
     ///
     /// # Errors
-    /// [`LogError::Full`] if another one is being received, [`LogError::DiskFull`] if it would leave less than the reserve.
+    /// [`LogError::Full`] if another one is being received, [`LogError::DiskFull`] if it would
+    /// leave less than the reserve.
     pub async fn receive(&self, group: GroupId, manifest: Manifest) -> Result<Receiving<R>> {
         let log_dir = Rc::clone(&self.log_dir);
-        let claim = log_dir.store.claim_receive(group).ok_or(LogError::Full { what: "slot for incoming snapshots", used: 1, bound: 1 })?;
+        let claim = log_dir.store.claim_receive(group).ok_or(LogError::Full {
+            what: "slot for incoming snapshots",
+            used: 1,
+            bound: 1,
+        })?;
         let installs = {
             let groups = log_dir.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-            let replica = g.replica.as_ref().ok_or_else(|| LogError::Replica { group, what: "cannot receive a snapshot: the group is unreplicated".into() })?;
+            let replica = g.replica.as_ref().ok_or_else(|| LogError::Replica {
+                group,
+                what: "cannot receive a snapshot: the group is unreplicated".into(),
+            })?;
             replica.installs + 1
         };
         log_dir.ensure_disk_space(manifest.bytes(), log_dir.config().disk_reserve_bytes).await?;
@@ -54,12 +63,23 @@ impl<R: Rt> Log<R> {
         // Remove the remains of an earlier failed transfer.
         GroupSegments::new(log_dir.store.cache().clone(), dir.clone(), group).remove_all().await?;
         log_dir.rt.create_dir_all(&dir).await?;
-        Ok(Receiving { log_dir, group, manifest, dir, installs, file: 0, position: 0, open: None, claim })
+        Ok(Receiving {
+            log_dir,
+            group,
+            manifest,
+            dir,
+            installs,
+            file: 0,
+            position: 0,
+            open: None,
+            claim,
+        })
     }
 }
 
 impl<R: Rt> Receiving<R> {
-    /// Returns the next file's number (from 0), the position in it and its remaining bytes; `None` when complete.
+    /// Returns the next file's number (from 0), the position in it and its remaining bytes; `None`
+    /// when complete.
     #[must_use]
     pub fn wanted(&self) -> Option<(usize, u64, u64)> {
         let file = self.manifest.files.get(self.file)?;
@@ -68,16 +88,22 @@ impl<R: Rt> Receiving<R> {
 
     /// Writes the next bytes: whole 4096-byte blocks, at most the rest of the current file.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        let (Some((_, position, left)), Some(file)) = (self.wanted(), self.manifest.files.get(self.file)) else {
+        let (Some((_, position, left)), Some(file)) =
+            (self.wanted(), self.manifest.files.get(self.file))
+        else {
             return Err(self.transfer_error("more data than the manifest lists".into()));
         };
         let len = bytes.len() as u64;
         if bytes.is_empty() || !bytes.len().is_multiple_of(BLOCK_BYTES) || len > left {
-            return Err(self.transfer_error(format!("{len} bytes where {left} are left of {}", file.name)));
+            return Err(
+                self.transfer_error(format!("{len} bytes where {left} are left of {}", file.name))
+            );
         }
         let open = match self.open.take() {
             Some(open) => open,
-            None => self.log_dir.rt.open(&self.dir.join(file.name.to_string()), Open::Create).await?,
+            None => {
+                self.log_dir.rt.open(&self.dir.join(file.name.to_string()), Open::Create).await?
+            }
         };
         let mut buf = open.buf(bytes.len());
         buf.put(bytes);
@@ -104,22 +130,36 @@ impl<R: Rt> Receiving<R> {
         }
         let m = &self.manifest;
         let mark = m.files.last().map(|last| Mark {
-            name: SegmentName { base_offset: last.name.base_offset, generation: last.name.generation },
+            name: SegmentName {
+                base_offset: last.name.base_offset,
+                generation: last.name.generation,
+            },
             position: last.bytes,
             next_offset: m.next_offset,
         });
         // Open the segments as startup would.
         let cache = self.log_dir.store.cache().clone();
-        let segments = GroupSegments::open(cache, self.dir.clone(), self.group, mark, m.index, m.start_offset).await?;
+        let segments =
+            GroupSegments::open(cache, self.dir.clone(), self.group, mark, m.index, m.start_offset)
+                .await?;
         segments.verify().await?;
         let Self { log_dir, group, manifest, installs, claim, .. } = self;
-        Ok(Received { log_dir, group, manifest, installs, segments: Rc::new(segments), _claim: claim })
+        Ok(Received {
+            log_dir,
+            group,
+            manifest,
+            installs,
+            segments: Rc::new(segments),
+            _claim: claim,
+        })
     }
 
     /// Removes the files received so far.
     pub async fn abandon(self) -> Result<()> {
         drop(self.open);
-        GroupSegments::new(self.log_dir.store.cache().clone(), self.dir.clone(), self.group).remove_all().await
+        GroupSegments::new(self.log_dir.store.cache().clone(), self.dir.clone(), self.group)
+            .remove_all()
+            .await
     }
 
     /// Halts the node if a sync failed, since the state of the disk is then unknown.
@@ -130,7 +170,12 @@ impl<R: Rt> Receiving<R> {
     }
 
     fn transfer_error(&self, what: String) -> LogError {
-        LogError::Corrupt { file: self.dir.clone(), position: self.position, len: 0, what: format!("snapshot transfer failed: {what}") }
+        LogError::Corrupt {
+            file: self.dir.clone(),
+            position: self.position,
+            len: 0,
+            what: format!("snapshot transfer failed: {what}"),
+        }
     }
 }
 
@@ -141,7 +186,8 @@ impl<R: Rt> Received<R> {
         &self.manifest
     }
 
-    /// Waits for the claim on the replica's segments. Install promptly: the replica cannot flush while it is held.
+    /// Waits for the claim on the replica's segments. Install promptly: the replica cannot flush
+    /// while it is held.
     pub async fn ready(self) -> Ready<R> {
         let claim = self.log_dir.store.wait_for_claim(self.group).await;
         Ready::new(self, claim)

@@ -6,9 +6,9 @@ use super::{
 };
 use crate::{
     error::{LogError, Result},
+    flush::flush_all,
     log::{Log, SEGMENT_TRIES},
     segment::{SegmentName, file::SegmentFile},
-    flush::flush_all,
 };
 use bytes::Bytes;
 use millpond_runtime::{GroupId, Offset, Rt};
@@ -16,7 +16,8 @@ use std::rc::Rc;
 
 /// A readable snapshot of a replica.
 ///
-/// Holds its segments open, so they stay readable if retention or compaction deletes them. Their disk space is freed on drop.
+/// Holds its segments open, so they stay readable if retention or compaction deletes them. Their
+/// disk space is freed on drop.
 pub struct Snapshot<R: Rt> {
     /// The snapshot's manifest.
     pub manifest: Manifest,
@@ -31,9 +32,13 @@ impl<R: Rt> Snapshot<R> {
         &self.encoded
     }
 
-    /// Reads up to `len` bytes at `position` of file number `file` (from 0). Returns no bytes if out of range.
+    /// Reads up to `len` bytes at `position` of file number `file` (from 0). Returns no bytes if
+    /// out of range.
     pub async fn read(&self, file: usize, position: u64, len: usize) -> Result<Vec<u8>> {
-        let (Some(listed), Some(open)) = (self.manifest.files.get(file), self.files.get(file)) else { return Ok(Vec::new()) };
+        let (Some(listed), Some(open)) = (self.manifest.files.get(file), self.files.get(file))
+        else {
+            return Ok(Vec::new());
+        };
         let left = listed.bytes.saturating_sub(position);
         let len = usize::try_from(left).map_or(len, |left| left.min(len));
         if len == 0 { Ok(Vec::new()) } else { open.read(position, len).await }
@@ -41,7 +46,8 @@ impl<R: Rt> Snapshot<R> {
 }
 
 impl<R: Rt> Log<R> {
-    /// Flushes and snapshots a replica's committed entries. Returns `None` if nothing is committed or a trim has passed the snapshot; the caller may retry.
+    /// Flushes and snapshots a replica's committed entries. Returns `None` if nothing is committed
+    /// or a trim has passed the snapshot; the caller may retry.
     pub async fn take_snapshot(&self, group: GroupId) -> Result<Option<Snapshot<R>>> {
         let log_dir = &self.log_dir;
         // Block other flushes, so that the active segment ends with the snapshot's last entry.
@@ -79,17 +85,23 @@ impl<R: Rt> Log<R> {
     fn as_committed(&self, group: GroupId) -> Result<Option<Manifest>> {
         let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        let refuse = |what: &str| LogError::Replica { group, what: format!("cannot take a snapshot: {what}") };
+        let refuse = |what: &str| LogError::Replica {
+            group,
+            what: format!("cannot take a snapshot: {what}"),
+        };
         let replica = g.replica.as_ref().ok_or_else(|| refuse("the group is unreplicated"))?;
         let (index, mut terms) = (replica.committed, replica.terms.clone());
         if index.0 == 0 {
             return Ok(None);
         }
         terms.truncate(index);
-        let (mut producers, mut end, mut max_timestamp) = (g.producers.clone(), g.end_offset, g.max_timestamp);
+        let (mut producers, mut end, mut max_timestamp) =
+            (g.producers.clone(), g.end_offset, g.max_timestamp);
         if index < g.last_index {
             // Roll back the effects of uncommitted entries.
-            let truncation = replica.truncation(index).ok_or_else(|| refuse("uncommitted entries have no undo records"))?;
+            let truncation = replica
+                .truncation(index)
+                .ok_or_else(|| refuse("uncommitted entries have no undo records"))?;
             (end, max_timestamp) = (truncation.end_offset, truncation.max_timestamp);
             for (id, before) in truncation.producers {
                 producers.restore(id, before);
@@ -114,7 +126,8 @@ impl<R: Rt> Log<R> {
         }))
     }
 
-    /// Returns the log start offset, if the log is flushed exactly to the manifest's index and not trimmed past it.
+    /// Returns the log start offset, if the log is flushed exactly to the manifest's index and not
+    /// trimmed past it.
     fn start_if_flushed(&self, group: GroupId, manifest: &Manifest) -> Result<Option<Offset>> {
         let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
@@ -123,19 +136,27 @@ impl<R: Rt> Log<R> {
         Ok((is_there && whole).then_some(g.start_offset))
     }
 
-    /// Lists the sealed segments from `start` on and the active one; empty if everything was trimmed.
+    /// Lists the sealed segments from `start` on and the active one; empty if everything was
+    /// trimmed.
     fn segments_from(&self, group: GroupId, start: Offset) -> Result<Option<Vec<SnapshotFile>>> {
         let active = self.log_dir.groups.borrow().get(group).map(|g| g.flushed.segment);
         let Some(active) = active else { return Ok(None) };
         let Some(active) = active else { return Ok(Some(Vec::new())) };
         let Some(segments) = self.log_dir.store.get(group)? else { return Ok(None) };
         let sealed = segments.sealed();
-        let held = sealed.iter().filter(|s| s.next_offset > start).map(|s| SnapshotFile { name: s.name, bytes: s.bytes });
+        let held = sealed
+            .iter()
+            .filter(|s| s.next_offset > start)
+            .map(|s| SnapshotFile { name: s.name, bytes: s.bytes });
         let name = SegmentName { base_offset: active.base_offset, generation: active.generation };
         Ok(Some(held.chain([SnapshotFile { name, bytes: active.position }]).collect()))
     }
 
-    async fn open_all(&self, group: GroupId, files: &[SnapshotFile]) -> Result<Vec<Rc<SegmentFile<R>>>> {
+    async fn open_all(
+        &self,
+        group: GroupId,
+        files: &[SnapshotFile],
+    ) -> Result<Vec<Rc<SegmentFile<R>>>> {
         let segments = self.log_dir.store.get(group)?.ok_or(LogError::UnknownGroup { group })?;
         let mut open = Vec::with_capacity(files.len());
         for file in files {

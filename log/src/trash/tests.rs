@@ -28,7 +28,10 @@ fn guarded_file_waits_without_blocking_others() {
         let (reads, reads_too) = (trash.guard(one), trash.guard(one));
         assert!(Rc::ptr_eq(&reads, &reads_too));
         let next = || trash.next().map(|taken| taken.path);
-        trash.take_all(Path::new("/files"), ["one", "other"].map(String::from)).await.expect("take");
+        trash
+            .take_all(Path::new("/files"), ["one", "other"].map(String::from))
+            .await
+            .expect("take");
         assert_eq!(rt.list(Path::new("/files")).await.expect("list"), Vec::<String>::new());
         // A guard on a new file of the same name does not protect the old one.
         make(&rt, one, 4096).await;
@@ -63,7 +66,8 @@ fn startup_queues_existing_files_and_does_not_reuse_their_names() {
     });
 }
 
-/// A crash can leave a file with both its temporary and final names. Deleting the first leaves the file intact.
+/// A crash can leave a file with both its temporary and final names. Deleting the first leaves the
+/// file intact.
 #[test]
 fn file_with_two_names_after_a_crash_stays_whole() {
     let mut had_two = 0;
@@ -91,7 +95,13 @@ fn file_with_two_names_after_a_crash_stays_whole() {
             let taken = trash.next().expect("the file is queued");
             assert!(trash.removed_extra_name(&taken.path).await.expect("removed"));
             let file = rt.open(&dir.join("one"), Open::Read).await.expect("open");
-            assert_eq!((file.len().await.expect("a length"), rt.list(Path::new("/trash")).await.expect("list").len()), (8192, 0));
+            assert_eq!(
+                (
+                    file.len().await.expect("a length"),
+                    rt.list(Path::new("/trash")).await.expect("list").len()
+                ),
+                (8192, 0)
+            );
             true
         };
         had_two += u32::from(sim.block_on(NODE, clean).expect("it runs to its end"));

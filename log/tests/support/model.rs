@@ -50,7 +50,16 @@ pub(crate) struct GroupModel {
 
 impl GroupModel {
     pub(crate) fn new(config: GroupConfig, producers: Vec<ProducerModel>) -> Self {
-        Self { config, create_acked: false, drop: Drop::No, batches: Vec::new(), acked_end: 0, trim_requested: 0, trim_acked: 0, producers }
+        Self {
+            config,
+            create_acked: false,
+            drop: Drop::No,
+            batches: Vec::new(),
+            acked_end: 0,
+            trim_requested: 0,
+            trim_acked: 0,
+            producers,
+        }
     }
 
     pub(crate) fn end(&self) -> u64 {
@@ -59,7 +68,8 @@ impl GroupModel {
 
     /// Whether retention may move the start by itself.
     pub(crate) fn has_retention(&self) -> bool {
-        self.config.delete && (self.config.retention_ms.is_some() || self.config.retention_bytes.is_some())
+        self.config.delete
+            && (self.config.retention_ms.is_some() || self.config.retention_bytes.is_some())
     }
 
     pub(crate) fn batch_at(&self, offset: u64) -> Option<&Sent> {
@@ -67,13 +77,19 @@ impl GroupModel {
         self.batches.get(n).filter(|b| b.base <= offset)
     }
 
-    /// Updates the model after recovery to log end `end`, and queues unacknowledged batches for retry.
+    /// Updates the model after recovery to log end `end`, and queues unacknowledged batches for
+    /// retry.
     pub(crate) fn survived(&mut self, end: u64) {
         for producer in &mut self.producers {
-            let unacked = self.batches.iter().filter(|b| b.producer == producer.id && b.base + b.count > self.acked_end);
-            let again: Vec<(i32, BytesMut)> = unacked.map(|b| (b.sequence, BytesMut::from(&b.bytes[..]))).collect();
+            let unacked = self
+                .batches
+                .iter()
+                .filter(|b| b.producer == producer.id && b.base + b.count > self.acked_end);
+            let again: Vec<(i32, BytesMut)> =
+                unacked.map(|b| (b.sequence, BytesMut::from(&b.bytes[..]))).collect();
             let held: BTreeSet<i32> = again.iter().map(|(s, _)| *s).collect();
-            let older: Vec<_> = producer.retry.drain(..).filter(|(s, _)| !held.contains(s)).collect();
+            let older: Vec<_> =
+                producer.retry.drain(..).filter(|(s, _)| !held.contains(s)).collect();
             producer.retry = again;
             producer.retry.extend(older);
             producer.retry.sort_by_key(|(s, _)| *s);
@@ -117,7 +133,12 @@ impl Model {
 }
 
 /// A batch of `count` records with keys out of a few, so that compaction has something to do.
-pub(crate) fn make_batch(random: &mut impl FnMut() -> u64, producer: i64, sequence: i32, now_ms: i64) -> BytesMut {
+pub(crate) fn make_batch(
+    random: &mut impl FnMut() -> u64,
+    producer: i64,
+    sequence: i32,
+    now_ms: i64,
+) -> BytesMut {
     let count = 1 + random() % 4;
     let len = match random() % 16 {
         0 => 4000 + random() % 12_000,
@@ -132,7 +153,12 @@ pub(crate) fn make_batch(random: &mut impl FnMut() -> u64, producer: i64, sequen
         value.extend((0..len / count).map(|n| (seed >> (n % 56)) as u8 ^ n as u8));
         let tombstone = random().is_multiple_of(12);
         let headers: [(&[u8], Option<&[u8]>); 0] = [];
-        builder.append(now_ms + i as i64, Some(key.as_bytes()), (!tombstone).then_some(value.as_slice()), &headers);
+        builder.append(
+            now_ms + i as i64,
+            Some(key.as_bytes()),
+            (!tombstone).then_some(value.as_slice()),
+            &headers,
+        );
     }
     let producer = Producer { id: producer, epoch: 0, base_sequence: sequence };
     builder.build(Some(producer)).expect("no codec, so none can fail")

@@ -1,19 +1,21 @@
 //! Runs one seed: repeated workloads, crashes and restarts, with checks after each.
 
 use super::{
-    workload::{self, WorkloadPlan},
     model::Model,
     verify,
+    workload::{self, WorkloadPlan},
 };
 use millpond_log::{
     Log, LogConfig, LogError, Recovered,
-    journal::format::{FileHeader, CommitHeader},
+    journal::format::{CommitHeader, FileHeader},
 };
 use millpond_runtime::{
     CoreId, NodeId,
     sim::{DiskFault, FaultPlan, Sim, SimConfig, SimDisk, SimRt, Stopped},
 };
-use std::{cell::RefCell, collections::BTreeMap, ops::Range, path::PathBuf, rc::Rc, time::Duration};
+use std::{
+    cell::RefCell, collections::BTreeMap, ops::Range, path::PathBuf, rc::Rc, time::Duration,
+};
 
 const NODE: NodeId = NodeId(1);
 
@@ -89,7 +91,8 @@ pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
     if std::env::var("SEED").is_ok() {
         println!("{fault_mode:?} {plan:?} {config:?}");
     }
-    let mut runner = Runner { sim, model: Rc::default(), config, plan, fault_mode, log: Rc::default() };
+    let mut runner =
+        Runner { sim, model: Rc::default(), config, plan, fault_mode, log: Rc::default() };
     runner.run_incarnations()?;
     let mut seen = runner.model.borrow().seen.clone();
     for (what, n) in runner.sim.coverage() {
@@ -138,19 +141,29 @@ impl Runner {
     fn close(&self, log: Log<SimRt>) -> Result<(), String> {
         match self.sim.block_on(NODE, |_| async move { log.close().await }) {
             Ok(()) => self.saw("closed"),
-            Err(_) if self.fault_mode == FaultMode::FailedIo && self.sim.halted(NODE).is_some() => self.saw("halted_after_failed_io"),
-            Err(stopped) => return Err(format!("closing: {stopped}; halted: {:?}", self.sim.halted(NODE))),
+            Err(_) if self.fault_mode == FaultMode::FailedIo && self.sim.halted(NODE).is_some() => {
+                self.saw("halted_after_failed_io")
+            }
+            Err(stopped) => {
+                return Err(format!("closing: {stopped}; halted: {:?}", self.sim.halted(NODE)));
+            }
         }
         Ok(())
     }
 
-    /// Starts the node, with occasional crashes during recovery, and verifies its state. Returns `None` if corruption was injected, checked and undone.
+    /// Starts the node, with occasional crashes during recovery, and verifies its state. Returns
+    /// `None` if corruption was injected, checked and undone.
     fn start(&mut self, may_corrupt: bool) -> Result<Option<Log<SimRt>>, String> {
         for _ in 0..STARTS_MAX {
             if !self.sim.node(NODE).is_up() {
                 self.sim.restart(NODE);
             }
-            let damage = if may_corrupt && self.fault_mode == FaultMode::Corruption && self.below(2) == 0 { self.damage()? } else { None };
+            let damage =
+                if may_corrupt && self.fault_mode == FaultMode::Corruption && self.below(2) == 0 {
+                    self.damage()?
+                } else {
+                    None
+                };
             if damage.is_none() && self.below(4) == 0 {
                 self.sim.crash_at_poll(NODE, self.below(60));
             }
@@ -160,7 +173,8 @@ impl Runner {
             let (config, model) = (self.config.clone(), self.model.clone());
             let promised = model.borrow().groups.clone();
             let opened = self.sim.block_on(NODE, |rt| async move {
-                let (log, recovered) = Log::open(rt, PathBuf::from("/data/core-03"), config).await?;
+                let (log, recovered) =
+                    Log::open(rt, PathBuf::from("/data/core-03"), config).await?;
                 Ok::<_, LogError>((log.clone(), recovered, verify::after_start(&log, &model).await))
             });
             if damage.is_some() {
@@ -173,12 +187,20 @@ impl Runner {
                     self.saw("crash_in_recovery");
                     continue;
                 }
-                Err(_) if self.fault_mode == FaultMode::FailedIo && self.sim.halted(NODE).is_some() => {
+                Err(_)
+                    if self.fault_mode == FaultMode::FailedIo
+                        && self.sim.halted(NODE).is_some() =>
+                {
                     self.saw("halted_after_failed_io");
                     self.sim.restart(NODE);
                     self.sim.crash(NODE);
                 }
-                Err(stopped) => return Err(format!("starting: {stopped}; halted: {:?}", self.sim.halted(NODE))),
+                Err(stopped) => {
+                    return Err(format!(
+                        "starting: {stopped}; halted: {:?}",
+                        self.sim.halted(NODE)
+                    ));
+                }
                 Ok(Err(LogError::DiskFull { .. })) if self.fault_mode == FaultMode::FullDisk => {
                     self.sim.node(NODE).disk().set_quota(None);
                     continue;
@@ -237,7 +259,9 @@ impl Runner {
             FaultMode::None | FaultMode::Corruption => {}
         }
         let broken = || self.model.borrow().violation.is_some();
-        let ran = self.sim.run_until(|| !node.is_up() || broken(), Duration::from_millis(100 + self.below(400)));
+        let ran = self
+            .sim
+            .run_until(|| !node.is_up() || broken(), Duration::from_millis(100 + self.below(400)));
         match ran {
             Ok(()) | Err(Stopped::OutOfTime { .. }) => {}
             Err(other) => return Err(other.to_string()),
@@ -269,9 +293,13 @@ impl Runner {
         let broken = || self.model.borrow().violation.is_some();
         let has_groups = !log.groups().is_empty();
         let resumed = || !has_groups || log.stats().entries_synced > before;
-        match self.sim.run_until(|| !node.is_up() || broken() || resumed(), Duration::from_secs(60)) {
+        match self.sim.run_until(|| !node.is_up() || broken() || resumed(), Duration::from_secs(60))
+        {
             Ok(()) => Ok(()),
-            Err(stopped) => Err(format!("appends did not resume after space was freed: {stopped}; {:?}", log.stats())),
+            Err(stopped) => Err(format!(
+                "appends did not resume after space was freed: {stopped}; {:?}",
+                log.stats()
+            )),
         }
     }
 
@@ -328,8 +356,13 @@ impl Runner {
     /// Flips a random bit. Returns its location and the previous disk image.
     fn damage(&self) -> Result<Option<Damage>, String> {
         let disk = self.sim.node(NODE).disk();
-        let files: Vec<(PathBuf, u64)> =
-            disk.files().into_iter().filter(|(path, len)| *len > 0 && path.extension().is_some_and(|e| e == "jnl" || e == "seg")).collect();
+        let files: Vec<(PathBuf, u64)> = disk
+            .files()
+            .into_iter()
+            .filter(|(path, len)| {
+                *len > 0 && path.extension().is_some_and(|e| e == "jnl" || e == "seg")
+            })
+            .collect();
         if files.is_empty() {
             return Ok(None);
         }
@@ -339,7 +372,9 @@ impl Runner {
             // Target headers, which a uniform choice would rarely hit.
             (0, _) => (path, self.below(len / 4096) * 4096 + self.below(64)),
             // Target the last commit, which has no successor to prove that it was synced.
-            (1 | 2, Some((path, range))) => (path.clone(), range.start + self.below(range.end - range.start)),
+            (1 | 2, Some((path, range))) => {
+                (path.clone(), range.start + self.below(range.end - range.start))
+            }
             _ => (path, self.below(len)),
         };
         let in_last = last.is_some_and(|(file, range)| file == path && range.contains(&position));
@@ -354,18 +389,31 @@ impl Runner {
     }
 
     /// Checks that the log either reported the corruption or still has correct data.
-    fn after_damage(&mut self, damage: Option<Damage>, opened: Opened) -> Result<Option<Log<SimRt>>, String> {
+    fn after_damage(
+        &mut self,
+        damage: Option<Damage>,
+        opened: Opened,
+    ) -> Result<Option<Log<SimRt>>, String> {
         let Some(Damage { path, position, in_last, before }) = damage else { return Ok(None) };
         let outcome = match opened {
-            // The active segment is loaded on the next flush; corruption then halts the node and names the file.
-            Err(_) if self.sim.halted(NODE).is_some_and(|why| why.contains(&*path.to_string_lossy()) && why.contains("damaged")) => {
+            // The active segment is loaded on the next flush; corruption then halts the node and
+            // names the file.
+            Err(_)
+                if self.sim.halted(NODE).is_some_and(|why| {
+                    why.contains(&*path.to_string_lossy()) && why.contains("damaged")
+                }) =>
+            {
                 self.saw("damage_halted");
                 Ok(())
             }
             Err(stopped) => Err(format!("{stopped}; halted {:?}", self.sim.halted(NODE))),
             Ok(Err(LogError::Corrupt { file, position: at, len, what })) if file == path => {
                 self.saw(if in_last { "damage_refused_in_last_commit" } else { "damage_refused" });
-                if what.contains("commit") && len > 0 && (position < at || position >= at + len) && at + len != at {
+                if what.contains("commit")
+                    && len > 0
+                    && (position < at || position >= at + len)
+                    && at + len != at
+                {
                     Err(format!("damage at byte {position} reported at {at}+{len}: {what}"))
                 } else {
                     Ok(())
@@ -384,7 +432,9 @@ impl Runner {
                 Err(what) => Err(format!("{what}; {recovered:?}")),
             },
         };
-        outcome.map_err(|what| format!("after a flipped bit at byte {position} of {}: {what}", path.display()))?;
+        outcome.map_err(|what| {
+            format!("after a flipped bit at byte {position} of {}: {what}", path.display())
+        })?;
         self.model.borrow_mut().damaged = None;
         self.sim.crash(NODE);
         self.sim.node(NODE).disk().restore(&before);
@@ -395,14 +445,19 @@ impl Runner {
 /// Returns the file and byte range of the newest durable commit with a readable header.
 fn last_commit(disk: &SimDisk, files: &[(PathBuf, u64)]) -> Option<(PathBuf, Range<u64>)> {
     let mut newest: Option<(u64, PathBuf, Range<u64>)> = None;
-    for (path, len) in files.iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "jnl")) {
+    for (path, len) in files.iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "jnl"))
+    {
         let bytes = disk.read_stable(path, 0, *len as usize).ok()?;
         let Ok(file) = FileHeader::decode(&bytes) else { continue };
         for position in (4096..bytes.len()).step_by(4096) {
             let Ok((header, _)) = CommitHeader::decode(&bytes[position..]) else { continue };
             let newer = newest.as_ref().is_none_or(|(seq, ..)| *seq < header.commit_seq);
             if newer && header.belongs(&file, position as u64) {
-                newest = Some((header.commit_seq, path.clone(), header.position..header.position + header.disk_len()));
+                newest = Some((
+                    header.commit_seq,
+                    path.clone(),
+                    header.position..header.position + header.disk_len(),
+                ));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Generates transactions of producers 2 to 4 and checks a log's transaction state against its entries.
+//! Generates transactions of producers 2 to 4 and checks a log's transaction state against its
+//! entries.
 
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, Marker, Producer};
@@ -8,7 +9,8 @@ use std::collections::BTreeMap;
 
 const IDS: std::ops::RangeInclusive<i64> = 2..=4;
 
-/// Returns a transactional batch or a marker for two in five values of `fill`. Markers are numbered by entry index.
+/// Returns a transactional batch or a marker for two in five values of `fill`. Markers are numbered
+/// by entry index.
 pub(crate) fn batch(index: u64, base_offset: Offset, term: u64, fill: usize) -> Option<Bytes> {
     let id = IDS.start() + (fill / 5 % 3) as i64;
     let mut bytes = match fill % 5 {
@@ -16,10 +18,23 @@ pub(crate) fn batch(index: u64, base_offset: Offset, term: u64, fill: usize) -> 
             let mut builder = Builder::new(Compression::None, 256);
             builder.set_transactional();
             let headers: [(&[u8], Option<&[u8]>); 0] = [];
-            builder.append(1_700_000_000_000 + index as i64, Some(b"t"), Some(&vec![fill as u8; fill]), &headers);
-            builder.build(Some(Producer { id, epoch: 0, base_sequence: i32::try_from(base_offset.0).expect("a short log") }))
+            builder.append(
+                1_700_000_000_000 + index as i64,
+                Some(b"t"),
+                Some(&vec![fill as u8; fill]),
+                &headers,
+            );
+            builder.build(Some(Producer {
+                id,
+                epoch: 0,
+                base_sequence: i32::try_from(base_offset.0).expect("a short log"),
+            }))
         }
-        4 => Marker { commit: fill.is_multiple_of(2), number: i32::try_from(index).expect("a short log") }.batch(id, 0, 1_700_000_000_000),
+        4 => Marker {
+            commit: fill.is_multiple_of(2),
+            number: i32::try_from(index).expect("a short log"),
+        }
+        .batch(id, 0, 1_700_000_000_000),
         _ => return None,
     }
     .expect("it is built");
@@ -44,8 +59,16 @@ pub(crate) fn check(log: &Log<SimRt>, group: GroupId, entries: &[Entry]) {
     }
     for id in IDS {
         let known = log.producer(group, id);
-        assert_eq!(known.and_then(|known| known.open), open.get(&id).copied(), "open transaction of producer {id}");
-        assert_eq!(known.map_or(0, |known| known.ended), ended.get(&id).copied().unwrap_or(0), "last ended transaction of producer {id}");
+        assert_eq!(
+            known.and_then(|known| known.open),
+            open.get(&id).copied(),
+            "open transaction of producer {id}"
+        );
+        assert_eq!(
+            known.map_or(0, |known| known.ended),
+            ended.get(&id).copied().unwrap_or(0),
+            "last ended transaction of producer {id}"
+        );
     }
     let state = log.state(group).expect("it is there");
     aborted.retain(|aborted| aborted.marker >= state.start_offset);

@@ -28,7 +28,11 @@ pub(crate) fn start<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, plan: WorkloadP
         start_writers(rt, log, model, id, plan);
     }
     let (r, l, m) = (rt.clone(), log.clone(), model.clone());
-    rt.spawn("administrator", SchedulingClass::Serve, async move { administrate(r, l, m, plan).await });
+    rt.spawn(
+        "administrator",
+        SchedulingClass::Serve,
+        async move { administrate(r, l, m, plan).await },
+    );
     let (r, l, m) = (rt.clone(), log.clone(), model.clone());
     rt.spawn("reader", SchedulingClass::Serve, async move { read(r, l, m).await });
 }
@@ -40,7 +44,8 @@ fn watch_advances<R: Rt>(log: &Log<R>, model: &Shared) {
     let high = RefCell::new(std::collections::BTreeMap::<GroupId, u64>::new());
     log.on_advance(move |advances: &[Advance]| {
         for advance in advances {
-            let before = high.borrow_mut().insert(advance.group, advance.high_watermark.0).unwrap_or(0);
+            let before =
+                high.borrow_mut().insert(advance.group, advance.high_watermark.0).unwrap_or(0);
             if before > advance.high_watermark.0 {
                 m.borrow_mut().record_violation(format!("{advance:?} after {before}"));
             }
@@ -60,8 +65,16 @@ fn start_writers<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId, plan:
     }
 }
 
-/// Runs one producer: retries the batches left unacknowledged by the last crash, then sends new ones in bursts.
-async fn write<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId, which: usize, plan: WorkloadPlan) -> Result<(), String> {
+/// Runs one producer: retries the batches left unacknowledged by the last crash, then sends new
+/// ones in bursts.
+async fn write<R: Rt>(
+    rt: &R,
+    log: &Log<R>,
+    model: &Shared,
+    id: GroupId,
+    which: usize,
+    plan: WorkloadPlan,
+) -> Result<(), String> {
     loop {
         let burst = 1 + rt.rand() % plan.burst_max;
         let mut last = None;
@@ -90,7 +103,9 @@ async fn write<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId, which: 
             }
             m.saw("acks");
             if log.state(id).is_some_and(|s| s.high_watermark.0 < end) {
-                return Err(format!("group {id}: acked up to {end}, but the high watermark is lower"));
+                return Err(format!(
+                    "group {id}: acked up to {end}, but the high watermark is lower"
+                ));
             }
         }
         // Some producers pause until the journal file with their last batch has been recycled.
@@ -124,7 +139,8 @@ fn next_batch<R: Rt>(rt: &R, model: &Shared, id: GroupId, which: usize) -> Optio
     p.retry.first().cloned()
 }
 
-/// Appends one batch, waiting for capacity. Returns `None` if the log stopped or the group was dropped.
+/// Appends one batch, waiting for capacity. Returns `None` if the log stopped or the group was
+/// dropped.
 async fn append<R: Rt>(
     rt: &R,
     log: &Log<R>,
@@ -142,10 +158,19 @@ async fn append<R: Rt>(
                 let Some(g) = m.groups.get_mut(&id) else { return Ok(None) };
                 g.producers[which].retry.retain(|(s, _)| *s != sequence);
                 if base_offset.0 != g.end() {
-                    return Err(format!("group {id}: appended at {base_offset}, the end is {}", g.end()));
+                    return Err(format!(
+                        "group {id}: appended at {base_offset}, the end is {}",
+                        g.end()
+                    ));
                 }
-                if g.batches.iter().any(|b| b.producer == head.producer_id && b.sequence == sequence) {
-                    return Err(format!("group {id}: producer {} has sequence {sequence} twice", head.producer_id));
+                if g.batches
+                    .iter()
+                    .any(|b| b.producer == head.producer_id && b.sequence == sequence)
+                {
+                    return Err(format!(
+                        "group {id}: producer {} has sequence {sequence} twice",
+                        head.producer_id
+                    ));
                 }
                 let (base, count) = (base_offset.0, head.record_span());
                 let bytes = stamped(batch, base);
@@ -157,10 +182,16 @@ async fn append<R: Rt>(
                 m.saw("duplicates");
                 let Some(g) = m.groups.get_mut(&id) else { return Ok(None) };
                 g.producers[which].retry.retain(|(s, _)| *s != sequence);
-                let same = g.batches.iter().find(|b| b.producer == head.producer_id && b.sequence == sequence);
+                let same = g
+                    .batches
+                    .iter()
+                    .find(|b| b.producer == head.producer_id && b.sequence == sequence);
                 return match same {
                     Some(b) if b.base == base_offset.0 => Ok(Some((lsn, b.base + b.count))),
-                    other => Err(format!("group {id}: duplicate at {base_offset}, sent was {:?}", other.map(|b| b.base))),
+                    other => Err(format!(
+                        "group {id}: duplicate at {base_offset}, sent was {:?}",
+                        other.map(|b| b.base)
+                    )),
                 };
             }
             Err(LogError::Full { .. }) => {
@@ -173,7 +204,9 @@ async fn append<R: Rt>(
                 rt.sleep(Duration::from_millis(5)).await;
             }
             Err(LogError::Stopped { .. } | LogError::UnknownGroup { .. }) => return Ok(None),
-            Err(error) => return Err(format!("group {id}: append of sequence {sequence}: {error}")),
+            Err(error) => {
+                return Err(format!("group {id}: append of sequence {sequence}: {error}"));
+            }
         }
     }
 }
@@ -183,16 +216,23 @@ async fn administrate<R: Rt>(rt: R, log: Log<R>, model: Shared, plan: WorkloadPl
     loop {
         let groups = log.groups();
         let outcome = match rt.rand() % 8 {
-            0..=5 if 2 * groups.len() < plan.groups_max && plan.groups_max > 8 => create(&rt, &log, &model, plan).await,
+            0..=5 if 2 * groups.len() < plan.groups_max && plan.groups_max > 8 => {
+                create(&rt, &log, &model, plan).await
+            }
             0 | 1 if groups.len() < plan.groups_max => create(&rt, &log, &model, plan).await,
             _ if groups.is_empty() => create(&rt, &log, &model, plan).await,
-            2 if groups.len() > 2 && rt.rand().is_multiple_of(4) => drop_one(&log, &model, groups[rt.rand() as usize % groups.len()]).await,
+            2 if groups.len() > 2 && rt.rand().is_multiple_of(4) => {
+                drop_one(&log, &model, groups[rt.rand() as usize % groups.len()]).await
+            }
             3 | 4 => trim(&rt, &log, &model, groups[rt.rand() as usize % groups.len()]).await,
             5 => alter(&rt, &log, &model, groups[rt.rand() as usize % groups.len()]).await,
             _ => Ok(()),
         };
         match outcome {
-            Ok(()) | Err(LogError::Full { .. } | LogError::DiskFull { .. } | LogError::UnknownGroup { .. }) => {}
+            Ok(())
+            | Err(
+                LogError::Full { .. } | LogError::DiskFull { .. } | LogError::UnknownGroup { .. },
+            ) => {}
             Err(LogError::Stopped { .. }) => return,
             Err(error) => {
                 model.borrow_mut().record_violation(format!("administrator: {error}"));
@@ -221,7 +261,12 @@ fn random_config(rt: &impl Rt) -> GroupConfig {
     }
 }
 
-async fn create<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, plan: WorkloadPlan) -> Result<(), LogError> {
+async fn create<R: Rt>(
+    rt: &R,
+    log: &Log<R>,
+    model: &Shared,
+    plan: WorkloadPlan,
+) -> Result<(), LogError> {
     let (id, config, producers) = {
         let mut m = model.borrow_mut();
         m.next_group += 1;
@@ -260,7 +305,8 @@ async fn drop_one<R: Rt>(log: &Log<R>, model: &Shared, id: GroupId) -> Result<()
 async fn trim<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId) -> Result<(), LogError> {
     let Some(state) = log.state(id) else { return Ok(()) };
     let span = state.high_watermark.0 - state.start_offset.0;
-    let before = state.start_offset.0 + if rt.rand().is_multiple_of(3) { span } else { rt.rand() % (span + 1) };
+    let before = state.start_offset.0
+        + if rt.rand().is_multiple_of(3) { span } else { rt.rand() % (span + 1) };
     let lsn = log.trim(id, offset(before))?;
     if let Some(g) = model.borrow_mut().groups.get_mut(&id) {
         g.trim_requested = g.trim_requested.max(before);

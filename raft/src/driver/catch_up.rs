@@ -1,6 +1,8 @@
 //! Catch-up of lagging or new replicas.
 //!
-//! Entries are read from segments, or from memory if more than one chunk is missing. They are throttled to protect write latency ([`crate::throttle`]). The last chunk is exempt, as are followers that would never catch up at the throttled rate ([`Progress`]).
+//! Entries are read from segments, or from memory if more than one chunk is missing. They are
+//! throttled to protect write latency ([`crate::throttle`]). The last chunk is exempt, as are
+//! followers that would never catch up at the throttled rate ([`Progress`]).
 
 use super::Driver;
 use crate::{replica::Replica, storage::CatchUpRead};
@@ -16,7 +18,8 @@ const FOLLOWERS_MAX: usize = 8;
 /// Window over which the send rate is compared with the write rate.
 const WINDOW_NS: Nanos = 1_000_000_000;
 
-/// Tracks whether lagging followers gain on the log end while throttled. A follower that is sent less than is written never catches up.
+/// Tracks whether lagging followers gain on the log end while throttled. A follower that is sent
+/// less than is written never catches up.
 #[derive(Debug, Default)]
 pub(crate) struct Progress(VecDeque<Sent>);
 
@@ -30,23 +33,44 @@ struct Sent {
     bytes: u64,
     /// Total bytes written at the start of the window.
     written: u64,
-    /// The throttled rate in bytes per 1,000 seconds, if it was too low. The follower is unthrottled while this is set.
+    /// The throttled rate in bytes per 1,000 seconds, if it was too low. The follower is
+    /// unthrottled while this is set.
     insufficient_rate: Option<u64>,
 }
 
 impl Progress {
-    /// Records a chunk starting at `low` and returns whether its follower gains on the log end while throttled.
+    /// Records a chunk starting at `low` and returns whether its follower gains on the log end
+    /// while throttled.
     ///
-    /// `written` is the total of bytes written so far. The follower gains if the write rate is below three quarters of the send rate in its last throttled window. A new follower is assumed to gain. Rates are in bytes, because entry sizes can vary a hundredfold over time.
-    pub(crate) fn gains(&mut self, now: Nanos, (low, entries): (Index, u64), bytes: u64, written: u64) -> bool {
-        let before = self.0.iter().position(|sent| sent.next == low).and_then(|at| self.0.remove(at));
-        let mut sent = before.unwrap_or(Sent { next: low, since: now, bytes: 0, written, insufficient_rate: None });
+    /// `written` is the total of bytes written so far. The follower gains if the write rate is
+    /// below three quarters of the send rate in its last throttled window. A new follower is
+    /// assumed to gain. Rates are in bytes, because entry sizes can vary a hundredfold over time.
+    pub(crate) fn gains(
+        &mut self,
+        now: Nanos,
+        (low, entries): (Index, u64),
+        bytes: u64,
+        written: u64,
+    ) -> bool {
+        let before =
+            self.0.iter().position(|sent| sent.next == low).and_then(|at| self.0.remove(at));
+        let mut sent = before.unwrap_or(Sent {
+            next: low,
+            since: now,
+            bytes: 0,
+            written,
+            insufficient_rate: None,
+        });
         let took = now.saturating_sub(sent.since);
         if took >= WINDOW_NS {
-            let rate = |n: u64| (u128::from(n) * u128::from(1_000 * WINDOW_NS) / u128::from(took)) as u64;
-            let (send_rate, write_rate) = (rate(sent.bytes), rate(written.saturating_sub(sent.written)));
+            let rate =
+                |n: u64| (u128::from(n) * u128::from(1_000 * WINDOW_NS) / u128::from(took)) as u64;
+            let (send_rate, write_rate) =
+                (rate(sent.bytes), rate(written.saturating_sub(sent.written)));
             let throttled_rate = sent.insufficient_rate.unwrap_or(send_rate);
-            sent.insufficient_rate = (write_rate.saturating_mul(4) >= throttled_rate.saturating_mul(3)).then_some(throttled_rate);
+            sent.insufficient_rate = (write_rate.saturating_mul(4)
+                >= throttled_rate.saturating_mul(3))
+            .then_some(throttled_rate);
             (sent.since, sent.bytes, sent.written) = (now, 0, written);
         }
         (sent.next, sent.bytes) = (Index(low.0 + entries), sent.bytes + bytes);
@@ -69,8 +93,13 @@ impl<R: Rt> Driver<R> {
             let last = self.0.log.end_of(group).map_or(low, |(last, _)| last);
             let now = self.0.rt.mono();
             let chunk = (low, entries.len() as u64);
-            let gains = self.with(group, |replica| replica.raw.store().gains(now, chunk, bytes as u64, replica.appended_bytes)).unwrap_or(true);
-            // The last chunk is not throttled: the follower is or may soon be a voter, so writes may wait for it.
+            let gains = self
+                .with(group, |replica| {
+                    replica.raw.store().gains(now, chunk, bytes as u64, replica.appended_bytes)
+                })
+                .unwrap_or(true);
+            // The last chunk is not throttled: the follower is or may soon be a voter, so writes
+            // may wait for it.
             let is_last = low.0 + entries.len() as u64 > last.0;
             if gains && !is_last {
                 self.throttle_catch_up(bytes).await;
@@ -96,11 +125,13 @@ impl<R: Rt> Driver<R> {
         });
     }
 
-    /// Waits until `bytes` may be sent, in FIFO order and following rate changes. Unthrottled traffic does not count against the limit.
+    /// Waits until `bytes` may be sent, in FIFO order and following rate changes. Unthrottled
+    /// traffic does not count against the limit.
     async fn throttle_catch_up(&self, bytes: usize) {
         let _first = self.0.catch_up_order.lock().await;
         loop {
-            let rate = self.0.catch_up_rate.borrow_mut().allowed(self.0.config.catch_up_bytes_per_second);
+            let rate =
+                self.0.catch_up_rate.borrow_mut().allowed(self.0.config.catch_up_bytes_per_second);
             let wait = self.0.catch_up_limiter.borrow_mut().delay(self.0.rt.mono(), rate);
             if wait == 0 {
                 return self.0.catch_up_limiter.borrow_mut().take(bytes);
@@ -113,7 +144,11 @@ impl<R: Rt> Driver<R> {
     pub(super) fn notify_applied(&self, replica: &mut Replica<R>) {
         let (log, group) = (&self.0.log, replica.group);
         let mut rate = self.0.catch_up_rate.borrow_mut();
-        replica.notify_applied(self.0.rt.mono(), |index| log.term_of(group, index), |nanos| rate.record_latency(nanos));
+        replica.notify_applied(
+            self.0.rt.mono(),
+            |index| log.term_of(group, index),
+            |nanos| rate.record_latency(nanos),
+        );
     }
 }
 

@@ -1,8 +1,14 @@
-//! Handles corruption found at run time. A replica with an unreadable log must not lead, because it could not catch up its followers.
+//! Handles corruption found at run time. A replica with an unreadable log must not lead, because it
+//! could not catch up its followers.
 //!
-//! A suspect log is verified block by block in the background. If it is corrupt, the replica stops participating. The others elect a leader with an intact log, which catches up lagging replicas. The retired replica never contradicts its votes and acknowledgements; it is only unavailable.
+//! A suspect log is verified block by block in the background. If it is corrupt, the replica stops
+//! participating. The others elect a leader with an intact log, which catches up lagging replicas.
+//! The retired replica never contradicts its votes and acknowledgements; it is only unavailable.
 //!
-//! The replica is rebuilt under a new id, because an empty log has forgotten those votes and acknowledgements. The old data stays until a peer *addresses* the new replica, which proves that a majority without the old replica has made it a member. Until then, the old data could be the only copy.
+//! The replica is rebuilt under a new id, because an empty log has forgotten those votes and
+//! acknowledgements. The old data stays until a peer *addresses* the new replica, which proves that
+//! a majority without the old replica has made it a member. Until then, the old data could be the
+//! only copy.
 
 use super::Driver;
 use crate::members::{Membership, RaftId};
@@ -28,7 +34,8 @@ impl<R: Rt> Driver<R> {
         Membership::decode(&found.members.bytes).ok().map(|members| members.me)
     }
 
-    /// Returns whether a peer has sent a message to replica `id` while the stored replica is broken. If so, the group added `id` without the broken replica, which may now be deleted.
+    /// Returns whether a peer has sent a message to replica `id` while the stored replica is
+    /// broken. If so, the group added `id` without the broken replica, which may now be deleted.
     #[must_use]
     pub fn is_addressed(&self, group: GroupId, id: RaftId) -> bool {
         self.0.addressed.borrow().get(&group).is_some_and(|addressed| addressed.contains(&id))

@@ -1,4 +1,5 @@
-//! Validates peer messages before passing them to the `raft` crate, which trusts its peers and panics on inconsistent input.
+//! Validates peer messages before passing them to the `raft` crate, which trusts its peers and
+//! panics on inconsistent input.
 
 use super::Driver;
 use crate::{
@@ -39,7 +40,13 @@ impl<R: Rt> Driver<R> {
         self.fail_unstarted_offers(node);
         for group in self.groups(|replica| !replica.quiescent && replica.is_leader()) {
             self.with(group, |replica| {
-                let there: Vec<RaftId> = replica.members.nodes.iter().filter(|(_, at)| **at == node).map(|(id, _)| *id).collect();
+                let there: Vec<RaftId> = replica
+                    .members
+                    .nodes
+                    .iter()
+                    .filter(|(_, at)| **at == node)
+                    .map(|(id, _)| *id)
+                    .collect();
                 for id in there {
                     replica.with_raft(|raw| raw.report_unreachable(id));
                 }
@@ -48,7 +55,12 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Passes a message to Raft if Raft can handle it safely.
-    fn step(&self, replica: &mut Replica<R>, (from, incarnation): (NodeId, u64), mut message: Message) {
+    fn step(
+        &self,
+        replica: &mut Replica<R>,
+        (from, incarnation): (NodeId, u64),
+        mut message: Message,
+    ) {
         if message.to != replica.members.me {
             // Addressed to an earlier incarnation of this replica.
             return;
@@ -72,7 +84,9 @@ impl<R: Rt> Driver<R> {
         // Only members wake the group: a replica unaware of its removal keeps requesting votes.
         if replica.members.nodes.contains_key(&message.from) {
             match message.get_msg_type() {
-                MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => replica.quiescent = false,
+                MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => {
+                    replica.quiescent = false
+                }
                 _ => replica.wake(),
             }
         }
@@ -95,16 +109,22 @@ impl<R: Rt> Driver<R> {
 
     /// Returns how many leading entries of a message the log has capacity for.
     ///
-    /// Three kinds always fit. Entries already present confirm the match with the leader, which advances the commit index and frees capacity. Entries without records are tiny. An entry that overwrites another reuses its space.
+    /// Three kinds always fit. Entries already present confirm the match with the leader, which
+    /// advances the commit index and frees capacity. Entries without records are tiny. An entry
+    /// that overwrites another reuses its space.
     fn count_fitting(&self, replica: &Replica<R>, entries: &[Entry]) -> usize {
         let (log, raft_log) = (&self.0.log, &replica.raw.raft.raft_log);
-        let all_but_last = entries.split_last().map_or(0, |(_, before)| before.iter().map(|e| e.data.len()).sum());
+        let all_but_last =
+            entries.split_last().map_or(0, |(_, before)| before.iter().map(|e| e.data.len()).sum());
         if log.has_capacity_after(entries.len() - 1, all_but_last) {
             return entries.len();
         }
         let (mut taken, mut bytes) = (0, 0);
         for (kept, entry) in entries.iter().enumerate() {
-            if raft_log.match_term(entry.index, entry.term) || entry.get_entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
+            if raft_log.match_term(entry.index, entry.term)
+                || entry.get_entry_type() != EntryType::EntryNormal
+                || entry.data.is_empty()
+            {
                 continue;
             }
             let replaces = taken == 0 && entry.index <= raft_log.last_index();
@@ -122,13 +142,19 @@ fn check_batches(message: &Message) -> Result<(), WireError> {
     if message.get_msg_type() != MessageType::MsgAppend {
         return Ok(());
     }
-    for entry in message.entries.iter().filter(|e| e.get_entry_type() == EntryType::EntryNormal && !e.data.is_empty()) {
-        millpond_batch::check(&entry.data).map_err(|e| WireError::Malformed(format!("entry {}: {e}", entry.index)))?;
+    for entry in message
+        .entries
+        .iter()
+        .filter(|e| e.get_entry_type() == EntryType::EntryNormal && !e.data.is_empty())
+    {
+        millpond_batch::check(&entry.data)
+            .map_err(|e| WireError::Malformed(format!("entry {}: {e}", entry.index)))?;
     }
     Ok(())
 }
 
-/// Describes how the message contradicts the local log, if the replica has lost entries or diverged.
+/// Describes how the message contradicts the local log, if the replica has lost entries or
+/// diverged.
 fn find_inconsistency<R: Rt>(replica: &Replica<R>, message: &Message) -> Option<String> {
     let raft = &replica.raw.raft;
     if message.term < raft.term {
@@ -136,17 +162,28 @@ fn find_inconsistency<R: Rt>(replica: &Replica<R>, message: &Message) -> Option<
     }
     let (last, committed) = (raft.raft_log.last_index(), raft.raft_log.committed);
     match message.get_msg_type() {
-        MessageType::MsgHeartbeat if message.commit > last => {
-            Some(format!("entries lost: the replica acknowledged entry {} to the leader, but its log ends at {last}", message.commit))
-        }
+        MessageType::MsgHeartbeat if message.commit > last => Some(format!(
+            "entries lost: the replica acknowledged entry {} to the leader, but its log ends at \
+             {last}",
+            message.commit
+        )),
         MessageType::MsgSnapshot => {
             let of = message.get_snapshot().get_metadata();
             let differs = of.index == committed && !raft.raft_log.match_term(of.index, of.term);
-            differs.then(|| format!("log diverged: committed entry {committed} differs from the leader's snapshot"))
+            differs.then(|| {
+                format!(
+                    "log diverged: committed entry {committed} differs from the leader's snapshot"
+                )
+            })
         }
         MessageType::MsgAppend if raft.state != StateRole::Leader => {
-            let differs = |e: &&Entry| e.index <= committed && raft.raft_log.term(e.index).is_ok_and(|term| term != 0 && term != e.term);
-            message.entries.iter().find(differs).map(|e| format!("log diverged: committed entry {} differs from the leader's", e.index))
+            let differs = |e: &&Entry| {
+                e.index <= committed
+                    && raft.raft_log.term(e.index).is_ok_and(|term| term != 0 && term != e.term)
+            };
+            message.entries.iter().find(differs).map(|e| {
+                format!("log diverged: committed entry {} differs from the leader's", e.index)
+            })
         }
         _ => None,
     }

@@ -1,10 +1,12 @@
-//! Node liveness. A quiescent group assumes its leader is alive while the leader's node is alive with the same incarnation.
+//! Node liveness. A quiescent group assumes its leader is alive while the leader's node is alive
+//! with the same incarnation.
 
 use super::{Driver, Replicas};
 use millpond_runtime::{NodeId, Rt};
 use std::collections::BTreeMap;
 
-/// Ticks from the death of the leader's node until the first replica campaigns, so that the others can notice too.
+/// Ticks from the death of the leader's node until the first replica campaigns, so that the others
+/// can notice too.
 const FAST_ELECTION_TICKS: usize = 2;
 /// Ticks between the campaigns of successive replicas.
 const STAGGER_TICKS: usize = 4;
@@ -98,10 +100,15 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Starts a new incarnation after a local leader was removed, which wakes quiescent followers on other nodes. The remaining leaders in `replicas` wake too and send heartbeats before their followers time out.
+    /// Starts a new incarnation after a local leader was removed, which wakes quiescent followers
+    /// on other nodes. The remaining leaders in `replicas` wake too and send heartbeats before
+    /// their followers time out.
     pub(super) fn begin_incarnation(&self, replicas: &mut Replicas<R>) {
         self.0.incarnation.set(Self::new_incarnation(&self.0.rt, self.leases_enabled()));
-        replicas.values_mut().filter(|replica| replica.is_leader()).for_each(|replica| replica.wake());
+        replicas
+            .values_mut()
+            .filter(|replica| replica.is_leader())
+            .for_each(|replica| replica.wake());
     }
 
     /// Updates a node's liveness when a frame arrives.
@@ -126,7 +133,8 @@ impl<R: Rt> Driver<R> {
 
     /// Handles a refused connection, which means that the node's process has exited.
     ///
-    /// Followers of its leaders skip the election timeout: they grant votes immediately and campaign one after another to avoid split votes.
+    /// Followers of its leaders skip the election timeout: they grant votes immediately and
+    /// campaign one after another to avoid split votes.
     pub(crate) fn on_connection_refused(&self, node: NodeId) {
         if !self.0.peers.borrow_mut().mark_down(node) {
             return;
@@ -134,11 +142,13 @@ impl<R: Rt> Driver<R> {
         tracing::warn!(node = node.0, "peer node is down: connection refused");
         self.wake_followers_of(node);
         if self.leases_enabled() {
-            // With leases, followers must wait out the election timeout even if the leader seems dead.
+            // With leases, followers must wait out the election timeout even if the leader seems
+            // dead.
             return;
         }
         for replica in self.0.replicas.borrow_mut().values_mut() {
-            let there = replica.leader().and_then(|leader| replica.members.nodes.get(&leader)) == Some(&node);
+            let there = replica.leader().and_then(|leader| replica.members.nodes.get(&leader))
+                == Some(&node);
             if there {
                 replica.shorten_election_timeout(FAST_ELECTION_TICKS, STAGGER_TICKS);
             }
@@ -149,7 +159,8 @@ impl<R: Rt> Driver<R> {
     fn wake_followers_of(&self, node: NodeId) {
         let mut woken = 0;
         for replica in self.0.replicas.borrow_mut().values_mut() {
-            let there = replica.leader().and_then(|leader| replica.members.nodes.get(&leader)) == Some(&node);
+            let there = replica.leader().and_then(|leader| replica.members.nodes.get(&leader))
+                == Some(&node);
             if replica.quiescent && there {
                 replica.wake();
                 woken += 1;
@@ -166,15 +177,26 @@ mod tests {
     #[test]
     fn silent_node_is_reported_once_until_its_next_frame() {
         let mut peers = Peers::new(2);
-        let receive = |peers: &mut Peers, incarnation| peers.record_frame(NodeId(1), incarnation).map(|before| (before.incarnation, before.silent));
+        let receive = |peers: &mut Peers, incarnation| {
+            peers
+                .record_frame(NodeId(1), incarnation)
+                .map(|before| (before.incarnation, before.silent))
+        };
         assert_eq!(receive(&mut peers, 7), None, "it was not known");
         let missed: Vec<usize> = (0..5).map(|_| peers.tick().len()).collect();
         assert_eq!(missed, [0, 0, 1, 0, 0]);
-        assert_eq!((receive(&mut peers, 7), receive(&mut peers, 8)), (Some((7, true)), Some((7, false))));
+        assert_eq!(
+            (receive(&mut peers, 7), receive(&mut peers, 8)),
+            (Some((7, true)), Some((7, false)))
+        );
         let missed: Vec<usize> = (0..5).map(|_| peers.tick().len()).collect();
         assert_eq!(missed, [0, 0, 1, 0, 0]);
         assert_eq!(receive(&mut peers, 8), Some((8, true)));
-        assert!(peers.mark_down(NodeId(1)) && !peers.mark_down(NodeId(1)) && !peers.mark_down(NodeId(2)));
+        assert!(
+            peers.mark_down(NodeId(1))
+                && !peers.mark_down(NodeId(1))
+                && !peers.mark_down(NodeId(2))
+        );
         assert_eq!(peers.tick().len(), 0, "already marked down");
     }
 }

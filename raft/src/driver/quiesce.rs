@@ -1,10 +1,21 @@
 //! Quiescence: idle groups stop ticking and sending heartbeats.
 //!
-//! When a group is idle and all replicas have the whole log, the leader sends each a `MsgBeat` and stops ticking. A follower in the same state quiesces too. Any other follower treats the message as a heartbeat, and its response wakes the leader. Any other message also wakes its recipient. Only timers are affected: a quiescent replica votes, responds and appends as usual. The message also carries the commit index, so a leader with an unannounced commit quiesces immediately (`driver/commits.rs`). Thousands of rarely written groups thus need no ticks or heartbeats between writes.
+//! When a group is idle and all replicas have the whole log, the leader sends each a `MsgBeat` and
+//! stops ticking. A follower in the same state quiesces too. Any other follower treats the message
+//! as a heartbeat, and its response wakes the leader. Any other message also wakes its recipient.
+//! Only timers are affected: a quiescent replica votes, responds and appends as usual. The message
+//! also carries the commit index, so a leader with an unannounced commit quiesces immediately
+//! (`driver/commits.rs`). Thousands of rarely written groups thus need no ticks or heartbeats
+//! between writes.
 //!
-//! Leader failure is detected per node: nodes exchange empty frames as heartbeats for all groups. Followers wake when their leader's node is silent for an election timeout or changes its incarnation. A new incarnation means that the node restarted or lost one of its leaders; its remaining leaders wake and send heartbeats.
+//! Leader failure is detected per node: nodes exchange empty frames as heartbeats for all groups.
+//! Followers wake when their leader's node is silent for an election timeout or changes its
+//! incarnation. A new incarnation means that the node restarted or lost one of its leaders; its
+//! remaining leaders wake and send heartbeats.
 //!
-//! If a quiesce message is lost, the follower keeps ticking and eventually requests votes, which wakes the leader. A delayed quiesce message whose incarnation differs from its frame's is not obeyed: the leader may have failed since, and that would not be signalled again.
+//! If a quiesce message is lost, the follower keeps ticking and eventually requests votes, which
+//! wakes the leader. A delayed quiesce message whose incarnation differs from its frame's is not
+//! obeyed: the leader may have failed since, and that would not be signalled again.
 
 use super::Driver;
 use crate::replica::Replica;
@@ -22,7 +33,8 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Quiesces a group without pending work and notifies the followers. Returns whether it quiesced.
+    /// Quiesces a group without pending work and notifies the followers. Returns whether it
+    /// quiesced.
     pub(super) fn try_quiesce(&self, replica: &mut Replica<R>) -> bool {
         if !replica.may_quiesce() {
             return false;
@@ -33,7 +45,14 @@ impl<R: Rt> Driver<R> {
         let others = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id);
         let beat = |to| {
             let (term, commit) = (raft.term, raft.raft_log.committed);
-            let mut message = Message { from: raft.id, to, term, commit, index: self.incarnation(), ..Message::default() };
+            let mut message = Message {
+                from: raft.id,
+                to,
+                term,
+                commit,
+                index: self.incarnation(),
+                ..Message::default()
+            };
             message.set_msg_type(MessageType::MsgBeat);
             message
         };
@@ -52,14 +71,18 @@ impl<R: Rt> Replica<R> {
     /// Returns whether nothing is in flight and the whole log is durable.
     fn is_idle(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        self.pending_syncs.is_empty() && self.reads.is_empty() && self.waiters.is_empty() && log.persisted == log.last_index()
+        self.pending_syncs.is_empty()
+            && self.reads.is_empty()
+            && self.waiters.is_empty()
+            && log.persisted == log.last_index()
     }
 
     /// Returns whether this replica is a leader without pending work.
     fn may_quiesce(&self) -> bool {
         let raft = &self.raw.raft;
         let last = raft.raft_log.last_index();
-        let membership_stable = self.members.conf.voters_outgoing.is_empty() && self.members.conf.learners_next.is_empty();
+        let membership_stable = self.members.conf.voters_outgoing.is_empty()
+            && self.members.conf.learners_next.is_empty();
         self.is_leader()
             && self.is_idle()
             && (raft.raft_log.committed, self.applied.0) == (last, last)
@@ -73,16 +96,19 @@ impl<R: Rt> Replica<R> {
             })
     }
 
-    /// Handles a quiesce message from a node in `incarnation`, and returns whether this follower quiesced. It must have the leader's whole, committed log and know the leader's node.
+    /// Handles a quiesce message from a node in `incarnation`, and returns whether this follower
+    /// quiesced. It must have the leader's whole, committed log and know the leader's node.
     pub(crate) fn quiesce_follower(&mut self, message: &Message, incarnation: u64) -> bool {
         let raft = &self.raw.raft;
-        let may = (raft.state, raft.term, raft.leader_id) == (StateRole::Follower, message.term, message.from)
+        let may = (raft.state, raft.term, raft.leader_id)
+            == (StateRole::Follower, message.term, message.from)
             && message.index == incarnation
             && self.is_idle()
             && raft.raft_log.last_index() == message.commit
             && self.members.nodes.contains_key(&message.from);
         if may {
-            // This replica acknowledged the index to the leader in this term, so the logs match up to it.
+            // This replica acknowledged the index to the leader in this term, so the logs match up
+            // to it.
             self.with_raft(|raw| raw.raft.raft_log.commit_to(message.commit));
             self.quiescent = true;
         }

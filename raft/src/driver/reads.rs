@@ -1,6 +1,8 @@
 //! Linearizable reads on leaders and followers (read index; Ongaro's thesis, 6.4).
 //!
-//! The leader records its commit index and confirms its leadership with a round of heartbeats. The reader waits until that index is applied. With leases (`driver/leases.rs`) one round covers the leader's reads for a while, but they still wait until the commit index is applied.
+//! The leader records its commit index and confirms its leadership with a round of heartbeats. The
+//! reader waits until that index is applied. With leases (`driver/leases.rs`) one round covers the
+//! leader's reads for a while, but they still wait until the commit index is applied.
 
 use super::Driver;
 use crate::replica::Replica;
@@ -35,7 +37,8 @@ type ReadReceiver = oneshot::Receiver<Result<Index, ReadError>>;
 const READS_MAX: usize = 4096;
 
 impl<R: Rt> Driver<R> {
-    /// Waits until this replica has applied everything acknowledged before the call, and returns the applied index.
+    /// Waits until this replica has applied everything acknowledged before the call, and returns
+    /// the applied index.
     pub async fn read_index(&self, group: GroupId) -> Result<Index, ReadError> {
         if let Some(index) = self.leased(group) {
             self.count(|c| c.lease_reads += 1);
@@ -67,7 +70,11 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Registers a pending read and returns its id and result receiver.
-    fn register_read(&self, replica: &mut Replica<R>, index: Option<Index>) -> Result<(u64, ReadReceiver), ReadError> {
+    fn register_read(
+        &self,
+        replica: &mut Replica<R>,
+        index: Option<Index>,
+    ) -> Result<(u64, ReadReceiver), ReadError> {
         if replica.reads.len() >= READS_MAX {
             return Err(ReadError::Again);
         }
@@ -77,7 +84,8 @@ impl<R: Rt> Driver<R> {
         Ok((number, receiver))
     }
 
-    /// Returns a read id that is unique across replicas and restarts, so that a stale response cannot match a new read.
+    /// Returns a read id that is unique across replicas and restarts, so that a stale response
+    /// cannot match a new read.
     fn read_number(&self) -> u64 {
         self.0.rt.rand()
     }
@@ -85,7 +93,11 @@ impl<R: Rt> Driver<R> {
     /// Records the read indexes that Raft has confirmed.
     pub(super) fn note_reads(&self, replica: &mut Replica<R>, states: Vec<ReadState>) {
         for state in states {
-            if let Some(read) = replica.reads.iter_mut().find(|read| read.number.to_le_bytes()[..] == state.request_ctx[..]) {
+            if let Some(read) = replica
+                .reads
+                .iter_mut()
+                .find(|read| read.number.to_le_bytes()[..] == state.request_ctx[..])
+            {
                 read.index = Some(Index(state.index));
                 let began = read.began;
                 self.renew_lease(replica, began);
@@ -96,7 +108,8 @@ impl<R: Rt> Driver<R> {
 
     /// Fails pending reads that have timed out.
     pub(super) fn expire_reads(&self, replica: &mut Replica<R>) {
-        let timeout_ns = self.0.config.tick.as_nanos() as u64 * 2 * self.0.config.election_ticks as u64;
+        let timeout_ns =
+            self.0.config.tick.as_nanos() as u64 * 2 * self.0.config.election_ticks as u64;
         let since = self.0.rt.mono().saturating_sub(timeout_ns);
         for read in replica.reads.extract_if(.., |read| read.began < since) {
             // The caller may have dropped the receiver.
@@ -108,7 +121,9 @@ impl<R: Rt> Driver<R> {
 /// Completes the reads whose read index is applied.
 pub(super) fn complete_reads<R: Rt>(replica: &mut Replica<R>) {
     let applied = replica.applied;
-    for read in replica.reads.extract_if(.., |read| read.index.is_some_and(|index| index <= applied)) {
+    for read in
+        replica.reads.extract_if(.., |read| read.index.is_some_and(|index| index <= applied))
+    {
         let _ = read.reply.send(Ok(applied));
     }
 }

@@ -15,9 +15,13 @@ impl<R: Rt> Driver<R> {
     pub(super) fn drive(&self, replica: &mut Replica<R>) -> Result<(), LogError> {
         while replica.raw.has_ready() {
             let mut ready = replica.raw.ready();
-            assert!(ready.snapshot().is_empty(), "a snapshot reached Raft before the log installed it");
+            assert!(
+                ready.snapshot().is_empty(),
+                "a snapshot reached Raft before the log installed it"
+            );
             let before = replica.last_lsn;
-            let (entries, committed, number) = (ready.take_entries(), ready.take_committed_entries(), ready.number());
+            let (entries, committed, number) =
+                (ready.take_entries(), ready.take_committed_entries(), ready.number());
             let reads = ready.take_read_states();
             let (mut now, later) = (ready.take_messages(), ready.take_persisted_messages());
             replica.filter_heartbeats(&mut now);
@@ -45,7 +49,14 @@ impl<R: Rt> Driver<R> {
             let node = leader.and_then(|leader| replica.node_of(leader));
             self.count(|c| c.elections += u64::from(leader.is_some()));
             let (group, term) = (replica.group.0, replica.term().0);
-            tracing::debug!(group, term, replica = leader, node = node.map(|node| node.0), leads = replica.is_leader(), "group leader changed");
+            tracing::debug!(
+                group,
+                term,
+                replica = leader,
+                node = node.map(|node| node.0),
+                leads = replica.is_leader(),
+                "group leader changed"
+            );
             self.notify_leader(replica.group, node.map(|node| (node, replica.term())));
         }
         Ok(())
@@ -58,10 +69,18 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Appends Raft state to the journal. A new term or vote goes first, so that no stored entry has a newer term; the applied index goes last.
-    fn persist(&self, replica: &mut Replica<R>, vote: Option<(Term, u64)>, entries: Vec<Entry>) -> Result<(), LogError> {
+    /// Appends Raft state to the journal. A new term or vote goes first, so that no stored entry
+    /// has a newer term; the applied index goes last.
+    fn persist(
+        &self,
+        replica: &mut Replica<R>,
+        vote: Option<(Term, u64)>,
+        entries: Vec<Entry>,
+    ) -> Result<(), LogError> {
         let (log, group) = (&self.0.log, replica.group);
-        if let Some((term, vote)) = vote.filter(|new| *new != (replica.hard.term, replica.hard.vote)) {
+        if let Some((term, vote)) =
+            vote.filter(|new| *new != (replica.hard.term, replica.hard.vote))
+        {
             let hard = HardState { term, vote, ..replica.hard };
             replica.last_lsn = log.set_hard_state(group, hard)?;
             replica.hard = hard;
@@ -103,13 +122,21 @@ impl<R: Rt> Driver<R> {
     /// Applies a committed membership change.
     fn change_members(&self, replica: &mut Replica<R>, entry: &Entry) -> Result<(), LogError> {
         let group = replica.group;
-        let wrong = |what: String| LogError::Replica { group, what: format!("invalid membership change in entry {}: {what}", entry.index) };
+        let wrong = |what: String| LogError::Replica {
+            group,
+            what: format!("invalid membership change in entry {}: {what}", entry.index),
+        };
         let (change, nodes) = crate::change::decode(entry).map_err(wrong)?;
-        let conf = replica.with_raft(|raw| raw.apply_conf_change(&change)).map_err(|e| wrong(e.to_string()))?;
+        let conf = replica
+            .with_raft(|raw| raw.apply_conf_change(&change))
+            .map_err(|e| wrong(e.to_string()))?;
         replica.lease.reset(self.0.rt.mono());
         replica.members.nodes.extend(nodes);
-        let known =
-            |id: &RaftId| [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next].iter().any(|list| list.contains(id));
+        let known = |id: &RaftId| {
+            [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next]
+                .iter()
+                .any(|list| list.contains(id))
+        };
         replica.members.nodes.retain(|id, _| known(id));
         if !known(&replica.members.me) && replica.is_leader() {
             // The `raft` crate assumes that the leader is a member.
@@ -133,7 +160,8 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// Reports a `Ready` as durable, so that this replica counts towards the quorum, and sends the held messages.
+    /// Reports a `Ready` as durable, so that this replica counts towards the quorum, and sends the
+    /// held messages.
     pub(super) fn complete_sync(&self, replica: &mut Replica<R>, pending: PendingSync) {
         replica.with_raft(|raw| raw.on_persist_ready(pending.number));
         self.post(replica, pending.messages);
@@ -148,8 +176,14 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Handles a Raft write that the log rejected. Nothing in it was acknowledged, so the replica restarts from its durable state, as after a crash.
-    pub(super) fn on_write_rejected(&self, mut replica: Replica<R>, group: GroupId, error: &LogError) {
+    /// Handles a Raft write that the log rejected. Nothing in it was acknowledged, so the replica
+    /// restarts from its durable state, as after a crash.
+    pub(super) fn on_write_rejected(
+        &self,
+        mut replica: Replica<R>,
+        group: GroupId,
+        error: &LogError,
+    ) {
         replica.fail_waiters();
         let term = replica.term().0;
         if matches!(error, LogError::Stopped { .. }) {

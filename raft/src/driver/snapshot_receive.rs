@@ -1,18 +1,29 @@
 //! Receives snapshots.
 //!
-//! The driver handles a snapshot offer itself. It requests one chunk at a time and retries on timeout, so a broken connection costs at most one chunk. Once the snapshot is complete and verified, the log installs it and the replica restarts from it. Only then is the offer passed to Raft, which finds the entry present and acknowledges it. Raft therefore never waits for a snapshot to be persisted.
+//! The driver handles a snapshot offer itself. It requests one chunk at a time and retries on
+//! timeout, so a broken connection costs at most one chunk. Once the snapshot is complete and
+//! verified, the log installs it and the replica restarts from it. Only then is the offer passed to
+//! Raft, which finds the entry present and acknowledges it. Raft therefore never waits for a
+//! snapshot to be persisted.
 //!
-//! A snapshot whose last entry is already in the log, committed or not, is never installed: later entries may have been acknowledged to a leader.
+//! A snapshot whose last entry is already in the log, committed or not, is never installed: later
+//! entries may have been acknowledged to a leader.
 
 use super::Driver;
 use crate::{
     members::Membership,
     replica::Replica,
-    wire::{CHUNK_BYTES_MAX, Payload, SnapshotRequest, SnapshotEnd, SnapshotChunk, snapshot_number},
+    wire::{
+        CHUNK_BYTES_MAX, Payload, SnapshotChunk, SnapshotEnd, SnapshotRequest, snapshot_number,
+    },
 };
 use bytes::{Bytes, BytesMut};
-use millpond_log::{LogError, Lsn, Manifest, Received, snapshot::MANIFEST_BYTES_MAX, snapshot::Ready};
-use millpond_runtime::{GroupId, Index, NodeId, Rt, SchedulingClass, Term, limits::BLOCK_BYTES, rt::timeout};
+use millpond_log::{
+    LogError, Lsn, Manifest, Received, snapshot::MANIFEST_BYTES_MAX, snapshot::Ready,
+};
+use millpond_runtime::{
+    GroupId, Index, NodeId, Rt, SchedulingClass, Term, limits::BLOCK_BYTES, rt::timeout,
+};
 use raft::eraftpb::{Message, MessageType};
 use std::{
     cell::{Cell, RefCell},
@@ -127,7 +138,8 @@ impl<R: Rt> Driver<R> {
         });
     }
 
-    /// Responds to an offer that another leader made during the transfer. The response reports the replica's new position, from which entries may suffice.
+    /// Responds to an offer that another leader made during the transfer. The response reports the
+    /// replica's new position, from which entries may suffice.
     fn respond_to_other_offer(&self, group: GroupId, incoming: &Incoming, done: bool) {
         let Some((node, offer)) = incoming.other.take() else { return };
         let (from, to, number) = (offer.to, offer.from, snapshot_number(offer.get_snapshot()));
@@ -140,23 +152,53 @@ impl<R: Rt> Driver<R> {
                 }
             });
         }
-        self.send(node, group, Payload::End(SnapshotEnd { from, to, number, done, damaged: false }));
+        self.send(
+            node,
+            group,
+            Payload::End(SnapshotEnd { from, to, number, done, damaged: false }),
+        );
     }
 
     fn send_end(&self, group: GroupId, incoming: &Incoming, done: bool, damaged: bool) {
-        let end = SnapshotEnd { from: incoming.offer.to, to: incoming.offer.from, number: incoming.number, done, damaged };
+        let end = SnapshotEnd {
+            from: incoming.offer.to,
+            to: incoming.offer.from,
+            number: incoming.number,
+            done,
+            damaged,
+        };
         self.send(incoming.node, group, Payload::End(end));
     }
 
-    fn request_chunk(&self, group: GroupId, incoming: &Incoming, file: u64, position: u64, bytes: usize) {
+    fn request_chunk(
+        &self,
+        group: GroupId,
+        incoming: &Incoming,
+        file: u64,
+        position: u64,
+        bytes: usize,
+    ) {
         let (from, to, number) = (incoming.offer.to, incoming.offer.from, incoming.number);
-        self.send(incoming.node, group, Payload::Request(SnapshotRequest { from, to, number, file, position, bytes: bytes as u32 }));
+        self.send(
+            incoming.node,
+            group,
+            Payload::Request(SnapshotRequest {
+                from,
+                to,
+                number,
+                file,
+                position,
+                bytes: bytes as u32,
+            }),
+        );
     }
 
     /// Handles a received snapshot chunk.
     pub(super) fn on_chunk(&self, group: GroupId, node: NodeId, chunk: SnapshotChunk) {
         let incoming = self.0.snapshots.borrow().incoming.get(&group).cloned();
-        if let Some(incoming) = incoming.filter(|incoming| (incoming.node, incoming.number) == (node, chunk.number)) {
+        if let Some(incoming) =
+            incoming.filter(|incoming| (incoming.node, incoming.number) == (node, chunk.number))
+        {
             *incoming.chunk.borrow_mut() = Some(chunk);
             incoming.arrived.notify_one();
         }
@@ -164,21 +206,35 @@ impl<R: Rt> Driver<R> {
 
     /// Sends keepalives for snapshots that are being verified or installed. Called on every tick.
     pub(super) fn send_snapshot_keepalives(&self) {
-        for (group, incoming) in self.0.snapshots.borrow().incoming.iter().filter(|(_, incoming)| incoming.finishing.get()) {
+        for (group, incoming) in self
+            .0
+            .snapshots
+            .borrow()
+            .incoming
+            .iter()
+            .filter(|(_, incoming)| incoming.finishing.get())
+        {
             self.request_chunk(*group, incoming, 0, 0, 0);
         }
     }
 
-    async fn receive_snapshot(&self, group: GroupId, incoming: &Incoming) -> Result<(), ReceiveError> {
+    async fn receive_snapshot(
+        &self,
+        group: GroupId,
+        incoming: &Incoming,
+    ) -> Result<(), ReceiveError> {
         let manifest = self.manifest(group, incoming).await?;
         let mut receiving = self.0.log.receive(group, manifest).await?;
-        let chunk_max = self.0.config.snapshot_chunk_bytes.clamp(BLOCK_BYTES, CHUNK_BYTES_MAX) / BLOCK_BYTES * BLOCK_BYTES;
+        let chunk_max = self.0.config.snapshot_chunk_bytes.clamp(BLOCK_BYTES, CHUNK_BYTES_MAX)
+            / BLOCK_BYTES
+            * BLOCK_BYTES;
         while let Some((file, position, left)) = receiving.wanted() {
             let bytes = usize::try_from(left).map_or(chunk_max, |left| left.min(chunk_max));
-            let written = match self.fetch_chunk(group, incoming, file as u64 + 1, position, bytes).await {
-                Ok(chunk) => receiving.write(&chunk.data).await.map_err(ReceiveError::Log),
-                Err(error) => Err(error),
-            };
+            let written =
+                match self.fetch_chunk(group, incoming, file as u64 + 1, position, bytes).await {
+                    Ok(chunk) => receiving.write(&chunk.data).await.map_err(ReceiveError::Log),
+                    Err(error) => Err(error),
+                };
             if let Err(error) = written {
                 receiving.abandon().await?;
                 return Err(error);
@@ -189,49 +245,85 @@ impl<R: Rt> Driver<R> {
         self.install_and_restart(group, incoming, received).await
     }
 
-    async fn manifest(&self, group: GroupId, incoming: &Incoming) -> Result<Manifest, ReceiveError> {
+    async fn manifest(
+        &self,
+        group: GroupId,
+        incoming: &Incoming,
+    ) -> Result<Manifest, ReceiveError> {
         let mut bytes = BytesMut::new();
         loop {
-            let chunk = self.fetch_chunk(group, incoming, 0, bytes.len() as u64, CHUNK_BYTES_MAX).await?;
+            let chunk =
+                self.fetch_chunk(group, incoming, 0, bytes.len() as u64, CHUNK_BYTES_MAX).await?;
             if chunk.len > MANIFEST_BYTES_MAX as u64 || chunk.data.is_empty() {
-                return Err(ReceiveError::Invalid(format!("manifest of {} bytes with a chunk of {} bytes", chunk.len, chunk.data.len())));
+                return Err(ReceiveError::Invalid(format!(
+                    "manifest of {} bytes with a chunk of {} bytes",
+                    chunk.len,
+                    chunk.data.len()
+                )));
             }
             bytes.extend_from_slice(&chunk.data);
             if bytes.len() as u64 >= chunk.len {
                 break;
             }
         }
-        let manifest = Manifest::decode(&bytes).map_err(|error| ReceiveError::Invalid(error.to_string()))?;
+        let manifest =
+            Manifest::decode(&bytes).map_err(|error| ReceiveError::Invalid(error.to_string()))?;
         if (manifest.index, manifest.term) != incoming.index() {
-            return Err(ReceiveError::Invalid(format!("it ends with entry {} of term {}", manifest.index, manifest.term)));
+            return Err(ReceiveError::Invalid(format!(
+                "it ends with entry {} of term {}",
+                manifest.index, manifest.term
+            )));
         }
-        Membership::decode(&manifest.members.bytes).map_err(|error| ReceiveError::Invalid(error.to_string()))?;
+        Membership::decode(&manifest.members.bytes)
+            .map_err(|error| ReceiveError::Invalid(error.to_string()))?;
         Ok(manifest)
     }
 
     /// Fetches a chunk or a prefix of it, retrying until the snapshot timeout.
-    async fn fetch_chunk(&self, group: GroupId, incoming: &Incoming, file: u64, position: u64, bytes: usize) -> Result<SnapshotChunk, ReceiveError> {
+    async fn fetch_chunk(
+        &self,
+        group: GroupId,
+        incoming: &Incoming,
+        file: u64,
+        position: u64,
+        bytes: usize,
+    ) -> Result<SnapshotChunk, ReceiveError> {
         let rt = &self.0.rt;
         let since = rt.mono();
         let mut tries = 0_u64;
         loop {
-            if self.is_stopping() || incoming.gone.get() || u128::from(rt.mono() - since) > self.snapshot_timeout().as_nanos() {
+            if self.is_stopping()
+                || incoming.gone.get()
+                || u128::from(rt.mono() - since) > self.snapshot_timeout().as_nanos()
+            {
                 return Err(ReceiveError::Gone);
             }
             self.count(|c| c.snapshots_resumed += u64::from(tries > 0));
             tries += 1;
             self.request_chunk(group, incoming, file, position, bytes);
-            if let Ok(chunk) = timeout(rt, self.chunk_timeout(), wait_for_chunk(incoming, file, position)).await {
+            if let Ok(chunk) =
+                timeout(rt, self.chunk_timeout(), wait_for_chunk(incoming, file, position)).await
+            {
                 let Some(chunk) = chunk else { return Err(ReceiveError::Gone) };
                 let len = chunk.data.len();
-                let fits = (1..=bytes).contains(&len) && (file == 0 || len.is_multiple_of(BLOCK_BYTES));
-                return if fits { Ok(chunk) } else { Err(ReceiveError::Invalid(format!("received {len} bytes, requested {bytes}"))) };
+                let fits =
+                    (1..=bytes).contains(&len) && (file == 0 || len.is_multiple_of(BLOCK_BYTES));
+                return if fits {
+                    Ok(chunk)
+                } else {
+                    Err(ReceiveError::Invalid(format!("received {len} bytes, requested {bytes}")))
+                };
             }
         }
     }
 
     /// Installs a received snapshot and restarts the replica from it.
-    async fn install_and_restart(&self, group: GroupId, incoming: &Incoming, mut received: Received<R>) -> Result<(), ReceiveError> {
+    async fn install_and_restart(
+        &self,
+        group: GroupId,
+        incoming: &Incoming,
+        mut received: Received<R>,
+    ) -> Result<(), ReceiveError> {
         let since = self.0.rt.mono();
         loop {
             let ready = received.ready().await;
@@ -247,7 +339,9 @@ impl<R: Rt> Driver<R> {
                 }
                 InstallOutcome::Later(received) => received,
             };
-            if self.is_stopping() || u128::from(self.0.rt.mono() - since) > self.snapshot_timeout().as_nanos() {
+            if self.is_stopping()
+                || u128::from(self.0.rt.mono() - since) > self.snapshot_timeout().as_nanos()
+            {
                 received.abandon().await?;
                 return Err(ReceiveError::ReplicaUnavailable);
             }
@@ -257,13 +351,20 @@ impl<R: Rt> Driver<R> {
 
     fn install(&self, group: GroupId, incoming: &Incoming, ready: Ready<R>) -> InstallOutcome<R> {
         let mut replicas = self.0.replicas.borrow_mut();
-        let Some(replica) = replicas.get(&group) else { return InstallOutcome::Later(ready.postpone()) };
+        let Some(replica) = replicas.get(&group) else {
+            return InstallOutcome::Later(ready.postpone());
+        };
         if has_entry(replica, incoming.index()) || replica.is_leader() {
             return InstallOutcome::Obsolete(ready.postpone());
         }
         let mut members = match Membership::decode(&ready.manifest().members.bytes) {
             Ok(members) => members,
-            Err(error) => return InstallOutcome::Refused(LogError::Replica { group, what: error.to_string() }, ready.postpone()),
+            Err(error) => {
+                return InstallOutcome::Refused(
+                    LogError::Replica { group, what: error.to_string() },
+                    ready.postpone(),
+                );
+            }
         };
         members.me = replica.members.me;
         match self.0.log.install(ready, members.encode()) {
@@ -284,7 +385,11 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Reopens the replica once the snapshot is durable.
-    fn restart_from_snapshot(&self, group: GroupId, incoming: &Incoming) -> Result<(), ReceiveError> {
+    fn restart_from_snapshot(
+        &self,
+        group: GroupId,
+        incoming: &Incoming,
+    ) -> Result<(), ReceiveError> {
         if self.is_stopping() {
             return Err(ReceiveError::ReplicaUnavailable);
         }
@@ -313,7 +418,11 @@ async fn wait_for_chunk(incoming: &Incoming, file: u64, position: u64) -> Option
         if incoming.gone.get() {
             return None;
         }
-        let chunk = incoming.chunk.borrow_mut().take().filter(|chunk| (chunk.file, chunk.position) == (file, position));
+        let chunk = incoming
+            .chunk
+            .borrow_mut()
+            .take()
+            .filter(|chunk| (chunk.file, chunk.position) == (file, position));
         if chunk.is_some() {
             return chunk;
         }
@@ -327,7 +436,8 @@ fn has_entry<R: Rt>(replica: &Replica<R>, (index, term): (Index, Term)) -> bool 
     index.0 <= log.committed || log.match_term(index.0, term.0)
 }
 
-/// Passes Raft an offer whose last entry is already in the log. Raft acknowledges it and stores nothing.
+/// Passes Raft an offer whose last entry is already in the log. Raft acknowledges it and stores
+/// nothing.
 fn step_offer<R: Rt>(replica: &mut Replica<R>, mut offer: Message) {
     let mut conf = replica.members.conf.clone();
     if !conf.voters.contains(&replica.members.me) {

@@ -1,13 +1,17 @@
 //! Sends snapshots to followers that need entries the log has deleted.
 //!
-//! Raft requests a snapshot ([`crate::storage`]), the driver takes it in the background, and Raft retries. Raft's message is only an offer: the follower then requests the chunks (see `snapshot_receive`), which are rate limited. Raft sends that follower nothing else until the outcome is reported, which always happens, at the latest on timeout. A snapshot stays valid across leader changes, so chunks are served as long as they are requested.
+//! Raft requests a snapshot ([`crate::storage`]), the driver takes it in the background, and Raft
+//! retries. Raft's message is only an offer: the follower then requests the chunks (see
+//! `snapshot_receive`), which are rate limited. Raft sends that follower nothing else until the
+//! outcome is reported, which always happens, at the latest on timeout. A snapshot stays valid
+//! across leader changes, so chunks are served as long as they are requested.
 
 use super::{Driver, snapshot_receive::Incoming};
 use crate::{
     members::{Membership, RaftId},
-    throttle::RateLimiter,
     storage::Offer,
-    wire::{Envelope, Payload, SnapshotRequest, SnapshotEnd, SnapshotChunk, snapshot_number},
+    throttle::RateLimiter,
+    wire::{Envelope, Payload, SnapshotChunk, SnapshotEnd, SnapshotRequest, snapshot_number},
 };
 use bytes::Bytes;
 use millpond_log::{LogError, Snapshot};
@@ -55,7 +59,8 @@ struct HeldSnapshot<R: Rt> {
     number: u64,
     snapshot: Rc<Snapshot<R>>,
     used: Nanos,
-    /// Whether a follower has received the snapshot, so that it can be released unless other transfers use it.
+    /// Whether a follower has received the snapshot, so that it can be released unless other
+    /// transfers use it.
     done: bool,
 }
 
@@ -87,7 +92,8 @@ impl<R: Rt> Driver<R> {
     pub(super) fn take_snapshot(&self, group: GroupId) {
         {
             let mut all = self.0.snapshots.borrow_mut();
-            let others = all.held.keys().chain(&all.taking).filter(|other| **other != group).count();
+            let others =
+                all.held.keys().chain(&all.taking).filter(|other| **other != group).count();
             if others >= self.0.config.snapshots_max || !all.taking.insert(group) {
                 return;
             }
@@ -118,7 +124,12 @@ impl<R: Rt> Driver<R> {
         };
         let number = self.0.rt.rand();
         let offer = Offer { number, index: m.index, term: m.term, conf: members.conf };
-        let held = HeldSnapshot { number, snapshot: Rc::new(snapshot), used: self.0.rt.mono(), done: false };
+        let held = HeldSnapshot {
+            number,
+            snapshot: Rc::new(snapshot),
+            used: self.0.rt.mono(),
+            done: false,
+        };
         self.0.snapshots.borrow_mut().held.insert(group, held);
         self.with(group, |replica| replica.raw.store().offer(Some(offer)));
     }
@@ -127,7 +138,12 @@ impl<R: Rt> Driver<R> {
     pub(super) fn note_offer(&self, node: NodeId, envelope: &Envelope) {
         let Payload::Raft(message) = &envelope.payload else { return };
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            let offered = Offered { number: snapshot_number(message.get_snapshot()), node, begun: false, last_activity: self.0.rt.mono() };
+            let offered = Offered {
+                number: snapshot_number(message.get_snapshot()),
+                node,
+                begun: false,
+                last_activity: self.0.rt.mono(),
+            };
             self.0.snapshots.borrow_mut().offers.insert((envelope.group, message.to), offered);
             self.count(|c| c.snapshots_offered += 1);
             let entry = message.get_snapshot().get_metadata().index;
@@ -142,11 +158,16 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Fails the offers to an unreachable node whose transfer has not started, because they may have been lost.
+    /// Fails the offers to an unreachable node whose transfer has not started, because they may
+    /// have been lost.
     pub(super) fn fail_unstarted_offers(&self, node: NodeId) {
         let missed: Vec<_> = {
             let all = self.0.snapshots.borrow();
-            all.offers.iter().filter(|(_, offered)| offered.node == node && !offered.begun).map(|(at, _)| *at).collect()
+            all.offers
+                .iter()
+                .filter(|(_, offered)| offered.node == node && !offered.begun)
+                .map(|(at, _)| *at)
+                .collect()
         };
         for (group, to) in missed {
             self.report(group, to, SnapshotStatus::Failure);
@@ -158,7 +179,9 @@ impl<R: Rt> Driver<R> {
         {
             let all = &mut *self.0.snapshots.borrow_mut();
             all.offers.remove(&(group, to));
-            if let Some(held) = all.held.get_mut(&group).filter(|_| status == SnapshotStatus::Finish) {
+            if let Some(held) =
+                all.held.get_mut(&group).filter(|_| status == SnapshotStatus::Finish)
+            {
                 held.done = true;
             }
         }
@@ -172,10 +195,22 @@ impl<R: Rt> Driver<R> {
         let now = self.0.rt.mono();
         let all = &mut *self.0.snapshots.borrow_mut();
         let Some(held) = all.held.get_mut(&group).filter(|held| held.number == number) else {
-            return self.send(node, group, Payload::End(SnapshotEnd { from: to, to: from, number, done: false, damaged: false }));
+            return self.send(
+                node,
+                group,
+                Payload::End(SnapshotEnd {
+                    from: to,
+                    to: from,
+                    number,
+                    done: false,
+                    damaged: false,
+                }),
+            );
         };
         (held.used, held.done) = (now, false);
-        if let Some(offered) = all.offers.get_mut(&(group, from)).filter(|offered| offered.number == number) {
+        if let Some(offered) =
+            all.offers.get_mut(&(group, from)).filter(|offered| offered.number == number)
+        {
             (offered.begun, offered.last_activity) = (true, now);
         }
         if bytes == 0 || all.serving.len() >= SERVED_MAX || !all.serving.insert((group, from)) {
@@ -204,9 +239,11 @@ impl<R: Rt> Driver<R> {
         });
     }
 
-    /// Returns the maximum chunk size in bytes (whole blocks, at least one) at which `serving` concurrent chunks arrive before their requests are retried.
+    /// Returns the maximum chunk size in bytes (whole blocks, at least one) at which `serving`
+    /// concurrent chunks arrive before their requests are retried.
     fn chunk_max(&self, serving: usize) -> usize {
-        let bytes = u128::from(self.snapshot_rate()) * self.chunk_timeout().as_nanos() / 2_000_000_000;
+        let bytes =
+            u128::from(self.snapshot_rate()) * self.chunk_timeout().as_nanos() / 2_000_000_000;
         let share = usize::try_from(bytes).unwrap_or(usize::MAX) / serving.max(1);
         (share / BLOCK_BYTES * BLOCK_BYTES).max(BLOCK_BYTES)
     }
@@ -218,7 +255,11 @@ impl<R: Rt> Driver<R> {
 
     /// Waits until the rate limit allows sending `bytes`.
     async fn throttle_snapshot(&self, bytes: usize) {
-        let wait = self.0.snapshots.borrow_mut().limiter.wait(self.0.rt.mono(), bytes, self.snapshot_rate());
+        let wait = self.0.snapshots.borrow_mut().limiter.wait(
+            self.0.rt.mono(),
+            bytes,
+            self.snapshot_rate(),
+        );
         if wait > 0 {
             self.0.rt.sleep(Duration::from_nanos(wait)).await;
         }
@@ -228,11 +269,18 @@ impl<R: Rt> Driver<R> {
     pub(super) fn end_snapshot(&self, group: GroupId, node: NodeId, end: SnapshotEnd) {
         let (offered, incoming) = {
             let all = self.0.snapshots.borrow();
-            let offered = all.offers.get(&(group, end.from)).is_some_and(|offered| offered.number == end.number);
+            let offered = all
+                .offers
+                .get(&(group, end.from))
+                .is_some_and(|offered| offered.number == end.number);
             (offered, all.incoming.get(&group).cloned())
         };
         if offered {
-            self.report(group, end.from, if end.done { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
+            self.report(
+                group,
+                end.from,
+                if end.done { SnapshotStatus::Finish } else { SnapshotStatus::Failure },
+            );
         }
         if end.damaged && offered {
             self.verify_segments(group);
@@ -246,10 +294,23 @@ impl<R: Rt> Driver<R> {
     pub(super) fn tick_snapshots(&self) {
         self.send_snapshot_keepalives();
         let (now, timeout_ns) = (self.0.rt.mono(), self.snapshot_timeout().as_nanos() as Nanos);
-        let offers: Vec<_> = self.0.snapshots.borrow().offers.iter().map(|(at, offered)| (*at, offered.last_activity)).collect();
+        let offers: Vec<_> = self
+            .0
+            .snapshots
+            .borrow()
+            .offers
+            .iter()
+            .map(|(at, offered)| (*at, offered.last_activity))
+            .collect();
         for ((group, to), last_activity) in offers {
             let waits = self.0.replicas.borrow().get(&group).is_some_and(|replica| {
-                replica.is_leader() && replica.raw.raft.prs().get(to).is_some_and(|progress| progress.state == ProgressState::Snapshot)
+                replica.is_leader()
+                    && replica
+                        .raw
+                        .raft
+                        .prs()
+                        .get(to)
+                        .is_some_and(|progress| progress.state == ProgressState::Snapshot)
             });
             if !waits {
                 self.0.snapshots.borrow_mut().offers.remove(&(group, to));
@@ -261,9 +322,14 @@ impl<R: Rt> Driver<R> {
         let unused: Vec<GroupId> = {
             let all = self.0.snapshots.borrow();
             let is_used = |group: &GroupId, held: &HeldSnapshot<R>| {
-                (!held.done && now.saturating_sub(held.used) <= idle) || all.offers.keys().chain(&all.serving).any(|(of, _)| of == group)
+                (!held.done && now.saturating_sub(held.used) <= idle)
+                    || all.offers.keys().chain(&all.serving).any(|(of, _)| of == group)
             };
-            all.held.iter().filter(|(group, held)| !is_used(group, held)).map(|(group, _)| *group).collect()
+            all.held
+                .iter()
+                .filter(|(group, held)| !is_used(group, held))
+                .map(|(group, _)| *group)
+                .collect()
         };
         for group in unused {
             self.0.snapshots.borrow_mut().held.remove(&group);
@@ -275,11 +341,19 @@ impl<R: Rt> Driver<R> {
 }
 
 /// Reads a chunk and returns it with the total file length.
-async fn read<R: Rt>(snapshot: &Snapshot<R>, file: u64, position: u64, len: usize) -> Result<(u64, Bytes), LogError> {
+async fn read<R: Rt>(
+    snapshot: &Snapshot<R>,
+    file: u64,
+    position: u64,
+    len: usize,
+) -> Result<(u64, Bytes), LogError> {
     let manifest = snapshot.manifest_bytes();
     if file == 0 {
         let from = usize::try_from(position).unwrap_or(usize::MAX).min(manifest.len());
-        return Ok((manifest.len() as u64, manifest.slice(from..manifest.len().min(from.saturating_add(len)))));
+        return Ok((
+            manifest.len() as u64,
+            manifest.slice(from..manifest.len().min(from.saturating_add(len))),
+        ));
     }
     let at = usize::try_from(file - 1).unwrap_or(usize::MAX);
     let whole = snapshot.manifest.files.get(at).map_or(0, |file| file.bytes);

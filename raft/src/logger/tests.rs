@@ -42,5 +42,8 @@ fn raft_log_records_include_group_replica_and_term() {
         slog::info!(replica, "an election"; "term" => 5_u64);
     });
     let events = events.lock().expect("no test panics with it");
-    assert_eq!(*events, ["group=7 message=lost raft replica=3 term=5", "group=7 message=broken raft replica=3"]);
+    assert_eq!(
+        *events,
+        ["group=7 message=lost raft replica=3 term=5", "group=7 message=broken raft replica=3"]
+    );
 }

@@ -11,7 +11,9 @@ fn sample(group: u64, bytes: usize) -> Envelope {
 fn take(queue: &Queue) -> Option<Vec<u64>> {
     let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
     match std::pin::pin!(queue.take()).poll(&mut cx) {
-        std::task::Poll::Ready(taken) => Some(taken?.iter().map(|envelope| envelope.group.0).collect()),
+        std::task::Poll::Ready(taken) => {
+            Some(taken?.iter().map(|envelope| envelope.group.0).collect())
+        }
         std::task::Poll::Pending => panic!("there is nothing to take"),
     }
 }

@@ -3,7 +3,8 @@ use super::*;
 const MS: Nanos = 1_000_000;
 const RATE: u64 = 64 << 20;
 
-/// Runs `ticks` ticks with catch-up traffic and write latency `wait`, and returns the resulting rate.
+/// Runs `ticks` ticks with catch-up traffic and write latency `wait`, and returns the resulting
+/// rate.
 fn ticks(rate: &mut CatchUpRate, ticks: usize, wait: Nanos) -> u64 {
     for _ in 0..ticks {
         (0..10).for_each(|_| rate.record_latency(wait));

@@ -1,4 +1,5 @@
-//! Connection handshake between nodes: identification and version negotiation. The layout of its two messages never changes.
+//! Connection handshake between nodes: identification and version negotiation. The layout of its
+//! two messages never changes.
 
 use super::WireError;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -13,7 +14,8 @@ pub const HANDSHAKE_BYTES: usize = 60;
 /// Size of a handshake response.
 pub const HANDSHAKE_REPLY_BYTES: usize = 20;
 
-/// Inclusive range of protocol versions that a node supports, so that two releases can share a cluster during an upgrade.
+/// Inclusive range of protocol versions that a node supports, so that two releases can share a
+/// cluster during an upgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
     /// The oldest supported version.
@@ -44,7 +46,11 @@ impl Versions {
 impl std::fmt::Display for Versions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { oldest, newest } = self;
-        if oldest == newest { write!(f, "version {oldest}") } else { write!(f, "versions {oldest} to {newest}") }
+        if oldest == newest {
+            write!(f, "version {oldest}")
+        } else {
+            write!(f, "versions {oldest} to {newest}")
+        }
     }
 }
 
@@ -57,7 +63,8 @@ pub struct Handshake {
     pub from: NodeId,
     /// The intended recipient.
     pub to: NodeId,
-    /// The target log directory. All replicas of a group are in log directories with the same number.
+    /// The target log directory. All replicas of a group are in log directories with the same
+    /// number.
     pub log_dir: u32,
     /// Disk generation of the dialling node. The recipient may know of a newer one.
     pub disk_generation: u64,
@@ -86,10 +93,19 @@ impl Handshake {
     pub fn decode(bytes: &[u8]) -> Result<(Self, Versions), WireError> {
         let mut r = Reader::new(bytes);
         if r.take(4)? != MAGIC {
-            return Err(WireError::UnexpectedPeer("the handshake is not from a Millpond node".into()));
+            return Err(WireError::UnexpectedPeer(
+                "the handshake is not from a Millpond node".into(),
+            ));
         }
         let (oldest, newest) = (r.u32()?, r.u32()?);
-        let this = Self { cluster: r.u64()?, from: NodeId(r.u64()?), to: NodeId(r.u64()?), log_dir: r.u32()?, disk_generation: r.u64()?, start: r.u64()? };
+        let this = Self {
+            cluster: r.u64()?,
+            from: NodeId(r.u64()?),
+            to: NodeId(r.u64()?),
+            log_dir: r.u32()?,
+            disk_generation: r.u64()?,
+            start: r.u64()?,
+        };
         check(bytes, r)?;
         Ok((this, Versions::checked(oldest, newest)?))
     }
@@ -126,18 +142,25 @@ impl HandshakeReply {
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(bytes);
         if r.take(4)? != RESPONSE_MAGIC {
-            return Err(WireError::UnexpectedPeer("the handshake response is not from a Millpond node".into()));
+            return Err(WireError::UnexpectedPeer(
+                "the handshake response is not from a Millpond node".into(),
+            ));
         }
         let (version, oldest, newest) = (r.u32()?, r.u32()?, r.u32()?);
         check(bytes, r)?;
-        Ok(Self { version: Some(version).filter(|version| *version > 0), versions: Versions::checked(oldest, newest)? })
+        Ok(Self {
+            version: Some(version).filter(|version| *version > 0),
+            versions: Versions::checked(oldest, newest)?,
+        })
     }
 
     /// Returns the negotiated version, checked against `ours`.
     pub fn agreed(&self, ours: Versions) -> Result<u32, WireError> {
         match self.version {
             Some(version) if (ours.oldest..=ours.newest).contains(&version) => Ok(version),
-            Some(version) => Err(WireError::Malformed(format!("the peer selected version {version}, but this node supports {ours}"))),
+            Some(version) => Err(WireError::Malformed(format!(
+                "the peer selected version {version}, but this node supports {ours}"
+            ))),
             None => Err(version_mismatch(self.versions, ours)),
         }
     }
@@ -146,7 +169,10 @@ impl HandshakeReply {
 /// Returns the error for two nodes without a common protocol version.
 pub(crate) fn version_mismatch(theirs: Versions, ours: Versions) -> WireError {
     let older = if theirs.newest < ours.oldest { "the peer" } else { "this node" };
-    WireError::UnexpectedPeer(format!("the peer supports protocol {theirs}, this node {ours}: upgrade {older} first, one release at a time"))
+    WireError::UnexpectedPeer(format!(
+        "the peer supports protocol {theirs}, this node {ours}: upgrade {older} first, one \
+         release at a time"
+    ))
 }
 
 fn with_checksum(mut out: BytesMut) -> Bytes {

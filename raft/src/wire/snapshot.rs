@@ -1,4 +1,5 @@
-//! Snapshot transfer messages, exchanged outside Raft. The receiver requests one chunk at a time, which provides backpressure and lets it resume after a broken connection.
+//! Snapshot transfer messages, exchanged outside Raft. The receiver requests one chunk at a time,
+//! which provides backpressure and lets it resume after a broken connection.
 //!
 //! They reuse the header of Raft messages, with different field meanings:
 //!
@@ -106,36 +107,77 @@ impl Head {
         for n in &mut numbers {
             *n = r.u64()?;
         }
-        Ok(Self { from, to, numbers, priority: r.i64()?, kind: r.u8()?, reject: r.u8()? != 0, context: r.u16()?, count: r.u32()? })
+        Ok(Self {
+            from,
+            to,
+            numbers,
+            priority: r.i64()?,
+            kind: r.u8()?,
+            reject: r.u8()? != 0,
+            context: r.u16()?,
+            count: r.u32()?,
+        })
     }
 
     fn of(kind: u8, from: u64, to: u64, number: u64, [file, position, len]: [u64; 3]) -> Self {
-        Self { from, to, numbers: [0, number, file, position, len, 0], priority: 0, kind, reject: false, context: 0, count: 0 }
+        Self {
+            from,
+            to,
+            numbers: [0, number, file, position, len, 0],
+            priority: 0,
+            kind,
+            reject: false,
+            context: 0,
+            count: 0,
+        }
     }
 }
 
 impl SnapshotRequest {
     pub(super) fn head(&self) -> Head {
-        Head::of(REQUEST, self.from, self.to, self.number, [self.file, self.position, self.bytes.into()])
+        Head::of(
+            REQUEST,
+            self.from,
+            self.to,
+            self.number,
+            [self.file, self.position, self.bytes.into()],
+        )
     }
 }
 
 impl SnapshotChunk {
     pub(super) fn head(&self) -> Head {
-        let head = Head::of(CHUNK, self.from, self.to, self.number, [self.file, self.position, self.len]);
+        let head =
+            Head::of(CHUNK, self.from, self.to, self.number, [self.file, self.position, self.len]);
         Head { count: self.data.len() as u32, ..head }
     }
 }
 
 impl SnapshotEnd {
     pub(super) fn head(&self) -> Head {
-        Head { reject: !self.done, ..Head::of(END, self.from, self.to, self.number, [self.damaged.into(), 0, 0]) }
+        Head {
+            reject: !self.done,
+            ..Head::of(END, self.from, self.to, self.number, [self.damaged.into(), 0, 0])
+        }
     }
 }
 
 /// Decodes and validates a snapshot transfer message. Returns `None` for other message types.
-pub(super) fn decode(head: &Head, r: &mut Reader<'_>, frame: &Bytes) -> Result<Option<Payload>, WireError> {
-    let Head { from, to, numbers: [_, number, file, position, len, _], kind, reject, context, count, .. } = *head;
+pub(super) fn decode(
+    head: &Head,
+    r: &mut Reader<'_>,
+    frame: &Bytes,
+) -> Result<Option<Payload>, WireError> {
+    let Head {
+        from,
+        to,
+        numbers: [_, number, file, position, len, _],
+        kind,
+        reject,
+        context,
+        count,
+        ..
+    } = *head;
     if !matches!(kind, REQUEST | CHUNK | END) {
         return Ok(None);
     }
@@ -144,8 +186,17 @@ pub(super) fn decode(head: &Head, r: &mut Reader<'_>, frame: &Bytes) -> Result<O
         return wrong(format!("a context of {context} bytes and {count} entries"));
     }
     Ok(Some(match kind {
-        REQUEST if len > CHUNK_BYTES_MAX as u64 => return wrong(format!("requested chunk of {len} bytes is too large")),
-        REQUEST => Payload::Request(SnapshotRequest { from, to, number, file, position, bytes: len as u32 }),
+        REQUEST if len > CHUNK_BYTES_MAX as u64 => {
+            return wrong(format!("requested chunk of {len} bytes is too large"));
+        }
+        REQUEST => Payload::Request(SnapshotRequest {
+            from,
+            to,
+            number,
+            file,
+            position,
+            bytes: len as u32,
+        }),
         END => Payload::End(SnapshotEnd { from, to, number, done: !reject, damaged: file != 0 }),
         _ => {
             let bytes = count as usize;
@@ -153,7 +204,15 @@ pub(super) fn decode(head: &Head, r: &mut Reader<'_>, frame: &Bytes) -> Result<O
             if bytes > CHUNK_BYTES_MAX || !fits {
                 return wrong(format!("{bytes} bytes at byte {position} of {len}"));
             }
-            Payload::Chunk(SnapshotChunk { from, to, number, file, position, len, data: frame.slice_ref(r.take(bytes)?) })
+            Payload::Chunk(SnapshotChunk {
+                from,
+                to,
+                number,
+                file,
+                position,
+                len,
+                data: frame.slice_ref(r.take(bytes)?),
+            })
         }
     }))
 }

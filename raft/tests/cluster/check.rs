@@ -1,6 +1,7 @@
-//! Final checks: the healed cluster recovers, replicas converge, all acknowledged writes are present, and groups quiesce.
+//! Final checks: the healed cluster recovers, replicas converge, all acknowledged writes are
+//! present, and groups quiesce.
 
-use crate::{history::LogDir, cluster::Cluster, load::value_of, schedule::GROUPS};
+use crate::{cluster::Cluster, history::LogDir, load::value_of, schedule::GROUPS};
 use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_log::{ReadLimits, ReplicaState};
@@ -38,14 +39,23 @@ impl Cluster {
                 return self.check_quiescence();
             }
             // Snapshots of a few megabytes are slow at 64 KiB/s, so sent chunks count as progress.
-            let sent = self.history.log_dirs.borrow().values().map(|(_, driver)| driver.counters().snapshot_chunks).sum();
+            let sent = self
+                .history
+                .log_dirs
+                .borrow()
+                .values()
+                .map(|(_, driver)| driver.counters().snapshot_chunks)
+                .sum();
             idle = if sent == chunks { idle + 1 } else { 0 };
             chunks = sent;
             if idle > 600 {
                 break;
             }
         }
-        panic!("the cluster accepts no writes or has not converged a minute after healing:\n{}", self.describe());
+        panic!(
+            "the cluster accepts no writes or has not converged a minute after healing:\n{}",
+            self.describe()
+        );
     }
 
     /// Describes the state of all replicas, for failure messages.
@@ -53,7 +63,8 @@ impl Cluster {
         let log_dirs = self.history.log_dirs.borrow();
         let one = |node: NodeId, group: GroupId, (log, driver): &LogDir| {
             format!(
-                "node {node}, group {group}: {:?}, {:?}, members {:?}, matched {:?}, has capacity {}, {:?}, {:?}, {:?}",
+                "node {node}, group {group}: {:?}, {:?}, members {:?}, matched {:?}, has \
+                 capacity {}, {:?}, {:?}, {:?}",
                 driver.status(group),
                 driver.broken(group),
                 driver.members(group).map(|m| m.conf),
@@ -64,7 +75,9 @@ impl Cluster {
                 driver.counters()
             )
         };
-        let all = log_dirs.iter().flat_map(|((node, number), log_dir)| self.history.groups_of(*number).map(move |group| one(*node, group, log_dir)));
+        let all = log_dirs.iter().flat_map(|((node, number), log_dir)| {
+            self.history.groups_of(*number).map(move |group| one(*node, group, log_dir))
+        });
         all.collect::<Vec<String>>().join("\n")
     }
 
@@ -73,7 +86,9 @@ impl Cluster {
         let wanted = self.history.wanted.borrow();
         let of = |group: GroupId| {
             let members = &wanted[&group];
-            members.iter().filter_map(move |node| Some((group, *node, self.history.log_dir(*node, group)?.1.status(group)?)))
+            members.iter().filter_map(move |node| {
+                Some((group, *node, self.history.log_dir(*node, group)?.1.status(group)?))
+            })
         };
         groups().flat_map(of).collect()
     }
@@ -89,14 +104,25 @@ impl Cluster {
         }
         // In larger clusters, removed replicas may still request votes.
         if self.nodes.len() == 3 {
-            let sent = || self.history.log_dirs.borrow().values().map(|(_, driver)| driver.counters().messages).sum::<u64>();
+            let sent = || {
+                self.history
+                    .log_dirs
+                    .borrow()
+                    .values()
+                    .map(|(_, driver)| driver.counters().messages)
+                    .sum::<u64>()
+            };
             // A long-delayed message may still arrive and wake its recipient.
             let is_silent = (0..5).any(|_| {
                 let before = sent();
                 self.run_for(Duration::from_secs(5));
                 sent() == before
             });
-            assert!(is_silent && quiescent(), "quiescent groups still send messages: {:?}", self.statuses());
+            assert!(
+                is_silent && quiescent(),
+                "quiescent groups still send messages: {:?}",
+                self.statuses()
+            );
         }
     }
 
@@ -106,17 +132,25 @@ impl Cluster {
             let members = self.history.wanted.borrow()[&group].clone();
             let is_voter = |node: &NodeId, (_, driver): &LogDir| {
                 let voters = driver.members(group).map_or(Vec::new(), |all| all.conf.voters);
-                voters.contains(&self.history.replica(group, *node)) && voters.len() == members.len()
+                voters.contains(&self.history.replica(group, *node))
+                    && voters.len() == members.len()
             };
-            let of = |node: &NodeId| self.history.log_dir(*node, group).filter(|log_dir| is_voter(node, log_dir));
-            let states: Vec<_> = members.iter().filter_map(of).map(|(log, driver)| (log.replica(group), driver.status(group))).collect();
+            let of = |node: &NodeId| {
+                self.history.log_dir(*node, group).filter(|log_dir| is_voter(node, log_dir))
+            };
+            let states: Vec<_> = members
+                .iter()
+                .filter_map(of)
+                .map(|(log, driver)| (log.replica(group), driver.status(group)))
+                .collect();
             if states.len() != members.len() {
                 return false;
             }
             let leads = states.iter().any(|(_, status)| status.as_ref().is_some_and(|s| s.leads));
             let last = states[0].0.as_ref().map(|replica| replica.last_index);
             let have = |(log, status): &(Option<ReplicaState>, Option<Status>)| {
-                log.as_ref().map(|replica| replica.last_index) == last && status.as_ref().map(|s| s.applied) == last
+                log.as_ref().map(|replica| replica.last_index) == last
+                    && status.as_ref().map(|s| s.applied) == last
             };
             leads && states.iter().all(have)
         })
@@ -126,10 +160,12 @@ impl Cluster {
     fn read(&self, node: NodeId, group: GroupId) -> (Offset, Vec<Bytes>) {
         let (log, _) = self.history.log_dir(node, group).unwrap();
         let read = async move {
-            let (start, end) = log.state(group).map(|state| (state.start_offset, state.high_watermark)).unwrap();
+            let (start, end) =
+                log.state(group).map(|state| (state.start_offset, state.high_watermark)).unwrap();
             let (mut from, mut all) = (start, Vec::new());
             while from < end {
-                let out = log.read(group, from, ReadLimits { bytes_max: 8 << 20, end }).await.unwrap();
+                let out =
+                    log.read(group, from, ReadLimits { bytes_max: 8 << 20, end }).await.unwrap();
                 all.extend(out.batches);
                 from = out.next;
             }
@@ -140,28 +176,65 @@ impl Cluster {
 
     pub(crate) fn check(&self) {
         for group in groups() {
-            let acked: Vec<(Offset, u64)> =
-                self.history.acked.borrow().iter().filter(|(g, ..)| *g == group).map(|(_, offset, value)| (*offset, *value)).collect();
+            let acked: Vec<(Offset, u64)> = self
+                .history
+                .acked
+                .borrow()
+                .iter()
+                .filter(|(g, ..)| *g == group)
+                .map(|(_, offset, value)| (*offset, *value))
+                .collect();
             let members = self.history.wanted.borrow()[&group].clone();
-            let all: Vec<(Offset, Vec<Bytes>)> = members.iter().map(|node| self.read(*node, group)).collect();
+            let all: Vec<(Offset, Vec<Bytes>)> =
+                members.iter().map(|node| self.read(*node, group)).collect();
             // Replicas trim independently, so compare from the highest log start offset.
             let begin = all.iter().map(|(start, _)| *start).max().unwrap();
             let common = |(_, batches): &(Offset, Vec<Bytes>)| -> Vec<Bytes> {
-                batches.iter().filter(|b| Header::parse(b).unwrap().base_offset >= begin.0).cloned().collect()
+                batches
+                    .iter()
+                    .filter(|b| Header::parse(b).unwrap().base_offset >= begin.0)
+                    .cloned()
+                    .collect()
             };
-            assert!(all.windows(2).all(|pair| common(&pair[0]) == common(&pair[1])), "replicas of group {group} differ");
+            assert!(
+                all.windows(2).all(|pair| common(&pair[0]) == common(&pair[1])),
+                "replicas of group {group} differ"
+            );
             for (start, batches) in &all {
-                let found: BTreeMap<u64, u64> = batches.iter().map(|b| (value_of(b), Header::parse(b).unwrap().base_offset)).collect();
+                let found: BTreeMap<u64, u64> = batches
+                    .iter()
+                    .map(|b| (value_of(b), Header::parse(b).unwrap().base_offset))
+                    .collect();
                 assert_eq!(found.len(), batches.len(), "duplicate record");
-                for ((_, offset), value) in self.history.seen.borrow().iter().filter(|((g, at), _)| *g == group && at >= start) {
-                    assert_eq!(found.get(value), Some(&offset.0), "value {value} was read at offset {offset} of group {group}");
+                for ((_, offset), value) in self
+                    .history
+                    .seen
+                    .borrow()
+                    .iter()
+                    .filter(|((g, at), _)| *g == group && at >= start)
+                {
+                    assert_eq!(
+                        found.get(value),
+                        Some(&offset.0),
+                        "value {value} was read at offset {offset} of group {group}"
+                    );
                 }
                 for (offset, value) in acked.iter().filter(|(offset, _)| offset >= start) {
-                    assert_eq!(found.get(value), Some(&offset.0), "value {value} was acknowledged at offset {offset} of group {group}");
+                    assert_eq!(
+                        found.get(value),
+                        Some(&offset.0),
+                        "value {value} was acknowledged at offset {offset} of group {group}"
+                    );
                 }
             }
         }
-        let terms: BTreeSet<(GroupId, u64)> = self.history.committed.borrow().iter().map(|((group, _), (term, _))| (*group, *term)).collect();
+        let terms: BTreeSet<(GroupId, u64)> = self
+            .history
+            .committed
+            .borrow()
+            .iter()
+            .map(|((group, _), (term, _))| (*group, *term))
+            .collect();
         self.history.add("terms that committed something", terms.len() as u64);
     }
 }

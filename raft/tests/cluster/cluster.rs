@@ -2,7 +2,7 @@
 
 use crate::{
     history::History,
-    node::{PORT, Endpoint, run_core},
+    node::{Endpoint, PORT, run_core},
     schedule::{Fault, Schedule},
 };
 use millpond_runtime::{
@@ -53,7 +53,12 @@ impl Cluster {
     fn boot(&self, me: NodeId) {
         for log_dir in 0..self.history.settings.log_dirs {
             let at = |node: NodeId| self.sim.node(node).addr(PORT + log_dir);
-            let peers = self.nodes.iter().filter(|node| **node != me).map(|node| (*node, at(*node))).collect();
+            let peers = self
+                .nodes
+                .iter()
+                .filter(|node| **node != me)
+                .map(|node| (*node, at(*node)))
+                .collect();
             let place = Endpoint { node: me, log_dir, peers, at: at(me) };
             let history = Rc::clone(&self.history);
             self.sim.node(me).start(CoreId(log_dir), |rt| run_core(rt, place, history));
@@ -82,13 +87,19 @@ impl Cluster {
         if let Some(why) = self.sim.halted(node) {
             let refused = self.history.refused.borrow_mut().remove(&node);
             if self.damaged.get() == Some(node) {
-                self.history.mark(if refused.is_some() { "starts refused because of a corrupt log" } else { "nodes halted by a corrupt log" });
+                self.history.mark(if refused.is_some() {
+                    "starts refused because of a corrupt log"
+                } else {
+                    "nodes halted by a corrupt log"
+                });
                 if refused.is_some() {
                     self.down(node);
                     self.held.set(Some(node));
                     return;
                 }
-            } else if self.failing.borrow().contains(&node) && FAILED.iter().any(|error| why.contains(error)) {
+            } else if self.failing.borrow().contains(&node)
+                && FAILED.iter().any(|error| why.contains(error))
+            {
                 self.history.mark("nodes halted by a disk error");
             } else {
                 panic!("node {node} halted: {why}");
@@ -134,8 +145,12 @@ impl Cluster {
                 sim.kill(*node);
                 self.down(*node);
             }
-            Fault::CrashAtPoll(node, polls) => sim.crash_at_poll(*node, machine(node).polls() + polls),
-            Fault::KillAtPoll(node, polls) => sim.kill_at_poll(*node, machine(node).polls() + polls),
+            Fault::CrashAtPoll(node, polls) => {
+                sim.crash_at_poll(*node, machine(node).polls() + polls)
+            }
+            Fault::KillAtPoll(node, polls) => {
+                sim.kill_at_poll(*node, machine(node).polls() + polls)
+            }
             Fault::PowerCycles(all) => {
                 mark("power cuts one after the other");
                 for (node, wait) in all {
@@ -149,7 +164,10 @@ impl Cluster {
             Fault::SlowDisk(node, times) => machine(node).disk().slow_down(*times),
             Fault::DiskError { node, sync } => {
                 self.failing.borrow_mut().insert(*node);
-                machine(node).disk().inject("/data", if *sync { DiskFault::SyncError } else { DiskFault::WriteError });
+                machine(node).disk().inject(
+                    "/data",
+                    if *sync { DiskFault::SyncError } else { DiskFault::WriteError },
+                );
             }
             Fault::JumpClock(node, ms) => machine(node).jump_wall(*ms),
             Fault::PauseClients(paused) => {
@@ -170,7 +188,10 @@ impl Cluster {
             | Fault::Reset(..) => {
                 self.break_link(fault);
             }
-            Fault::ReplaceDisk(_) | Fault::Corrupt(..) | Fault::Misdirect { .. } | Fault::Rollback { .. } => self.lose_disk(fault),
+            Fault::ReplaceDisk(_)
+            | Fault::Corrupt(..)
+            | Fault::Misdirect { .. }
+            | Fault::Rollback { .. } => self.lose_disk(fault),
         }
     }
 
@@ -206,8 +227,14 @@ impl Cluster {
     }
 
     fn transfer(&self, group: GroupId, to: NodeId) {
-        let leads = |node: &&NodeId| self.history.log_dir(**node, group).is_some_and(|(_, driver)| driver.status(group).is_some_and(|s| s.leads));
-        if let Some((_, driver)) = self.nodes.iter().find(leads).and_then(|node| self.history.log_dir(*node, group)) {
+        let leads = |node: &&NodeId| {
+            self.history
+                .log_dir(**node, group)
+                .is_some_and(|(_, driver)| driver.status(group).is_some_and(|s| s.leads))
+        };
+        if let Some((_, driver)) =
+            self.nodes.iter().find(leads).and_then(|node| self.history.log_dir(*node, group))
+        {
             self.history.mark("leadership transfers requested");
             driver.transfer(group, self.history.replica(group, to));
         }

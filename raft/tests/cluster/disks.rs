@@ -1,12 +1,15 @@
 //! Faults that lose or corrupt disk data, on one node at a time while all others are intact.
 //!
-//! An operator replaces such a disk, and the node returns with new replica ids because it has lost its votes and acknowledgements. Until then, a log that detects the corruption reports it and fails to start. A log that starts still has everything it acknowledged and returns only committed bytes. A node refuses to start on a disk older than its last start.
+//! An operator replaces such a disk, and the node returns with new replica ids because it has lost
+//! its votes and acknowledgements. Until then, a log that detects the corruption reports it and
+//! fails to start. A log that starts still has everything it acknowledged and returns only
+//! committed bytes. A node refuses to start on a disk older than its last start.
 
 use crate::{
-    history::LogDir,
     cluster::Cluster,
+    history::LogDir,
     node::open_log,
-    schedule::{Fault, GROUPS, Corruption},
+    schedule::{Corruption, Fault, GROUPS},
 };
 use bytes::Bytes;
 use millpond_batch::Header;
@@ -39,9 +42,17 @@ impl Cluster {
         }
         match fault {
             Fault::ReplaceDisk(node) if self.wait_for_others(*node, 100) => self.replace(*node),
-            Fault::Corrupt(node, corruption) if self.wait_for_others(*node, 100) => self.corrupt_and_restart(*node, corruption),
-            Fault::Misdirect { node, segments, blocks, run } if self.wait_for_others(*node, 100) => self.misdirect(*node, *segments, *blocks, *run),
-            Fault::Rollback { node, wiped, run } if self.wait_for_others(*node, 100) => self.roll_back(*node, *wiped, *run),
+            Fault::Corrupt(node, corruption) if self.wait_for_others(*node, 100) => {
+                self.corrupt_and_restart(*node, corruption)
+            }
+            Fault::Misdirect { node, segments, blocks, run }
+                if self.wait_for_others(*node, 100) =>
+            {
+                self.misdirect(*node, *segments, *blocks, *run)
+            }
+            Fault::Rollback { node, wiped, run } if self.wait_for_others(*node, 100) => {
+                self.roll_back(*node, *wiped, *run)
+            }
             _ => {}
         }
         self.history.clients_paused.set(false);
@@ -61,9 +72,15 @@ impl Cluster {
     /// Like [`Cluster::repair`], but keeps a disk whose corruption is undetectable.
     pub(crate) fn examine_and_repair(&self, tries: usize) {
         let Some(node) = self.damaged.get() else { return };
-        assert!(self.wait_for_others(node, tries), "the other nodes did not catch up without node {node}, whose disk is corrupt:\n{}", self.describe());
+        assert!(
+            self.wait_for_others(node, tries),
+            "the other nodes did not catch up without node {node}, whose disk is corrupt:\n{}",
+            self.describe()
+        );
         self.crash(node);
-        if self.held.get() != Some(node) && matches!(self.examine(node, &DurableState::new()), DiskCheck::Intact) {
+        if self.held.get() != Some(node)
+            && matches!(self.examine(node, &DurableState::new()), DiskCheck::Intact)
+        {
             self.damaged.set(None);
             self.history.mark("corruption never encountered");
             self.up(node);
@@ -88,10 +105,17 @@ impl Cluster {
         (1..=GROUPS).map(GroupId).all(|group| {
             let leader = self.nodes.iter().find_map(|node| {
                 let (log, driver) = self.history.log_dir(*node, group)?;
-                driver.status(group).filter(|status| status.leads).map(|status| (log, driver, status))
+                driver
+                    .status(group)
+                    .filter(|status| status.leads)
+                    .map(|status| (log, driver, status))
             });
             let Some((log, driver, status)) = leader else { return false };
-            let Some(members) = driver.members(group).filter(|all| all.conf.voters_outgoing.is_empty()) else { return false };
+            let Some(members) =
+                driver.members(group).filter(|all| all.conf.voters_outgoing.is_empty())
+            else {
+                return false;
+            };
             let last = log.replica(group).map(|replica| replica.last_index);
             last == Some(status.applied)
                 && members.conf.voters.iter().all(|id| {
@@ -99,9 +123,12 @@ impl Cluster {
                     let is_known = self.history.replica(group, *node) == *id;
                     let has_all = |(log, driver): LogDir| {
                         log.replica(group).map(|replica| replica.last_index) == last
-                            && driver.status(group).is_some_and(|s| Some(s.applied) == last && s.term == status.term)
+                            && driver
+                                .status(group)
+                                .is_some_and(|s| Some(s.applied) == last && s.term == status.term)
                     };
-                    *node == but || is_known && self.history.log_dir(*node, group).is_some_and(has_all)
+                    *node == but
+                        || is_known && self.history.log_dir(*node, group).is_some_and(has_all)
                 })
         })
     }
@@ -133,7 +160,9 @@ impl Cluster {
         if self.spoil(node, corruption) {
             self.damaged.set(Some(node));
             match self.examine(node, &durable) {
-                DiskCheck::Forgot(what) => panic!("node {node} started on a corrupt log and lost durable state: {what}"),
+                DiskCheck::Forgot(what) => {
+                    panic!("node {node} started on a corrupt log and lost durable state: {what}")
+                }
                 DiskCheck::Refused => {
                     self.history.mark("starts refused because of a corrupt log");
                     self.replace(node);
@@ -148,16 +177,26 @@ impl Cluster {
     /// Changes a bit, or makes a sector unreadable, where something was written.
     fn spoil(&self, node: NodeId, corruption: &Corruption) -> bool {
         let disk = self.sim.node(node).disk();
-        let of_kind = |(path, len): &(PathBuf, u64)| *len > 0 && (path.extension().is_some_and(|e| e == "seg")) == corruption.segments;
+        let of_kind = |(path, len): &(PathBuf, u64)| {
+            *len > 0 && (path.extension().is_some_and(|e| e == "seg")) == corruption.segments
+        };
         let files: Vec<(PathBuf, u64)> = disk.files().into_iter().filter(of_kind).collect();
         if files.is_empty() {
             return false;
         }
         let (path, len) = &files[(corruption.file % files.len() as u64) as usize];
-        let somewhere = (0..50).map(|n| corruption.at.wrapping_add(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(n)) % len);
-        let is_written = |at: &u64| disk.read_stable(path, at / 512 * 512, 512).is_ok_and(|sector| sector.iter().any(|byte| *byte != 0));
+        let somewhere = (0..50)
+            .map(|n| corruption.at.wrapping_add(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(n)) % len);
+        let is_written = |at: &u64| {
+            disk.read_stable(path, at / 512 * 512, 512)
+                .is_ok_and(|sector| sector.iter().any(|byte| *byte != 0))
+        };
         let Some(at) = somewhere.into_iter().find(is_written) else { return false };
-        let done = if corruption.unreadable { disk.mark_bad_sector(path, at) } else { disk.flip(path, at, corruption.mask) };
+        let done = if corruption.unreadable {
+            disk.mark_bad_sector(path, at)
+        } else {
+            disk.flip(path, at, corruption.mask)
+        };
         self.history.mark(match (corruption.segments, corruption.unreadable) {
             (true, true) => "sectors of segments that cannot be read",
             (true, false) => "bits changed in segments",
@@ -173,7 +212,8 @@ impl Cluster {
         for group in (1..=GROUPS).map(GroupId).filter(|_| self.sim.node(node).is_up()) {
             let Some((log, driver)) = self.history.log_dir(node, group) else { continue };
             let Some(before) = log.replica(group) else { continue };
-            let kept = self.sim.block_on(node, move |_| async move { driver.persist_commit(group).await });
+            let kept =
+                self.sim.block_on(node, move |_| async move { driver.persist_commit(group).await });
             if matches!(kept, Ok(Ok(()))) {
                 durable.insert(group, (before.hard, before.last_index));
             }
@@ -187,15 +227,21 @@ impl Cluster {
         self.sim.restart(node);
         for log_dir in 0..self.history.settings.log_dirs {
             let history = Rc::clone(&self.history);
-            let Ok(Ok(log)) = self.sim.block_on(node, move |rt| async move { open_log(&rt, &history, log_dir).await }) else {
+            let Ok(Ok(log)) = self
+                .sim
+                .block_on(node, move |rt| async move { open_log(&rt, &history, log_dir).await })
+            else {
                 worst = DiskCheck::Refused;
                 break;
             };
             for group in self.history.groups_of(log_dir) {
-                if let Some(what) = durable.get(&group).and_then(|expected| forgot(&log, group, expected)) {
+                if let Some(what) =
+                    durable.get(&group).and_then(|expected| forgot(&log, group, expected))
+                {
                     worst = DiskCheck::Forgot(what);
                 }
-                let whole = self.check_readable(node, &log, group) && self.is_verified(node, &log, group);
+                let whole =
+                    self.check_readable(node, &log, group) && self.is_verified(node, &log, group);
                 if !whole && matches!(worst, DiskCheck::Intact) {
                     worst = DiskCheck::Unreadable;
                 }
@@ -214,12 +260,19 @@ impl Cluster {
     /// Returns whether the log verifies, including data that readers can no longer reach.
     fn is_verified(&self, node: NodeId, log: &Log<SimRt>, group: GroupId) -> bool {
         let log = log.clone();
-        !self.sim.node(node).is_up() || matches!(self.sim.block_on(node, |_| async move { log.verify(group).await }), Ok(Ok(())))
+        !self.sim.node(node).is_up()
+            || matches!(
+                self.sim.block_on(node, |_| async move { log.verify(group).await }),
+                Ok(Ok(()))
+            )
     }
 
-    /// Returns whether the whole group is readable, and asserts that readable batches match the committed ones.
+    /// Returns whether the whole group is readable, and asserts that readable batches match the
+    /// committed ones.
     fn check_readable(&self, node: NodeId, log: &Log<SimRt>, group: GroupId) -> bool {
-        let Some(state) = log.state(group).filter(|_| self.sim.node(node).is_up()) else { return true };
+        let Some(state) = log.state(group).filter(|_| self.sim.node(node).is_up()) else {
+            return true;
+        };
         let (mut from, end, log) = (state.start_offset, state.high_watermark, log.clone());
         let read = async move {
             let (mut all, mut whole) = (Vec::new(), true);
@@ -239,7 +292,10 @@ impl Cluster {
         let committed = self.committed(group);
         for batch in batches {
             let offset = Header::parse(&batch).unwrap().base_offset;
-            assert!(committed.get(&offset) == Some(&batch), "a corrupt disk returned wrong bytes at offset {offset} of group {group}");
+            assert!(
+                committed.get(&offset) == Some(&batch),
+                "a corrupt disk returned wrong bytes at offset {offset} of group {group}"
+            );
         }
         whole
     }
@@ -248,7 +304,11 @@ impl Cluster {
     fn committed(&self, group: GroupId) -> BTreeMap<u64, Bytes> {
         let committed = self.history.committed.borrow();
         let of_group = committed.iter().filter(|((of, _), _)| *of == group);
-        of_group.filter_map(|(_, (_, data))| Some((Header::parse(data).ok()?.base_offset, data.clone()))).collect()
+        of_group
+            .filter_map(|(_, (_, data))| {
+                Some((Header::parse(data).ok()?.base_offset, data.clone()))
+            })
+            .collect()
     }
 
     /// Injects one silently misdirected write.
@@ -268,7 +328,12 @@ impl Cluster {
             return;
         }
         // Wait for the other nodes before replacing the disk: data they lack could be lost.
-        assert!(self.wait_for_others(node, 600), "the other nodes did not catch up without node {node}, which had a misdirected write:\n{}", self.describe());
+        assert!(
+            self.wait_for_others(node, 600),
+            "the other nodes did not catch up without node {node}, which had a misdirected \
+             write:\n{}",
+            self.describe()
+        );
         self.crash(node);
         self.history.mark(match self.examine(node, &DurableState::new()) {
             DiskCheck::Refused => "misdirected writes that a start found",
@@ -287,8 +352,9 @@ impl Cluster {
         self.up(node);
         self.history.clients_paused.set(false);
         self.run_for(run);
-        let is_older =
-            self.history.starts.borrow().iter().any(|(key, n)| key.0 == node && (wiped || starts.get(key).is_none_or(|then| then < n)));
+        let is_older = self.history.starts.borrow().iter().any(|(key, n)| {
+            key.0 == node && (wiped || starts.get(key).is_none_or(|then| then < n))
+        });
         if !is_older || !self.wait_for_others(node, 100) {
             return;
         }
@@ -308,6 +374,8 @@ impl Cluster {
 /// Describes the durable state that a log has lost, if any.
 fn forgot(log: &Log<SimRt>, group: GroupId, (hard, last): &(HardState, Index)) -> Option<String> {
     let Some(now) = log.replica(group) else { return Some(format!("all of group {group}")) };
-    let votes = (now.hard.term, now.hard.vote) != (hard.term, hard.vote) && now.hard.term <= hard.term;
-    (votes || now.last_index < *last).then(|| format!("of group {group}: {hard:?} and entry {last}, it has {now:?}"))
+    let votes =
+        (now.hard.term, now.hard.vote) != (hard.term, hard.vote) && now.hard.term <= hard.term;
+    (votes || now.last_index < *last)
+        .then(|| format!("of group {group}: {hard:?} and entry {last}, it has {now:?}"))
 }

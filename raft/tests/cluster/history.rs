@@ -35,7 +35,8 @@ pub(crate) struct History {
     values: Cell<u64>,
     pub(crate) log_dirs: RefCell<BTreeMap<(NodeId, u16), LogDir>>,
     pub(crate) seen: RefCell<BTreeMap<(GroupId, Offset), u64>>,
-    /// Initial replicas of each group. `wanted` holds the target nodes, and `leaders` the leader of each term.
+    /// Initial replicas of each group. `wanted` holds the target nodes, and `leaders` the leader of
+    /// each term.
     pub(crate) first: BTreeMap<GroupId, BTreeMap<NodeId, RaftId>>,
     pub(crate) wanted: RefCell<BTreeMap<GroupId, BTreeSet<NodeId>>>,
     pub(crate) leaders: RefCell<BTreeMap<(GroupId, Term), RaftId>>,
@@ -54,7 +55,11 @@ pub(crate) struct History {
 
 impl History {
     pub(crate) fn new(schedule: &Schedule) -> Self {
-        let mut history = Self { settings: schedule.settings.clone(), wanted: RefCell::new(schedule.first.clone()), ..Self::default() };
+        let mut history = Self {
+            settings: schedule.settings.clone(),
+            wanted: RefCell::new(schedule.first.clone()),
+            ..Self::default()
+        };
         for (group, nodes) in &schedule.first {
             let ids = nodes.iter().map(|node| (*node, history.replica(*group, *node))).collect();
             history.first.insert(*group, ids);
@@ -82,7 +87,8 @@ impl History {
         self.values.get()
     }
 
-    /// Returns the id of a node's only replica of a group. The id changes after a disk replacement or corruption, because the new replica has lost the old one's votes and acknowledgements.
+    /// Returns the id of a node's only replica of a group. The id changes after a disk replacement
+    /// or corruption, because the new replica has lost the old one's votes and acknowledgements.
     pub(crate) fn replica(&self, group: GroupId, node: NodeId) -> RaftId {
         let disks = self.disks.borrow().get(&node).copied().unwrap_or(0);
         let rebuilds = self.rebuilds.borrow().get(&(group, node)).copied().unwrap_or(0);

@@ -38,7 +38,8 @@ thread_local! {
     static FAILED: RefCell<Option<Failure>> = const { RefCell::new(None) };
 }
 
-/// Captures the first panic of a run instead of printing it, because runs are parallel and shrinking fails on purpose.
+/// Captures the first panic of a run instead of printing it, because runs are parallel and
+/// shrinking fails on purpose.
 fn keep_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -68,7 +69,11 @@ pub(crate) fn run(schedule: &Schedule) -> Result<Outcome, Failure> {
         cluster.heal();
         cluster.check();
         cluster.nodes.iter().for_each(|node| cluster.down(*node));
-        Outcome { marks: marks::of(&cluster), trace: cluster.sim.trace_hash(), elapsed: cluster.sim.elapsed() }
+        Outcome {
+            marks: marks::of(&cluster),
+            trace: cluster.sim.trace_hash(),
+            elapsed: cluster.sim.elapsed(),
+        }
     }));
     RUNS.set(false);
     outcome.map_err(|_| FAILED.take().expect("a panic was kept"))
@@ -104,8 +109,12 @@ impl Summary {
     }
 }
 
-/// Runs many seeds on `jobs` threads, some of them twice. The summary does not depend on thread scheduling.
-#[expect(clippy::disallowed_methods, reason = "each thread runs simulations of its own; progress is about the real time")]
+/// Runs many seeds on `jobs` threads, some of them twice. The summary does not depend on thread
+/// scheduling.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "each thread runs simulations of its own; progress is about the real time"
+)]
 pub(crate) fn many(first: u64, seeds: u64, jobs: usize) -> Summary {
     let sum = Mutex::new(Summary { first, ..Summary::default() });
     let (next, began) = (AtomicU64::new(first), std::time::Instant::now());
@@ -124,8 +133,12 @@ pub(crate) fn many(first: u64, seeds: u64, jobs: usize) -> Summary {
                     let mut sum = sum.lock().unwrap();
                     match (ran, twice) {
                         (Ok(ran), Some(Ok(again))) if ran != again => {
-                            let message = format!("the same seed gave another run: traces {:x} and {:x}", ran.trace, again.trace);
-                            sum.failures.insert(seed, Failure { at: "determinism".into(), message });
+                            let message = format!(
+                                "the same seed gave another run: traces {:x} and {:x}",
+                                ran.trace, again.trace
+                            );
+                            sum.failures
+                                .insert(seed, Failure { at: "determinism".into(), message });
                         }
                         (Err(failure), _) | (_, Some(Err(failure))) => {
                             eprintln!("seed {seed}: {failure}");

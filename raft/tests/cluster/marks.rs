@@ -3,7 +3,8 @@
 use crate::{cluster::Cluster, many::Summary};
 use std::{collections::BTreeMap, fmt::Write as _};
 
-/// Each mark with the number of seeds within which it must occur: ten times the number that typically reaches it once.
+/// Each mark with the number of seeds within which it must occur: ten times the number that
+/// typically reaches it once.
 pub(crate) const MARKS: &[(&str, u64)] = &[
     ("bits changed in journals", 100),
     ("bits changed in segments", 100),
@@ -134,7 +135,9 @@ pub(crate) fn of(cluster: &Cluster) -> BTreeMap<&'static str, u64> {
 
 /// Returns the marks that should have occurred in this many seeds but did not.
 pub(crate) fn missing(sum: &Summary) -> Vec<&'static str> {
-    let never = |(mark, within): &&(&'static str, u64)| sum.seeds >= *within && !sum.marks.contains_key(mark);
+    let never = |(mark, within): &&(&'static str, u64)| {
+        sum.seeds >= *within && !sum.marks.contains_key(mark)
+    };
     MARKS.iter().filter(never).map(|(mark, _)| *mark).collect()
 }
 
@@ -144,7 +147,12 @@ pub(crate) fn table(sum: &Summary) -> String {
     let nodes: Vec<String> = sum
         .shapes
         .iter()
-        .map(|((nodes, log_dirs), n)| format!("{n} of {nodes} nodes with {log_dirs} core{}", if *log_dirs == 1 { "" } else { "s" }))
+        .map(|((nodes, log_dirs), n)| {
+            format!(
+                "{n} of {nodes} nodes with {log_dirs} core{}",
+                if *log_dirs == 1 { "" } else { "s" }
+            )
+        })
         .collect();
     let _ = writeln!(
         out,
@@ -165,7 +173,8 @@ pub(crate) fn table(sum: &Summary) -> String {
 pub(crate) fn into_text(text: &str, table: &str) -> String {
     const BEGIN: &str = "<!-- table: written by the run -->";
     const END: &str = "<!-- end of table -->";
-    match text.split_once(BEGIN).and_then(|(before, rest)| Some((before, rest.split_once(END)?.1))) {
+    match text.split_once(BEGIN).and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)))
+    {
         Some((before, after)) => format!("{before}{BEGIN}\n{table}{END}{after}"),
         None => table.to_owned(),
     }

@@ -1,4 +1,5 @@
-//! Fault schedules. The whole schedule is generated from the seed in advance, so that steps can be omitted.
+//! Fault schedules. The whole schedule is generated from the seed in advance, so that steps can be
+//! omitted.
 
 use crate::settings::Settings;
 use millpond_runtime::{CoreId, GroupId, NodeId, sim::ScheduleRng};
@@ -96,12 +97,16 @@ impl Schedule {
         let mut rng = ScheduleRng::new(seed ^ 0x7363_6865_6475_6c65);
         let nodes: Vec<NodeId> = (1..=3 + rng.below(3)).map(NodeId).collect();
         let settings = Settings::draw(&mut rng);
-        let first = (1..=GROUPS).map(|group| (GroupId(group), pick_nodes(&nodes, &mut rng))).collect();
+        let first =
+            (1..=GROUPS).map(|group| (GroupId(group), pick_nodes(&nodes, &mut rng))).collect();
         let count = 10 + rng.below(30) as usize;
         let mut paused = false;
         let steps = (0..count).map(|number| {
-            // Half of the faults occur before the cluster can detect the previous one and elect a leader.
-            let wait = Duration::from_millis(20 + if rng.one_in(2) { rng.below(400) } else { rng.below(1_500) });
+            // Half of the faults occur before the cluster can detect the previous one and elect a
+            // leader.
+            let wait = Duration::from_millis(
+                20 + if rng.one_in(2) { rng.below(400) } else { rng.below(1_500) },
+            );
             (number, Step { wait, what: fault(&nodes, settings.log_dirs, &mut paused, &mut rng) })
         });
         let steps = steps.collect();
@@ -110,7 +115,8 @@ impl Schedule {
 
     /// Returns the schedule with only the given steps.
     pub(crate) fn with(&self, kept: &[usize]) -> Self {
-        let steps = self.steps.iter().filter(|(number, _)| kept.contains(number)).cloned().collect();
+        let steps =
+            self.steps.iter().filter(|(number, _)| kept.contains(number)).cloned().collect();
         Self { steps, ..self.clone() }
     }
 }
@@ -137,15 +143,24 @@ fn fault(nodes: &[NodeId], log_dirs: u16, paused: &mut bool, rng: &mut ScheduleR
         5 => Fault::KillAtPoll(node, 1 + rng.below(3_000)),
         6 | 7 => Fault::CutOneWay(node, other),
         8 => Fault::CutBoth(node, other),
-        9 | 10 => [(true, true), (true, false), (false, true)].map(|(inbound, outbound)| Fault::Isolate { node, inbound, outbound })
+        9 | 10 => [(true, true), (true, false), (false, true)]
+            .map(|(inbound, outbound)| Fault::Isolate { node, inbound, outbound })
             [rng.below(3) as usize]
             .clone(),
         11 | 12 => Fault::Heal,
-        13 => Fault::Pause(node, CoreId(rng.below(u64::from(log_dirs)) as u16), Duration::from_millis(rng.below(3_000))),
+        13 => Fault::Pause(
+            node,
+            CoreId(rng.below(u64::from(log_dirs)) as u16),
+            Duration::from_millis(rng.below(3_000)),
+        ),
         14 => Fault::Reset(node, other),
         15 | 16 => Fault::Reassign(group, pick_nodes(nodes, rng)),
         // Timed to hit elections.
-        17 => Fault::PowerCycles((0..3 + rng.below(6)).map(|_| (rng.any(nodes), Duration::from_millis(rng.below(700)))).collect()),
+        17 => Fault::PowerCycles(
+            (0..3 + rng.below(6))
+                .map(|_| (rng.any(nodes), Duration::from_millis(rng.below(700))))
+                .collect(),
+        ),
         18 => Fault::ReplaceDisk(node),
         19..=21 => {
             *paused = !*paused;
@@ -158,7 +173,11 @@ fn fault(nodes: &[NodeId], log_dirs: u16, paused: &mut bool, rng: &mut ScheduleR
         26 => Fault::JumpClock(node, rng.below(14_400_001) as i64 - 7_200_000),
         27 => Fault::Transfer(group, node),
         28 => disk(node, rng),
-        29 => Fault::Rollback { node, wiped: rng.one_in(4), run: Duration::from_millis(100 + rng.below(1_500)) },
+        29 => Fault::Rollback {
+            node,
+            wiped: rng.one_in(4),
+            run: Duration::from_millis(100 + rng.below(1_500)),
+        },
         _ => Fault::UpAll,
     }
 }
@@ -168,8 +187,16 @@ fn disk(node: NodeId, rng: &mut ScheduleRng) -> Fault {
     let segments = rng.one_in(2);
     if rng.one_in(4) {
         let blocks = [-4, -3, -2, -1, 1, 2, 3, 4][rng.below(8) as usize];
-        return Fault::Misdirect { node, segments, blocks, run: Duration::from_millis(100 + rng.below(1_500)) };
+        return Fault::Misdirect {
+            node,
+            segments,
+            blocks,
+            run: Duration::from_millis(100 + rng.below(1_500)),
+        };
     }
     let mask = 1 << rng.below(8);
-    Fault::Corrupt(node, Corruption { segments, file: rng.bits(), at: rng.bits(), mask, unreadable: rng.one_in(4) })
+    Fault::Corrupt(
+        node,
+        Corruption { segments, file: rng.bits(), at: rng.bits(), mask, unreadable: rng.one_in(4) },
+    )
 }

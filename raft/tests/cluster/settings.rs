@@ -19,7 +19,8 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Generates settings, often with little memory and few files, so that followers must catch up from segments.
+    /// Generates settings, often with little memory and few files, so that followers must catch up
+    /// from segments.
     pub(crate) fn draw(rng: &mut ScheduleRng) -> Self {
         let log = LogConfig {
             journal_file_bytes: 512 << 10,
@@ -50,11 +51,16 @@ impl Settings {
             ..RaftConfig::default()
         };
         // Derived from the seed, so that the remaining random draws are unaffected.
-        let raft = RaftConfig { eager_commit_below: if raft.seed.is_multiple_of(4) { 16 } else { 0 }, ..raft };
+        let raft = RaftConfig {
+            eager_commit_below: if raft.seed.is_multiple_of(4) { 16 } else { 0 },
+            ..raft
+        };
         // Simulated clocks drift by up to 5% in either direction.
-        let raft = RaftConfig { lease_drift_percent: raft.seed.is_multiple_of(3).then_some(11), ..raft };
+        let raft =
+            RaftConfig { lease_drift_percent: raft.seed.is_multiple_of(3).then_some(11), ..raft };
         // Small logs are flushed for their age as often as for their size.
-        let segment_ms = if raft.seed.is_multiple_of(2) { 300 } else { GroupConfig::default().segment_ms };
+        let segment_ms =
+            if raft.seed.is_multiple_of(2) { 300 } else { GroupConfig::default().segment_ms };
         let group = GroupConfig {
             segment_ms,
             retention_ms: None,
@@ -63,6 +69,13 @@ impl Settings {
             compact: rng.one_in(4),
             ..GroupConfig::default()
         };
-        Self { log, raft, group, log_dirs: 1 + rng.below(2) as u16, pause_factor: 1 << rng.below(4), trim_once_in: rng.any(&[0, 20, 100, 400]) }
+        Self {
+            log,
+            raft,
+            group,
+            log_dirs: 1 + rng.below(2) as u16,
+            pause_factor: 1 << rng.below(4),
+            trim_once_in: rng.any(&[0, 20, 100, 400]),
+        }
     }
 }

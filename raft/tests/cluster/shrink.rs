@@ -6,7 +6,11 @@ use crate::{
 };
 
 /// The shortest schedule found, how it fails, and how many runs that took.
-pub(crate) fn shrink(schedule: &Schedule, failure: &Failure, runs_max: usize) -> (Schedule, Failure, usize) {
+pub(crate) fn shrink(
+    schedule: &Schedule,
+    failure: &Failure,
+    runs_max: usize,
+) -> (Schedule, Failure, usize) {
     let (mut least, mut failure, mut runs) = (schedule.clone(), failure.clone(), 0);
     let all = schedule.steps.iter().map(|(number, _)| *number).collect();
     leave_out(all, runs_max, |kept| {
@@ -21,8 +25,13 @@ pub(crate) fn shrink(schedule: &Schedule, failure: &Failure, runs_max: usize) ->
     (least, failure, runs)
 }
 
-/// Removes as many numbers as `fails` allows, halving the span down to single numbers, in at most `tries_max` tries.
-fn leave_out(mut kept: Vec<usize>, tries_max: usize, mut fails: impl FnMut(&[usize]) -> bool) -> Vec<usize> {
+/// Removes as many numbers as `fails` allows, halving the span down to single numbers, in at most
+/// `tries_max` tries.
+fn leave_out(
+    mut kept: Vec<usize>,
+    tries_max: usize,
+    mut fails: impl FnMut(&[usize]) -> bool,
+) -> Vec<usize> {
     let (mut tries, mut len) = (0, kept.len());
     while len > 0 {
         let (mut from, before) = (0, kept.len());
@@ -31,7 +40,12 @@ fn leave_out(mut kept: Vec<usize>, tries_max: usize, mut fails: impl FnMut(&[usi
                 return kept;
             }
             tries += 1;
-            let without: Vec<usize> = kept.iter().enumerate().filter(|(at, _)| !(from..from + len).contains(at)).map(|(_, n)| *n).collect();
+            let without: Vec<usize> = kept
+                .iter()
+                .enumerate()
+                .filter(|(at, _)| !(from..from + len).contains(at))
+                .map(|(_, n)| *n)
+                .collect();
             if fails(&without) {
                 kept = without;
             } else {
@@ -48,7 +62,8 @@ fn leave_out(mut kept: Vec<usize>, tries_max: usize, mut fails: impl FnMut(&[usi
 
 #[test]
 fn shrinking_keeps_only_required_steps() {
-    let needs = |needed: &'static [usize]| move |kept: &[usize]| needed.iter().all(|n| kept.contains(n));
+    let needs =
+        |needed: &'static [usize]| move |kept: &[usize]| needed.iter().all(|n| kept.contains(n));
     for needed in [&[][..], &[0], &[39], &[3, 17], &[0, 1, 2, 30], &[5, 11, 23, 24, 38]] {
         assert_eq!(leave_out((0..40).collect(), 200, needs(needed)), needed);
     }
@@ -57,5 +72,8 @@ fn shrinking_keeps_only_required_steps() {
         tries += 1;
         needs(&[3, 17])(kept)
     });
-    assert!(tries == 7 && some.len() < 40 && needs(&[3, 17])(&some), "{some:?} after {tries} tries");
+    assert!(
+        tries == 7 && some.len() < 40 && needs(&[3, 17])(&some),
+        "{some:?} after {tries} tries"
+    );
 }

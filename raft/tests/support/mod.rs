@@ -1,4 +1,5 @@
-//! Shared fixture: three simulated nodes running production code, with replicas of the same groups. Tests under all faults are in `cluster`.
+//! Shared fixture: three simulated nodes running production code, with replicas of the same groups.
+//! Tests under all faults are in `cluster`.
 #![allow(dead_code, reason = "each test uses what it needs")]
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -46,9 +47,15 @@ impl Default for Setup {
 
 impl Setup {
     /// Starts a node. `ready` receives its log and driver once it is reachable.
-    pub(crate) fn boot(&self, sim: &Sim, me: NodeId, ready: impl FnOnce(Log<SimRt>, Driver<SimRt>) + 'static) {
+    pub(crate) fn boot(
+        &self,
+        sim: &Sim,
+        me: NodeId,
+        ready: impl FnOnce(Log<SimRt>, Driver<SimRt>) + 'static,
+    ) {
         let at = |node: NodeId| sim.node(node).addr(PORT);
-        let peers = NODES.into_iter().filter(|node| *node != me).map(|node| (node, at(node))).collect();
+        let peers =
+            NODES.into_iter().filter(|node| *node != me).map(|node| (node, at(node))).collect();
         let (at, setup) = (at(me), self.clone());
         sim.node(me).start(CoreId(0), |rt| setup.run(rt, me, peers, at, ready));
     }
@@ -61,18 +68,33 @@ impl Setup {
         at: SocketAddr,
         ready: impl FnOnce(Log<SimRt>, Driver<SimRt>),
     ) {
-        let (log, _) = Log::open(rt.clone(), PathBuf::from("/data/core-00"), self.log).await.unwrap();
+        let (log, _) =
+            Log::open(rt.clone(), PathBuf::from("/data/core-00"), self.log).await.unwrap();
         let driver = Driver::start(rt.clone(), log.clone(), self.raft);
         for group in (1..=self.groups).map(GroupId) {
             if log.replica(group).is_some() {
                 driver.open(group).unwrap();
             } else {
                 let all = NODES.iter().map(|node| (id(group, *node), *node)).collect();
-                driver.create(group, self.group.clone(), &Membership::first(id(group, me), all)).unwrap();
+                driver
+                    .create(group, self.group.clone(), &Membership::first(id(group, me), all))
+                    .unwrap();
             }
         }
         for (to, at) in peers {
-            link(&driver, to, move || Some((at, Handshake { cluster: 7, from: me, to, log_dir: 0, disk_generation: 0, start: 0 })));
+            link(&driver, to, move || {
+                Some((
+                    at,
+                    Handshake {
+                        cluster: 7,
+                        from: me,
+                        to,
+                        log_dir: 0,
+                        disk_generation: 0,
+                        start: 0,
+                    },
+                ))
+            });
         }
         let listener = rt.listen(at).await.unwrap();
         ready(log, driver.clone());
@@ -82,8 +104,14 @@ impl Setup {
             rt.spawn("peer", SchedulingClass::Serve, async move {
                 // Broken connections are expected.
                 let (mut read, mut write) = conn.split();
-                let _ = accept(&mut read, async |reply| write.send(&[reply]).await, BytesMut::new(), (7, me), |_| Some(driver.clone()))
-                    .await;
+                let _ = accept(
+                    &mut read,
+                    async |reply| write.send(&[reply]).await,
+                    BytesMut::new(),
+                    (7, me),
+                    |_| Some(driver.clone()),
+                )
+                .await;
             });
         }
     }

@@ -1,4 +1,5 @@
-//! Atomic replacement of single-block files: write a temporary file, sync it, rename it and sync the directory. After a power cut the file has either its old or its new contents.
+//! Atomic replacement of single-block files: write a temporary file, sync it, rename it and sync
+//! the directory. After a power cut the file has either its old or its new contents.
 
 use bytes::BufMut;
 use millpond_runtime::{File as _, IoBuf, IoError, Open, Rt, limits::BLOCK_BYTES};
@@ -13,7 +14,9 @@ pub(super) fn temp_name(name: &str) -> String {
 pub(super) async fn read<R: Rt>(rt: &R, path: &Path) -> Result<Option<Vec<u8>>, IoError> {
     let file = match rt.open(path, Open::Read).await {
         Ok(file) => file,
-        Err(IoError::Disk { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(IoError::Disk { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+            return Ok(None);
+        }
         Err(error) => return Err(error),
     };
     let bytes = file.read_at(0, BLOCK_BYTES).await?.to_vec();
@@ -21,8 +24,14 @@ pub(super) async fn read<R: Rt>(rt: &R, path: &Path) -> Result<Option<Vec<u8>>, 
     Ok(Some(bytes))
 }
 
-/// Atomically replaces the file with `bytes`, at most one block, padded with zeros. The contents are durable on return.
-pub(super) async fn replace<R: Rt>(rt: &R, dir: &Path, name: &str, mut bytes: Vec<u8>) -> Result<(), IoError> {
+/// Atomically replaces the file with `bytes`, at most one block, padded with zeros. The contents
+/// are durable on return.
+pub(super) async fn replace<R: Rt>(
+    rt: &R,
+    dir: &Path,
+    name: &str,
+    mut bytes: Vec<u8>,
+) -> Result<(), IoError> {
     assert!(bytes.len() <= BLOCK_BYTES, "{} bytes of {name} are more than a block", bytes.len());
     bytes.put_bytes(0, BLOCK_BYTES - bytes.len());
     let (new, name) = (dir.join(temp_name(name)), dir.join(name));

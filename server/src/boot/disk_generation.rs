@@ -1,10 +1,12 @@
-//! The `age` file of the data directory: the disk generation, and whether the journals have been initialized.
+//! The `age` file of the data directory: the disk generation, and whether the journals have been
+//! initialized.
 //!
 //! ```text
 //!   0  8  magic "MPAGE\0\0\0"    8  8  count    16  4  begun 0 or 1    20  4  CRC-32C of bytes 0 to 20, then zeros to 4096
 //! ```
 //!
-//! All fields are little-endian. The file is replaced atomically ([`super::atomic_file`]). A missing file means generation 0; the cluster rejects the node if it has recorded a higher one.
+//! All fields are little-endian. The file is replaced atomically ([`super::atomic_file`]). A
+//! missing file means generation 0; the cluster rejects the node if it has recorded a higher one.
 
 use super::atomic_file;
 use crate::node::shared::StartFailed;
@@ -43,7 +45,12 @@ fn encode(GenerationFile { count, initialized }: GenerationFile) -> Vec<u8> {
 fn decode(bytes: &[u8]) -> Result<GenerationFile, String> {
     let read = || {
         let mut reader = Reader::new(bytes);
-        Ok::<_, millpond_runtime::codec::UnexpectedEof>((reader.take(8)?, reader.u64()?, reader.u32()?, reader.u32()?))
+        Ok::<_, millpond_runtime::codec::UnexpectedEof>((
+            reader.take(8)?,
+            reader.u64()?,
+            reader.u32()?,
+            reader.u32()?,
+        ))
     };
     let (magic, count, initialized, crc) = read().map_err(|short| short.to_string())?;
     if magic != MAGIC {
@@ -57,18 +64,29 @@ fn decode(bytes: &[u8]) -> Result<GenerationFile, String> {
 
 /// Increments the disk generation and returns the new contents once they are durable.
 pub(super) async fn increment<R: Rt>(rt: &R, data: &Path) -> Result<GenerationFile, StartFailed> {
-    change(rt, data, |before| Some(GenerationFile { count: before.count.checked_add(1)?, ..before })).await
+    change(rt, data, |before| {
+        Some(GenerationFile { count: before.count.checked_add(1)?, ..before })
+    })
+    .await
 }
 
 /// Records that the journals have been initialized.
-pub(super) async fn mark_initialized<R: Rt>(rt: &R, data: &Path) -> Result<GenerationFile, StartFailed> {
+pub(super) async fn mark_initialized<R: Rt>(
+    rt: &R,
+    data: &Path,
+) -> Result<GenerationFile, StartFailed> {
     change(rt, data, |before| Some(GenerationFile { initialized: true, ..before })).await
 }
 
-async fn change<R: Rt>(rt: &R, data: &Path, to: impl Fn(GenerationFile) -> Option<GenerationFile>) -> Result<GenerationFile, StartFailed> {
+async fn change<R: Rt>(
+    rt: &R,
+    data: &Path,
+    to: impl Fn(GenerationFile) -> Option<GenerationFile>,
+) -> Result<GenerationFile, StartFailed> {
     let path = data.join(NAME);
     let failed = |why: String| {
-        let advice = "run the server as the owner of the data directory, and check the disk; if the file is damaged restore it from a copy";
+        let advice = "run the server as the owner of the data directory, and check the disk; if the \
+                 file is damaged restore it from a copy";
         StartFailed::new(format!("cannot change {}", path.display()), why, advice)
     };
     let before = read(rt, &path).await.map_err(failed)?;

@@ -1,8 +1,12 @@
-//! Forced recovery after permanent quorum loss: a local replica becomes the only member of its group.
+//! Forced recovery after permanent quorum loss: a local replica becomes the only member of its
+//! group.
 //!
-//! Raft never does this, because writes that only the other replicas had are lost even if acknowledged. So an operator runs it on a stopped node, after a preview. Everything in the replica then counts as committed, including unacknowledged entries.
+//! Raft never does this, because writes that only the other replicas had are lost even if
+//! acknowledged. So an operator runs it on a stopped node, after a preview. Everything in the
+//! replica then counts as committed, including unacknowledged entries.
 //!
-//! The replica keeps its id and term and, as the only voter, leads the next term. Pending membership changes are skipped: the new membership applies as of the last entry.
+//! The replica keeps its id and term and, as the only voter, leads the next term. Pending
+//! membership changes are skipped: the new membership applies as of the last entry.
 
 use super::{identity, load};
 use crate::{
@@ -33,21 +37,37 @@ pub struct SurvivingReplica {
     pub recovered: bool,
 }
 
-/// Lists all replicas of a stopped node and makes each `chosen` one (by topic and partition) the only member of its group.
-pub async fn recover<R: Rt>(rt: &R, config: &NodeConfig, chosen: impl Fn(&str, u32) -> bool) -> Result<Vec<SurvivingReplica>, StartFailed> {
+/// Lists all replicas of a stopped node and makes each `chosen` one (by topic and partition) the
+/// only member of its group.
+pub async fn recover<R: Rt>(
+    rt: &R,
+    config: &NodeConfig,
+    chosen: impl Fn(&str, u32) -> bool,
+) -> Result<Vec<SurvivingReplica>, StartFailed> {
     let data = config.data.display();
-    let nothing =
-        || StartFailed::new(format!("cannot recover {data}"), "there is no node in it", "give the data directory of a node: --data DIR");
+    let nothing = || {
+        StartFailed::new(
+            format!("cannot recover {data}"),
+            "there is no node in it",
+            "give the data directory of a node: --data DIR",
+        )
+    };
     let node = identity::read(rt, &config.data).await?.ok_or_else(nothing)?;
     let (mut catalog, mut all) = (Catalog::new(), Vec::new());
     for log_dir in 0..node.log_dirs {
         let dir = config.data.join(identity::log_dir_name(log_dir));
-        let settings =
-            LogConfig { cluster_id: node.cluster_id, node_id: node.node_id, ..config.log_config(log_dir, 1, usize::from(node.log_dirs)) };
-        let failed = |e: LogError| StartFailed::new(format!("cannot recover {}", dir.display()), &e, e.advice());
+        let settings = LogConfig {
+            cluster_id: node.cluster_id,
+            node_id: node.node_id,
+            ..config.log_config(log_dir, 1, usize::from(node.log_dirs))
+        };
+        let failed = |e: LogError| {
+            StartFailed::new(format!("cannot recover {}", dir.display()), &e, e.advice())
+        };
         let (log, _) = Log::open(rt.clone(), dir.clone(), settings).await.map_err(failed)?;
         if LogDirId(log_dir) == LogDirId(0) {
-            load::keyed(rt, &log, META_GROUP, |key, value| catalog.apply(key, value).map(drop)).await?;
+            load::keyed(rt, &log, META_GROUP, |key, value| catalog.apply(key, value).map(drop))
+                .await?;
         }
         let mut groups = log.groups();
         groups.sort_unstable();
@@ -59,7 +79,11 @@ pub async fn recover<R: Rt>(rt: &R, config: &NodeConfig, chosen: impl Fn(&str, u
                 None => continue,
             };
             let act = chosen(&topic, partition);
-            all.extend(recover_group(&log, group, NodeId(node.node_id), (topic, partition), act).await.map_err(failed)?);
+            all.extend(
+                recover_group(&log, group, NodeId(node.node_id), (topic, partition), act)
+                    .await
+                    .map_err(failed)?,
+            );
         }
         log.close().await;
     }
@@ -75,8 +99,11 @@ async fn recover_group<R: Rt>(
     (topic, partition): (String, u32),
     act: bool,
 ) -> Result<Option<SurvivingReplica>, LogError> {
-    let (Some(replica), Some(state)) = (log.replica(group), log.state(group)) else { return Ok(None) };
-    let known = Membership::decode(&replica.members.bytes).map_err(|e| LogError::Replica { group, what: e.to_string() })?;
+    let (Some(replica), Some(state)) = (log.replica(group), log.state(group)) else {
+        return Ok(None);
+    };
+    let known = Membership::decode(&replica.members.bytes)
+        .map_err(|e| LogError::Replica { group, what: e.to_string() })?;
     let left = SurvivingReplica {
         topic,
         partition,
@@ -87,11 +114,17 @@ async fn recover_group<R: Rt>(
         recovered: act,
     };
     if act {
-        // Keep the others as known non-members so that the leader logs their removal; otherwise new replicas replaying the log would count them.
+        // Keep the others as known non-members so that the leader logs their removal; otherwise new
+        // replicas replaying the log would count them.
         let nodes = known.nodes.into_iter().chain([(known.me, node)]).collect();
-        let single_voter = Membership { nodes, ..Membership::first(known.me, BTreeMap::from([(known.me, node)])) };
-        log.set_members(group, Members { index: replica.last_index, bytes: single_voter.encode() })?;
-        let lsn = log.set_hard_state(group, HardState { commit: replica.last_index, ..replica.hard })?;
+        let single_voter =
+            Membership { nodes, ..Membership::first(known.me, BTreeMap::from([(known.me, node)])) };
+        log.set_members(
+            group,
+            Members { index: replica.last_index, bytes: single_voter.encode() },
+        )?;
+        let lsn =
+            log.set_hard_state(group, HardState { commit: replica.last_index, ..replica.hard })?;
         log.synced(lsn).await?;
     }
     Ok(Some(left))

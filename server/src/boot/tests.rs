@@ -56,7 +56,11 @@ pub(crate) async fn core(rt: SimRt) -> Result<Rc<Core<SimRt>>, StartFailed> {
 #[test]
 fn node_recovers_identity_and_catalog_after_a_power_cut() {
     let sim = Sim::new(1);
-    let start = || sim.block_on(NODE, |rt| async move { core(rt).await.map(|core| (core.identity, core.catalog.borrow().partitions())) });
+    let start = || {
+        sim.block_on(NODE, |rt| async move {
+            core(rt).await.map(|core| (core.identity, core.catalog.borrow().partitions()))
+        })
+    };
     let before = start().expect("it runs").expect("a first start");
     sim.crash(NODE);
     sim.restart(NODE);

@@ -21,9 +21,12 @@ impl Catalog {
     pub fn plan_acls(&self, request: &AlterAcls) -> Result<Plan, CatalogError> {
         let requested = request.add.len() + request.remove.len();
         if requested > ACLS_PER_CHANGE_MAX {
-            return Err(CatalogError::BadAcl { why: "at most 500 ACLs can be changed per request" });
+            return Err(CatalogError::BadAcl {
+                why: "at most 500 ACLs can be changed per request",
+            });
         }
-        let read = |entries: &[AclEntry]| entries.iter().map(read).collect::<Result<BTreeSet<Acl>, _>>();
+        let read =
+            |entries: &[AclEntry]| entries.iter().map(read).collect::<Result<BTreeSet<Acl>, _>>();
         let (mut add, mut remove) = (read(&request.add)?, read(&request.remove)?);
         add.retain(|acl| !self.acls.contains(acl));
         remove.retain(|acl| self.acls.contains(acl));
@@ -38,7 +41,9 @@ impl Catalog {
 
 fn read(entry: &AclEntry) -> Result<Acl, CatalogError> {
     fn number<T>(number: i32, of: impl Fn(i8) -> Option<T>) -> Result<T, CatalogError> {
-        i8::try_from(number).ok().and_then(of).ok_or(CatalogError::BadAcl { why: "unknown resource type, pattern type, operation or permission" })
+        i8::try_from(number).ok().and_then(of).ok_or(CatalogError::BadAcl {
+            why: "unknown resource type, pattern type, operation or permission",
+        })
     }
     let acl = Acl {
         resource: number(entry.resource, ResourceType::of_number)?,
@@ -83,7 +88,10 @@ mod tests {
     }
 
     fn alter(catalog: &mut Catalog, add: &[Acl], remove: &[Acl]) -> usize {
-        let request = AlterAcls { add: add.iter().map(acl_entry).collect(), remove: remove.iter().map(acl_entry).collect() };
+        let request = AlterAcls {
+            add: add.iter().map(acl_entry).collect(),
+            remove: remove.iter().map(acl_entry).collect(),
+        };
         let plan = catalog.plan_acls(&request).expect("valid request");
         for record in &plan.records {
             catalog.apply(&record.key, record.value.as_deref()).expect("planned record applies");
@@ -96,7 +104,11 @@ mod tests {
     fn acls_are_added_and_removed() {
         let mut catalog = Catalog::new();
         assert_eq!(alter(&mut catalog, &[acl("a/[\"b"), acl("c"), acl("c")], &[]), 2);
-        assert_eq!(alter(&mut catalog, &[acl("c")], &[acl("nowhere")]), 0, "the request is a no-op");
+        assert_eq!(
+            alter(&mut catalog, &[acl("c")], &[acl("nowhere")]),
+            0,
+            "the request is a no-op"
+        );
         assert_eq!(catalog.acls().iter().cloned().collect::<Vec<_>>(), [acl("a/[\"b"), acl("c")]);
         assert_eq!(alter(&mut catalog, &[], &[acl("a/[\"b"), acl("c")]), 2);
         assert_eq!(catalog, Catalog::new());
@@ -117,13 +129,19 @@ mod tests {
             let refused = catalog.plan_acls(&AlterAcls { add: vec![wrong], remove: vec![] });
             assert!(matches!(refused, Err(CatalogError::BadAcl { .. })), "{refused:?}");
         }
-        let many = |from: usize| (from..from + ACLS_PER_CHANGE_MAX).map(|n| acl(&n.to_string())).collect::<Vec<_>>();
+        let many = |from: usize| {
+            (from..from + ACLS_PER_CHANGE_MAX).map(|n| acl(&n.to_string())).collect::<Vec<_>>()
+        };
         for change in 0..ACLS_MAX / ACLS_PER_CHANGE_MAX {
             alter(&mut catalog, &many(change * ACLS_PER_CHANGE_MAX), &[]);
         }
         let full = catalog.plan_acls(&AlterAcls { add: vec![good.clone()], remove: vec![] });
         assert!(matches!(full, Err(CatalogError::Full { .. })), "{full:?}");
-        assert_eq!(alter(&mut catalog, &[acl("a")], &[acl("0")]), 2, "replacing an ACL works at the limit");
+        assert_eq!(
+            alter(&mut catalog, &[acl("a")], &[acl("0")]),
+            2,
+            "replacing an ACL works at the limit"
+        );
         let many = AlterAcls { add: vec![good; ACLS_PER_CHANGE_MAX + 1], remove: vec![] };
         assert!(matches!(catalog.plan_acls(&many), Err(CatalogError::BadAcl { .. })));
     }
@@ -138,7 +156,12 @@ mod tests {
 
     #[test]
     fn damaged_records_are_refused() {
-        for key in ["acl/", "acl/[]", "acl/[\"topic\",\"any\",\"t\",\"User:a\",\"*\",\"read\",\"allow\"]", "acl/[1]"] {
+        for key in [
+            "acl/",
+            "acl/[]",
+            "acl/[\"topic\",\"any\",\"t\",\"User:a\",\"*\",\"read\",\"allow\"]",
+            "acl/[1]",
+        ] {
             Catalog::new().apply(key.as_bytes(), Some(b"{\"v\":1}")).expect_err(key);
         }
     }

@@ -1,8 +1,14 @@
-//! Cluster topology in the catalog: the nodes, and the current and target replicas of each partition.
+//! Cluster topology in the catalog: the nodes, and the current and target replicas of each
+//! partition.
 //!
-//! Reassignment is declarative. One record sets the target replicas (`wanted`), the group's leader changes the Raft membership to match (adding learners first), and a second record reports completion. Until then every current (`now`) or target replica keeps its log.
+//! Reassignment is declarative. One record sets the target replicas (`wanted`), the group's leader
+//! changes the Raft membership to match (adding learners first), and a second record reports
+//! completion. Until then every current (`now`) or target replica keeps its log.
 
-use super::{DiskGeneration, Catalog, CatalogError, Effect, FOUNDER, LogDirId, Ids, META, Partition, Plan, Topic, placement, records};
+use super::{
+    Catalog, CatalogError, DiskGeneration, Effect, FOUNDER, Ids, LogDirId, META, Partition, Plan,
+    Topic, placement, records,
+};
 use crate::keyed::Record;
 use millpond_runtime::{GroupId, NodeId};
 use millpond_wire::messages::{NodeLoad, Placement, RebalanceReply, ReplicaMove};
@@ -67,7 +73,8 @@ impl Replicas {
 
     /// Sets new target replicas.
     ///
-    /// A previous target may have become a voter without that being reported yet. It is added to `now`, so that it keeps its log until the next report.
+    /// A previous target may have become a voter without that being reported yet. It is added to
+    /// `now`, so that it keeps its log until the next report.
     fn set_target(&mut self, wanted: Vec<Replica>) {
         let before = std::mem::replace(&mut self.wanted, wanted);
         let is_unlisted = |r: &Replica| !self.now.contains(r) && !self.wanted.contains(r);
@@ -75,16 +82,23 @@ impl Replicas {
         self.now.extend(kept);
     }
 
-    /// Sets the target to these nodes, reusing target or current replicas and allocating new ones elsewhere.
+    /// Sets the target to these nodes, reusing target or current replicas and allocating new ones
+    /// elsewhere.
     fn set_target_nodes(&mut self, nodes: &[u64], ids: &mut Ids) {
         let wanted = nodes.iter().map(|node| {
-            let known = self.wanted.iter().find(|r| r.node == *node).copied().or_else(|| self.current_on(*node));
+            let known = self
+                .wanted
+                .iter()
+                .find(|r| r.node == *node)
+                .copied()
+                .or_else(|| self.current_on(*node));
             known.unwrap_or_else(|| ids.replica_on(*node))
         });
         self.set_target(wanted.collect());
     }
 
-    /// Returns the current replica on `node`. A node gets no second replica of a group until the first is removed, unless it is broken ([`Catalog::plan_rebuild`]).
+    /// Returns the current replica on `node`. A node gets no second replica of a group until the
+    /// first is removed, unless it is broken ([`Catalog::plan_rebuild`]).
     fn current_on(&self, node: u64) -> Option<Replica> {
         self.now.iter().find(|r| r.node == node).copied()
     }
@@ -145,13 +159,16 @@ impl Partition {
         match &self.replicas {
             None if node == FOUNDER => Hosting::Unreplicated,
             None => Hosting::Elsewhere,
-            Some(replicas) => replicas.on(node).map_or(Hosting::Elsewhere, |replica| Hosting::Replica(replica.id)),
+            Some(replicas) => {
+                replicas.on(node).map_or(Hosting::Elsewhere, |replica| Hosting::Replica(replica.id))
+            }
         }
     }
 
     /// Returns the replicas, first converting an unreplicated log into a group with one replica.
     fn replicate(&mut self, ids: &mut Ids) -> &mut Replicas {
-        self.replicas.get_or_insert_with(|| Box::new(Replicas::begin(vec![ids.replica_on(FOUNDER)])))
+        self.replicas
+            .get_or_insert_with(|| Box::new(Replicas::begin(vec![ids.replica_on(FOUNDER)])))
     }
 
     /// Returns the node of the preferred leader.
@@ -169,7 +186,9 @@ impl Partition {
     /// Returns the nodes of the current replicas, preferred leader first.
     #[must_use]
     pub fn nodes(&self) -> Vec<u64> {
-        self.replicas.as_ref().map_or_else(|| vec![FOUNDER], |r| r.now.iter().map(|r| r.node).collect())
+        self.replicas
+            .as_ref()
+            .map_or_else(|| vec![FOUNDER], |r| r.now.iter().map(|r| r.node).collect())
     }
 }
 
@@ -180,7 +199,8 @@ pub enum NodeState {
     /// In service: the node hosts replicas and can lead partitions.
     #[default]
     In,
-    /// The node leads no partitions because it is about to be stopped. A restart returns it to service.
+    /// The node leads no partitions because it is about to be stopped. A restart returns it to
+    /// service.
     Drained,
     /// The node is being decommissioned: its replicas move to other nodes.
     Leaving,
@@ -208,7 +228,8 @@ pub struct Node {
     /// The latest disk generation that the node reported.
     #[serde(default)]
     pub age: DiskGeneration,
-    /// The node that replaces this one. A replaced node is removed automatically once it has no replicas.
+    /// The node that replaces this one. A replaced node is removed automatically once it has no
+    /// replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<u64>,
 }
@@ -242,7 +263,8 @@ impl Catalog {
         self.nodes.iter().map(|(id, node)| (*id, node))
     }
 
-    /// Returns the number of log directories that all nodes have, or `own` if no node is registered. All replicas of a group use the same directory number.
+    /// Returns the number of log directories that all nodes have, or `own` if no node is
+    /// registered. All replicas of a group use the same directory number.
     #[must_use]
     pub fn log_dirs(&self, own: u16) -> u16 {
         self.nodes.values().map(|node| node.homes).min().unwrap_or(own).max(1)
@@ -251,7 +273,11 @@ impl Catalog {
     /// Returns the default replication factor for the current number of nodes.
     #[must_use]
     pub fn replication_default(&self) -> usize {
-        self.nodes.values().filter(|n| n.state != NodeState::Leaving).count().clamp(1, REPLICATION_DEFAULT)
+        self.nodes
+            .values()
+            .filter(|n| n.state != NodeState::Leaving)
+            .count()
+            .clamp(1, REPLICATION_DEFAULT)
     }
 
     /// Returns the initial members of the catalog's Raft group.
@@ -260,7 +286,11 @@ impl Catalog {
         &self.meta_first
     }
 
-    pub(super) fn check_replication(&self, name: &str, requested: u32) -> Result<usize, CatalogError> {
+    pub(super) fn check_replication(
+        &self,
+        name: &str,
+        requested: u32,
+    ) -> Result<usize, CatalogError> {
         if requested == 0 {
             return Ok(self.replication_default());
         }
@@ -277,10 +307,16 @@ impl Catalog {
             .nodes
             .iter()
             .filter(|(_, node)| node.state != NodeState::Leaving)
-            .map(|(id, node)| (*id, placement::NodeLoad { rack: node.rack.clone(), ..Default::default() }))
+            .map(|(id, node)| {
+                (*id, placement::NodeLoad { rack: node.rack.clone(), ..Default::default() })
+            })
             .collect();
-        for partition in self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions) {
-            let wanted = partition.replicas.as_ref().map_or_else(|| vec![FOUNDER], |r| r.wanted.iter().map(|r| r.node).collect());
+        for partition in self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions)
+        {
+            let wanted = partition
+                .replicas
+                .as_ref()
+                .map_or_else(|| vec![FOUNDER], |r| r.wanted.iter().map(|r| r.node).collect());
             for (n, node) in wanted.iter().enumerate() {
                 if let Some(load) = load.get_mut(node) {
                     load.replicas += 1;
@@ -291,7 +327,8 @@ impl Catalog {
         load
     }
 
-    /// Validates an explicit replica assignment for the new partitions `numbers`: one node list per partition, all of equal length.
+    /// Validates an explicit replica assignment for the new partitions `numbers`: one node list per
+    /// partition, all of equal length.
     pub(super) fn check_assigned(
         &self,
         name: &str,
@@ -300,18 +337,31 @@ impl Catalog {
         replication: Option<usize>,
     ) -> Result<NewReplicas, CatalogError> {
         let mut assigned: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
-        let replication = replication.or_else(|| placements.first().map(|first| first.nodes.len())).unwrap_or(1);
+        let replication =
+            replication.or_else(|| placements.first().map(|first| first.nodes.len())).unwrap_or(1);
         for Placement { partition, nodes } in placements {
-            let refuse =
-                |why: String| Err(CatalogError::BadPlacement { name: name.into(), partition: *partition, nodes: nodes.clone(), why });
+            let refuse = |why: String| {
+                Err(CatalogError::BadPlacement {
+                    name: name.into(),
+                    partition: *partition,
+                    nodes: nodes.clone(),
+                    why,
+                })
+            };
             if let Some(why) = self.assignment_error(nodes) {
                 return refuse(why);
             }
             if nodes.len() != replication {
-                return refuse(format!("all partitions must have the same number of replicas, here {replication}"));
+                return refuse(format!(
+                    "all partitions must have the same number of replicas, here {replication}"
+                ));
             }
             if !numbers.contains(partition) {
-                return refuse(format!("partitions must be numbered without gaps, here from {} to {}", numbers.start, numbers.end - 1));
+                return refuse(format!(
+                    "partitions must be numbered without gaps, here from {} to {}",
+                    numbers.start,
+                    numbers.end - 1
+                ));
             }
             if assigned.insert(*partition, nodes.clone()).is_some() {
                 return refuse("it is assigned twice".into());
@@ -319,7 +369,12 @@ impl Catalog {
         }
         if let Some(partition) = numbers.clone().find(|number| !assigned.contains_key(number)) {
             let why = "replicas must be assigned for all new partitions or for none".into();
-            return Err(CatalogError::BadPlacement { name: name.into(), partition, nodes: Vec::new(), why });
+            return Err(CatalogError::BadPlacement {
+                name: name.into(),
+                partition,
+                nodes: Vec::new(),
+                why,
+            });
         }
         Ok(NewReplicas::Assigned(assigned.into_values().collect()))
     }
@@ -327,7 +382,9 @@ impl Catalog {
     /// Returns the reason why `nodes` is not a valid replica assignment, if any.
     fn assignment_error(&self, nodes: &[u64]) -> Option<String> {
         // A single node may not have registered itself yet.
-        let is_eligible = |node: &u64| self.can_host_replicas(*node) || (self.nodes.is_empty() && *node == FOUNDER);
+        let is_eligible = |node: &u64| {
+            self.can_host_replicas(*node) || (self.nodes.is_empty() && *node == FOUNDER)
+        };
         if nodes.is_empty() {
             return Some("it has no replicas".into());
         }
@@ -335,12 +392,18 @@ impl Catalog {
             return Some(format!("node {node} does not exist or is being decommissioned"));
         }
         let is_distinct = nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
-        (!is_distinct || nodes.len() > REPLICATION_MAX as usize)
-            .then(|| format!("the nodes must be distinct, and at most {REPLICATION_MAX} are allowed"))
+        (!is_distinct || nodes.len() > REPLICATION_MAX as usize).then(|| {
+            format!("the nodes must be distinct, and at most {REPLICATION_MAX} are allowed")
+        })
     }
 
-    /// Allocates replicas for new partitions; `None` (unreplicated) if the founder is the only node.
-    pub(super) fn new_replicas(&self, ids: &mut Ids, wanted: &NewReplicas) -> Vec<Option<Box<Replicas>>> {
+    /// Allocates replicas for new partitions; `None` (unreplicated) if the founder is the only
+    /// node.
+    pub(super) fn new_replicas(
+        &self,
+        ids: &mut Ids,
+        wanted: &NewReplicas,
+    ) -> Vec<Option<Box<Replicas>>> {
         if self.has_only_founder() {
             return vec![None; wanted.partitions() as usize];
         }
@@ -352,12 +415,15 @@ impl Catalog {
             NewReplicas::Assigned(nodes) => nodes.iter().cloned().map(begin).collect(),
             NewReplicas::Chosen { partitions, replication } => {
                 let mut load = self.load();
-                (0..*partitions).map(|_| begin(placement::spread(&mut load, &[], *replication))).collect()
+                (0..*partitions)
+                    .map(|_| begin(placement::spread(&mut load, &[], *replication)))
+                    .collect()
             }
         }
     }
 
-    /// Sets the replication factor of every partition of a topic. Existing replicas are kept; surplus ones are dropped from the end.
+    /// Sets the replication factor of every partition of a topic. Existing replicas are kept;
+    /// surplus ones are dropped from the end.
     pub(super) fn replicate(&self, ids: &mut Ids, topic: &mut Topic, replication: usize) {
         let mut load = self.load();
         for partition in &mut topic.partitions {
@@ -365,17 +431,35 @@ impl Catalog {
                 continue;
             }
             let replicas = partition.replicate(ids);
-            let kept: Vec<u64> = replicas.wanted.iter().map(|r| r.node).filter(|node| self.can_host_replicas(*node)).take(replication).collect();
+            let kept: Vec<u64> = replicas
+                .wanted
+                .iter()
+                .map(|r| r.node)
+                .filter(|node| self.can_host_replicas(*node))
+                .take(replication)
+                .collect();
             replicas.set_target_nodes(&placement::spread(&mut load, &kept, replication), ids);
         }
     }
 
     /// Reassigns a partition to the given nodes. An empty list cancels a reassignment.
-    pub(super) fn reassign(&self, ids: &mut Ids, topic: &mut Topic, placement: &Placement) -> Result<(), CatalogError> {
+    pub(super) fn reassign(
+        &self,
+        ids: &mut Ids,
+        topic: &mut Topic,
+        placement: &Placement,
+    ) -> Result<(), CatalogError> {
         let Placement { partition: number, nodes } = placement;
         let name = topic.name.clone();
-        let refuse = |why: String| CatalogError::BadPlacement { name, partition: *number, nodes: nodes.clone(), why };
-        let Some(partition) = topic.partitions.get_mut(*number as usize) else { return Err(refuse("there is no such partition".into())) };
+        let refuse = |why: String| CatalogError::BadPlacement {
+            name,
+            partition: *number,
+            nodes: nodes.clone(),
+            why,
+        };
+        let Some(partition) = topic.partitions.get_mut(*number as usize) else {
+            return Err(refuse("there is no such partition".into()));
+        };
         if let Some(why) = self.assignment_error(nodes).filter(|_| !nodes.is_empty()) {
             return Err(refuse(why));
         }
@@ -408,7 +492,8 @@ impl Catalog {
         self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Leaving)
     }
 
-    /// Plans the registration of a new node, or the update of the existing node `me`. Returns the node's id and the plan.
+    /// Plans the registration of a new node, or the update of the existing node `me`. Returns the
+    /// node's id and the plan.
     pub fn plan_node(&self, me: Option<u64>, node: Node) -> Result<(u64, Plan), CatalogError> {
         let nothing = |id| Ok((id, Plan { records: Vec::new(), topic: None }));
         let mut ids = self.ids;
@@ -416,38 +501,57 @@ impl Catalog {
         let id = match me {
             Some(id) => {
                 let before = self.nodes.get(&id);
-                // The founder is unregistered only at its first start. Any other unknown node was removed.
+                // The founder is unregistered only at its first start. Any other unknown node was
+                // removed.
                 if before.is_none() && (id != FOUNDER || !self.nodes.is_empty()) {
                     return Err(CatalogError::NodeRemoved { node: id });
                 }
-                if let Some(known) = before.map(|n| n.age).filter(|known| !node.age.is_at_least(*known)) {
-                    return Err(CatalogError::StaleDisk { node: id, generation: node.age.count, known: known.count });
+                if let Some(known) =
+                    before.map(|n| n.age).filter(|known| !node.age.is_at_least(*known))
+                {
+                    return Err(CatalogError::StaleDisk {
+                        node: id,
+                        generation: node.age.count,
+                        known: known.count,
+                    });
                 }
                 let meta = before.map_or(0, |n| n.meta);
                 // A restart returns a drained node to service.
-                let is_back = |n: &Node| n.state == NodeState::Drained && n.age.start != node.age.start;
-                let state = before.map_or(NodeState::In, |n| if is_back(n) { NodeState::In } else { n.state });
-                let node = Node { meta, state, replaced_by: before.and_then(|n| n.replaced_by), ..node };
+                let is_back =
+                    |n: &Node| n.state == NodeState::Drained && n.age.start != node.age.start;
+                let state = before
+                    .map_or(NodeState::In, |n| if is_back(n) { NodeState::In } else { n.state });
+                let node =
+                    Node { meta, state, replaced_by: before.and_then(|n| n.replaced_by), ..node };
                 if before == Some(&node) {
                     return nothing(id);
                 }
                 written.push(records::node(id, &node));
                 if before.is_some_and(|before| Node { age: node.age, ..before.clone() } == node) {
-                    // Only the disk generation changed. That concerns only peers, so the epoch stays.
+                    // Only the disk generation changed. That concerns only peers, so the epoch
+                    // stays.
                     return Ok((id, Plan { records: written, topic: None }));
                 }
                 id
             }
             None => {
                 if self.nodes.len() >= NODES_MAX {
-                    return Err(CatalogError::Full { what: "nodes", count: self.nodes.len(), max: NODES_MAX });
+                    return Err(CatalogError::Full {
+                        what: "nodes",
+                        count: self.nodes.len(),
+                        max: NODES_MAX,
+                    });
                 }
                 if self.meta_first.is_empty() {
                     // The catalog becomes replicated with the second node.
-                    let founder = self.nodes.get(&FOUNDER).ok_or(CatalogError::UnknownNode { node: FOUNDER })?;
+                    let founder = self
+                        .nodes
+                        .get(&FOUNDER)
+                        .ok_or(CatalogError::UnknownNode { node: FOUNDER })?;
                     let first = ids.replica_on(FOUNDER);
                     written.push(records::meta_first(&[first]));
-                    written.push(records::node(FOUNDER, &Node { meta: first.id, ..founder.clone() }));
+                    written
+                        .push(records::node(FOUNDER, &Node { meta: first.id, ..founder.clone() }));
                 }
                 let id = ids.node;
                 ids.node += 1;
@@ -461,12 +565,15 @@ impl Catalog {
         Ok((id, Plan { records: written, topic: None }))
     }
 
-    /// Plans the replacement of a node that was lost with its data. Returns the new node's id and the plan.
+    /// Plans the replacement of a node that was lost with its data. Returns the new node's id and
+    /// the plan.
     ///
-    /// The new node takes over the replicas one for one, and the lost node is removed once it has none. A retry returns the same id.
+    /// The new node takes over the replicas one for one, and the lost node is removed once it has
+    /// none. A retry returns the same id.
     pub fn plan_replacement(&self, lost: u64, node: Node) -> Result<(u64, Plan), CatalogError> {
         let before = self.nodes.get(&lost).ok_or(CatalogError::UnknownNode { node: lost })?;
-        if let Some((id, replacement)) = before.replaced_by.and_then(|id| Some((id, self.nodes.get(&id)?)))
+        if let Some((id, replacement)) =
+            before.replaced_by.and_then(|id| Some((id, self.nodes.get(&id)?)))
             && (replacement.ip, replacement.port) == (node.ip, node.port)
         {
             return Ok((id, Plan { records: Vec::new(), topic: None }));
@@ -476,11 +583,18 @@ impl Catalog {
         ids.node += 1;
         let mut written = vec![
             records::node(id, &Node { meta, state: NodeState::In, ..node }),
-            records::node(lost, &Node { state: NodeState::Leaving, replaced_by: Some(id), ..before.clone() }),
+            records::node(
+                lost,
+                &Node { state: NodeState::Leaving, replaced_by: Some(id), ..before.clone() },
+            ),
         ];
         for topic in self.topics.values().filter(|t| t.name != META) {
             let mut moved = topic.clone();
-            let wanted = moved.partitions.iter_mut().filter_map(|p| p.replicas.as_mut()).flat_map(|r| &mut r.wanted);
+            let wanted = moved
+                .partitions
+                .iter_mut()
+                .filter_map(|p| p.replicas.as_mut())
+                .flat_map(|r| &mut r.wanted);
             wanted.filter(|r| r.node == lost).for_each(|r| *r = ids.replica_on(id));
             if moved != *topic {
                 written.push(records::topic(&moved));
@@ -494,7 +608,8 @@ impl Catalog {
     /// Plans a change of a node's state: drain, decommission or return to service.
     pub fn plan_node_state(&self, id: u64, state: NodeState) -> Result<Plan, CatalogError> {
         let node = self.nodes.get(&id).ok_or(CatalogError::UnknownNode { node: id })?;
-        let is_other_in = |(other, node): (&u64, &Node)| *other != id && node.state == NodeState::In;
+        let is_other_in =
+            |(other, node): (&u64, &Node)| *other != id && node.state == NodeState::In;
         if state != NodeState::In && !self.nodes.iter().any(is_other_in) {
             return Err(CatalogError::LastNode { node: id });
         }
@@ -533,19 +648,32 @@ impl Catalog {
         self.plan_topic_updates(topics.into_values(), self.ids)
     }
 
-    /// Plans the rebuild of broken replicas: each is replaced by one with a new id on the same node.
+    /// Plans the rebuild of broken replicas: each is replaced by one with a new id on the same
+    /// node.
     ///
-    /// Skips groups whose other replicas are not a majority. They could neither add the new replica nor catch it up, and the old replica's remaining data may be needed.
+    /// Skips groups whose other replicas are not a majority. They could neither add the new replica
+    /// nor catch it up, and the old replica's remaining data may be needed.
     #[must_use = "a plan does nothing until its records are synced and applied"]
     pub fn plan_rebuild(&self, broken: &[(GroupId, Replica)]) -> Plan {
         let mut ids = self.ids;
         let mut topics: BTreeMap<String, Topic> = BTreeMap::new();
         for (group, old) in broken {
-            let Some((topic, number)) = self.partition_of(*group).filter(|(topic, _)| topic.name != META) else { continue };
+            let Some((topic, number)) =
+                self.partition_of(*group).filter(|(topic, _)| topic.name != META)
+            else {
+                continue;
+            };
             let topic = topics.entry(topic.name.clone()).or_insert_with(|| topic.clone());
             let Some(replicas) = &mut topic.partitions[number as usize].replicas else { continue };
             let others = replicas.now.iter().filter(|r| *r != old).count();
-            let Some(at) = replicas.wanted.iter().position(|r| r == old).filter(|_| 2 * others > replicas.now.len()) else { continue };
+            let Some(at) = replicas
+                .wanted
+                .iter()
+                .position(|r| r == old)
+                .filter(|_| 2 * others > replicas.now.len())
+            else {
+                continue;
+            };
             let mut wanted = replicas.wanted.clone();
             wanted[at] = ids.replica_on(old.node);
             replicas.set_target(wanted);
@@ -554,15 +682,19 @@ impl Catalog {
         self.plan_topic_updates(topics.into_values(), ids)
     }
 
-    /// Returns whether a target replica is on a leaving or removed node. Such a reassignment may never finish and must be planned again.
+    /// Returns whether a target replica is on a leaving or removed node. Such a reassignment may
+    /// never finish and must be planned again.
     #[must_use]
     pub fn has_invalid_targets(&self) -> bool {
-        let is_in = |r: &Replica| self.nodes.get(&r.node).is_some_and(|n| n.state != NodeState::Leaving);
-        let partitions = self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions);
+        let is_in =
+            |r: &Replica| self.nodes.get(&r.node).is_some_and(|n| n.state != NodeState::Leaving);
+        let partitions =
+            self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions);
         partitions.filter_map(|p| p.replicas.as_ref()).any(|r| !r.wanted.iter().all(is_in))
     }
 
-    /// Plans the next repair step so that every partition has its full replica count on eligible nodes.
+    /// Plans the next repair step so that every partition has its full replica count on eligible
+    /// nodes.
     ///
     /// Handles one topic per call. When no topic needs repair, removes a replaced node.
     #[must_use = "a plan does nothing until its records are synced and applied"]
@@ -571,12 +703,19 @@ impl Catalog {
         if self.nodes.len() < 2 {
             return nothing;
         }
-        let is_in = |node: u64| self.nodes.get(&node).is_some_and(|n| n.state != NodeState::Leaving);
+        let is_in =
+            |node: u64| self.nodes.get(&node).is_some_and(|n| n.state != NodeState::Leaving);
         let possible = self.nodes.keys().filter(|id| is_in(**id)).count();
         for topic in self.topics.values().filter(|t| t.name != META) {
-            let have = topic.partitions.iter().map(|p| p.replicas.as_ref().map_or(1, |r| r.wanted.len())).max().unwrap_or(1);
+            let have = topic
+                .partitions
+                .iter()
+                .map(|p| p.replicas.as_ref().map_or(1, |r| r.wanted.len()))
+                .max()
+                .unwrap_or(1);
             let requested = have.max(topic.reduced_from);
-            let requested = if topic.internal { self.replication_default().max(requested) } else { requested };
+            let requested =
+                if topic.internal { self.replication_default().max(requested) } else { requested };
             let want = requested.min(possible.max(1));
             let fine = |p: &Partition| match &p.replicas {
                 Some(r) => r.wanted.len() == want && r.wanted.iter().all(|r| is_in(r.node)),
@@ -585,13 +724,17 @@ impl Catalog {
             if !topic.partitions.iter().all(fine) {
                 let (mut ids, mut healed) = (self.ids, topic.clone());
                 self.replicate(&mut ids, &mut healed, want);
-                healed.reduced_from = if want < requested && !topic.internal { requested } else { 0 };
+                healed.reduced_from =
+                    if want < requested && !topic.internal { requested } else { 0 };
                 if healed != *topic {
                     return self.plan_topic_updates([healed].into_iter(), ids);
                 }
             }
         }
-        let replaced = self.nodes.iter().filter(|(_, node)| node.replaced_by.is_some() && node.state == NodeState::Leaving);
+        let replaced = self
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.replaced_by.is_some() && node.state == NodeState::Leaving);
         replaced.filter_map(|(id, _)| self.plan_node_removal(*id).ok()).next().unwrap_or(nothing)
     }
 
@@ -600,7 +743,8 @@ impl Catalog {
     pub fn plan_rebalance(&self) -> (Plan, RebalanceReply) {
         let (before, mut load, mut ids) = (self.load(), self.load(), self.ids);
         let mut reply = RebalanceReply::default();
-        let mut topics: Vec<Topic> = self.topics.values().filter(|t| t.name != META).cloned().collect();
+        let mut topics: Vec<Topic> =
+            self.topics.values().filter(|t| t.name != META).cloned().collect();
         for topic in &mut topics {
             for (number, partition) in topic.partitions.iter_mut().enumerate() {
                 let Some(replicas) = &mut partition.replicas else { continue };
@@ -608,7 +752,12 @@ impl Catalog {
                 for at in 0..wanted.len() {
                     let nodes: Vec<u64> = wanted.iter().map(|r| r.node).collect();
                     if let Some(to) = placement::better_node(&mut load, &nodes, at) {
-                        reply.moves.push(ReplicaMove { topic: topic.name.clone(), partition: number as u32, from: nodes[at], to });
+                        reply.moves.push(ReplicaMove {
+                            topic: topic.name.clone(),
+                            partition: number as u32,
+                            from: nodes[at],
+                            to,
+                        });
                         wanted[at] = replicas.current_on(to).unwrap_or_else(|| ids.replica_on(to));
                     }
                 }
@@ -660,16 +809,25 @@ impl Catalog {
 
     /// Every node has a replica of the catalog's own group.
     fn place_meta(&mut self) -> Vec<Effect> {
-        let all: Vec<Replica> =
-            self.nodes.iter().filter(|(_, node)| node.meta != 0).map(|(id, node)| Replica { id: node.meta, node: *id }).collect();
-        let replicas = (!self.meta_first.is_empty() && !all.is_empty())
-            .then(|| Box::new(Replicas { first: self.meta_first.clone(), now: all.clone(), wanted: all }));
+        let all: Vec<Replica> = self
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.meta != 0)
+            .map(|(id, node)| Replica { id: node.meta, node: *id })
+            .collect();
+        let replicas = (!self.meta_first.is_empty() && !all.is_empty()).then(|| {
+            Box::new(Replicas { first: self.meta_first.clone(), now: all.clone(), wanted: all })
+        });
         let mut effects = vec![Effect::Nodes];
         if let Some(meta) = self.topics.get_mut(META)
             && meta.partitions[0].replicas != replicas
         {
             meta.partitions[0].replicas = replicas;
-            effects.push(Effect::Create(meta.partitions[0].log_dir, meta.partitions[0].group, meta.settings.clone()));
+            effects.push(Effect::Create(
+                meta.partitions[0].log_dir,
+                meta.partitions[0].group,
+                meta.settings.clone(),
+            ));
         }
         effects
     }

@@ -1,6 +1,10 @@
 //! Disk generations, which detect a data directory restored from a backup or a machine snapshot.
 //!
-//! A replica that returns with less data than it acknowledged is worse than a missing one: a quorum may have relied on the lost entries. Each node therefore keeps a counter on disk, incremented at every start and periodically while it runs, and the catalog stores the latest reported value. The catalog leader and all peers reject a node with an older generation. A copy restored within [`DISK_GENERATION_INTERVAL`] of being taken, with no restart in between, is not detected.
+//! A replica that returns with less data than it acknowledged is worse than a missing one: a quorum
+//! may have relied on the lost entries. Each node therefore keeps a counter on disk, incremented at
+//! every start and periodically while it runs, and the catalog stores the latest reported value.
+//! The catalog leader and all peers reject a node with an older generation. A copy restored within
+//! [`DISK_GENERATION_INTERVAL`] of being taken, with no restart in between, is not detected.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -14,7 +18,8 @@ pub const DISK_GENERATION_INTERVAL: Duration = Duration::from_secs(60);
 pub struct DiskGeneration {
     /// The counter stored on disk.
     pub count: u64,
-    /// Random id of the process start that reached `count`. Distinguishes nodes that were started from copies of one disk and reach the same count.
+    /// Random id of the process start that reached `count`. Distinguishes nodes that were started
+    /// from copies of one disk and reach the same count.
     pub start: u64,
 }
 

@@ -109,7 +109,10 @@ pub enum CatalogError {
         node: u64,
     },
     /// A node started with a disk restored from an older copy.
-    #[error("the disk of node {node} is older than the cluster expects (disk generation {generation}, last known {known})")]
+    #[error(
+        "the disk of node {node} is older than the cluster expects (disk generation \
+         {generation}, last known {known})"
+    )]
     StaleDisk {
         /// Its id.
         node: u64,
@@ -197,7 +200,9 @@ impl CatalogError {
         match self {
             Self::BadName { .. } | Self::Internal { .. } => Argument::Topic,
             Self::UnknownSetting { .. } | Self::BadSetting { .. } => Argument::Setting,
-            Self::BadPartitions { requested: asked, .. } if *asked > PARTITIONS_PER_TOPIC_MAX => Argument::Limit,
+            Self::BadPartitions { requested: asked, .. } if *asked > PARTITIONS_PER_TOPIC_MAX => {
+                Argument::Limit
+            }
             Self::BadPartitions { .. } => Argument::Partitions,
             Self::BadReplication { .. } => Argument::Replication,
             Self::BadPlacement { .. } => Argument::Placement,
@@ -223,31 +228,51 @@ impl CatalogError {
         match self {
             Self::BadName { .. } => "choose another name".into(),
             Self::UnknownSetting { name } => {
-                let similar: Vec<&str> = SPECS.iter().map(|spec| spec.name).filter(|known| known.contains(name.as_str())).collect();
+                let similar: Vec<&str> = SPECS
+                    .iter()
+                    .map(|spec| spec.name)
+                    .filter(|known| known.contains(name.as_str()))
+                    .collect();
                 match similar.is_empty() {
                     true => "see `millpond topic settings`".into(),
                     false => format!("did you mean {}?", similar.join(" or ")),
                 }
             }
             Self::BadSetting { name, .. } => match SPECS.iter().find(|s| s.name == name) {
-                Some(spec) => format!("{}: {}. The default is {}", spec.name, spec.help, spec.default),
+                Some(spec) => {
+                    format!("{}: {}. The default is {}", spec.name, spec.help, spec.default)
+                }
                 None => "correct the value".into(),
             },
             Self::BadPartitions { .. } => "request a different partition count".into(),
-            Self::TopicExists { .. } => "choose another name, or use --if-not-exists to accept that it exists".into(),
-            Self::UnknownTopic { .. } => "see `millpond topic list`, or create it with `millpond topic create`".into(),
+            Self::TopicExists { .. } => {
+                "choose another name, or use --if-not-exists to accept that it exists".into()
+            }
+            Self::UnknownTopic { .. } => {
+                "see `millpond topic list`, or create it with `millpond topic create`".into()
+            }
             Self::Outdated { .. } => "refresh the metadata and retry".into(),
             Self::Internal { .. } => "internal topics cannot be altered or deleted".into(),
             Self::Full { .. } => "delete what is no longer needed".into(),
-            Self::BadReplication { .. } => "lower the replication factor, or add nodes (millpond serve --join)".into(),
+            Self::BadReplication { .. } => {
+                "lower the replication factor, or add nodes (millpond serve --join)".into()
+            }
             Self::BadPlacement { .. } => "list only nodes that are in service, each once".into(),
             Self::UnknownNode { .. } => "list the nodes (millpond cluster status)".into(),
-            Self::NodeRemoved { .. } => "start it with an empty data directory and --join HOST:PORT to join again".into(),
+            Self::NodeRemoved { .. } => {
+                "start it with an empty data directory and --join HOST:PORT to join again".into()
+            }
             Self::StaleDisk { node, .. } => format!(
-                "the disk may lack acknowledged writes: start the node with an empty data directory to join again, and remove node {node} (millpond node decommission {node})"
+                "the disk may lack acknowledged writes: start the node with an empty data \
+                 directory to join again, and remove node {node} (millpond node decommission \
+                 {node})"
             ),
-            Self::NodeInUse { .. } => "wait until they have moved (millpond node decommission)".into(),
-            Self::LastNode { .. } => "add a node first, or return one to service (millpond node return)".into(),
+            Self::NodeInUse { .. } => {
+                "wait until they have moved (millpond node decommission)".into()
+            }
+            Self::LastNode { .. } => {
+                "add a node first, or return one to service (millpond node return)".into()
+            }
             Self::BadAcl { .. } | Self::BadUser { .. } => "correct the request".into(),
             Self::UnknownUser { .. } => "list the users (millpond user list)".into(),
             Self::BadClientId { .. } => "shorten it".into(),

@@ -1,19 +1,24 @@
 //! The catalog: cluster metadata on topics, partition placement, settings, quotas, users and ACLs.
 //!
-//! The catalog is a pure state machine. The node's meta task is its only caller and makes one change at a time:
+//! The catalog is a pure state machine. The node's meta task is its only caller and makes one
+//! change at a time:
 //!
 //! 1. Plan the change, for example with `plan_create`. Nothing has changed yet.
 //! 2. Append `plan.records` to `__meta` **as one batch** and wait for the sync.
 //! 3. Pass each record to `apply` and collect the effects.
 //! 4. Execute the [`Effect`]s, which idempotently create, alter and drop groups.
 //!
-//! At startup the node replays `__meta` through [`Catalog::apply`] and ignores the effects. It then executes the result of [`Catalog::reconcile`] for each log directory, which completes changes interrupted by a crash between steps 2 and 4, and writes [`Catalog::plan_bootstrap`].
+//! At startup the node replays `__meta` through [`Catalog::apply`] and ignores the effects. It then
+//! executes the result of [`Catalog::reconcile`] for each log directory, which completes changes
+//! interrupted by a crash between steps 2 and 4, and writes [`Catalog::plan_bootstrap`].
 //!
-//! Invariants ([`Catalog::check`]): a group belongs to one partition; allocated ids are below the next free ones; `__meta` is group 1 in log directory 0 and is known before the first record is read.
+//! Invariants ([`Catalog::check`]): a group belongs to one partition; allocated ids are below the
+//! next free ones; `__meta` is group 1 in log directory 0 and is known before the first record is
+//! read.
 
 mod acls;
-mod disk_generation;
 pub mod cluster;
+mod disk_generation;
 mod error;
 pub mod names;
 pub mod placement;
@@ -25,8 +30,8 @@ mod tests;
 mod users;
 
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
-pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
 pub use cluster::{Hosting, Node, NodeState, Replica, Replicas};
+pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
 pub use error::CatalogError;
 pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX, Quota, QuotaEntity};
 pub use settings::TopicSettings;
@@ -65,7 +70,8 @@ const FIRST_GROUP: u64 = 16;
 
 /// Number of a log directory (`core-NN`, counted from 0), which holds a journal and its partitions.
 ///
-/// Log directories are not tied to cores: the node opens all that exist and distributes them over its current cores.
+/// Log directories are not tied to cores: the node opens all that exist and distributes them over
+/// its current cores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogDirId(pub u16);
 
@@ -93,7 +99,8 @@ pub struct Topic {
     pub partitions: Vec<Partition>,
     /// Settings.
     pub settings: TopicSettings,
-    /// Idempotency token of the request that created the topic ([`CreateTopic::attempt`]); 0 for none.
+    /// Idempotency token of the request that created the topic ([`CreateTopic::attempt`]); 0 for
+    /// none.
     pub attempt: u64,
     /// Replication factor to restore once there are enough nodes; 0 if it was not reduced.
     pub reduced_from: usize,
@@ -102,7 +109,15 @@ pub struct Topic {
 impl Topic {
     /// Creates a topic that has no id and no partitions yet.
     fn new(name: &str, internal: bool, settings: TopicSettings) -> Self {
-        Self { name: name.to_owned(), topic_id: 0, internal, partitions: Vec::new(), settings, attempt: 0, reduced_from: 0 }
+        Self {
+            name: name.to_owned(),
+            topic_id: 0,
+            internal,
+            partitions: Vec::new(),
+            settings,
+            attempt: 0,
+            reduced_from: 0,
+        }
     }
 
     /// Returns whether the request with this idempotency token created the topic.
@@ -148,10 +163,12 @@ impl Plan {
 
 /// An idempotent action on the logs, required after a record is applied.
 ///
-/// `GroupConfig::from(&settings)` yields the log's settings. The frontend looks up those that the log does not enforce (maximum batch size, timestamps).
+/// `GroupConfig::from(&settings)` yields the log's settings. The frontend looks up those that the
+/// log does not enforce (maximum batch size, timestamps).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Makes the local state of the group match its placement. A newly created group gets these settings.
+    /// Makes the local state of the group match its placement. A newly created group gets these
+    /// settings.
     Create(LogDirId, GroupId, TopicSettings),
     /// Updates the group's settings.
     Alter(LogDirId, GroupId, TopicSettings),
@@ -203,11 +220,20 @@ impl Catalog {
             acls: Acls::default(),
             nodes: BTreeMap::new(),
             meta_first: Vec::new(),
-            ids: Ids { group: FIRST_GROUP, topic: 2, producer: 1, node: FOUNDER + 1, replica: 1, epoch: 0, deleted: 0 },
+            ids: Ids {
+                group: FIRST_GROUP,
+                topic: 2,
+                producer: 1,
+                node: FOUNDER + 1,
+                replica: 1,
+                epoch: 0,
+                deleted: 0,
+            },
         }
     }
 
-    /// The settings of `__meta`, with which the node creates [`META_GROUP`] before there is a catalog.
+    /// The settings of `__meta`, with which the node creates [`META_GROUP`] before there is a
+    /// catalog.
     #[must_use]
     pub fn meta_settings() -> TopicSettings {
         internal_settings()
@@ -249,7 +275,8 @@ impl Catalog {
         self.ids.epoch
     }
 
-    /// Plans the creation of `__consumer_offsets` if it is missing, with one partition per log directory.
+    /// Plans the creation of `__consumer_offsets` if it is missing, with one partition per log
+    /// directory.
     pub fn plan_bootstrap(&self, log_dirs: u16) -> Plan {
         if self.topics.contains_key(OFFSETS) {
             return Plan { records: Vec::new(), topic: None };
@@ -274,7 +301,8 @@ impl Catalog {
         let settings = TopicSettings::new(pairs(&request.settings))?;
         let replicas = self.check_new(request)?;
         check_insync(&settings, replicas.replication())?;
-        let topic = Topic { attempt: request.attempt, ..Topic::new(&request.name, false, settings) };
+        let topic =
+            Topic { attempt: request.attempt, ..Topic::new(&request.name, false, settings) };
         let mut plan = self.planned_topic(topic, &replicas, log_dirs);
         if request.dry_run {
             plan.records.clear();
@@ -288,11 +316,16 @@ impl Catalog {
         topic.settings = topic.settings.with(pairs(&request.settings))?;
         let have = topic.partitions.len() as u32;
         let mut ids = self.ids;
-        let (mut added, moved): (Vec<_>, Vec<_>) = request.placements.iter().cloned().partition(|p| p.partition >= have);
+        let (mut added, moved): (Vec<_>, Vec<_>) =
+            request.placements.iter().cloned().partition(|p| p.partition >= have);
         if request.partitions != 0 && request.partitions != have {
             if request.partitions < have {
                 let why = format!("it has {have}, and the partition count cannot be reduced");
-                return Err(CatalogError::BadPartitions { name: topic.name, requested: request.partitions, why });
+                return Err(CatalogError::BadPartitions {
+                    name: topic.name,
+                    requested: request.partitions,
+                    why,
+                });
             }
             let more = request.partitions - have;
             self.check_count(&topic.name, request.partitions, more as usize)?;
@@ -300,9 +333,19 @@ impl Catalog {
             let replicas = if added.is_empty() {
                 NewReplicas::Chosen { partitions: more, replication }
             } else {
-                self.check_assigned(&topic.name, &std::mem::take(&mut added), have..request.partitions, Some(replication))?
+                self.check_assigned(
+                    &topic.name,
+                    &std::mem::take(&mut added),
+                    have..request.partitions,
+                    Some(replication),
+                )?
             };
-            topic.partitions.extend(self.new_partitions(&mut ids, &replicas, &topic.partitions, log_dirs));
+            topic.partitions.extend(self.new_partitions(
+                &mut ids,
+                &replicas,
+                &topic.partitions,
+                log_dirs,
+            ));
         }
         if request.replication != 0 {
             let replication = self.check_replication(&request.name, request.replication)?;
@@ -320,7 +363,9 @@ impl Catalog {
             let replicas = partition.replication();
             check_insync(&topic.settings, replicas)?;
             if takes_replicas && replicas < topic.settings.insync_min {
-                let why = format!("with {replicas} replicas no batch could be acknowledged: lower it first");
+                let why = format!(
+                    "with {replicas} replicas no batch could be acknowledged: lower it first"
+                );
                 return Err(bad_insync(&topic.settings, why));
             }
         }
@@ -339,10 +384,14 @@ impl Catalog {
         }
         let epoch = self.ids.epoch + 1;
         let ids = Ids { epoch, deleted: epoch, ..self.ids };
-        Ok(Plan { records: vec![records::topic_tombstone(&topic.name), records::ids(ids)], topic: None })
+        Ok(Plan {
+            records: vec![records::topic_tombstone(&topic.name), records::ids(ids)],
+            topic: None,
+        })
     }
 
-    /// Reserves `count` producer ids. They may be issued once the records are synced and applied. Ids left unused by a crash are never issued.
+    /// Reserves `count` producer ids. They may be issued once the records are synced and applied.
+    /// Ids left unused by a crash are never issued.
     pub fn plan_producers(&self, count: u64) -> (Range<u64>, Plan) {
         let first = self.ids.producer;
         let ids = Ids { producer: first + count, ..self.ids };
@@ -352,8 +401,12 @@ impl Catalog {
     /// Applies one record of `__meta`. A `None` value is a tombstone.
     pub fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Vec<Effect>, BadRecord> {
         match records::read(key, value)? {
-            MetaRecord::Topic(name, None) if name == META => Err(BadRecord::new(META, key, "the catalog topic cannot be deleted")),
-            MetaRecord::Topic(name, Some(topic)) => self.put_topic(name, topic).map_err(|why| BadRecord::new(META, key, why)),
+            MetaRecord::Topic(name, None) if name == META => {
+                Err(BadRecord::new(META, key, "the catalog topic cannot be deleted"))
+            }
+            MetaRecord::Topic(name, Some(topic)) => {
+                self.put_topic(name, topic).map_err(|why| BadRecord::new(META, key, why))
+            }
             MetaRecord::Topic(name, None) => Ok(self.drop_topic(&name)),
             MetaRecord::Quota(entity, quota) => {
                 let quota = quota.unwrap_or_default();
@@ -381,13 +434,18 @@ impl Catalog {
         }
     }
 
-    /// Returns the effects that make a log directory of `node` match the catalog. `existing` lists the groups that it contains.
+    /// Returns the effects that make a log directory of `node` match the catalog. `existing` lists
+    /// the groups that it contains.
     #[must_use]
     pub fn reconcile(&self, node: u64, log_dir: LogDirId, existing: &[GroupId]) -> Vec<Effect> {
         let mut effects = Vec::new();
         let known: BTreeSet<GroupId> = existing.iter().copied().collect();
         for topic in self.topics.values() {
-            for p in topic.partitions.iter().filter(|p| p.log_dir == log_dir && p.hosting_on(node) != Hosting::Elsewhere) {
+            for p in topic
+                .partitions
+                .iter()
+                .filter(|p| p.log_dir == log_dir && p.hosting_on(node) != Hosting::Elsewhere)
+            {
                 if !known.contains(&p.group) || p.replicas.is_some() {
                     effects.push(Effect::Create(log_dir, p.group, topic.settings.clone()));
                 }
@@ -396,7 +454,12 @@ impl Catalog {
                 }
             }
         }
-        effects.extend(known.into_iter().filter(|g| !self.belongs(node, *g, log_dir)).map(|g| Effect::Drop(log_dir, g)));
+        effects.extend(
+            known
+                .into_iter()
+                .filter(|g| !self.belongs(node, *g, log_dir))
+                .map(|g| Effect::Drop(log_dir, g)),
+        );
         effects
     }
 
@@ -407,12 +470,25 @@ impl Catalog {
             assert_eq!(name, &topic.name, "a topic is indexed by its own name");
             assert!(!topic.partitions.is_empty(), "{name} has partitions");
             assert_eq!(self.names.get(&topic.topic_id), Some(name), "{name} is found by its id");
-            assert!(topic.topic_id < self.ids.topic, "{name}: id {} was never allocated", topic.topic_id);
+            assert!(
+                topic.topic_id < self.ids.topic,
+                "{name}: id {} was never allocated",
+                topic.topic_id
+            );
             for (number, p) in topic.partitions.iter().enumerate() {
                 partitions += 1;
-                assert!(p.group.0 < self.ids.group, "{name}-{number}: group {} was never allocated", p.group);
+                assert!(
+                    p.group.0 < self.ids.group,
+                    "{name}-{number}: group {} was never allocated",
+                    p.group
+                );
                 let indexed = self.groups.get(&p.group).map(|(n, i)| (n.as_str(), *i as usize));
-                assert_eq!(indexed, Some((name.as_str(), number)), "group {} belongs to one partition", p.group);
+                assert_eq!(
+                    indexed,
+                    Some((name.as_str(), number)),
+                    "group {} belongs to one partition",
+                    p.group
+                );
             }
         }
         assert_eq!(partitions, self.groups.len(), "no group of a deleted topic remains");
@@ -430,7 +506,9 @@ impl Catalog {
     fn find_user_topic(&self, name: &str) -> Result<&Topic, CatalogError> {
         match self.topics.get(name) {
             None => Err(CatalogError::UnknownTopic { name: names::shorten(name) }),
-            Some(topic) if topic.internal => Err(CatalogError::Internal { name: topic.name.clone() }),
+            Some(topic) if topic.internal => {
+                Err(CatalogError::Internal { name: topic.name.clone() })
+            }
             Some(topic) => Ok(topic),
         }
     }
@@ -441,7 +519,11 @@ impl Catalog {
             return Err(CatalogError::BadPartitions { name: name.into(), requested, why });
         }
         if self.groups.len() + more > PARTITIONS_MAX {
-            return Err(CatalogError::Full { what: "partitions", count: self.groups.len(), max: PARTITIONS_MAX });
+            return Err(CatalogError::Full {
+                what: "partitions",
+                count: self.groups.len(),
+                max: PARTITIONS_MAX,
+            });
         }
         Ok(())
     }
@@ -454,9 +536,13 @@ impl Catalog {
             self.check_count(name, count, placements.len())?;
             return self.check_assigned(name, placements, 0..count, None);
         }
-        let partitions = if request.partitions == 0 { PARTITIONS_DEFAULT } else { request.partitions };
+        let partitions =
+            if request.partitions == 0 { PARTITIONS_DEFAULT } else { request.partitions };
         self.check_count(name, partitions, partitions as usize)?;
-        Ok(NewReplicas::Chosen { partitions, replication: self.check_replication(name, request.replication)? })
+        Ok(NewReplicas::Chosen {
+            partitions,
+            replication: self.check_replication(name, request.replication)?,
+        })
     }
 
     fn planned_topic(&self, topic: Topic, replicas: &NewReplicas, log_dirs: u16) -> Plan {
@@ -469,12 +555,20 @@ impl Catalog {
     }
 
     /// Allocates new partitions across `log_dirs` log directories.
-    fn new_partitions(&self, ids: &mut Ids, replicas: &NewReplicas, own: &[Partition], log_dirs: u16) -> Vec<Partition> {
+    fn new_partitions(
+        &self,
+        ids: &mut Ids,
+        replicas: &NewReplicas,
+        own: &[Partition],
+        log_dirs: u16,
+    ) -> Vec<Partition> {
         let count = replicas.partitions();
         let log_dirs = usize::from(log_dirs.max(1));
         let count_of = |partitions: &mut dyn Iterator<Item = &Partition>| {
             let mut counts = vec![0; log_dirs];
-            partitions.filter_map(|p| counts.get_mut(usize::from(p.log_dir.0)).map(|n| *n += 1)).for_each(drop);
+            partitions
+                .filter_map(|p| counts.get_mut(usize::from(p.log_dir.0)).map(|n| *n += 1))
+                .for_each(drop);
             counts
         };
         let load = count_of(&mut self.topics.values().flat_map(|t| &t.partitions));
@@ -483,7 +577,8 @@ impl Catalog {
         ids.group += u64::from(count);
         let placed = placement::place(count, &load, &own);
         let replicas = self.new_replicas(ids, replicas);
-        let partition = |((group, log_dir), replicas)| Partition { group: GroupId(group), log_dir, replicas };
+        let partition =
+            |((group, log_dir), replicas)| Partition { group: GroupId(group), log_dir, replicas };
         (first..ids.group).zip(placed).zip(replicas).map(partition).collect()
     }
 
@@ -494,7 +589,9 @@ impl Catalog {
         if topic.partitions.is_empty() {
             return Err("a topic without partitions".into());
         }
-        if topic.partitions.iter().map(|p| p.group).collect::<BTreeSet<_>>().len() != topic.partitions.len() {
+        if topic.partitions.iter().map(|p| p.group).collect::<BTreeSet<_>>().len()
+            != topic.partitions.len()
+        {
             return Err("two partitions share a group".into());
         }
         for (number, p) in topic.partitions.iter().enumerate() {
@@ -512,7 +609,9 @@ impl Catalog {
         if let Some(old) = &old {
             self.names.remove(&old.topic_id);
         }
-        let survives = |p: &Partition| topic.partitions.iter().any(|is| (is.group, is.log_dir) == (p.group, p.log_dir));
+        let survives = |p: &Partition| {
+            topic.partitions.iter().any(|is| (is.group, is.log_dir) == (p.group, p.log_dir))
+        };
         let mut effects = Vec::new();
         // Compaction may have removed the tombstone between two topics of the same name.
         for p in old.iter().flat_map(|t| &t.partitions).filter(|p| !survives(p)) {
@@ -547,23 +646,36 @@ impl Catalog {
 
 /// Validates `min.insync.replicas`.
 ///
-/// A batch with `acks=all` is acknowledged once a majority of the replicas has synced it, so a larger value cannot be honoured. A value above the replica count is accepted and, as in Kafka, makes such batches fail.
+/// A batch with `acks=all` is acknowledged once a majority of the replicas has synced it, so a
+/// larger value cannot be honoured. A value above the replica count is accepted and, as in Kafka,
+/// makes such batches fail.
 fn check_insync(settings: &TopicSettings, replicas: usize) -> Result<(), CatalogError> {
     let majority = replicas / 2 + 1;
     if settings.insync_min <= majority || settings.insync_min > replicas {
         return Ok(());
     }
-    let why = format!("a batch is acknowledged once {majority} of its {replicas} replicas have synced it; waiting for more than a majority is not supported");
+    let why = format!(
+        "a batch is acknowledged once {majority} of its {replicas} replicas have synced it; \
+         waiting for more than a majority is not supported"
+    );
     Err(bad_insync(settings, why))
 }
 
 fn bad_insync(settings: &TopicSettings, why: String) -> CatalogError {
-    CatalogError::BadSetting { name: "min.insync.replicas".into(), value: settings.insync_min.to_string(), why }
+    CatalogError::BadSetting {
+        name: "min.insync.replicas".into(),
+        value: settings.insync_min.to_string(),
+        why,
+    }
 }
 
 fn internal_settings() -> TopicSettings {
-    TopicSettings::new([("cleanup.policy", "compact"), ("retention.ms", "-1"), ("segment.bytes", "16777216")])
-        .expect("constants, within their bounds")
+    TopicSettings::new([
+        ("cleanup.policy", "compact"),
+        ("retention.ms", "-1"),
+        ("segment.bytes", "16777216"),
+    ])
+    .expect("constants, within their bounds")
 }
 
 fn pairs(settings: &[Setting]) -> impl Iterator<Item = (&str, &str)> {

@@ -15,7 +15,10 @@ pub fn check(name: &str) -> Result<(), CatalogError> {
         return bad("`.` and `..` are not allowed".into());
     }
     if name.len() > NAME_BYTES_MAX {
-        return bad(format!("it has {} bytes and at most {NAME_BYTES_MAX} are allowed", name.len()));
+        return bad(format!(
+            "it has {} bytes and at most {NAME_BYTES_MAX} are allowed",
+            name.len()
+        ));
     }
     match name.chars().find(|c| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-')) {
         Some(c) => bad(format!("{c:?} is not allowed, only a-z A-Z 0-9 . _ -")),

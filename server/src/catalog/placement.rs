@@ -5,12 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Assigns `count` new partitions of one topic to log directories.
 ///
-/// `load[d]` is the number of partitions in directory `d`, and `own[d]` the number of those that belong to this topic. Spreading the topic evenly comes first, because that is what its clients notice. Ties go to the emptier directory, then to the lower number.
+/// `load[d]` is the number of partitions in directory `d`, and `own[d]` the number of those that
+/// belong to this topic. Spreading the topic evenly comes first, because that is what its clients
+/// notice. Ties go to the emptier directory, then to the lower number.
 ///
 /// Both slices have one entry per log directory, at least one.
 #[must_use]
 pub fn place(count: u32, load: &[usize], own: &[usize]) -> Vec<LogDirId> {
-    assert!(!load.is_empty() && load.len() == own.len(), "a node has at least one core, and both counts cover all of them");
+    assert!(
+        !load.is_empty() && load.len() == own.len(),
+        "a node has at least one core, and both counts cover all of them"
+    );
     let (mut load, mut own) = (load.to_vec(), own.to_vec());
     let mut log_dirs = Vec::with_capacity(count as usize);
     for _ in 0..count {
@@ -40,11 +45,13 @@ pub struct NodeLoad {
 
 /// Extends `kept` to `replication` nodes and adds the chosen ones to the loads in `nodes`.
 ///
-/// Prefers unused racks, then the nodes with the fewest replicas. The first node of a new partition is its preferred leader and is one with the fewest leaders.
+/// Prefers unused racks, then the nodes with the fewest replicas. The first node of a new partition
+/// is its preferred leader and is one with the fewest leaders.
 pub fn spread(nodes: &mut BTreeMap<u64, NodeLoad>, kept: &[u64], replication: usize) -> Vec<u64> {
     let mut all = kept.to_vec();
     while all.len() < replication {
-        let racks: BTreeSet<&str> = all.iter().filter_map(|n| nodes.get(n)).map(|n| n.rack.as_str()).collect();
+        let racks: BTreeSet<&str> =
+            all.iter().filter_map(|n| nodes.get(n)).map(|n| n.rack.as_str()).collect();
         let free = nodes.iter().filter(|(id, _)| !all.contains(id));
         let cost = |(id, load): &(&u64, &NodeLoad)| {
             let leads = if all.is_empty() { load.leaders } else { 0 };
@@ -60,15 +67,23 @@ pub fn spread(nodes: &mut BTreeMap<u64, NodeLoad>, kept: &[u64], replication: us
     all
 }
 
-/// Returns a node to which replica `at` should move, if that evens out the load without reducing rack diversity. Updates the loads in `nodes`.
+/// Returns a node to which replica `at` should move, if that evens out the load without reducing
+/// rack diversity. Updates the loads in `nodes`.
 pub fn better_node(nodes: &mut BTreeMap<u64, NodeLoad>, all: &[u64], at: usize) -> Option<u64> {
     let from = nodes.get(&all[at])?.clone();
-    let others = || all.iter().enumerate().filter(|(n, _)| *n != at).filter_map(|(_, node)| nodes.get(node));
+    let others =
+        || all.iter().enumerate().filter(|(n, _)| *n != at).filter_map(|(_, node)| nodes.get(node));
     let shared = |rack: &str| others().filter(|load| load.rack == rack).count();
     let fits = |(id, load): &(&u64, &NodeLoad)| {
-        !all.contains(id) && load.replicas + 2 <= from.replicas && shared(&load.rack) <= shared(&from.rack)
+        !all.contains(id)
+            && load.replicas + 2 <= from.replicas
+            && shared(&load.rack) <= shared(&from.rack)
     };
-    let to = nodes.iter().filter(fits).min_by_key(|(id, load)| (load.replicas, **id)).map(|(id, _)| *id)?;
+    let to = nodes
+        .iter()
+        .filter(fits)
+        .min_by_key(|(id, load)| (load.replicas, **id))
+        .map(|(id, _)| *id)?;
     for (node, up) in [(all[at], false), (to, true)] {
         if let Some(load) = nodes.get_mut(&node) {
             let step = |n: usize| if up { n + 1 } else { n - 1 };
@@ -79,11 +94,14 @@ pub fn better_node(nodes: &mut BTreeMap<u64, NodeLoad>, all: &[u64], at: usize) 
     Some(to)
 }
 
-/// Returns the index of a replica that should become the preferred leader, if that evens out the load. Updates the loads in `nodes`.
+/// Returns the index of a replica that should become the preferred leader, if that evens out the
+/// load. Updates the loads in `nodes`.
 pub fn better_leader(nodes: &mut BTreeMap<u64, NodeLoad>, all: &[u64]) -> Option<usize> {
     let leads = |node: &u64| nodes.get(node).map(|load| load.leaders);
     let first = leads(all.first()?)?;
-    let best = (1..all.len()).filter(|n| leads(&all[*n]).is_some_and(|n| n + 2 <= first)).min_by_key(|n| leads(&all[*n]))?;
+    let best = (1..all.len())
+        .filter(|n| leads(&all[*n]).is_some_and(|n| n + 2 <= first))
+        .min_by_key(|n| leads(&all[*n]))?;
     for (node, up) in [(all[0], false), (all[best], true)] {
         if let Some(load) = nodes.get_mut(&node) {
             load.leaders = if up { load.leaders + 1 } else { load.leaders - 1 };

@@ -26,7 +26,8 @@ impl Quota {
     }
 }
 
-/// The entity that a quota applies to: a client id, a user, or both. At least one is set. An empty name denotes the default entity.
+/// The entity that a quota applies to: a client id, a user, or both. At least one is set. An empty
+/// name denotes the default entity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QuotaEntity {
     /// The user, if the quota is per user.
@@ -78,20 +79,35 @@ impl Catalog {
     pub fn plan_quota(&self, request: &AlterQuota) -> Result<Plan, CatalogError> {
         let entity = QuotaEntity::from(request);
         if request.client_id.len() > CLIENT_ID_BYTES_MAX {
-            return Err(CatalogError::BadClientId { len: request.client_id.len(), max: CLIENT_ID_BYTES_MAX });
+            return Err(CatalogError::BadClientId {
+                len: request.client_id.len(),
+                max: CLIENT_ID_BYTES_MAX,
+            });
         }
         // As in Kafka, a quota can be set before the user exists.
-        if let Some(user) = entity.user.as_ref().filter(|user| user.len() > USER_BYTES_MAX || user.chars().any(char::is_control)) {
-            let why = format!("a name has at most {USER_BYTES_MAX} bytes, and no control characters");
+        if let Some(user) = entity
+            .user
+            .as_ref()
+            .filter(|user| user.len() > USER_BYTES_MAX || user.chars().any(char::is_control))
+        {
+            let why =
+                format!("a name has at most {USER_BYTES_MAX} bytes, and no control characters");
             return Err(CatalogError::BadUser { name: names::shorten(user), why });
         }
-        let quota = Quota { produce_bytes_per_s: request.produce_bytes_per_s, fetch_bytes_per_s: request.fetch_bytes_per_s };
+        let quota = Quota {
+            produce_bytes_per_s: request.produce_bytes_per_s,
+            fetch_bytes_per_s: request.fetch_bytes_per_s,
+        };
         let current = self.quota(&entity);
         if current == quota {
             return Ok(Plan { records: Vec::new(), topic: None });
         }
         if current.is_unlimited() && self.quotas.len() >= QUOTAS_MAX {
-            return Err(CatalogError::Full { what: "quotas", count: self.quotas.len(), max: QUOTAS_MAX });
+            return Err(CatalogError::Full {
+                what: "quotas",
+                count: self.quotas.len(),
+                max: QUOTAS_MAX,
+            });
         }
         Ok(Plan { records: vec![records::quota(&entity, quota)], topic: None })
     }
@@ -133,12 +149,21 @@ mod tests {
             .map(|(user, client)| request(user, client))
             .collect();
         for one in &all {
-            assert_eq!(to_wire(&QuotaEntity::from(one), Quota { produce_bytes_per_s: 7, fetch_bytes_per_s: 0 }), *one);
+            assert_eq!(
+                to_wire(
+                    &QuotaEntity::from(one),
+                    Quota { produce_bytes_per_s: 7, fetch_bytes_per_s: 0 }
+                ),
+                *one
+            );
             apply(&mut catalog, one);
         }
         assert_eq!(catalog.quotas().count(), all.len());
         for one in &all {
-            assert!(!catalog.plan_quota(one).expect("valid request").changes(), "already set: {one:?}");
+            assert!(
+                !catalog.plan_quota(one).expect("valid request").changes(),
+                "already set: {one:?}"
+            );
             apply(&mut catalog, &AlterQuota { produce_bytes_per_s: 0, ..one.clone() });
         }
         assert_eq!(catalog.quotas().count(), 0);
@@ -148,7 +173,9 @@ mod tests {
     fn invalid_entity_names_are_rejected() {
         let catalog = Catalog::default();
         let long = "x".repeat(CLIENT_ID_BYTES_MAX + 1);
-        for (user, client) in [(None, Some(&*long)), (Some(&*long), None), (Some("a\0b"), Some("c"))] {
+        for (user, client) in
+            [(None, Some(&*long)), (Some(&*long), None), (Some("a\0b"), Some("c"))]
+        {
             catalog.plan_quota(&request(user, client)).expect_err("invalid name");
         }
     }

@@ -1,4 +1,5 @@
-//! Format of the catalog's records in `__meta`. They are JSON so that operators can read them when troubleshooting.
+//! Format of the catalog's records in `__meta`. They are JSON so that operators can read them when
+//! troubleshooting.
 //!
 //! ```text
 //!   key              value
@@ -14,9 +15,13 @@
 //! ```
 //!
 //! - `<m>` is a mechanism, such as `SCRAM-SHA-256`. Salts and keys are hexadecimal.
-//! - An ACL is stored entirely in its key: `acl/["topic","literal","orders","User:ann","*","read","allow"]`.
-//! - A user's quota has the key `user-quota/["ann",null]`, or `user-quota/["ann","app"]` for one client id.
-//! - `partitions` and `replicas` are indexed by partition number. A partition is `[group, log directory]`, a replica `[id, node]`. `replicas` is omitted if all partitions are unreplicated.
+//! - An ACL is stored entirely in its key:
+//!   `acl/["topic","literal","orders","User:ann","*","read","allow"]`.
+//! - A user's quota has the key `user-quota/["ann",null]`, or `user-quota/["ann","app"]` for one
+//!   client id.
+//! - `partitions` and `replicas` are indexed by partition number. A partition is
+//!   `[group, log directory]`, a replica `[id, node]`. `replicas` is omitted if all partitions are
+//!   unreplicated.
 //! - `attempt` is the idempotency token of the create request, if it had one.
 //! - `reduced_from` is the replication factor to restore once there are enough nodes.
 //! - `replaced_by` names the successor of a node that is being replaced.
@@ -25,7 +30,10 @@
 //!
 //! A record with an unknown version `v` is rejected.
 
-use super::{CatalogError, FOUNDER, LogDirId, Ids, META, Node, Partition, Quota, Replica, Replicas, Topic, TopicSettings, QuotaEntity};
+use super::{
+    CatalogError, FOUNDER, Ids, LogDirId, META, Node, Partition, Quota, QuotaEntity, Replica,
+    Replicas, Topic, TopicSettings,
+};
 use crate::{
     keyed::{BadRecord, Record},
     security::{
@@ -158,12 +166,21 @@ pub(super) fn topic_tombstone(name: &str) -> Record {
 
 pub(super) fn quota(entity: &QuotaEntity, quota: Quota) -> Record {
     let value = (!quota.is_unlimited()).then(|| {
-        json(&QuotaValue { v: VERSION, produce_bytes_per_s: quota.produce_bytes_per_s, fetch_bytes_per_s: quota.fetch_bytes_per_s })
+        json(&QuotaValue {
+            v: VERSION,
+            produce_bytes_per_s: quota.produce_bytes_per_s,
+            fetch_bytes_per_s: quota.fetch_bytes_per_s,
+        })
     });
     let key = match entity {
-        QuotaEntity { user: None, client } => format!("quota/{}", client.as_deref().unwrap_or_default()),
+        QuotaEntity { user: None, client } => {
+            format!("quota/{}", client.as_deref().unwrap_or_default())
+        }
         QuotaEntity { user: Some(user), client } => {
-            format!("user-quota/{}", serde_json::to_string(&(user, client)).expect("texts always serialise"))
+            format!(
+                "user-quota/{}",
+                serde_json::to_string(&(user, client)).expect("texts always serialise")
+            )
         }
     };
     Record { key: key.into(), value }
@@ -179,13 +196,25 @@ pub(super) fn user(name: &str, mechanism: Mechanism, credential: Option<&Credent
 
 pub(super) fn acl(acl: &Acl, is_present: bool) -> Record {
     let Acl { resource, name, pattern, principal, host, operation, permission } = acl;
-    let key = [resource.name(), pattern.name(), name, principal, host, operation.name(), permission.name()];
+    let key = [
+        resource.name(),
+        pattern.name(),
+        name,
+        principal,
+        host,
+        operation.name(),
+        permission.name(),
+    ];
     let key = serde_json::to_string(&key).expect("texts always serialise");
-    Record { key: format!("acl/{key}").into(), value: is_present.then(|| json(&AclValue { v: VERSION })) }
+    Record {
+        key: format!("acl/{key}").into(),
+        value: is_present.then(|| json(&AclValue { v: VERSION })),
+    }
 }
 
 fn read_acl(key: &str) -> Option<Acl> {
-    let [resource, pattern, name, principal, host, operation, permission]: [String; 7] = serde_json::from_str(key).ok()?;
+    let [resource, pattern, name, principal, host, operation, permission]: [String; 7] =
+        serde_json::from_str(key).ok()?;
     let acl = Acl {
         resource: ResourceType::of_name(&resource)?,
         name,
@@ -204,7 +233,10 @@ fn hex(bytes: &[u8]) -> String {
 
 fn of_hex(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    text.as_bytes().chunks(2).map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8)).collect()
+    text.as_bytes()
+        .chunks(2)
+        .map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8))
+        .collect()
 }
 
 fn read_user(mechanism: Mechanism, value: &UserValue) -> Result<Credential, String> {
@@ -225,7 +257,10 @@ pub(super) fn ids(ids: Ids) -> Record {
 }
 
 pub(super) fn node(id: u64, node: &Node) -> Record {
-    Record { key: format!("node/{id}").into(), value: Some(json(&NodeValue { v: VERSION, node: node.clone() })) }
+    Record {
+        key: format!("node/{id}").into(),
+        value: Some(json(&NodeValue { v: VERSION, node: node.clone() })),
+    }
 }
 
 pub(super) fn node_tombstone(id: u64) -> Record {
@@ -233,7 +268,10 @@ pub(super) fn node_tombstone(id: u64) -> Record {
 }
 
 pub(super) fn meta_first(first: &[Replica]) -> Record {
-    Record { key: Bytes::from_static(b"meta"), value: Some(json(&MetaValue { v: VERSION, first: first.to_vec() })) }
+    Record {
+        key: Bytes::from_static(b"meta"),
+        value: Some(json(&MetaValue { v: VERSION, first: first.to_vec() })),
+    }
 }
 
 /// Decodes one record.
@@ -241,17 +279,23 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
     let bad = |why: String| BadRecord::new(META, key, why);
     let text = std::str::from_utf8(key).map_err(|_| bad("the key is not valid UTF-8".into()))?;
     if let Some(name) = text.strip_prefix("topic/") {
-        let topic = value.map(|v| read_topic(name, parse(key, v)?).map_err(|e| bad(e.to_string()))).transpose()?;
+        let topic = value
+            .map(|v| read_topic(name, parse(key, v)?).map_err(|e| bad(e.to_string())))
+            .transpose()?;
         return Ok(MetaRecord::Topic(name.to_owned(), topic));
     }
     let of_client = text.strip_prefix("quota/").map(|client| Ok(QuotaEntity::client(client)));
     let of_user = |pair| {
-        let (user, client) = serde_json::from_str(pair).map_err(|_| bad("invalid user quota key".into()))?;
+        let (user, client) =
+            serde_json::from_str(pair).map_err(|_| bad("invalid user quota key".into()))?;
         Ok(QuotaEntity { user: Some(user), client })
     };
     if let Some(entity) = of_client.or_else(|| text.strip_prefix("user-quota/").map(of_user)) {
         let quota = value.map(|v| parse::<QuotaValue>(key, v)).transpose()?;
-        let quota = quota.map(|q| Quota { produce_bytes_per_s: q.produce_bytes_per_s, fetch_bytes_per_s: q.fetch_bytes_per_s });
+        let quota = quota.map(|q| Quota {
+            produce_bytes_per_s: q.produce_bytes_per_s,
+            fetch_bytes_per_s: q.fetch_bytes_per_s,
+        });
         return Ok(MetaRecord::Quota(entity?, quota));
     }
     if let Some(rest) = text.strip_prefix("acl/") {
@@ -260,13 +304,17 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
         return Ok(MetaRecord::Acl(acl, is_present));
     }
     if let Some(rest) = text.strip_prefix("user/") {
-        let named = rest.split_once('/').and_then(|(mechanism, name)| Some((Mechanism::of_name(mechanism)?, name)));
+        let named = rest
+            .split_once('/')
+            .and_then(|(mechanism, name)| Some((Mechanism::of_name(mechanism)?, name)));
         let (mechanism, name) = named.ok_or_else(|| bad("no such mechanism".into()))?;
-        let credential = value.map(|v| read_user(mechanism, &parse(key, v)?).map_err(bad)).transpose()?;
+        let credential =
+            value.map(|v| read_user(mechanism, &parse(key, v)?).map_err(bad)).transpose()?;
         return Ok(MetaRecord::User(name.to_owned(), mechanism, credential));
     }
     if let Some(id) = text.strip_prefix("node/") {
-        let id = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| bad("invalid node id".into()))?;
+        let id =
+            id.parse().ok().filter(|id| *id > 0).ok_or_else(|| bad("invalid node id".into()))?;
         let node = value.map(|v| parse::<NodeValue>(key, v)).transpose()?.map(|v| v.node);
         if node.as_ref().is_some_and(|node| node.ports.is_empty()) {
             return Err(bad("a node without ports".into()));
@@ -275,7 +323,8 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
     }
     match (text, value) {
         ("ids", Some(v)) => {
-            let IdsValue { v: _, group, topic, producer, node, replica, epoch, deleted } = parse(key, v)?;
+            let IdsValue { v: _, group, topic, producer, node, replica, epoch, deleted } =
+                parse(key, v)?;
             Ok(MetaRecord::Ids(Ids { group, topic, producer, node, replica, epoch, deleted }))
         }
         ("meta", Some(v)) => Ok(MetaRecord::MetaFirst(parse::<MetaValue>(key, v)?.first)),

@@ -1,6 +1,9 @@
 //! Topic settings under Kafka's names, with their valid values, defaults and help texts.
 //!
-//! Only overrides are stored, so a changed default also applies to existing topics. Every setting in [`SPECS`] is honoured. Most take effect; some of Kafka's (on files, syncing and elections) are satisfied by design and reject values for which that would not be true. An unknown name is rejected rather than stored and ignored.
+//! Only overrides are stored, so a changed default also applies to existing topics. Every setting
+//! in [`SPECS`] is honoured. Most take effect; some of Kafka's (on files, syncing and elections)
+//! are satisfied by design and reject values for which that would not be true. An unknown name is
+//! rejected rather than stored and ignored.
 
 use super::{CatalogError, names::shorten};
 use millpond_log::GroupConfig;
@@ -26,7 +29,8 @@ pub enum Values {
     False(&'static str),
     /// One or more of these words, separated by commas.
     Words(&'static [&'static str]),
-    /// `*` for all replicas of a topic, or `PARTITION:NODE` for some, separated by commas; or nothing.
+    /// `*` for all replicas of a topic, or `PARTITION:NODE` for some, separated by commas; or
+    /// nothing.
     Replicas,
 }
 
@@ -61,7 +65,8 @@ pub const SPECS: &[Spec] = &[
         name: "cleanup.policy",
         values: Values::Words(&["delete", "compact"]),
         default: "delete",
-        help: "what happens to old records: `delete` by age and size, `compact` to the last value of each key, or `compact,delete`",
+        help: "what happens to old records: `delete` by age and size, `compact` to the last \
+               value of each key, or `compact,delete`",
     },
     Spec {
         name: "compression.gzip.level",
@@ -79,7 +84,8 @@ pub const SPECS: &[Spec] = &[
         name: "compression.type",
         values: Values::Word(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
         default: "producer",
-        help: "accepted for Kafka compatibility: consumers get batches as their producers compressed them, and segments are compressed with zstd on the disk",
+        help: "accepted for Kafka compatibility: consumers get batches as their producers \
+               compressed them, and segments are compressed with zstd on the disk",
     },
     Spec {
         name: "compression.zstd.level",
@@ -133,13 +139,15 @@ pub const SPECS: &[Spec] = &[
         name: "local.retention.bytes",
         values: Values::Int { min: -2, max: i64::MAX },
         default: "-2",
-        help: "accepted for Kafka compatibility: there is no remote storage, and all segments are local",
+        help: "accepted for Kafka compatibility: there is no remote storage, and all segments \
+               are local",
     },
     Spec {
         name: "local.retention.ms",
         values: Values::Int { min: -2, max: i64::MAX },
         default: "-2",
-        help: "accepted for Kafka compatibility: there is no remote storage, and all segments are local",
+        help: "accepted for Kafka compatibility: there is no remote storage, and all segments \
+               are local",
     },
     Spec {
         name: "max.compaction.lag.ms",
@@ -157,7 +165,8 @@ pub const SPECS: &[Spec] = &[
         name: "message.timestamp.after.max.ms",
         values: Values::Int { min: 0, max: i64::MAX },
         default: HOUR_MS,
-        help: "how far a record's timestamp may be ahead of the server's clock; a record from the future would keep retention from deleting its segment",
+        help: "how far a record's timestamp may be ahead of the server's clock; a record from \
+               the future would keep retention from deleting its segment",
     },
     Spec {
         name: "message.timestamp.before.max.ms",
@@ -187,7 +196,8 @@ pub const SPECS: &[Spec] = &[
         name: "min.insync.replicas",
         values: Values::Int { min: 1, max: i32::MAX as i64 },
         default: "1",
-        help: "replicas that must sync a batch before it is acknowledged with acks=all; a majority always does, and more is not supported",
+        help: "replicas that must sync a batch before it is acknowledged with acks=all; a \
+               majority always does, and more is not supported",
     },
     Spec {
         name: "preallocate",
@@ -223,7 +233,8 @@ pub const SPECS: &[Spec] = &[
         name: "retention.bytes",
         values: Values::Int { min: i64::MIN, max: i64::MAX },
         default: "-1",
-        help: "the oldest segments of a partition are deleted when it is over this size; below zero for no limit",
+        help: "the oldest segments of a partition are deleted when it is over this size; \
+               below zero for no limit",
     },
     Spec {
         name: "retention.ms",
@@ -258,10 +269,12 @@ pub const SPECS: &[Spec] = &[
     Spec {
         name: "unclean.leader.election.enable",
         values: Values::False(
-            "acknowledged records could be lost silently; if a majority of the replicas is permanently lost, see `millpond node recover`",
+            "acknowledged records could be lost silently; if a majority of the replicas is \
+             permanently lost, see `millpond node recover`",
         ),
         default: "false",
-        help: "whether a replica that lacks acknowledged records may become the leader: never automatically (`millpond node recover`)",
+        help: "whether a replica that lacks acknowledged records may become the leader: never \
+               automatically (`millpond node recover`)",
     },
 ];
 
@@ -299,24 +312,32 @@ pub struct TopicSettings {
     pub timestamp_before_max_ms: i64,
     /// How far a record's timestamp may be ahead of the server's clock, in ms.
     pub timestamp_after_max_ms: i64,
-    /// `min.insync.replicas`. Writes with `acks=all` always reach a majority; the catalog checks that this is sufficient.
+    /// `min.insync.replicas`. Writes with `acks=all` always reach a majority; the catalog checks
+    /// that this is sufficient.
     pub insync_min: usize,
 }
 
 impl Default for TopicSettings {
     fn default() -> Self {
-        Self::build(BTreeMap::new()).expect("the defaults are within their own bounds: tests::defaults_are_valid")
+        Self::build(BTreeMap::new())
+            .expect("the defaults are within their own bounds: tests::defaults_are_valid")
     }
 }
 
 impl TopicSettings {
     /// Settings from `(name, value)` pairs; names that are not given have their defaults.
-    pub fn new<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, CatalogError> {
+    pub fn new<'a>(
+        pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Self, CatalogError> {
         Self::default().with(pairs)
     }
 
-    /// Returns a copy with the given settings changed. An empty value resets a setting to its default.
-    pub fn with<'a>(&self, pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, CatalogError> {
+    /// Returns a copy with the given settings changed. An empty value resets a setting to its
+    /// default.
+    pub fn with<'a>(
+        &self,
+        pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Self, CatalogError> {
         let mut overrides = self.overrides.clone();
         for (name, value) in pairs {
             let spec = find(name)?;
@@ -359,7 +380,8 @@ impl TopicSettings {
 
     fn build(overrides: BTreeMap<&'static str, String>) -> Result<Self, CatalogError> {
         let text = |name: &str| -> String {
-            let spec = SPECS.iter().find(|s| s.name == name).expect("every field below is in SPECS");
+            let spec =
+                SPECS.iter().find(|s| s.name == name).expect("every field below is in SPECS");
             overrides.get(name).cloned().unwrap_or_else(|| spec.default.to_owned())
         };
         // Every value has been through `canonical`, so it parses; a negative one means "no limit".
@@ -377,7 +399,8 @@ impl TopicSettings {
             delete_retention_ms: number("delete.retention.ms"),
             min_compaction_lag_ms: number("min.compaction.lag.ms"),
             max_compaction_lag_ms: number("max.compaction.lag.ms"),
-            min_dirty_millionths: (text("min.cleanable.dirty.ratio").parse::<f64>().unwrap_or(0.5) * 1e6) as u32,
+            min_dirty_millionths: (text("min.cleanable.dirty.ratio").parse::<f64>().unwrap_or(0.5)
+                * 1e6) as u32,
             producer_expiry_ms: number("producer.id.expiration.ms"),
             // A batch must fit into a segment.
             message_bytes_max: number("max.message.bytes").min(segment_bytes) as usize,
@@ -391,7 +414,10 @@ impl TopicSettings {
             return Err(CatalogError::BadSetting {
                 name: "min.compaction.lag.ms".into(),
                 value: settings.min_compaction_lag_ms.to_string(),
-                why: format!("it cannot be more than max.compaction.lag.ms, which is {}", settings.max_compaction_lag_ms),
+                why: format!(
+                    "it cannot be more than max.compaction.lag.ms, which is {}",
+                    settings.max_compaction_lag_ms
+                ),
             });
         }
         Ok(settings)
@@ -417,15 +443,23 @@ impl From<&TopicSettings> for GroupConfig {
 }
 
 fn find(name: &str) -> Result<&'static Spec, CatalogError> {
-    SPECS.iter().find(|spec| spec.name == name).ok_or_else(|| CatalogError::UnknownSetting { name: shorten(name) })
+    SPECS
+        .iter()
+        .find(|spec| spec.name == name)
+        .ok_or_else(|| CatalogError::UnknownSetting { name: shorten(name) })
 }
 
 /// Validates a value and returns the canonical form in which it is stored.
 fn canonical(spec: &Spec, value: &str) -> Result<String, CatalogError> {
-    let bad = |why: String| CatalogError::BadSetting { name: spec.name.into(), value: shorten(value), why };
+    let bad = |why: String| CatalogError::BadSetting {
+        name: spec.name.into(),
+        value: shorten(value),
+        why,
+    };
     match spec.values {
         Values::Int { min, max } => {
-            let n: i64 = value.trim().parse().map_err(|_| bad("a whole number is needed".into()))?;
+            let n: i64 =
+                value.trim().parse().map_err(|_| bad("a whole number is needed".into()))?;
             if n < min || n > max {
                 return Err(bad(format!("it must be from {min} to {max}")));
             }
@@ -433,7 +467,11 @@ fn canonical(spec: &Spec, value: &str) -> Result<String, CatalogError> {
         }
         Values::Ratio => {
             let ratio: f64 = value.trim().parse().map_err(|_| bad("a number is needed".into()))?;
-            if (0.0..=1.0).contains(&ratio) { Ok(ratio.to_string()) } else { Err(bad("it must be from 0 to 1".into())) }
+            if (0.0..=1.0).contains(&ratio) {
+                Ok(ratio.to_string())
+            } else {
+                Err(bad("it must be from 0 to 1".into()))
+            }
         }
         Values::Word(words) => words
             .iter()
@@ -449,13 +487,22 @@ fn canonical(spec: &Spec, value: &str) -> Result<String, CatalogError> {
             let given: Vec<&str> = value.split(',').map(str::trim).collect();
             match given.iter().find(|g| !words.contains(g)) {
                 Some(_) => Err(bad(format!("it must be one or more of: {}", words.join(", ")))),
-                None => Ok(words.iter().copied().filter(|w| given.contains(w)).collect::<Vec<_>>().join(",")),
+                None => Ok(words
+                    .iter()
+                    .copied()
+                    .filter(|w| given.contains(w))
+                    .collect::<Vec<_>>()
+                    .join(",")),
             }
         }
         Values::Replicas => {
-            let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-            let is_replica =
-                |text: &str| text.trim().split_once(':').is_some_and(|(partition, node)| is_number(partition) && is_number(node));
+            let is_number =
+                |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+            let is_replica = |text: &str| {
+                text.trim()
+                    .split_once(':')
+                    .is_some_and(|(partition, node)| is_number(partition) && is_number(node))
+            };
             if value.trim() == "*" || value.split(',').all(is_replica) {
                 return Ok(value.trim().to_owned());
             }

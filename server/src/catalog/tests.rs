@@ -16,7 +16,10 @@ fn delete(name: &str) -> DeleteTopic {
 }
 
 fn wire(settings: &[(&str, &str)]) -> Vec<Setting> {
-    settings.iter().map(|(n, v)| Setting { name: (*n).into(), value: (*v).into(), is_default: false }).collect()
+    settings
+        .iter()
+        .map(|(n, v)| Setting { name: (*n).into(), value: (*v).into(), is_default: false })
+        .collect()
 }
 
 fn apply(catalog: &mut Catalog, plan: &Plan) -> Vec<Effect> {
@@ -39,10 +42,19 @@ fn with_topic(name: &str, partitions: u32, settings: &[(&str, &str)]) -> Catalog
 fn defaults_are_valid() {
     let all = TopicSettings::default();
     for spec in settings::SPECS {
-        let spelled = all.with([(spec.name, spec.default)]).expect("a default is within its own bounds");
-        assert_eq!(spelled.to_wire().iter().find(|s| s.name == spec.name).map(|s| s.value.as_str()), Some(spec.default));
+        let spelled =
+            all.with([(spec.name, spec.default)]).expect("a default is within its own bounds");
+        assert_eq!(
+            spelled.to_wire().iter().find(|s| s.name == spec.name).map(|s| s.value.as_str()),
+            Some(spec.default)
+        );
     }
-    assert!(all.delete && !all.compact && all.retention_bytes.is_none() && all.retention_ms == Some(604_800_000));
+    assert!(
+        all.delete
+            && !all.compact
+            && all.retention_bytes.is_none()
+            && all.retention_ms == Some(604_800_000)
+    );
     assert_eq!(GroupConfig::from(&all), GroupConfig::default(), "the log and the catalog agree");
     assert!(settings::SPECS.is_sorted_by_key(|s| s.name), "listed by name");
 }
@@ -67,8 +79,16 @@ fn kafka_settings_are_accepted_unless_misleading() {
     let settings = TopicSettings::new(kept).expect("all are accepted");
     let mut expected = kept;
     expected.sort_unstable();
-    assert_eq!(settings.overrides().collect::<Vec<_>>(), expected, "values are reported as they were set");
-    assert_eq!((settings.segment_bytes, settings.segment_ms), (1 << 30, 1_000), "effective values are clamped");
+    assert_eq!(
+        settings.overrides().collect::<Vec<_>>(),
+        expected,
+        "values are reported as they were set"
+    );
+    assert_eq!(
+        (settings.segment_bytes, settings.segment_ms),
+        (1 << 30, 1_000),
+        "effective values are clamped"
+    );
     for (name, value) in [
         ("unclean.leader.election.enable", "true"),
         ("compression.type", "bzip2"),
@@ -81,20 +101,40 @@ fn kafka_settings_are_accepted_unless_misleading() {
     ] {
         TopicSettings::new([(name, value)]).expect_err("invalid or unsupported value");
     }
-    TopicSettings::new([("max.compaction.lag.ms", "5"), ("min.compaction.lag.ms", "6")]).expect_err("they contradict each other");
+    TopicSettings::new([("max.compaction.lag.ms", "5"), ("min.compaction.lag.ms", "6")])
+        .expect_err("they contradict each other");
     // A majority of three is two, of one is one.
     let mut catalog = cluster(3);
-    let insync = |topic: &str, replication: u32, n: &str| CreateTopic { replication, ..create(topic, 1, &[("min.insync.replicas", n)]) };
+    let insync = |topic: &str, replication: u32, n: &str| CreateTopic {
+        replication,
+        ..create(topic, 1, &[("min.insync.replicas", n)])
+    };
     let plan = catalog.plan_create(&insync("two", 3, "2"), 1).expect("a majority");
     apply(&mut catalog, &plan);
-    assert!(matches!(catalog.plan_create(&insync("t", 3, "3"), 1), Err(CatalogError::BadSetting { .. })));
+    assert!(matches!(
+        catalog.plan_create(&insync("t", 3, "3"), 1),
+        Err(CatalogError::BadSetting { .. })
+    ));
     // As in Kafka, such topics can be created but reject batches with acks=all.
     for (replication, n) in [(1, "2"), (2, "3")] {
-        assert!(catalog.plan_create(&insync("t", replication, n), 1).is_ok(), "{n} of {replication}");
+        assert!(
+            catalog.plan_create(&insync("t", replication, n), 1).is_ok(),
+            "{n} of {replication}"
+        );
     }
-    assert!(catalog.plan_alter(&AlterTopic { replication: 1, ..alter("two", 0, &[]) }, 1).is_err(), "replication factor below min.insync.replicas");
+    assert!(
+        catalog.plan_alter(&AlterTopic { replication: 1, ..alter("two", 0, &[]) }, 1).is_err(),
+        "replication factor below min.insync.replicas"
+    );
     assert!(catalog.plan_alter(&alter("two", 0, &[("min.insync.replicas", "3")]), 1).is_err());
-    assert!(catalog.plan_alter(&AlterTopic { replication: 1, ..alter("two", 0, &[("min.insync.replicas", "1")]) }, 1).is_ok());
+    assert!(
+        catalog
+            .plan_alter(
+                &AlterTopic { replication: 1, ..alter("two", 0, &[("min.insync.replicas", "1")]) },
+                1
+            )
+            .is_ok()
+    );
 }
 
 #[test]
@@ -108,7 +148,10 @@ fn create_spreads_new_groups_over_all_log_dirs() {
     // Log directory 0 holds the catalog, so the first partition goes to directory 1.
     assert_eq!(topic.partitions.iter().map(|p| p.log_dir.0).collect::<Vec<_>>(), [1, 0, 1, 0]);
     assert_eq!(topic.partitions.iter().map(|p| p.group.0).collect::<Vec<_>>(), [16, 17, 18, 19]);
-    assert_eq!(catalog.partition_of(GroupId(18)).map(|(t, n)| (t.name.as_str(), n)), Some(("a", 2)));
+    assert_eq!(
+        catalog.partition_of(GroupId(18)).map(|(t, n)| (t.name.as_str(), n)),
+        Some(("a", 2))
+    );
     assert_eq!(catalog.epoch(), 1);
 }
 
@@ -117,9 +160,15 @@ fn names_follow_kafkas_rules() {
     for good in ["a", "a.b_c-D9", "...", &"x".repeat(249)] {
         names::check(good).expect("allowed");
     }
-    for (bad, expected) in
-        [("", "empty"), (".", "`..`"), ("..", "`..`"), ("a b", "' '"), ("a/b", "'/'"), ("ä", "'ä'"), (&"x".repeat(250), "250 bytes")]
-    {
+    for (bad, expected) in [
+        ("", "empty"),
+        (".", "`..`"),
+        ("..", "`..`"),
+        ("a b", "' '"),
+        ("a/b", "'/'"),
+        ("ä", "'ä'"),
+        (&"x".repeat(250), "250 bytes"),
+    ] {
         let error = names::check(bad).expect_err("refused");
         assert!(error.to_string().contains(expected), "{error}");
     }
@@ -127,7 +176,8 @@ fn names_follow_kafkas_rules() {
 
 #[test]
 fn setting_errors_name_the_valid_values() {
-    let refuse = |name: &str, value: &str| TopicSettings::new([(name, value)]).expect_err("refused");
+    let refuse =
+        |name: &str, value: &str| TopicSettings::new([(name, value)]).expect_err("refused");
     let similar = refuse("retention", "1").advice();
     assert!(similar.starts_with("did you mean ") && similar.contains("retention.ms"), "{similar}");
     assert!(refuse("no.such.setting", "1").advice().contains("topic settings"));
@@ -136,7 +186,8 @@ fn setting_errors_name_the_valid_values() {
     assert!(refuse("cleanup.policy", "delete,rot").to_string().contains("delete, compact"));
     assert!(refuse("message.timestamp.type", "Never").to_string().contains("LogAppendTime"));
     assert!(refuse("segment.bytes", "1").to_string().contains("from 1048576"));
-    let wide = TopicSettings::new([("segment.bytes", "1048576"), ("max.message.bytes", "2000000")]).expect("valid");
+    let wide = TopicSettings::new([("segment.bytes", "1048576"), ("max.message.bytes", "2000000")])
+        .expect("valid");
     assert_eq!(wide.message_bytes_max, 1_048_576, "a batch must fit into a segment");
     let both = TopicSettings::new([("cleanup.policy", " compact , delete ")]).expect("valid");
     assert!(both.compact && both.delete);
@@ -147,7 +198,10 @@ fn setting_errors_name_the_valid_values() {
 #[test]
 fn duplicate_create_fails_unless_if_not_exists() {
     let catalog = with_topic("a", 1, &[]);
-    assert_eq!(catalog.plan_create(&create("a", 1, &[]), 2), Err(CatalogError::TopicExists { name: "a".into() }));
+    assert_eq!(
+        catalog.plan_create(&create("a", 1, &[]), 2),
+        Err(CatalogError::TopicExists { name: "a".into() })
+    );
     let again = CreateTopic { if_not_exists: true, ..create("a", 3, &[]) };
     let plan = catalog.plan_create(&again, 2).expect("fine");
     assert!(!plan.changes());
@@ -157,7 +211,8 @@ fn duplicate_create_fails_unless_if_not_exists() {
     assert!(!plan.changes() && plan.topic.is_some());
 }
 
-/// A retry with the same attempt token returns the created topic, also after a restart. Any other token fails.
+/// A retry with the same attempt token returns the created topic, also after a restart. Any other
+/// token fails.
 #[test]
 fn create_is_idempotent_per_attempt() {
     let mut catalog = Catalog::new();
@@ -167,18 +222,23 @@ fn create_is_idempotent_per_attempt() {
     let again = catalog.plan_create(&attempt(7), 2).expect("same attempt");
     assert_eq!((again.changes(), again.topic), (false, plan.topic));
     for other in [0, 8] {
-        assert_eq!(catalog.plan_create(&attempt(other), 2), Err(CatalogError::TopicExists { name: "a".into() }));
+        assert_eq!(
+            catalog.plan_create(&attempt(other), 2),
+            Err(CatalogError::TopicExists { name: "a".into() })
+        );
     }
     let plan = catalog.plan_alter(&alter("a", 3, &[]), 2).expect("valid");
     apply(&mut catalog, &plan);
     assert!(catalog.plan_create(&attempt(7), 2).is_ok(), "it is the same topic");
-    let plan = catalog.plan_create(&CreateTopic { name: "b".into(), ..attempt(0) }, 2).expect("valid");
+    let plan =
+        catalog.plan_create(&CreateTopic { name: "b".into(), ..attempt(0) }, 2).expect("valid");
     apply(&mut catalog, &plan);
     let without_token = CreateTopic { name: "b".into(), ..attempt(0) };
     assert!(catalog.plan_create(&without_token, 2).is_err(), "0 means no attempt token");
 }
 
-/// A delayed request neither recreates a topic deleted in the meantime nor deletes one created in the meantime.
+/// A delayed request neither recreates a topic deleted in the meantime nor deletes one created in
+/// the meantime.
 #[test]
 fn requests_based_on_stale_metadata_are_rejected() {
     let mut catalog = with_topic("a", 1, &[]);
@@ -194,7 +254,11 @@ fn requests_based_on_stale_metadata_are_rejected() {
     let plan = catalog.plan_create(&fresh, 2).expect("nothing was deleted since");
     apply(&mut catalog, &plan);
     assert_eq!(catalog.plan_delete(&late_delete), outdated);
-    assert_eq!(catalog.plan_delete(&DeleteTopic { topic_id: Some(0), ..delete("a") }), outdated, "the client expected no such topic");
+    assert_eq!(
+        catalog.plan_delete(&DeleteTopic { topic_id: Some(0), ..delete("a") }),
+        outdated,
+        "the client expected no such topic"
+    );
     assert!(catalog.plan_delete(&delete("a")).expect("any").changes());
 }
 
@@ -202,7 +266,9 @@ fn requests_based_on_stale_metadata_are_rejected() {
 fn altering_grows_and_sets_and_never_shrinks() {
     let mut catalog = with_topic("a", 2, &[("retention.ms", "1000")]);
     let before = catalog.topic("a").expect("there").clone();
-    let plan = catalog.plan_alter(&alter("a", 5, &[("retention.ms", ""), ("segment.ms", "5000")]), 2).expect("valid");
+    let plan = catalog
+        .plan_alter(&alter("a", 5, &[("retention.ms", ""), ("segment.ms", "5000")]), 2)
+        .expect("valid");
     let effects = apply(&mut catalog, &plan);
     let after = catalog.topic("a").expect("there");
     assert_eq!(after.partitions[..2], before.partitions[..], "existing partitions do not move");
@@ -210,10 +276,21 @@ fn altering_grows_and_sets_and_never_shrinks() {
     assert_eq!(after.settings.overrides().collect::<Vec<_>>(), [("segment.ms", "5000")]);
     assert_eq!(effects.iter().filter(|e| matches!(e, Effect::Alter(..))).count(), 2);
     assert_eq!(effects.iter().filter(|e| matches!(e, Effect::Create(..))).count(), 3);
-    assert!(!catalog.plan_alter(&alter("a", 5, &[("segment.ms", "5000")]), 2).expect("valid").changes());
-    assert!(matches!(catalog.plan_alter(&alter("a", 4, &[]), 2), Err(CatalogError::BadPartitions { .. })));
-    assert!(matches!(catalog.plan_alter(&alter("b", 4, &[]), 2), Err(CatalogError::UnknownTopic { .. })));
-    assert!(matches!(catalog.plan_alter(&alter(META, 4, &[]), 2), Err(CatalogError::Internal { .. })));
+    assert!(
+        !catalog.plan_alter(&alter("a", 5, &[("segment.ms", "5000")]), 2).expect("valid").changes()
+    );
+    assert!(matches!(
+        catalog.plan_alter(&alter("a", 4, &[]), 2),
+        Err(CatalogError::BadPartitions { .. })
+    ));
+    assert!(matches!(
+        catalog.plan_alter(&alter("b", 4, &[]), 2),
+        Err(CatalogError::UnknownTopic { .. })
+    ));
+    assert!(matches!(
+        catalog.plan_alter(&alter(META, 4, &[]), 2),
+        Err(CatalogError::Internal { .. })
+    ));
     assert!(matches!(catalog.plan_delete(&delete(META)), Err(CatalogError::Internal { .. })));
 }
 
@@ -222,7 +299,10 @@ fn ids_are_never_reused() {
     let mut catalog = with_topic("a", 2, &[]);
     let old = catalog.topic("a").expect("there").clone();
     let plan = catalog.plan_delete(&delete("a")).expect("there");
-    assert_eq!(apply(&mut catalog, &plan), [Effect::Drop(LogDirId(1), GroupId(16)), Effect::Drop(LogDirId(0), GroupId(17))]);
+    assert_eq!(
+        apply(&mut catalog, &plan),
+        [Effect::Drop(LogDirId(1), GroupId(16)), Effect::Drop(LogDirId(0), GroupId(17))]
+    );
     let plan = catalog.plan_create(&create("a", 2, &[]), 2).expect("valid");
     apply(&mut catalog, &plan);
     let new = catalog.topic("a").expect("there");
@@ -240,7 +320,8 @@ fn reconcile_completes_changes_interrupted_by_crash() {
     let plan = catalog.plan_bootstrap(2);
     apply(&mut catalog, &plan);
     assert!(!catalog.plan_bootstrap(2).changes());
-    // Log directory 1 should have 16 (a-0) and 18 (offsets-0). It missed the creation of 18 and the drop of 99.
+    // Log directory 1 should have 16 (a-0) and 18 (offsets-0). It missed the creation of 18 and the
+    // drop of 99.
     let effects = catalog.reconcile(FOUNDER, LogDirId(1), &[GroupId(16), GroupId(99)]);
     let short: Vec<_> = effects
         .iter()
@@ -252,7 +333,12 @@ fn reconcile_completes_changes_interrupted_by_crash() {
         })
         .collect();
     assert_eq!(short, [("create", 18), ("alter", 16), ("drop", 99)]);
-    assert!(catalog.reconcile(FOUNDER, LogDirId(0), &[META_GROUP, GroupId(17), GroupId(19)]).iter().all(|e| !matches!(e, Effect::Drop(..))));
+    assert!(
+        catalog
+            .reconcile(FOUNDER, LogDirId(0), &[META_GROUP, GroupId(17), GroupId(19)])
+            .iter()
+            .all(|e| !matches!(e, Effect::Drop(..)))
+    );
 }
 
 fn node(port: u16) -> Node {
@@ -275,7 +361,9 @@ fn cluster(nodes: u64) -> Catalog {
     let plan = catalog.plan_bootstrap(1);
     apply(&mut catalog, &plan);
     for id in 1..=nodes {
-        let (given, plan) = catalog.plan_node((id == 1).then_some(1), node(7000 + 10 * id as u16)).expect("node registers");
+        let (given, plan) = catalog
+            .plan_node((id == 1).then_some(1), node(7000 + 10 * id as u16))
+            .expect("node registers");
         apply(&mut catalog, &plan);
         assert_eq!(given, id);
     }
@@ -283,7 +371,9 @@ fn cluster(nodes: u64) -> Catalog {
 }
 
 fn wanted(catalog: &Catalog, topic: &str) -> Vec<Vec<u64>> {
-    let of = |p: &Partition| p.replicas.as_ref().expect("it has replicas").wanted.iter().map(|r| r.node).collect();
+    let of = |p: &Partition| {
+        p.replicas.as_ref().expect("it has replicas").wanted.iter().map(|r| r.node).collect()
+    };
     catalog.topic(topic).expect("created").partitions.iter().map(of).collect()
 }
 
@@ -291,25 +381,48 @@ fn wanted(catalog: &Catalog, topic: &str) -> Vec<Vec<u64>> {
 fn new_partitions_begin_on_the_nodes_that_they_are_assigned_to() {
     let mut catalog = cluster(3);
     let placements = |all: &[(u32, &[u64])]| -> Vec<Placement> {
-        all.iter().map(|(partition, nodes)| Placement { partition: *partition, nodes: nodes.to_vec() }).collect()
+        all.iter()
+            .map(|(partition, nodes)| Placement { partition: *partition, nodes: nodes.to_vec() })
+            .collect()
     };
-    let assigned = |all: &[(u32, &[u64])]| CreateTopic { placements: placements(all), ..create("t", 0, &[]) };
-    for wrong in
-        [&[(0, &[4][..])][..], &[(0, &[1, 1])], &[(0, &[])], &[(0, &[1]), (0, &[2])], &[(0, &[1]), (2, &[2])], &[(0, &[1]), (1, &[2, 3])]]
-    {
-        assert!(matches!(catalog.plan_create(&assigned(wrong), 1), Err(CatalogError::BadPlacement { .. })), "{wrong:?}");
+    let assigned =
+        |all: &[(u32, &[u64])]| CreateTopic { placements: placements(all), ..create("t", 0, &[]) };
+    for wrong in [
+        &[(0, &[4][..])][..],
+        &[(0, &[1, 1])],
+        &[(0, &[])],
+        &[(0, &[1]), (0, &[2])],
+        &[(0, &[1]), (2, &[2])],
+        &[(0, &[1]), (1, &[2, 3])],
+    ] {
+        assert!(
+            matches!(
+                catalog.plan_create(&assigned(wrong), 1),
+                Err(CatalogError::BadPlacement { .. })
+            ),
+            "{wrong:?}"
+        );
     }
     let plan = catalog.plan_create(&assigned(&[(1, &[3, 1]), (0, &[2, 3])]), 1).expect("valid");
     apply(&mut catalog, &plan);
-    let grow = |all: &[(u32, &[u64])]| AlterTopic { placements: placements(all), ..alter("t", 3, &[]) };
+    let grow =
+        |all: &[(u32, &[u64])]| AlterTopic { placements: placements(all), ..alter("t", 3, &[]) };
     for wrong in [&[(2, &[1][..])][..], &[(3, &[1, 2])], &[(2, &[1, 2]), (3, &[1, 2])]] {
-        assert!(matches!(catalog.plan_alter(&grow(wrong), 1), Err(CatalogError::BadPlacement { .. })), "{wrong:?}");
+        assert!(
+            matches!(catalog.plan_alter(&grow(wrong), 1), Err(CatalogError::BadPlacement { .. })),
+            "{wrong:?}"
+        );
     }
     let plan = catalog.plan_alter(&grow(&[(2, &[1, 2])]), 1).expect("valid");
     apply(&mut catalog, &plan);
     assert_eq!(wanted(&catalog, "t"), [[2, 3], [3, 1], [1, 2]]);
-    let begun = catalog.topic("t").expect("created").partitions.iter().filter_map(|p| p.replicas.as_ref());
-    assert!(begun.clone().count() == 3 && begun.into_iter().all(|replicas| replicas.first == replicas.wanted), "nothing has to move");
+    let begun =
+        catalog.topic("t").expect("created").partitions.iter().filter_map(|p| p.replicas.as_ref());
+    assert!(
+        begun.clone().count() == 3
+            && begun.into_iter().all(|replicas| replicas.first == replicas.wanted),
+        "nothing has to move"
+    );
 }
 
 #[test]
@@ -320,23 +433,40 @@ fn broken_replica_is_rebuilt_only_if_others_form_majority() {
         let plan = catalog.plan_create(&topic, 1).expect("valid");
         apply(&mut catalog, &plan);
     }
-    let partition = |catalog: &Catalog, topic: &str| catalog.topic(topic).expect("created").partitions[1].clone();
-    let replicas = |catalog: &Catalog, topic: &str| *partition(catalog, topic).replicas.expect("it has some");
+    let partition = |catalog: &Catalog, topic: &str| {
+        catalog.topic(topic).expect("created").partitions[1].clone()
+    };
+    let replicas =
+        |catalog: &Catalog, topic: &str| *partition(catalog, topic).replicas.expect("it has some");
     let (group, before) = (partition(&catalog, "t").group, replicas(&catalog, "t"));
     let old = before.wanted[1];
-    let plan = catalog.plan_rebuild(&[(group, old), (META_GROUP, Replica { id: 1, node: 1 }), (GroupId(999), old)]);
+    let plan = catalog.plan_rebuild(&[
+        (group, old),
+        (META_GROUP, Replica { id: 1, node: 1 }),
+        (GroupId(999), old),
+    ]);
     apply(&mut catalog, &plan);
     let after = replicas(&catalog, "t");
     let new = after.wanted[1];
     assert!(new.node == old.node && new.id > old.id, "{after:?}");
-    assert!(before.wanted.iter().zip(&after.wanted).all(|(b, a)| b == a || *b == old) && after.now == before.now, "{after:?}");
-    assert_eq!(partition(&catalog, "t").hosting_on(old.node), Hosting::Replica(new.id), "the node hosts the new replica");
+    assert!(
+        before.wanted.iter().zip(&after.wanted).all(|(b, a)| b == a || *b == old)
+            && after.now == before.now,
+        "{after:?}"
+    );
+    assert_eq!(
+        partition(&catalog, "t").hosting_on(old.node),
+        Hosting::Replica(new.id),
+        "the node hosts the new replica"
+    );
     // A late duplicate report is a no-op.
     assert!(!catalog.plan_rebuild(&[(group, old)]).changes());
     // After the rebuild, the new replica can be rebuilt in turn.
     let plan = catalog.plan_moved(&[(group, after.wanted.clone())]);
     apply(&mut catalog, &plan);
-    assert!(replicas(&catalog, "t").is_converged() && catalog.plan_rebuild(&[(group, new)]).changes());
+    assert!(
+        replicas(&catalog, "t").is_converged() && catalog.plan_rebuild(&[(group, new)]).changes()
+    );
     // One of two replicas is not a majority and could not add a member.
     let lone = (partition(&catalog, "two").group, replicas(&catalog, "two").wanted[0]);
     assert!(!catalog.plan_rebuild(&[lone]).changes());
@@ -351,14 +481,23 @@ fn lost_node_is_replaced_and_removed_once_empty() {
     let (new, plan) = catalog.plan_replacement(2, node(7777)).expect("it is known");
     apply(&mut catalog, &plan);
     assert_eq!(new, 4);
-    let expected: Vec<Vec<u64>> = before.iter().map(|all| all.iter().map(|n| if *n == 2 { 4 } else { *n }).collect()).collect();
+    let expected: Vec<Vec<u64>> = before
+        .iter()
+        .map(|all| all.iter().map(|n| if *n == 2 { 4 } else { *n }).collect())
+        .collect();
     assert_eq!(wanted(&catalog, "t"), expected, "in the same places");
-    assert_eq!(catalog.node(2).map(|n| (n.state, n.replaced_by)), Some((NodeState::Leaving, Some(4))));
+    assert_eq!(
+        catalog.node(2).map(|n| (n.state, n.replaced_by)),
+        Some((NodeState::Leaving, Some(4)))
+    );
     // A retry after a lost response gets the same id; a different node gets a new one.
     let (again, plan) = catalog.plan_replacement(2, node(7777)).expect("it is known");
     assert!(again == 4 && !plan.changes());
     assert_eq!(catalog.plan_replacement(2, node(8888)).expect("it is known").0, 5);
-    assert!(matches!(catalog.plan_replacement(9, node(8888)), Err(CatalogError::UnknownNode { node: 9 })));
+    assert!(matches!(
+        catalog.plan_replacement(9, node(8888)),
+        Err(CatalogError::UnknownNode { node: 9 })
+    ));
     // The catalog still lists replicas on the lost node.
     assert!(!catalog.plan_heal().changes() || catalog.plan_node_removal(2).is_err());
     heal(&mut catalog);
@@ -369,8 +508,16 @@ fn lost_node_is_replaced_and_removed_once_empty() {
 /// Completes reassignments and applies repair plans until none is left.
 fn heal(catalog: &mut Catalog) {
     for _ in 0..100 {
-        let groups: Vec<_> = catalog.topics().filter(|t| t.name != META).flat_map(|t| &t.partitions).cloned().collect();
-        let done = groups.into_iter().filter_map(|p| Some((p.group, p.replicas?.wanted.clone()))).collect::<Vec<_>>();
+        let groups: Vec<_> = catalog
+            .topics()
+            .filter(|t| t.name != META)
+            .flat_map(|t| &t.partitions)
+            .cloned()
+            .collect();
+        let done = groups
+            .into_iter()
+            .filter_map(|p| Some((p.group, p.replicas?.wanted.clone())))
+            .collect::<Vec<_>>();
         let plan = catalog.plan_moved(&done);
         apply(catalog, &plan);
         let plan = catalog.plan_heal();
@@ -395,35 +542,50 @@ fn decommission(catalog: &mut Catalog, id: u64) {
 fn replication_factor_is_restored_when_nodes_join() {
     let mut catalog = cluster(3);
     for (name, replication) in [("three", 3), ("two", 2), ("lowered", 3)] {
-        let plan = catalog.plan_create(&CreateTopic { replication, ..create(name, 2, &[]) }, 1).expect("valid");
+        let plan = catalog
+            .plan_create(&CreateTopic { replication, ..create(name, 2, &[]) }, 1)
+            .expect("valid");
         apply(&mut catalog, &plan);
     }
     decommission(&mut catalog, 3);
-    let replicas = |catalog: &Catalog, topic| wanted(catalog, topic).iter().map(Vec::len).collect::<Vec<_>>();
+    let replicas =
+        |catalog: &Catalog, topic| wanted(catalog, topic).iter().map(Vec::len).collect::<Vec<_>>();
     assert_eq!([replicas(&catalog, "three"), replicas(&catalog, "two")], [[2, 2], [2, 2]]);
-    let plan = catalog.plan_alter(&AlterTopic { replication: 2, ..alter("lowered", 0, &[]) }, 1).expect("valid");
+    let plan = catalog
+        .plan_alter(&AlterTopic { replication: 2, ..alter("lowered", 0, &[]) }, 1)
+        .expect("valid");
     apply(&mut catalog, &plan);
     let (_, plan) = catalog.plan_node(None, node(7777)).expect("it may join");
     apply(&mut catalog, &plan);
     heal(&mut catalog);
-    assert_eq!(["three", "two", "lowered"].map(|topic| replicas(&catalog, topic)), [[3, 3], [2, 2], [2, 2]]);
+    assert_eq!(
+        ["three", "two", "lowered"].map(|topic| replicas(&catalog, topic)),
+        [[3, 3], [2, 2], [2, 2]]
+    );
 }
 
 #[test]
 fn removed_founder_cannot_register_again() {
     let mut catalog = cluster(3);
     decommission(&mut catalog, FOUNDER);
-    assert!(matches!(catalog.plan_node(Some(FOUNDER), node(7400)), Err(CatalogError::NodeRemoved { node: FOUNDER })));
+    assert!(matches!(
+        catalog.plan_node(Some(FOUNDER), node(7400)),
+        Err(CatalogError::NodeRemoved { node: FOUNDER })
+    ));
 }
 
-/// If the target changes during a reassignment, a former target may already be a voter and keeps its log until the membership is reported. Planning must not wait for the reassignment, because its target node may be lost.
+/// If the target changes during a reassignment, a former target may already be a voter and keeps
+/// its log until the membership is reported. Planning must not wait for the reassignment, because
+/// its target node may be lost.
 #[test]
 fn superseded_reassignment_drops_no_log() {
     let mut catalog = cluster(5);
     let three = CreateTopic { replication: 3, ..create("t", 1, &[]) };
     let plan = catalog.plan_create(&three, 1).expect("valid");
     apply(&mut catalog, &plan);
-    let replicas = |catalog: &Catalog| catalog.topic("t").expect("created").partitions[0].replicas.clone().expect("it has some");
+    let replicas = |catalog: &Catalog| {
+        catalog.topic("t").expect("created").partitions[0].replicas.clone().expect("it has some")
+    };
     let first = replicas(&catalog);
     let mut seen = first.now.clone();
     for _ in 0..2 {
@@ -439,7 +601,9 @@ fn superseded_reassignment_drops_no_log() {
         }
         let current = replicas(&catalog);
         assert!(!current.is_converged() && current.wanted.iter().all(|r| r.node != node));
-        seen.extend(current.wanted.iter().filter(|r| !seen.contains(r)).copied().collect::<Vec<_>>());
+        seen.extend(
+            current.wanted.iter().filter(|r| !seen.contains(r)).copied().collect::<Vec<_>>(),
+        );
         for replica in &seen {
             assert_eq!(current.on(replica.node), Some(*replica), "it keeps its log: {current:?}");
         }
@@ -450,7 +614,8 @@ fn superseded_reassignment_drops_no_log() {
     assert!(replicas(&catalog).is_converged());
 }
 
-/// A node cannot get a second replica of a group until the first is removed, which happens only after all target replicas have joined.
+/// A node cannot get a second replica of a group until the first is removed, which happens only
+/// after all target replicas have joined.
 #[test]
 fn rebalance_never_targets_second_replica_on_a_node() {
     for partitions in 1..40 {
@@ -470,7 +635,9 @@ fn rebalance_never_targets_second_replica_on_a_node() {
                 nodes.sort_unstable();
                 nodes.dedup();
                 assert_eq!(nodes.len(), 3, "{replicas:?}");
-                let second = |r: &&Replica| replicas.now.iter().any(|now| now.node == r.node && now.id != r.id);
+                let second = |r: &&Replica| {
+                    replicas.now.iter().any(|now| now.node == r.node && now.id != r.id)
+                };
                 assert_eq!(replicas.wanted.iter().find(second), None, "{replicas:?}");
             }
         }
@@ -493,21 +660,38 @@ fn reassignment_moves_only_the_requested_partitions() {
     let plan = catalog.plan_alter(&put(1, &to), 1).expect("valid");
     apply(&mut catalog, &plan);
     assert_eq!(wanted(&catalog, "t"), [before[0].clone(), to.to_vec()]);
-    let replicas = |catalog: &Catalog| catalog.topic("t").expect("created").partitions[1].replicas.clone().expect("it has some");
+    let replicas = |catalog: &Catalog| {
+        catalog.topic("t").expect("created").partitions[1].replicas.clone().expect("it has some")
+    };
     let current = replicas(&catalog);
-    assert!(!current.is_converged() && current.wanted[1] == current.now[0], "a retained node keeps its replica id: {current:?}");
-    // A retry is a no-op. After a cancellation, joining replicas keep their logs until the membership is reported.
+    assert!(
+        !current.is_converged() && current.wanted[1] == current.now[0],
+        "a retained node keeps its replica id: {current:?}"
+    );
+    // A retry is a no-op. After a cancellation, joining replicas keep their logs until the
+    // membership is reported.
     assert!(!catalog.plan_alter(&put(1, &to), 1).expect("valid").changes());
     let plan = catalog.plan_alter(&put(1, &[]), 1).expect("valid");
     apply(&mut catalog, &plan);
     assert_eq!(wanted(&catalog, "t"), before);
-    assert!(current.wanted.iter().all(|replica| replicas(&catalog).on(replica.node) == Some(*replica)));
+    assert!(
+        current.wanted.iter().all(|replica| replicas(&catalog).on(replica.node) == Some(*replica))
+    );
     for (partition, nodes) in [(2, &[1][..]), (0, &[9]), (0, &[1, 1])] {
-        assert!(matches!(catalog.plan_alter(&put(partition, nodes), 1), Err(CatalogError::BadPlacement { .. })), "{nodes:?}");
+        assert!(
+            matches!(
+                catalog.plan_alter(&put(partition, nodes), 1),
+                Err(CatalogError::BadPlacement { .. })
+            ),
+            "{nodes:?}"
+        );
     }
     let plan = catalog.plan_node_state(free[0], NodeState::Leaving).expect("known");
     apply(&mut catalog, &plan);
-    assert!(catalog.plan_alter(&put(0, &[free[0]]), 1).is_err(), "the node is being decommissioned");
+    assert!(
+        catalog.plan_alter(&put(0, &[free[0]]), 1).is_err(),
+        "the node is being decommissioned"
+    );
 }
 
 #[test]
@@ -528,10 +712,26 @@ fn invalid_records_are_rejected() {
         ("topic/b", Some(r#"{"v":2}"#)),
         ("topic/b", Some("no json")),
         ("topic/b", Some(r#"{"v":1,"topic_id":9,"internal":false,"partitions":[],"settings":{}}"#)),
-        ("topic/b", Some(r#"{"v":1,"topic_id":9,"internal":false,"partitions":[[16,0]],"settings":{}}"#)),
-        ("topic/b", Some(r#"{"v":1,"topic_id":9,"internal":false,"partitions":[[77,0],[77,0]],"settings":{}}"#)),
-        ("topic/b", Some(r#"{"v":1,"topic_id":9,"internal":false,"partitions":[[77,0]],"settings":{"x":"1"}}"#)),
-        ("topic/b c", Some(r#"{"v":1,"topic_id":9,"internal":false,"partitions":[[77,0]],"settings":{}}"#)),
+        (
+            "topic/b",
+            Some(r#"{"v":1,"topic_id":9,"internal":false,"partitions":[[16,0]],"settings":{}}"#),
+        ),
+        (
+            "topic/b",
+            Some(
+                r#"{"v":1,"topic_id":9,"internal":false,"partitions":[[77,0],[77,0]],"settings":{}}"#,
+            ),
+        ),
+        (
+            "topic/b",
+            Some(
+                r#"{"v":1,"topic_id":9,"internal":false,"partitions":[[77,0]],"settings":{"x":"1"}}"#,
+            ),
+        ),
+        (
+            "topic/b c",
+            Some(r#"{"v":1,"topic_id":9,"internal":false,"partitions":[[77,0]],"settings":{}}"#),
+        ),
         ("topic/__meta", None),
         ("ids", None),
         ("nonsense", None),
@@ -576,9 +776,11 @@ fn plan(catalog: &Catalog, step: &Step) -> Result<Plan, CatalogError> {
             catalog.plan_alter(&alter(&format!("t{t}"), *n, &[("retention.ms", &ms)]), 3)
         }
         Step::Delete(t) => catalog.plan_delete(&delete(&format!("t{t}"))),
-        Step::Quota(c, q) => {
-            catalog.plan_quota(&AlterQuota { client_id: format!("c{c}"), produce_bytes_per_s: *q, ..AlterQuota::default() })
-        }
+        Step::Quota(c, q) => catalog.plan_quota(&AlterQuota {
+            client_id: format!("c{c}"),
+            produce_bytes_per_s: *q,
+            ..AlterQuota::default()
+        }),
         Step::Producers(n) => Ok(catalog.plan_producers(*n).1),
     }
 }
@@ -593,7 +795,8 @@ fn replay<'a>(records: impl Iterator<Item = &'a Record>) -> Catalog {
 }
 
 proptest! {
-    /// Replay yields the same catalog with and without compaction, and the effects keep the log directories consistent with it.
+    /// Replay yields the same catalog with and without compaction, and the effects keep the log
+    /// directories consistent with it.
     #[test]
     fn replay_equals_state(steps in steps()) {
         let mut catalog = Catalog::new();

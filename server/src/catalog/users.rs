@@ -1,4 +1,5 @@
-//! Users and their SCRAM credentials. Each user has at least one credential, and at most one per mechanism.
+//! Users and their SCRAM credentials. Each user has at least one credential, and at most one per
+//! mechanism.
 
 use super::{Catalog, CatalogError, Plan, names, records};
 use crate::security::{Credential, Mechanism, USER_BYTES_MAX};
@@ -31,16 +32,22 @@ impl Catalog {
         let name = &request.name;
         let bad = |why: String| CatalogError::BadUser { name: names::shorten(name), why };
         if name.is_empty() || name.len() > USER_BYTES_MAX || name.chars().any(char::is_control) {
-            return Err(bad(format!("a name has 1 to {USER_BYTES_MAX} bytes, and no control characters")));
+            return Err(bad(format!(
+                "a name has 1 to {USER_BYTES_MAX} bytes, and no control characters"
+            )));
         }
         let existing = self.users.get(name);
         let mut records = Vec::new();
         let mut named = BTreeSet::new();
         for number in &request.forget {
-            let mechanism = mechanism(*number).ok_or_else(|| bad(format!("there is no mechanism {number}")))?;
+            let mechanism =
+                mechanism(*number).ok_or_else(|| bad(format!("there is no mechanism {number}")))?;
             let exists = existing.is_some_and(|kept| kept.contains_key(&mechanism));
             if !exists && !request.again {
-                return Err(CatalogError::UnknownUser { name: names::shorten(name), mechanism: mechanism.name() });
+                return Err(CatalogError::UnknownUser {
+                    name: names::shorten(name),
+                    mechanism: mechanism.name(),
+                });
             }
             if !named.insert(mechanism) {
                 return Err(bad(format!("{} is named twice", mechanism.name())));
@@ -51,8 +58,10 @@ impl Catalog {
         }
         let mut more = 0;
         for kept in &request.keep {
-            let UserCredential { mechanism: number, iterations, salt, stored_key, server_key } = kept.clone();
-            let mechanism = mechanism(number).ok_or_else(|| bad(format!("there is no mechanism {number}")))?;
+            let UserCredential { mechanism: number, iterations, salt, stored_key, server_key } =
+                kept.clone();
+            let mechanism =
+                mechanism(number).ok_or_else(|| bad(format!("there is no mechanism {number}")))?;
             if !named.insert(mechanism) {
                 return Err(bad(format!("{} is named twice", mechanism.name())));
             }
@@ -65,12 +74,21 @@ impl Catalog {
         }
         let all: usize = self.users.values().map(BTreeMap::len).sum();
         if more > 0 && all + more > CREDENTIALS_MAX {
-            return Err(CatalogError::Full { what: "credentials of users", count: all, max: CREDENTIALS_MAX });
+            return Err(CatalogError::Full {
+                what: "credentials of users",
+                count: all,
+                max: CREDENTIALS_MAX,
+            });
         }
         Ok(Plan { records, topic: None })
     }
 
-    pub(super) fn put_credential(&mut self, user: String, mechanism: Mechanism, credential: Option<Credential>) {
+    pub(super) fn put_credential(
+        &mut self,
+        user: String,
+        mechanism: Mechanism,
+        credential: Option<Credential>,
+    ) {
         match credential {
             Some(credential) => {
                 self.users.entry(user).or_default().insert(mechanism, credential);
@@ -98,7 +116,13 @@ mod tests {
     fn wire_credential(mechanism: Mechanism, byte: u8) -> UserCredential {
         let key = vec![byte; mechanism.key_bytes()];
         let mechanism = mechanism.number() as u32;
-        UserCredential { mechanism, iterations: 4_096, salt: vec![byte; 9], stored_key: key.clone(), server_key: key }
+        UserCredential {
+            mechanism,
+            iterations: 4_096,
+            salt: vec![byte; 9],
+            stored_key: key.clone(),
+            server_key: key,
+        }
     }
 
     fn alter(name: &str, keep: Vec<UserCredential>, forget: &[u32]) -> AlterUser {
@@ -117,16 +141,29 @@ mod tests {
     fn users_are_created_updated_and_deleted() {
         let mut catalog = Catalog::new();
         let (short, long) = (Mechanism::ScramSha256, Mechanism::ScramSha512);
-        apply(&mut catalog, &alter("a/b=c,d", vec![wire_credential(short, 0x0f), wire_credential(long, 0xf0)], &[]));
-        let stored = |catalog: &Catalog, mechanism| catalog.credential("a/b=c,d", mechanism).map(|c| c.stored_key.clone());
-        assert_eq!((stored(&catalog, short), stored(&catalog, long)), (Some(vec![0x0f; 32]), Some(vec![0xf0; 64])));
+        apply(
+            &mut catalog,
+            &alter("a/b=c,d", vec![wire_credential(short, 0x0f), wire_credential(long, 0xf0)], &[]),
+        );
+        let stored = |catalog: &Catalog, mechanism| {
+            catalog.credential("a/b=c,d", mechanism).map(|c| c.stored_key.clone())
+        };
+        assert_eq!(
+            (stored(&catalog, short), stored(&catalog, long)),
+            (Some(vec![0x0f; 32]), Some(vec![0xf0; 64]))
+        );
         assert_eq!(catalog.credential("a", short), None);
         apply(&mut catalog, &alter("a/b=c,d", vec![wire_credential(short, 7)], &[2]));
         assert_eq!((stored(&catalog, short), stored(&catalog, long)), (Some(vec![7; 32]), None));
         apply(&mut catalog, &alter("a/b=c,d", vec![], &[1]));
         let gone = alter("a/b=c,d", vec![], &[1]);
         assert!(catalog.plan_user(&gone).is_err());
-        assert!(!catalog.plan_user(&AlterUser { again: true, ..gone }).expect("a retried deletion succeeds").changes());
+        assert!(
+            !catalog
+                .plan_user(&AlterUser { again: true, ..gone })
+                .expect("a retried deletion succeeds")
+                .changes()
+        );
         assert_eq!(catalog.users().count(), 0);
         assert_eq!(catalog, Catalog::new());
     }
@@ -134,13 +171,17 @@ mod tests {
     #[test]
     fn invalid_users_are_rejected() {
         let catalog = Catalog::new();
-        let refuse = |request: &AlterUser| catalog.plan_user(request).expect_err("refused").to_string();
+        let refuse =
+            |request: &AlterUser| catalog.plan_user(request).expect_err("refused").to_string();
         let good = wire_credential(Mechanism::ScramSha256, 1);
         let long = "x".repeat(USER_BYTES_MAX + 1);
         for name in ["", "a\nb", "\0", &long] {
             assert!(refuse(&alter(name, vec![good.clone()], &[])).contains("1 to 255 bytes"));
         }
-        assert!(refuse(&alter("u", vec![], &[1])).contains("no user u with a password for SCRAM-SHA-256"));
+        assert!(
+            refuse(&alter("u", vec![], &[1]))
+                .contains("no user u with a password for SCRAM-SHA-256")
+        );
         assert!(refuse(&alter("u", vec![], &[9])).contains("no mechanism 9"));
         assert!(refuse(&alter("u", vec![good.clone(), good.clone()], &[])).contains("named twice"));
         for (wrong, expected) in [
@@ -164,11 +205,22 @@ mod tests {
         let record = records::user(
             "u",
             Mechanism::ScramSha256,
-            Some(&Credential { salt: vec![1], iterations: 4_096, stored_key: vec![2; 32], server_key: vec![3; 32] }),
+            Some(&Credential {
+                salt: vec![1],
+                iterations: 4_096,
+                stored_key: vec![2; 32],
+                server_key: vec![3; 32],
+            }),
         );
         let value = String::from_utf8(record.value.expect("a value").to_vec()).expect("text");
         catalog.apply(&record.key, Some(value.as_bytes())).expect("valid record");
-        for (from, to) in [("4096", "1"), ("\"01\"", "\"0\""), ("\"01\"", "\"0x\""), ("0202", "02"), ("\"v\":1", "\"v\":2")] {
+        for (from, to) in [
+            ("4096", "1"),
+            ("\"01\"", "\"0\""),
+            ("\"01\"", "\"0x\""),
+            ("0202", "02"),
+            ("\"v\":1", "\"v\":2"),
+        ] {
             let damaged = value.replacen(from, to, 1);
             assert_ne!(damaged, value);
             catalog.apply(&record.key, Some(damaged.as_bytes())).expect_err(&damaged);

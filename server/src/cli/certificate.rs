@@ -1,6 +1,10 @@
-//! `millpond certificate`: creates the node and client certificate authorities (CAs), and certificates signed by them.
+//! `millpond certificate`: creates the node and client certificate authorities (CAs), and
+//! certificates signed by them.
 //!
-//! The node CA signs only node certificates: any peer that presents one is trusted as a node (`millpond serve --tls-node-ca`). Clients use the same CA to verify servers. The client CA (`--tls-client-ca`) uses different file names, so that a client is not given a node certificate by mistake.
+//! The node CA signs only node certificates: any peer that presents one is trusted as a node
+//! (`millpond serve --tls-node-ca`). Clients use the same CA to verify servers. The client CA
+//! (`--tls-client-ca`) uses different file names, so that a client is not given a node certificate
+//! by mistake.
 
 use super::{
     fail::{Fail, Result},
@@ -9,8 +13,8 @@ use super::{
 use clap::{Args, Subcommand};
 use jiff::{ToSpan, Zoned};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 use serde_json::json;
 use std::{
@@ -28,8 +32,16 @@ struct CaKind {
     command: &'static str,
 }
 
-const NODES: CaKind = CaKind { name: "Millpond cluster authority", file: "ca", command: "millpond certificate authority" };
-const CLIENTS: CaKind = CaKind { name: "Millpond client authority", file: "clients", command: "millpond certificate authority --clients" };
+const NODES: CaKind = CaKind {
+    name: "Millpond cluster authority",
+    file: "ca",
+    command: "millpond certificate authority",
+};
+const CLIENTS: CaKind = CaKind {
+    name: "Millpond client authority",
+    file: "clients",
+    command: "millpond certificate authority --clients",
+};
 
 /// Create certificates for TLS: authorities, nodes and clients
 #[derive(Subcommand)]
@@ -115,18 +127,33 @@ impl Authority {
         valid_for(&mut params, self.days)?;
         let cert = params.self_signed(&key).map_err(|e| failed("sign the authority", &e))?;
         let (cert_at, key_at) = write_pair(&self.out, kind.file, &cert.pem(), &key)?;
-        let text = format!("wrote CA certificate {} and its private key {}: keep the key secret", cert_at.display(), key_at.display());
+        let text = format!(
+            "wrote CA certificate {} and its private key {}: keep the key secret",
+            cert_at.display(),
+            key_at.display()
+        );
         out.either(&json!({ "certificate": cert_at, "key": key_at }), text)
     }
 }
 
 impl Node {
     fn run(self, out: &mut Out) -> Result {
-        let mut params = CertificateParams::new(self.hosts.clone())
-            .map_err(|e| Fail::usage(format!("`{}`: {e}", self.hosts.join(" ")), "give host names and IP addresses"))?;
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let (cert_at, key_at, ca) = NODES.sign(params, &self.hosts[0], (&self.ca, self.out.as_deref()), self.days)?;
-        let text = format!("millpond serve --tls-cert {} --tls-key {} --tls-node-ca {}", cert_at.display(), key_at.display(), ca.display());
+        let mut params = CertificateParams::new(self.hosts.clone()).map_err(|e| {
+            Fail::usage(
+                format!("`{}`: {e}", self.hosts.join(" ")),
+                "give host names and IP addresses",
+            )
+        })?;
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let (cert_at, key_at, ca) =
+            NODES.sign(params, &self.hosts[0], (&self.ca, self.out.as_deref()), self.days)?;
+        let text = format!(
+            "millpond serve --tls-cert {} --tls-key {} --tls-node-ca {}",
+            cert_at.display(),
+            key_at.display(),
+            ca.display()
+        );
         out.either(&json!({ "certificate": cert_at, "key": key_at, "authority": ca }), text)
     }
 }
@@ -135,7 +162,8 @@ impl Client {
     fn run(self, out: &mut Out) -> Result {
         let mut params = CertificateParams::default();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let (cert_at, key_at, ca) = CLIENTS.sign(params, &self.name, (&self.ca, self.out.as_deref()), self.days)?;
+        let (cert_at, key_at, ca) =
+            CLIENTS.sign(params, &self.name, (&self.ca, self.out.as_deref()), self.days)?;
         let text = format!(
             "wrote {} and {} for user CN={}; start the nodes with --tls-client-ca {}",
             cert_at.display(),
@@ -158,7 +186,8 @@ impl CaKind {
         params
     }
 
-    /// Issues a certificate for `name`. Returns the paths of the certificate, its key and the CA certificate.
+    /// Issues a certificate for `name`. Returns the paths of the certificate, its key and the CA
+    /// certificate.
     fn sign(
         &self,
         mut params: CertificateParams,
@@ -173,14 +202,17 @@ impl CaKind {
                 format!("create a CA with `{}`, or give its directory with --ca DIR", self.command),
             )
         })?;
-        let signer = KeyPair::from_pem(&text).map_err(|e| failed(&format!("read {}", at.display()), &e))?;
+        let signer =
+            KeyPair::from_pem(&text).map_err(|e| failed(&format!("read {}", at.display()), &e))?;
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
         valid_for(&mut params, days)?;
         let key = new_key()?;
-        let cert = params.signed_by(&key, &Issuer::new(self.params(), signer)).map_err(|e| failed("sign the certificate", &e))?;
+        let cert = params
+            .signed_by(&key, &Issuer::new(self.params(), signer))
+            .map_err(|e| failed("sign the certificate", &e))?;
         let (cert_at, key_at) = write_pair(out.unwrap_or(ca), name, &cert.pem(), &key)?;
         Ok((cert_at, key_at, ca.join(format!("{}.pem", self.file))))
     }
@@ -198,7 +230,9 @@ fn failed(doing: &str, error: &rcgen::Error) -> Fail {
 fn valid_for(params: &mut CertificateParams, days: i64) -> Result {
     let today = Zoned::now();
     let day = |days: i64| -> Result<_> {
-        let day = today.checked_add(days.days()).map_err(|e| Fail::usage(format!("{days} days: {e}"), "give fewer days"))?;
+        let day = today
+            .checked_add(days.days())
+            .map_err(|e| Fail::usage(format!("{days} days: {e}"), "give fewer days"))?;
         let part = |n: i8| u8::try_from(n).unwrap_or(1);
         Ok(date_time_ymd(i32::from(day.year()), part(day.month()), part(day.day())))
     };
@@ -212,11 +246,20 @@ fn write_pair(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(Path
     // Replace characters that are unsafe in file names.
     let name = name.replace(['/', ':', '*'], "_");
     let (cert_at, key_at) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key.pem")));
-    for (at, text, mode) in [(&key_at, key.serialize_pem(), 0o600), (&cert_at, cert.to_owned(), 0o644)] {
-        let written =
-            fs::File::options().write(true).create_new(true).mode(mode).open(at).and_then(|mut file| file.write_all(text.as_bytes()));
+    for (at, text, mode) in
+        [(&key_at, key.serialize_pem(), 0o600), (&cert_at, cert.to_owned(), 0o644)]
+    {
+        let written = fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(at)
+            .and_then(|mut file| file.write_all(text.as_bytes()));
         written.map_err(|e| {
-            Fail::new(format!("write {}: {e}", at.display()), "remove the existing file if it is no longer needed, or choose another --out")
+            Fail::new(
+                format!("write {}: {e}", at.display()),
+                "remove the existing file if it is no longer needed, or choose another --out",
+            )
         })?;
     }
     Ok((cert_at, key_at))

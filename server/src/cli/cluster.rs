@@ -34,9 +34,15 @@ pub(super) struct Rebalance {
 impl Cluster {
     pub(super) async fn run(self, global: &Global, out: &mut Out) -> Result {
         match self {
-            Self::Status(_) => status(&Remote::connect(global).await?.describe_cluster().await?, out),
+            Self::Status(_) => {
+                status(&Remote::connect(global).await?.describe_cluster().await?, out)
+            }
             Self::Health(args) => args.run(global, out).await,
-            Self::Rebalance(args) => rebalance(&Remote::connect(global).await?.rebalance(args.dry_run).await?, args.dry_run, out),
+            Self::Rebalance(args) => rebalance(
+                &Remote::connect(global).await?.rebalance(args.dry_run).await?,
+                args.dry_run,
+                out,
+            ),
         }
     }
 }
@@ -51,8 +57,11 @@ pub(super) fn to_json(cluster: &DescribeClusterReply, problems: &[String]) -> Va
             "disk_free_bytes": health.disk.map(|disk| disk.free_bytes), "disk_full": health.disk.map(|disk| disk.is_full),
         })
     };
-    let partitions =
-        |all: &[TopicPartitions]| all.iter().map(|t| json!({ "topic": t.topic, "partitions": t.partitions })).collect::<Vec<_>>();
+    let partitions = |all: &[TopicPartitions]| {
+        all.iter()
+            .map(|t| json!({ "topic": t.topic, "partitions": t.partitions }))
+            .collect::<Vec<_>>()
+    };
     json!({
         "cluster_id": cluster.cluster_id,
         "meta_leader": cluster.meta_leader,
@@ -71,7 +80,10 @@ fn status(cluster: &DescribeClusterReply, out: &mut Out) -> Result {
         return out.value(&to_json(cluster, &problems));
     }
     let leader = cluster.meta_leader;
-    out.line(format!("cluster {}: {} partition(s), the catalog is led by node {leader}\n", cluster.cluster_id, cluster.partitions))?;
+    out.line(format!(
+        "cluster {}: {} partition(s), the catalog is led by node {leader}\n",
+        cluster.cluster_id, cluster.partitions
+    ))?;
     let row = |health: &NodeHealth| {
         let node = health.node.clone().unwrap_or_default();
         vec![
@@ -92,13 +104,14 @@ fn status(cluster: &DescribeClusterReply, out: &mut Out) -> Result {
         return out.line("all is well");
     }
     problems.iter().try_for_each(|problem| out.line(problem))?;
-    out.line("These problems may be transient: `millpond cluster health` reports only persistent ones.")
+    out.line(
+        "These problems may be transient: `millpond cluster health` reports only persistent ones.",
+    )
 }
 
 fn rebalance(plan: &RebalanceReply, dry_run: bool, out: &mut Out) -> Result {
     if out.json {
-        let moves =
-            |m: &millpond_wire::messages::ReplicaMove| json!({ "topic": m.topic, "partition": m.partition, "from": m.from, "to": m.to });
+        let moves = |m: &millpond_wire::messages::ReplicaMove| json!({ "topic": m.topic, "partition": m.partition, "from": m.from, "to": m.to });
         let loads = |l: &millpond_wire::messages::NodeLoad| {
             json!({
                 "node": l.node_id, "replicas_before": l.replicas_before, "replicas_after": l.replicas_after,
@@ -118,13 +131,23 @@ fn rebalance(plan: &RebalanceReply, dry_run: bool, out: &mut Out) -> Result {
     if !plan.moves.is_empty() {
         out.line("")?;
     }
-    let change = |before: u64, after: u64| if before == after { before.to_string() } else { format!("{before} -> {after}") };
+    let change = |before: u64, after: u64| {
+        if before == after { before.to_string() } else { format!("{before} -> {after}") }
+    };
     let row = |l: &millpond_wire::messages::NodeLoad| {
-        vec![l.node_id.to_string(), change(l.replicas_before, l.replicas_after), change(l.leads_before, l.leads_after)]
+        vec![
+            l.node_id.to_string(),
+            change(l.replicas_before, l.replicas_after),
+            change(l.leads_before, l.leads_after),
+        ]
     };
     let rows: Vec<Vec<String>> = plan.loads.iter().map(row).collect();
     out.table(&["NODE", "REPLICAS", "SHOULD LEAD"], &rows)?;
     out.line("")?;
-    let would = if dry_run { "would move" } else { "move in the background: see `millpond cluster status`" };
+    let would = if dry_run {
+        "would move"
+    } else {
+        "move in the background: see `millpond cluster status`"
+    };
     out.line(format!("{} replica(s) and {} leader(s) {would}", plan.moves.len(), plan.leaders))
 }

@@ -36,8 +36,16 @@ pub(super) struct Consume {
     /// Start at the first record; with --group, only in partitions without a committed offset
     #[arg(long, conflicts_with = "from")]
     from_beginning: bool,
-    /// Start at this position; with a time, print only records with that timestamp or a later one [default: latest]
-    #[arg(long, short_alias = 'o', alias = "offset", value_name = "POSITION", conflicts_with = "group", allow_hyphen_values = true)]
+    /// Start at this position; with a time, print only records with that timestamp or a later one
+    /// [default: latest]
+    #[arg(
+        long,
+        short_alias = 'o',
+        alias = "offset",
+        value_name = "POSITION",
+        conflicts_with = "group",
+        allow_hyphen_values = true
+    )]
     from: Option<Point>,
     /// Read only this partition; repeat the option for several
     #[arg(long, short = 'p', value_name = "N", conflicts_with = "group")]
@@ -56,7 +64,10 @@ pub(super) struct Consume {
 
 async fn commit(source: &mut Source, out: &mut Out) -> Result {
     if !source.commit().await? {
-        out.note("offset commit rejected: the session expired or the coordinator restarted; the last records will be redelivered");
+        out.note(
+            "offset commit rejected: the session expired or the coordinator restarted; the \
+             last records will be redelivered",
+        );
     }
     Ok(())
 }
@@ -64,16 +75,39 @@ async fn commit(source: &mut Source, out: &mut Out) -> Result {
 impl Consume {
     pub(super) async fn run(self, global: &Global, out: &mut Out) -> Result {
         let remote = Remote::connect(global).await?;
-        let begin = self.from.map_or(if self.from_beginning { Position::Earliest } else { Position::Latest }, |from| from.0);
+        let begin = self.from.map_or(
+            if self.from_beginning { Position::Earliest } else { Position::Latest },
+            |from| from.0,
+        );
         let mut source = match &self.group {
-            Some(group) => Source::join(&remote, group, &self.topics, self.from_beginning, self.until_end, self.of).await?,
+            Some(group) => {
+                Source::join(
+                    &remote,
+                    group,
+                    &self.topics,
+                    self.from_beginning,
+                    self.until_end,
+                    self.of,
+                )
+                .await?
+            }
             None if self.until_end => {
-                let what = ReadSpec { topics: &self.topics, partitions: &self.partition, from: begin, to: Position::Latest, transactions: self.of };
+                let what = ReadSpec {
+                    topics: &self.topics,
+                    partitions: &self.partition,
+                    from: begin,
+                    to: Position::Latest,
+                    transactions: self.of,
+                };
                 Source::replay(&remote, &what, false).await?
             }
             None => Source::live(&remote, &self.topics, &self.partition, begin, self.of).await?,
         };
-        if io::stdout().is_terminal() && !self.until_end && !self.from_beginning && self.from.is_none() {
+        if io::stdout().is_terminal()
+            && !self.until_end
+            && !self.from_beginning
+            && self.from.is_none()
+        {
             out.note("waiting for new records; --from-beginning prints the existing ones as well");
         }
         let mut left = self.max.unwrap_or(u64::MAX);
@@ -95,7 +129,8 @@ impl Consume {
                 out.bytes(&text)?;
             }
             left = left.saturating_sub(records.len() as u64);
-            // Flush the output before committing, so that records may be printed twice but are never skipped.
+            // Flush the output before committing, so that records may be printed twice but are
+            // never skipped.
             out.flush()?;
             commit(&mut source, out).await?;
         }

@@ -44,7 +44,14 @@ pub(super) struct DevCluster {
     #[arg(long, short = 'd', default_value = "./dev-cluster", value_name = "DIR")]
     data: PathBuf,
     /// Address and port of the first node
-    #[arg(long, short = 'l', env = "MILLPOND_LISTEN", hide_env = true, default_value = "127.0.0.1:7400", value_name = "ADDR:PORT")]
+    #[arg(
+        long,
+        short = 'l',
+        env = "MILLPOND_LISTEN",
+        hide_env = true,
+        default_value = "127.0.0.1:7400",
+        value_name = "ADDR:PORT"
+    )]
     listen: SocketAddr,
     /// Cores per node
     #[arg(long, short = 'c', default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
@@ -73,8 +80,12 @@ struct Node {
 impl DevCluster {
     pub(super) async fn run(self, out: &mut Out) -> Result {
         let failed = |e| Fail::io("install signal handlers", &e);
-        let (mut term, mut int) = (signal(SignalKind::terminate()).map_err(failed)?, signal(SignalKind::interrupt()).map_err(failed)?);
-        std::fs::create_dir_all(&self.data).map_err(|e| Fail::io(format_args!("create {}", self.data.display()), &e))?;
+        let (mut term, mut int) = (
+            signal(SignalKind::terminate()).map_err(failed)?,
+            signal(SignalKind::interrupt()).map_err(failed)?,
+        );
+        std::fs::create_dir_all(&self.data)
+            .map_err(|e| Fail::io(format_args!("create {}", self.data.display()), &e))?;
         let mut nodes = Vec::new();
         let started = tokio::select! {
             started = self.start(&mut nodes) => started,
@@ -94,7 +105,8 @@ impl DevCluster {
 
     /// Starts all nodes.
     ///
-    /// New nodes join one at a time, so that their ids match their directory names. Existing nodes start together, because they need a quorum to become ready.
+    /// New nodes join one at a time, so that their ids match their directory names. Existing nodes
+    /// start together, because they need a quorum to become ready.
     async fn start(&self, nodes: &mut Vec<Node>) -> Result {
         for n in 1..=self.nodes {
             let new = !self.data.join(format!("node-{n}")).exists();
@@ -112,8 +124,16 @@ impl DevCluster {
     }
 
     fn address(&self, n: u16) -> Result<SocketAddr> {
-        let port = (n - 1).checked_mul(SPACING).and_then(|more| self.listen.port().checked_add(more)).filter(|p| *p < u16::MAX - SPACING);
-        let port = port.ok_or_else(|| Fail::usage("port number out of range", "choose a lower port with --listen, or fewer nodes"))?;
+        let port = (n - 1)
+            .checked_mul(SPACING)
+            .and_then(|more| self.listen.port().checked_add(more))
+            .filter(|p| *p < u16::MAX - SPACING);
+        let port = port.ok_or_else(|| {
+            Fail::usage(
+                "port number out of range",
+                "choose a lower port with --listen, or fewer nodes",
+            )
+        })?;
         Ok(SocketAddr::new(self.listen.ip(), port))
     }
 
@@ -136,10 +156,18 @@ impl DevCluster {
         let log = log.map_err(|e| Fail::io(format_args!("write {}", log_path.display()), &e))?;
         let mut command = Command::new(program);
         // Do not inherit settings that are meant for another server.
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_")) {
+        for (name, _) in std::env::vars_os()
+            .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_"))
+        {
             command.env_remove(name);
         }
-        command.args(&args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true).process_group(0);
+        command
+            .args(&args)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(log)
+            .kill_on_drop(true)
+            .process_group(0);
         let child = command.spawn().map_err(|e| Fail::io("start a node", &e))?;
         let pid = child.id().unwrap_or(0);
         Ok(Node { child, pid, args, log: log_path, ready: None })
@@ -158,9 +186,18 @@ async fn ready(node: &mut Node, n: usize) -> Result {
     let Ok(ready) = serde_json::from_str(&line) else {
         // The last log line holds the reason for the exit.
         let log = std::fs::read_to_string(&node.log).unwrap_or_default();
-        let why: Option<Value> = log.lines().last().and_then(|line| serde_json::from_str(line).ok());
-        let part = |name: &str| why.as_ref().and_then(|why| why[name].as_str()).map(|text| format!(": {text}")).unwrap_or_default();
-        return Err(Fail::new(format!("node {n} did not start{}", part("error")), format!("see {}{}", node.log.display(), part("advice"))));
+        let why: Option<Value> =
+            log.lines().last().and_then(|line| serde_json::from_str(line).ok());
+        let part = |name: &str| {
+            why.as_ref()
+                .and_then(|why| why[name].as_str())
+                .map(|text| format!(": {text}"))
+                .unwrap_or_default()
+        };
+        return Err(Fail::new(
+            format!("node {n} did not start{}", part("error")),
+            format!("see {}{}", node.log.display(), part("advice")),
+        ));
     };
     node.ready = Some(ready);
     // Keep draining stdout, so that any further write by the node succeeds.
@@ -175,13 +212,16 @@ fn print_nodes(nodes: &[Node], out: &mut Out) -> Result {
         let program = std::env::current_exe().map(|p| p.display().to_string()).unwrap_or_default();
         let node = |node: &Node| {
             let ready = node.ready.as_ref();
-            let command: Vec<&str> = std::iter::once(&program).chain(&node.args).map(String::as_str).collect();
+            let command: Vec<&str> =
+                std::iter::once(&program).chain(&node.args).map(String::as_str).collect();
             json!({
                 "node": ready.map(|r| r.node_id), "listen": ready.map(|r| r.listen), "pid": node.pid,
                 "command": command,
             })
         };
-        return out.value(&json!({ "cluster_id": cluster, "nodes": nodes.iter().map(node).collect::<Vec<_>>() }));
+        return out.value(
+            &json!({ "cluster_id": cluster, "nodes": nodes.iter().map(node).collect::<Vec<_>>() }),
+        );
     }
     for node in nodes {
         if let Some(Ready { listen, node_id, .. }) = &node.ready {
@@ -189,7 +229,10 @@ fn print_nodes(nodes: &[Node], out: &mut Out) -> Result {
         }
     }
     let servers: Vec<String> = ready().map(|ready| ready.listen.to_string()).collect();
-    out.line(format!("cluster {cluster}; for all commands: export MILLPOND_SERVER={}", servers.join(",")))
+    out.line(format!(
+        "cluster {cluster}; for all commands: export MILLPOND_SERVER={}",
+        servers.join(",")
+    ))
 }
 
 /// Signals all nodes to stop, then waits for them.

@@ -15,7 +15,14 @@ Checks the kernel, io_uring, limits, clock, disk and memory. A small file is
 written to the data directory and removed. The exit code is 1 if a check fails.")]
 pub(super) struct Doctor {
     /// Data directory
-    #[arg(long, short = 'd', env = "MILLPOND_DATA", hide_env_values = true, default_value = "./data", value_name = "DIR")]
+    #[arg(
+        long,
+        short = 'd',
+        env = "MILLPOND_DATA",
+        hide_env_values = true,
+        default_value = "./data",
+        value_name = "DIR"
+    )]
     data: PathBuf,
 }
 
@@ -40,8 +47,14 @@ impl Doctor {
         out.flush()?;
         match failed {
             0 => Ok(()),
-            1 => Err(Fail::new("one check failed", "follow the advice above, then run `millpond doctor` again")),
-            n => Err(Fail::new(format!("{n} checks failed"), "follow the advice above, then run `millpond doctor` again")),
+            1 => Err(Fail::new(
+                "one check failed",
+                "follow the advice above, then run `millpond doctor` again",
+            )),
+            n => Err(Fail::new(
+                format!("{n} checks failed"),
+                "follow the advice above, then run `millpond doctor` again",
+            )),
         }
     }
 }

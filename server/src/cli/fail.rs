@@ -67,7 +67,8 @@ impl Fail {
         Self { exit: Exit::Usage, ..Self::new(message, advice) }
     }
 
-    /// Wraps an I/O error with the failed action, such as "read flights.ndjson". A broken pipe exits quietly.
+    /// Wraps an I/O error with the failed action, such as "read flights.ndjson". A broken pipe
+    /// exits quietly.
     pub(super) fn io(doing: impl fmt::Display, source: &io::Error) -> Self {
         if source.kind() == io::ErrorKind::BrokenPipe {
             return Self { exit: Exit::Quiet, ..Self::new("", "") };
@@ -75,7 +76,9 @@ impl Fail {
         let advice = match source.kind() {
             io::ErrorKind::NotFound => "check the path",
             io::ErrorKind::PermissionDenied => "check the file permissions",
-            io::ErrorKind::AddrInUse => "another process listens there: stop it, or choose another address",
+            io::ErrorKind::AddrInUse => {
+                "another process listens there: stop it, or choose another address"
+            }
             io::ErrorKind::StorageFull => "free some disk space",
             _ => "",
         };
@@ -100,7 +103,12 @@ impl Fail {
         } else if self.advice.is_empty() {
             writeln!(stderr, "error: {}", printable(&self.message))
         } else {
-            writeln!(stderr, "error: {}\n  try: {}", printable(&self.message), printable(&self.advice))
+            writeln!(
+                stderr,
+                "error: {}\n  try: {}",
+                printable(&self.message),
+                printable(&self.advice)
+            )
         };
     }
 }

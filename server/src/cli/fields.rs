@@ -58,7 +58,8 @@ impl<'de> Visitor<'de> for FieldVisitor<'_> {
         let Fields { key: want_key, time: want_time } = self.0;
         let (mut key, mut time) = (None, None);
         while let Some(name) = map.next_key::<std::borrow::Cow<'_, str>>()? {
-            let (is_key, is_time) = (want_key.as_deref() == Some(&*name), want_time.as_deref() == Some(&*name));
+            let (is_key, is_time) =
+                (want_key.as_deref() == Some(&*name), want_time.as_deref() == Some(&*name));
             if !is_key && !is_time {
                 map.next_value::<IgnoredAny>()?;
                 continue;
@@ -96,5 +97,9 @@ fn time_ms(value: &Value) -> Result<i64, String> {
         Value::String(text) => units::time(text),
         _ => None,
     };
-    ms.ok_or_else(|| format!("{value} is not a valid time: give ms since 1970, or text such as 2026-01-31T12:00:00Z"))
+    ms.ok_or_else(|| {
+        format!(
+            "{value} is not a valid time: give ms since 1970, or text such as 2026-01-31T12:00:00Z"
+        )
+    })
 }

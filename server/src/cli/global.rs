@@ -6,7 +6,8 @@ use std::path::PathBuf;
 /// Address of a local server that was started without settings.
 const SERVER: &str = "127.0.0.1:7400";
 
-/// Options that may appear before or after the name of a command. Each command accepts and shows those it uses: see [`TAKES`].
+/// Options that may appear before or after the name of a command. Each command accepts and shows
+/// those it uses: see [`TAKES`].
 #[derive(Args, Clone)]
 #[command(next_help_heading = "Common options")]
 pub(super) struct Global {
@@ -17,16 +18,44 @@ pub(super) struct Global {
     #[arg(long, global = true, env = "MILLPOND_TLS_CA", hide_env = true, value_name = "FILE")]
     pub(super) tls_ca: Option<PathBuf>,
     /// Client certificate and its key, PEM
-    #[arg(long, global = true, env = "MILLPOND_TLS_IDENTITY", hide_env = true, value_name = "CERT,KEY", requires = "tls_ca")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLPOND_TLS_IDENTITY",
+        hide_env = true,
+        value_name = "CERT,KEY",
+        requires = "tls_ca"
+    )]
     pub(super) tls_identity: Option<super::remote::Identity>,
     /// Log in as this user [password: MILLPOND_PASSWORD, or a prompt]
-    #[arg(long, short = 'u', global = true, env = "MILLPOND_USERNAME", hide_env = true, value_name = "NAME")]
+    #[arg(
+        long,
+        short = 'u',
+        global = true,
+        env = "MILLPOND_USERNAME",
+        hide_env = true,
+        value_name = "NAME"
+    )]
     pub(super) username: Option<String>,
     /// File with the password of --username
-    #[arg(long, global = true, env = "MILLPOND_PASSWORD_FILE", hide_env = true, value_name = "FILE", requires = "username")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLPOND_PASSWORD_FILE",
+        hide_env = true,
+        value_name = "FILE",
+        requires = "username"
+    )]
     pub(super) login_password_file: Option<PathBuf>,
     /// Client id, for quotas and metrics
-    #[arg(long, global = true, env = "MILLPOND_CLIENT_ID", hide_env = true, default_value = "millpond-cli", value_name = "NAME")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLPOND_CLIENT_ID",
+        hide_env = true,
+        default_value = "millpond-cli",
+        value_name = "NAME"
+    )]
     pub(super) client_id: String,
     /// Print results and errors as JSON, one value per line
     #[arg(long, global = true)]
@@ -36,7 +65,8 @@ pub(super) struct Global {
     pub(super) quiet: bool,
 }
 
-/// Commands that accept only some of the shared options. Subcommands without their own row use their parent's; commands without any row accept all options.
+/// Commands that accept only some of the shared options. Subcommands without their own row use
+/// their parent's; commands without any row accept all options.
 const TAKES: &[(&str, &[&str])] = &[
     ("serve", &["json"]),
     ("dev-cluster", &["json"]),
@@ -58,13 +88,17 @@ const TAKES: &[(&str, &[&str])] = &[
 
 /// Whether a command, given by its path such as `topic create`, takes an option.
 fn takes(path: &str, option: &str) -> bool {
-    let rows = TAKES.iter().filter(|(command, _)| path == *command || path.strip_prefix(command).is_some_and(|rest| rest.starts_with(' ')));
-    rows.max_by_key(|(command, _)| command.len()).is_none_or(|(_, options)| options.contains(&option))
+    let rows = TAKES.iter().filter(|(command, _)| {
+        path == *command || path.strip_prefix(command).is_some_and(|rest| rest.starts_with(' '))
+    });
+    rows.max_by_key(|(command, _)| command.len())
+        .is_none_or(|(_, options)| options.contains(&option))
 }
 
 /// Gives each subcommand the shared options that it takes, so that its help shows no others.
 pub(super) fn distribute(command: Command) -> Command {
-    let shared: Vec<Arg> = command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
+    let shared: Vec<Arg> =
+        command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
     add_to_subcommands(command, "", &shared)
 }
 
@@ -88,7 +122,8 @@ fn add_to_subcommands(mut command: Command, path: &str, shared: &[Arg]) -> Comma
     command
 }
 
-/// Returns a hidden version of an option that always fails to parse. Silently ignoring an unused option would suggest that it works.
+/// Returns a hidden version of an option that always fails to parse. Silently ignoring an unused
+/// option would suggest that it works.
 fn refused(option: &Arg) -> Arg {
     let message = "this command does not connect to a server";
     let unset = option.clone().hide(true).env(Resettable::Reset).default_value(Resettable::Reset);
@@ -104,10 +139,14 @@ mod tests {
     fn every_row_names_a_command_and_options_that_exist() {
         let root = command();
         for (path, options) in TAKES {
-            let found = path.split(' ').try_fold(&root, |command, name| command.find_subcommand(name));
+            let found =
+                path.split(' ').try_fold(&root, |command, name| command.find_subcommand(name));
             assert!(found.is_some(), "there is no command `{path}`");
             for option in *options {
-                assert!(root.get_arguments().any(|arg| arg.get_id() == option), "there is no option `{option}`");
+                assert!(
+                    root.get_arguments().any(|arg| arg.get_id() == option),
+                    "there is no option `{option}`"
+                );
             }
         }
     }
@@ -120,14 +159,17 @@ mod tests {
             &["millpond", "topic", "list", "-s", "a:1"],
         ] {
             let matches = command().try_get_matches_from(line).expect("valid");
-            let server: Vec<&String> = matches.get_many("server").expect("it has a default").collect();
+            let server: Vec<&String> =
+                matches.get_many("server").expect("it has a default").collect();
             assert_eq!(server, ["a:1"], "{line:?}");
         }
     }
 
     #[test]
     fn command_refuses_a_shared_option_that_it_does_not_use() {
-        let refused = command().try_get_matches_from(["millpond", "serve", "--server", "a:1"]).expect_err("serve does not connect");
+        let refused = command()
+            .try_get_matches_from(["millpond", "serve", "--server", "a:1"])
+            .expect_err("serve does not connect");
         assert!(refused.to_string().contains("does not connect"), "{refused}");
     }
 }

@@ -45,7 +45,8 @@ impl Group {
             Self::List(_) => list(&remote, out).await,
             Self::Describe(mut args) => {
                 if args.names.is_empty() {
-                    args.names = remote.list_groups().await?.into_iter().map(|group| group.group).collect();
+                    args.names =
+                        remote.list_groups().await?.into_iter().map(|group| group.group).collect();
                 }
                 for (n, name) in args.names.iter().enumerate() {
                     let group = remote.describe_group(name).await?;
@@ -85,8 +86,10 @@ async fn list(remote: &Remote, out: &mut Out) -> Result {
         out.note("there are no consumer groups; `millpond consume TOPIC --group NAME` creates one");
         return Ok(());
     }
-    let rows: Vec<Vec<String>> =
-        groups.into_iter().map(|g| vec![g.group, g.state, g.members.to_string(), group_type(&g.sort, &g.classic)]).collect();
+    let rows: Vec<Vec<String>> = groups
+        .into_iter()
+        .map(|g| vec![g.group, g.state, g.members.to_string(), group_type(&g.sort, &g.classic)])
+        .collect();
     out.table(&["GROUP", "STATE", "MEMBERS", "TYPE"], &rows)
 }
 
@@ -102,11 +105,21 @@ fn lag(p: &GroupPosition) -> u64 {
 fn describe(group: &DescribeGroupReply, out: &mut Out) -> Result {
     let total: u64 = group.offsets.iter().map(lag).sum();
     let members = group.members.len();
-    let sort = Some(group_type(&group.sort, &group.classic)).filter(|sort| !sort.is_empty()).map(|sort| format!(", {sort}")).unwrap_or_default();
-    out.line(format!("{}: {}{sort}, {members} member(s), lag {}", printable_name(&group.group), group.state, thousands(total)))?;
+    let sort = Some(group_type(&group.sort, &group.classic))
+        .filter(|sort| !sort.is_empty())
+        .map(|sort| format!(", {sort}"))
+        .unwrap_or_default();
+    out.line(format!(
+        "{}: {}{sort}, {members} member(s), lag {}",
+        printable_name(&group.group),
+        group.state,
+        thousands(total)
+    ))?;
     if !group.members.is_empty() {
         out.line("")?;
-        let row = |m: &MemberInfo| vec![m.member_id.clone(), m.client_id.clone(), m.host.clone(), show(&m.owned)];
+        let row = |m: &MemberInfo| {
+            vec![m.member_id.clone(), m.client_id.clone(), m.host.clone(), show(&m.owned)]
+        };
         let rows: Vec<Vec<String>> = group.members.iter().map(row).collect();
         out.table(&["MEMBER", "CLIENT", "HOST", "PARTITIONS"], &rows)?;
     }
@@ -114,7 +127,13 @@ fn describe(group: &DescribeGroupReply, out: &mut Out) -> Result {
         out.line("")?;
         let row = |p: &GroupPosition| {
             let at = p.position.clone().unwrap_or_default();
-            vec![at.topic, at.partition.to_string(), at.offset.to_string(), p.end_offset.to_string(), lag(p).to_string()]
+            vec![
+                at.topic,
+                at.partition.to_string(),
+                at.offset.to_string(),
+                p.end_offset.to_string(),
+                lag(p).to_string(),
+            ]
         };
         let rows: Vec<Vec<String>> = group.offsets.iter().map(row).collect();
         out.table(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"], &rows)?;
@@ -132,15 +151,18 @@ fn show(owned: &[TopicPartitions]) -> String {
                 _ => runs.push((*p, *p)),
             }
         }
-        let run = |(first, last): &(u32, u32)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+        let run = |(first, last): &(u32, u32)| {
+            if first == last { first.to_string() } else { format!("{first}-{last}") }
+        };
         format!("{} {}", t.topic, runs.iter().map(run).collect::<Vec<_>>().join(","))
     };
     owned.iter().map(topic).collect::<Vec<_>>().join("; ")
 }
 
 fn to_json(group: &DescribeGroupReply) -> Value {
-    let parts =
-        |list: &[TopicPartitions]| -> Vec<Value> { list.iter().map(|t| json!({ "topic": t.topic, "partitions": t.partitions })).collect() };
+    let parts = |list: &[TopicPartitions]| -> Vec<Value> {
+        list.iter().map(|t| json!({ "topic": t.topic, "partitions": t.partitions })).collect()
+    };
     let member = |m: &MemberInfo| {
         json!({
             "member": m.member_id, "client_id": m.client_id, "host": m.host, "epoch": m.epoch,

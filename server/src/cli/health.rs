@@ -1,6 +1,8 @@
 //! `millpond cluster health`: detects cluster problems and suggests fixes.
 //!
-//! A new partition briefly has no leader, and a restarting node does not respond. Such states are faults only if they persist, so the command polls until they clear or `--wait` expires. A full disk is reported immediately.
+//! A new partition briefly has no leader, and a restarting node does not respond. Such states are
+//! faults only if they persist, so the command polls until they clear or `--wait` expires. A full
+//! disk is reported immediately.
 
 use super::{
     Global,
@@ -23,7 +25,10 @@ const NAMED_MAX: usize = 10;
 
 /// Check the cluster: exit code 0 if it is healthy, 1 if not
 ///
-/// A leaderless partition, an unresponsive node or a lagging replica is a problem only if it persists for --wait: these states are briefly normal after a topic is created or a node restarts. The command also waits for a server that is starting. A full disk is reported immediately.
+/// A leaderless partition, an unresponsive node or a lagging replica is a problem only if it
+/// persists for --wait: these states are briefly normal after a topic is created or a node
+/// restarts. The command also waits for a server that is starting. A full disk is reported
+/// immediately.
 #[derive(Args)]
 pub(super) struct Health {
     /// How long a problem must persist to be reported; 0s reports the current state
@@ -54,10 +59,16 @@ pub(super) fn problems(cluster: &DescribeClusterReply) -> BTreeSet<Problem> {
     let id = |node: &NodeHealth| node.node.as_ref().map_or(0, |node| node.node_id);
     let full = cluster.nodes.iter().filter(|node| node.disk.is_some_and(|disk| disk.is_full));
     let down = cluster.nodes.iter().filter(|node| !node.up);
-    let mut all: BTreeSet<Problem> = full.map(|node| Problem::DiskFull { node: id(node) }).collect();
+    let mut all: BTreeSet<Problem> =
+        full.map(|node| Problem::DiskFull { node: id(node) }).collect();
     all.extend(down.map(|node| Problem::NodeDown { node: id(node) }));
-    all.extend(each(&cluster.leaderless).map(|(topic, partition)| Problem::NoLeader { topic, partition }));
-    all.extend(each(&cluster.under_replicated).map(|(topic, partition)| Problem::UnderReplicated { topic, partition }));
+    all.extend(
+        each(&cluster.leaderless).map(|(topic, partition)| Problem::NoLeader { topic, partition }),
+    );
+    all.extend(
+        each(&cluster.under_replicated)
+            .map(|(topic, partition)| Problem::UnderReplicated { topic, partition }),
+    );
     all
 }
 
@@ -65,34 +76,58 @@ fn each(topics: &[TopicPartitions]) -> impl Iterator<Item = (String, u32)> + '_ 
     topics.iter().flat_map(|t| t.partitions.iter().map(|partition| (t.topic.clone(), *partition)))
 }
 
-/// Describes the problems, one sentence per kind. `persisted` is the duration suffix, such as ` for 10s`.
-pub(super) fn describe(problems: &BTreeSet<Problem>, cluster: &DescribeClusterReply, persisted: &str) -> Vec<String> {
+/// Describes the problems, one sentence per kind. `persisted` is the duration suffix, such as
+/// ` for 10s`.
+pub(super) fn describe(
+    problems: &BTreeSet<Problem>,
+    cluster: &DescribeClusterReply,
+    persisted: &str,
+) -> Vec<String> {
     let (mut lines, mut leaderless, mut behind) = (Vec::new(), Vec::new(), Vec::new());
     for problem in problems {
         match problem {
             Problem::DiskFull { node } => lines.push(full_disk(*node, cluster)),
-            Problem::NodeDown { node } => lines.push(format!("node {node} has not answered{persisted}")),
-            Problem::NodesMissing { wanted } => {
-                lines.push(format!("the cluster has {} node(s), not {wanted}{persisted}", cluster.nodes.len()))
+            Problem::NodeDown { node } => {
+                lines.push(format!("node {node} has not answered{persisted}"))
             }
-            Problem::NoLeader { topic, partition } => leaderless.push(format!("{topic}-{partition}")),
-            Problem::UnderReplicated { topic, partition } => behind.push(format!("{topic}-{partition}")),
+            Problem::NodesMissing { wanted } => lines.push(format!(
+                "the cluster has {} node(s), not {wanted}{persisted}",
+                cluster.nodes.len()
+            )),
+            Problem::NoLeader { topic, partition } => {
+                leaderless.push(format!("{topic}-{partition}"))
+            }
+            Problem::UnderReplicated { topic, partition } => {
+                behind.push(format!("{topic}-{partition}"))
+            }
         }
     }
     if !leaderless.is_empty() {
-        lines.push(format!("{} partition(s) without a leader{persisted}: {}", leaderless.len(), named(&leaderless)));
+        lines.push(format!(
+            "{} partition(s) without a leader{persisted}: {}",
+            leaderless.len(),
+            named(&leaderless)
+        ));
     }
     if !behind.is_empty() {
-        lines.push(format!("{} partition(s) with a replica that is missing or behind{persisted}: {}", behind.len(), named(&behind)));
+        lines.push(format!(
+            "{} partition(s) with a replica that is missing or behind{persisted}: {}",
+            behind.len(),
+            named(&behind)
+        ));
     }
     lines
 }
 
 fn full_disk(node: u64, cluster: &DescribeClusterReply) -> String {
     let of_node = |health: &&NodeHealth| health.node.as_ref().is_some_and(|is| is.node_id == node);
-    let DiskSpace { free_bytes, reserve_bytes, .. } = cluster.nodes.iter().find(of_node).and_then(|health| health.disk).unwrap_or_default();
+    let DiskSpace { free_bytes, reserve_bytes, .. } =
+        cluster.nodes.iter().find(of_node).and_then(|health| health.disk).unwrap_or_default();
     let (free, reserve) = (Size(free_bytes), Size(reserve_bytes));
-    format!("the disk of node {node} is full, and it refuses writes: {free} are free, {reserve} are kept in reserve")
+    format!(
+        "the disk of node {node} is full, and it refuses writes: {free} are free, {reserve} are \
+         kept in reserve"
+    )
 }
 
 fn named(partitions: &[String]) -> String {
@@ -101,21 +136,32 @@ fn named(partitions: &[String]) -> String {
     if more > 0 { format!("{names} and {more} more") } else { names }
 }
 
-/// Returns advice for the problems. Never suggests removing data: an unresponsive node may hold the only replicas.
+/// Returns advice for the problems. Never suggests removing data: an unresponsive node may hold the
+/// only replicas.
 fn advice(problems: &BTreeSet<Problem>) -> String {
     let has = |kind: fn(&Problem) -> bool| problems.iter().any(kind);
     let mut steps = Vec::new();
     if has(|p| matches!(p, Problem::DiskFull { .. })) {
-        steps.push("enlarge the file system of the data directory, or remove other files from it: writes resume automatically");
+        steps.push(
+            "enlarge the file system of the data directory, or remove other files from it: \
+             writes resume automatically",
+        );
     }
     if has(|p| matches!(p, Problem::NodeDown { .. })) {
-        steps.push("restart the unresponsive nodes with their data directories, or repair their network");
+        steps.push(
+            "restart the unresponsive nodes with their data directories, or repair their network",
+        );
     }
     if has(|p| matches!(p, Problem::NodesMissing { .. })) {
         steps.push("start the missing nodes with `millpond serve --join HOST:PORT`");
     }
-    if has(|p| matches!(p, Problem::UnderReplicated { .. })) && !has(|p| matches!(p, Problem::NodeDown { .. })) {
-        steps.push("lagging replicas catch up automatically; if there are fewer nodes than replicas, add a node or lower `topic alter --replication`");
+    if has(|p| matches!(p, Problem::UnderReplicated { .. }))
+        && !has(|p| matches!(p, Problem::NodeDown { .. }))
+    {
+        steps.push(
+            "lagging replicas catch up automatically; if there are fewer nodes than \
+             replicas, add a node or lower `topic alter --replication`",
+        );
     }
     if steps.is_empty() {
         steps.push("see `millpond cluster status` and the logs of the nodes");
@@ -140,7 +186,14 @@ impl Health {
         let lines = describe(&found, &cluster, &time);
         let json = super::cluster::to_json(&cluster, &lines);
         if lines.is_empty() {
-            return out.either(&json, format!("healthy: {} node(s), {} partition(s)", cluster.nodes.len(), cluster.partitions));
+            return out.either(
+                &json,
+                format!(
+                    "healthy: {} node(s), {} partition(s)",
+                    cluster.nodes.len(),
+                    cluster.partitions
+                ),
+            );
         }
         if out.json {
             out.value(&json)?;
@@ -150,17 +203,27 @@ impl Health {
     }
 
     fn problems(&self, cluster: &DescribeClusterReply) -> BTreeSet<Problem> {
-        let missing = (cluster.nodes.len() < self.nodes).then_some(Problem::NodesMissing { wanted: self.nodes });
+        let missing = (cluster.nodes.len() < self.nodes)
+            .then_some(Problem::NodesMissing { wanted: self.nodes });
         problems(cluster).into_iter().chain(missing).collect()
     }
 }
 
-/// Returns the problems to report and their duration as text. `now` holds the current problems, and `persisted` those seen in every poll.
+/// Returns the problems to report and their duration as text. `now` holds the current problems, and
+/// `persisted` those seen in every poll.
 ///
-/// A full disk suppresses other problems, since it explains them. If no single problem persisted, the current ones are reported, because the cluster was never healthy.
-fn reported(now: BTreeSet<Problem>, persisted: BTreeSet<Problem>, wait: Duration) -> (BTreeSet<Problem>, String) {
+/// A full disk suppresses other problems, since it explains them. If no single problem persisted,
+/// the current ones are reported, because the cluster was never healthy.
+fn reported(
+    now: BTreeSet<Problem>,
+    persisted: BTreeSet<Problem>,
+    wait: Duration,
+) -> (BTreeSet<Problem>, String) {
     if has_full_disk(&now) {
-        return (now.into_iter().filter(|problem| matches!(problem, Problem::DiskFull { .. })).collect(), String::new());
+        return (
+            now.into_iter().filter(|problem| matches!(problem, Problem::DiskFull { .. })).collect(),
+            String::new(),
+        );
     }
     if persisted.is_empty() || wait.is_zero() {
         return (now, String::new());
@@ -172,7 +235,9 @@ fn reported(now: BTreeSet<Problem>, persisted: BTreeSet<Problem>, wait: Duration
 async fn connect(global: &Global, until: Instant) -> Result<Remote> {
     loop {
         match Remote::connect(global).await {
-            Err(fail) if fail.exit == Exit::Unreachable && Instant::now() < until => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(fail) if fail.exit == Exit::Unreachable && Instant::now() < until => {
+                tokio::time::sleep(POLL_INTERVAL).await
+            }
             connected => return connected,
         }
     }
@@ -188,7 +253,12 @@ mod tests {
     use millpond_wire::messages::NodeInfo;
 
     fn node(node_id: u64, up: bool, disk: Option<DiskSpace>) -> NodeHealth {
-        NodeHealth { node: Some(NodeInfo { node_id, ..NodeInfo::default() }), up, disk, ..NodeHealth::default() }
+        NodeHealth {
+            node: Some(NodeInfo { node_id, ..NodeInfo::default() }),
+            up,
+            disk,
+            ..NodeHealth::default()
+        }
     }
 
     #[test]
@@ -197,16 +267,30 @@ mod tests {
         let no_leader = Problem::NoLeader { topic: "t".into(), partition: 0 };
         let behind = Problem::UnderReplicated { topic: "t".into(), partition: 0 };
         let down = Problem::NodeDown { node: 2 };
-        assert_eq!(reported([behind.clone()].into(), [].into(), wait), ([behind.clone()].into(), String::new()));
-        assert_eq!(reported([behind.clone(), down.clone()].into(), [down.clone()].into(), wait), ([down].into(), " for 10s".into()));
+        assert_eq!(
+            reported([behind.clone()].into(), [].into(), wait),
+            ([behind.clone()].into(), String::new())
+        );
+        assert_eq!(
+            reported([behind.clone(), down.clone()].into(), [down.clone()].into(), wait),
+            ([down].into(), " for 10s".into())
+        );
         let full = Problem::DiskFull { node: 1 };
-        assert_eq!(reported([no_leader, full.clone()].into(), [].into(), wait), ([full].into(), String::new()));
+        assert_eq!(
+            reported([no_leader, full.clone()].into(), [].into(), wait),
+            ([full].into(), String::new())
+        );
         assert_eq!(reported([].into(), [].into(), wait), ([].into(), String::new()));
     }
 
     #[test]
     fn advice_never_removes_data() {
-        let full = DiskSpace { free_bytes: 1 << 20, total_bytes: 1 << 30, reserve_bytes: 256 << 20, is_full: true };
+        let full = DiskSpace {
+            free_bytes: 1 << 20,
+            total_bytes: 1 << 30,
+            reserve_bytes: 256 << 20,
+            is_full: true,
+        };
         let partitions = vec![TopicPartitions { topic: "t".into(), partitions: (0..12).collect() }];
         let cluster = DescribeClusterReply {
             nodes: vec![node(1, true, Some(full)), node(2, false, None)],
@@ -216,10 +300,15 @@ mod tests {
         };
         let found = problems(&cluster);
         let lines = describe(&found, &cluster, " for 10s");
-        assert_eq!(lines[0], "the disk of node 1 is full, and it refuses writes: 1.0 MiB are free, 256.0 MiB are kept in reserve");
+        assert_eq!(
+            lines[0],
+            "the disk of node 1 is full, and it refuses writes: 1.0 MiB are free, 256.0 MiB are \
+             kept in reserve"
+        );
         assert_eq!(lines[1], "node 2 has not answered for 10s");
         assert!(
-            lines[2].starts_with("12 partition(s) without a leader for 10s: t-0, ") && lines[2].ends_with("t-9 and 2 more"),
+            lines[2].starts_with("12 partition(s) without a leader for 10s: t-0, ")
+                && lines[2].ends_with("t-9 and 2 more"),
             "{lines:?}"
         );
         assert_eq!(lines.len(), 4);
@@ -229,7 +318,12 @@ mod tests {
             BTreeSet::from([Problem::NoLeader { topic: "t".into(), partition: 0 }]),
         ] {
             let advice = advice(&some);
-            assert!(["decommission", "delete", "retention", "recover", "--replace"].iter().all(|word| !advice.contains(word)), "{advice}");
+            assert!(
+                ["decommission", "delete", "retention", "recover", "--replace"]
+                    .iter()
+                    .all(|word| !advice.contains(word)),
+                "{advice}"
+            );
         }
     }
 }

@@ -45,7 +45,8 @@ pub(super) struct Input {
 }
 
 impl Input {
-    /// Opens `path`, or standard input for `-` and none. Data that starts with the magic bytes of zstd or gzip is decompressed.
+    /// Opens `path`, or standard input for `-` and none. Data that starts with the magic bytes of
+    /// zstd or gzip is decompressed.
     pub(super) fn open(path: Option<&Path>) -> io::Result<Self> {
         let path: Option<PathBuf> = path.filter(|p| *p != Path::new("-")).map(Path::to_owned);
         let (source, bytes_total): (Box<dyn Read + Send>, _) = match &path {
@@ -108,14 +109,19 @@ fn read_all(source: Counted, send: &mpsc::Sender<io::Result<Chunk>>) -> io::Resu
     read_lines(source, send)
 }
 
-fn read_lines(mut source: BufReader<impl Read>, send: &mpsc::Sender<io::Result<Chunk>>) -> io::Result<()> {
+fn read_lines(
+    mut source: BufReader<impl Read>,
+    send: &mpsc::Sender<io::Result<Chunk>>,
+) -> io::Result<()> {
     let mut number = 0u64;
     loop {
         let mut chunk = Chunk { bytes: Vec::with_capacity(CHUNK_BYTES + 4096), ends: Vec::new() };
         let mut ended = false;
         while chunk.bytes.len() < CHUNK_BYTES {
             let start = chunk.bytes.len();
-            let n = (&mut source).take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut chunk.bytes)?;
+            let n = (&mut source)
+                .take(LINE_BYTES_MAX as u64 + 1)
+                .read_until(b'\n', &mut chunk.bytes)?;
             number += 1;
             if n == 0 {
                 ended = true;

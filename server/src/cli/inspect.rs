@@ -57,8 +57,15 @@ impl Inspect {
         }
         out.flush()?;
         if damaged > 0 {
-            let what = if damaged == 1 { "one file is damaged".into() } else { format!("{damaged} files are damaged") };
-            return Err(Fail::new(what, "keep a copy of the files as they are, and check the disk (`smartctl`, `dmesg`)"));
+            let what = if damaged == 1 {
+                "one file is damaged".into()
+            } else {
+                format!("{damaged} files are damaged")
+            };
+            return Err(Fail::new(
+                what,
+                "keep a copy of the files as they are, and check the disk (`smartctl`, `dmesg`)",
+            ));
         }
         Ok(())
     }
@@ -74,7 +81,9 @@ fn collect_files(path: &Path, files: &mut Vec<PathBuf>) -> Result {
         files.push(path.to_owned());
         return Ok(());
     }
-    let entries = fs::read_dir(path).and_then(|entries| entries.map(|e| Ok(e?.path())).collect::<Result<Vec<_>, std::io::Error>>());
+    let entries = fs::read_dir(path).and_then(|entries| {
+        entries.map(|e| Ok(e?.path())).collect::<Result<Vec<_>, std::io::Error>>()
+    });
     let mut entries = entries.map_err(|e| reading(path, &e))?;
     entries.sort();
     entries.iter().try_for_each(|entry| collect_files(entry, files))

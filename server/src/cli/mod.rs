@@ -10,7 +10,8 @@
 //! - `fields`: keys and timestamps in JSON
 //! - `progress`: the progress bar
 //!
-//! Results go to standard output, as text or, with `--json`, as one JSON value per line. Everything else goes to stderr.
+//! Results go to standard output, as text or, with `--json`, as one JSON value per line. Everything
+//! else goes to stderr.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -32,11 +33,11 @@ mod input;
 mod inspect;
 mod node;
 mod out;
-mod rate_limiter;
 mod password;
 mod produce;
 mod progress;
 mod quota;
+mod rate_limiter;
 mod recover;
 mod remote;
 mod replay;
@@ -168,7 +169,8 @@ fn block_on(command: impl Future<Output = Result>) -> Result {
     done
 }
 
-/// Prints a clap error and returns its exit code. Help and version output go to standard output and count as success.
+/// Prints a clap error and returns its exit code. Help and version output go to standard output and
+/// count as success.
 fn report_clap_error(error: &clap::Error) -> ExitCode {
     // The pipe may be closed, as in `millpond --help | head`.
     let _ = error.print();

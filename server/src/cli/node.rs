@@ -69,7 +69,8 @@ impl Node {
             Self::Drain(args) => {
                 remote.alter_node(args.node, NodeChange::Drain).await?;
                 let left = |node: &NodeHealth| if node.up { node.leads_with_others } else { 0 };
-                until_none(&remote, args.node, args.wait, out, left, "groups that it leads").await?;
+                until_none(&remote, args.node, args.wait, out, left, "groups that it leads")
+                    .await?;
                 out.either(
                     &json!({ "node": args.node, "state": "drained" }),
                     format!("node {} leads nothing and can be stopped", args.node),
@@ -77,16 +78,23 @@ impl Node {
             }
             Self::Return(args) => {
                 remote.alter_node(args.node, NodeChange::Return).await?;
-                out.either(&json!({ "node": args.node, "state": "in" }), format!("node {} is back in service", args.node))
+                out.either(
+                    &json!({ "node": args.node, "state": "in" }),
+                    format!("node {} is back in service", args.node),
+                )
             }
             Self::Decommission(args) => {
                 for node in &args.nodes {
                     remote.alter_node(*node, NodeChange::Leave).await?;
                 }
                 for node in args.nodes {
-                    until_none(&remote, node, args.wait, out, |node| node.replicas, "replicas").await?;
+                    until_none(&remote, node, args.wait, out, |node| node.replicas, "replicas")
+                        .await?;
                     remote.alter_node(node, NodeChange::Remove).await?;
-                    let text = format!("node {node} was removed from the cluster: stop it; its data directory is no longer needed");
+                    let text = format!(
+                        "node {node} was removed from the cluster: stop it; its data directory \
+                         is no longer needed"
+                    );
                     out.either(&json!({ "node": node, "state": "gone" }), text)?;
                 }
                 Ok(())
@@ -96,12 +104,23 @@ impl Node {
 }
 
 /// Waits until the count that `left` returns for a node reaches zero.
-async fn until_none(remote: &Remote, id: u64, wait: Duration, out: &Out, left: impl Fn(&NodeHealth) -> u64, what: &str) -> Result {
+async fn until_none(
+    remote: &Remote,
+    id: u64,
+    wait: Duration,
+    out: &Out,
+    left: impl Fn(&NodeHealth) -> u64,
+    what: &str,
+) -> Result {
     let began = Instant::now();
     let mut bar: Option<(Progress, u64)> = None;
     loop {
         let cluster = remote.describe_cluster().await?;
-        let Some(node) = cluster.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id)) else { return Ok(()) };
+        let Some(node) =
+            cluster.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id))
+        else {
+            return Ok(());
+        };
         let now = left(node);
         let (progress, all) = bar.get_or_insert_with(|| (Progress::new(out, Some(now)), now));
         progress.at(all.saturating_sub(now));
@@ -112,8 +131,12 @@ async fn until_none(remote: &Remote, id: u64, wait: Duration, out: &Out, left: i
         if began.elapsed() >= wait {
             progress.finish();
             return Err(Fail::new(
-                format!("node {id} still has {now} {what} after {}", humantime::format_duration(wait)),
-                "see `millpond cluster status` for the cause; the operation continues, run the command again to wait for it",
+                format!(
+                    "node {id} still has {now} {what} after {}",
+                    humantime::format_duration(wait)
+                ),
+                "see `millpond cluster status` for the cause; the operation continues, run the \
+                 command again to wait for it",
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -24,7 +24,8 @@ impl Out {
         self.to.write_all(bytes).map_err(write_failed)
     }
 
-    /// Writes a line of text without control characters, since it may contain names chosen by clients.
+    /// Writes a line of text without control characters, since it may contain names chosen by
+    /// clients.
     pub(super) fn line(&mut self, text: impl AsRef<str>) -> Result {
         self.bytes(printable(text.as_ref()).as_bytes())?;
         self.bytes(b"\n")
@@ -43,8 +44,13 @@ impl Out {
 
     /// Writes a table with columns sized to fit. Numeric columns are right-aligned.
     pub(super) fn table(&mut self, heading: &[&str], rows: &[Vec<String>]) -> Result {
-        let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| printable_name(cell).into_owned()).collect()).collect();
-        let number = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_digit() || "-.,".contains(c));
+        let rows: Vec<Vec<String>> = rows
+            .iter()
+            .map(|row| row.iter().map(|cell| printable_name(cell).into_owned()).collect())
+            .collect();
+        let number = |text: &str| {
+            !text.is_empty() && text.chars().all(|c| c.is_ascii_digit() || "-.,".contains(c))
+        };
         let mut widths: Vec<usize> = heading.iter().map(|h| h.chars().count()).collect();
         let mut right: Vec<bool> = vec![!rows.is_empty(); heading.len()];
         for row in &rows {

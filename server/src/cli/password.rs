@@ -9,7 +9,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Reads a password from the first line of `file` or of standard input. On a terminal, prompts and disables echo.
+/// Reads a password from the first line of `file` or of standard input. On a terminal, prompts and
+/// disables echo.
 pub(super) fn read(file: Option<&Path>, option: &str, prompt: &str) -> Result<Vec<u8>> {
     let line = match file.filter(|path| *path != Path::new("-")) {
         Some(path) => {
@@ -19,12 +20,19 @@ pub(super) fn read(file: Option<&Path>, option: &str, prompt: &str) -> Result<Ve
         }
         None => {
             let _no_echo = io::stdin().is_terminal().then(|| NoEcho::begin(prompt));
-            first_line(io::stdin().lock()).map_err(|e| Fail::io("read the password from standard input", &e))?
+            first_line(io::stdin().lock())
+                .map_err(|e| Fail::io("read the password from standard input", &e))?
         }
     };
     if line.is_empty() || line.len() > PASSWORD_BYTES_MAX {
-        let message = format!("invalid password of {} bytes: the length must be 1 to {PASSWORD_BYTES_MAX}", line.len());
-        return Err(Fail::new(message, format!("write it into the first line of {option}, or of standard input")));
+        let message = format!(
+            "invalid password of {} bytes: the length must be 1 to {PASSWORD_BYTES_MAX}",
+            line.len()
+        );
+        return Err(Fail::new(
+            message,
+            format!("write it into the first line of {option}, or of standard input"),
+        ));
     }
     Ok(line)
 }
@@ -54,7 +62,8 @@ impl NoEcho {
 
     /// Runs `stty`, ignoring failures. Without it the password is echoed but still accepted.
     fn stty(arg: &str) {
-        let _ = Command::new("stty").arg(arg).stdin(Stdio::inherit()).stderr(Stdio::null()).status();
+        let _ =
+            Command::new("stty").arg(arg).stdin(Stdio::inherit()).stderr(Stdio::null()).status();
     }
 }
 
@@ -71,10 +80,18 @@ mod tests {
 
     #[test]
     fn a_password_is_one_line() {
-        for (text, line) in [("a b\nc", "a b"), ("a\r\n", "a"), ("a", "a"), ("", ""), ("\nx", ""), (" a \n", " a ")] {
-            assert_eq!(first_line(text.as_bytes()).expect("memory can be read"), line.as_bytes(), "{text:?}");
+        for (text, line) in
+            [("a b\nc", "a b"), ("a\r\n", "a"), ("a", "a"), ("", ""), ("\nx", ""), (" a \n", " a ")]
+        {
+            assert_eq!(
+                first_line(text.as_bytes()).expect("memory can be read"),
+                line.as_bytes(),
+                "{text:?}"
+            );
         }
         let long = "x".repeat(5_000);
-        assert!(first_line(long.as_bytes()).expect("memory can be read").len() > PASSWORD_BYTES_MAX);
+        assert!(
+            first_line(long.as_bytes()).expect("memory can be read").len() > PASSWORD_BYTES_MAX
+        );
     }
 }

@@ -44,7 +44,8 @@ pub(super) struct Produce {
     /// Take the key from this field of the value, a JSON object
     #[arg(long, value_name = "FIELD")]
     key_field: Option<String>,
-    /// Take the timestamp from this field of the value: ms since 1970, or text such as 2026-01-31T12:00:00Z
+    /// Take the timestamp from this field of the value: ms since 1970, or text such as
+    /// 2026-01-31T12:00:00Z
     #[arg(long, value_name = "FIELD")]
     time_field: Option<String>,
     /// Header of all records; repeat the option for several
@@ -72,7 +73,8 @@ pub(super) struct Produce {
 
 /// Parses `NAME=VALUE`. A bare name gives a header with a null value, as in kcat.
 fn header(text: &str) -> Result<(String, Option<Bytes>), String> {
-    let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
+    let (name, value) =
+        text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
     if name.is_empty() {
         return Err("expected NAME=VALUE, for example source=web".into());
     }
@@ -92,15 +94,24 @@ pub(super) enum Compression {
 impl Produce {
     pub(super) async fn run(self, global: &Global, out: &mut Out) -> Result {
         let source = self.file.as_deref();
-        let mut input = Input::open(source).map_err(|e| Fail::io(format_args!("read {}", named(source)), &e))?;
+        let mut input = Input::open(source)
+            .map_err(|e| Fail::io(format_args!("read {}", named(source)), &e))?;
         let remote = Remote::connect(global).await?;
         let (topic, _) = remote.describe_topic(&self.topic).await?;
         if let Some(p) = self.partition.filter(|p| *p as usize >= topic.partitions.len()) {
             let last = topic.partitions.len().saturating_sub(1);
-            return Err(Fail::new(format!("{} has no partition {p}", self.topic), format!("one of 0 to {last}")));
+            return Err(Fail::new(
+                format!("{} has no partition {p}", self.topic),
+                format!("one of 0 to {last}"),
+            ));
         }
-        let mut producer =
-            remote.producer(&ProducerOptions { compression: self.compression, linger: self.linger, batch_bytes: self.batch_size.0 }).await?;
+        let mut producer = remote
+            .producer(&ProducerOptions {
+                compression: self.compression,
+                linger: self.linger,
+                batch_bytes: self.batch_size.0,
+            })
+            .await?;
         let mut progress = Progress::new(out, input.bytes_total);
         let mut stats = InputStats::default();
         let sent = self.send_all(&mut input, &mut producer, &mut progress, &mut stats).await;
@@ -117,7 +128,13 @@ impl Produce {
         }
     }
 
-    async fn send_all(&self, input: &mut Input, producer: &mut Producer, progress: &mut Progress, stats: &mut InputStats) -> Result {
+    async fn send_all(
+        &self,
+        input: &mut Input,
+        producer: &mut Producer,
+        progress: &mut Progress,
+        stats: &mut InputStats,
+    ) -> Result {
         let fields = Fields { key: self.key_field.clone(), time: self.time_field.clone() };
         let mut number = 0u64;
         let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
@@ -126,7 +143,9 @@ impl Produce {
                 chunk = input.next() => chunk,
                 _ = &mut interrupted => return Ok(()),
             };
-            let Some(chunk) = chunk.map_err(|e| Fail::io(format_args!("read {}", input.name), &e))? else {
+            let Some(chunk) =
+                chunk.map_err(|e| Fail::io(format_args!("read {}", input.name), &e))?
+            else {
                 return Ok(());
             };
             for line in chunk.lines() {
@@ -142,7 +161,8 @@ impl Produce {
                         let advice = match number {
                             1 => "correct the line, or skip such lines with --skip-bad".to_owned(),
                             _ => format!(
-                                "the lines before it were written: correct it and continue from line {number}, or skip such lines with --skip-bad"
+                                "the lines before it were written: correct it and continue from \
+                                 line {number}, or skip such lines with --skip-bad"
                             ),
                         };
                         return Err(Fail::new(message, advice));
@@ -158,11 +178,13 @@ impl Produce {
 
     /// Builds the record for one input line.
     fn record(&self, fields: &Fields, line: &[u8]) -> Result<Outgoing<'_>, String> {
-        let (mut key, mut value) = (self.key.as_ref().map(|key| Bytes::copy_from_slice(key.as_bytes())), line);
+        let (mut key, mut value) =
+            (self.key.as_ref().map(|key| Bytes::copy_from_slice(key.as_bytes())), line);
         if let Some(delimiter) = &self.key_delimiter {
             let at = line.windows(delimiter.len()).position(|bytes| bytes == delimiter.as_bytes());
             let at = at.ok_or_else(|| format!("there is no key delimiter {delimiter:?}"))?;
-            (key, value) = (Some(Bytes::copy_from_slice(&line[..at])), &line[at + delimiter.len()..]);
+            (key, value) =
+                (Some(Bytes::copy_from_slice(&line[..at])), &line[at + delimiter.len()..]);
         }
         let found = if fields.is_empty() { Found::default() } else { fields.find(value)? };
         Ok(Outgoing {
@@ -170,7 +192,8 @@ impl Produce {
             partition: self.partition,
             time_ms: found.time_ms,
             key: key.or(found.key.map(Bytes::from)),
-            value: (!value.is_empty() || !self.empty_as_null).then(|| Bytes::copy_from_slice(value)),
+            value: (!value.is_empty() || !self.empty_as_null)
+                .then(|| Bytes::copy_from_slice(value)),
             headers: self.header.clone(),
         })
     }
@@ -211,7 +234,8 @@ fn too_old(topic: &TopicInfo, oldest_ms: i64) -> Option<String> {
     let deletes = setting("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
     (deletes && age_ms > retention_ms).then(|| {
         format!(
-            "note: {} is older than retention.ms={retention_ms} of this topic: such records are deleted soon\n  try: millpond topic alter {} --set retention.ms=-1",
+            "note: {} is older than retention.ms={retention_ms} of this topic: such records are \
+             deleted soon\n  try: millpond topic alter {} --set retention.ms=-1",
             show_time(oldest_ms),
             topic.name
         )

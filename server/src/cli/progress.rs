@@ -16,16 +16,20 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Creates a progress tracker. `total` uses the same unit as [`Self::at`], and is `None` if unknown.
+    /// Creates a progress tracker. `total` uses the same unit as [`Self::at`], and is `None` if
+    /// unknown.
     pub(super) fn new(out: &Out, total: Option<u64>) -> Self {
         let show = !out.quiet && !out.json && stderr().is_terminal();
-        let target = if show { ProgressDrawTarget::stderr_with_hz(5) } else { ProgressDrawTarget::hidden() };
+        let target =
+            if show { ProgressDrawTarget::stderr_with_hz(5) } else { ProgressDrawTarget::hidden() };
         let bar = ProgressBar::with_draw_target(total, target);
         let template = match total {
             Some(_) => "{bar:30} {percent:>3} %  {msg}  ETA {eta}",
             None => "{spinner}  {msg}",
         };
-        bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()));
+        bar.set_style(
+            ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()),
+        );
         Self { bar, begun: Instant::now(), records: 0, bytes: 0 }
     }
 
@@ -75,7 +79,11 @@ impl Progress {
     }
 
     fn speed(&self) -> String {
-        format!("{} records/s, {}/s", thousands(self.records_per_s() as u64), Size(self.bytes_per_s() as u64))
+        format!(
+            "{} records/s, {}/s",
+            thousands(self.records_per_s() as u64),
+            Size(self.bytes_per_s() as u64)
+        )
     }
 }
 

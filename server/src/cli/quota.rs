@@ -72,12 +72,21 @@ impl Set {
             user,
             ..AlterQuota::default()
         };
-        let existing = remote.list_quotas().await?.into_iter().find(|quota| QuotaEntity::from(quota) == QuotaEntity::from(&wanted));
+        let existing = remote
+            .list_quotas()
+            .await?
+            .into_iter()
+            .find(|quota| QuotaEntity::from(quota) == QuotaEntity::from(&wanted));
         let mut quota = existing.unwrap_or(wanted);
         quota.produce_bytes_per_s = self.produce.map_or(quota.produce_bytes_per_s, |s| s.0);
         quota.fetch_bytes_per_s = self.fetch.map_or(quota.fetch_bytes_per_s, |s| s.0);
         remote.alter_quota(quota.clone()).await?;
-        let text = format!("{}: produce {}, fetch {}", name(&quota), rate(quota.produce_bytes_per_s), rate(quota.fetch_bytes_per_s));
+        let text = format!(
+            "{}: produce {}, fetch {}",
+            name(&quota),
+            rate(quota.produce_bytes_per_s),
+            rate(quota.fetch_bytes_per_s)
+        );
         out.either(&to_json(&quota), text)
     }
 }
@@ -91,13 +100,16 @@ async fn list(remote: &Remote, out: &mut Out) -> Result {
         out.note("there are no quotas; set one with `millpond quota set CLIENT --produce 10MiB`");
         return Ok(());
     }
-    let row = |q: &AlterQuota| vec![name(q), rate(q.produce_bytes_per_s), rate(q.fetch_bytes_per_s)];
+    let row =
+        |q: &AlterQuota| vec![name(q), rate(q.produce_bytes_per_s), rate(q.fetch_bytes_per_s)];
     let rows: Vec<Vec<String>> = quotas.iter().map(row).collect();
     out.table(&["CLIENT", "PRODUCE", "FETCH"], &rows)
 }
 
 fn name(quota: &AlterQuota) -> String {
-    let named = |name: &str, others: &str| if name.is_empty() { others.to_owned() } else { name.to_owned() };
+    let named = |name: &str, others: &str| {
+        if name.is_empty() { others.to_owned() } else { name.to_owned() }
+    };
     let user = quota.user.as_deref().map(|user| named(user, "(all other users)"));
     match (user, quota.all_clients) {
         (None, _) => named(&quota.client_id, "(all others)"),

@@ -15,7 +15,8 @@ impl RateLimiter {
         Self { rate, passed: 0.0 }
     }
 
-    /// Accounts for data sent at `elapsed` since the start, and returns the delay before the next send.
+    /// Accounts for data sent at `elapsed` since the start, and returns the delay before the next
+    /// send.
     pub(super) fn wait(&mut self, elapsed: Duration, records: u64, bytes: u64) -> Duration {
         let (n, per_s) = match self.rate {
             Rate::Records(per_s) => (records, per_s),

@@ -1,4 +1,5 @@
-//! `millpond node recover`: unclean recovery from one disk after a group has permanently lost its majority.
+//! `millpond node recover`: unclean recovery from one disk after a group has permanently lost its
+//! majority.
 
 use super::{
     fail::{Fail, Result},
@@ -56,24 +57,38 @@ pub(super) struct Recover {
 }
 
 fn partition(text: &str) -> std::result::Result<(String, u32), String> {
-    let parts = text.rsplit_once('/').and_then(|(topic, number)| Some((topic.to_owned(), number.parse().ok()?)));
+    let parts = text
+        .rsplit_once('/')
+        .and_then(|(topic, number)| Some((topic.to_owned(), number.parse().ok()?)));
     parts.ok_or_else(|| "a partition is written as TOPIC/N, such as orders/3".into())
 }
 
 impl Recover {
     pub(super) async fn run(self, out: &mut Out) -> Result {
         if self.unclean && !self.all && self.partition.is_empty() {
-            return Err(Fail::usage("no partitions were selected for recovery", "name them with --partition TOPIC/N, or give --all"));
+            return Err(Fail::usage(
+                "no partitions were selected for recovery",
+                "name them with --partition TOPIC/N, or give --all",
+            ));
         }
         if !self.data.is_dir() {
-            return Err(Fail::new(format!("{} is not a directory", self.data.display()), "give the data directory of a node"));
+            return Err(Fail::new(
+                format!("{} is not a directory", self.data.display()),
+                "give the data directory of a node",
+            ));
         }
         let (all, named, act) = (self.all, self.partition.clone(), self.unclean);
-        let chosen = move |topic: &str, number: u32| act && (all || named.iter().any(|(t, n)| t == topic && *n == number));
+        let chosen = move |topic: &str, number: u32| {
+            act && (all || named.iter().any(|(t, n)| t == topic && *n == number))
+        };
         let config = config(self.data.clone());
         let replicas = tokio::task::spawn_blocking(move || serve::recover(config, chosen));
-        let replicas = replicas.await.map_err(|e| Fail::new(format!("recovery task failed: {e}"), "report this as a bug"))?;
-        let replicas = replicas.map_err(|failed| Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice))?;
+        let replicas = replicas
+            .await
+            .map_err(|e| Fail::new(format!("recovery task failed: {e}"), "report this as a bug"))?;
+        let replicas = replicas.map_err(|failed| {
+            Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice)
+        })?;
         for (topic, number) in &self.partition {
             if !replicas.iter().any(|l| l.topic == *topic && l.partition == *number) {
                 let message = format!("there is no replica of {topic}/{number} on this disk");
@@ -118,28 +133,47 @@ fn print_replicas(replicas: &[SurvivingReplica], acted: bool, out: &mut Out) -> 
                 "newest_ms": l.newest_ms, "recovered": l.recovered,
             })
         };
-        return out.value(&json!({ "unclean": acted, "replicas": replicas.iter().map(one).collect::<Vec<_>>() }));
+        return out.value(
+            &json!({ "unclean": acted, "replicas": replicas.iter().map(one).collect::<Vec<_>>() }),
+        );
     }
     let newest = |ms: Option<i64>| match ms.and_then(|ms| u64::try_from(ms).ok()) {
-        Some(ms) => humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms)).to_string(),
+        Some(ms) => humantime::format_rfc3339_millis(
+            std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms),
+        )
+        .to_string(),
         None => String::new(),
     };
     let row = |l: &SurvivingReplica| {
         let state = if l.recovered { "recovered" } else { "" };
-        let (voters, end, committed) = (l.voters.to_string(), l.end.to_string(), l.committed.to_string());
-        vec![l.topic.clone(), l.partition.to_string(), voters, end, committed, newest(l.newest_ms), state.to_owned()]
+        let (voters, end, committed) =
+            (l.voters.to_string(), l.end.to_string(), l.committed.to_string());
+        vec![
+            l.topic.clone(),
+            l.partition.to_string(),
+            voters,
+            end,
+            committed,
+            newest(l.newest_ms),
+            state.to_owned(),
+        ]
     };
-    out.table(&["TOPIC", "PARTITION", "VOTERS", "END", "COMMITTED HERE", "NEWEST RECORD", ""], &replicas.iter().map(row).collect::<Vec<_>>())?;
+    out.table(
+        &["TOPIC", "PARTITION", "VOTERS", "END", "COMMITTED HERE", "NEWEST RECORD", ""],
+        &replicas.iter().map(row).collect::<Vec<_>>(),
+    )?;
     out.line("")?;
     let recovered = replicas.iter().filter(|l| l.recovered).count();
     if acted {
         return out.line(format!(
-            "{recovered} replica(s) are now the only members of their groups. The lost replicas must never return: remove their nodes \
-             (`millpond node decommission ID`) once this node is running"
+            "{recovered} replica(s) are now the only members of their groups. The lost replicas \
+             must never return: remove their nodes (`millpond node decommission ID`) once this \
+             node is running"
         ));
     }
     out.line(
-        "nothing was changed. With --unclean a partition continues from the replica listed here: records after its END, newer than its NEWEST RECORD, \
-         are lost if only the lost replicas have them",
+        "nothing was changed. With --unclean a partition continues from the replica listed \
+         here: records after its END, newer than its NEWEST RECORD, are lost if only the lost \
+         replicas have them",
     )
 }

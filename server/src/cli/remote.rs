@@ -1,4 +1,5 @@
-//! Server access for commands: wraps the client library and converts its errors into command failures.
+//! Server access for commands: wraps the client library and converts its errors into command
+//! failures.
 
 use super::{
     Global,
@@ -7,10 +8,12 @@ use super::{
 };
 use bytes::Bytes;
 use millpond_client::{
-    Acks, Admin, Client, Code, Compression, Error, NewTopic, OffsetSpec, Producer as ClientProducer, ProducerRecord, Tls,
+    Acks, Admin, Client, Code, Compression, Error, NewTopic, OffsetSpec,
+    Producer as ClientProducer, ProducerRecord, Tls,
     messages::{
-        AlterQuota, AlterTopic, AlterUser, CreateTopic, DescribeClusterReply, DescribeGroupReply, Endpoint, GroupListing, MetadataReply,
-        NodeChange, Position, RebalanceReply, Setting, TopicInfo, UserInfo,
+        AlterQuota, AlterTopic, AlterUser, CreateTopic, DescribeClusterReply, DescribeGroupReply,
+        Endpoint, GroupListing, MetadataReply, NodeChange, Position, RebalanceReply, Setting,
+        TopicInfo, UserInfo,
     },
 };
 use std::{
@@ -32,7 +35,9 @@ impl From<Error> for Fail {
     fn from(error: Error) -> Self {
         let exit = match &error {
             Error::Connect { .. } => Exit::Unreachable,
-            Error::Timeout { last: Some(last), .. } if matches!(**last, Error::Connect { .. }) => Exit::Unreachable,
+            Error::Timeout { last: Some(last), .. } if matches!(**last, Error::Connect { .. }) => {
+                Exit::Unreachable
+            }
             _ if error.code() == Some(Code::Internal) => Exit::Internal,
             _ => Exit::Failed,
         };
@@ -56,7 +61,11 @@ pub(super) struct ProducerOptions {
 
 impl Default for ProducerOptions {
     fn default() -> Self {
-        Self { compression: super::produce::Compression::Zstd, linger: Duration::from_millis(5), batch_bytes: 256 * 1024 }
+        Self {
+            compression: super::produce::Compression::Zstd,
+            linger: Duration::from_millis(5),
+            batch_bytes: 256 * 1024,
+        }
     }
 }
 
@@ -81,7 +90,9 @@ impl FromStr for Identity {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (cert, key) = text.split_once(',').ok_or("give two files with a comma between, such as node.pem,node.key.pem")?;
+        let (cert, key) = text
+            .split_once(',')
+            .ok_or("give two files with a comma between, such as node.pem,node.key.pem")?;
         Ok(Self { cert: cert.into(), key: key.into() })
     }
 }
@@ -94,7 +105,8 @@ pub(super) struct Producer {
 impl Producer {
     /// Queues a record. [`Producer::finish`] reports the result.
     ///
-    /// Fails once any earlier record has failed, since the rest of the input would most likely fail too.
+    /// Fails once any earlier record has failed, since the rest of the input would most likely fail
+    /// too.
     pub(super) async fn send(&mut self, record: Outgoing<'_>) -> Result {
         self.producer.check()?;
         let mut sent = ProducerRecord::to(record.topic);
@@ -127,7 +139,9 @@ fn password_of(user: &str, file: Option<&Path>) -> Result<String> {
         return Err(Fail::usage(format!("no password given for {user}"), advice));
     }
     let line = password::read(file, "--login-password-file", &format!("Password of {user}: "))?;
-    String::from_utf8(line).map_err(|_| Fail::usage("the password is not UTF-8", "give another one to `millpond user create`"))
+    String::from_utf8(line).map_err(|_| {
+        Fail::usage("the password is not UTF-8", "give another one to `millpond user create`")
+    })
 }
 
 impl Remote {
@@ -140,18 +154,22 @@ impl Remote {
         let builder = match &global.tls_ca {
             None => Client::builder(),
             Some(ca) => {
-                let advice = "give --tls-ca a PEM file such as the ca.pem of `millpond certificate authority`";
+                let advice = "give --tls-ca a PEM file such as the ca.pem of `millpond certificate \
+                         authority`";
                 let tls = match &global.tls_identity {
                     Some(Identity { cert, key }) => Tls::as_node(ca, cert, key),
                     None => Tls::with_authority(ca),
                 };
-                let tls = tls.map_err(|e| Fail::usage(format!("read {}: {e}", ca.display()), advice))?;
+                let tls =
+                    tls.map_err(|e| Fail::usage(format!("read {}: {e}", ca.display()), advice))?;
                 Client::builder().tls(tls)
             }
         };
         let builder = match &global.username {
             None => builder,
-            Some(name) => builder.user(name, password_of(name, global.login_password_file.as_deref())?),
+            Some(name) => {
+                builder.user(name, password_of(name, global.login_password_file.as_deref())?)
+            }
         };
         let client = builder
             .rack(rack)
@@ -175,19 +193,30 @@ impl Remote {
             Chosen::Zstd => Compression::Zstd,
         };
         let batch_bytes = usize::try_from(options.batch_bytes).unwrap_or(usize::MAX);
-        let builder = self.client.producer().acks(Acks::All).compression(compression).linger(options.linger).batch_bytes(batch_bytes);
+        let builder = self
+            .client
+            .producer()
+            .acks(Acks::All)
+            .compression(compression)
+            .linger(options.linger)
+            .batch_bytes(batch_bytes);
         Ok(Producer { producer: builder.build().await? })
     }
 
     pub(super) async fn metadata(&self, internal: bool) -> Result<MetadataReply> {
         if internal {
-            return Ok(MetadataReply { topics: self.admin.list_topics(true).await?, ..MetadataReply::default() });
+            return Ok(MetadataReply {
+                topics: self.admin.list_topics(true).await?,
+                ..MetadataReply::default()
+            });
         }
         Ok(self.client.metadata(&[]).await?)
     }
 
     pub(super) async fn create_topic(&self, request: CreateTopic) -> Result<(TopicInfo, bool)> {
-        let mut topic = NewTopic::new(request.name).partitions(request.partitions).replication(request.replication);
+        let mut topic = NewTopic::new(request.name)
+            .partitions(request.partitions)
+            .replication(request.replication);
         for Setting { name, value, .. } in request.settings {
             topic = topic.set(name, value);
         }
@@ -204,7 +233,8 @@ impl Remote {
         Ok(self.admin.delete_topic(name, if_exists).await?)
     }
 
-    /// Creates a topic with the partitions, replicas and settings of another one, unless it exists. Returns whether it was created.
+    /// Creates a topic with the partitions, replicas and settings of another one, unless it exists.
+    /// Returns whether it was created.
     pub(super) async fn create_like(&self, source: &str, name: &str) -> Result<bool> {
         match self.admin.describe_topic(name).await {
             Ok(_) => return Ok(false),
@@ -213,13 +243,17 @@ impl Remote {
         }
         let (source, _) = self.admin.describe_topic(source).await?;
         let replication = source.partitions.iter().map(|p| p.replicas.len()).max().unwrap_or(0);
-        let topic = NewTopic::new(name).partitions(source.partitions.len() as u32).replication(replication as u32).if_not_exists();
+        let topic = NewTopic::new(name)
+            .partitions(source.partitions.len() as u32)
+            .replication(replication as u32)
+            .if_not_exists();
         let own = source.settings.iter().filter(|setting| !setting.is_default);
         let topic = own.fold(topic, |topic, setting| topic.set(&setting.name, &setting.value));
         Ok(self.admin.create_topic(topic).await?.1)
     }
 
-    /// Describes a topic from the contacted node's view. Offsets may be stale, or 0 for partitions led by another node.
+    /// Describes a topic from the contacted node's view. Offsets may be stale, or 0 for partitions
+    /// led by another node.
     pub(super) async fn describe_topic(&self, name: &str) -> Result<(TopicInfo, Vec<Endpoint>)> {
         Ok(self.admin.describe_topic(name).await?)
     }
@@ -227,10 +261,16 @@ impl Remote {
     /// Fills in the start and end offsets of all partitions as their leaders know them.
     pub(super) async fn fill_offsets(&self, topic: &mut TopicInfo) -> Result {
         let ends = [OffsetSpec::Earliest, OffsetSpec::Latest];
-        let lookups: Vec<_> = topic.partitions.iter().flat_map(|p| ends.map(|end| (p.partition, end))).collect();
-        let found = tokio::time::timeout(OFFSETS_WITHIN, self.admin.list_offsets(&topic.name, &lookups)).await;
+        let lookups: Vec<_> =
+            topic.partitions.iter().flat_map(|p| ends.map(|end| (p.partition, end))).collect();
+        let found =
+            tokio::time::timeout(OFFSETS_WITHIN, self.admin.list_offsets(&topic.name, &lookups))
+                .await;
         let found = found.map_err(|_| {
-            let message = format!("the leaders of {} did not return its offsets within {OFFSETS_WITHIN:?}", topic.name);
+            let message = format!(
+                "the leaders of {} did not return its offsets within {OFFSETS_WITHIN:?}",
+                topic.name
+            );
             Fail::new(message, "see `millpond cluster status`")
         })??;
         for (partition, found) in topic.partitions.iter_mut().zip(found.chunks(ends.len())) {
@@ -240,11 +280,20 @@ impl Remote {
     }
 
     /// The offsets of positions in partitions, in the same order.
-    pub(super) async fn offsets_at(&self, topic: &str, offsets: &[(u32, millpond_client::Position)]) -> Result<Vec<u64>> {
+    pub(super) async fn offsets_at(
+        &self,
+        topic: &str,
+        offsets: &[(u32, millpond_client::Position)],
+    ) -> Result<Vec<u64>> {
         Ok(self.client.offsets_at(topic, offsets).await?)
     }
 
-    pub(super) async fn delete_records(&self, topic: &str, partition: u32, before: u64) -> Result<u64> {
+    pub(super) async fn delete_records(
+        &self,
+        topic: &str,
+        partition: u32,
+        before: u64,
+    ) -> Result<u64> {
         Ok(self.admin.delete_records(topic, partition, before).await?)
     }
 
@@ -261,7 +310,10 @@ impl Remote {
     }
 
     /// Committed offsets by topic and partition; none if the group does not exist.
-    pub(super) async fn committed_offsets(&self, group: &str) -> Result<HashMap<(String, u32), u64>> {
+    pub(super) async fn committed_offsets(
+        &self,
+        group: &str,
+    ) -> Result<HashMap<(String, u32), u64>> {
         Ok(self.admin.committed_offsets(group).await?)
     }
 

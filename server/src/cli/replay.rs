@@ -1,11 +1,12 @@
-//! `millpond replay`: reads a range of a topic's history, at full speed or at a rate, to standard output, a file or another topic.
+//! `millpond replay`: reads a range of a topic's history, at full speed or at a rate, to standard
+//! output, a file or another topic.
 
 use super::{
     Global,
     fail::{Fail, Result},
     out::Out,
-    rate_limiter::RateLimiter,
     progress::Progress,
+    rate_limiter::RateLimiter,
     remote::{Outgoing, Producer, ProducerOptions, Remote},
     show::Format,
     source::{ReadSpec, Source, Transactions},
@@ -53,9 +54,17 @@ pub(super) struct Replay {
     #[arg(long, value_name = "RATE")]
     rate: Option<Rate>,
     /// Rack of this client: replicas in it are read instead of leaders elsewhere
-    #[arg(long, value_name = "NAME", env = "MILLPOND_RACK", hide_env_values = true, default_value = "", hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "MILLPOND_RACK",
+        hide_env_values = true,
+        default_value = "",
+        hide_default_value = true
+    )]
     rack: String,
-    /// Write to this topic, with keys, headers and timestamps; it is created like the source if it does not exist
+    /// Write to this topic, with keys, headers and timestamps; it is created like the source if it
+    /// does not exist
     #[arg(long, value_name = "TOPIC", conflicts_with = "output")]
     into: Option<String>,
     /// Write to this file
@@ -70,11 +79,20 @@ pub(super) struct Replay {
 impl Replay {
     pub(super) async fn run(self, global: &Global, out: &mut Out) -> Result {
         if self.from.0.is_after(self.to.0) {
-            return Err(Fail::usage("the range ends before it starts", "give --from the earlier position, and --to the later one"));
+            return Err(Fail::usage(
+                "the range ends before it starts",
+                "give --from the earlier position, and --to the later one",
+            ));
         }
         let remote = Remote::connect_from(global, &self.rack).await?;
         let topics = std::slice::from_ref(&self.topic);
-        let reading = ReadSpec { topics, partitions: &self.partition, from: self.from.0, to: self.to.0, transactions: self.of };
+        let reading = ReadSpec {
+            topics,
+            partitions: &self.partition,
+            from: self.from.0,
+            to: self.to.0,
+            transactions: self.of,
+        };
         let mut source = Source::replay(&remote, &reading, self.merge).await?;
         let mut target = self.target(&remote, out).await?;
         let mut progress = Progress::new(out, Some(source.total()));
@@ -89,7 +107,9 @@ impl Replay {
             for record in &records {
                 let bytes = target.put(&self, record, out).await?;
                 progress.add(1, bytes);
-                let wait = limiter.as_mut().map_or(Duration::ZERO, |p| p.wait(progress.elapsed(), 1, bytes));
+                let wait = limiter
+                    .as_mut()
+                    .map_or(Duration::ZERO, |p| p.wait(progress.elapsed(), 1, bytes));
                 if wait > Duration::from_millis(1) {
                     target.flush(out)?;
                     tokio::time::sleep(wait).await;
@@ -105,12 +125,18 @@ impl Replay {
     async fn target(&self, remote: &Remote, out: &Out) -> Result<Target> {
         if let Some(into) = &self.into {
             if remote.create_like(&self.topic, into).await? {
-                out.note(format!("created topic {into} with the partitions and settings of {}", self.topic));
+                out.note(format!(
+                    "created topic {into} with the partitions and settings of {}",
+                    self.topic
+                ));
             }
-            return Ok(Target::Topic(Box::new(remote.producer(&ProducerOptions::default()).await?)));
+            return Ok(Target::Topic(Box::new(
+                remote.producer(&ProducerOptions::default()).await?,
+            )));
         }
         let Some(path) = &self.output else { return Ok(Target::Out(Vec::new())) };
-        let file = File::create(path).map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))?;
+        let file = File::create(path)
+            .map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))?;
         Ok(Target::File(BufWriter::with_capacity(1 << 20, file), path.clone()))
     }
 
@@ -148,9 +174,10 @@ impl Target {
                 args.format.write(out.json, record, text).expect("memory can be written");
                 out.bytes(text)?;
             }
-            Self::File(file, path) => {
-                args.format.write(out.json, record, file).map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))?
-            }
+            Self::File(file, path) => args
+                .format
+                .write(out.json, record, file)
+                .map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))?,
             Self::Topic(producer) => {
                 let copy = Outgoing {
                     topic: args.into.as_deref().unwrap_or(&args.topic),
@@ -158,7 +185,10 @@ impl Target {
                     time_ms: Some(record.timestamp_ms()),
                     key: record.key().cloned(),
                     value: record.value().cloned(),
-                    headers: record.headers().map(|h| (String::from_utf8_lossy(&h.key).into_owned(), h.value)).collect(),
+                    headers: record
+                        .headers()
+                        .map(|h| (String::from_utf8_lossy(&h.key).into_owned(), h.value))
+                        .collect(),
                 };
                 producer.send(copy).await?;
             }
@@ -169,7 +199,9 @@ impl Target {
     fn flush(&mut self, out: &mut Out) -> Result {
         match self {
             Self::Out(_) => out.flush(),
-            Self::File(file, path) => file.flush().map_err(|e| Fail::io(format_args!("write {}", path.display()), &e)),
+            Self::File(file, path) => {
+                file.flush().map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))
+            }
             Self::Topic(_) => Ok(()),
         }
     }

@@ -35,7 +35,12 @@ pub(super) struct Reset {
     /// Topics, or some partitions of them
     #[arg(value_name = "TOPIC[:N,N]", required_unless_present_any = ["topic", "all_topics"])]
     topics: Vec<TopicSelection>,
-    #[arg(long, hide = true, value_name = "TOPIC[:N,N]", help = "As kafka-consumer-groups takes topics")]
+    #[arg(
+        long,
+        hide = true,
+        value_name = "TOPIC[:N,N]",
+        help = "As kafka-consumer-groups takes topics"
+    )]
     topic: Vec<TopicSelection>,
     /// All topics for which the group has committed offsets
     #[arg(long, conflicts_with_all = ["topics", "topic"])]
@@ -77,7 +82,10 @@ impl Target {
     fn position(&self) -> Option<Position> {
         let given = self.to.or(self.to_datetime).map(|point| point.0);
         let earliest = self.to_earliest.then_some(Position::Earliest);
-        given.or(earliest).or(self.to_latest.then_some(Position::Latest)).or(self.to_offset.map(Position::Offset))
+        given
+            .or(earliest)
+            .or(self.to_latest.then_some(Position::Latest))
+            .or(self.to_offset.map(Position::Offset))
     }
 }
 
@@ -92,9 +100,16 @@ impl FromStr for TopicSelection {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (topic, partitions) = text.split_once(':').map_or((text, None), |(topic, partitions)| (topic, Some(partitions)));
-        let numbers = partitions.into_iter().flat_map(|partitions| partitions.split(',')).map(str::parse).collect::<Result<_, _>>();
-        let partitions = numbers.map_err(|_| "expected TOPIC, or TOPIC:N,N with numbers of partitions")?;
+        let (topic, partitions) = text
+            .split_once(':')
+            .map_or((text, None), |(topic, partitions)| (topic, Some(partitions)));
+        let numbers = partitions
+            .into_iter()
+            .flat_map(|partitions| partitions.split(','))
+            .map(str::parse)
+            .collect::<Result<_, _>>();
+        let partitions =
+            numbers.map_err(|_| "expected TOPIC, or TOPIC:N,N with numbers of partitions")?;
         Ok(Self { topic: topic.to_owned(), partitions })
     }
 }
@@ -118,8 +133,12 @@ impl Reset {
             moved.extend(self.moves(remote, &chosen, &committed).await?);
         }
         if !self.dry_run {
-            let position =
-                |m: &OffsetChange| Committed { topic: m.topic.clone(), partition: m.partition, offset: m.after, ..Committed::default() };
+            let position = |m: &OffsetChange| Committed {
+                topic: m.topic.clone(),
+                partition: m.partition,
+                offset: m.after,
+                ..Committed::default()
+            };
             remote.commit(&self.group, moved.iter().map(position).collect()).await?;
         }
         self.print(&moved, out)
@@ -127,15 +146,22 @@ impl Reset {
 
     /// The partitions to reset.
     fn chosen(&self, committed: &HashMap<(String, u32), u64>) -> Result<Vec<TopicSelection>> {
-        let mut chosen: Vec<TopicSelection> = self.topics.iter().chain(&self.topic).cloned().collect();
+        let mut chosen: Vec<TopicSelection> =
+            self.topics.iter().chain(&self.topic).cloned().collect();
         if self.all_topics {
             let mut topics = BTreeMap::<&String, BTreeSet<u32>>::new();
             for (topic, partition) in committed.keys() {
                 topics.entry(topic).or_default().insert(*partition);
             }
-            chosen = topics.into_iter().map(|(topic, partitions)| TopicSelection { topic: topic.clone(), partitions }).collect();
+            chosen = topics
+                .into_iter()
+                .map(|(topic, partitions)| TopicSelection { topic: topic.clone(), partitions })
+                .collect();
             if chosen.is_empty() {
-                return Err(Fail::new(format!("group {} has no committed offsets", self.group), "name the topics"));
+                return Err(Fail::new(
+                    format!("group {} has no committed offsets", self.group),
+                    "name the topics",
+                ));
             }
         }
         if self.partition.is_empty() {
@@ -152,13 +178,21 @@ impl Reset {
         // No partitions would mean all of them.
         chosen.retain(|chosen| !chosen.partitions.is_empty());
         if chosen.is_empty() {
-            return Err(Fail::new("--partition leaves none of the chosen partitions", "name the partitions once"));
+            return Err(Fail::new(
+                "--partition leaves none of the chosen partitions",
+                "name the partitions once",
+            ));
         }
         Ok(chosen)
     }
 
     /// Computes the new offsets of one topic, clamped to each partition's offset range.
-    async fn moves(&self, remote: &Remote, chosen: &TopicSelection, committed: &HashMap<(String, u32), u64>) -> Result<Vec<OffsetChange>> {
+    async fn moves(
+        &self,
+        remote: &Remote,
+        chosen: &TopicSelection,
+        committed: &HashMap<(String, u32), u64>,
+    ) -> Result<Vec<OffsetChange>> {
         let (mut topic, _) = remote.describe_topic(&chosen.topic).await?;
         remote.fill_offsets(&mut topic).await?;
         let count = topic.partitions.len();
@@ -168,19 +202,29 @@ impl Reset {
                 format!("one of 0 to {}", count.saturating_sub(1)),
             ));
         }
-        let is_chosen = |p: &&PartitionInfo| chosen.partitions.is_empty() || chosen.partitions.contains(&p.partition);
+        let is_chosen = |p: &&PartitionInfo| {
+            chosen.partitions.is_empty() || chosen.partitions.contains(&p.partition)
+        };
         let partitions: Vec<&PartitionInfo> = topic.partitions.iter().filter(is_chosen).collect();
         let before = |p: &PartitionInfo| committed.get(&(topic.name.clone(), p.partition)).copied();
         let targets = match self.target.position() {
             Some(position) => {
-                let positions: Vec<_> = partitions.iter().map(|p| (p.partition, position)).collect();
+                let positions: Vec<_> =
+                    partitions.iter().map(|p| (p.partition, position)).collect();
                 remote.offsets_at(&topic.name, &positions).await?
             }
             None => {
                 let shift = self.target.shift_by.unwrap_or_default();
                 let shifted = |p: &&PartitionInfo| {
-                    let missing =
-                        || Fail::new(format!("{} has no committed offset in {}-{}", self.group, topic.name, p.partition), "use --to");
+                    let missing = || {
+                        Fail::new(
+                            format!(
+                                "{} has no committed offset in {}-{}",
+                                self.group, topic.name, p.partition
+                            ),
+                            "use --to",
+                        )
+                    };
                     before(p).map(|offset| offset.saturating_add_signed(shift)).ok_or_else(missing)
                 };
                 partitions.iter().map(shifted).collect::<Result<_>>()?
@@ -200,19 +244,28 @@ impl Reset {
         if out.json {
             let value = |m: &OffsetChange| json!({ "topic": m.topic, "partition": m.partition, "before": m.before, "offset": m.after, "lag": m.end.saturating_sub(m.after) });
             let positions: Vec<_> = moved.iter().map(value).collect();
-            return out.value(&json!({ "group": self.group, "positions": positions, "changed": !self.dry_run }));
+            return out.value(
+                &json!({ "group": self.group, "positions": positions, "changed": !self.dry_run }),
+            );
         }
         let row = |m: &OffsetChange| {
             let before = m.before.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
             let lag = m.end.saturating_sub(m.after).to_string();
             vec![m.topic.clone(), m.partition.to_string(), before, m.after.to_string(), lag]
         };
-        out.table(&["TOPIC", "PARTITION", "BEFORE", "AFTER", "LAG"], &moved.iter().map(row).collect::<Vec<_>>())?;
+        out.table(
+            &["TOPIC", "PARTITION", "BEFORE", "AFTER", "LAG"],
+            &moved.iter().map(row).collect::<Vec<_>>(),
+        )?;
         let changed = moved.iter().filter(|m| m.before != Some(m.after)).count();
-        let partitions = if changed == 1 { "1 partition".to_owned() } else { format!("{changed} partitions") };
+        let partitions =
+            if changed == 1 { "1 partition".to_owned() } else { format!("{changed} partitions") };
         out.line("")?;
         out.line(match self.dry_run {
-            true => format!("nothing was changed; without --dry-run group {} moves in {partitions}", self.group),
+            true => format!(
+                "nothing was changed; without --dry-run group {} moves in {partitions}",
+                self.group
+            ),
             false => format!("group {} moved in {partitions}", self.group),
         })
     }
@@ -224,7 +277,10 @@ mod tests {
 
     #[test]
     fn topic_may_name_partitions() {
-        let chosen = |topic: &str, partitions: &[u32]| TopicSelection { topic: topic.into(), partitions: partitions.iter().copied().collect() };
+        let chosen = |topic: &str, partitions: &[u32]| TopicSelection {
+            topic: topic.into(),
+            partitions: partitions.iter().copied().collect(),
+        };
         assert_eq!("orders".parse(), Ok(chosen("orders", &[])));
         assert_eq!("orders:3,0".parse(), Ok(chosen("orders", &[0, 3])));
         for wrong in ["orders:", "orders:x", "orders:1,"] {

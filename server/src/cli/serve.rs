@@ -1,6 +1,7 @@
 //! `millpond serve`: resolves the settings and starts the node.
 //!
-//! Precedence is command line, environment variable, `--config` file, default. The defaults (loopback, `./data`, all cores) are enough to run a server.
+//! Precedence is command line, environment variable, `--config` file, default. The defaults
+//! (loopback, `./data`, all cores) are enough to run a server.
 
 use super::{
     fail::{Fail, Result},
@@ -44,16 +45,30 @@ pub(super) struct Serve {
     #[arg(long, short = 'd', env = "MILLPOND_DATA", hide_env_values = true, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Address and port for clients; core N also listens on PORT + 1 + N [default: 127.0.0.1:7400]
-    #[arg(long, short = 'l', env = "MILLPOND_LISTEN", hide_env_values = true, value_name = "ADDR:PORT")]
+    #[arg(
+        long,
+        short = 'l',
+        env = "MILLPOND_LISTEN",
+        hide_env_values = true,
+        value_name = "ADDR:PORT"
+    )]
     listen: Option<SocketAddr>,
     /// Host name or address that clients use to connect [default: the address of --listen]
     #[arg(long, env = "MILLPOND_ADVERTISE", hide_env_values = true, value_name = "HOST")]
     advertise: Option<String>,
     /// Join the cluster of these nodes; separate several with commas. Later starts check that the
     /// data directory belongs to it
-    #[arg(long, short = 'j', env = "MILLPOND_JOIN", hide_env_values = true, value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(
+        long,
+        short = 'j',
+        env = "MILLPOND_JOIN",
+        hide_env_values = true,
+        value_name = "HOST:PORT",
+        value_delimiter = ','
+    )]
     join: Vec<String>,
-    /// Replace this lost node: its replicas are rebuilt here. Used at the first start only, with --join
+    /// Replace this lost node: its replicas are rebuilt here. Used at the first start only, with
+    /// --join
     #[arg(long, env = "MILLPOND_REPLACE", hide_env_values = true, value_name = "NODE")]
     replace: Option<u64>,
     /// Start a new cluster even if nodes of another one expect a member at this address
@@ -65,28 +80,48 @@ pub(super) struct Serve {
     /// Default number of partitions of new topics (Kafka: num.partitions) [default: 1]
     #[arg(long, env = "MILLPOND_NUM_PARTITIONS", hide_env_values = true, value_name = "N")]
     num_partitions: Option<u32>,
-    /// Default replication factor of new topics (Kafka: default.replication.factor) [default: up to 3]
-    #[arg(long, env = "MILLPOND_DEFAULT_REPLICATION_FACTOR", hide_env_values = true, value_name = "N")]
+    /// Default replication factor of new topics (Kafka: default.replication.factor) [default: up to
+    /// 3]
+    #[arg(
+        long,
+        env = "MILLPOND_DEFAULT_REPLICATION_FACTOR",
+        hide_env_values = true,
+        value_name = "N"
+    )]
     default_replication_factor: Option<u32>,
     /// Create topics when Kafka clients use them (Kafka: auto.create.topics.enable) [default: true]
-    #[arg(long, env = "MILLPOND_AUTO_CREATE_TOPICS_ENABLE", hide_env_values = true, value_name = "true|false")]
+    #[arg(
+        long,
+        env = "MILLPOND_AUTO_CREATE_TOPICS_ENABLE",
+        hide_env_values = true,
+        value_name = "true|false"
+    )]
     auto_create_topics_enable: Option<bool>,
     /// Address and port for metrics and health over HTTP, or `off` [default: 127.0.0.1:7480]
     #[arg(long, env = "MILLPOND_HTTP", hide_env_values = true, value_name = "ADDR:PORT")]
     http: Option<Http>,
     /// Number of cores, `all`, or a list of CPUs such as `0,2-5` [default: all]
-    #[arg(long, short = 'c', env = "MILLPOND_CORES", hide_env_values = true, value_name = "N|CPUS")]
+    #[arg(
+        long,
+        short = 'c',
+        env = "MILLPOND_CORES",
+        hide_env_values = true,
+        value_name = "N|CPUS"
+    )]
     cores: Option<CoreChoice>,
     /// Do not pin cores to CPUs
     #[arg(long, env = "MILLPOND_NO_PIN", hide_env_values = true)]
     no_pin: bool,
-    /// Time for which an idle core polls before it sleeps, at most 10ms; lowers latency and uses CPU [default: 200us, 0s with --no-pin]
+    /// Time for which an idle core polls before it sleeps, at most 10ms; lowers latency and uses
+    /// CPU [default: 200us, 0s with --no-pin]
     #[arg(long, env = "MILLPOND_IDLE_POLL", hide_env_values = true, value_name = "TIME")]
     idle_poll: Option<IdlePoll>,
-    /// Confirm leadership by a lease instead of messages; all nodes need this setting, and clock rates that differ by less than 10 %
+    /// Confirm leadership by a lease instead of messages; all nodes need this setting, and clock
+    /// rates that differ by less than 10 %
     #[arg(long, env = "MILLPOND_LEASE_READS", hide_env_values = true)]
     lease_reads: bool,
-    /// Certificate chain of this node, PEM; enables TLS for all connections, see `millpond certificate`
+    /// Certificate chain of this node, PEM; enables TLS for all connections, see
+    /// `millpond certificate`
     #[arg(long, env = "MILLPOND_TLS_CERT", hide_env_values = true, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
     /// Private key of --tls-cert, PEM
@@ -95,10 +130,12 @@ pub(super) struct Serve {
     /// Authority of the nodes, PEM; it must sign node certificates only
     #[arg(long, env = "MILLPOND_TLS_NODE_CA", hide_env_values = true, value_name = "FILE")]
     tls_node_ca: Option<PathBuf>,
-    /// Authority of client certificates, PEM; the subject of a certificate, such as `CN=ann,O=Example`, is the user name
+    /// Authority of client certificates, PEM; the subject of a certificate, such as
+    /// `CN=ann,O=Example`, is the user name
     #[arg(long, env = "MILLPOND_TLS_CLIENT_CA", hide_env_values = true, value_name = "FILE")]
     tls_client_ca: Option<PathBuf>,
-    /// Rule that maps certificate subjects to user names, as in Kafka's ssl.principal.mapping.rules; the first match counts
+    /// Rule that maps certificate subjects to user names, as in Kafka's
+    /// ssl.principal.mapping.rules; the first match counts
     #[arg(long, env = "MILLPOND_TLS_PRINCIPAL", hide_env_values = true, value_name = "RULE")]
     tls_principal: Vec<Rule>,
     /// Also accept clients without TLS
@@ -114,21 +151,40 @@ pub(super) struct Serve {
     #[arg(long, env = "MILLPOND_AUTHORIZE", hide_env_values = true)]
     authorize: bool,
     /// User who is exempt from ACLs; separate several with semicolons
-    #[arg(long, env = "MILLPOND_SUPER_USER", hide_env_values = true, value_name = "NAME", value_delimiter = ';')]
+    #[arg(
+        long,
+        env = "MILLPOND_SUPER_USER",
+        hide_env_values = true,
+        value_name = "NAME",
+        value_delimiter = ';'
+    )]
     super_user: Vec<String>,
-    /// Memory for recent records, caches and requests, of all cores together [default: a quarter of the machine's]
+    /// Memory for recent records, caches and requests, of all cores together [default: a quarter of
+    /// the machine's]
     #[arg(long, short = 'm', env = "MILLPOND_MEMORY", hide_env_values = true, value_name = "SIZE")]
     memory: Option<Size>,
     /// Free disk space below which writes are refused [default: 256MiB]
     #[arg(long, env = "MILLPOND_DISK_RESERVE", hide_env_values = true, value_name = "SIZE")]
     disk_reserve: Option<Size>,
-    /// Retention of committed offsets after their group has lost its last member, in minutes [default: 10080, a week]
-    #[arg(long, env = "MILLPOND_OFFSETS_RETENTION_MINUTES", hide_env_values = true, value_name = "MINUTES")]
+    /// Retention of committed offsets after their group has lost its last member, in minutes
+    /// [default: 10080, a week]
+    #[arg(
+        long,
+        env = "MILLPOND_OFFSETS_RETENTION_MINUTES",
+        hide_env_values = true,
+        value_name = "MINUTES"
+    )]
     offsets_retention_minutes: Option<NonZeroU32>,
     /// Time after which an unused transactional id expires, in ms [default: 604800000, a week]
-    #[arg(long, env = "MILLPOND_TRANSACTIONAL_ID_EXPIRATION_MS", hide_env_values = true, value_name = "MS")]
+    #[arg(
+        long,
+        env = "MILLPOND_TRANSACTIONAL_ID_EXPIRATION_MS",
+        hide_env_values = true,
+        value_name = "MS"
+    )]
     transactional_id_expiration_ms: Option<NonZeroU32>,
-    /// Log level (error, warn, info, debug, trace) or filter such as `millpond=debug` [default: info]
+    /// Log level (error, warn, info, debug, trace) or filter such as `millpond=debug` [default:
+    /// info]
     #[arg(long, env = "MILLPOND_LOG", hide_env_values = true, value_name = "FILTER")]
     log: Option<String>,
     /// Log format; the log is written to standard error [default: text]
@@ -151,8 +207,17 @@ pub(super) struct IdlePoll(Duration);
 impl FromStr for IdlePoll {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("give a time such as 200us or 1ms, at most {}", humantime::format_duration(IDLE_POLL_MAX));
-        humantime::parse_duration(text).ok().filter(|time| *time <= IDLE_POLL_MAX).map(Self).ok_or_else(bad)
+        let bad = || {
+            format!(
+                "give a time such as 200us or 1ms, at most {}",
+                humantime::format_duration(IDLE_POLL_MAX)
+            )
+        };
+        humantime::parse_duration(text)
+            .ok()
+            .filter(|time| *time <= IDLE_POLL_MAX)
+            .map(Self)
+            .ok_or_else(bad)
     }
 }
 
@@ -179,7 +244,9 @@ impl FromStr for Http {
         if text == "off" {
             return Ok(Self::Off);
         }
-        text.parse().map(Self::At).map_err(|_| "give an address and a port such as 127.0.0.1:7480, or `off`".into())
+        text.parse()
+            .map(Self::At)
+            .map_err(|_| "give an address and a port such as 127.0.0.1:7480, or `off`".into())
     }
 }
 
@@ -218,7 +285,11 @@ impl FromStr for CoreChoice {
         let all = cpus.len();
         cpus.sort_unstable();
         cpus.dedup();
-        if cpus.len() < all { Err(format!("`{text}` names a CPU twice")) } else { Ok(Self::Cpus(cpus)) }
+        if cpus.len() < all {
+            Err(format!("`{text}` names a CPU twice"))
+        } else {
+            Ok(Self::Cpus(cpus))
+        }
     }
 }
 
@@ -311,14 +382,27 @@ impl Serve {
         let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let insecure = self.insecure || file.insecure.unwrap_or(false);
         let optional = self.tls_optional || file.tls_optional.unwrap_or(false);
-        let authorities = (self.tls_node_ca.or(file.tls_node_ca), self.tls_client_ca.or(file.tls_client_ca));
-        let tls = tls((self.tls_cert.or(file.tls_cert), self.tls_key.or(file.tls_key)), authorities, optional)?;
+        let authorities =
+            (self.tls_node_ca.or(file.tls_node_ca), self.tls_client_ca.or(file.tls_client_ca));
+        let tls = tls(
+            (self.tls_cert.or(file.tls_cert), self.tls_key.or(file.tls_key)),
+            authorities,
+            optional,
+        )?;
         let rules = file.tls_principal.unwrap_or_default().into_iter().map(|rule| rule.0);
-        let principals = PrincipalRules(if self.tls_principal.is_empty() { rules.collect() } else { self.tls_principal });
+        let principals = PrincipalRules(if self.tls_principal.is_empty() {
+            rules.collect()
+        } else {
+            self.tls_principal
+        });
         let pin = !(self.no_pin || file.no_pin.unwrap_or(false));
         // Polling on an unpinned core would take CPU time from other threads.
         let idle_poll = if pin { IDLE_POLL } else { Duration::ZERO };
-        let super_users = if self.super_user.is_empty() { file.super_user.unwrap_or_default() } else { self.super_user };
+        let super_users = if self.super_user.is_empty() {
+            file.super_user.unwrap_or_default()
+        } else {
+            self.super_user
+        };
         let super_users = super_users.iter().map(|name| format!("User:{name}"));
         let settings = Settings {
             data: self.data.or(file.data).unwrap_or_else(|| "./data".into()),
@@ -329,9 +413,15 @@ impl Serve {
             new_cluster: self.new_cluster,
             rack: self.rack.or(file.rack).unwrap_or_default(),
             topics: TopicDefaults {
-                partitions: self.num_partitions.or(file.num_partitions).unwrap_or(TopicDefaults::default().partitions),
+                partitions: self
+                    .num_partitions
+                    .or(file.num_partitions)
+                    .unwrap_or(TopicDefaults::default().partitions),
                 replication: self.default_replication_factor.or(file.default_replication_factor),
-                auto_create: self.auto_create_topics_enable.or(file.auto_create_topics_enable).unwrap_or(true),
+                auto_create: self
+                    .auto_create_topics_enable
+                    .or(file.auto_create_topics_enable)
+                    .unwrap_or(true),
             },
             http: match http.unwrap_or(Http::At(local(7480))) {
                 Http::At(at) => Some(at),
@@ -339,7 +429,10 @@ impl Serve {
             },
             cores: self.cores.or(file.cores.map(|t| t.0)).unwrap_or(CoreChoice::All),
             pin,
-            idle_poll: self.idle_poll.or(file.idle_poll.map(|t| t.0)).map_or(idle_poll, |poll| poll.0),
+            idle_poll: self
+                .idle_poll
+                .or(file.idle_poll.map(|t| t.0))
+                .map_or(idle_poll, |poll| poll.0),
             lease_reads: self.lease_reads || file.lease_reads.unwrap_or(false),
             tls,
             authenticate: self.authenticate || file.authenticate.unwrap_or(false),
@@ -358,40 +451,63 @@ impl Serve {
             },
         };
         check_range("num-partitions", settings.topics.partitions, PARTITIONS_PER_TOPIC_MAX)?;
-        check_range("default-replication-factor", settings.topics.replication.unwrap_or(1), REPLICATION_MAX)?;
+        check_range(
+            "default-replication-factor",
+            settings.topics.replication.unwrap_or(1),
+            REPLICATION_MAX,
+        )?;
         if settings.replace.is_some() && settings.join.is_empty() {
-            return Err(Fail::usage("--replace requires a cluster to join", "also give --join HOST:PORT with some of the cluster's nodes"));
+            return Err(Fail::usage(
+                "--replace requires a cluster to join",
+                "also give --join HOST:PORT with some of the cluster's nodes",
+            ));
         }
         if settings.authenticate && settings.tls.is_none() && !settings.join.is_empty() {
             return Err(Fail::usage(
                 "--authenticate in a cluster requires TLS: nodes authenticate with certificates",
-                "also give --tls-cert, --tls-key and --tls-node-ca; `millpond certificate` creates the files",
+                "also give --tls-cert, --tls-key and --tls-node-ca; `millpond certificate` \
+                 creates the files",
             ));
         }
-        if !settings.join.is_empty() && settings.tls.as_ref().is_some_and(|tls| tls.node_ca.is_none()) {
+        if !settings.join.is_empty()
+            && settings.tls.as_ref().is_some_and(|tls| tls.node_ca.is_none())
+        {
             return Err(Fail::usage(
                 "a cluster with TLS needs a node CA to verify the nodes' certificates",
                 "also give --tls-node-ca FILE, the CA that signed all node certificates",
             ));
         }
-        let open = [Some(settings.listen), settings.http].into_iter().flatten().find(|at| !at.ip().is_loopback());
-        let is_safe = settings.tls.as_ref().is_some_and(|tls| !tls.optional) && settings.authenticate;
+        let open = [Some(settings.listen), settings.http]
+            .into_iter()
+            .flatten()
+            .find(|at| !at.ip().is_loopback());
+        let is_safe =
+            settings.tls.as_ref().is_some_and(|tls| !tls.optional) && settings.authenticate;
         if let Some(at) = open.filter(|_| !insecure && !is_safe) {
             return Err(Fail::usage(
-                format!("{at} is reachable from other machines, but TLS and authentication are not both enforced"),
-                "give --tls-cert, --tls-key and --authenticate, or --insecure if the network is trusted",
+                format!(
+                    "{at} is reachable from other machines, but TLS and authentication are not \
+                     both enforced"
+                ),
+                "give --tls-cert, --tls-key and --authenticate, or --insecure if the network is \
+                 trusted",
             ));
         }
         Ok(settings)
     }
 }
 
-fn retention(offsets_minutes: Option<NonZeroU32>, transactional_ids_ms: Option<NonZeroU32>) -> Retention {
+fn retention(
+    offsets_minutes: Option<NonZeroU32>,
+    transactional_ids_ms: Option<NonZeroU32>,
+) -> Retention {
     const MINUTE_MS: i64 = 60_000;
     let default = Retention::default();
     Retention {
-        offsets_ms: offsets_minutes.map_or(default.offsets_ms, |minutes| i64::from(minutes.get()) * MINUTE_MS),
-        transactional_ids_ms: transactional_ids_ms.map_or(default.transactional_ids_ms, |ms| i64::from(ms.get())),
+        offsets_ms: offsets_minutes
+            .map_or(default.offsets_ms, |minutes| i64::from(minutes.get()) * MINUTE_MS),
+        transactional_ids_ms: transactional_ids_ms
+            .map_or(default.transactional_ids_ms, |ms| i64::from(ms.get())),
     }
 }
 
@@ -399,7 +515,10 @@ fn check_range(option: &str, value: u32, max: u32) -> Result<()> {
     if (1..=max).contains(&value) {
         return Ok(());
     }
-    Err(Fail::usage(format!("{option} cannot be {value}"), format!("give a number from 1 to {max}")))
+    Err(Fail::usage(
+        format!("{option} cannot be {value}"),
+        format!("give a number from 1 to {max}"),
+    ))
 }
 
 /// Validates the TLS options and returns the files, or `None` if TLS is disabled.
@@ -419,9 +538,13 @@ fn tls(
 }
 
 fn read(path: &Path) -> Result<File> {
-    let text = fs::read_to_string(path).map_err(|e| Fail::io(format_args!("read {}", path.display()), &e))?;
+    let text = fs::read_to_string(path)
+        .map_err(|e| Fail::io(format_args!("read {}", path.display()), &e))?;
     parse(&text).map_err(|e| {
-        Fail::usage(format!("{}: {e}", path.display()), "correct it; the names are those of the long options of `millpond serve --help`")
+        Fail::usage(
+            format!("{}: {e}", path.display()),
+            "correct it; the names are those of the long options of `millpond serve --help`",
+        )
     })
 }
 

@@ -40,7 +40,9 @@ impl Man {
     pub(super) fn run(self, out: &mut Out) -> Result {
         let Some(dir) = self.dir else {
             let mut page = Vec::new();
-            clap_mangen::Man::new(command()).render(&mut page).map_err(|e| Fail::io("render the page", &e))?;
+            clap_mangen::Man::new(command())
+                .render(&mut page)
+                .map_err(|e| Fail::io("render the page", &e))?;
             return out.bytes(&page);
         };
         let doing = format!("write into {}", dir.display());

@@ -22,13 +22,25 @@ pub(super) struct Format {
 
 impl Format {
     /// Writes one record and a newline. Bytes are not escaped.
-    pub(super) fn write(&self, json: bool, record: &ConsumerRecord, to: &mut impl Write) -> io::Result<()> {
+    pub(super) fn write(
+        &self,
+        json: bool,
+        record: &ConsumerRecord,
+        to: &mut impl Write,
+    ) -> io::Result<()> {
         if json {
             serde_json::to_writer(&mut *to, &object(record))?;
             return to.write_all(b"\n");
         }
         if self.with_place {
-            write!(to, "{}-{}\t{}\t{}\t", record.topic, record.partition, record.offset(), show_time(record.timestamp_ms()))?;
+            write!(
+                to,
+                "{}-{}\t{}\t{}\t",
+                record.topic,
+                record.partition,
+                record.offset(),
+                show_time(record.timestamp_ms())
+            )?;
         }
         let delimiter = if self.with_key { Some("\t") } else { self.key_delimiter.as_deref() };
         if let Some(delimiter) = delimiter {

@@ -1,9 +1,13 @@
-//! Record sources of `consume` and `replay`: a replay, a manually assigned consumer, or a group member.
+//! Record sources of `consume` and `replay`: a replay, a manually assigned consumer, or a group
+//! member.
 
 use super::{fail::Result, remote::Remote};
 use clap::{Args, ValueEnum};
 use futures_lite::{Stream, StreamExt, future::poll_once};
-use millpond_client::{Code, Consumer, ConsumerRecord, Error, Isolation, OffsetReset, OffsetSpec, Position, ReplayMerged, ReplayRecords};
+use millpond_client::{
+    Code, Consumer, ConsumerRecord, Error, Isolation, OffsetReset, OffsetSpec, Position,
+    ReplayMerged, ReplayRecords,
+};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -60,8 +64,14 @@ pub(super) enum Source {
     Ranges { ranges: VecDeque<TopicRange>, passed: u64, total: u64, failed: Option<Error> },
     /// A manually assigned consumer that reads existing and new records.
     Live(Box<Consumer>),
-    /// A consumer group member. It stops at `ends`, the end offsets at join time, if they are set. `committed` holds the offsets it has committed.
-    Member { consumer: Box<Consumer>, ends: Option<Positions>, joined: Instant, committed: Positions },
+    /// A consumer group member. It stops at `ends`, the end offsets at join time, if they are set.
+    /// `committed` holds the offsets it has committed.
+    Member {
+        consumer: Box<Consumer>,
+        ends: Option<Positions>,
+        joined: Instant,
+        committed: Positions,
+    },
 }
 
 /// The range to read from one topic.
@@ -93,7 +103,8 @@ impl TopicRange {
     }
 }
 
-/// Waits for one record, then takes those that are ready, up to `max`. Returns no records at the end of the stream.
+/// Waits for one record, then takes those that are ready, up to `max`. Returns no records at the
+/// end of the stream.
 async fn next_batch<S>(stream: &mut S, max: usize) -> (Vec<ConsumerRecord>, Option<Error>)
 where
     S: Stream<Item = Result<ConsumerRecord, Error>> + Unpin,
@@ -121,7 +132,12 @@ impl Source {
     pub(super) async fn replay(remote: &Remote, spec: &ReadSpec<'_>, merge: bool) -> Result<Self> {
         let mut ranges = VecDeque::new();
         for topic in spec.topics {
-            let mut replay = remote.client.replay(topic).from(spec.from).to(spec.to).isolation(spec.transactions.isolation());
+            let mut replay = remote
+                .client
+                .replay(topic)
+                .from(spec.from)
+                .to(spec.to)
+                .isolation(spec.transactions.isolation());
             if !spec.partitions.is_empty() {
                 replay = replay.partitions(spec.partitions.iter().copied());
             }
@@ -135,8 +151,15 @@ impl Source {
     }
 
     /// Creates a source that follows the topics indefinitely.
-    pub(super) async fn live(remote: &Remote, topics: &[String], partitions: &[u32], from: Position, transactions: Transactions) -> Result<Self> {
-        let mut consumer = remote.client.consumer().isolation(transactions.isolation()).build().await?;
+    pub(super) async fn live(
+        remote: &Remote,
+        topics: &[String],
+        partitions: &[u32],
+        from: Position,
+        transactions: Transactions,
+    ) -> Result<Self> {
+        let mut consumer =
+            remote.client.consumer().isolation(transactions.isolation()).build().await?;
         for topic in topics {
             if partitions.is_empty() {
                 consumer.assign_topic(topic, from).await?;
@@ -148,7 +171,8 @@ impl Source {
         Ok(Self::Live(Box::new(consumer)))
     }
 
-    /// Joins a consumer group with auto-commit disabled. With `until_end`, reading stops at the current end offsets.
+    /// Joins a consumer group with auto-commit disabled. With `until_end`, reading stops at the
+    /// current end offsets.
     pub(super) async fn join(
         remote: &Remote,
         group: &str,
@@ -162,14 +186,30 @@ impl Source {
             // Report an unknown topic now; a group member would wait for it to be created.
             let (found, _) = remote.describe_topic(topic).await?;
             if until_end {
-                let specs: Vec<_> = (0..found.partitions.len() as u32).map(|p| (p, OffsetSpec::Latest)).collect();
-                let offsets = remote.client.admin().list_offsets_by(transactions.isolation(), topic, &specs).await?;
+                let specs: Vec<_> =
+                    (0..found.partitions.len() as u32).map(|p| (p, OffsetSpec::Latest)).collect();
+                let offsets = remote
+                    .client
+                    .admin()
+                    .list_offsets_by(transactions.isolation(), topic, &specs)
+                    .await?;
                 let name: Arc<str> = topic.as_str().into();
-                ends.extend(specs.iter().zip(offsets).map(|((p, _), at)| ((Arc::clone(&name), *p), at.offset)));
+                ends.extend(
+                    specs
+                        .iter()
+                        .zip(offsets)
+                        .map(|((p, _), at)| ((Arc::clone(&name), *p), at.offset)),
+                );
             }
         }
         let reset = if beginning { OffsetReset::Earliest } else { OffsetReset::Latest };
-        let consumer = remote.client.consumer().group(group).topics(topics).offset_reset(reset).auto_commit(None);
+        let consumer = remote
+            .client
+            .consumer()
+            .group(group)
+            .topics(topics)
+            .offset_reset(reset)
+            .auto_commit(None);
         let consumer = consumer.isolation(transactions.isolation()).build().await?;
         Ok(Self::Member {
             consumer: Box::new(consumer),
@@ -217,7 +257,10 @@ impl Source {
                     return Ok(None);
                 }
                 let mut records = consumer.poll(max, END_CHECK_INTERVAL).await?;
-                records.retain(|r| ends.get(&(Arc::clone(&r.topic), r.partition)).is_none_or(|end| r.offset() < *end));
+                records.retain(|r| {
+                    ends.get(&(Arc::clone(&r.topic), r.partition))
+                        .is_none_or(|end| r.offset() < *end)
+                });
                 if !records.is_empty() {
                     return Ok(Some(records));
                 }
@@ -227,7 +270,9 @@ impl Source {
 
     /// Commits the offsets after the returned records, if the source is a group member.
     ///
-    /// Partitions that returned no records are included: otherwise the group's next consumer would skip records appended to them in the meantime. Returns `false` if the member was removed from the group after the records were read; they are then delivered again.
+    /// Partitions that returned no records are included: otherwise the group's next consumer would
+    /// skip records appended to them in the meantime. Returns `false` if the member was removed
+    /// from the group after the records were read; they are then delivered again.
     pub(super) async fn commit(&mut self) -> Result<bool> {
         let Self::Member { consumer, ends, committed, .. } = self else { return Ok(true) };
         let mut new = Positions::new();
@@ -242,9 +287,12 @@ impl Source {
         if new.is_empty() {
             return Ok(true);
         }
-        let positions = new.iter().map(|((topic, partition), offset)| (topic.to_string(), *partition, *offset));
+        let positions =
+            new.iter().map(|((topic, partition), offset)| (topic.to_string(), *partition, *offset));
         match consumer.commit_offsets(positions).await {
-            Err(error) if matches!(error.code(), Some(Code::UnknownMember | Code::FencedMember)) => {
+            Err(error)
+                if matches!(error.code(), Some(Code::UnknownMember | Code::FencedMember)) =>
+            {
                 committed.clear();
                 return Ok(false);
             }
@@ -283,6 +331,7 @@ fn at_end(consumer: &Consumer, ends: &Positions, joined: Instant) -> bool {
         let end = ends.get(&(Arc::clone(topic), *partition)).copied().unwrap_or(0);
         consumer.position(topic, *partition).is_some_and(|at| at >= end)
     };
-    // If compaction removed the last records, only the lag reported by a fetch shows that the end was reached.
+    // If compaction removed the last records, only the lag reported by a fetch shows that the end
+    // was reached.
     owned.iter().all(reached) || consumer.lag() == Some(0)
 }

@@ -1,8 +1,8 @@
 use super::{
     fields::{Fields, Found},
     input::{Input, LINE_BYTES_MAX},
-    rate_limiter::RateLimiter,
     progress::thousands,
+    rate_limiter::RateLimiter,
     units::{Point, Rate, Size, time},
     *,
 };
@@ -31,8 +31,16 @@ fn every_option_has_a_short_help_text() {
     for (path, command) in all_commands(&command(), "millpond") {
         for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
             let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
-            assert!(!help.is_empty() && help.chars().count() <= 140, "{path}, {}: `{help}`", arg.get_id());
-            assert!(!help.ends_with('.') && arg.get_long_help().is_none(), "{path}, {}: one sentence, without a period", arg.get_id());
+            assert!(
+                !help.is_empty() && help.chars().count() <= 140,
+                "{path}, {}: `{help}`",
+                arg.get_id()
+            );
+            assert!(
+                !help.ends_with('.') && arg.get_long_help().is_none(),
+                "{path}, {}: one sentence, without a period",
+                arg.get_id()
+            );
         }
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
         assert!(!about.is_empty() && about.chars().count() <= 100, "{path}: `{about}`");
@@ -42,8 +50,9 @@ fn every_option_has_a_short_help_text() {
 #[test]
 fn help_uses_standard_terms_and_fits_a_terminal() {
     const REPLACED: &[&str] = &[
-        "anew", "bear", "company", "door", "front", "heed", "home", "homes", "mend", "nobody", "rot", "rotten", "seat", "settle",
-        "settled", "somebody", "stretch", "stranger", "told", "upkeep", "whoever",
+        "anew", "bear", "company", "door", "front", "heed", "home", "homes", "mend", "nobody",
+        "rot", "rotten", "seat", "settle", "settled", "somebody", "stretch", "stranger", "told",
+        "upkeep", "whoever",
     ];
     let mut root = command().term_width(80);
     root.build();
@@ -53,7 +62,8 @@ fn help_uses_standard_terms_and_fits_a_terminal() {
         for line in help.lines().chain(after.lines()) {
             assert!(line.chars().count() <= 80, "{path}: too long for a terminal: {line}");
             let words = line.split(|c: char| !c.is_alphanumeric()).map(str::to_lowercase);
-            let replaced: Vec<String> = words.filter(|word| REPLACED.contains(&word.as_str())).collect();
+            let replaced: Vec<String> =
+                words.filter(|word| REPLACED.contains(&word.as_str())).collect();
             assert!(replaced.is_empty(), "{path}: {replaced:?} in: {line}");
         }
     }
@@ -61,9 +71,16 @@ fn help_uses_standard_terms_and_fits_a_terminal() {
 
 #[test]
 fn sizes_are_parsed_with_units() {
-    for (text, bytes) in
-        [("0", 0), ("4096", 4096), ("64k", 65_536), ("1.5GiB", 3 << 29), ("10MB", 10_000_000), ("2 kB", 2000), ("7b", 7), ("1T", 1 << 40)]
-    {
+    for (text, bytes) in [
+        ("0", 0),
+        ("4096", 4096),
+        ("64k", 65_536),
+        ("1.5GiB", 3 << 29),
+        ("10MB", 10_000_000),
+        ("2 kB", 2000),
+        ("7b", 7),
+        ("1T", 1 << 40),
+    ] {
         assert_eq!(text.parse(), Ok(Size(bytes)), "{text}");
     }
     for bad in ["", "k", "-1", "1x", "1.2.3", "99999999999T", "nan", "inf"] {
@@ -103,16 +120,26 @@ fn positions_in_a_log() {
         assert_eq!(text.parse(), Ok(Point(position)), "{text}");
     }
     let now = jiff::Timestamp::now().as_millisecond();
-    for (text, back) in
-        [("15m", 900_000), ("2d", 172_800_000), ("1h 30m ago", 5_400_000), ("PT1H", 3_600_000), ("-15m", 900_000), ("-30d", 2_592_000_000)]
-    {
+    for (text, back) in [
+        ("15m", 900_000),
+        ("2d", 172_800_000),
+        ("1h 30m ago", 5_400_000),
+        ("PT1H", 3_600_000),
+        ("-15m", 900_000),
+        ("-30d", 2_592_000_000),
+    ] {
         let Ok(Point(Position::Time(at))) = text.parse() else { panic!("{text} is a time") };
         assert!((at + back - now).abs() < 60_000, "{text}: {at}");
     }
-    for bad in ["", "soon", "@", "2026-13-01", "99999999999999999999", "--5", "+15m", "PT-1H", "--15m"] {
+    for bad in
+        ["", "soon", "@", "2026-13-01", "99999999999999999999", "--5", "+15m", "PT-1H", "--15m"]
+    {
         bad.parse::<Point>().expect_err(bad);
     }
-    assert_eq!(time("2013-01-01T05:15:00Z").map(units::show_time).as_deref(), Some("2013-01-01T05:15:00.000Z"));
+    assert_eq!(
+        time("2013-01-01T05:15:00Z").map(units::show_time).as_deref(),
+        Some("2013-01-01T05:15:00.000Z")
+    );
 }
 
 fn find_fields(key: Option<&str>, time: Option<&str>, line: &str) -> Result<Found, String> {
@@ -127,7 +154,11 @@ fn keys_and_times_are_found_in_json() {
     assert_eq!(found("n", "ms"), Found { key: Some(b"17".to_vec()), time_ms: Some(5) });
     assert_eq!(found("a", "ms").key.as_deref(), Some(&br#"{"key":1}"#[..]));
     assert_eq!(found("no", "ms").key, None);
-    assert_eq!(found("t", "t").key.as_deref(), Some(&b"1970-01-01T00:00:01Z"[..]), "one field for both");
+    assert_eq!(
+        found("t", "t").key.as_deref(),
+        Some(&b"1970-01-01T00:00:01Z"[..]),
+        "one field for both"
+    );
     assert!(find_fields(Some("zz"), None, line).expect_err("missing").contains("no field `zz`"));
     assert!(find_fields(None, Some("key"), line).expect_err("no time").contains("is no time"));
     for bad in ["", "[]", "7", "{\"key\":1", "{\"key\":1} x"] {
@@ -161,12 +192,19 @@ async fn lines_are_read_as_they_are() {
     lines(&packed[..packed.len() / 2]).await.expect_err("truncated file");
     let gzip = |text: &str| {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish()).expect("memory can be written")
+        encoder
+            .write_all(text.as_bytes())
+            .and_then(|()| encoder.finish())
+            .expect("memory can be written")
     };
     let packed = gzip(&text);
     assert_eq!(lines(&packed).await.expect("read"), many, "gzip is recognised");
     lines(&packed[..packed.len() / 2]).await.expect_err("the second half is missing");
-    assert_eq!(lines(&[gzip("a\n"), gzip("b\n")].concat()).await.expect("read"), ["a", "b"], "as `cat` joins files");
+    assert_eq!(
+        lines(&[gzip("a\n"), gzip("b\n")].concat()).await.expect("read"),
+        ["a", "b"],
+        "as `cat` joins files"
+    );
 }
 
 #[tokio::test]

@@ -11,7 +11,9 @@ use super::{
 use crate::catalog::settings::{SPECS, Values};
 use clap::{Args, Subcommand};
 use millpond_client::Code;
-use millpond_wire::messages::{AlterTopic, CreateTopic, Endpoint, PartitionInfo, Setting, TopicInfo};
+use millpond_wire::messages::{
+    AlterTopic, CreateTopic, Endpoint, PartitionInfo, Setting, TopicInfo,
+};
 use serde_json::{Value, json};
 use std::io::{self, BufRead, IsTerminal, Write};
 
@@ -43,7 +45,14 @@ pub(super) struct Create {
     #[arg(long, short = 'p', value_name = "N", default_value_t = 0, hide_default_value = true)]
     partitions: u32,
     /// Replicas of each partition, each on another node [default: 3, or the number of nodes]
-    #[arg(long, short = 'r', alias = "replication-factor", value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(
+        long,
+        short = 'r',
+        alias = "replication-factor",
+        value_name = "N",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
     replication: u32,
     /// Setting of the topic, see `millpond topic settings`; repeat the option for several
     #[arg(long = "set", alias = "config", value_name = "NAME=VALUE", value_parser = assignment)]
@@ -82,11 +91,19 @@ pub(super) struct Alter {
     /// Topic
     #[arg(value_name = "TOPIC")]
     name: String,
-    /// New number of partitions, at least the present one; new records of a key may go to another partition
+    /// New number of partitions, at least the present one; new records of a key may go to another
+    /// partition
     #[arg(long, short = 'p', value_name = "N", default_value_t = 0, hide_default_value = true)]
     partitions: u32,
     /// New number of replicas of each partition; the topic stays available
-    #[arg(long, short = 'r', alias = "replication-factor", value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(
+        long,
+        short = 'r',
+        alias = "replication-factor",
+        value_name = "N",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
     replication: u32,
     /// Change a setting; repeat the option for several
     #[arg(long = "set", alias = "config", alias = "add-config", value_name = "NAME=VALUE", value_parser = assignment)]
@@ -168,7 +185,8 @@ impl Create {
         };
         let (mut topic, changed) = remote.create_topic(request).await?;
         if changed && !self.dry_run {
-            // Fetching the offsets waits for the partitions to have leaders. The topic exists even if this times out.
+            // Fetching the offsets waits for the partitions to have leaders. The topic exists even
+            // if this times out.
             let _ = remote.fill_offsets(&mut topic).await;
         }
         let what = match (self.dry_run, changed) {
@@ -207,8 +225,11 @@ impl List {
             let own = t.settings.iter().filter(|s| !s.is_default);
             own.map(|s| format!("{}={}", s.name, s.value)).collect()
         };
-        let rows: Vec<Vec<String>> =
-            reply.topics.iter().map(|t| vec![t.name.clone(), t.partitions.len().to_string(), overrides(t).join(" ")]).collect();
+        let rows: Vec<Vec<String>> = reply
+            .topics
+            .iter()
+            .map(|t| vec![t.name.clone(), t.partitions.len().to_string(), overrides(t).join(" ")])
+            .collect();
         out.table(&["TOPIC", "PARTITIONS", "SETTINGS"], &rows)
     }
 }
@@ -218,7 +239,8 @@ impl Describe {
         let remote = Remote::connect(global).await?;
         let mut names = self.names;
         if names.is_empty() {
-            names = remote.metadata(false).await?.topics.into_iter().map(|topic| topic.name).collect();
+            names =
+                remote.metadata(false).await?.topics.into_iter().map(|topic| topic.name).collect();
         }
         for (n, name) in names.iter().enumerate() {
             let (topic, endpoints) = remote.describe_topic(name).await?;
@@ -236,7 +258,8 @@ impl Describe {
     }
 }
 
-/// Fills in the topic's latest offsets. On failure (no leader), prints a note and keeps the other metadata.
+/// Fills in the topic's latest offsets. On failure (no leader), prints a note and keeps the other
+/// metadata.
 async fn with_offsets(remote: &Remote, mut topic: TopicInfo, out: &mut Out) -> TopicInfo {
     if let Err(fail) = remote.fill_offsets(&mut topic).await {
         out.note(format!("the offsets of {} may be outdated: {}", topic.name, fail.message));
@@ -253,7 +276,8 @@ fn nodes(p: &PartitionInfo) -> String {
 }
 
 fn describe(topic: &TopicInfo, endpoints: &[Endpoint], out: &mut Out) -> Result {
-    let records: u64 = topic.partitions.iter().map(|p| p.end_offset - p.start_offset.min(p.end_offset)).sum();
+    let records: u64 =
+        topic.partitions.iter().map(|p| p.end_offset - p.start_offset.min(p.end_offset)).sum();
     let bytes: u64 = topic.partitions.iter().map(|p| p.bytes).sum();
     out.line(format!(
         "{}: {} partition(s), about {} records, {} on disk, id {}{}\n",
@@ -278,20 +302,36 @@ fn describe(topic: &TopicInfo, endpoints: &[Endpoint], out: &mut Out) -> Result 
         ]
     };
     let rows: Vec<Vec<String>> = topic.partitions.iter().map(row).collect();
-    out.table(&["PARTITION", "START", "END", "SIZE", "LEADER", "CORE", "REPLICAS", "ADDRESS"], &rows)?;
+    out.table(
+        &["PARTITION", "START", "END", "SIZE", "LEADER", "CORE", "REPLICAS", "ADDRESS"],
+        &rows,
+    )?;
     out.line("")?;
     let rows: Vec<Vec<String>> = topic
         .settings
         .iter()
-        .map(|s| vec![s.name.clone(), s.value.clone(), if s.is_default { "default" } else { "set" }.to_owned()])
+        .map(|s| {
+            vec![
+                s.name.clone(),
+                s.value.clone(),
+                if s.is_default { "default" } else { "set" }.to_owned(),
+            ]
+        })
         .collect();
     out.table(&["SETTING", "VALUE", "FROM"], &rows)
 }
 
 impl Alter {
     async fn run(self, global: &Global, out: &mut Out) -> Result {
-        if self.partitions == 0 && self.replication == 0 && self.set.is_empty() && self.unset.is_empty() {
-            return Err(Fail::usage("no change was requested", "give --partitions, --replication, --set or --unset"));
+        if self.partitions == 0
+            && self.replication == 0
+            && self.set.is_empty()
+            && self.unset.is_empty()
+        {
+            return Err(Fail::usage(
+                "no change was requested",
+                "give --partitions, --replication, --set or --unset",
+            ));
         }
         let remote = Remote::connect(global).await?;
         let settings = to_settings(&self.set, &self.unset);
@@ -303,7 +343,11 @@ impl Alter {
             ..AlterTopic::default()
         };
         let (topic, changed) = remote.alter_topic(request).await?;
-        let text = format!("{} {}", topic.name, if changed { "changed" } else { "is unchanged: it already has this configuration" });
+        let text = format!(
+            "{} {}",
+            topic.name,
+            if changed { "changed" } else { "is unchanged: it already has this configuration" }
+        );
         out.either(&json!({ "topic": to_json(&topic, &[]), "changed": changed }), text)
     }
 }
@@ -317,19 +361,30 @@ impl Trim {
         let partitions: Vec<&PartitionInfo> = topic.partitions.iter().filter(wanted).collect();
         if partitions.is_empty() {
             let last = topic.partitions.len().saturating_sub(1);
-            return Err(Fail::new(format!("{} has no such partition", self.name), format!("one of 0 to {last}")));
+            return Err(Fail::new(
+                format!("{} has no such partition", self.name),
+                format!("one of 0 to {last}"),
+            ));
         }
         let positions: Vec<_> = partitions.iter().map(|p| (p.partition, self.before.0)).collect();
         let offsets = remote.offsets_at(&self.name, &positions).await?;
         let before = |(p, offset): (&&PartitionInfo, u64)| {
-            (p.partition, p.start_offset, offset.clamp(p.start_offset, p.end_offset.max(p.start_offset)))
+            (
+                p.partition,
+                p.start_offset,
+                offset.clamp(p.start_offset, p.end_offset.max(p.start_offset)),
+            )
         };
         let before: Vec<_> = partitions.iter().zip(offsets).map(before).collect();
         let records: u64 = before.iter().map(|(_, start, offset)| offset - start).sum();
         if records == 0 {
-            return out.either(&json!({ "topic": self.name, "records": 0 }), "there are no records before that");
+            return out.either(
+                &json!({ "topic": self.name, "records": 0 }),
+                "there are no records before that",
+            );
         }
-        let question = format!("delete the oldest {} records of {}?", thousands(records), self.name);
+        let question =
+            format!("delete the oldest {} records of {}?", thousands(records), self.name);
         confirm(self.yes, &question)?;
         for (partition, _, offset) in &before {
             remote.delete_records(&self.name, *partition, *offset).await?;
@@ -366,7 +421,13 @@ fn settings(out: &mut Out) -> Result {
             let body = json!({ "name": spec.name, "default": spec.default, "values": values(spec.values), "help": spec.help });
             out.value(&body)?;
         } else {
-            let text = format!("{}\n    {}\n    values: {}, default: {}", spec.name, spec.help, values(spec.values), spec.default);
+            let text = format!(
+                "{}\n    {}\n    values: {}, default: {}",
+                spec.name,
+                spec.help,
+                values(spec.values),
+                spec.default
+            );
             out.line(text)?;
         }
     }
@@ -391,7 +452,9 @@ fn confirm(yes: bool, question: &str) -> Result {
 
 fn assignment(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() && !value.is_empty() => Ok((name.trim().into(), to_base_unit(name.trim(), value.trim()))),
+        Some((name, value)) if !name.is_empty() && !value.is_empty() => {
+            Ok((name.trim().into(), to_base_unit(name.trim(), value.trim())))
+        }
         _ => Err("give NAME=VALUE, for example retention.ms=7d".into()),
     }
 }
@@ -400,7 +463,9 @@ fn assignment(text: &str) -> Result<(String, String), String> {
 fn to_base_unit(name: &str, value: &str) -> String {
     let converted = match name.rsplit('.').next() {
         _ if value.parse::<i64>().is_ok() => None,
-        Some("ms") => humantime::parse_duration(value).ok().map(|time| time.as_millis().to_string()),
+        Some("ms") => {
+            humantime::parse_duration(value).ok().map(|time| time.as_millis().to_string())
+        }
         Some("bytes") => value.parse::<Size>().ok().map(|size| size.0.to_string()),
         _ => None,
     };
@@ -408,7 +473,11 @@ fn to_base_unit(name: &str, value: &str) -> String {
 }
 
 fn to_settings(set: &[(String, String)], unset: &[String]) -> Vec<Setting> {
-    let setting = |name: &String, value: &str| Setting { name: name.clone(), value: value.into(), is_default: false };
+    let setting = |name: &String, value: &str| Setting {
+        name: name.clone(),
+        value: value.into(),
+        is_default: false,
+    };
     let given = set.iter().map(|(name, value)| setting(name, value));
     given.chain(unset.iter().map(|name| setting(name, ""))).collect()
 }

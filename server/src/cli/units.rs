@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 /// A number of bytes: `4096`, `64k`, `1.5GiB`, `10MB`.
 ///
-/// `kB`, `MB`, `GB` and `TB` are powers of 1000. Units with `i` and the single letters `k`, `m`, `g` and `t` are powers of 1024.
+/// `kB`, `MB`, `GB` and `TB` are powers of 1000. Units with `i` and the single letters `k`, `m`,
+/// `g` and `t` are powers of 1024.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size(pub u64);
 
@@ -25,7 +26,11 @@ impl FromStr for Size {
             "mb" => 1e6,
             "gb" => 1e9,
             "tb" => 1e12,
-            _ => return Err(format!("`{unit}` is not a size unit: use B, KiB, MiB, GiB, TiB, kB, MB, GB or TB")),
+            _ => {
+                return Err(format!(
+                    "`{unit}` is not a size unit: use B, KiB, MiB, GiB, TiB, kB, MB, GB or TB"
+                ));
+            }
         };
         let bytes = positive(number)? * factor;
         if bytes >= u64::MAX as f64 {
@@ -84,7 +89,8 @@ Positions:
   2026-01-31T12:00:00Z   Time; also 2026-01-31 (UTC) or 1769860800000 (ms)
   15m, 2d                Time before now";
 
-/// Smallest plain number that is parsed as a timestamp (September 2001, in ms). No partition reaches such an offset.
+/// Smallest plain number that is parsed as a timestamp (September 2001, in ms). No partition
+/// reaches such an offset.
 const TIME_MS_MIN: u64 = 1_000_000_000_000;
 
 impl FromStr for Point {
@@ -104,15 +110,19 @@ impl FromStr for Point {
             return Ok(Self(Position::Last(last)));
         }
         if let Some(ms) = text.strip_prefix('@') {
-            return ms.parse().map(|ms| Self(Position::Time(ms))).map_err(|_| format!("`{ms}` is not a number of milliseconds"));
+            return ms
+                .parse()
+                .map(|ms| Self(Position::Time(ms)))
+                .map_err(|_| format!("`{ms}` is not a number of milliseconds"));
         }
-        let expected = "expected `earliest`, `latest`, an offset, a time such as 2026-01-31T12:00:00Z, or an age such as 15m";
+        let expected = "expected `earliest`, `latest`, an offset, a time such as 2026-01-31T12:00:00Z, \
+                 or an age such as 15m";
         time(text).map(|ms| Self(Position::Time(ms))).ok_or_else(|| expected.into())
     }
 }
 
-/// A time as text: RFC 3339, a date, a date and time without zone (taken as UTC), or an age such as `15m`, `-15m` or `15m ago`.
-/// In milliseconds since 1970.
+/// A time as text: RFC 3339, a date, a date and time without zone (taken as UTC), or an age such as
+/// `15m`, `-15m` or `15m ago`. In milliseconds since 1970.
 pub(super) fn time(text: &str) -> Option<i64> {
     if let Ok(at) = text.parse::<Timestamp>() {
         return Some(at.as_millisecond());
@@ -125,7 +135,8 @@ pub(super) fn time(text: &str) -> Option<i64> {
         return None;
     }
     let span: Span = age.strip_prefix('-').unwrap_or(age).parse().ok()?;
-    let seconds = span.total((jiff::Unit::Second, jiff::SpanRelativeTo::days_are_24_hours())).ok()?;
+    let seconds =
+        span.total((jiff::Unit::Second, jiff::SpanRelativeTo::days_are_24_hours())).ok()?;
     // Reject future times: `topic trim` would delete every record.
     (seconds >= 0.0).then(|| Timestamp::now().as_millisecond() - (seconds * 1000.0) as i64)
 }
@@ -135,7 +146,8 @@ pub(super) fn show_time(ms: i64) -> String {
     Timestamp::from_millisecond(ms).map_or_else(|_| format!("@{ms}"), |t| format!("{t:.3}"))
 }
 
-/// Text between a key and a value, of at least one byte. `\t`, `\n`, `\0` and `\\` stand for a tab, a line feed, a zero byte and a backslash.
+/// Text between a key and a value, of at least one byte. `\t`, `\n`, `\0` and `\\` stand for a tab,
+/// a line feed, a zero byte and a backslash.
 pub(super) fn delimiter(text: &str) -> Result<String, String> {
     let mut out = String::new();
     let mut chars = text.chars();

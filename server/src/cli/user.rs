@@ -1,4 +1,5 @@
-//! `millpond user`: manages users. SCRAM credentials are derived locally; the password is never sent.
+//! `millpond user`: manages users. SCRAM credentials are derived locally; the password is never
+//! sent.
 
 use super::{
     Global,
@@ -82,19 +83,31 @@ impl User {
 
 impl Create {
     async fn run(self, global: &Global, out: &mut Out) -> Result {
-        let password = password::read(self.password_file.as_deref(), "--password-file", "Password: ")?;
-        let iterations = NonZeroU32::new(self.iterations).ok_or_else(|| Fail::usage("the iteration count is zero", "give a positive --iterations"))?;
-        let mut mechanisms: Vec<Mechanism> = self.mechanism.into_iter().map(MechanismArg::mechanism).collect();
+        let password =
+            password::read(self.password_file.as_deref(), "--password-file", "Password: ")?;
+        let iterations = NonZeroU32::new(self.iterations).ok_or_else(|| {
+            Fail::usage("the iteration count is zero", "give a positive --iterations")
+        })?;
+        let mut mechanisms: Vec<Mechanism> =
+            self.mechanism.into_iter().map(MechanismArg::mechanism).collect();
         if mechanisms.is_empty() {
             mechanisms = Mechanism::ALL.to_vec();
         }
         mechanisms.sort_unstable();
         mechanisms.dedup();
         let keep = mechanisms.iter().map(|mechanism| {
-            let Credential { salt, iterations, stored_key, server_key } = Credential::of_password(*mechanism, &password, iterations);
-            UserCredential { mechanism: mechanism.number() as u32, iterations, salt, stored_key, server_key }
+            let Credential { salt, iterations, stored_key, server_key } =
+                Credential::of_password(*mechanism, &password, iterations);
+            UserCredential {
+                mechanism: mechanism.number() as u32,
+                iterations,
+                salt,
+                stored_key,
+                server_key,
+            }
         });
-        let user = AlterUser { name: self.name.clone(), keep: keep.collect(), ..AlterUser::default() };
+        let user =
+            AlterUser { name: self.name.clone(), keep: keep.collect(), ..AlterUser::default() };
         Remote::connect(global).await?.alter_user(user).await?;
         let names: Vec<&str> = mechanisms.iter().map(|mechanism| mechanism.name()).collect();
         let text = format!("{} may log in by {}", self.name, names.join(" and "));
@@ -107,11 +120,17 @@ impl Delete {
         let remote = Remote::connect(global).await?;
         let existing = remote.list_users().await?.into_iter().find(|user| user.name == self.name);
         let Some(user) = existing else {
-            return Err(Fail::new(format!("there is no user {}", self.name), "list the users (millpond user list)"));
+            return Err(Fail::new(
+                format!("there is no user {}", self.name),
+                "list the users (millpond user list)",
+            ));
         };
         let forget = user.credentials.iter().map(|stored| stored.mechanism).collect();
         remote.alter_user(AlterUser { name: user.name, forget, ..AlterUser::default() }).await?;
-        out.either(&json!({ "user": self.name, "deleted": true }), format!("{} is deleted", self.name))
+        out.either(
+            &json!({ "user": self.name, "deleted": true }),
+            format!("{} is deleted", self.name),
+        )
     }
 }
 
@@ -119,20 +138,29 @@ async fn list(remote: &Remote, out: &mut Out) -> Result {
     let users = remote.list_users().await?;
     let mechanism = |stored: &UserCredential| {
         let known = i8::try_from(stored.mechanism).ok().and_then(Mechanism::of_number);
-        known.map_or_else(|| format!("mechanism {}", stored.mechanism), |mechanism| mechanism.name().to_owned())
+        known.map_or_else(
+            || format!("mechanism {}", stored.mechanism),
+            |mechanism| mechanism.name().to_owned(),
+        )
     };
     if out.json {
         let credential = |stored: &UserCredential| json!({ "mechanism": mechanism(stored), "iterations": stored.iterations });
-        let value =
-            |user: &UserInfo| json!({ "user": user.name, "credentials": user.credentials.iter().map(credential).collect::<Vec<_>>() });
+        let value = |user: &UserInfo| json!({ "user": user.name, "credentials": user.credentials.iter().map(credential).collect::<Vec<_>>() });
         return users.iter().try_for_each(|user| out.value(&value(user)));
     }
     if users.is_empty() {
         out.note("there are no users; create one with `millpond user create NAME`");
         return Ok(());
     }
-    let describe = |stored: &UserCredential| format!("{} ({} iterations)", mechanism(stored), stored.iterations);
-    let row = |user: &UserInfo| vec![user.name.clone(), user.credentials.iter().map(describe).collect::<Vec<_>>().join(", ")];
+    let describe = |stored: &UserCredential| {
+        format!("{} ({} iterations)", mechanism(stored), stored.iterations)
+    };
+    let row = |user: &UserInfo| {
+        vec![
+            user.name.clone(),
+            user.credentials.iter().map(describe).collect::<Vec<_>>().join(", "),
+        ]
+    };
     let rows: Vec<Vec<String>> = users.iter().map(row).collect();
     out.table(&["USER", "MECHANISMS"], &rows)
 }

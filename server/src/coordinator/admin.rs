@@ -9,7 +9,8 @@ use super::{
 };
 use crate::keyed::Record;
 use millpond_wire::messages::{
-    DeleteGroup, DescribeGroup, DescribeGroupReply, GroupListing, GroupPosition, ListGroupsReply, MemberInfo, Position, TopicPartitions,
+    DeleteGroup, DescribeGroup, DescribeGroupReply, GroupListing, GroupPosition, ListGroupsReply,
+    MemberInfo, Position, TopicPartitions,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -18,11 +19,14 @@ impl Coordinator {
     #[must_use]
     pub fn list(&self) -> ListGroupsReply {
         let from_kafka = self.classic.keys().chain(self.consumer.keys());
-        let names: BTreeSet<&String> = self.groups.keys().chain(from_kafka).chain(self.offsets.keys()).collect();
+        let names: BTreeSet<&String> =
+            self.groups.keys().chain(from_kafka).chain(self.offsets.keys()).collect();
         let listing = |name: &String| {
             let (group, classic) = (self.groups.get(name), self.classic.get(name));
             let consumer = self.consumer.get(name).map_or(0, |g| g.members.len());
-            let members = classic.map_or(0, |g| g.members.len()) + group.map_or(0, |g| g.members.len()) + consumer;
+            let members = classic.map_or(0, |g| g.members.len())
+                + group.map_or(0, |g| g.members.len())
+                + consumer;
             let classic = classic.map(classic::Group::protocol_type).unwrap_or_default().to_owned();
             GroupListing {
                 group: name.clone(),
@@ -40,7 +44,11 @@ impl Coordinator {
         let group = self.groups.get(&request.group);
         let classic = self.classic.get(&request.group);
         let consumer = self.consumer.get(&request.group);
-        if group.is_none() && classic.is_none() && consumer.is_none() && !self.offsets.contains_key(&request.group) {
+        if group.is_none()
+            && classic.is_none()
+            && consumer.is_none()
+            && !self.offsets.contains_key(&request.group)
+        {
             return Err(Refused::UnknownGroup { group: request.group.clone() });
         }
         let info = |(id, m): (&Arc<str>, &Member)| MemberInfo {
@@ -51,8 +59,12 @@ impl Coordinator {
             owned: to_wire(&m.may_own),
             assigned: to_wire(&m.assigned),
         };
-        let position = |p: Position| GroupPosition { position: Some(p), start_offset: 0, end_offset: 0 };
-        let from_kafka = classic.iter().flat_map(|g| g.infos()).chain(consumer.iter().flat_map(|g| self.consumer_infos(g)));
+        let position =
+            |p: Position| GroupPosition { position: Some(p), start_offset: 0, end_offset: 0 };
+        let from_kafka = classic
+            .iter()
+            .flat_map(|g| g.infos())
+            .chain(consumer.iter().flat_map(|g| self.consumer_infos(g)));
         let members = group.iter().flat_map(|g| &g.members).map(info).chain(from_kafka);
         Ok(DescribeGroupReply {
             group: request.group.clone(),
@@ -71,16 +83,21 @@ impl Coordinator {
 
     /// Deletes an empty group by returning tombstones for up to `max` of its committed offsets.
     ///
-    /// The caller applies them and repeats the call until the group is unknown. A member may join between calls.
+    /// The caller applies them and repeats the call until the group is unknown. A member may join
+    /// between calls.
     pub fn delete(&mut self, request: &DeleteGroup, max: usize) -> Result<Vec<Record>, Refused> {
         let DeleteGroup { group } = request;
         let classic = self.classic.get(group).map(classic::Group::member_count);
         let members = classic.or_else(|| self.groups.get(group).map(|group| group.members.len()));
-        if let Some(members) = members.or_else(|| self.consumer.get(group).map(|group| group.members.len())) {
+        if let Some(members) =
+            members.or_else(|| self.consumer.get(group).map(|group| group.members.len()))
+        {
             return Err(Refused::NotEmpty { group: group.clone(), members });
         }
         let offsets = self.offsets.get(group).into_iter().flat_map(|offsets| offsets.keys());
-        let tombstones = offsets.map(|part| records::write(&key(group, part), None)).chain(self.pending_tombstones(group, None));
+        let tombstones = offsets
+            .map(|part| records::write(&key(group, part), None))
+            .chain(self.pending_tombstones(group, None));
         let tombstones: Vec<Record> = tombstones.take(max).collect();
         if tombstones.is_empty() && !self.forget_group(group) {
             return Err(Refused::UnknownGroup { group: group.clone() });
@@ -90,13 +107,25 @@ impl Coordinator {
 
     /// Deletes some committed offsets of a group.
     ///
-    /// Returns the tombstones, and the topics that were skipped because a member subscribes to them. Fails if the group has members that are not consumers.
-    pub fn delete_offsets(&mut self, group: &str, parts: &[TopicPartitions]) -> Result<(Vec<Record>, BTreeSet<String>), Refused> {
+    /// Returns the tombstones, and the topics that were skipped because a member subscribes to
+    /// them. Fails if the group has members that are not consumers.
+    pub fn delete_offsets(
+        &mut self,
+        group: &str,
+        parts: &[TopicPartitions],
+    ) -> Result<(Vec<Record>, BTreeSet<String>), Refused> {
         if !self.knows_group(group) {
             return Err(Refused::UnknownGroup { group: group.to_owned() });
         }
-        if let Some(classic) = self.classic.get(group).filter(|classic| !classic.members.is_empty() && !classic.has_consumers()) {
-            return Err(Refused::NotEmpty { group: group.to_owned(), members: classic.member_count() });
+        if let Some(classic) = self
+            .classic
+            .get(group)
+            .filter(|classic| !classic.members.is_empty() && !classic.has_consumers())
+        {
+            return Err(Refused::NotEmpty {
+                group: group.to_owned(),
+                members: classic.member_count(),
+            });
         }
         let subscribed = self.subscribed(group);
         let offsets = self.offsets.get(group);
@@ -116,19 +145,35 @@ impl Coordinator {
             }
         }
         if !records.is_empty() && !self.has_members(group) {
-            // Remember the group for a while after its last offset, so that deleting the offsets and then the group succeeds.
+            // Remember the group for a while after its last offset, so that deleting the offsets
+            // and then the group succeeds.
             self.note_emptied(group);
         }
         Ok((records, stay))
     }
 
-    /// Returns tombstones for a group's pending transactional offsets, for one partition or for all.
-    fn pending_tombstones<'a>(&'a self, group: &'a str, wanted: Option<&'a Part>) -> impl Iterator<Item = Record> + 'a {
+    /// Returns tombstones for a group's pending transactional offsets, for one partition or for
+    /// all.
+    fn pending_tombstones<'a>(
+        &'a self,
+        group: &'a str,
+        wanted: Option<&'a Part>,
+    ) -> impl Iterator<Item = Record> + 'a {
         let pending = self.pending.get(group).into_iter().flat_map(|pending| pending.keys());
-        pending.filter(move |(part, _)| wanted.is_none_or(|wanted| wanted == part)).map(move |(part, producer_id)| {
-            let (topic, partition) = (part.topic.to_string(), part.partition);
-            records::write_pending(&PendingKey { group: group.to_owned(), topic, partition, producer_id: *producer_id }, None)
-        })
+        pending.filter(move |(part, _)| wanted.is_none_or(|wanted| wanted == part)).map(
+            move |(part, producer_id)| {
+                let (topic, partition) = (part.topic.to_string(), part.partition);
+                records::write_pending(
+                    &PendingKey {
+                        group: group.to_owned(),
+                        topic,
+                        partition,
+                        producer_id: *producer_id,
+                    },
+                    None,
+                )
+            },
+        )
     }
 
     /// Returns the name of the group's state.

@@ -4,9 +4,12 @@
 //! 2. Unassigned partitions go to the least loaded subscriber, preferring the current owner.
 //! 3. Partitions move along the shortest chain of members to one with at least two fewer.
 //!
-//! Step 3 repeats until the result is balanced: no chain of moves reduces the greater of two loads. With equal subscriptions, loads differ by at most one and the number of moves is minimal.
+//! Step 3 repeats until the result is balanced: no chain of moves reduces the greater of two loads.
+//! With equal subscriptions, loads differ by at most one and the number of moves is minimal.
 //!
-//! Members with the same subscription form a *class* and are eligible for the same partitions. Searching from the most loaded member of each class is sufficient, since it can pass any partition to the others in its class.
+//! Members with the same subscription form a *class* and are eligible for the same partitions.
+//! Searching from the most loaded member of each class is sufficient, since it can pass any
+//! partition to the others in its class.
 
 use super::Part;
 use std::{
@@ -25,7 +28,8 @@ pub struct Subscriber<'a> {
     pub holds: &'a BTreeSet<Part>,
 }
 
-/// Assigns every partition of `topics` (name → partition count) that has a subscriber. Returns one set per member, in the order of `members`.
+/// Assigns every partition of `topics` (name → partition count) that has a subscriber. Returns one
+/// set per member, in the order of `members`.
 #[must_use]
 pub fn assign(topics: &BTreeMap<Arc<str>, u32>, members: &[Subscriber<'_>]) -> Vec<BTreeSet<Part>> {
     let mut assignor = Assignor::new(topics, members);
@@ -51,7 +55,8 @@ struct Assignor<'a> {
     /// Per member and topic: the assigned partitions. `gained` holds the newly assigned subset.
     owned: Vec<BTreeMap<usize, BTreeSet<u32>>>,
     gained: Vec<BTreeMap<usize, BTreeSet<u32>>>,
-    /// Per member: partitions previously assigned or currently owned. Assigning one of them is not a move.
+    /// Per member: partitions previously assigned or currently owned. Assigning one of them is not
+    /// a move.
     sticky: Vec<BTreeSet<Slot>>,
     holder: BTreeMap<Slot, usize>,
 }
@@ -59,7 +64,8 @@ struct Assignor<'a> {
 impl<'a> Assignor<'a> {
     fn new(topics: &'a BTreeMap<Arc<str>, u32>, members: &[Subscriber<'_>]) -> Self {
         let names: Vec<&Arc<str>> = topics.keys().collect();
-        let number: BTreeMap<&str, usize> = names.iter().enumerate().map(|(i, name)| (&***name, i)).collect();
+        let number: BTreeMap<&str, usize> =
+            names.iter().enumerate().map(|(i, name)| (&***name, i)).collect();
         let mut classes: BTreeMap<&BTreeSet<Arc<str>>, usize> = BTreeMap::new();
         let mut classes_of = vec![Vec::new(); names.len()];
         let mut by_load: Vec<BTreeSet<(usize, usize)>> = Vec::new();
@@ -98,12 +104,16 @@ impl<'a> Assignor<'a> {
     }
 
     fn keep(&mut self, members: &[Subscriber<'_>]) {
-        let number: BTreeMap<&str, usize> = self.names.iter().enumerate().map(|(i, name)| (&***name, i)).collect();
+        let number: BTreeMap<&str, usize> =
+            self.names.iter().enumerate().map(|(i, name)| (&***name, i)).collect();
         for (m, member) in members.iter().enumerate() {
             for part in member.previous {
                 let Some(&t) = number.get(&*part.topic) else { continue };
                 let slot = (t, part.partition);
-                if part.partition < self.counts[t] && self.may_take(m, t) && !self.owner.contains_key(&slot) {
+                if part.partition < self.counts[t]
+                    && self.may_take(m, t)
+                    && !self.owner.contains_key(&slot)
+                {
                     self.give(m, slot);
                 }
             }
@@ -116,12 +126,17 @@ impl<'a> Assignor<'a> {
             .flat_map(|t| (0..self.counts[t]).map(move |p| (t, p)))
             .filter(|slot| !self.owner.contains_key(slot))
             .collect();
-        // Assign partitions that still have an owner first, while its load is low; then those with the fewest subscribers.
-        free.sort_by_key(|slot| (!self.holder.contains_key(slot), self.subscriber_count(slot.0), *slot));
+        // Assign partitions that still have an owner first, while its load is low; then those with
+        // the fewest subscribers.
+        free.sort_by_key(|slot| {
+            (!self.holder.contains_key(slot), self.subscriber_count(slot.0), *slot)
+        });
         for slot in free {
             let Some(least) = self.least_loaded(slot.0) else { continue };
             let holder = self.holder.get(&slot).copied();
-            let m = holder.filter(|h| self.may_take(*h, slot.0) && self.load[*h] <= self.load[least]).unwrap_or(least);
+            let m = holder
+                .filter(|h| self.may_take(*h, slot.0) && self.load[*h] <= self.load[least])
+                .unwrap_or(least);
             self.give(m, slot);
             if holder != Some(m) {
                 self.gained[m].entry(slot.0).or_default().insert(slot.1);
@@ -131,7 +146,8 @@ impl<'a> Assignor<'a> {
 
     fn balance(&mut self) {
         'again: loop {
-            let mut starts: Vec<(usize, usize)> = self.by_load.iter().filter_map(|c| c.last().copied()).collect();
+            let mut starts: Vec<(usize, usize)> =
+                self.by_load.iter().filter_map(|c| c.last().copied()).collect();
             starts.sort_unstable_by(|a, b| b.cmp(a));
             for (load, start) in starts {
                 if load < 2 {
@@ -148,7 +164,8 @@ impl<'a> Assignor<'a> {
         }
     }
 
-    /// Returns the shortest chain of moves from `start` to a member with at least two fewer partitions, as (from, topic, to), last move first.
+    /// Returns the shortest chain of moves from `start` to a member with at least two fewer
+    /// partitions, as (from, topic, to), last move first.
     fn find_move_path(&self, start: usize) -> Option<Vec<(usize, usize, usize)>> {
         let mut reached = vec![false; self.by_load.len()];
         let mut predecessors: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
@@ -182,9 +199,12 @@ impl<'a> Assignor<'a> {
         None
     }
 
-    /// Moves one partition of `topic`. Prefers one that `to` had before, then one that has already moved, then the last.
+    /// Moves one partition of `topic`. Prefers one that `to` had before, then one that has already
+    /// moved, then the last.
     fn move_partition(&mut self, from: usize, topic: usize, to: usize) {
-        let returning = self.sticky[to].range((topic, 0)..=(topic, u32::MAX)).find(|s| self.owner.get(s) == Some(&from));
+        let returning = self.sticky[to]
+            .range((topic, 0)..=(topic, u32::MAX))
+            .find(|s| self.owner.get(s) == Some(&from));
         let partition = returning
             .map(|slot| slot.1)
             .or_else(|| self.gained[from].get(&topic).and_then(BTreeSet::last).copied())
@@ -233,14 +253,24 @@ impl<'a> Assignor<'a> {
     }
 
     fn least_loaded(&self, topic: usize) -> Option<usize> {
-        self.classes_of[topic].iter().filter_map(|c| self.by_load[*c].first()).min().map(|(_, m)| *m)
+        self.classes_of[topic]
+            .iter()
+            .filter_map(|c| self.by_load[*c].first())
+            .min()
+            .map(|(_, m)| *m)
     }
 
     fn into_parts(self) -> Vec<BTreeSet<Part>> {
         let name = |t: usize| Arc::clone(self.names[t]);
         self.owned
             .iter()
-            .map(|of| of.iter().flat_map(|(t, set)| set.iter().map(|p| Part { topic: name(*t), partition: *p })).collect())
+            .map(|of| {
+                of.iter()
+                    .flat_map(|(t, set)| {
+                        set.iter().map(|p| Part { topic: name(*t), partition: *p })
+                    })
+                    .collect()
+            })
             .collect()
     }
 }

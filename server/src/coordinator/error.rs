@@ -14,7 +14,9 @@ pub enum Refused {
         member: String,
     },
     /// The request's member epoch is stale or was never issued.
-    #[error("member {member} of group {group} has epoch {current}, but the request has epoch {received}")]
+    #[error(
+        "member {member} of group {group} has epoch {current}, but the request has epoch {received}"
+    )]
     FencedMember {
         /// Consumer group.
         group: String,
@@ -97,7 +99,9 @@ impl Refused {
     pub fn code(&self) -> Code {
         match self {
             Self::UnknownMember { .. } => Code::UnknownMember,
-            Self::FencedMember { .. } | Self::NotAssigned { .. } | Self::Superseded { .. } => Code::FencedMember,
+            Self::FencedMember { .. } | Self::NotAssigned { .. } | Self::Superseded { .. } => {
+                Code::FencedMember
+            }
             Self::UnknownPartition { .. } => Code::UnknownTopic,
             Self::UnknownGroup { .. } => Code::UnknownGroup,
             Self::NotEmpty { .. } | Self::WrongGroupType { .. } => Code::GroupNotEmpty,
@@ -110,11 +114,17 @@ impl Refused {
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self {
-            Self::UnknownMember { .. } | Self::FencedMember { .. } => "stop reading what was assigned, and join again with epoch 0",
+            Self::UnknownMember { .. } | Self::FencedMember { .. } => {
+                "stop reading what was assigned, and join again with epoch 0"
+            }
             Self::Superseded { .. } => "the newer offset stays committed; no action is needed",
-            Self::NotAssigned { .. } => "the new owner resumes from the last committed offset; no action is needed",
+            Self::NotAssigned { .. } => {
+                "the new owner resumes from the last committed offset; no action is needed"
+            }
             Self::UnknownPartition { .. } => "fetch metadata; the topic may have been deleted",
-            Self::UnknownGroup { .. } => "list the groups; a group exists while it has members or committed offsets",
+            Self::UnknownGroup { .. } => {
+                "list the groups; a group exists while it has members or committed offsets"
+            }
             Self::NotEmpty { .. } => "stop its consumers first",
             Self::WrongGroupType { .. } => "stop those consumers first, or use another group",
             Self::Invalid { .. } => "correct the request",

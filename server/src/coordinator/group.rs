@@ -1,8 +1,13 @@
 //! One native consumer group: members, target assignment and partition ownership.
 //!
-//! A partition never has two consumers. A member *may own* a partition (`may_own`) from the moment a reply assigns it, whether or not the reply arrives, until the member acknowledges its revocation or is removed. During that time it is not assigned to any other member.
+//! A partition never has two consumers. A member *may own* a partition (`may_own`) from the moment
+//! a reply assigns it, whether or not the reply arrives, until the member acknowledges its
+//! revocation or is removed. During that time it is not assigned to any other member.
 //!
-//! Acknowledgements are tied to epochs. Every reply that changes an assignment carries a new epoch, and only a heartbeat with the latest epoch can acknowledge a revocation. An older epoch means that the member missed the last reply, which is then repeated, or that the heartbeat was delayed and its reply will be ignored.
+//! Acknowledgements are tied to epochs. Every reply that changes an assignment carries a new epoch,
+//! and only a heartbeat with the latest epoch can acknowledge a revocation. An older epoch means
+//! that the member missed the last reply, which is then repeated, or that the heartbeat was delayed
+//! and its reply will be ignored.
 
 use super::{Part, Refused, assignor};
 use assignor::Subscriber;
@@ -24,7 +29,8 @@ pub const HEARTBEAT_WAITING_MS: u64 = 100;
 pub(super) struct Member {
     /// The epoch of the newest reply that changed `assigned`.
     pub(super) epoch: i64,
-    /// The epoch issued when the member joined. Older epochs belong to an earlier membership, whose partitions may have had other owners since.
+    /// The epoch issued when the member joined. Older epochs belong to an earlier membership, whose
+    /// partitions may have had other owners since.
     pub(super) joined: i64,
     /// The latest epoch that the member has acknowledged.
     seen: i64,
@@ -84,9 +90,11 @@ impl Member {
         MEMBER_BYTES + topics + self.target.len() * PART_BYTES
     }
 
-    /// Returns whether the member has owned `part` without interruption since `epoch` (compare KIP-1251).
+    /// Returns whether the member has owned `part` without interruption since `epoch` (compare
+    /// KIP-1251).
     pub(super) fn may_own_since(&self, part: &Part, epoch: i64) -> bool {
-        self.may_own.contains(part) && self.assignment_epochs.get(part).is_none_or(|given| *given <= epoch)
+        self.may_own.contains(part)
+            && self.assignment_epochs.get(part).is_none_or(|given| *given <= epoch)
     }
 }
 
@@ -126,15 +134,21 @@ impl Group {
 
     /// Returns the members whose session or revocation deadline has passed.
     pub(super) fn overdue(&self, now_ms: u64) -> Vec<Arc<str>> {
-        let late = |m: &Member| m.deadline_ms <= now_ms || m.revoking_since_ms.is_some_and(|t| t.saturating_add(REVOKE_MS_MAX) <= now_ms);
+        let late = |m: &Member| {
+            m.deadline_ms <= now_ms
+                || m.revoking_since_ms.is_some_and(|t| t.saturating_add(REVOKE_MS_MAX) <= now_ms)
+        };
         self.members.iter().filter(|(_, m)| late(m)).map(|(id, _)| Arc::clone(id)).collect()
     }
 
     /// Recomputes the target assignment.
     pub(super) fn assign(&mut self, topics: &BTreeMap<Arc<str>, u32>) {
         self.epoch += 1;
-        let subscribers: Vec<Subscriber<'_>> =
-            self.members.values().map(|m| Subscriber { topics: &m.topics, previous: &m.target, holds: &m.may_own }).collect();
+        let subscribers: Vec<Subscriber<'_>> = self
+            .members
+            .values()
+            .map(|m| Subscriber { topics: &m.topics, previous: &m.target, holds: &m.may_own })
+            .collect();
         let targets = assignor::assign(topics, &subscribers);
         for (member, target) in self.members.values_mut().zip(targets) {
             member.target = target;
@@ -142,7 +156,8 @@ impl Group {
         self.bytes = self.members.values().map(Member::bytes).sum();
     }
 
-    /// Returns whether a heartbeat could increase memory use by adding a member or changing a subscription.
+    /// Returns whether a heartbeat could increase memory use by adding a member or changing a
+    /// subscription.
     pub(super) fn would_grow(&self, request: &Heartbeat<'_>) -> bool {
         self.members.get(request.member).is_none_or(|member| member.topics != request.topics)
     }
@@ -164,7 +179,8 @@ impl Group {
 
     /// Time within which the member's next heartbeat should come, in ms.
     pub(super) fn heartbeat_ms(&self, member: &Member) -> u64 {
-        let wanted = if member.assigned == member.target { HEARTBEAT_MS } else { HEARTBEAT_WAITING_MS };
+        let wanted =
+            if member.assigned == member.target { HEARTBEAT_MS } else { HEARTBEAT_WAITING_MS };
         wanted.min(member.timeout_ms / 3)
     }
 
@@ -197,7 +213,12 @@ impl Group {
     }
 
     /// Applies the subscription and the acknowledged revocations of a heartbeat.
-    fn apply_heartbeat(&mut self, id: &Arc<str>, request: &Heartbeat<'_>, topics: &BTreeMap<Arc<str>, u32>) -> Result<(), Refused> {
+    fn apply_heartbeat(
+        &mut self,
+        id: &Arc<str>,
+        request: &Heartbeat<'_>,
+        topics: &BTreeMap<Arc<str>, u32>,
+    ) -> Result<(), Refused> {
         let member = self.members.get_mut(id).expect("the caller has found it");
         if request.epoch == 0 {
             // A join, possibly retried or delayed, acknowledges nothing.
@@ -256,13 +277,22 @@ impl Group {
         let mut targets = BTreeSet::new();
         for (id, m) in &self.members {
             assert!(m.seen <= m.epoch, "{id} acknowledged an epoch that was never issued");
-            assert!((1..=m.epoch).contains(&m.joined), "the join epoch of {id} is between 1 and its current epoch");
+            assert!(
+                (1..=m.epoch).contains(&m.joined),
+                "the join epoch of {id} is between 1 and its current epoch"
+            );
             assert!(m.assigned.is_subset(&m.may_own), "{id} may own all its assigned partitions");
             assert!(
-                m.assignment_epochs.iter().all(|(part, epoch)| m.may_own.contains(part) && *epoch <= m.epoch),
-                "the assignment epochs of {id} cover only owned partitions and do not exceed its epoch"
+                m.assignment_epochs
+                    .iter()
+                    .all(|(part, epoch)| m.may_own.contains(part) && *epoch <= m.epoch),
+                "the assignment epochs of {id} cover only owned partitions and do not exceed \
+                 its epoch"
             );
-            assert!(m.assigned.is_subset(&m.target) || self.state() == "reconciling", "{id} has a pending revocation in a stable group");
+            assert!(
+                m.assigned.is_subset(&m.target) || self.state() == "reconciling",
+                "{id} has a pending revocation in a stable group"
+            );
             held += m.may_own.len();
             for part in &m.may_own {
                 assert_eq!(self.holder.get(part), Some(id), "{part} has one possible owner");
@@ -270,13 +300,20 @@ impl Group {
             for part in &m.target {
                 assert!(targets.insert(part.clone()), "{part} is in the target of only one member");
                 assert!(m.topics.contains(&part.topic), "{part} is subscribed to by {id}");
-                assert!(topics.get(&part.topic).is_some_and(|n| part.partition < *n), "{part} exists");
+                assert!(
+                    topics.get(&part.topic).is_some_and(|n| part.partition < *n),
+                    "{part} exists"
+                );
             }
         }
         assert_eq!(held, self.holder.len(), "no partition is owned by a removed member");
         let wanted: BTreeSet<&Arc<str>> = self.members.values().flat_map(|m| &m.topics).collect();
         let all: u32 = wanted.iter().filter_map(|t| topics.get(*t)).sum();
-        assert_eq!(targets.len(), all as usize, "every subscribed partition is in a member's target");
+        assert_eq!(
+            targets.len(),
+            all as usize,
+            "every subscribed partition is in a member's target"
+        );
     }
 }
 

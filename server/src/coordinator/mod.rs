@@ -1,14 +1,21 @@
-//! The group and transaction coordinator. Native groups are modelled on KIP-848: members send heartbeats and the coordinator assigns partitions.
+//! The group and transaction coordinator. Native groups are modelled on KIP-848: members send
+//! heartbeats and the coordinator assigns partitions.
 //!
-//! The coordinator is a pure state machine; time is an argument (`now_ms`, monotonic). One instance serves the groups of one `__consumer_offsets` partition ([`partition_of`]) and runs on the core that owns it. The node must:
+//! The coordinator is a pure state machine; time is an argument (`now_ms`, monotonic). One instance
+//! serves the groups of one `__consumer_offsets` partition ([`partition_of`]) and runs on the core
+//! that owns it. The node must:
 //!
 //! - pass heartbeats to [`Coordinator::heartbeat`] and respond with the result;
-//! - call [`Coordinator::expire`] about every second, and [`Coordinator::set_topics`] after every catalog change;
-//! - for commits and deletions, append the returned records as one batch before any other call, wait for the sync, pass each to [`Coordinator::apply`], and only then respond;
+//! - call [`Coordinator::expire`] about every second, and [`Coordinator::set_topics`] after every
+//!   catalog change;
+//! - for commits and deletions, append the returned records as one batch before any other call,
+//!   wait for the sync, pass each to [`Coordinator::apply`], and only then respond;
 //! - wait until all earlier appends are applied before serving [`Coordinator::fetch_offsets`];
 //! - replay the partition through `apply` at startup.
 //!
-//! Native members are not persisted: after a restart their next heartbeat fails and they rejoin. Epochs start from a different base each time ([`Coordinator::with_epochs_after`]), so that requests from an earlier membership are fenced. Committed offsets refer to their topic by id.
+//! Native members are not persisted: after a restart their next heartbeat fails and they rejoin.
+//! Epochs start from a different base each time ([`Coordinator::with_epochs_after`]), so that
+//! requests from an earlier membership are fenced. Committed offsets refer to their topic by id.
 //!
 //! - `offsets`: committed offsets
 //! - `heartbeats`: native membership
@@ -18,7 +25,8 @@
 //! - [`consumer`]: KIP-848 groups, which are persisted
 //! - [`transactions`]: transactional ids
 //!
-//! A group with members has exactly one type; committed offsets are common to all types. The constants below bound all state. At a limit, requests are rejected and nothing is evicted.
+//! A group with members has exactly one type; committed offsets are common to all types. The
+//! constants below bound all state. At a limit, requests are rejected and nothing is evicted.
 
 mod admin;
 pub mod assignor;
@@ -28,8 +36,8 @@ mod error;
 mod group;
 mod heartbeats;
 mod kafka_commits;
-pub mod pattern;
 mod offsets;
+pub mod pattern;
 mod records;
 mod retention;
 mod shares;
@@ -45,7 +53,7 @@ pub use retention::Retention;
 use crate::keyed::{BadRecord, Record};
 use group::Group;
 use millpond_wire::messages::TopicPartitions;
-use offsets::{GROUP_BYTES, OFFSET_BYTES, GroupOffsets, key, offset_bytes};
+use offsets::{GROUP_BYTES, GroupOffsets, OFFSET_BYTES, key, offset_bytes};
 use records::{Entry, Key};
 use retention::Usage;
 use std::{
@@ -77,7 +85,8 @@ pub const SESSION_MS_MIN: u32 = 1_000;
 /// Longest session timeout, in ms.
 pub const SESSION_MS_MAX: u32 = 1_800_000;
 
-/// Maximum epoch base. Leaves headroom for all future epochs and keeps them exactly representable as floats.
+/// Maximum epoch base. Leaves headroom for all future epochs and keeps them exactly representable
+/// as floats.
 pub const EPOCHS_AFTER_MAX: u64 = (1 << 48) - 1;
 
 /// Member epoch that signals leaving the group.
@@ -107,11 +116,14 @@ pub struct TopicView {
     pub partitions: u32,
 }
 
-/// Returns the `__consumer_offsets` partition that holds a group's state. `partitions` is at least 1.
+/// Returns the `__consumer_offsets` partition that holds a group's state. `partitions` is at
+/// least 1.
 #[must_use]
 pub fn partition_of(group: &str, partitions: u32) -> u32 {
     // FNV-1a. The hash is part of the storage format, since it determines where offsets are found.
-    let hash = group.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
+    let hash = group
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
     (hash % u64::from(partitions.max(1))) as u32
 }
 
@@ -190,14 +202,16 @@ impl Coordinator {
 
     /// Creates an empty coordinator whose epochs start after `base`.
     ///
-    /// After a failover `base` is random and thus far from the previous coordinator's epochs. A request with an old epoch may still arrive after the member has rejoined.
+    /// After a failover `base` is random and thus far from the previous coordinator's epochs. A
+    /// request with an old epoch may still arrive after the member has rejoined.
     #[must_use]
     pub fn with_epochs_after(base: u64) -> Self {
         let last_epoch = i64::try_from(base.min(EPOCHS_AFTER_MAX)).expect("the constant fits");
         Self { last_epoch, ..Self::default() }
     }
 
-    /// Sets the approximate memory limit for members and offsets. Above it, requests that would add state are rejected.
+    /// Sets the approximate memory limit for members and offsets. Above it, requests that would add
+    /// state are rejected.
     pub fn bound_bytes(&mut self, bytes_max: usize) {
         self.bytes_max = Some(bytes_max);
     }
@@ -218,13 +232,27 @@ impl Coordinator {
         self.groups.len() + self.classic.len() + self.consumer.len() + self.offsets.len()
     }
 
-    /// Returns an upper bound on the members, owned partitions and offsets of any one group. Classic member metadata counts as the number of offsets of equal size.
+    /// Returns an upper bound on the members, owned partitions and offsets of any one group.
+    /// Classic member metadata counts as the number of offsets of equal size.
     #[must_use]
     pub fn largest(&self) -> usize {
         let offsets = self.offsets.values().map(BTreeMap::len).max().unwrap_or(0);
-        let classic = self.classic.values().map(|group| group.member_count() + group.bytes / OFFSET_BYTES).max().unwrap_or(0);
+        let classic = self
+            .classic
+            .values()
+            .map(|group| group.member_count() + group.bytes / OFFSET_BYTES)
+            .max()
+            .unwrap_or(0);
         let consumer = self.consumer.values().map(consumer::Group::entry_count).max().unwrap_or(0);
-        offsets + self.groups.values().map(Group::entry_count).max().unwrap_or(0).max(classic).max(consumer)
+        offsets
+            + self
+                .groups
+                .values()
+                .map(Group::entry_count)
+                .max()
+                .unwrap_or(0)
+                .max(classic)
+                .max(consumer)
     }
 
     fn bytes_left(&self) -> usize {
@@ -232,19 +260,28 @@ impl Coordinator {
     }
 
     fn memory_limit_error(&self) -> Full {
-        Full { what: "bytes for members and committed offsets", max: self.bytes_max.unwrap_or(usize::MAX) }
+        Full {
+            what: "bytes for members and committed offsets",
+            max: self.bytes_max.unwrap_or(usize::MAX),
+        }
     }
 
-    /// Sets the current topics, excluding internal ones, and returns tombstones for the offsets of deleted topics.
+    /// Sets the current topics, excluding internal ones, and returns tombstones for the offsets of
+    /// deleted topics.
     ///
-    /// Such offsets are hidden immediately, so the tombstones may be written later and in several batches. Each batch must pass through [`Coordinator::still_stale`] right before it is appended.
+    /// Such offsets are hidden immediately, so the tombstones may be written later and in several
+    /// batches. Each batch must pass through [`Coordinator::still_stale`] right before it is
+    /// appended.
     ///
-    /// The first call scans all offsets and must follow the replay. Later calls consider only changed topics.
+    /// The first call scans all offsets and must follow the replay. Later calls consider only
+    /// changed topics.
     pub fn set_topics(&mut self, topics: BTreeMap<Arc<str>, TopicView>) -> Vec<Record> {
         let names: BTreeSet<Arc<str>> = self.topics.keys().chain(topics.keys()).cloned().collect();
-        let changed: BTreeSet<Arc<str>> = names.into_iter().filter(|name| self.topics.get(name) != topics.get(name)).collect();
+        let changed: BTreeSet<Arc<str>> =
+            names.into_iter().filter(|name| self.topics.get(name) != topics.get(name)).collect();
         let was_loaded = std::mem::replace(&mut self.is_loaded, true);
-        self.counts = topics.iter().map(|(name, view)| (Arc::clone(name), view.partitions)).collect();
+        self.counts =
+            topics.iter().map(|(name, view)| (Arc::clone(name), view.partitions)).collect();
         let before = std::mem::replace(&mut self.topics, topics);
         for group in self.groups.values_mut().filter(|g| g.subscribes_to_any(&changed)) {
             group.assign(&self.counts);
@@ -252,8 +289,12 @@ impl Coordinator {
         if !was_loaded || !changed.is_empty() {
             self.consumer_topics_changed();
         }
-        let id = |topics: &BTreeMap<Arc<str>, TopicView>, name| topics.get(name).map(|view| view.topic_id);
-        let gone = changed.iter().filter(|name| id(&before, *name).is_some_and(|i| id(&self.topics, *name) != Some(i)));
+        let id = |topics: &BTreeMap<Arc<str>, TopicView>, name| {
+            topics.get(name).map(|view| view.topic_id)
+        };
+        let gone = changed
+            .iter()
+            .filter(|name| id(&before, *name).is_some_and(|i| id(&self.topics, *name) != Some(i)));
         let gone: Vec<&Arc<str>> = gone.collect();
         if was_loaded && gone.is_empty() {
             return Vec::new();
@@ -261,7 +302,8 @@ impl Coordinator {
         let hit = |part: &Part| !was_loaded || gone.contains(&&part.topic);
         let mut tombstones = Vec::new();
         for (group, offsets) in &self.offsets {
-            let stale = offsets.iter().filter(|(part, value)| hit(part) && !self.is_current(part, value));
+            let stale =
+                offsets.iter().filter(|(part, value)| hit(part) && !self.is_current(part, value));
             tombstones.extend(stale.map(|(part, _)| records::write(&key(group, part), None)));
         }
         tombstones
@@ -276,7 +318,11 @@ impl Coordinator {
                 expired.push(Expired { group: name.clone(), member: member.to_string() });
             }
         }
-        let left: Vec<String> = self.groups.extract_if(.., |_, group| group.members.is_empty()).map(|(name, _)| name).collect();
+        let left: Vec<String> = self
+            .groups
+            .extract_if(.., |_, group| group.members.is_empty())
+            .map(|(name, _)| name)
+            .collect();
         left.iter().for_each(|name| self.note_emptied(name));
         expired.extend(self.expire_classic(now_ms));
         expired.extend(self.expire_consumers(now_ms));
@@ -303,7 +349,10 @@ impl Coordinator {
         for (name, group) in &self.groups {
             assert!(!group.members.is_empty(), "empty group {name} was not removed");
             group.check(&self.counts);
-            assert!(group.members.values().all(|m| m.epoch <= self.last_epoch), "{name}: a member has an epoch that was never issued");
+            assert!(
+                group.members.values().all(|m| m.epoch <= self.last_epoch),
+                "{name}: a member has an epoch that was never issued"
+            );
         }
         for (name, group) in &self.classic {
             assert!(!group.is_dead(), "empty group {name} was not removed");
@@ -312,12 +361,24 @@ impl Coordinator {
         }
         for (name, group) in &self.consumer {
             assert!(!group.members.is_empty(), "empty group {name} was not removed");
-            assert!(!self.groups.contains_key(name) && !self.classic.contains_key(name), "{name} has more than one group type");
+            assert!(
+                !self.groups.contains_key(name) && !self.classic.contains_key(name),
+                "{name} has more than one group type"
+            );
             group.check(&self.topics);
         }
-        let offsets = self.offsets.values().flat_map(BTreeMap::values).map(|value| offset_bytes(value));
-        let pending = self.pending.values().flat_map(BTreeMap::values).map(|pending| offset_bytes(&pending.value));
-        assert_eq!(offsets.chain(pending).sum::<usize>(), self.offsets_bytes, "the memory accounting of offsets is exact");
+        let offsets =
+            self.offsets.values().flat_map(BTreeMap::values).map(|value| offset_bytes(value));
+        let pending = self
+            .pending
+            .values()
+            .flat_map(BTreeMap::values)
+            .map(|pending| offset_bytes(&pending.value));
+        assert_eq!(
+            offsets.chain(pending).sum::<usize>(),
+            self.offsets_bytes,
+            "the memory accounting of offsets is exact"
+        );
         assert!(self.offsets.values().all(|p| !p.is_empty()), "empty offset maps are removed");
     }
 
@@ -326,7 +387,9 @@ impl Coordinator {
         let full = |what, max| Err(Full { what, max });
         match members {
             None if self.groups_with_members() >= GROUPS_MAX => full("groups", GROUPS_MAX),
-            Some(members) if members >= MEMBERS_PER_GROUP_MAX => full("members of a group", MEMBERS_PER_GROUP_MAX),
+            Some(members) if members >= MEMBERS_PER_GROUP_MAX => {
+                full("members of a group", MEMBERS_PER_GROUP_MAX)
+            }
             _ if self.members() >= MEMBERS_MAX => full("members", MEMBERS_MAX),
             _ => Ok(()),
         }
@@ -359,7 +422,11 @@ fn check_name(what: &'static str, name: &str) -> Result<(), Refused> {
 
 fn at_most(what: &'static str, is: usize, max: usize) -> Result<(), Refused> {
     if is > max {
-        return Err(Refused::Invalid { what, must: format!("at most {max}"), actual: is.to_string() });
+        return Err(Refused::Invalid {
+            what,
+            must: format!("at most {max}"),
+            actual: is.to_string(),
+        });
     }
     Ok(())
 }
@@ -370,7 +437,10 @@ pub(crate) fn to_wire<'a>(parts: impl IntoIterator<Item = &'a Part>) -> Vec<Topi
     for part in parts {
         match topics.last_mut() {
             Some(t) if t.topic == *part.topic => t.partitions.push(part.partition),
-            _ => topics.push(TopicPartitions { topic: part.topic.to_string(), partitions: vec![part.partition] }),
+            _ => topics.push(TopicPartitions {
+                topic: part.topic.to_string(),
+                partitions: vec![part.partition],
+            }),
         }
     }
     topics

@@ -1,4 +1,5 @@
-//! Size-limited regular expressions from Kafka clients. They use the syntax of the `regex` crate, which is nearly the RE2 of Kafka's brokers.
+//! Size-limited regular expressions from Kafka clients. They use the syntax of the `regex` crate,
+//! which is nearly the RE2 of Kafka's brokers.
 
 use super::classic::Refused;
 use regex::{Regex, RegexBuilder};
@@ -16,6 +17,7 @@ pub fn compile_anchored(pattern: &str) -> Result<Regex, Refused> {
     if pattern.len() > BYTES_MAX {
         return Err(Refused::TooLong { what: "a pattern", max: BYTES_MAX });
     }
-    let regex = RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(COMPILED_BYTES_MAX).build();
+    let regex =
+        RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(COMPILED_BYTES_MAX).build();
     regex.map_err(|error| Refused::Pattern { why: error.to_string() })
 }

@@ -1,6 +1,8 @@
 //! Format of the records in `__consumer_offsets`.
 //!
-//! There is one record per committed offset, non-empty classic group, KIP-848 group, KIP-848 member, transactional id and pending transactional offset. A usage record per group tracks whether it has members.
+//! There is one record per committed offset, non-empty classic group, KIP-848 group, KIP-848
+//! member, transactional id and pending transactional offset. A usage record per group tracks
+//! whether it has members.
 //!
 //! ```text
 //!   a committed offset
@@ -26,7 +28,9 @@
 //!   value  | version 1 (a byte) | prost StoredUsage {empty_since_ms} |
 //! ```
 //!
-//! The value contains the topic id, so that an offset never carries over to a recreated topic. `committer` and `sequence` are set for non-member commits, so that a delayed older commit from the same client is detected even after a failover.
+//! The value contains the topic id, so that an offset never carries over to a recreated topic.
+//! `committer` and `sequence` are set for non-member commits, so that a delayed older commit from
+//! the same client is detected even after a failover.
 
 use super::{
     classic::StoredGroup,
@@ -74,7 +78,8 @@ pub(super) struct Value {
     /// The leader epoch sent by the client. Absent in records that predate this field.
     #[prost(sint32, optional, tag = "6")]
     pub(super) leader_epoch: Option<i32>,
-    /// Commit time in milliseconds since 1970; 0 if the record predates this field or the clock was not trusted.
+    /// Commit time in milliseconds since 1970; 0 if the record predates this field or the clock was
+    /// not trusted.
     #[prost(int64, tag = "7")]
     pub(super) committed_ms: i64,
     /// Expiry time, if the client specified a retention (OffsetCommit v2 to v4).
@@ -85,7 +90,8 @@ pub(super) struct Value {
 /// Whether a group has members.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct StoredUsage {
-    /// Time at which the last member left, in milliseconds since 1970. `None` while there are members.
+    /// Time at which the last member left, in milliseconds since 1970. `None` while there are
+    /// members.
     #[prost(int64, optional, tag = "1")]
     pub(super) empty_since_ms: Option<i64>,
 }
@@ -171,7 +177,11 @@ pub(super) fn write_epoch(group: &str, value: Option<&StoredEpoch>) -> Record {
 }
 
 pub(super) fn write_member(group: &str, member: &str, value: Option<&StoredMember>) -> Record {
-    record(MEMBER_KEY_VERSION, &MemberKey { group: group.to_owned(), member: member.to_owned() }, value)
+    record(
+        MEMBER_KEY_VERSION,
+        &MemberKey { group: group.to_owned(), member: member.to_owned() },
+        value,
+    )
 }
 
 pub(super) fn write_usage(group: &str, value: Option<&StoredUsage>) -> Record {
@@ -204,12 +214,17 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<Entry, BadRecord>
             let GroupKey { group } = parse(key, USAGE_KEY_VERSION, key)?;
             Ok(Entry::Usage(group, read_value(key, value)?))
         }
-        Some(&PENDING_KEY_VERSION) => Ok(Entry::Pending(parse(key, PENDING_KEY_VERSION, key)?, read_value(key, value)?)),
+        Some(&PENDING_KEY_VERSION) => {
+            Ok(Entry::Pending(parse(key, PENDING_KEY_VERSION, key)?, read_value(key, value)?))
+        }
         _ => Ok(Entry::Offset(parse(key, VERSION, key)?, read_value(key, value)?)),
     }
 }
 
-fn read_value<M: Message + Default>(key: &[u8], value: Option<&[u8]>) -> Result<Option<M>, BadRecord> {
+fn read_value<M: Message + Default>(
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> Result<Option<M>, BadRecord> {
     value.map(|value| parse(key, VERSION, value)).transpose()
 }
 
@@ -222,8 +237,14 @@ fn versioned(version: u8, message: &impl Message) -> Bytes {
 
 fn parse<M: Message + Default>(key: &[u8], version: u8, bytes: &[u8]) -> Result<M, BadRecord> {
     match bytes.split_first() {
-        Some((v, message)) if *v == version => M::decode(message).map_err(|e| BadRecord::new(OFFSETS, key, e.to_string())),
-        Some((v, _)) => Err(BadRecord::new(OFFSETS, key, format!("unsupported record version {v}, expected {version}"))),
+        Some((v, message)) if *v == version => {
+            M::decode(message).map_err(|e| BadRecord::new(OFFSETS, key, e.to_string()))
+        }
+        Some((v, _)) => Err(BadRecord::new(
+            OFFSETS,
+            key,
+            format!("unsupported record version {v}, expected {version}"),
+        )),
         None => Err(BadRecord::new(OFFSETS, key, "empty key or value")),
     }
 }

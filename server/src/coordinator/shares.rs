@@ -1,13 +1,17 @@
 //! Per-user limit on group capacity, so that one user cannot starve the others.
 //!
-//! A group belongs to the first user that used it since the coordinator started. There is no limit until half of the memory or of the maximum group count is in use. Beyond that, a user with a quarter or more of either cannot create groups. Existing groups keep working, because their members must be able to commit.
+//! A group belongs to the first user that used it since the coordinator started. There is no limit
+//! until half of the memory or of the maximum group count is in use. Beyond that, a user with a
+//! quarter or more of either cannot create groups. Existing groups keep working, because their
+//! members must be able to commit.
 
 use super::{Coordinator, GROUP_BYTES, GROUPS_MAX, classic::Refused, offsets::offset_bytes};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Minimum number of new groups between recounts of per-user usage.
 const NEW_GROUPS_MIN: usize = 50;
-/// New groups must also make up one in this many of all groups, which amortizes the cost of a recount.
+/// New groups must also make up one in this many of all groups, which amortizes the cost of a
+/// recount.
 const NEW_GROUPS_PART: usize = 64;
 /// Interval between recounts while a user is over the limit, in ms.
 const RECOUNT_MS: u64 = 10_000;
@@ -26,11 +30,14 @@ pub(super) struct Shares {
 }
 
 impl Coordinator {
-    /// Checks that `user` may use `group`. Fails if that would create the group and the user is over the limit.
+    /// Checks that `user` may use `group`. Fails if that would create the group and the user is
+    /// over the limit.
     pub fn check_share(&mut self, user: &str, group: &str) -> Result<(), Refused> {
         if !self.knows_group(group) {
             self.shares.uncounted += 1;
-            if self.shares.uncounted >= NEW_GROUPS_MIN.max(self.shares.owners.len() / NEW_GROUPS_PART) {
+            if self.shares.uncounted
+                >= NEW_GROUPS_MIN.max(self.shares.owners.len() / NEW_GROUPS_PART)
+            {
                 self.count_shares();
             }
             if self.shares.exceeded.contains(user) {
@@ -65,7 +72,9 @@ impl Coordinator {
                 *groups += usize::from(self.has_members(group));
                 *bytes += self.bytes_of(group);
             }
-            let exceeded = used.into_iter().filter(|(_, (groups, bytes))| *groups >= GROUPS_MAX / 4 || *bytes >= bytes_max / 4);
+            let exceeded = used.into_iter().filter(|(_, (groups, bytes))| {
+                *groups >= GROUPS_MAX / 4 || *bytes >= bytes_max / 4
+            });
             shares.exceeded = exceeded.map(|(user, _)| user.to_owned()).collect();
         }
         self.shares = shares;
@@ -73,8 +82,9 @@ impl Coordinator {
 
     /// Returns the estimated memory use of a group, in bytes.
     fn bytes_of(&self, group: &str) -> usize {
-        let offsets =
-            self.offsets.get(group).map_or(0, |all| all.values().map(|value| offset_bytes(value)).sum::<usize>() + GROUP_BYTES);
+        let offsets = self.offsets.get(group).map_or(0, |all| {
+            all.values().map(|value| offset_bytes(value)).sum::<usize>() + GROUP_BYTES
+        });
         let classic = self.classic.get(group).map_or(0, |group| group.bytes);
         let consumer = self.consumer.get(group).map_or(0, |group| group.bytes);
         offsets + classic + consumer + self.groups.get(group).map_or(0, |group| group.bytes)

@@ -1,8 +1,13 @@
-//! State shared by a connection's reader and writer: the response queue and the timestamps for timeouts.
+//! State shared by a connection's reader and writer: the response queue and the timestamps for
+//! timeouts.
 //!
-//! A queued response holds memory until it is sent. Reading pauses at any of three limits: responses per connection, bytes per connection, and bytes of all connections on the core ([`Queued`]).
+//! A queued response holds memory until it is sent. Reading pauses at any of three limits:
+//! responses per connection, bytes per connection, and bytes of all connections on the core
+//! ([`Queued`]).
 //!
-//! One response is always admitted, so every connection makes progress. It is small, because a request above [`LONG_BYTES`] acquires its own permit. That permit is acquired only once no deferred request is ahead, so its holder executes soon.
+//! One response is always admitted, so every connection makes progress. It is small, because a
+//! request above [`LONG_BYTES`] acquires its own permit. That permit is acquired only once no
+//! deferred request is ahead, so its holder executes soon.
 
 use super::{kafka, login::Login, signal::Signal};
 use crate::{
@@ -36,7 +41,8 @@ pub(super) const ANONYMOUS: &str = "User:ANONYMOUS";
 /// Memory charged per produced batch until the response is sent, in bytes.
 pub(super) const OUTCOME_BYTES: usize = 512;
 
-/// Initial fetch response limit of a connection, in bytes. It grows with the client's observed throughput.
+/// Initial fetch response limit of a connection, in bytes. It grows with the client's observed
+/// throughput.
 pub(super) const FETCH_BYTES_FIRST: usize = 64 * 1024;
 /// Send time below which the fetch limit grows, in ns.
 const QUICK_NS: Nanos = 100_000_000;
@@ -232,7 +238,8 @@ pub(super) struct Conn<R: Rt> {
     pub(super) dead: Cell<bool>,
     /// Wakes the writer when the reader has finished discarding input.
     pub(super) lingered: Signal,
-    /// Set while the reader discards input, so that the client receives the last response before a reset.
+    /// Set while the reader discards input, so that the client receives the last response before a
+    /// reset.
     pub(super) lingering: Cell<bool>,
     /// When the reader started waiting for bytes.
     pub(super) receiving: Cell<Nanos>,
@@ -244,14 +251,16 @@ pub(super) struct Conn<R: Rt> {
     pub(super) throttled_until: Cell<Nanos>,
     /// Whether the receive buffer is large and can be released when idle.
     pub(super) has_large_buffer: Cell<bool>,
-    /// The producer that writes transactions on this connection, once its coordinator has confirmed it.
+    /// The producer that writes transactions on this connection, once its coordinator has confirmed
+    /// it.
     pub(super) transactional: RefCell<Option<TransactionalProducer>>,
     /// The group for which [`Front::check_share`](super::Front::check_share) succeeded last.
     pub(super) checked_group: RefCell<Option<Box<str>>>,
     tasks: Cell<u8>,
 }
 
-/// A verified transactional producer. A client may use only the transactional ids that ACLs permit, each with its own producer id.
+/// A verified transactional producer. A client may use only the transactional ids that ACLs permit,
+/// each with its own producer id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TransactionalProducer {
     pub(super) transactional_id: Box<str>,
@@ -313,7 +322,12 @@ impl<R: Rt> Conn<R> {
 
     fn add_cost(&self, bytes: isize) {
         for account in [&self.cost, &self.queued.bytes] {
-            account.set(account.get().checked_add_signed(bytes).expect("each queued cost is released exactly once"));
+            account.set(
+                account
+                    .get()
+                    .checked_add_signed(bytes)
+                    .expect("each queued cost is released exactly once"),
+            );
         }
     }
 
@@ -362,7 +376,8 @@ impl<R: Rt> Conn<R> {
         }
     }
 
-    /// Returns the fetch response limit, which adapts to the client's throughput so that slow clients hold little memory.
+    /// Returns the fetch response limit, which adapts to the client's throughput so that slow
+    /// clients hold little memory.
     pub(super) fn fetch_bytes(&self) -> usize {
         self.fetch_bytes.get()
     }
@@ -398,13 +413,15 @@ impl<R: Rt> Conn<R> {
 
     /// Returns the authenticated user; `None` for nodes and unauthenticated clients.
     pub(super) fn user(&self) -> Option<String> {
-        let is_user = self.transport_security.get() != TransportSecurity::Node && self.is_authenticated();
+        let is_user =
+            self.transport_security.get() != TransportSecurity::Node && self.is_authenticated();
         is_user.then(|| self.principal.borrow().trim_start_matches("User:").to_owned())
     }
 
     /// Whether the peer has authenticated as a user or a node.
     pub(super) fn is_authenticated(&self) -> bool {
-        self.transport_security.get() == TransportSecurity::Node || matches!(&*self.login.borrow(), Login::Done)
+        self.transport_security.get() == TransportSecurity::Node
+            || matches!(&*self.login.borrow(), Login::Done)
     }
 
     /// Returns the client id.
@@ -415,7 +432,8 @@ impl<R: Rt> Conn<R> {
     /// Pauses reading for `ms` milliseconds.
     pub(super) fn throttle(&self, now: Nanos, ms: u32) {
         if ms > 0 {
-            self.throttled_until.set(self.throttled_until.get().max(now + u64::from(ms) * 1_000_000));
+            self.throttled_until
+                .set(self.throttled_until.get().max(now + u64::from(ms) * 1_000_000));
         }
     }
 }

@@ -1,10 +1,12 @@
-//! Dispatches native frames: produced batches are appended immediately; other requests are deferred through the response queue.
+//! Dispatches native frames: produced batches are appended immediately; other requests are deferred
+//! through the response queue.
 
 use super::{
-    Frontend,
-    conn::{PendingResponse, DeferredRequest, Conn, LONG_BYTES, OUTCOME_BYTES, Outcomes, ProduceContext},
+    Frontend, authorization,
+    conn::{
+        Conn, DeferredRequest, LONG_BYTES, OUTCOME_BYTES, Outcomes, PendingResponse, ProduceContext,
+    },
     login::{self, LoginError},
-    authorization,
 };
 use crate::{
     node::{catching_up, produce::Outcome},
@@ -23,9 +25,11 @@ use std::rc::Rc;
 
 /// Maximum message size excluding the payload, in bytes. The decoded form may be many times larger.
 const META_BYTES_MAX: usize = 1024 * 1024;
-/// Maximum top-level fields per message. A field takes as little as two bytes encoded and many times that decoded.
+/// Maximum top-level fields per message. A field takes as little as two bytes encoded and many
+/// times that decoded.
 const PARTS_MAX: usize = 10_000 + 100;
-/// Fraction of the receive buffer (numerator, denominator) below which a batch is copied. Otherwise it would pin the whole buffer while being charged only for its own size.
+/// Fraction of the receive buffer (numerator, denominator) below which a batch is copied. Otherwise
+/// it would pin the whole buffer while being charged only for its own size.
 pub(super) const COPY_THRESHOLD: (usize, usize) = (3, 4);
 /// Maximum batches per request.
 pub(super) const BATCHES_MAX: usize = 1_024;
@@ -52,10 +56,16 @@ pub(super) fn refusal(buf: &BytesMut, error: &FrameError) -> Bytes {
         FrameError::TooLarge { .. } => Code::TooLarge,
         _ => Code::BadRequest,
     };
-    let failure = Failure::new(code, error.to_string(), "connect with a client of this version of Millpond; the connection is closed");
+    let failure = Failure::new(
+        code,
+        error.to_string(),
+        "connect with a client of this version of Millpond; the connection is closed",
+    );
     let head = buf.get(..HEAD_BYTES);
-    let correlation = head.and_then(|h| h.get(8..16)?.try_into().ok()).map_or(0, u64::from_le_bytes);
-    let mut frame = BytesMut::from(&encode(Kind::Hello, Flags::FAILURE, correlation, &failure, 0)[..]);
+    let correlation =
+        head.and_then(|h| h.get(8..16)?.try_into().ok()).map_or(0, u64::from_le_bytes);
+    let mut frame =
+        BytesMut::from(&encode(Kind::Hello, Flags::FAILURE, correlation, &failure, 0)[..]);
     if let (FrameError::Kind(_), Some(head)) = (error, head) {
         // Echo the unknown kind, which the client recognizes.
         frame[4..6].copy_from_slice(&head[4..6]);
@@ -63,11 +73,13 @@ pub(super) fn refusal(buf: &BytesMut, error: &FrameError) -> Bytes {
     frame.freeze()
 }
 
-/// Counts a message's top-level fields up to the first malformed one, which the decoder reports later.
+/// Counts a message's top-level fields up to the first malformed one, which the decoder reports
+/// later.
 pub(super) fn parts(mut meta: &[u8]) -> usize {
     let mut parts = 0;
     while !meta.is_empty() {
-        let skipped = decode_key(&mut meta).and_then(|(tag, wire)| skip_field(wire, tag, &mut meta, DecodeContext::default()));
+        let skipped = decode_key(&mut meta)
+            .and_then(|(tag, wire)| skip_field(wire, tag, &mut meta, DecodeContext::default()));
         if skipped.is_err() {
             break;
         }
@@ -77,12 +89,21 @@ pub(super) fn parts(mut meta: &[u8]) -> usize {
 }
 
 /// Handles one frame that arrived in a receive buffer of `buffer_bytes` bytes.
-pub(super) async fn dispatch<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, frame: Frame, now: Nanos, buffer_bytes: usize) -> Flow {
+pub(super) async fn dispatch<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    frame: Frame,
+    now: Nanos,
+    buffer_bytes: usize,
+) -> Flow {
     if frame.flags != Flags::REQUEST {
         return refuse(&frame, &bad_request("expected a request, received a reply"));
     }
     if frame.meta.len() > META_BYTES_MAX {
-        let message = format!("a message of {} bytes, at most {META_BYTES_MAX} are allowed", frame.meta.len());
+        let message = format!(
+            "a message of {} bytes, at most {META_BYTES_MAX} are allowed",
+            frame.meta.len()
+        );
         return refuse(&frame, &Failure::new(Code::TooLarge, message, "send smaller requests"));
     }
     let parts = parts(&frame.meta);
@@ -92,30 +113,62 @@ pub(super) async fn dispatch<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>,
     }
     match frame.kind {
         Kind::Hello => return hello(front, conn, &frame, now),
-        _ if !conn.handshake_done.get() => return refuse(&frame, &bad_request("the first request of a connection must be a Hello")),
+        _ if !conn.handshake_done.get() => {
+            return refuse(
+                &frame,
+                &bad_request("the first request of a connection must be a Hello"),
+            );
+        }
         Kind::Login => return log_in(front, conn, &frame, now).await,
         _ if front.needs_authentication(conn) => {
             let message = "authentication is required, and this client is not authenticated";
             return refuse(
                 &frame,
-                &Failure::new(Code::Unauthenticated, message, "log in as a user (--username), or present a node certificate"),
+                &Failure::new(
+                    Code::Unauthenticated,
+                    message,
+                    "log in as a user (--username), or present a node certificate",
+                ),
             );
         }
         kind if kind.is_for_nodes() && !may_be_node(front, conn) => {
-            let message = format!("a {kind:?} request is only allowed between nodes, and this connection is not authenticated as a node");
-            fail(front, conn, &frame, now, &Failure::new(Code::BadRequest, message, NODE_AUTH_ADVICE));
+            let message = format!(
+                "a {kind:?} request is only allowed between nodes, and this connection is not \
+                 authenticated as a node"
+            );
+            fail(
+                front,
+                conn,
+                &frame,
+                now,
+                &Failure::new(Code::BadRequest, message, NODE_AUTH_ADVICE),
+            );
         }
-        // Produce is exempt: a node that is catching up still accepts batches for partitions it leads.
-        kind if front.core.cluster.catching_up.get() && kind.is_for_clients() && kind != Kind::Produce && conn.from_node.get() == 0 => {
+        // Produce is exempt: a node that is catching up still accepts batches for partitions it
+        // leads.
+        kind if front.core.cluster.catching_up.get()
+            && kind.is_for_clients()
+            && kind != Kind::Produce
+            && conn.from_node.get() == 0 =>
+        {
             fail(front, conn, &frame, now, &catching_up());
         }
         Kind::Produce => produce(front, conn, frame, now, buffer_bytes).await,
         Kind::Ping => {
-            let reply = encode(Kind::Ping, Flags::REPLY, frame.correlation, &Pong { wall_ms: front.core.rt.wall_ms() }, 0);
+            let reply = encode(
+                Kind::Ping,
+                Flags::REPLY,
+                frame.correlation,
+                &Pong { wall_ms: front.core.rt.wall_ms() },
+                0,
+            );
             conn.push(PendingResponse::Ready { kind: Kind::Ping.into(), began: now, frame: reply });
         }
         kind if !frame.payload.is_empty() => {
-            let failure = bad_request(format!("a {kind:?} request with {} bytes behind its message", frame.payload.len()));
+            let failure = bad_request(format!(
+                "a {kind:?} request with {} bytes behind its message",
+                frame.payload.len()
+            ));
             fail(front, conn, &frame, now, &failure);
         }
         kind => {
@@ -146,11 +199,14 @@ fn fail<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos, f
 }
 
 /// Advice for a peer that is not authenticated as a node.
-const NODE_AUTH_ADVICE: &str = "give each node --tls-cert and --tls-key with a certificate that the authority of --tls-node-ca has signed";
+const NODE_AUTH_ADVICE: &str = "give each node --tls-cert and --tls-key with a certificate that the authority of \
+         --tls-node-ca has signed";
 
-/// Whether the peer may act as a node: always if TLS and authentication are off, otherwise only with a node certificate.
+/// Whether the peer may act as a node: always if TLS and authentication are off, otherwise only
+/// with a node certificate.
 pub(super) fn may_be_node<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> bool {
-    !(front.core.config.tls || front.core.config.authenticate) || conn.transport_security.get() == TransportSecurity::Node
+    !(front.core.config.tls || front.core.config.authenticate)
+        || conn.transport_security.get() == TransportSecurity::Node
 }
 
 fn hello<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
@@ -159,15 +215,34 @@ fn hello<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) 
         Err(error) => return refuse(frame, &bad_request(error.to_string())),
     };
     if !(hello.version_min..=hello.version_max).contains(&VERSION) {
-        let message = format!("the client speaks versions {} to {}, this server {VERSION}", hello.version_min, hello.version_max);
-        return refuse(frame, &Failure::new(Code::UnsupportedVersion, message, "use a client of this server's version"));
+        let message = format!(
+            "the client speaks versions {} to {}, this server {VERSION}",
+            hello.version_min, hello.version_max
+        );
+        return refuse(
+            frame,
+            &Failure::new(
+                Code::UnsupportedVersion,
+                message,
+                "use a client of this server's version",
+            ),
+        );
     }
     if hello.client_id.len() > CLIENT_ID_BYTES_MAX {
-        let message = format!("a client id of {} bytes, at most {CLIENT_ID_BYTES_MAX} are allowed", hello.client_id.len());
-        return refuse(frame, &Failure::new(Code::InvalidArgument, message, "choose a shorter one"));
+        let message = format!(
+            "a client id of {} bytes, at most {CLIENT_ID_BYTES_MAX} are allowed",
+            hello.client_id.len()
+        );
+        return refuse(
+            frame,
+            &Failure::new(Code::InvalidArgument, message, "choose a shorter one"),
+        );
     }
     if hello.from_node != 0 && !may_be_node(front, conn) {
-        let message = format!("the peer claims to be node {} but presented no node certificate", hello.from_node);
+        let message = format!(
+            "the peer claims to be node {} but presented no node certificate",
+            hello.from_node
+        );
         return refuse(frame, &Failure::new(Code::BadRequest, message, NODE_AUTH_ADVICE));
     }
     tracing::debug!(peer = %conn.peer, client = hello.client_id, software = hello.software, "client handshake");
@@ -200,42 +275,92 @@ async fn log_in<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: 
     }
     if !mechanism.is_empty() && (mechanism == login::PLAIN || !login::choose(conn, &mechanism)) {
         let mechanism: String = mechanism.chars().take(64).collect();
-        let failure =
-            Failure::new(Code::Unauthenticated, format!("mechanism {mechanism} is not supported here"), "log in by SCRAM-SHA-512 or SCRAM-SHA-256");
+        let failure = Failure::new(
+            Code::Unauthenticated,
+            format!("mechanism {mechanism} is not supported here"),
+            "log in by SCRAM-SHA-512 or SCRAM-SHA-256",
+        );
         return refuse(frame, &failure);
     }
     match login::advance(front, conn, &message).await {
         Ok(response) => {
-            let reply = encode(Kind::Login, Flags::REPLY, frame.correlation, &LoginReply { message: response.into() }, 0);
-            conn.push(PendingResponse::Ready { kind: Kind::Login.into(), began: now, frame: reply });
+            let reply = encode(
+                Kind::Login,
+                Flags::REPLY,
+                frame.correlation,
+                &LoginReply { message: response.into() },
+                0,
+            );
+            conn.push(PendingResponse::Ready {
+                kind: Kind::Login.into(),
+                began: now,
+                frame: reply,
+            });
             Flow::Continue
         }
-        Err(LoginError::IllegalState) => refuse(frame, &bad_request("unexpected login message: no authentication exchange is in progress")),
+        Err(LoginError::IllegalState) => refuse(
+            frame,
+            &bad_request("unexpected login message: no authentication exchange is in progress"),
+        ),
         Err(LoginError::Refused(refused)) => {
-            let advice = "give the name and the password of a user; `millpond user list` names them";
-            refuse(frame, &Failure::new(Code::Unauthenticated, format!("authentication failed: {refused}"), advice))
+            let advice =
+                "give the name and the password of a user; `millpond user list` names them";
+            refuse(
+                frame,
+                &Failure::new(
+                    Code::Unauthenticated,
+                    format!("authentication failed: {refused}"),
+                    advice,
+                ),
+            )
         }
     }
 }
 
-async fn produce<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, mut frame: Frame, now: Nanos, buffer_bytes: usize) {
+async fn produce<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    mut frame: Frame,
+    now: Nanos,
+    buffer_bytes: usize,
+) {
     let message: Produce = match frame.message() {
         Ok(message) => message,
         Err(error) => return fail(front, conn, &frame, now, &bad_request(error.to_string())),
     };
     let declared: u64 = message.batches.iter().map(|b| u64::from(b.len)).sum();
     if declared != frame.payload.len() as u64 {
-        let failure = bad_request(format!("batches of {declared} bytes are announced, {} bytes came", frame.payload.len()));
+        let failure = bad_request(format!(
+            "batches of {declared} bytes are announced, {} bytes came",
+            frame.payload.len()
+        ));
         return fail(front, conn, &frame, now, &failure);
     }
     if message.batches.len() > BATCHES_MAX {
-        let message = format!("{} batches in one request, at most {BATCHES_MAX} are allowed", message.batches.len());
-        return fail(front, conn, &frame, now, &Failure::new(Code::TooLarge, message, "send them in several requests"));
+        let message = format!(
+            "{} batches in one request, at most {BATCHES_MAX} are allowed",
+            message.batches.len()
+        );
+        return fail(
+            front,
+            conn,
+            &frame,
+            now,
+            &Failure::new(Code::TooLarge, message, "send them in several requests"),
+        );
     }
     let Ok(acks) = Acks::try_from(message.acks) else {
-        return fail(front, conn, &frame, now, &bad_request(format!("acks {} are unknown", message.acks)));
+        return fail(
+            front,
+            conn,
+            &frame,
+            now,
+            &bad_request(format!("acks {} are unknown", message.acks)),
+        );
     };
-    if let Err(failure) = authorization::check_produce(front, conn, message.batches.iter().map(|batch| &*batch.topic)) {
+    if let Err(failure) =
+        authorization::check_produce(front, conn, message.batches.iter().map(|batch| &*batch.topic))
+    {
         return fail(front, conn, &frame, now, &failure);
     }
     let core = &front.core;
@@ -257,10 +382,14 @@ async fn produce<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, mut frame: 
             bytes = BytesMut::from(&bytes[..]);
         }
         let outcome = match Header::parse(&bytes) {
-            // The native protocol has no transactional id, so the batch could end up in another client's transaction.
+            // The native protocol has no transactional id, so the batch could end up in another
+            // client's transaction.
             Ok(header) if header.is_transactional() => {
-                let failure =
-                    Failure::new(Code::BadBatch, "transactions are not part of this protocol", "use a client of Kafka's protocol");
+                let failure = Failure::new(
+                    Code::BadBatch,
+                    "transactions are not part of this protocol",
+                    "use a client of Kafka's protocol",
+                );
                 Outcome::Done(Err(failure))
             }
             _ => core.produce(&batch.topic, batch.partition, bytes, acks == Acks::All, None).await,
@@ -273,6 +402,11 @@ async fn produce<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, mut frame: 
     }
     if acks != Acks::None {
         let outcomes = one.map_or(Outcomes::Many(outcomes), Outcomes::One);
-        conn.push(PendingResponse::Produced { context: ProduceContext::Native { correlation, throttle_ms }, began: now, outcomes, permit });
+        conn.push(PendingResponse::Produced {
+            context: ProduceContext::Native { correlation, throttle_ms },
+            began: now,
+            outcomes,
+            permit,
+        });
     }
 }

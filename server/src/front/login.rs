@@ -7,7 +7,7 @@
 //! With `--authenticate`, no other request is served before authentication completes.
 
 use super::{Frontend, conn::Conn};
-use crate::security::{self, Credential, Mechanism, ScramError, Scram, FakeCredentials};
+use crate::security::{self, Credential, FakeCredentials, Mechanism, Scram, ScramError};
 use millpond_runtime::{Rt, TransportSecurity};
 use std::collections::BTreeMap;
 
@@ -50,7 +50,8 @@ impl SaslMechanism {
 
     /// Returns the mechanisms available on a connection. PLAIN requires TLS.
     pub(super) fn all<R: Rt>(conn: &Conn<R>) -> impl Iterator<Item = Self> + use<R> {
-        let plain = (conn.transport_security.get() != TransportSecurity::Plain).then_some(Self::Plain);
+        let plain =
+            (conn.transport_security.get() != TransportSecurity::Plain).then_some(Self::Plain);
         Mechanism::ALL.into_iter().map(Self::Scram).chain(plain)
     }
 }
@@ -82,11 +83,19 @@ pub(super) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
 }
 
 /// Processes one authentication message and returns the server's response.
-pub(super) async fn advance<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, message: &[u8]) -> Result<Vec<u8>, LoginError> {
+pub(super) async fn advance<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    message: &[u8],
+) -> Result<Vec<u8>, LoginError> {
     let step = match conn.login.replace(Login::Refused) {
         Login::Chosen(SaslMechanism::Scram(mechanism)) => begin(front, mechanism, message),
-        Login::Challenged(scram) => scram.finish(message).map(|(user, response)| Step::Authenticated(user, response)),
-        Login::Chosen(SaslMechanism::Plain) => plain(front, message).await.map(|user| Step::Authenticated(user, Vec::new())),
+        Login::Challenged(scram) => {
+            scram.finish(message).map(|(user, response)| Step::Authenticated(user, response))
+        }
+        Login::Chosen(SaslMechanism::Plain) => {
+            plain(front, message).await.map(|user| Step::Authenticated(user, Vec::new()))
+        }
         Login::Initial | Login::Refused | Login::Done => return Err(LoginError::IllegalState),
     };
     match step {
@@ -115,30 +124,52 @@ enum Step {
     Authenticated(String, Vec<u8>),
 }
 
-fn begin<R: Rt>(front: &Frontend<R>, mechanism: Mechanism, message: &[u8]) -> Result<Step, ScramError> {
+fn begin<R: Rt>(
+    front: &Frontend<R>,
+    mechanism: Mechanism,
+    message: &[u8],
+) -> Result<Step, ScramError> {
     let catalog = front.core.catalog.borrow();
     let find = |user: &str| catalog.credential(user, mechanism).cloned();
-    let (scram, response) = Scram::begin(mechanism, message, &security::nonce(), &fake_credentials(front, mechanism), find)?;
+    let (scram, response) = Scram::begin(
+        mechanism,
+        message,
+        &security::nonce(),
+        &fake_credentials(front, mechanism),
+        find,
+    )?;
     Ok(Step::Challenge(Box::new(scram), response))
 }
 
-/// Returns the source of fake credentials for unknown users, with iteration counts taken from real ones.
+/// Returns the source of fake credentials for unknown users, with iteration counts taken from real
+/// ones.
 fn fake_credentials<R: Rt>(front: &Frontend<R>, mechanism: Mechanism) -> FakeCredentials {
     let catalog = front.core.catalog.borrow();
-    front.core.config.fake_credentials.with_iterations(catalog.users().filter_map(|(_, kept)| kept.get(&mechanism)).map(|credential| credential.iterations))
+    front.core.config.fake_credentials.with_iterations(
+        catalog
+            .users()
+            .filter_map(|(_, kept)| kept.get(&mechanism))
+            .map(|credential| credential.iterations),
+    )
 }
 
 /// Checks a PLAIN password (RFC 4616), taking equally long for unknown users.
 async fn plain<R: Rt>(front: &Frontend<R>, message: &[u8]) -> Result<String, ScramError> {
-    let text = std::str::from_utf8(message).map_err(|_| ScramError::Malformed("it is not UTF-8"))?;
+    let text =
+        std::str::from_utf8(message).map_err(|_| ScramError::Malformed("it is not UTF-8"))?;
     let mut parts = text.split('\0');
-    let (Some(acts_for), Some(user), Some(password), None) = (parts.next(), parts.next(), parts.next(), parts.next()) else {
+    let (Some(acts_for), Some(user), Some(password), None) =
+        (parts.next(), parts.next(), parts.next(), parts.next())
+    else {
         return Err(ScramError::Malformed("expected three fields separated by zero bytes"));
     };
     if !acts_for.is_empty() && acts_for != user {
         return Err(ScramError::OtherUser);
     }
-    if user.is_empty() || user.len() > security::USER_BYTES_MAX || password.len() > security::PASSWORD_BYTES_MAX {
+    if user.is_empty()
+        || user.len() > security::USER_BYTES_MAX
+        || password.len() > security::PASSWORD_BYTES_MAX
+    {
         return Err(ScramError::InvalidCredentials);
     }
     let (mechanism, credential, known) = credential_or_fake(front, user);
@@ -152,12 +183,19 @@ async fn plain<R: Rt>(front: &Frontend<R>, message: &[u8]) -> Result<String, Scr
 /// Returns a user's mechanism and credential, or fake ones, and whether the user exists.
 fn credential_or_fake<R: Rt>(front: &Frontend<R>, user: &str) -> (Mechanism, Credential, bool) {
     let catalog = front.core.catalog.borrow();
-    let found = Mechanism::ALL.into_iter().find_map(|mechanism| Some((mechanism, catalog.credential(user, mechanism)?.clone(), true)));
+    let found = Mechanism::ALL.into_iter().find_map(|mechanism| {
+        Some((mechanism, catalog.credential(user, mechanism)?.clone(), true))
+    });
     found.unwrap_or_else(|| {
         // Use the mechanism of a real user, so that timing does not reveal whether this one exists.
-        let preferred = |kept: &BTreeMap<Mechanism, Credential>| Mechanism::ALL.into_iter().find(|mechanism| kept.contains_key(mechanism));
-        let mechanisms: Vec<Mechanism> = catalog.users().filter_map(|(_, kept)| preferred(kept)).collect();
-        let pick = front.core.config.fake_credentials.keyed_hash(&format!("mechanism {user}")) as usize % mechanisms.len().max(1);
+        let preferred = |kept: &BTreeMap<Mechanism, Credential>| {
+            Mechanism::ALL.into_iter().find(|mechanism| kept.contains_key(mechanism))
+        };
+        let mechanisms: Vec<Mechanism> =
+            catalog.users().filter_map(|(_, kept)| preferred(kept)).collect();
+        let pick = front.core.config.fake_credentials.keyed_hash(&format!("mechanism {user}"))
+            as usize
+            % mechanisms.len().max(1);
         let mechanism = mechanisms.get(pick).copied().unwrap_or(Mechanism::ScramSha512);
         (mechanism, fake_credentials(front, mechanism).credential(mechanism, user), false)
     })

@@ -1,4 +1,5 @@
-//! The frontend: connections, framing and limits for the native and Kafka protocols, which share the same ports.
+//! The frontend: connections, framing and limits for the native and Kafka protocols, which share
+//! the same ports.
 //!
 //! A connection is two tasks and a queue between them:
 //!
@@ -6,9 +7,14 @@
 //!   socket -> reader (parse, append) -> response queue -> writer (wait, execute, send) -> socket
 //! ```
 //!
-//! The reader parses all frames of a read and appends produced batches, without a task per request. The writer waits for the head of the queue (a sync, another core), executes deferred requests (everything except produce) and sends all ready responses in one vectored write.
+//! The reader parses all frames of a read and appends produced batches, without a task per request.
+//! The writer waits for the head of the queue (a sync, another core), executes deferred requests
+//! (everything except produce) and sends all ready responses in one vectored write.
 //!
-//! Limits apply to connections per core, queued responses ([`conn`]), receive memory ([`receive_buffer`]), and memory for forwarded batches, executing requests and responses ([`crate::node::config`]). The first frame, partial frames and stalled sends have deadlines, which are shorter under memory pressure ([`timeouts`]).
+//! Limits apply to connections per core, queued responses ([`conn`]), receive memory
+//! ([`receive_buffer`]), and memory for forwarded batches, executing requests and responses
+//! ([`crate::node::config`]). The first frame, partial frames and stalled sends have deadlines,
+//! which are shorter under memory pressure ([`timeouts`]).
 //!
 //! - [`signal`]: waking one task
 //! - [`conn`]: state shared by the two tasks
@@ -22,15 +28,15 @@
 //! - [`writer`]: the writer task
 //! - [`timeouts`]: connection timeouts
 
+mod authorization;
 mod conn;
 mod dispatch;
-mod receive_buffer;
 mod kafka;
-mod overflow;
 mod login;
+mod overflow;
 mod reader;
+mod receive_buffer;
 mod requests;
-mod authorization;
 mod signal;
 mod timeouts;
 mod writer;
@@ -40,12 +46,12 @@ use crate::{
     quota::Direction,
 };
 use conn::{Conn, Queued};
-use overflow::OverflowPool;
 use millpond_runtime::{Conn as _, ConnWrite as _, IoError, Listener, Nanos, Rt, SchedulingClass};
 use millpond_wire::{
     frame::{Flags, encode},
     messages::{Code, Failure, Kind},
 };
+use overflow::OverflowPool;
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
@@ -103,7 +109,8 @@ pub struct Listeners<R: Rt> {
 impl<R: Rt> Listeners<R> {
     /// Binds a core's shared and dedicated sockets.
     ///
-    /// The dedicated socket is exclusive, which detects a second server: both could bind the shared port and would split the clients.
+    /// The dedicated socket is exclusive, which detects a second server: both could bind the shared
+    /// port and would split the clients.
     pub async fn bind(rt: &R, all: SocketAddr, own: SocketAddr) -> Result<Self, IoError> {
         Ok(Self { all: rt.listen(all).await?, own: rt.listen_exclusive(own).await? })
     }
@@ -123,7 +130,9 @@ impl<R: Rt> Frontend<R> {
             conns: RefCell::default(),
             next_conn: Cell::new(0),
             port: bound.ports().0,
-            connections_max: core.config.connections_per_core(ports.len(), usize::from(core.identity.log_dirs)),
+            connections_max: core
+                .config
+                .connections_per_core(ports.len(), usize::from(core.identity.log_dirs)),
             ports,
             frame_bytes_max: plan.frame_bytes_max(),
             receiving: Pool::new(plan.receiving - plan.frame_bytes_max()),
@@ -134,7 +143,11 @@ impl<R: Rt> Frontend<R> {
         });
         for listener in [bound.all, bound.own] {
             let here = Rc::clone(&front);
-            core.rt.spawn("accept", SchedulingClass::Serve, async move { here.accept(listener).await });
+            core.rt.spawn(
+                "accept",
+                SchedulingClass::Serve,
+                async move { here.accept(listener).await },
+            );
         }
         timeouts::start(&front);
         front
@@ -146,7 +159,8 @@ impl<R: Rt> Frontend<R> {
                 self.core.shared.reached(|stage| *stage == crate::node::Stage::Stopping).await;
                 None
             };
-            let accepted = futures_lite::future::or(stopping, async { Some(listener.accept().await) }).await;
+            let accepted =
+                futures_lite::future::or(stopping, async { Some(listener.accept().await) }).await;
             match accepted {
                 None => return,
                 Some(Ok(conn)) => self.add_connection(conn),
@@ -160,11 +174,17 @@ impl<R: Rt> Frontend<R> {
 
     fn add_connection(self: &Rc<Self>, socket: R::Conn) {
         let peer = socket.peer();
-        if self.conns.borrow().len() >= self.connections_max && !self.close_oldest_unauthenticated() {
+        if self.conns.borrow().len() >= self.connections_max && !self.close_oldest_unauthenticated()
+        {
             self.core.counters.borrow_mut().connections_refused += 1;
-            let message = format!("this core has reached its limit of {} connections", self.connections_max);
-            let failure = Failure::new(Code::Overloaded, message, "close some, connect to another core, or give the server more --memory")
-                .retry_after(1_000);
+            let message =
+                format!("this core has reached its limit of {} connections", self.connections_max);
+            let failure = Failure::new(
+                Code::Overloaded,
+                message,
+                "close some, connect to another core, or give the server more --memory",
+            )
+            .retry_after(1_000);
             let (read, mut write) = socket.split();
             self.core.rt.spawn("refuse", SchedulingClass::Serve, async move {
                 // It is small and the socket is new: this does not wait.
@@ -183,7 +203,8 @@ impl<R: Rt> Frontend<R> {
             counters.connections_accepted += 1;
         }
         let (front, shared) = (Rc::clone(self), Rc::clone(&conn));
-        // Boxed, because the future is moved several times and each location reserves its full size.
+        // Boxed, because the future is moved several times and each location reserves its full
+        // size.
         let reading = Box::pin(async move {
             match front.open(&shared, socket).await {
                 Some(socket) => {
@@ -199,13 +220,17 @@ impl<R: Rt> Frontend<R> {
         self.core.rt.spawn("read", SchedulingClass::Serve, reading);
     }
 
-    /// Evicts the oldest connection that has sent no valid request or has not completed a required authentication, so that such connections cannot lock out others. Returns false if there is none or too many are already closing.
+    /// Evicts the oldest connection that has sent no valid request or has not completed a required
+    /// authentication, so that such connections cannot lock out others. Returns false if there is
+    /// none or too many are already closing.
     fn close_oldest_unauthenticated(&self) -> bool {
         let conns = self.conns.borrow();
         if conns.len() >= self.connections_max + CLOSING_MAX {
             return false;
         }
-        let oldest = conns.values().find(|conn| !conn.dead.get() && (!conn.handshake_done.get() || self.needs_authentication(conn)));
+        let oldest = conns.values().find(|conn| {
+            !conn.dead.get() && (!conn.handshake_done.get() || self.needs_authentication(conn))
+        });
         if let Some(conn) = oldest {
             self.core.counters.borrow_mut().connections_refused += 1;
             conn.kill();
@@ -231,7 +256,8 @@ impl<R: Rt> Frontend<R> {
                     return Some(socket);
                 }
                 self.core.counters.borrow_mut().logins_refused += 1;
-                tracing::info!(peer = %conn.peer, name = &*name, "closing connection: no principal rule matches the name in its certificate");
+                tracing::info!(peer = %conn.peer, name = &*name, "closing connection: no principal rule matches the name in its \
+                         certificate");
                 None
             }
             Err(error) => {
@@ -243,7 +269,11 @@ impl<R: Rt> Frontend<R> {
     }
 
     /// Spawns the writer task in the writer's current scheduling class.
-    fn spawn_writer(self: &Rc<Self>, conn: Rc<Conn<R>>, writer: Writer<<R::Conn as millpond_runtime::Conn>::Write>) {
+    fn spawn_writer(
+        self: &Rc<Self>,
+        conn: Rc<Conn<R>>,
+        writer: Writer<<R::Conn as millpond_runtime::Conn>::Write>,
+    ) {
         let (front, class) = (Rc::clone(self), writer.class());
         let writing = Box::pin(async move {
             match writer::run(&front, &conn, writer).await {
@@ -261,13 +291,19 @@ impl<R: Rt> Frontend<R> {
 
     /// Maximum frame size for this client, in bytes, excluding the length prefix.
     fn frame_bytes_max_of(&self, conn: &Conn<R>) -> usize {
-        if self.needs_authentication(conn) { UNAUTHENTICATED_FRAME_BYTES_MAX.min(self.frame_bytes_max) } else { self.frame_bytes_max }
+        if self.needs_authentication(conn) {
+            UNAUTHENTICATED_FRAME_BYTES_MAX.min(self.frame_bytes_max)
+        } else {
+            self.frame_bytes_max
+        }
     }
 
-    /// Charges bytes to the client's quota and pauses reading if it is exceeded. Returns the throttle time in ms.
+    /// Charges bytes to the client's quota and pauses reading if it is exceeded. Returns the
+    /// throttle time in ms.
     fn charge(&self, conn: &Conn<R>, now: Nanos, direction: Direction, bytes: u64) -> u32 {
         let principal = conn.principal.borrow();
-        let entity = (principal.strip_prefix("User:").unwrap_or(&principal), &**conn.client_id.borrow());
+        let entity =
+            (principal.strip_prefix("User:").unwrap_or(&principal), &**conn.client_id.borrow());
         let throttle_ms = self.core.quotas.borrow_mut().charge(now, entity, direction, bytes);
         conn.throttle(now, throttle_ms);
         self.core.counters.borrow_mut().throttled_ms += u64::from(throttle_ms);
@@ -285,7 +321,11 @@ impl<R: Rt> Frontend<R> {
     /// Memory held by connections and their requests, in bytes; zero once all are closed.
     #[must_use]
     pub fn memory_used(&self) -> u64 {
-        let here = self.receiving.used() + self.large_requests.used() + self.overflow.used() + self.queued.used() + self.sessions.used();
+        let here = self.receiving.used()
+            + self.large_requests.used()
+            + self.overflow.used()
+            + self.queued.used()
+            + self.sessions.used();
         here as u64 + self.core.request_bytes()
     }
 

@@ -1,6 +1,10 @@
 //! Overflow reserve for whole frames, served newest first.
 //!
-//! Frames wait here when stalled connections hold the receive pool ([`super::receive_buffer`]). The client of the newest frame is the most likely to be alive and sending; stalled ones sink to the back, where they block nothing. A frame acquires all its memory at once, so no holder waits for more. The reserve fits several small frames or one of the maximum size. Each connection has at most one waiter.
+//! Frames wait here when stalled connections hold the receive pool ([`super::receive_buffer`]). The
+//! client of the newest frame is the most likely to be alive and sending; stalled ones sink to the
+//! back, where they block nothing. A frame acquires all its memory at once, so no holder waits for
+//! more. The reserve fits several small frames or one of the maximum size. Each connection has at
+//! most one waiter.
 
 use super::signal::Signal;
 use millpond_runtime::Nanos;
@@ -47,7 +51,8 @@ struct WaitGuard {
 impl Drop for WaitGuard {
     fn drop(&mut self) {
         self.pool.waiting.borrow_mut().retain(|waiter| !Rc::ptr_eq(&waiter.wake, &self.wake));
-        // Pass the wake-up on: this waiter may have been cancelled after being woken, or memory may be left.
+        // Pass the wake-up on: this waiter may have been cancelled after being woken, or memory may
+        // be left.
         self.pool.wake_next();
     }
 }

@@ -2,10 +2,10 @@
 
 use super::{
     Frontend, LEN_BYTES,
-    conn::{PendingResponse, Conn, Protocol},
+    conn::{Conn, PendingResponse, Protocol},
     dispatch::{Flow, dispatch, may_be_node, refusal},
-    receive_buffer::ReceiveBuffer,
     kafka,
+    receive_buffer::ReceiveBuffer,
 };
 use crate::{
     catalog::{DiskGeneration, LogDirId},
@@ -20,7 +20,8 @@ use millpond_wire::{
 };
 use std::{rc::Rc, time::Duration};
 
-/// Maximum time to discard input after the last response. Closing a socket with unread bytes sends a reset, which can overtake the response.
+/// Maximum time to discard input after the last response. Closing a socket with unread bytes sends
+/// a reset, which can overtake the response.
 const LINGER: Duration = Duration::from_secs(1);
 /// Bytes thrown away at a time.
 const LINGER_BYTES: usize = 16 * 1024;
@@ -45,7 +46,11 @@ enum End {
 type FinalResponse = (Kind, bytes::Bytes);
 
 /// Reads until the client or the node ends it.
-pub(super) async fn run<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, mut socket: <R::Conn as millpond_runtime::Conn>::Read) {
+pub(super) async fn run<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    mut socket: <R::Conn as millpond_runtime::Conn>::Read,
+) {
     let end = read(front, conn, &mut socket).await;
     conn.partial.set((0, 0));
     conn.receiving.set(0);
@@ -61,7 +66,11 @@ pub(super) async fn run<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, mut 
         End::Refused(last) => {
             front.core.counters.borrow_mut().connections_refused += 1;
             conn.lingering.set(true);
-            conn.push(PendingResponse::Ready { kind: last.0.into(), began: front.core.rt.mono(), frame: last.1 });
+            conn.push(PendingResponse::Ready {
+                kind: last.0.into(),
+                began: front.core.rt.mono(),
+                frame: last.1,
+            });
         }
     }
     conn.ended.set(true);
@@ -73,7 +82,11 @@ pub(super) async fn run<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, mut 
     }
 }
 
-async fn read<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, socket: &mut impl ConnRead) -> End {
+async fn read<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    socket: &mut impl ConnRead,
+) -> End {
     let core = &front.core;
     let mut receive = ReceiveBuffer::new();
     loop {
@@ -124,8 +137,13 @@ async fn read<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, socket: &mut i
     }
 }
 
-/// Reserves buffer capacity for the next read, waiting until memory is available or the connection is dead.
-async fn reserve_buffer<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, receive: &mut ReceiveBuffer) {
+/// Reserves buffer capacity for the next read, waiting until memory is available or the connection
+/// is dead.
+async fn reserve_buffer<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    receive: &mut ReceiveBuffer,
+) {
     loop {
         let made = async {
             receive.reserve(front).await;
@@ -142,7 +160,11 @@ async fn reserve_buffer<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, rece
 }
 
 /// Dispatches all complete frames.
-async fn dispatch_frames<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, receive: &mut ReceiveBuffer) -> Result<(), End> {
+async fn dispatch_frames<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    receive: &mut ReceiveBuffer,
+) -> Result<(), End> {
     let now = front.core.rt.mono();
     let mut took = false;
     loop {
@@ -158,7 +180,8 @@ async fn dispatch_frames<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, rec
             receive.protocol = detect_protocol(&receive.buf);
         }
         let len = receive.partial();
-        // A frame that is still arriving is not given to the decoder, which would reserve memory for it uncharged.
+        // A frame that is still arriving is not given to the decoder, which would reserve memory
+        // for it uncharged.
         let arriving = len > receive.buf.len() && len <= LEN_BYTES + decoder.frame_bytes_max;
         if arriving || receive.buf.len() < HEAD_BYTES.min(len) {
             let (began, _) = conn.partial.get();
@@ -195,7 +218,9 @@ async fn dispatch_frames<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, rec
             }
             Ok(Some(frame)) => {
                 took = true;
-                if let Flow::Refuse(kind, last) = dispatch(front, conn, frame, now, receive.size()).await {
+                if let Flow::Refuse(kind, last) =
+                    dispatch(front, conn, frame, now, receive.size()).await
+                {
                     return Err(End::Refused(Box::new((kind, last))));
                 }
             }
@@ -213,34 +238,56 @@ async fn dispatch_frames<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, rec
 
 /// Detects the protocol from a connection's first bytes.
 ///
-/// A native connection starts with a Hello, whose kind is 1, little-endian. A Kafka request has a big-endian length below 16 MiB and, in place of the kind, a big-endian API key below 256. Anything else is treated as native.
+/// A native connection starts with a Hello, whose kind is 1, little-endian. A Kafka request has a
+/// big-endian length below 16 MiB and, in place of the kind, a big-endian API key below 256.
+/// Anything else is treated as native.
 fn detect_protocol(buf: &BytesMut) -> Option<Protocol> {
     let [len @ .., high, low] = *buf.first_chunk::<{ LEN_BYTES + 2 }>()?;
     let len = u32::from_be_bytes(len);
-    let is_kafka = (kafka::REQUEST_BYTES_MIN..1 << 24).contains(&len) && high == 0 && kafka::is_known(low);
+    let is_kafka =
+        (kafka::REQUEST_BYTES_MIN..1 << 24).contains(&len) && high == 0 && kafka::is_known(low);
     Some(if is_kafka { Protocol::Kafka } else { Protocol::Native })
 }
 
 /// Receives Raft messages from a peer until the link closes.
-async fn serve_raft_link<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, socket: &mut impl ConnRead, buf: BytesMut) {
+async fn serve_raft_link<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    socket: &mut impl ConnRead,
+    buf: BytesMut,
+) {
     let core = &front.core;
     conn.handshake_done.set(true);
     conn.partial.set((0, 0));
     let driver = |handshake: &Handshake| {
         if handshake.cluster != core.identity.cluster_id {
             let (from, to) = (handshake.from.0, handshake.to.0);
-            core.shared.record_foreign_contact(ForeignContact { cluster: handshake.cluster, from, to, peer: conn.peer.ip().to_string() });
+            core.shared.record_foreign_contact(ForeignContact {
+                cluster: handshake.cluster,
+                from,
+                to,
+                peer: conn.peer.ip().to_string(),
+            });
         }
-        let generation = DiskGeneration { count: handshake.disk_generation, start: handshake.start };
+        let generation =
+            DiskGeneration { count: handshake.disk_generation, start: handshake.start };
         let log_dir = LogDirId(u16::try_from(handshake.log_dir).ok()?);
-        core.check_disk_generation(handshake.from, generation).then(|| core.drivers.get(&log_dir).cloned()).flatten()
+        core.check_disk_generation(handshake.from, generation)
+            .then(|| core.drivers.get(&log_dir).cloned())
+            .flatten()
     };
     let me = millpond_runtime::NodeId(core.identity.node_id);
     let welcome = async |frame| {
-        conn.push(PendingResponse::Ready { kind: Kind::Hello.into(), began: core.rt.mono(), frame });
+        conn.push(PendingResponse::Ready {
+            kind: Kind::Hello.into(),
+            began: core.rt.mono(),
+            frame,
+        });
         Ok(())
     };
-    let served = async { millpond_raft::accept(socket, welcome, buf, (core.identity.cluster_id, me), driver).await };
+    let served = async {
+        millpond_raft::accept(socket, welcome, buf, (core.identity.cluster_id, me), driver).await
+    };
     let ended = async {
         while !core.stopping.get() && !conn.dead.get() {
             conn.wake_reader.wait().await;

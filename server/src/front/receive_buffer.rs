@@ -1,8 +1,16 @@
-//! A connection's receive buffer: small when idle, large under load, and bounded by the core's budget.
+//! A connection's receive buffer: small when idle, large under load, and bounded by the core's
+//! budget.
 //!
-//! The first [`FREE_BYTES`] are covered by [`CONNECTION_BYTES`](crate::node::config::CONNECTION_BYTES). All further capacity is charged to the core's receive budget. A frame's declared length allocates nothing: the buffer grows to at most twice what has arrived, and no more than the frame needs.
+//! The first [`FREE_BYTES`] are covered by
+//! [`CONNECTION_BYTES`](crate::node::config::CONNECTION_BYTES). All further capacity is charged to
+//! the core's receive budget. A frame's declared length allocates nothing: the buffer grows to at
+//! most twice what has arrived, and no more than the frame needs.
 //!
-//! The budget has two halves. One is a FIFO pool. The other is an overflow reserve that serves waiting frames newest first. It grants memory for a whole frame at once and fits any allowed length ([`MemoryPlan::frame_bytes_max`](crate::node::config::MemoryPlan::frame_bytes_max)), so partial frames that hold the pool cannot deadlock. Under memory pressure, connections that stall mid-frame are closed sooner ([`super::timeouts`]).
+//! The budget has two halves. One is a FIFO pool. The other is an overflow reserve that serves
+//! waiting frames newest first. It grants memory for a whole frame at once and fits any allowed
+//! length ([`MemoryPlan::frame_bytes_max`](crate::node::config::MemoryPlan::frame_bytes_max)), so
+//! partial frames that hold the pool cannot deadlock. Under memory pressure, connections that stall
+//! mid-frame are closed sooner ([`super::timeouts`]).
 
 use super::{Frontend, conn::Protocol, overflow::OverflowPermit};
 use crate::node::budget::MemoryPermit;
@@ -47,12 +55,24 @@ fn frame_len(buf: &BytesMut, protocol: Option<Protocol>) -> Option<usize> {
 
 impl ReceiveBuffer {
     pub(super) fn new() -> Self {
-        Self { buf: BytesMut::new(), began: 0, size: 0, protocol: None, target: IDLE_BYTES, charge: None, overflow: None }
+        Self {
+            buf: BytesMut::new(),
+            began: 0,
+            size: 0,
+            protocol: None,
+            target: IDLE_BYTES,
+            charge: None,
+            overflow: None,
+        }
     }
 
     /// Length of the frame whose part is in the buffer; 0 if there is none.
     pub(super) fn partial(&self) -> usize {
-        if self.buf.is_empty() { 0 } else { frame_len(&self.buf, self.protocol).unwrap_or(HEAD_BYTES) }
+        if self.buf.is_empty() {
+            0
+        } else {
+            frame_len(&self.buf, self.protocol).unwrap_or(HEAD_BYTES)
+        }
     }
 
     /// Size of the underlying allocation, which any slice of the buffer pins.
@@ -77,7 +97,8 @@ impl ReceiveBuffer {
         }
     }
 
-    /// Reserves capacity for the next read, waiting for memory if a partial frame needs it. Cancel safe.
+    /// Reserves capacity for the next read, waiting for memory if a partial frame needs it. Cancel
+    /// safe.
     pub(super) async fn reserve<R: Rt>(&mut self, front: &Frontend<R>) {
         let spare = self.buf.capacity() - self.buf.len();
         if self.buf.is_empty() {
@@ -100,14 +121,18 @@ impl ReceiveBuffer {
         self.reallocate(size);
     }
 
-    /// Reserves capacity when the buffer is empty. Never waits, because small reads are not charged.
+    /// Reserves capacity when the buffer is empty. Never waits, because small reads are not
+    /// charged.
     fn reserve_empty<R: Rt>(&mut self, front: &Frontend<R>, spare: usize) {
         // Keep using the spare capacity only if it is large enough for a useful read.
         if self.overflow.is_none() && spare > 0 && spare >= self.target / 2 {
             return;
         }
         let paid = self.overflow.take().is_none() && self.missing(self.size).is_none();
-        if paid && (self.target..=4 * self.target).contains(&self.size) && self.buf.try_reclaim(self.target) {
+        if paid
+            && (self.target..=4 * self.target).contains(&self.size)
+            && self.buf.try_reclaim(self.target)
+        {
             // No slice refers to the allocation any more, so it is reused.
             return;
         }
@@ -169,7 +194,8 @@ impl ReceiveBuffer {
     async fn wait_charge<R: Rt>(&mut self, front: &Frontend<R>, size: usize) {
         let Some(missing) = self.missing(size) else { return };
         let memory = async { (Some(front.receiving.take(missing).await), None) };
-        let overflow = async { (None, Some(front.overflow.take(self.began, self.partial()).await)) };
+        let overflow =
+            async { (None, Some(front.overflow.take(self.began, self.partial()).await)) };
         let (memory, overflow) = futures_lite::future::or(memory, overflow).await;
         if let Some(memory) = memory {
             self.add_permit(memory);

@@ -1,6 +1,9 @@
-//! Connection timeouts, checked once a second for a whole core instead of with per-connection timers.
+//! Connection timeouts, checked once a second for a whole core instead of with per-connection
+//! timers.
 //!
-//! Under memory pressure, checks are more frequent and deadlines shrink to [`PRESSURE_TIMEOUT`]: a partial frame must progress, a response must be read, and a large empty buffer is released. Closing a connection loses no acknowledged data, and the client retries.
+//! Under memory pressure, checks are more frequent and deadlines shrink to [`PRESSURE_TIMEOUT`]: a
+//! partial frame must progress, a response must be read, and a large empty buffer is released.
+//! Closing a connection loses no acknowledged data, and the client retries.
 
 use super::{Frontend, conn::Conn};
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::to_next};
@@ -20,7 +23,8 @@ pub(super) const SEND_WITHIN: Duration = Duration::from_secs(30);
 const PRESSURE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum receive rate of a frame under memory pressure.
 const PRESSURE_BYTES_PER_SECOND: u64 = 1024 * 1024;
-/// Under memory pressure, how long a connection may hold receive memory while it is blocked on its own queued requests.
+/// Under memory pressure, how long a connection may hold receive memory while it is blocked on its
+/// own queued requests.
 const PRESSURE_BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks under memory pressure.
 const PRESSURE_INTERVAL: Duration = Duration::from_millis(250);
@@ -37,7 +41,8 @@ pub(super) fn start<R: Rt>(front: &Rc<Frontend<R>>) {
             let pressure = MemoryPressure::of(&front);
             check_connections(&front, rt.mono(), pressure);
             drop(front);
-            rt.sleep(to_next(&rt, if pressure.is_any() { PRESSURE_INTERVAL } else { INTERVAL })).await;
+            rt.sleep(to_next(&rt, if pressure.is_any() { PRESSURE_INTERVAL } else { INTERVAL }))
+                .await;
         }
     });
 }
@@ -56,7 +61,9 @@ impl MemoryPressure {
         let core = &front.core;
         Self {
             receiving: front.receiving.has_waiters(),
-            responding: core.fetch_responses.has_waiters() || core.requests.has_waiters() || front.large_requests.has_waiters(),
+            responding: core.fetch_responses.has_waiters()
+                || core.requests.has_waiters()
+                || front.large_requests.has_waiters(),
         }
     }
 
@@ -70,7 +77,9 @@ fn check_connections<R: Rt>(front: &Frontend<R>, now: Nanos, pressure: MemoryPre
     let idle_after = if pressure.receiving { PRESSURE_TIMEOUT } else { IDLE_AFTER };
     // A connection that was closed may still wait for a request.
     for conn in conns.values().filter(|conn| !conn.dead.get()) {
-        if let Some(why) = overdue(conn, now, front.needs_authentication(conn)).or_else(|| overdue_under_pressure(conn, now, pressure)) {
+        if let Some(why) = overdue(conn, now, front.needs_authentication(conn))
+            .or_else(|| overdue_under_pressure(conn, now, pressure))
+        {
             tracing::info!(peer = %conn.peer, client = &*conn.client(), why, "closing connection");
             front.core.counters.borrow_mut().connections_refused += 1;
             conn.kill();
@@ -97,7 +106,8 @@ fn overdue<R: Rt>(conn: &Conn<R>, now: Nanos, needs_authentication: bool) -> Opt
             return Some("authentication timed out");
         }
     }
-    // Time in which the server did not read, for lack of capacity, does not count against the client.
+    // Time in which the server did not read, for lack of capacity, does not count against the
+    // client.
     if began != 0 && receiving > FRAME_WITHIN {
         return Some("timed out in the middle of a frame");
     }
@@ -112,14 +122,19 @@ fn overdue<R: Rt>(conn: &Conn<R>, now: Nanos, needs_authentication: bool) -> Opt
 }
 
 /// Returns the reason to close a connection under memory pressure.
-fn overdue_under_pressure<R: Rt>(conn: &Conn<R>, now: Nanos, pressure: MemoryPressure) -> Option<&'static str> {
+fn overdue_under_pressure<R: Rt>(
+    conn: &Conn<R>,
+    now: Nanos,
+    pressure: MemoryPressure,
+) -> Option<&'static str> {
     if pressure.receiving && conn.charged.get() {
         let (began, len) = conn.partial.get();
         let receiving = since(conn.receiving.get(), now);
         if began != 0 && receiving > PRESSURE_TIMEOUT {
             return Some("timed out in the middle of a frame while receive memory is low");
         }
-        let whole_within = PRESSURE_TIMEOUT + Duration::from_secs(len as u64 / PRESSURE_BYTES_PER_SECOND);
+        let whole_within =
+            PRESSURE_TIMEOUT + Duration::from_secs(len as u64 / PRESSURE_BYTES_PER_SECOND);
         if receiving > Duration::ZERO && since(began, now) > whole_within {
             return Some("a frame arrived too slowly while receive memory is low");
         }

@@ -1,14 +1,17 @@
-//! The writing half of a connection: sends responses in request order, batching those that are ready.
+//! The writing half of a connection: sends responses in request order, batching those that are
+//! ready.
 //!
-//! Closing the connection interrupts any wait of the writer, except for requests that change state. Those run to completion so that their memory stays accounted for.
+//! Closing the connection interrupts any wait of the writer, except for requests that change state.
+//! Those run to completion so that their memory stays accounted for.
 //!
-//! Replay responses are sent in the background scheduling class. The writer moves to a new task in that class, and back for other responses.
+//! Replay responses are sent in the background scheduling class. The writer moves to a new task in
+//! that class, and back for other responses.
 
 use super::{
     Frontend,
-    conn::{PendingResponse, DeferredRequest, Conn, Outcomes, ProduceContext},
+    conn::{Conn, DeferredRequest, Outcomes, PendingResponse, ProduceContext},
     kafka,
-    requests::{Reply, execute, estimate_memory},
+    requests::{Reply, estimate_memory, execute},
 };
 use crate::{kafka::wire::versions, metrics::RequestKind, node::budget::MemoryPermit};
 use bytes::{Bytes, BytesMut};
@@ -21,7 +24,8 @@ use std::{future::Future, rc::Rc, time::Duration};
 
 /// Maximum size of a batch of small responses, in bytes.
 const COALESCE_BYTES: usize = 64 * 1024;
-/// Maximum bytes per send call. A client that reads one chunk within the deadline is not stalled; slow clients get smaller chunks.
+/// Maximum bytes per send call. A client that reads one chunk within the deadline is not stalled;
+/// slow clients get smaller chunks.
 const CHUNK_BYTES: usize = 256 * 1024;
 const CHUNK_BYTES_MIN: usize = 16 * 1024;
 /// Delay before the next request after a fetch returned early for lack of memory.
@@ -67,8 +71,13 @@ impl<W> Writer<W> {
     }
 }
 
-/// Writes until the last response is sent. Returns the writer if it must continue in another scheduling class.
-pub(super) async fn run<R: Rt, W: ConnWrite>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, mut writer: Writer<W>) -> Option<Writer<W>> {
+/// Writes until the last response is sent. Returns the writer if it must continue in another
+/// scheduling class.
+pub(super) async fn run<R: Rt, W: ConnWrite>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    mut writer: Writer<W>,
+) -> Option<Writer<W>> {
     match write(front, conn, &mut writer).await {
         Ok(Done::SwitchClass) => return Some(writer),
         Ok(Done::AllSent) => {
@@ -79,7 +88,9 @@ pub(super) async fn run<R: Rt, W: ConnWrite>(front: &Rc<Frontend<R>>, conn: &Rc<
             }
         }
         Err(Ended::Killed) => {}
-        Err(Ended::Broken(error)) => tracing::debug!(peer = %conn.peer, %error, "a connection broke"),
+        Err(Ended::Broken(error)) => {
+            tracing::debug!(peer = %conn.peer, %error, "a connection broke")
+        }
     }
     conn.sending.set(0);
     writer.socket.shutdown();
@@ -108,15 +119,26 @@ enum Ended {
 }
 
 /// Runs `work`, cancelling it if the connection is killed.
-async fn unless_killed<R: Rt, T>(conn: &Conn<R>, work: impl Future<Output = T>) -> Result<T, Ended> {
+async fn unless_killed<R: Rt, T>(
+    conn: &Conn<R>,
+    work: impl Future<Output = T>,
+) -> Result<T, Ended> {
     let killed = async {
         conn.killed.wait().await;
         Err(Ended::Killed)
     };
-    if conn.dead.get() { Err(Ended::Killed) } else { futures_lite::future::or(async { Ok(work.await) }, killed).await }
+    if conn.dead.get() {
+        Err(Ended::Killed)
+    } else {
+        futures_lite::future::or(async { Ok(work.await) }, killed).await
+    }
 }
 
-async fn write<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, writer: &mut Writer<impl ConnWrite>) -> Result<Done, Ended> {
+async fn write<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    writer: &mut Writer<impl ConnWrite>,
+) -> Result<Done, Ended> {
     let Writer { socket, out, class } = writer;
     loop {
         while out.small.len() < COALESCE_BYTES
@@ -125,7 +147,8 @@ async fn write<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, writer: &mut 
             put_ready(front, response, out);
         }
         if !out.is_empty() {
-            let wanted = if out.replay { SchedulingClass::Background } else { SchedulingClass::Serve };
+            let wanted =
+                if out.replay { SchedulingClass::Background } else { SchedulingClass::Serve };
             if std::mem::replace(class, wanted) != wanted {
                 return Ok(Done::SwitchClass);
             }
@@ -144,9 +167,15 @@ async fn write<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, writer: &mut 
                 for outcome in outcomes.each() {
                     unless_killed(conn, outcome.wait()).await?;
                 }
-                put_ready(front, PendingResponse::Produced { context, began, outcomes, permit }, out);
+                put_ready(
+                    front,
+                    PendingResponse::Produced { context, began, outcomes, permit },
+                    out,
+                );
             }
-            Some(PendingResponse::Deferred { request: deferred, began, permit }) => execute_deferred(front, conn, (deferred, permit), began, out).await?,
+            Some(PendingResponse::Deferred { request: deferred, began, permit }) => {
+                execute_deferred(front, conn, (deferred, permit), began, out).await?
+            }
             Some(ready @ PendingResponse::Ready { .. }) => put_ready(front, ready, out),
         }
     }
@@ -163,17 +192,28 @@ async fn execute_deferred<R: Rt>(
     match deferred {
         DeferredRequest::Native { correlation, kind, meta } => {
             let estimate = estimate_memory(front, kind, &meta);
-            let mut request_permit = unless_killed(conn, front.core.requests.take(estimate)).await?;
+            let mut request_permit =
+                unless_killed(conn, front.core.requests.take(estimate)).await?;
             let work = Box::pin(execute(front, conn, kind, (meta, permit), &mut request_permit));
             // These can wait long and change no state, so they are safe to cancel.
-            let reply = if matches!(kind, Kind::Fetch | Kind::Login) { unless_killed(conn, work).await? } else { work.await };
+            let reply = if matches!(kind, Kind::Fetch | Kind::Login) {
+                unless_killed(conn, work).await?
+            } else {
+                work.await
+            };
             conn.finish_deferred();
             put_reply(front, (kind, correlation, began), reply, out);
-            out.memory.push(front.core.requests.shrink_to_response(request_permit, out.small.len()));
+            out.memory
+                .push(front.core.requests.shrink_to_response(request_permit, out.small.len()));
         }
         DeferredRequest::Kafka(request) => {
-            let (kind, estimate, waits) = (RequestKind::Kafka(request.api), kafka::estimate_memory(front, conn, &request), kafka::waits(&request));
-            let mut request_permit = unless_killed(conn, front.core.requests.take(estimate)).await?;
+            let (kind, estimate, waits) = (
+                RequestKind::Kafka(request.api),
+                kafka::estimate_memory(front, conn, &request),
+                kafka::waits(&request),
+            );
+            let mut request_permit =
+                unless_killed(conn, front.core.requests.take(estimate)).await?;
             let work = Box::pin(kafka::execute(front, conn, *request, &mut request_permit));
             let reply = if waits { unless_killed(conn, work).await? } else { work.await };
             drop(permit);
@@ -185,7 +225,12 @@ async fn execute_deferred<R: Rt>(
             out.pieces.extend(reply.pieces);
             out.memory.extend(reply.memory);
             out.returned_early |= reply.returned_early;
-            out.memory.push(front.core.requests.shrink_to_response(request_permit, bytes.saturating_sub(reply.record_bytes)));
+            out.memory.push(
+                front
+                    .core
+                    .requests
+                    .shrink_to_response(request_permit, bytes.saturating_sub(reply.record_bytes)),
+            );
         }
     }
     Ok(())
@@ -217,22 +262,39 @@ fn put_ready<R: Rt>(front: &Frontend<R>, response: PendingResponse<R>, out: &mut
             let kind = match context {
                 ProduceContext::Native { correlation, throttle_ms } => {
                     let reply = ProduceReply { results, throttle_ms };
-                    encode_into(&mut out.small, Kind::Produce, Flags::REPLY, correlation, &reply, 0);
+                    encode_into(
+                        &mut out.small,
+                        Kind::Produce,
+                        Flags::REPLY,
+                        correlation,
+                        &reply,
+                        0,
+                    );
                     Kind::Produce.into()
                 }
                 ProduceContext::Kafka(context) => {
-                    context.encode(front, &results).iter().for_each(|piece| out.small.extend_from_slice(piece));
+                    context
+                        .encode(front, &results)
+                        .iter()
+                        .for_each(|piece| out.small.extend_from_slice(piece));
                     RequestKind::Kafka(&versions::PRODUCE)
                 }
             };
             out.memory.extend(permit);
             out.completed.push((kind, began));
         }
-        PendingResponse::Deferred { .. } => unreachable!("a deferred request is executed before its response is encoded"),
+        PendingResponse::Deferred { .. } => {
+            unreachable!("a deferred request is executed before its response is encoded")
+        }
     }
 }
 
-fn put_reply<R: Rt>(front: &Frontend<R>, (kind, correlation, began): (Kind, u64, Nanos), reply: Reply, out: &mut Outbox) {
+fn put_reply<R: Rt>(
+    front: &Frontend<R>,
+    (kind, correlation, began): (Kind, u64, Nanos),
+    reply: Reply,
+    out: &mut Outbox,
+) {
     out.completed.push((kind.into(), began));
     match reply {
         Reply::Message(encode) => encode(&mut out.small, correlation),
@@ -250,7 +312,14 @@ fn put_reply<R: Rt>(front: &Frontend<R>, (kind, correlation, began): (Kind, u64,
             let failures = fetched.reply.partitions.iter().filter_map(|p| p.failure.as_ref());
             failures.for_each(|f| front.core.counters.borrow_mut().count_error(f.code()));
             front.core.counters.borrow_mut().records_out += fetched.records;
-            encode_into(&mut out.small, kind, Flags::REPLY, correlation, &fetched.reply, fetched.bytes);
+            encode_into(
+                &mut out.small,
+                kind,
+                Flags::REPLY,
+                correlation,
+                &fetched.reply,
+                fetched.bytes,
+            );
             out.close_small();
             out.pieces.extend(fetched.batches);
             out.memory.extend(fetched.memory);
@@ -272,7 +341,12 @@ impl Outbox {
     }
 }
 
-async fn send<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, socket: &mut impl ConnWrite, out: &mut Outbox) -> Result<(), IoError> {
+async fn send<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    socket: &mut impl ConnWrite,
+    out: &mut Outbox,
+) -> Result<(), IoError> {
     out.close_small();
     let rt = &front.core.rt;
     let bytes: usize = out.pieces.iter().map(Bytes::len).sum();

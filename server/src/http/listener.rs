@@ -1,6 +1,7 @@
 //! HTTP listener with a connection limit, optional TLS and an idle timeout.
 //!
-//! At the limit, a new connection evicts the oldest one, so that idle clients cannot block liveness probes.
+//! At the limit, a new connection evicts the oldest one, so that idle clients cannot block liveness
+//! probes.
 
 use super::HttpSecurity;
 use axum::{extract::connect_info::Connected, serve::IncomingStream};
@@ -47,8 +48,17 @@ pub(super) struct Peer {
 }
 
 impl BoundedListener {
-    pub(super) fn new(listener: TcpListener, security: HttpSecurity, connections_max: usize, idle_timeout: Duration) -> Self {
-        let slots = Slots { max: connections_max, free: Arc::new(Semaphore::new(connections_max)), taken: VecDeque::new() };
+    pub(super) fn new(
+        listener: TcpListener,
+        security: HttpSecurity,
+        connections_max: usize,
+        idle_timeout: Duration,
+    ) -> Self {
+        let slots = Slots {
+            max: connections_max,
+            free: Arc::new(Semaphore::new(connections_max)),
+            taken: VecDeque::new(),
+        };
         Self { listener, security, slots, accepted: None, idle_timeout, handshakes: JoinSet::new() }
     }
 }
@@ -72,14 +82,16 @@ impl Slots {
     /// Acquires a slot, evicting the oldest connection if none is free.
     async fn take(&mut self) -> Slot {
         self.taken.retain(|slot| !slot.is_closed());
-        // `taken` omits a connection that was evicted but has not closed yet, so calling this again after a cancellation does not evict a second one.
+        // `taken` omits a connection that was evicted but has not closed yet, so calling this again
+        // after a cancellation does not evict a second one.
         if self.taken.len() >= self.max
             && let Some(oldest) = self.taken.pop_front()
         {
             // An error means that it has just been closed.
             let _ = oldest.send(());
         }
-        let permit = Arc::clone(&self.free).acquire_owned().await.expect("the semaphore is never closed");
+        let permit =
+            Arc::clone(&self.free).acquire_owned().await.expect("the semaphore is never closed");
         let (close, evicted) = oneshot::channel();
         self.taken.push_back(close);
         Slot { _permit: permit, evicted }
@@ -95,7 +107,8 @@ async fn next(
     accepted: &mut Option<(TcpStream, SocketAddr)>,
 ) -> (TcpStream, SocketAddr, Slot) {
     if accepted.is_none() {
-        // axum's listener retries transient errors: aborted connections and file descriptor exhaustion.
+        // axum's listener retries transient errors: aborted connections and file descriptor
+        // exhaustion.
         *accepted = Some(axum::serve::Listener::accept(listener).await);
     }
     let slot = slots.take().await;
@@ -145,7 +158,11 @@ impl axum::serve::Listener for BoundedListener {
 }
 
 /// Performs the TLS handshake and authenticates the client.
-async fn handshake(security: &HttpSecurity, tls: &Tls, stream: TcpStream) -> io::Result<(Box<dyn Io>, Peer)> {
+async fn handshake(
+    security: &HttpSecurity,
+    tls: &Tls,
+    stream: TcpStream,
+) -> io::Result<(Box<dyn Io>, Peer)> {
     let mut first = [0];
     if tls.is_optional() && stream.peek(&mut first).await? == 1 && first[0] != HANDSHAKE {
         return Ok((Box::new(stream), Peer { is_allowed: !security.authenticate }));
@@ -173,7 +190,8 @@ pub(super) struct Connection {
     stream: Box<dyn Io>,
     idle_timer: Pin<Box<Sleep>>,
     idle_timeout: Duration,
-    /// `None` after eviction or after the listener is dropped. Dropping the listener does not close the connection.
+    /// `None` after eviction or after the listener is dropped. Dropping the listener does not close
+    /// the connection.
     slot: Option<Slot>,
     /// Whether a newer connection has evicted this one.
     is_evicted: bool,
@@ -181,19 +199,34 @@ pub(super) struct Connection {
 
 impl Connection {
     fn new(stream: Box<dyn Io>, idle_timeout: Duration, slot: Slot) -> Self {
-        Self { stream, idle_timer: Box::pin(sleep(idle_timeout)), idle_timeout, slot: Some(slot), is_evicted: false }
+        Self {
+            stream,
+            idle_timer: Box::pin(sleep(idle_timeout)),
+            idle_timeout,
+            slot: Some(slot),
+            is_evicted: false,
+        }
     }
 
     /// Like `check_timeout`, but resets the idle timer when the operation completes.
-    fn track_activity<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn track_activity<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         let done = ready!(self.check_timeout(cx, polled));
         let until = Instant::now() + self.idle_timeout;
         self.idle_timer.as_mut().reset(until);
         Poll::Ready(done)
     }
 
-    /// Returns `polled`, or an error if it is pending and the connection was evicted or idle for too long.
-    fn check_timeout<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    /// Returns `polled`, or an error if it is pending and the connection was evicted or idle for
+    /// too long.
+    fn check_timeout<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if polled.is_pending() {
             match self.slot.as_mut().map(|slot| Pin::new(&mut slot.evicted).poll(cx)) {
                 Some(Poll::Ready(evicted)) => {
@@ -214,14 +247,22 @@ impl Connection {
 }
 
 impl AsyncRead for Connection {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
         self.track_activity(cx, polled)
     }
 }
 
 impl AsyncWrite for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.track_activity(cx, polled)
     }

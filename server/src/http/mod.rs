@@ -1,9 +1,17 @@
 //! HTTP endpoints on the control thread: `/metrics`, `/livez`, `/readyz`, `/version`.
 //!
-//! The node implements [`NodeView`] and calls [`serve`] on the control thread's tokio runtime. Handlers never call into a core; they use the latest snapshots that the cores sent. At most [`CONNECTIONS_MAX`] connections are open at a time, and a connection that is idle for [`IDLE_TIMEOUT`] is closed.
+//! The node implements [`NodeView`] and calls [`serve`] on the control thread's tokio runtime.
+//! Handlers never call into a core; they use the latest snapshots that the cores sent. At most
+//! [`CONNECTIONS_MAX`] connections are open at a time, and a connection that is idle for
+//! [`IDLE_TIMEOUT`] is closed.
 //!
-//! `/livez` and `/readyz` need no authentication, because load balancers have no certificates. The other endpoints require a client certificate if authentication is enabled ([`HttpSecurity`]).
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the control thread runs tokio")]
+//! `/livez` and `/readyz` need no authentication, because load balancers have no certificates. The
+//! other endpoints require a client certificate if authentication is enabled ([`HttpSecurity`]).
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the control thread runs tokio"
+)]
 
 mod listener;
 #[cfg(test)]
@@ -49,19 +57,23 @@ pub struct About {
     pub started_ms: i64,
 }
 
-/// Node state exposed over HTTP. Called on the control thread for every request, so it must not block.
+/// Node state exposed over HTTP. Called on the control thread for every request, so it must not
+/// block.
 pub trait NodeView: Send + Sync + 'static {
     /// The newest snapshot of every core.
     fn cores(&self) -> Vec<CoreSnapshot>;
-    /// Returns the reasons to restart the process (cores that have stopped reporting). Empty if the node is live.
+    /// Returns the reasons to restart the process (cores that have stopped reporting). Empty if the
+    /// node is live.
     fn dead(&self) -> Vec<String>;
-    /// Returns the reasons not to send traffic to the node: recovering, catching up on metadata, stopping, disk full. Empty if it is ready.
+    /// Returns the reasons not to send traffic to the node: recovering, catching up on metadata,
+    /// stopping, disk full. Empty if it is ready.
     fn unready(&self) -> Vec<String>;
     /// Returns the software version and node identity.
     fn about(&self) -> About;
 }
 
-/// TLS and authentication settings of the HTTP listener. The default is plaintext without authentication.
+/// TLS and authentication settings of the HTTP listener. The default is plaintext without
+/// authentication.
 #[derive(Clone, Debug, Default)]
 pub struct HttpSecurity {
     /// TLS configuration; `None` means plaintext.
@@ -79,7 +91,12 @@ pub async fn serve(
     node: Arc<dyn NodeView>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    axum::serve(BoundedListener::new(listener, security, CONNECTIONS_MAX, IDLE_TIMEOUT), routes(node)).with_graceful_shutdown(stop).await
+    axum::serve(
+        BoundedListener::new(listener, security, CONNECTIONS_MAX, IDLE_TIMEOUT),
+        routes(node),
+    )
+    .with_graceful_shutdown(stop)
+    .await
 }
 
 fn routes(node: Arc<dyn NodeView>) -> IntoMakeServiceWithConnectInfo<Router, Peer> {
@@ -101,12 +118,17 @@ impl<S: Sync> FromRequestParts<S> for Authenticated {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
-        if parts.extensions.get::<ConnectInfo<Peer>>().is_some_and(|ConnectInfo(peer)| peer.is_allowed) {
+        if parts
+            .extensions
+            .get::<ConnectInfo<Peer>>()
+            .is_some_and(|ConnectInfo(peer)| peer.is_allowed)
+        {
             return Ok(Self);
         }
         let body = json!({
             "error": format!("{} requires authentication", parts.uri.path()),
-            "hint": "present a certificate signed by a CA in --tls-client-ca or --tls-node-ca; /livez and /readyz need no authentication",
+            "hint": "present a certificate signed by a CA in --tls-client-ca or --tls-node-ca; \
+                     /livez and /readyz need no authentication",
         });
         Err((StatusCode::FORBIDDEN, Json(body)).into_response())
     }
@@ -134,7 +156,8 @@ async fn version(_: Authenticated, State(node): Node) -> Json<About> {
 async fn unknown(uri: Uri) -> Response {
     let body = json!({
         "error": format!("{} not found", uri.path()),
-        "hint": "try /metrics, /livez, /readyz or /version; records and documents are served on the node's other ports",
+        "hint": "try /metrics, /livez, /readyz or /version; records and documents are served on \
+                 the node's other ports",
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()
 }

@@ -1,7 +1,9 @@
 use super::*;
 use crate::metrics::CoreSnapshot;
 use millpond_runtime::tls::TlsFiles;
-use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair,
+};
 use std::{net::SocketAddr, path::Path, sync::Mutex};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -31,7 +33,14 @@ impl NodeView for FakeNode {
         self.unready.lock().expect("no test panics with it").clone()
     }
     fn about(&self) -> About {
-        About { name: "millpond", version: "9.9.9".into(), cluster_id: "c".into(), node_id: 1, cores: 2, started_ms: 5 }
+        About {
+            name: "millpond",
+            version: "9.9.9".into(),
+            cluster_id: "c".into(),
+            node_id: 1,
+            cores: 2,
+            started_ms: 5,
+        }
     }
 }
 
@@ -53,7 +62,10 @@ async fn send_request(at: SocketAddr, line: &str) -> (u16, String, String) {
 }
 
 /// Like `send_request`, on an existing connection.
-async fn send_request_on(mut conn: impl AsyncRead + AsyncWrite + Unpin, line: &str) -> (u16, String, String) {
+async fn send_request_on(
+    mut conn: impl AsyncRead + AsyncWrite + Unpin,
+    line: &str,
+) -> (u16, String, String) {
     let request = format!("{line} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
     conn.write_all(request.as_bytes()).await.expect("sent");
     let mut reply = String::new();
@@ -75,7 +87,9 @@ async fn each_endpoint_responds() {
     let (status, head, body) = send_request(at, "GET /metrics").await;
     assert_eq!(status, 200);
     assert!(head.contains(metrics::CONTENT_TYPE), "{head}");
-    assert!(body.contains("millpond_received_bytes_total{core=\"3\"} 7") && body.ends_with("# EOF\n"));
+    assert!(
+        body.contains("millpond_received_bytes_total{core=\"3\"} 7") && body.ends_with("# EOF\n")
+    );
 
     assert_eq!(parsed(&send_request(at, "GET /version").await.2)["version"], "9.9.9");
     let (status, _, body) = send_request(at, "GET /readyz").await;
@@ -105,10 +119,15 @@ async fn each_endpoint_responds() {
 async fn connection_past_the_limit_evicts_the_oldest() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let at = listener.local_addr().expect("bound");
-    let bounded = BoundedListener::new(listener, HttpSecurity::default(), 2, Duration::from_secs(60));
-    let server = tokio::spawn(axum::serve(bounded, routes(Arc::new(FakeNode::default()))).into_future());
+    let bounded =
+        BoundedListener::new(listener, HttpSecurity::default(), 2, Duration::from_secs(60));
+    let server =
+        tokio::spawn(axum::serve(bounded, routes(Arc::new(FakeNode::default()))).into_future());
 
-    let mut idle = [TcpStream::connect(at).await.expect("it listens"), TcpStream::connect(at).await.expect("it listens")];
+    let mut idle = [
+        TcpStream::connect(at).await.expect("it listens"),
+        TcpStream::connect(at).await.expect("it listens"),
+    ];
     idle[0].write_all(b"GET /livez HT").await.expect("half a request");
     let response = tokio::time::timeout(Duration::from_secs(20), send_request(at, "GET /livez"));
     assert_eq!(response.await.expect("idle connections do not block the probe").0, 200);
@@ -122,8 +141,10 @@ async fn connection_past_the_limit_evicts_the_oldest() {
 async fn idle_connection_is_closed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let at = listener.local_addr().expect("bound");
-    let bounded = BoundedListener::new(listener, HttpSecurity::default(), 2, Duration::from_millis(200));
-    let server = tokio::spawn(axum::serve(bounded, routes(Arc::new(FakeNode::default()))).into_future());
+    let bounded =
+        BoundedListener::new(listener, HttpSecurity::default(), 2, Duration::from_millis(200));
+    let server =
+        tokio::spawn(axum::serve(bounded, routes(Arc::new(FakeNode::default()))).into_future());
     let mut idle = TcpStream::connect(at).await.expect("it listens");
     idle.write_all(b"GET /livez HT").await.expect("half a request");
     let mut rest = Vec::new();
@@ -139,7 +160,10 @@ impl Authority {
     fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("signed by itself"))
+        Self(
+            CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
+                .expect("signed by itself"),
+        )
     }
 
     fn sign(&self, name: &str) -> (Certificate, KeyPair) {
@@ -170,12 +194,16 @@ impl Authority {
     fn trusting(&self, client_cert: Option<(Certificate, KeyPair)>) -> TlsConnector {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("an authority");
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider())).with_safe_default_protocol_versions();
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions();
         let config = config.expect("its versions").with_root_certificates(roots);
         let config = match client_cert {
             None => config.with_no_client_auth(),
             Some((cert, key)) => config
-                .with_client_auth_cert(vec![cert.der().clone()], PrivatePkcs8KeyDer::from(key.serialize_der()).into())
+                .with_client_auth_cert(
+                    vec![cert.der().clone()],
+                    PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
+                )
                 .expect("a pair"),
         };
         TlsConnector::from(Arc::new(config))
@@ -186,10 +214,12 @@ async fn connect(connector: &TlsConnector, at: SocketAddr) -> io::Result<TlsStre
     connector.connect("localhost".try_into().expect("a name"), TcpStream::connect(at).await?).await
 }
 
-/// A node certificate, or a client certificate that maps to a user, gives access to all endpoints. Other TLS clients reach only the probes. Plaintext clients are rejected unless TLS is optional.
+/// A node certificate, or a client certificate that maps to a user, gives access to all endpoints.
+/// Other TLS clients reach only the probes. Plaintext clients are rejected unless TLS is optional.
 #[tokio::test]
 async fn metrics_and_version_require_a_certificate() {
-    let (nodes, clients, dir) = (Authority::new(), Authority::new(), tempfile::tempdir().expect("a directory"));
+    let (nodes, clients, dir) =
+        (Authority::new(), Authority::new(), tempfile::tempdir().expect("a directory"));
     let files = nodes.node(dir.path(), Some(&clients));
     let security = |optional| HttpSecurity {
         tls: Some(Tls::read(&TlsFiles { optional, ..files.clone() }).expect("good files")),
@@ -197,14 +227,31 @@ async fn metrics_and_version_require_a_certificate() {
         principals: PrincipalRules(vec!["RULE:CN=(ann)/$1/".parse().expect("a rule")]),
     };
     let (at, stop, server) = start(Arc::default(), security(false)).await;
-    for (client_cert, status) in [(None, 403), (Some(nodes.sign("any")), 200), (Some(clients.sign("ann")), 200), (Some(clients.sign("bob")), 403)]
-    {
+    for (client_cert, status) in [
+        (None, 403),
+        (Some(nodes.sign("any")), 200),
+        (Some(clients.sign("ann")), 200),
+        (Some(clients.sign("bob")), 403),
+    ] {
         let connector = nodes.trusting(client_cert);
-        for (page, status) in [("/livez", 200), ("/readyz", 200), ("/metrics", status), ("/version", status)] {
-            assert_eq!(send_request_on(connect(&connector, at).await.expect("it is let in"), &format!("GET {page}")).await.0, status, "{page}");
+        for (page, status) in
+            [("/livez", 200), ("/readyz", 200), ("/metrics", status), ("/version", status)]
+        {
+            assert_eq!(
+                send_request_on(
+                    connect(&connector, at).await.expect("it is let in"),
+                    &format!("GET {page}")
+                )
+                .await
+                .0,
+                status,
+                "{page}"
+            );
         }
     }
-    let mut untrusted = connect(&nodes.trusting(Some(Authority::new().sign("ann"))), at).await.expect("client side of the handshake completes");
+    let mut untrusted = connect(&nodes.trusting(Some(Authority::new().sign("ann"))), at)
+        .await
+        .expect("client side of the handshake completes");
     assert!(untrusted.read(&mut [0; 1]).await.is_err(), "untrusted certificate is rejected");
     let mut clear = TcpStream::connect(at).await.expect("it listens");
     clear.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("sent");
@@ -215,8 +262,19 @@ async fn metrics_and_version_require_a_certificate() {
     server.await.expect("no panic").expect("no error");
 
     let (at, _stop, _server) = start(Arc::default(), security(true)).await;
-    assert_eq!((send_request(at, "GET /livez").await.0, send_request(at, "GET /metrics").await.0), (200, 403));
-    assert_eq!(send_request_on(connect(&nodes.trusting(Some(clients.sign("ann"))), at).await.expect("let in"), "GET /metrics").await.0, 200);
+    assert_eq!(
+        (send_request(at, "GET /livez").await.0, send_request(at, "GET /metrics").await.0),
+        (200, 403)
+    );
+    assert_eq!(
+        send_request_on(
+            connect(&nodes.trusting(Some(clients.sign("ann"))), at).await.expect("let in"),
+            "GET /metrics"
+        )
+        .await
+        .0,
+        200
+    );
 }
 
 /// The idle timeout also applies to TLS handshakes.
@@ -226,8 +284,14 @@ async fn stalled_handshake_is_closed() {
     let tls = Tls::read(&nodes.node(dir.path(), None)).expect("good files");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let (at, idle_timeout) = (listener.local_addr().expect("bound"), Duration::from_millis(200));
-    let bounded = BoundedListener::new(listener, HttpSecurity { tls: Some(tls), ..HttpSecurity::default() }, 1, idle_timeout);
-    let server = tokio::spawn(axum::serve(bounded, routes(Arc::new(FakeNode::default()))).into_future());
+    let bounded = BoundedListener::new(
+        listener,
+        HttpSecurity { tls: Some(tls), ..HttpSecurity::default() },
+        1,
+        idle_timeout,
+    );
+    let server =
+        tokio::spawn(axum::serve(bounded, routes(Arc::new(FakeNode::default()))).into_future());
     let begun = std::time::Instant::now();
     let mut idle = TcpStream::connect(at).await.expect("it listens");
     idle.write_all(&[0x16]).await.expect("a byte of a handshake");

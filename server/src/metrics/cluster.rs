@@ -1,6 +1,6 @@
 //! Cluster metrics of one core: replicas, replication counters and peers.
 
-use millpond_raft::{ReplicaCounts, Counters};
+use millpond_raft::{Counters, ReplicaCounts};
 
 /// Maximum number of peers that one core reports individually.
 pub const PEERS_MAX: usize = 256;
@@ -26,7 +26,8 @@ pub struct ClusterSnapshot {
     pub counters: Counters,
     /// The other nodes, at most [`PEERS_MAX`].
     pub peers: Vec<PeerSnapshot>,
-    /// Topics with partitions led by this core: a subset of [`super::CoreSnapshot::topics`], at most [`super::TOPICS_MAX`].
+    /// Topics with partitions led by this core: a subset of [`super::CoreSnapshot::topics`], at
+    /// most [`super::TOPICS_MAX`].
     pub topics: Vec<LedSnapshot>,
 }
 

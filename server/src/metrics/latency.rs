@@ -56,7 +56,8 @@ impl Latency {
 
     /// Upper bound in seconds and count of each bucket; the last bound is infinite.
     pub fn buckets(&self) -> impl Iterator<Item = (f64, u64)> {
-        let bounds = BOUNDS_NS.iter().map(|ns| *ns as f64 / 1e9).chain(std::iter::once(f64::INFINITY));
+        let bounds =
+            BOUNDS_NS.iter().map(|ns| *ns as f64 / 1e9).chain(std::iter::once(f64::INFINITY));
         bounds.zip(self.counts)
     }
 }

@@ -1,8 +1,13 @@
 //! Per-core metrics.
 //!
-//! Each core counts in its own plain integers ([`CoreSnapshot`], no atomics, no locks) and sends a copy to the control thread about once a second. [`render`] turns the latest copy of every core into OpenMetrics text.
+//! Each core counts in its own plain integers ([`CoreSnapshot`], no atomics, no locks) and sends a
+//! copy to the control thread about once a second. [`render`] turns the latest copy of every core
+//! into OpenMetrics text.
 //!
-//! Counters are monotonic and start at 0 with the process; gauges have their value at the time of the copy. Cardinality is bounded: the protocol fixes request kinds and error codes, and per-topic series are limited to [`TOPICS_MAX`]. Omitted series are counted in [`CoreSnapshot::topics_left_out`].
+//! Counters are monotonic and start at 0 with the process; gauges have their value at the time of
+//! the copy. Cardinality is bounded: the protocol fixes request kinds and error codes, and
+//! per-topic series are limited to [`TOPICS_MAX`]. Omitted series are counted in
+//! [`CoreSnapshot::topics_left_out`].
 
 mod cluster;
 mod latency;
@@ -137,7 +142,8 @@ pub struct QueueSnapshot {
 pub struct JournalSnapshot {
     /// Completed journal commits (write and sync).
     pub syncs: u64,
-    /// Commit latency from the start of the write to the end of the sync, by bucket of [`SYNC_BUCKETS_US`].
+    /// Commit latency from the start of the write to the end of the sync, by bucket of
+    /// [`SYNC_BUCKETS_US`].
     pub sync_latency: [u64; SYNC_BUCKETS_US.len() + 1],
     /// Sum of the commit latencies, in µs.
     pub sync_latency_sum_us: u64,

@@ -19,10 +19,12 @@ impl RefusedRecords {
     /// Counts a batch that was refused.
     pub fn count(&mut self, error: &BatchError) {
         match error {
-            BatchError::Records { count, first } => match first.first().map(|record| record.fault) {
-                Some(RecordFault::Timestamp { .. }) => self.timestamp += u64::from(*count),
-                _ => self.no_key += u64::from(*count),
-            },
+            BatchError::Records { count, first } => {
+                match first.first().map(|record| record.fault) {
+                    Some(RecordFault::Timestamp { .. }) => self.timestamp += u64::from(*count),
+                    _ => self.no_key += u64::from(*count),
+                }
+            }
             BatchError::AppendTime => self.timestamp += 1,
             BatchError::Crc { .. } => self.checksum += 1,
             _ => self.malformed += 1,
@@ -31,6 +33,12 @@ impl RefusedRecords {
 
     /// The counts, with the names of their reasons.
     pub fn by_reason(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
-        [("malformed", self.malformed), ("checksum", self.checksum), ("no_key", self.no_key), ("timestamp", self.timestamp)].into_iter()
+        [
+            ("malformed", self.malformed),
+            ("checksum", self.checksum),
+            ("no_key", self.no_key),
+            ("timestamp", self.timestamp),
+        ]
+        .into_iter()
     }
 }

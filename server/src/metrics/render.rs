@@ -20,7 +20,8 @@ type Column = (&'static str, &'static str, fn(&CoreSnapshot) -> u64);
 /// The media type of what [`render`] returns.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Renders the latest snapshot of every core as OpenMetrics text, with the software version and the node's readiness.
+/// Renders the latest snapshot of every core as OpenMetrics text, with the software version and the
+/// node's readiness.
 #[must_use]
 pub fn render(version: &str, ready: bool, cores: Vec<CoreSnapshot>) -> String {
     let mut registry = Registry::with_prefix("millpond");
@@ -48,7 +49,10 @@ impl Collector for Cores {
         let help = "1 while the node is ready; /readyz lists the reasons if it is not";
         gauge(e.encode_descriptor("ready", help, None, MetricType::Gauge)?, u64::from(self.ready))?;
         let help = "Log lines dropped by the rate limit or because the log queue was full";
-        counter(e.encode_descriptor("log_lines_dropped", help, None, MetricType::Counter)?, lines_dropped())?;
+        counter(
+            e.encode_descriptor("log_lines_dropped", help, None, MetricType::Counter)?,
+            lines_dropped(),
+        )?;
         self.core_counters(e)?;
         self.core_gauges(e)?;
         self.journal(e)?;
@@ -71,12 +75,22 @@ impl Cores {
             ("batches_appended", "Batches appended", |c| c.batches_in),
             ("connections_accepted", "Connections accepted", |c| c.connections_accepted),
             ("logins_refused", "Failed authentication attempts", |c| c.logins_refused),
-            ("connections_refused", "Connections refused or closed for breaking the protocol or a limit", |c| c.connections_refused),
+            (
+                "connections_refused",
+                "Connections refused or closed for breaking the protocol or a limit",
+                |c| c.connections_refused,
+            ),
             ("throttled_milliseconds", "Throttle time imposed by quotas", |c| c.throttled_ms),
             ("core_busy_nanoseconds", "Time that the core was busy", |c| c.busy_ns),
-            ("metrics_left_out", "Topic and consumer lag series omitted because there are too many", |c| c.topics_left_out),
+            (
+                "metrics_left_out",
+                "Topic and consumer lag series omitted because there are too many",
+                |c| c.topics_left_out,
+            ),
         ];
-        list.iter().try_for_each(|(name, help, of)| self.per_core(e, name, help, MetricType::Counter, *of, counter))
+        list.iter().try_for_each(|(name, help, of)| {
+            self.per_core(e, name, help, MetricType::Counter, *of, counter)
+        })
     }
 
     fn core_gauges(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
@@ -93,15 +107,21 @@ impl Cores {
             ("segments", "Segments", |c| c.segments),
             ("uptime_seconds", "Time since the start", |c| c.up_ns / 1_000_000_000),
         ];
-        list.iter().try_for_each(|(name, help, of)| self.per_core(e, name, help, MetricType::Gauge, *of, gauge))
+        list.iter().try_for_each(|(name, help, of)| {
+            self.per_core(e, name, help, MetricType::Gauge, *of, gauge)
+        })
     }
 
     fn journal(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let list: [Column; 6] = [
             ("journal_syncs", "Journal commits (write and sync)", |c| c.journal.syncs),
             ("journal_entries", "Entries written to the journal", |c| c.journal.entries),
-            ("journal_bytes", "Bytes written to the journal, padding included", |c| c.journal.bytes),
-            ("journal_settled_bytes", "Bytes flushed from the journal to segments", |c| c.journal.flushed_bytes),
+            ("journal_bytes", "Bytes written to the journal, padding included", |c| {
+                c.journal.bytes
+            }),
+            ("journal_settled_bytes", "Bytes flushed from the journal to segments", |c| {
+                c.journal.flushed_bytes
+            }),
             ("reads_tail", "Reads served from memory", |c| c.journal.reads_tail),
             ("reads_segments", "Reads served from segments", |c| c.journal.reads_segments),
         ];
@@ -110,23 +130,44 @@ impl Cores {
         }
         let list: [Column; 6] = [
             ("journal_files", "Journal files in use", |c| c.journal.files),
-            ("trash_files", "Deleted files that are waiting to be removed from disk", |c| c.journal.trash_files),
+            ("trash_files", "Deleted files that are waiting to be removed from disk", |c| {
+                c.journal.trash_files
+            }),
             ("journal_unsynced_bytes", "Appended and not yet synced", |c| c.journal.unsynced_bytes),
-            ("disk_free_bytes", "Free space on the fullest file system of the core's log directories", |c| c.disk_free_bytes),
-            ("disk_bytes", "Size of the fullest file system of the core's log directories", |c| c.disk_bytes),
-            ("disk_full", "1 while appends are refused because the disk is full", |c| u64::from(c.journal.disk_full)),
+            (
+                "disk_free_bytes",
+                "Free space on the fullest file system of the core's log directories",
+                |c| c.disk_free_bytes,
+            ),
+            ("disk_bytes", "Size of the fullest file system of the core's log directories", |c| {
+                c.disk_bytes
+            }),
+            ("disk_full", "1 while appends are refused because the disk is full", |c| {
+                u64::from(c.journal.disk_full)
+            }),
         ];
         for (name, help, of) in list {
             self.per_core(e, name, help, MetricType::Gauge, of, gauge)?;
         }
         let help = "Journal commit latency, from the start of the write to the end of the sync";
-        self.per_core(e, "journal_sync_seconds", help, MetricType::Histogram, |c| syncs(&c.journal), histogram)
+        self.per_core(
+            e,
+            "journal_sync_seconds",
+            help,
+            MetricType::Histogram,
+            |c| syncs(&c.journal),
+            histogram,
+        )
     }
 
     fn requests(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let lines = self.cores.iter().flat_map(|c| {
-            let labels = move |protocol: &str, kind: &str| with(with(core(c), "protocol", protocol.into()), "kind", snake(kind));
-            c.requests.seen().map(move |(protocol, kind, latency)| (labels(protocol, &kind), histogram_data(latency)))
+            let labels = move |protocol: &str, kind: &str| {
+                with(with(core(c), "protocol", protocol.into()), "kind", snake(kind))
+            };
+            c.requests.seen().map(move |(protocol, kind, latency)| {
+                (labels(protocol, &kind), histogram_data(latency))
+            })
         });
         let help = "Request latency, from complete request to complete response";
         family(e, "request_seconds", help, MetricType::Histogram, lines, histogram)?;
@@ -135,13 +176,19 @@ impl Cores {
             codes.map(|(code, n)| (with(core(c), "code", code_name(code)), *n))
         });
         family(e, "errors", "Errors returned to clients", MetricType::Counter, lines, counter)?;
-        let lines = self.cores.iter().flat_map(|c| c.refused.by_reason().map(|(reason, n)| (with(core(c), "reason", reason.into()), n)));
+        let lines = self.cores.iter().flat_map(|c| {
+            c.refused.by_reason().map(|(reason, n)| (with(core(c), "reason", reason.into()), n))
+        });
         let help = "Produced records that were rejected; a batch-level error counts as one";
         family(e, "records_refused", help, MetricType::Counter, lines, counter)
     }
 
     fn queues(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let all = || self.cores.iter().flat_map(|c| c.queues.iter().map(move |q| (with(core(c), "queue", q.name.into()), q)));
+        let all = || {
+            self.cores.iter().flat_map(|c| {
+                c.queues.iter().map(move |q| (with(core(c), "queue", q.name.into()), q))
+            })
+        };
         let lines = all().map(|(labels, q)| (labels, q.depth));
         family(e, "queue_depth", "Current depth of a queue", MetricType::Gauge, lines, gauge)?;
         let lines = all().map(|(labels, q)| (labels, q.depth_max));
@@ -149,18 +196,51 @@ impl Cores {
     }
 
     fn topics(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let all = || self.cores.iter().flat_map(|c| c.topics.iter().map(move |t| (with(core(c), "topic", t.topic.clone()), t)));
+        let all = || {
+            self.cores.iter().flat_map(|c| {
+                c.topics.iter().map(move |t| (with(core(c), "topic", t.topic.clone()), t))
+            })
+        };
         let lines = all().map(|(labels, t)| (labels, t.partitions));
-        family(e, "topic_partitions", "Partitions of a topic on a core", MetricType::Gauge, lines, gauge)?;
+        family(
+            e,
+            "topic_partitions",
+            "Partitions of a topic on a core",
+            MetricType::Gauge,
+            lines,
+            gauge,
+        )?;
         let lines = all().map(|(labels, t)| (labels, t.bytes));
-        family(e, "topic_bytes", "Bytes on disk of a topic on a core", MetricType::Gauge, lines, gauge)?;
+        family(
+            e,
+            "topic_bytes",
+            "Bytes on disk of a topic on a core",
+            MetricType::Gauge,
+            lines,
+            gauge,
+        )?;
         let lines = all().map(|(labels, t)| (labels, t.end_offsets));
-        family(e, "topic_end_offsets", "Sum of the end offsets of a topic's partitions", MetricType::Gauge, lines, gauge)?;
+        family(
+            e,
+            "topic_end_offsets",
+            "Sum of the end offsets of a topic's partitions",
+            MetricType::Gauge,
+            lines,
+            gauge,
+        )?;
         let lines = self.cores.iter().flat_map(|c| &c.lags).map(|l| {
-            let labels = vec![("group", printable_name(&l.group).into_owned()), ("topic", l.topic.clone())];
+            let labels =
+                vec![("group", printable_name(&l.group).into_owned()), ("topic", l.topic.clone())];
             (with(labels, "partition", l.partition.to_string()), l.records)
         });
-        family(e, "group_lag_records", "Records between a group's committed offset and the end of the partition", MetricType::Gauge, lines, gauge)
+        family(
+            e,
+            "group_lag_records",
+            "Records between a group's committed offset and the end of the partition",
+            MetricType::Gauge,
+            lines,
+            gauge,
+        )
     }
 
     fn per_core<V>(
@@ -212,7 +292,8 @@ fn histogram_data(latency: &Latency) -> HistogramData {
 }
 
 fn syncs(journal: &JournalSnapshot) -> HistogramData {
-    let bounds = SYNC_BUCKETS_US.iter().map(|us| *us as f64 / 1e6).chain(std::iter::once(f64::INFINITY));
+    let bounds =
+        SYNC_BUCKETS_US.iter().map(|us| *us as f64 / 1e6).chain(std::iter::once(f64::INFINITY));
     (journal.sync_latency_sum_us as f64 / 1e6, bounds.zip(journal.sync_latency).collect())
 }
 
@@ -220,7 +301,11 @@ fn core(c: &CoreSnapshot) -> Vec<(&'static str, String)> {
     vec![("core", c.core.to_string())]
 }
 
-fn with(mut labels: Vec<(&'static str, String)>, name: &'static str, value: String) -> Vec<(&'static str, String)> {
+fn with(
+    mut labels: Vec<(&'static str, String)>,
+    name: &'static str,
+    value: String,
+) -> Vec<(&'static str, String)> {
     labels.push((name, value));
     labels
 }

@@ -44,7 +44,10 @@ pub struct Requests {
 
 impl Default for Requests {
     fn default() -> Self {
-        Self { native: Box::new([Latency::default(); NATIVE]), kafka: Box::new([Latency::default(); KAFKA]) }
+        Self {
+            native: Box::new([Latency::default(); NATIVE]),
+            kafka: Box::new([Latency::default(); KAFKA]),
+        }
     }
 }
 
@@ -63,7 +66,9 @@ impl Requests {
             let kind = Kind::try_from(number).ok()?;
             Some(("native", format!("{kind:?}"), latency))
         });
-        let kafka = (0..).zip(&*self.kafka).filter_map(|(key, latency)| Some(("kafka", versions::api(key).ok()?.name.to_owned(), latency)));
+        let kafka = (0..).zip(&*self.kafka).filter_map(|(key, latency)| {
+            Some(("kafka", versions::api(key).ok()?.name.to_owned(), latency))
+        });
         native.chain(kafka).filter(|(.., latency)| latency.count() > 0)
     }
 }

@@ -13,14 +13,36 @@ fn busy_core() -> CoreSnapshot {
     core.journal.sync_latency[1] = 3;
     core.journal.sync_latency_sum_us = 35;
     core.queues.push(QueueSnapshot { name: "mesh", depth: 3, depth_max: 64 });
-    core.topics.push(TopicSnapshot { topic: "a\"b".into(), partitions: 2, bytes: 10, end_offsets: 7 });
+    core.topics.push(TopicSnapshot {
+        topic: "a\"b".into(),
+        partitions: 2,
+        bytes: 10,
+        end_offsets: 7,
+    });
     core.cluster.catching_up = true;
-    core.cluster.replica_counts = millpond_raft::ReplicaCounts { replicas: 9, quiescent: 6, leaderless: 2, broken: 1 };
+    core.cluster.replica_counts =
+        millpond_raft::ReplicaCounts { replicas: 9, quiescent: 6, leaderless: 2, broken: 1 };
     core.cluster.known = 21;
     (core.cluster.led, core.cluster.under_replicated) = (4, 3);
-    core.cluster.counters = millpond_raft::Counters { elections: 11, messages: 12, snapshot_bytes: 13, ..Default::default() };
-    core.cluster.peers.push(PeerSnapshot { node: 7, reachable: true, connections: 2, waiting_messages: 5, waiting_bytes: 600 });
-    core.cluster.topics.push(LedSnapshot { topic: "t".into(), led: 4, under_replicated: 3, lag_entries_max: 70 });
+    core.cluster.counters = millpond_raft::Counters {
+        elections: 11,
+        messages: 12,
+        snapshot_bytes: 13,
+        ..Default::default()
+    };
+    core.cluster.peers.push(PeerSnapshot {
+        node: 7,
+        reachable: true,
+        connections: 2,
+        waiting_messages: 5,
+        waiting_bytes: 600,
+    });
+    core.cluster.topics.push(LedSnapshot {
+        topic: "t".into(),
+        led: 4,
+        under_replicated: 3,
+        lag_entries_max: 70,
+    });
     core.lags.push(LagSnapshot { group: "g".into(), topic: "t".into(), partition: 4, records: 9 });
     core
 }

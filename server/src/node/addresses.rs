@@ -1,8 +1,13 @@
-//! Fallback addresses of peers, for clusters whose nodes change address on restart, as containers do.
+//! Fallback addresses of peers, for clusters whose nodes change address on restart, as containers
+//! do.
 //!
-//! A node registers its address at startup, which needs a quorum. If all addresses have changed there is no quorum, because each node knows only the old ones. So until a node has caught up on metadata, the control thread resolves the peers' advertised host names, and peers are dialled at both addresses.
+//! A node registers its address at startup, which needs a quorum. If all addresses have changed
+//! there is no quorum, because each node knows only the old ones. So until a node has caught up on
+//! metadata, the control thread resolves the peers' advertised host names, and peers are dialled at
+//! both addresses.
 //!
-//! The address of a peer whose registration failed for lack of a quorum is also kept here: that peer and this node may form a quorum.
+//! The address of a peer whose registration failed for lack of a quorum is also kept here: that
+//! peer and this node may form a quorum.
 
 use crate::catalog::Node;
 use millpond_runtime::Nanos;
@@ -12,7 +17,8 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// Interval at which dialling alternates between a node's two addresses, in ns. Longer than the dial timeout, so that neither is always skipped.
+/// Interval at which dialling alternates between a node's two addresses, in ns. Longer than the
+/// dial timeout, so that neither is always skipped.
 const TURN_NS: Nanos = 3_000_000_000;
 
 /// Names of the other nodes, and what they resolve to.
@@ -52,12 +58,18 @@ impl Addresses {
         }
     }
 
-    /// Returns the address of a peer's log directory, alternating between the last known address and the announced or resolved one.
+    /// Returns the address of a peer's log directory, alternating between the last known address
+    /// and the announced or resolved one.
     #[must_use]
     pub fn find(&self, id: u64, node: &Node, log_dir: u32, now: Nanos) -> Option<SocketAddr> {
         let known = node.address_of(log_dir)?;
         let is_second = now / TURN_NS % 2 == 1;
-        let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner).get(&id).and_then(|announced| announced.address_of(log_dir));
+        let announced = self
+            .announced
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&id)
+            .and_then(|announced| announced.address_of(log_dir));
         if let Some(announced) = announced.filter(|announced| is_second && *announced != known) {
             return Some(announced);
         }
@@ -74,15 +86,29 @@ mod tests {
 
     #[test]
     fn find_alternates_between_known_and_resolved_address() {
-        let info = NodeInfo { host: "b".into(), ip: "10.0.0.2".into(), port: 7400, ports: vec![7401], log_dirs: 1, ..NodeInfo::default() };
+        let info = NodeInfo {
+            host: "b".into(),
+            ip: "10.0.0.2".into(),
+            port: 7400,
+            ports: vec![7401],
+            log_dirs: 1,
+            ..NodeInfo::default()
+        };
         let node = from_wire(&info).expect("a node");
         assert_eq!(node.state, NodeState::In);
         let addresses = Addresses::default();
-        let turns =
-            |addresses: &Addresses| [0, 1].map(|turn| addresses.find(2, &node, 0, turn * TURN_NS).expect("it has ports").to_string());
+        let turns = |addresses: &Addresses| {
+            [0, 1].map(|turn| {
+                addresses.find(2, &node, 0, turn * TURN_NS).expect("it has ports").to_string()
+            })
+        };
         assert_eq!(turns(&addresses), ["10.0.0.2:7401", "10.0.0.2:7401"]);
         addresses.resolved("b", IpAddr::from([10, 0, 0, 9]));
-        assert_eq!(turns(&addresses), ["10.0.0.2:7401", "10.0.0.2:7401"], "an unknown host name is ignored");
+        assert_eq!(
+            turns(&addresses),
+            ["10.0.0.2:7401", "10.0.0.2:7401"],
+            "an unknown host name is ignored"
+        );
         addresses.set_names(["b".to_owned()].into_iter());
         addresses.resolved("b", IpAddr::from([10, 0, 0, 9]));
         addresses.set_names(["a".to_owned(), "b".to_owned()].into_iter());

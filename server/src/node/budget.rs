@@ -1,6 +1,7 @@
 //! Per-core memory pools, accounted in KiB. Permits are granted in FIFO order and released on drop.
 //!
-//! While a pool has waiters, the frontend closes stalled connections that hold its memory sooner. A task must not wait on a pool while holding a permit from it: that could deadlock.
+//! While a pool has waiters, the frontend closes stalled connections that hold its memory sooner. A
+//! task must not wait on a pool while holding a permit from it: that could deadlock.
 
 use super::config::MemoryPlan;
 use std::{cell::Cell, rc::Rc, sync::Arc};
@@ -50,7 +51,10 @@ impl Pool {
         }
         self.waiting.set(self.waiting.get() + 1);
         let _waiting = Waiting(Rc::clone(&self.waiting));
-        Arc::clone(&self.free).acquire_many_owned(self.kib(bytes) as u32).await.expect("the pool's semaphore is never closed")
+        Arc::clone(&self.free)
+            .acquire_many_owned(self.kib(bytes) as u32)
+            .await
+            .expect("the pool's semaphore is never closed")
     }
 
     /// Acquires memory if it is available and there are no waiters.
@@ -102,18 +106,25 @@ impl RequestPools {
     #[must_use]
     pub fn new(plan: &MemoryPlan) -> Self {
         let small = plan.requests / 4;
-        Self { small: Pool::new(small), large: Pool::new(plan.requests - small), waits: Pool::new(plan.waits) }
+        Self {
+            small: Pool::new(small),
+            large: Pool::new(plan.requests - small),
+            waits: Pool::new(plan.waits),
+        }
     }
 
-    /// Waits for memory for a request estimated at `bytes`. A request larger than its pool takes the whole pool.
+    /// Waits for memory for a request estimated at `bytes`. A request larger than its pool takes
+    /// the whole pool.
     pub async fn take(&self, bytes: usize) -> RequestPermit {
         let pool = if bytes <= SMALL_BYTES { &self.small } else { &self.large };
         RequestPermit { permit: pool.take(bytes).await, bytes, waits: false }
     }
 
-    /// Moves the charge of a request that is about to block to the pool for waiting requests, so that runnable requests are not starved.
+    /// Moves the charge of a request that is about to block to the pool for waiting requests, so
+    /// that runnable requests are not starved.
     ///
-    /// Returns false if that pool is full; the request must then not block while holding its permit.
+    /// Returns false if that pool is full; the request must then not block while holding its
+    /// permit.
     pub fn may_wait(&self, working: &mut RequestPermit) -> bool {
         if !working.waits
             && let Some(permit) = self.waits.try_take(working.bytes)
@@ -123,7 +134,8 @@ impl RequestPools {
         working.waits
     }
 
-    /// Shrinks a request's permit to the size of its response, to be held until the response is sent.
+    /// Shrinks a request's permit to the size of its response, to be held until the response is
+    /// sent.
     pub fn shrink_to_response(&self, working: RequestPermit, bytes: usize) -> MemoryPermit {
         let RequestPermit { mut permit, waits, bytes: weight } = working;
         let pool = match (waits, weight <= SMALL_BYTES) {
@@ -204,7 +216,9 @@ mod tests {
         let mut waiting = Vec::new();
         let mut refused = 0;
         for _ in 0..20 {
-            let Poll::Ready(mut one) = poll(pin!(requests.take(2 * KIB)).as_mut()) else { panic!("the request pool has capacity") };
+            let Poll::Ready(mut one) = poll(pin!(requests.take(2 * KIB)).as_mut()) else {
+                panic!("the request pool has capacity")
+            };
             if requests.may_wait(&mut one) {
                 waiting.push(one);
             } else {

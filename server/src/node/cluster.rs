@@ -1,12 +1,18 @@
 //! Each core's view of its peers and its cache of group leaders.
 //!
-//! Replicas see leader changes first. A replica's core notifies the other cores of its node, and the leader's node notifies other nodes. The cache may be stale: a non-leader rejects requests with a leader hint. Each entry carries its term and is never replaced by an older one. Client metadata requests refresh possibly stale entries from the nodes with replicas ([`Core::refresh_leaders`]).
+//! Replicas see leader changes first. A replica's core notifies the other cores of its node, and
+//! the leader's node notifies other nodes. The cache may be stale: a non-leader rejects requests
+//! with a leader hint. Each entry carries its term and is never replaced by an older one. Client
+//! metadata requests refresh possibly stale entries from the nodes with replicas
+//! ([`Core::refresh_leaders`]).
 
 use super::{core::Core, remote::Remote};
 use crate::catalog::{DiskGeneration, LogDirId, META_GROUP, Node, Partition};
 use millpond_log::UNREPLICATED_TERM;
 use millpond_raft::{link, wire::Handshake};
-use millpond_runtime::{CoreId, FxHashMap, GroupId, Nanos, NodeId, Rt, SchedulingClass, Term, rt::timeout};
+use millpond_runtime::{
+    CoreId, FxHashMap, GroupId, Nanos, NodeId, Rt, SchedulingClass, Term, rt::timeout,
+};
 use millpond_wire::messages::{Done, Kind, Leads};
 use std::{
     cell::{Cell, RefCell},
@@ -50,7 +56,8 @@ pub struct Cluster {
     others: Rc<RefCell<BTreeMap<u64, Node>>>,
     linked: RefCell<BTreeSet<(LogDirId, u64)>>,
     pub(super) remotes: RefCell<BTreeMap<NodeId, Vec<Rc<Remote>>>>,
-    /// Set on core 0 when a snapshot has replaced the metadata log and the catalog has not been reloaded yet.
+    /// Set on core 0 when a snapshot has replaced the metadata log and the catalog has not been
+    /// reloaded yet.
     pub(super) meta_replaced: Cell<bool>,
     /// Log start offsets of remote replicas of the partitions that this core leads.
     pub(super) start_offsets: RefCell<super::start_offsets::FollowerStartOffsets>,
@@ -60,7 +67,8 @@ pub struct Cluster {
     pub(super) promotion: RefCell<super::promotion::PromotionTracker>,
     /// Set while this node shuts down: it transfers leadership wherever possible.
     pub draining: Cell<bool>,
-    /// Set while this node is catching up on metadata: clients get a retriable error. See [`Core::set_catching_up`].
+    /// Set while this node is catching up on metadata: clients get a retriable error. See
+    /// [`Core::set_catching_up`].
     pub catching_up: Cell<bool>,
 }
 
@@ -79,7 +87,12 @@ impl Cluster {
 impl<R: Rt> Core<R> {
     /// Returns the address of a peer's log directory.
     pub(super) fn peer_address(&self, node: NodeId, log_dir: u32) -> Option<SocketAddr> {
-        self.shared.addresses.find(node.0, self.cluster.others.borrow().get(&node.0)?, log_dir, self.rt.mono())
+        self.shared.addresses.find(
+            node.0,
+            self.cluster.others.borrow().get(&node.0)?,
+            log_dir,
+            self.rt.mono(),
+        )
     }
 
     /// Returns the cached leader of a group.
@@ -93,14 +106,21 @@ impl<R: Rt> Core<R> {
         self.cluster.leaders.borrow().get(&group)?.leader
     }
 
-    /// Returns the remote node to contact for a group: the cached leader, or else the preferred leader.
+    /// Returns the remote node to contact for a group: the cached leader, or else the preferred
+    /// leader.
     ///
-    /// A node that joined later may have missed the announcement; the preferred leader can redirect it.
+    /// A node that joined later may have missed the announcement; the preferred leader can redirect
+    /// it.
     pub(super) fn remote_leader(&self, group: GroupId) -> Option<NodeId> {
         let should = || {
             let catalog = self.catalog.borrow();
             let (topic, number) = catalog.partition_of(group)?;
-            topic.partitions[number as usize].replicas.as_ref()?.wanted.first().map(|first| NodeId(first.node))
+            topic.partitions[number as usize]
+                .replicas
+                .as_ref()?
+                .wanted
+                .first()
+                .map(|first| NodeId(first.node))
         };
         self.leader_of(group).or_else(should).filter(|node| node.0 != self.identity.node_id)
     }
@@ -116,14 +136,19 @@ impl<R: Rt> Core<R> {
     pub fn leader_and_term(&self, partition: &Partition) -> (NodeId, Option<Term>) {
         match self.led_by(partition.group) {
             Some((node, term)) => (node, Some(term)),
-            None => (NodeId(partition.preferred()), partition.replicas.is_none().then_some(UNREPLICATED_TERM)),
+            None => (
+                NodeId(partition.preferred()),
+                partition.replicas.is_none().then_some(UNREPLICATED_TERM),
+            ),
         }
     }
 
-    /// Refreshes possibly stale leaders of `groups` from the nodes with replicas, waiting briefly for those that are unknown.
+    /// Refreshes possibly stale leaders of `groups` from the nodes with replicas, waiting briefly
+    /// for those that are unknown.
     pub async fn refresh_leaders(self: &Rc<Self>, groups: BTreeMap<GroupId, Vec<u64>>) {
         let (now, me) = (self.rt.mono().max(1), NodeId(self.identity.node_id));
-        let (mut by_node, mut unknown): (BTreeMap<NodeId, Vec<u64>>, _) = (BTreeMap::new(), Vec::new());
+        let (mut by_node, mut unknown): (BTreeMap<NodeId, Vec<u64>>, _) =
+            (BTreeMap::new(), Vec::new());
         {
             let mut leaders = self.cluster.leaders.borrow_mut();
             for (group, nodes) in groups {
@@ -144,22 +169,33 @@ impl<R: Rt> Core<R> {
             let core = Rc::clone(self);
             self.rt.spawn("query leaders", SchedulingClass::Serve, async move {
                 let request = Leads { groups, ..Leads::default() };
-                // Failures are ignored: other replicas are queried too, and the query is repeated later.
-                if let Ok(Ok(leads)) = timeout(&core.rt, QUERY_TIMEOUT, core.call_node::<Leads>(node, Kind::WhoLeads, &request)).await {
+                // Failures are ignored: other replicas are queried too, and the query is repeated
+                // later.
+                if let Ok(Ok(leads)) = timeout(
+                    &core.rt,
+                    QUERY_TIMEOUT,
+                    core.call_node::<Leads>(node, Kind::WhoLeads, &request),
+                )
+                .await
+                {
                     core.apply_leader_report(node, leads).await;
                 }
             });
         }
-        while unknown.iter().any(|group| self.led_by(*group).is_none()) && self.rt.mono() < now + LEADER_WAIT_NS {
+        while unknown.iter().any(|group| self.led_by(*group).is_none())
+            && self.rt.mono() < now + LEADER_WAIT_NS
+        {
             self.rt.sleep(LEADER_POLL).await;
         }
     }
 
     /// Responds to a leader query from the local cache.
     pub fn cached_leaders(&self, request: Leads) -> Leads {
-        let (mut terms, mut nodes) = (Vec::with_capacity(request.groups.len()), Vec::with_capacity(request.groups.len()));
+        let (mut terms, mut nodes) =
+            (Vec::with_capacity(request.groups.len()), Vec::with_capacity(request.groups.len()));
         for group in &request.groups {
-            let (NodeId(node), Term(term)) = self.led_by(GroupId(*group)).unwrap_or((NodeId(0), Term(0)));
+            let (NodeId(node), Term(term)) =
+                self.led_by(GroupId(*group)).unwrap_or((NodeId(0), Term(0)));
             terms.push(term);
             nodes.push(node);
         }
@@ -168,7 +204,8 @@ impl<R: Rt> Core<R> {
 
     /// Updates the set of peers and their addresses from the catalog.
     pub(super) fn refresh_peers(&self) {
-        let nodes: Vec<(u64, Node)> = self.catalog.borrow().nodes().map(|(id, node)| (id, node.clone())).collect();
+        let nodes: Vec<(u64, Node)> =
+            self.catalog.borrow().nodes().map(|(id, node)| (id, node.clone())).collect();
         if nodes.is_empty() {
             return;
         }
@@ -181,9 +218,11 @@ impl<R: Rt> Core<R> {
         self.set_peers(nodes);
     }
 
-    /// Checks a peer's disk generation against the catalog. Logs a warning and returns false if its disk was rolled back.
+    /// Checks a peer's disk generation against the catalog. Logs a warning and returns false if its
+    /// disk was rolled back.
     pub fn check_disk_generation(&self, node: NodeId, age: DiskGeneration) -> bool {
-        let known = self.catalog.borrow().node(node.0).map_or(DiskGeneration::default(), |node| node.age);
+        let known =
+            self.catalog.borrow().node(node.0).map_or(DiskGeneration::default(), |node| node.age);
         let fine = age.is_at_least(known);
         if !fine {
             let message = "rejecting a node with a stale disk generation: its disk was rolled back";
@@ -192,7 +231,8 @@ impl<R: Rt> Core<R> {
         fine
     }
 
-    /// Sets whether this core rejects clients with a retriable error because it is catching up on metadata.
+    /// Sets whether this core rejects clients with a retriable error because it is catching up on
+    /// metadata.
     pub fn set_catching_up(&self, catching_up: bool) {
         self.cluster.catching_up.set(catching_up);
         if self.id() == CoreId(0) {
@@ -204,21 +244,44 @@ impl<R: Rt> Core<R> {
     /// Sets the cluster's nodes and opens Raft links to new peers.
     pub fn set_peers(&self, nodes: Vec<(u64, Node)>) {
         let me = NodeId(self.identity.node_id);
-        *self.cluster.others.borrow_mut() = nodes.into_iter().filter(|(id, _)| *id != me.0).collect();
+        *self.cluster.others.borrow_mut() =
+            nodes.into_iter().filter(|(id, _)| *id != me.0).collect();
         if self.id() == CoreId(0) {
-            self.shared.addresses.set_names(self.cluster.others.borrow().values().map(|node| node.host.clone()));
+            self.shared
+                .addresses
+                .set_names(self.cluster.others.borrow().values().map(|node| node.host.clone()));
         }
         let others = Rc::clone(&self.cluster.others);
         self.cluster.linked.borrow_mut().retain(|(_, node)| others.borrow().contains_key(node));
         for (log_dir, driver) in &self.drivers {
             for to in self.cluster.others() {
                 if self.cluster.linked.borrow_mut().insert((*log_dir, to.0)) {
-                    let (others, log_dir, shared, rt) = (Rc::clone(&others), u32::from(log_dir.0), Arc::clone(&self.shared), self.rt.clone());
+                    let (others, log_dir, shared, rt) = (
+                        Rc::clone(&others),
+                        u32::from(log_dir.0),
+                        Arc::clone(&self.shared),
+                        self.rt.clone(),
+                    );
                     let cluster = self.identity.cluster_id;
                     link(driver, to, move || {
                         let DiskGeneration { count: age, start } = shared.disk_generation();
-                        let at = shared.addresses.find(to.0, others.borrow().get(&to.0)?, log_dir, rt.mono())?;
-                        Some((at, Handshake { cluster, from: me, to, log_dir, disk_generation: age, start }))
+                        let at = shared.addresses.find(
+                            to.0,
+                            others.borrow().get(&to.0)?,
+                            log_dir,
+                            rt.mono(),
+                        )?;
+                        Some((
+                            at,
+                            Handshake {
+                                cluster,
+                                from: me,
+                                to,
+                                log_dir,
+                                disk_generation: age,
+                                start,
+                            },
+                        ))
                     });
                 }
             }
@@ -228,7 +291,8 @@ impl<R: Rt> Core<R> {
     /// Spawns the task that broadcasts local leader changes until the node stops.
     pub(super) fn watch_leaders(self: &Rc<Self>) {
         for driver in self.drivers.values() {
-            let (updates, updated) = (Rc::clone(&self.cluster.updates), Rc::clone(&self.cluster.updated));
+            let (updates, updated) =
+                (Rc::clone(&self.cluster.updates), Rc::clone(&self.cluster.updated));
             driver.on_leader(move |group, leader| {
                 updates.borrow_mut().insert(group, leader);
                 updated.notify_one();
@@ -245,7 +309,8 @@ impl<R: Rt> Core<R> {
         self.rt.spawn("leaders", SchedulingClass::Serve, async move {
             while !core.stopping.get() {
                 core.cluster.updated.notified().await;
-                let updates: LeaderUpdates = std::mem::take(&mut *core.cluster.updates.borrow_mut()).into_iter().collect();
+                let updates: LeaderUpdates =
+                    std::mem::take(&mut *core.cluster.updates.borrow_mut()).into_iter().collect();
                 if !updates.is_empty() {
                     core.publish_leaders(updates).await;
                 }
@@ -255,7 +320,10 @@ impl<R: Rt> Core<R> {
 
     async fn publish_leaders(self: &Rc<Self>, updates: LeaderUpdates) {
         // Wake readers that wait on a partition that may have lost leadership.
-        updates.iter().filter_map(|(group, _)| self.partition(*group)).for_each(|partition| partition.wake());
+        updates
+            .iter()
+            .filter_map(|(group, _)| self.partition(*group))
+            .for_each(|partition| partition.wake());
         self.cluster.to_reconcile.borrow_mut().extend(updates.iter().map(|(group, _)| *group));
         self.announce_leadership(&updates);
         self.broadcast_leaders(updates).await;
@@ -266,7 +334,8 @@ impl<R: Rt> Core<R> {
         for core in self.core_ids() {
             let updates = updates.clone();
             // Ignore cores that have stopped.
-            let _ = self.at(core, move |core| async move { core.update_leader_cache(&updates) }).await;
+            let _ =
+                self.at(core, move |core| async move { core.update_leader_cache(&updates) }).await;
         }
     }
 
@@ -276,7 +345,8 @@ impl<R: Rt> Core<R> {
         for (group, leader) in updates {
             let cached = leaders.entry(*group).or_default();
             let Some((_, term)) = leader else {
-                // Keep the last known leader as a hint, unless it was this node, which knows that it no longer leads.
+                // Keep the last known leader as a hint, unless it was this node, which knows that
+                // it no longer leads.
                 if cached.leader.is_some_and(|(node, _)| node == me) {
                     *cached = CachedLeader::default();
                 }
@@ -291,23 +361,36 @@ impl<R: Rt> Core<R> {
     /// Announces the groups that this node now leads to peers that have no replica of them.
     fn announce_leadership(self: &Rc<Self>, updates: &[(GroupId, Leader)]) {
         let me = NodeId(self.identity.node_id);
-        let led = |(group, leader): &(GroupId, Leader)| leader.filter(|(node, _)| *node == me).map(|(_, term)| (*group, term));
+        let led = |(group, leader): &(GroupId, Leader)| {
+            leader.filter(|(node, _)| *node == me).map(|(_, term)| (*group, term))
+        };
         let mine: Vec<(GroupId, Term)> = updates.iter().filter_map(led).collect();
         for node in self.cluster.others() {
             let unknown = |group: GroupId| {
                 let catalog = self.catalog.borrow();
-                let at = catalog.partition_of(group).map(|(topic, n)| topic.partitions[n as usize].nodes());
+                let at = catalog
+                    .partition_of(group)
+                    .map(|(topic, n)| topic.partitions[n as usize].nodes());
                 at.is_some_and(|nodes| !nodes.contains(&node.0))
             };
-            let (groups, terms): (Vec<u64>, Vec<u64>) =
-                mine.iter().filter(|(group, _)| unknown(*group)).map(|(group, term)| (group.0, term.0)).unzip();
+            let (groups, terms): (Vec<u64>, Vec<u64>) = mine
+                .iter()
+                .filter(|(group, _)| unknown(*group))
+                .map(|(group, term)| (group.0, term.0))
+                .unzip();
             if groups.is_empty() {
                 continue;
             }
             let core = Rc::clone(self);
             self.rt.spawn("announce leaders", SchedulingClass::Serve, async move {
                 // A peer that misses the announcement queries on demand.
-                let _ = core.call_node::<Done>(node, Kind::Leads, &Leads { groups, terms, nodes: Vec::new() }).await;
+                let _ = core
+                    .call_node::<Done>(
+                        node,
+                        Kind::Leads,
+                        &Leads { groups, terms, nodes: Vec::new() },
+                    )
+                    .await;
             });
         }
     }
@@ -317,7 +400,11 @@ impl<R: Rt> Core<R> {
         tracing::debug!(node = node.0, groups = leads.groups.len(), "received a leader report");
         let mut nodes = leads.nodes.iter().copied();
         let one = |(group, term): (&u64, &u64)| {
-            let leader = if leads.nodes.is_empty() { node } else { NodeId(nodes.next().unwrap_or_default()) };
+            let leader = if leads.nodes.is_empty() {
+                node
+            } else {
+                NodeId(nodes.next().unwrap_or_default())
+            };
             (GroupId(*group), Some((leader, Term(*term))).filter(|_| *term > 0 && leader.0 > 0))
         };
         let updates: LeaderUpdates = leads.groups.iter().zip(&leads.terms).map(one).collect();

@@ -3,7 +3,7 @@
 use crate::{
     catalog::PARTITIONS_DEFAULT,
     coordinator::Retention,
-    security::{PrincipalRules, FakeCredentials},
+    security::{FakeCredentials, PrincipalRules},
 };
 use millpond_log::LogConfig;
 use millpond_raft::RaftConfig;
@@ -19,11 +19,14 @@ pub const MEMORY_PER_CORE_MIN: usize = 64 << 20;
 pub const FETCH_BYTES_DEFAULT: usize = 1 << 20;
 /// Maximum size of a fetch, in bytes; a single batch may exceed it.
 pub const FETCH_BYTES_MAX: usize = 8 << 20;
-/// Divisor of the process's open file limit that gives the budget for open segments of all log directories.
+/// Divisor of the process's open file limit that gives the budget for open segments of all log
+/// directories.
 const OPEN_SEGMENTS_PART: u64 = 4;
-/// Maximum open segments per log directory. Large enough that a thousand active partitions need no reopen per write.
+/// Maximum open segments per log directory. Large enough that a thousand active partitions need no
+/// reopen per write.
 const OPEN_SEGMENTS_MAX: u64 = 4096;
-/// Open files per log directory besides cached segments: journal files and segments being written, compacted or deleted.
+/// Open files per log directory besides cached segments: journal files and segments being written,
+/// compacted or deleted.
 const OTHER_FILES_PER_LOG_DIR: usize = 64;
 /// File descriptors outside log directories: rings, HTTP, connections between nodes.
 const OTHER_FILES: usize = 256;
@@ -37,11 +40,13 @@ pub const FETCH_WAIT_MS_MAX: u32 = 60_000;
 pub struct NodeConfig {
     /// The data directory.
     pub data: PathBuf,
-    /// Listen address shared by all cores. Core N also listens on this port + 1 + N; with port 0 the system picks all ports.
+    /// Listen address shared by all cores. Core N also listens on this port + 1 + N; with port 0
+    /// the system picks all ports.
     pub listen: SocketAddr,
     /// Host name advertised to clients.
     pub advertise: String,
-    /// Settings template for each log directory; ids, the directory's number and its memory and open file limits are filled in.
+    /// Settings template for each log directory; ids, the directory's number and its memory and
+    /// open file limits are filled in.
     pub log: LogConfig,
     /// Raft settings.
     pub raft: RaftConfig,
@@ -55,7 +60,8 @@ pub struct NodeConfig {
     pub fake_credentials: FakeCredentials,
     /// Rack of this node, or empty. Replicas of a partition are spread over racks.
     pub rack: String,
-    /// Seed nodes of the cluster to join. Empty if the node bootstraps a cluster or is already a member.
+    /// Seed nodes of the cluster to join. Empty if the node bootstraps a cluster or is already a
+    /// member.
     pub join: Vec<SocketAddr>,
     /// Id of the node that this one replaces when it joins.
     pub replace: Option<u64>,
@@ -78,7 +84,8 @@ pub struct NodeConfig {
 pub struct TopicDefaults {
     /// Partitions (Kafka: `num.partitions`).
     pub partitions: u32,
-    /// Replicas of each partition (Kafka: `default.replication.factor`); without it three, or as many as there are nodes.
+    /// Replicas of each partition (Kafka: `default.replication.factor`); without it three, or as
+    /// many as there are nodes.
     pub replication: Option<u32>,
     /// Clients of Kafka create topics by using them (Kafka: `auto.create.topics.enable`).
     pub auto_create: bool,
@@ -101,9 +108,12 @@ pub struct Security {
     pub principals: PrincipalRules,
 }
 
-/// Division of a core's memory, in bytes. All budgets are per core except the tail, which is per log directory.
+/// Division of a core's memory, in bytes. All budgets are per core except the tail, which is per
+/// log directory.
 ///
-/// Each budget has an owner that tracks usage and defines the behaviour at the limit. The remainder, 9/64, is a reserve for untracked memory: journal commits, segment reads and compaction, the one batch being decompressed for validation, tables, and allocator overhead.
+/// Each budget has an owner that tracks usage and defines the behaviour at the limit. The
+/// remainder, 9/64, is a reserve for untracked memory: journal commits, segment reads and
+/// compaction, the one batch being decompressed for validation, tables, and allocator overhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryPlan {
     /// Tail of each log directory. At the limit, producers wait.
@@ -120,7 +130,8 @@ pub struct MemoryPlan {
     pub requests: usize,
     /// Fetches that wait for records. At the limit, a fetch polls instead.
     pub waits: usize,
-    /// Requests queued behind others on their connection. At the limit, reading from the connection pauses.
+    /// Requests queued behind others on their connection. At the limit, reading from the connection
+    /// pauses.
     pub queued: usize,
     /// Members and committed offsets of consumer groups. At the limit, new ones are refused.
     pub groups: usize,
@@ -128,24 +139,47 @@ pub struct MemoryPlan {
     pub sessions: usize,
 }
 
-/// Memory of an idle connection, in bytes: its two tasks, its socket and the uncharged part of its receive buffer.
+/// Memory of an idle connection, in bytes: its two tasks, its socket and the uncharged part of its
+/// receive buffer.
 pub const CONNECTION_BYTES: usize = 8 * 1024;
 
 impl MemoryPlan {
     /// Sum of all budgets, including the tails of `log_dirs` log directories.
     #[must_use]
     pub fn total(&self, log_dirs: usize) -> usize {
-        let Self { tail, connections, receiving, forwarding, fetch_responses, requests, waits, queued, groups, sessions } = *self;
-        tail * log_dirs + connections + receiving + forwarding + fetch_responses + requests + waits + queued + groups + sessions
+        let Self {
+            tail,
+            connections,
+            receiving,
+            forwarding,
+            fetch_responses,
+            requests,
+            waits,
+            queued,
+            groups,
+            sessions,
+        } = *self;
+        tail * log_dirs
+            + connections
+            + receiving
+            + forwarding
+            + fetch_responses
+            + requests
+            + waits
+            + queued
+            + groups
+            + sessions
     }
 
-    /// Maximum frame size, excluding the length prefix. Half of the receive budget is reserved for one frame that overflows the other half.
+    /// Maximum frame size, excluding the length prefix. Half of the receive budget is reserved for
+    /// one frame that overflows the other half.
     #[must_use]
     pub fn frame_bytes_max(&self) -> usize {
         FRAME_BYTES_MAX.min(self.receiving / 2)
     }
 
-    /// Maximum size of a fetch response, chosen so that several fit in the budget. A single batch may exceed it.
+    /// Maximum size of a fetch response, chosen so that several fit in the budget. A single batch
+    /// may exceed it.
     #[must_use]
     pub fn fetch_bytes_max(&self) -> usize {
         FETCH_BYTES_MAX.min(self.fetch_responses / 8)
@@ -175,14 +209,17 @@ impl NodeConfig {
 
     /// Maximum open segments for each of `log_dirs` log directories.
     fn open_segments_max(&self, log_dirs: usize) -> usize {
-        let open = (sys::open_files().soft / OPEN_SEGMENTS_PART / log_dirs.max(1) as u64).min(OPEN_SEGMENTS_MAX);
+        let open = (sys::open_files().soft / OPEN_SEGMENTS_PART / log_dirs.max(1) as u64)
+            .min(OPEN_SEGMENTS_MAX);
         self.log.open_segments_max.max(open as usize)
     }
 
-    /// Maximum client connections per core, bounded by memory and the open file limit. Descriptors for storage and peer links are reserved first.
+    /// Maximum client connections per core, bounded by memory and the open file limit. Descriptors
+    /// for storage and peer links are reserved first.
     #[must_use]
     pub fn connections_per_core(&self, cores: usize, log_dirs: usize) -> usize {
-        let other_files = log_dirs * (self.open_segments_max(log_dirs) + OTHER_FILES_PER_LOG_DIR) + OTHER_FILES;
+        let other_files =
+            log_dirs * (self.open_segments_max(log_dirs) + OTHER_FILES_PER_LOG_DIR) + OTHER_FILES;
         let by_files = (sys::open_files().soft as usize).saturating_sub(other_files) / cores.max(1);
         let by_memory = self.memory_plan(cores, log_dirs).connections / self.connection_bytes();
         self.connections_max.min(by_memory).min(by_files.max(CONNECTIONS_MIN))

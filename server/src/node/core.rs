@@ -7,11 +7,11 @@ use super::{
     cluster::Cluster,
     config::MemoryPlan,
     groups::CoordinatorHandle,
-    transfer_queue::TransferQueues,
     mesh::Call,
     partition::Partition,
-    produce::{ProduceRules, ForwardedQueue, Validator},
+    produce::{ForwardedQueue, ProduceRules, Validator},
     shared::Identity,
+    transfer_queue::TransferQueues,
 };
 use crate::{
     catalog::{Catalog, LogDirId},
@@ -121,7 +121,13 @@ impl<R: Rt> Core<R> {
         mesh: Vec<Sender<Call<R>>>,
     ) -> Rc<Self> {
         let plan = config.memory_plan(mesh.len(), usize::from(identity.log_dirs));
-        let drive = |log: &Log<R>| Driver::start(rt.clone(), log.clone(), RaftConfig { seed: rt.rand(), ..config.raft.clone() });
+        let drive = |log: &Log<R>| {
+            Driver::start(
+                rt.clone(),
+                log.clone(),
+                RaftConfig { seed: rt.rand(), ..config.raft.clone() },
+            )
+        };
         let drivers = logs.iter().map(|(log_dir, log)| (*log_dir, drive(log))).collect();
         let core = Rc::new(Self {
             drivers,
@@ -214,7 +220,8 @@ impl<R: Rt> Core<R> {
         self.mesh[usize::from(self.id().0)].depth()
     }
 
-    /// Tracked memory of in-flight requests, in bytes: forwarded batches, executing requests and unsent responses.
+    /// Tracked memory of in-flight requests, in bytes: forwarded batches, executing requests and
+    /// unsent responses.
     #[must_use]
     pub fn request_bytes(&self) -> u64 {
         (self.forwarding.used() + self.fetch_responses.used() + self.requests.used()) as u64

@@ -1,16 +1,22 @@
-//! Consumer group requests. Each group is served by the core that owns its partition of `__consumer_offsets`.
+//! Consumer group requests. Each group is served by the core that owns its partition of
+//! `__consumer_offsets`.
 //!
 //! Two rules keep a committed offset from silently moving backwards:
-//! - There is no await between validating a commit and appending it, so the validation still holds when it is written.
-//! - An offset fetch waits for commits that are appended but not yet durable, because the group will resume from them.
+//! - There is no await between validating a commit and appending it, so the validation still holds
+//!   when it is written.
+//! - An offset fetch waits for commits that are appended but not yet durable, because the group
+//!   will resume from them.
 
-mod leadership_check;
 mod classic;
 mod consumer;
+mod leadership_check;
 mod transactions;
 
 use self::leadership_check::CoordinatorResponse;
-use super::{await_capacity, core::Core, offset_lookup::Bounds, meta::append_records, not_owner, partition::Partition, produce::CAPACITY_WAIT};
+use super::{
+    await_capacity, core::Core, meta::append_records, not_owner, offset_lookup::Bounds,
+    partition::Partition, produce::CAPACITY_WAIT,
+};
 use crate::{
     boot::load,
     catalog::OFFSETS,
@@ -22,8 +28,9 @@ use millpond_runtime::{
     rt::{timeout, to_next},
 };
 use millpond_wire::messages::{
-    Code, CommitOffsets, CommitOffsetsReply, DeleteGroup, DescribeGroup, DescribeGroupReply, Done, Failure, FetchOffsets,
-    FetchOffsetsReply, GroupHeartbeat, GroupHeartbeatReply, Kind, ListGroups, ListGroupsReply,
+    Code, CommitOffsets, CommitOffsetsReply, DeleteGroup, DescribeGroup, DescribeGroupReply, Done,
+    Failure, FetchOffsets, FetchOffsetsReply, GroupHeartbeat, GroupHeartbeatReply, Kind,
+    ListGroups, ListGroupsReply,
 };
 use std::{
     cell::RefCell,
@@ -46,7 +53,8 @@ pub struct CoordinatorHandle {
     pub coordinator: RefCell<Coordinator>,
     /// The term in which this state is valid; other leaders may have written in later terms.
     term: Term,
-    /// Appended records in offset order. The first task to see them committed applies them in that order.
+    /// Appended records in offset order. The first task to see them committed applies them in that
+    /// order.
     unapplied: RefCell<VecDeque<(Offset, Vec<Record>)>>,
     /// Ids of transactions that are being completed; `ended` is notified after each.
     ending: RefCell<BTreeSet<String>>,
@@ -60,11 +68,16 @@ impl CoordinatorHandle {
         Self { coordinator: RefCell::new(coordinator), term, ..Self::default() }
     }
 
-    /// Drops records whose keys have a newer unapplied write, so that the tombstone of an old commit cannot delete one that is in flight.
+    /// Drops records whose keys have a newer unapplied write, so that the tombstone of an old
+    /// commit cannot delete one that is in flight.
     fn without_superseded(&self, mut records: Vec<Record>) -> Vec<Record> {
         if !records.is_empty() {
             let unapplied = self.unapplied.borrow();
-            let newer: BTreeSet<&[u8]> = unapplied.iter().flat_map(|(_, records)| records).map(|record| &*record.key).collect();
+            let newer: BTreeSet<&[u8]> = unapplied
+                .iter()
+                .flat_map(|(_, records)| records)
+                .map(|record| &*record.key)
+                .collect();
             records.retain(|record| !newer.contains(&*record.key));
         }
         records
@@ -77,7 +90,8 @@ const COMMIT_POLL: Duration = Duration::from_millis(50);
 type CoordinatorRef = Rc<CoordinatorHandle>;
 
 fn no_offsets() -> Failure {
-    Failure::new(Code::Unavailable, "the offsets topic does not exist yet", "retry").retry_after(200)
+    Failure::new(Code::Unavailable, "the offsets topic does not exist yet", "retry")
+        .retry_after(200)
 }
 
 impl<R: Rt> Core<R> {
@@ -108,7 +122,8 @@ impl<R: Rt> Core<R> {
 
     /// Runs `call` on `core` with the coordinator of a partition of `__consumer_offsets`.
     ///
-    /// A response served from memory is returned only after leadership is confirmed; see [`leadership_check`].
+    /// A response served from memory is returned only after leadership is confirmed; see
+    /// [`leadership_check`].
     async fn with_coordinator<T, F>(
         self: &Rc<Self>,
         partition: u32,
@@ -131,10 +146,16 @@ impl<R: Rt> Core<R> {
         .await?
     }
 
-    /// Returns the coordinator of a partition of `__consumer_offsets` that this node leads, loading it if needed.
-    async fn coordinator_handle(self: &Rc<Self>, partition: u32) -> Result<CoordinatorRef, Failure> {
+    /// Returns the coordinator of a partition of `__consumer_offsets` that this node leads, loading
+    /// it if needed.
+    async fn coordinator_handle(
+        self: &Rc<Self>,
+        partition: u32,
+    ) -> Result<CoordinatorRef, Failure> {
         let here = self.offsets(partition)?;
-        let current = |term| self.coordinators.borrow().get(&partition).filter(|coord| coord.term == term).cloned();
+        let current = |term| {
+            self.coordinators.borrow().get(&partition).filter(|coord| coord.term == term).cloned()
+        };
         if let Some(coord) = current(here.serves()?) {
             return Ok(coord);
         }
@@ -143,7 +164,9 @@ impl<R: Rt> Core<R> {
         if let Some(coord) = current(term) {
             return Ok(coord);
         }
-        let damaged = |e: crate::node::shared::StartFailed| Failure::new(Code::Corrupt, e.to_string(), e.advice);
+        let damaged = |e: crate::node::shared::StartFailed| {
+            Failure::new(Code::Corrupt, e.to_string(), e.advice)
+        };
         let coordinator = load::coordinator(self, &here).await.map_err(damaged)?;
         if here.serves()? != term {
             return Err(not_owner(None));
@@ -163,32 +186,57 @@ impl<R: Rt> Core<R> {
     /// Upper bound on the number of committed offsets of any group on this core.
     #[must_use]
     pub fn largest_group_here(&self) -> usize {
-        self.coordinators.borrow().values().map(|coord| coord.coordinator.borrow().largest()).max().unwrap_or(0)
+        self.coordinators
+            .borrow()
+            .values()
+            .map(|coord| coord.coordinator.borrow().largest())
+            .max()
+            .unwrap_or(0)
     }
 
     /// Handles a member's heartbeat.
-    pub async fn heartbeat(self: &Rc<Self>, host: String, request: GroupHeartbeat) -> Result<GroupHeartbeatReply, Failure> {
+    pub async fn heartbeat(
+        self: &Rc<Self>,
+        host: String,
+        request: GroupHeartbeat,
+    ) -> Result<GroupHeartbeatReply, Failure> {
         let group = request.group.clone();
         self.with_group(&group, move |core, handle, _| async move {
-            handle.coordinator.borrow_mut().heartbeat(core.now_ms(), &host, &request).map_err(|e| e.failure())
+            handle
+                .coordinator
+                .borrow_mut()
+                .heartbeat(core.now_ms(), &host, &request)
+                .map_err(|e| e.failure())
         })
         .await
     }
 
     /// Commits offsets and responds once they are durable.
-    pub async fn commit_offsets(self: &Rc<Self>, request: CommitOffsets) -> Result<CommitOffsetsReply, Failure> {
+    pub async fn commit_offsets(
+        self: &Rc<Self>,
+        request: CommitOffsets,
+    ) -> Result<CommitOffsetsReply, Failure> {
         let group = request.group.clone();
         self.with_group(&group, move |core, handle, partition| async move {
             let here = core.offsets(partition)?;
             await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
-            let commit = handle.coordinator.borrow().commit(core.times().retention_start_ms(), &request).map_err(|e| e.failure())?;
+            let commit = handle
+                .coordinator
+                .borrow()
+                .commit(core.times().retention_start_ms(), &request)
+                .map_err(|e| e.failure())?;
             core.write_offset_commit(&here, &handle, commit).await
         })
         .await
     }
 
     /// Appends a just-validated commit and waits until it is durable.
-    async fn write_offset_commit(&self, here: &Partition<R>, handle: &CoordinatorHandle, Commit { records, reply }: Commit) -> Result<CommitOffsetsReply, Failure> {
+    async fn write_offset_commit(
+        &self,
+        here: &Partition<R>,
+        handle: &CoordinatorHandle,
+        Commit { records, reply }: Commit,
+    ) -> Result<CommitOffsetsReply, Failure> {
         self.append_group_records(here, handle, records.clone())?;
         handle.coordinator.borrow_mut().written(&records);
         self.wait_applied(here, handle).await?;
@@ -196,7 +244,10 @@ impl<R: Rt> Core<R> {
     }
 
     /// Returns a group's committed offsets.
-    pub async fn fetch_offsets(self: &Rc<Self>, request: FetchOffsets) -> Result<FetchOffsetsReply, Failure> {
+    pub async fn fetch_offsets(
+        self: &Rc<Self>,
+        request: FetchOffsets,
+    ) -> Result<FetchOffsetsReply, Failure> {
         let group = request.group.clone();
         self.with_group(&group, move |core, handle, partition| async move {
             let here = core.offsets(partition)?;
@@ -207,16 +258,27 @@ impl<R: Rt> Core<R> {
     }
 
     /// Describes a group, including the start and end offsets of its partitions.
-    pub async fn describe_group(self: &Rc<Self>, request: DescribeGroup) -> Result<DescribeGroupReply, Failure> {
+    pub async fn describe_group(
+        self: &Rc<Self>,
+        request: DescribeGroup,
+    ) -> Result<DescribeGroupReply, Failure> {
         let group = request.group.clone();
         let mut reply = self
-            .with_group(&group, move |_, handle, _| async move { handle.coordinator.borrow().describe(&request).map_err(|e| e.failure()) })
+            .with_group(&group, move |_, handle, _| async move {
+                handle.coordinator.borrow().describe(&request).map_err(|e| e.failure())
+            })
             .await?;
-        let named: Vec<(String, u32)> =
-            reply.offsets.iter().filter_map(|at| at.position.as_ref()).map(|p| (p.topic.clone(), p.partition)).collect();
-        let requested: Vec<(&str, u32)> = named.iter().map(|(topic, partition)| (topic.as_str(), *partition)).collect();
+        let named: Vec<(String, u32)> = reply
+            .offsets
+            .iter()
+            .filter_map(|at| at.position.as_ref())
+            .map(|p| (p.topic.clone(), p.partition))
+            .collect();
+        let requested: Vec<(&str, u32)> =
+            named.iter().map(|(topic, partition)| (topic.as_str(), *partition)).collect();
         let bounds = self.bounds_of(&requested).await;
-        for (at, bounds) in reply.offsets.iter_mut().filter(|at| at.position.is_some()).zip(bounds) {
+        for (at, bounds) in reply.offsets.iter_mut().filter(|at| at.position.is_some()).zip(bounds)
+        {
             if let Ok(Bounds { start, end, .. }) = bounds {
                 (at.start_offset, at.end_offset) = (start, end);
             }
@@ -233,7 +295,8 @@ impl<R: Rt> Core<R> {
             loop {
                 await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
                 core.wait_applied(&here, &handle).await?;
-                let tombstones = handle.coordinator.borrow_mut().delete(&request, RECORDS_PER_BATCH);
+                let tombstones =
+                    handle.coordinator.borrow_mut().delete(&request, RECORDS_PER_BATCH);
                 let tombstones = match tombstones {
                     Ok(tombstones) => tombstones,
                     Err(Refused::UnknownGroup { .. }) if begun => return Ok(Done {}),
@@ -247,23 +310,31 @@ impl<R: Rt> Core<R> {
     }
 
     /// Lists the groups on all cores, and on all other nodes if `everywhere` is set.
-    pub async fn list_groups(self: &Rc<Self>, everywhere: bool) -> Result<ListGroupsReply, Failure> {
+    pub async fn list_groups(
+        self: &Rc<Self>,
+        everywhere: bool,
+    ) -> Result<ListGroupsReply, Failure> {
         let mut all = ListGroupsReply::default();
         let others = if everywhere { self.cluster.others() } else { Vec::new() };
         for node in others {
-            let there: ListGroupsReply = match self.call_node(node, Kind::ListGroups, &ListGroups {}).await {
-                Ok(there) => there,
-                // Other nodes take over the groups of an unavailable node.
-                Err(failure) if failure.code() == Code::Unavailable => continue,
-                Err(failure) => return Err(failure),
-            };
+            let there: ListGroupsReply =
+                match self.call_node(node, Kind::ListGroups, &ListGroups {}).await {
+                    Ok(there) => there,
+                    // Other nodes take over the groups of an unavailable node.
+                    Err(failure) if failure.code() == Code::Unavailable => continue,
+                    Err(failure) => return Err(failure),
+                };
             all.groups.extend(there.groups);
         }
         for core in self.core_ids() {
             let here = self
                 .at(core, |core| async move {
-                    let handles: Vec<CoordinatorRef> = core.coordinators.borrow().values().cloned().collect();
-                    handles.iter().flat_map(|c| c.coordinator.borrow().list().groups).collect::<Vec<_>>()
+                    let handles: Vec<CoordinatorRef> =
+                        core.coordinators.borrow().values().cloned().collect();
+                    handles
+                        .iter()
+                        .flat_map(|c| c.coordinator.borrow().list().groups)
+                        .collect::<Vec<_>>()
                 })
                 .await?;
             all.groups.extend(here);
@@ -279,8 +350,14 @@ impl<R: Rt> Core<R> {
         route.partitions.get(partition as usize).and_then(|p| p.here.clone()).ok_or_else(no_offsets)
     }
 
-    /// Appends coordinator records as one batch without waiting; [`Core::wait_applied`] applies them.
-    fn append_group_records(&self, here: &Partition<R>, handle: &CoordinatorHandle, records: Vec<Record>) -> Result<(), Failure> {
+    /// Appends coordinator records as one batch without waiting; [`Core::wait_applied`] applies
+    /// them.
+    fn append_group_records(
+        &self,
+        here: &Partition<R>,
+        handle: &CoordinatorHandle,
+        records: Vec<Record>,
+    ) -> Result<(), Failure> {
         if records.is_empty() {
             return Ok(());
         }
@@ -294,14 +371,21 @@ impl<R: Rt> Core<R> {
     }
 
     /// Waits until all records appended so far are committed, and applies them.
-    async fn wait_applied(&self, here: &Partition<R>, handle: &CoordinatorHandle) -> Result<(), Failure> {
-        let Some(last) = handle.unapplied.borrow().back().map(|(offset, _)| *offset) else { return Ok(()) };
+    async fn wait_applied(
+        &self,
+        here: &Partition<R>,
+        handle: &CoordinatorHandle,
+    ) -> Result<(), Failure> {
+        let Some(last) = handle.unapplied.borrow().back().map(|(offset, _)| *offset) else {
+            return Ok(());
+        };
         loop {
             let waiter = Rc::new(Notify::new());
             here.wait_on(&waiter);
             let committed = here.state()?.high_watermark;
             if here.serves() != Ok(handle.term) {
-                let message = "the leader changed before the offsets were committed: the outcome is unknown";
+                let message =
+                    "the leader changed before the offsets were committed: the outcome is unknown";
                 return Err(Failure::new(Code::MaybeDone, message, "commit again").retry_after(50));
             }
             self.apply_until(handle, committed);
@@ -317,27 +401,44 @@ impl<R: Rt> Core<R> {
         while unapplied.front().is_some_and(|(offset, _)| *offset < committed) {
             let records = unapplied.pop_front().map(|(_, records)| records).unwrap_or_default();
             for record in records {
-                if let Err(error) = handle.coordinator.borrow_mut().apply(&record.key, record.value.as_deref()) {
-                    self.rt.halt(&format!("cannot decode an offset record that was just written: {error}"));
+                if let Err(error) =
+                    handle.coordinator.borrow_mut().apply(&record.key, record.value.as_deref())
+                {
+                    self.rt.halt(&format!(
+                        "cannot decode an offset record that was just written: {error}"
+                    ));
                 }
             }
         }
     }
 
     /// Writes tombstones for the offsets of deleted topics; failures are only logged.
-    pub(super) async fn delete_stale_offsets(self: &Rc<Self>, partition: u32, records: Vec<Record>) {
+    pub(super) async fn delete_stale_offsets(
+        self: &Rc<Self>,
+        partition: u32,
+        records: Vec<Record>,
+    ) {
         if let Err(failure) = self.try_delete_stale_offsets(partition, &records).await {
-            tracing::warn!(partition, failure = failure.message, "failed to delete committed offsets of deleted topics");
+            tracing::warn!(
+                partition,
+                failure = failure.message,
+                "failed to delete committed offsets of deleted topics"
+            );
         }
     }
 
-    async fn try_delete_stale_offsets(&self, partition: u32, records: &[Record]) -> Result<(), Failure> {
+    async fn try_delete_stale_offsets(
+        &self,
+        partition: u32,
+        records: &[Record],
+    ) -> Result<(), Failure> {
         let here = self.offsets(partition)?;
         let handle = self.coordinators.borrow().get(&partition).cloned().ok_or_else(no_offsets)?;
         for some in records.chunks(RECORDS_PER_BATCH) {
             await_capacity(&self.rt, &here.log, CAPACITY_WAIT).await;
             self.wait_applied(&here, &handle).await?;
-            // The topic may have been recreated and have a new committed offset, which a tombstone would delete.
+            // The topic may have been recreated and have a new committed offset, which a tombstone
+            // would delete.
             let stale = handle.coordinator.borrow().still_stale(some);
             self.append_group_records(&here, &handle, handle.without_superseded(stale))?;
         }
@@ -355,15 +456,25 @@ impl<R: Rt> Core<R> {
         let expired = handle.without_superseded(expired);
         let offsets = expired.iter().filter(|record| record.value.is_none()).count();
         match self.append_group_records(&here, handle, expired) {
-            Ok(()) if offsets > 0 => tracing::info!(partition, offsets, "committed offsets have expired (offsets.retention.minutes)"),
+            Ok(()) if offsets > 0 => tracing::info!(
+                partition,
+                offsets,
+                "committed offsets have expired (offsets.retention.minutes)"
+            ),
             Ok(()) => {}
-            Err(failure) => tracing::debug!(partition, failure = failure.message, "failed to delete expired committed offsets"),
+            Err(failure) => tracing::debug!(
+                partition,
+                failure = failure.message,
+                "failed to delete expired committed offsets"
+            ),
         }
     }
 
     /// Unloads coordinators whose leadership term has ended.
     fn unload_coordinators(&self) {
-        let left = |partition: &u32, coord: &mut CoordinatorRef| self.offsets(*partition).is_ok_and(|here| here.serves() == Ok(coord.term));
+        let left = |partition: &u32, coord: &mut CoordinatorRef| {
+            self.offsets(*partition).is_ok_and(|here| here.serves() == Ok(coord.term))
+        };
         self.coordinators.borrow_mut().retain(left);
     }
 
@@ -377,14 +488,20 @@ impl<R: Rt> Core<R> {
                 && !is_loaded
                 && let Err(failure) = self.coordinator_handle(partition).await
             {
-                tracing::debug!(partition, failure = failure.message, "failed to load group coordinator");
+                tracing::debug!(
+                    partition,
+                    failure = failure.message,
+                    "failed to load group coordinator"
+                );
             }
         }
     }
 
-    /// Persists pending group changes, such as departed members, at shutdown so that the next coordinator sees them. Waits at most `wait` for the commit.
+    /// Persists pending group changes, such as departed members, at shutdown so that the next
+    /// coordinator sees them. Waits at most `wait` for the commit.
     pub async fn write_groups(self: &Rc<Self>, wait: Duration) {
-        let handles: Vec<(u32, CoordinatorRef)> = self.coordinators.borrow().iter().map(|(n, coord)| (*n, Rc::clone(coord))).collect();
+        let handles: Vec<(u32, CoordinatorRef)> =
+            self.coordinators.borrow().iter().map(|(n, coord)| (*n, Rc::clone(coord))).collect();
         let until = self.rt.mono() + wait.as_nanos() as u64;
         for (partition, coord) in handles {
             let Ok(here) = self.offsets(partition) else { continue };
@@ -395,12 +512,16 @@ impl<R: Rt> Core<R> {
             let left = Duration::from_nanos(until.saturating_sub(self.rt.mono()));
             let written = timeout(&self.rt, left, self.persist_changes(&here, &coord)).await;
             if !matches!(written, Ok(Ok(()))) {
-                tracing::warn!(partition, "changes of consumer groups were not written before the node stopped");
+                tracing::warn!(
+                    partition,
+                    "changes of consumer groups were not written before the node stopped"
+                );
             }
         }
     }
 
-    /// Spawns the periodic task that loads coordinators and expires members, transactions and offsets.
+    /// Spawns the periodic task that loads coordinators and expires members, transactions and
+    /// offsets.
     pub fn watch_groups(self: &Rc<Self>) {
         let core = Rc::clone(self);
         self.rt.spawn("expire members", SchedulingClass::Serve, async move {
@@ -409,14 +530,23 @@ impl<R: Rt> Core<R> {
                 core.unload_coordinators();
                 core.load_coordinators().await;
                 core.update_coordinators();
-                let handles: Vec<(u32, CoordinatorRef)> = core.coordinators.borrow().iter().map(|(n, coord)| (*n, Rc::clone(coord))).collect();
+                let handles: Vec<(u32, CoordinatorRef)> = core
+                    .coordinators
+                    .borrow()
+                    .iter()
+                    .map(|(n, coord)| (*n, Rc::clone(coord)))
+                    .collect();
                 for (partition, coord) in handles {
                     let expired = coord.coordinator.borrow_mut().expire(core.now_ms());
                     core.expire_transactions(partition, &coord);
                     core.expire_offsets(partition, &coord);
                     core.append_group_changes(partition, &coord);
                     for gone in expired {
-                        tracing::info!(consumer_group = gone.group, member = gone.member, "removed group member: session timed out");
+                        tracing::info!(
+                            consumer_group = gone.group,
+                            member = gone.member,
+                            "removed group member: session timed out"
+                        );
                     }
                 }
             }

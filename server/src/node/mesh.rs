@@ -1,6 +1,8 @@
 //! Calls between cores: bounded queues of owned messages, one per core.
 //!
-//! A call runs to completion as its own task on the target core, even if the caller stops waiting, so state changes are never left half done. Forwarded batches are not tasks: they are appended in arrival order (see [`super::produce`]).
+//! A call runs to completion as its own task on the target core, even if the caller stops waiting,
+//! so state changes are never left half done. Forwarded batches are not tasks: they are appended in
+//! arrival order (see [`super::produce`]).
 
 use super::{core::Core, produce::ForwardedAppend};
 use millpond_runtime::{CoreId, Rt, SchedulingClass, mailbox::Receiver};
@@ -30,13 +32,23 @@ pub struct CoreStopped;
 
 impl From<CoreStopped> for Failure {
     fn from(stopped: CoreStopped) -> Self {
-        Self::new(Code::MaybeDone, stopped.to_string(), "retry after the restart; idempotent producers do so by themselves").retry_after(500)
+        Self::new(
+            Code::MaybeDone,
+            stopped.to_string(),
+            "retry after the restart; idempotent producers do so by themselves",
+        )
+        .retry_after(500)
     }
 }
 
 impl<R: Rt> Core<R> {
-    /// Runs `call` on any core and waits for its result. The call runs to completion even if this future is dropped.
-    pub async fn at<T, F>(self: &Rc<Self>, core: CoreId, call: impl FnOnce(Rc<Self>) -> F + Send + 'static) -> Result<T, CoreStopped>
+    /// Runs `call` on any core and waits for its result. The call runs to completion even if this
+    /// future is dropped.
+    pub async fn at<T, F>(
+        self: &Rc<Self>,
+        core: CoreId,
+        call: impl FnOnce(Rc<Self>) -> F + Send + 'static,
+    ) -> Result<T, CoreStopped>
     where
         T: Send + 'static,
         F: Future<Output = T> + 'static,
@@ -51,7 +63,11 @@ impl<R: Rt> Core<R> {
     }
 
     /// Runs a read-only `call` on any core, cancelling it if this future is dropped.
-    pub async fn watch_at<T, F>(self: &Rc<Self>, core: CoreId, call: impl FnOnce(Rc<Self>) -> F + Send + 'static) -> Result<T, CoreStopped>
+    pub async fn watch_at<T, F>(
+        self: &Rc<Self>,
+        core: CoreId,
+        call: impl FnOnce(Rc<Self>) -> F + Send + 'static,
+    ) -> Result<T, CoreStopped>
     where
         T: Send + 'static,
         F: Future<Output = T> + 'static,
@@ -71,7 +87,11 @@ impl<R: Rt> Core<R> {
         reply_rx.await.map_err(|_| CoreStopped)
     }
 
-    async fn send<F>(self: &Rc<Self>, core: CoreId, job: impl FnOnce(Rc<Self>) -> F + Send + 'static) -> Result<(), CoreStopped>
+    async fn send<F>(
+        self: &Rc<Self>,
+        core: CoreId,
+        job: impl FnOnce(Rc<Self>) -> F + Send + 'static,
+    ) -> Result<(), CoreStopped>
     where
         F: Future<Output = ()> + 'static,
     {
@@ -91,7 +111,9 @@ impl<R: Rt> Core<R> {
             while calls.recv_many(&mut received, RECV_BATCH).await > 0 {
                 for call in received.drain(..) {
                     match call {
-                        Call::Run(job) => core.rt.spawn("call", SchedulingClass::Serve, job(Rc::clone(&core))),
+                        Call::Run(job) => {
+                            core.rt.spawn("call", SchedulingClass::Serve, job(Rc::clone(&core)))
+                        }
                         Call::Append(append) => core.accept_forwarded(append),
                     }
                 }

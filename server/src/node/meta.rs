@@ -1,11 +1,14 @@
 //! Catalog changes.
 //!
-//! Changes are serialized on core 0 of the node that leads the meta group, or of a single node. Each is planned, appended to `__meta` as one batch and applied once durable. The response is sent after all cores of that node have applied it. Every node, including the leader, applies `__meta` record by record. Startup completes a change that a crash interrupted.
+//! Changes are serialized on core 0 of the node that leads the meta group, or of a single node.
+//! Each is planned, appended to `__meta` as one batch and applied once durable. The response is
+//! sent after all cores of that node have applied it. Every node, including the leader, applies
+//! `__meta` record by record. Startup completes a change that a crash interrupted.
 
 use super::{
+    apply_metadata::ApplyError,
     await_capacity,
     core::Core,
-    apply_metadata::ApplyError,
     mesh::CoreStopped,
     not_owner,
     partition::{Partition, Pending},
@@ -14,21 +17,26 @@ use super::{
 };
 use crate::{
     boot::load,
-    catalog::{Catalog, CatalogError, LogDirId, META, META_GROUP, Node, NodeState, Plan, Replica, Topic},
+    catalog::{
+        Catalog, CatalogError, LogDirId, META, META_GROUP, Node, NodeState, Plan, Replica, Topic,
+    },
     keyed::Record,
 };
 use millpond_batch::{Builder, Compression, Header, builder::NO_HEADERS};
 use millpond_log::LogError;
 use millpond_runtime::{CoreId, GroupId, Offset, Rt, SchedulingClass, Term, rt::timeout};
 use millpond_wire::messages::{
-    AlterAcls, AlterQuota, AlterTopic, AlterUser, Code, CreateTopic, DeleteTopic, Failure, InitProducerReply, RebalanceReply,
+    AlterAcls, AlterQuota, AlterTopic, AlterUser, Code, CreateTopic, DeleteTopic, Failure,
+    InitProducerReply, RebalanceReply,
 };
 use std::{rc::Rc, time::Duration};
 use tokio::sync::Notify;
 
-/// Producer ids reserved at a time. Unused ids are lost in a crash, which is harmless with 2^63 of them.
+/// Producer ids reserved at a time. Unused ids are lost in a crash, which is harmless with 2^63 of
+/// them.
 const PRODUCER_IDS: u64 = 1_000;
-/// Unguessable bits of a producer id. A client that guessed another producer's id could consume its sequence numbers or fence it.
+/// Unguessable bits of a producer id. A client that guessed another producer's id could consume its
+/// sequence numbers or fence it.
 const PRODUCER_ID_SECRET_BITS: u32 = 24;
 
 /// Retry delay when the log has no capacity to persist the catalog's commit index.
@@ -84,8 +92,13 @@ fn internal(what: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Internal, what.to_string(), "see the server's log")
 }
 
-/// Appends `records` to an internal partition as one batch and returns the pending append. Fails if the log has no capacity.
-pub(super) fn append_records<R: Rt>(rt: &R, partition: &Partition<R>, records: &[Record]) -> Result<Pending, Failure> {
+/// Appends `records` to an internal partition as one batch and returns the pending append. Fails if
+/// the log has no capacity.
+pub(super) fn append_records<R: Rt>(
+    rt: &R,
+    partition: &Partition<R>,
+    records: &[Record],
+) -> Result<Pending, Failure> {
     let now_ms = rt.wall_ms();
     let mut builder = Builder::new(Compression::None, 1024);
     for record in records {
@@ -107,9 +120,13 @@ impl<R: Rt> Core<R> {
         let term = self.ensure_meta_leader().await?;
         let mut done = Changed::default();
         let planned = self.plan(&change, &mut done).map_err(|e| e.failure());
-        let dry = matches!(&change, Change::Create(CreateTopic { dry_run: true, .. }) | Change::Rebalance(true));
+        let dry = matches!(
+            &change,
+            Change::Create(CreateTopic { dry_run: true, .. }) | Change::Rebalance(true)
+        );
         if dry || !planned.as_ref().is_ok_and(Plan::changes) {
-            // No write will detect a newer leader of the meta group, so confirm leadership explicitly.
+            // No write will detect a newer leader of the meta group, so confirm leadership
+            // explicitly.
             self.meta()?.confirm_in(term).await?;
         }
         let plan = planned?;
@@ -130,7 +147,8 @@ impl<R: Rt> Core<R> {
         Ok(done)
     }
 
-    /// Checks that this node leads the meta group and waits until its catalog is up to date. Returns the term in which changes can be planned.
+    /// Checks that this node leads the meta group and waits until its catalog is up to date.
+    /// Returns the term in which changes can be planned.
     pub async fn ensure_meta_leader(self: &Rc<Self>) -> Result<Term, Failure> {
         let meta = self.meta()?;
         let term = meta.serves()?;
@@ -166,10 +184,12 @@ impl<R: Rt> Core<R> {
                 done.node = id;
                 plan
             }),
-            Change::Replace(lost, at) => catalog.plan_replacement(*lost, at.clone()).map(|(id, plan)| {
-                done.node = id;
-                plan
-            }),
+            Change::Replace(lost, at) => {
+                catalog.plan_replacement(*lost, at.clone()).map(|(id, plan)| {
+                    done.node = id;
+                    plan
+                })
+            }
             Change::NodeState(id, state) => catalog.plan_node_state(*id, *state),
             Change::NodeGone(id) => catalog.plan_node_removal(*id),
             Change::Moved(moved) => Ok(catalog.plan_moved(moved)),
@@ -183,7 +203,8 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Commits a plan made in `term` and waits until all local cores have applied it. The caller must hold `meta_lock`.
+    /// Commits a plan made in `term` and waits until all local cores have applied it. The caller
+    /// must hold `meta_lock`.
     pub async fn commit_plan(self: &Rc<Self>, plan: Plan, term: Term) -> Result<(), Failure> {
         if !plan.changes() {
             return Ok(());
@@ -219,13 +240,19 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Waits until the local catalog includes every change acknowledged by any node before the call. Callable from any core.
+    /// Waits until the local catalog includes every change acknowledged by any node before the
+    /// call. Callable from any core.
     pub async fn catch_up(self: &Rc<Self>) -> Result<(), Failure> {
         self.at(CoreId(0), |core| async move {
             let meta = core.meta()?;
             if meta.is_replica() {
-                let driver = core.drivers.get(&crate::catalog::LogDirId(0)).ok_or_else(|| internal("log directory 0 is not owned by core 0"))?;
-                let again = |e: millpond_raft::ReadError| Failure::new(Code::Unavailable, e.to_string(), "retry").retry_after(50);
+                let driver = core
+                    .drivers
+                    .get(&crate::catalog::LogDirId(0))
+                    .ok_or_else(|| internal("log directory 0 is not owned by core 0"))?;
+                let again = |e: millpond_raft::ReadError| {
+                    Failure::new(Code::Unavailable, e.to_string(), "retry").retry_after(50)
+                };
                 driver.read_index(META_GROUP).await.map_err(again)?;
             }
             let end = meta.state()?.high_watermark;
@@ -234,7 +261,8 @@ impl<R: Rt> Core<R> {
         .await?
     }
 
-    /// Starts applying the metadata log from `end`, up to which the catalog was loaded. Core 0 only.
+    /// Starts applying the metadata log from `end`, up to which the catalog was loaded. Core 0
+    /// only.
     pub fn start_meta_apply(self: &Rc<Self>, end: Offset) {
         self.meta_next.set(end);
         self.spawn_meta_apply();
@@ -260,25 +288,36 @@ impl<R: Rt> Core<R> {
         });
     }
 
-    /// Persists the metadata log's commit index for the next startup. Returns false if the node is stopping or the catalog's replica has failed.
+    /// Persists the metadata log's commit index for the next startup. Returns false if the node is
+    /// stopping or the catalog's replica has failed.
     async fn persist_meta_commit(&self) -> bool {
-        let Some((driver, meta)) = self.drivers.get(&LogDirId(0)).zip(self.partition(META_GROUP)) else { return true };
+        let Some((driver, meta)) = self.drivers.get(&LogDirId(0)).zip(self.partition(META_GROUP))
+        else {
+            return true;
+        };
         while meta.log.is_replica(META_GROUP) {
             match driver.persist_commit(META_GROUP).await {
                 Ok(()) => return true,
                 Err(LogError::Stopped { .. }) => return false,
-                Err(_) if self.stopping.get() || driver.broken(META_GROUP).is_some() => return false,
-                // The change is already committed: retry until there is capacity or the replica has restarted.
+                Err(_) if self.stopping.get() || driver.broken(META_GROUP).is_some() => {
+                    return false;
+                }
+                // The change is already committed: retry until there is capacity or the replica has
+                // restarted.
                 Err(_) => self.rt.sleep(PERSIST_RETRY).await,
             }
         }
         true
     }
 
-    /// Reloads the whole catalog after a snapshot has replaced its log. Snapshots carry no deletions, so groups that the new catalog lacks are dropped.
+    /// Reloads the whole catalog after a snapshot has replaced its log. Snapshots carry no
+    /// deletions, so groups that the new catalog lacks are dropped.
     async fn reload_catalog(self: &Rc<Self>, meta: &Partition<R>) {
         let mut catalog = Catalog::new();
-        let read = load::keyed(&self.rt, &meta.log, META_GROUP, |key, value| catalog.apply(key, value).map(drop)).await;
+        let read = load::keyed(&self.rt, &meta.log, META_GROUP, |key, value| {
+            catalog.apply(key, value).map(drop)
+        })
+        .await;
         let end = match read {
             Ok(end) => end,
             Err(failed) => self.rt.halt(&format!("the catalog cannot be read: {failed}")),
@@ -305,11 +344,17 @@ impl<R: Rt> Core<R> {
 
     async fn apply_meta_until(self: &Rc<Self>, meta: &Partition<R>, end: Offset) {
         let mut records: Vec<Record> = Vec::new();
-        let read = load::keyed_from(&self.rt, &meta.log, META_GROUP, (self.meta_next.get(), end), |key, value| {
-            let owned = |bytes: &[u8]| bytes::Bytes::copy_from_slice(bytes);
-            records.push(Record { key: owned(key), value: value.map(owned) });
-            Ok(())
-        });
+        let read = load::keyed_from(
+            &self.rt,
+            &meta.log,
+            META_GROUP,
+            (self.meta_next.get(), end),
+            |key, value| {
+                let owned = |bytes: &[u8]| bytes::Bytes::copy_from_slice(bytes);
+                records.push(Record { key: owned(key), value: value.map(owned) });
+                Ok(())
+            },
+        );
         if let Err(failed) = read.await {
             self.rt.halt(&format!("the catalog cannot be read: {failed}"));
         }
@@ -338,7 +383,12 @@ impl<R: Rt> Core<R> {
                 return;
             }
         }
-        tracing::debug!(epoch = self.catalog.borrow().epoch(), records = records.len(), until = end.0, "applied metadata");
+        tracing::debug!(
+            epoch = self.catalog.borrow().epoch(),
+            records = records.len(),
+            until = end.0,
+            "applied metadata"
+        );
         self.meta_next.set(end);
         self.meta_applied.notify_waiters();
     }
@@ -356,8 +406,12 @@ impl<R: Rt> Core<R> {
     async fn init_producer_here(self: &Rc<Self>) -> Result<InitProducerReply, Failure> {
         loop {
             if let Some(number) = self.producer_ids.borrow_mut().next() {
-                let secret = self.config.fake_credentials.keyed_hash(&format!("producer {number}")) >> (64 - PRODUCER_ID_SECRET_BITS);
-                return Ok(InitProducerReply { producer_id: number << PRODUCER_ID_SECRET_BITS | secret, epoch: 0 });
+                let secret = self.config.fake_credentials.keyed_hash(&format!("producer {number}"))
+                    >> (64 - PRODUCER_ID_SECRET_BITS);
+                return Ok(InitProducerReply {
+                    producer_id: number << PRODUCER_ID_SECRET_BITS | secret,
+                    epoch: 0,
+                });
             }
             let _guard = self.meta_lock.lock().await;
             if !self.producer_ids.borrow().is_empty() {

@@ -1,6 +1,9 @@
 //! Request handling on a core: the partitions it owns and its copy of the cluster metadata.
 //!
-//! The code is generic over the runtime trait ([`millpond_runtime::Rt`]), so it runs both in production and in the simulator. A core owns the log directories `core-NN` for which `NN % cores` is its number, and their partitions. Other cores are reached over the mesh ([`Core::at`]). Only core 0 changes the catalog; the others apply what it has synced.
+//! The code is generic over the runtime trait ([`millpond_runtime::Rt`]), so it runs both in
+//! production and in the simulator. A core owns the log directories `core-NN` for which
+//! `NN % cores` is its number, and their partitions. Other cores are reached over the mesh
+//! ([`Core::at`]). Only core 0 changes the catalog; the others apply what it has synced.
 //!
 //! - [`config`]: node configuration
 //! - [`budget`]: memory pools for in-flight requests
@@ -28,29 +31,29 @@
 //! - [`replica_stats`]: replica statistics for metrics
 
 pub mod addresses;
+pub mod apply_metadata;
 pub mod budget;
-pub mod replica_stats;
 pub mod clock;
 pub mod cluster;
 pub mod config;
 pub mod core;
 mod disk;
-pub mod apply_metadata;
 pub mod groups;
 pub mod health;
-mod transfer_queue;
-pub mod offset_lookup;
 pub mod mesh;
 pub mod meta;
-mod promotion;
+pub mod offset_lookup;
 pub mod partition;
 pub mod produce;
+mod promotion;
 pub mod read;
-pub mod remote;
 mod rebuild;
+pub mod reconcile;
+pub mod remote;
+pub mod replica_stats;
 pub mod shared;
 mod start_offsets;
-pub mod reconcile;
+mod transfer_queue;
 mod watch;
 
 pub use config::NodeConfig;
@@ -99,7 +102,10 @@ pub fn not_owner(node: Option<NodeId>) -> Failure {
     };
     let advice = match node {
         Some(_) => "refresh the metadata and retry on the leader",
-        None => "retry; if this persists, start the nodes that are down: a majority must run (see `millpond cluster health`)",
+        None => {
+            "retry; if this persists, start the nodes that are down: a majority must run (see \
+             `millpond cluster health`)"
+        }
     };
     let node_id = node.map_or(0, |node| node.0);
     Failure { node_id, ..Failure::new(Code::NotOwner, message, advice).retry_after(retry_ms) }
@@ -123,17 +129,24 @@ pub fn unknown_partition(topic: &str, partition: u32) -> Failure {
     )
 }
 
-/// How long a request waits for capacity on a full disk. Short, because space is unlikely to appear soon; not zero, to bound the retry rate of internal tasks.
+/// How long a request waits for capacity on a full disk. Short, because space is unlikely to appear
+/// soon; not zero, to bound the retry rate of internal tasks.
 const FULL_DISK_WAIT: Duration = Duration::from_millis(200);
 /// Interval between disk-full checks while waiting for capacity.
 const CAPACITY_POLL: Duration = Duration::from_millis(500);
 
-/// Waits up to `wait` for capacity in a log, and only briefly if the disk is full. If there is still none, the following append fails with the reason.
+/// Waits up to `wait` for capacity in a log, and only briefly if the disk is full. If there is
+/// still none, the following append fails with the reason.
 pub(crate) async fn await_capacity<R: Rt>(rt: &R, log: &millpond_log::Log<R>, wait: Duration) {
     let until = rt.mono() + wait.as_nanos() as u64;
     while !log.has_capacity() && rt.mono() < until {
         let is_full = log.stats().disk_full;
-        let waited = timeout(rt, if is_full { FULL_DISK_WAIT } else { CAPACITY_POLL }, log.wait_for_capacity()).await;
+        let waited = timeout(
+            rt,
+            if is_full { FULL_DISK_WAIT } else { CAPACITY_POLL },
+            log.wait_for_capacity(),
+        )
+        .await;
         if is_full && waited.is_err() {
             return;
         }

@@ -4,7 +4,10 @@ use super::{failure_of, health::LAG_ENTRIES_MAX, not_owner, produce::check_lengt
 use crate::catalog::{Replica, TopicSettings};
 use bytes::BytesMut;
 use millpond_batch::{Header, Marker, stamp_append_time};
-use millpond_log::{Appended, GroupState, Log, LogError, Lsn, ProducerView, ReadLimits, ReadOut, UNREPLICATED_TERM, epoch_of};
+use millpond_log::{
+    Appended, GroupState, Log, LogError, Lsn, ProducerView, ReadLimits, ReadOut, UNREPLICATED_TERM,
+    epoch_of,
+};
 use millpond_raft::{Driver, ProposeError, Proposed};
 use millpond_runtime::{GroupId, Nanos, NodeId, Offset, Rt, Term, rt::timeout};
 use millpond_wire::messages::{Code, EpochEnd, Failure, ProduceResult};
@@ -17,7 +20,8 @@ use tokio::sync::Notify;
 
 /// Interval between leadership checks while waiting for the high watermark.
 const DURABLE_POLL: Duration = Duration::from_millis(50);
-/// Maximum time readers wait for records that were acknowledged with `acks=1` and are not committed yet.
+/// Maximum time readers wait for records that were acknowledged with `acks=1` and are not committed
+/// yet.
 pub const VISIBLE_WAIT: Duration = Duration::from_secs(5);
 /// Minimum length of the waiter list at which dropped waiters are pruned.
 const WAITERS_PRUNE_MIN: usize = 16;
@@ -150,19 +154,23 @@ impl<R: Rt> Partition<R> {
         }
     }
 
-    /// Returns the term in which this node serves as leader, or 0 if the partition is unreplicated. Fails if this node is not a ready leader.
+    /// Returns the term in which this node serves as leader, or 0 if the partition is unreplicated.
+    /// Fails if this node is not a ready leader.
     pub fn serves(&self) -> Result<Term, Failure> {
         match self.driver.status(self.group) {
             Some(status) if status.serves => Ok(status.term),
             Some(status) if status.leads => {
-                let message = "this replica was just elected leader and is still catching up on acknowledged writes";
+                let message = "this replica was just elected leader and is still catching up on \
+                         acknowledged writes";
                 Err(Failure::new(Code::Unavailable, message, "retry").retry_after(20))
             }
             Some(status) => Err(not_owner(status.leader_node)),
             None if !self.is_replica() => Ok(Term(0)),
             None => {
                 let message = match self.driver.broken(self.group) {
-                    Some(why) => format!("the local replica is offline until it is repaired: {why}"),
+                    Some(why) => {
+                        format!("the local replica is offline until it is repaired: {why}")
+                    }
                     None => "the local replica is starting".to_owned(),
                 };
                 Err(Failure { message, ..not_owner(None) })
@@ -172,11 +180,19 @@ impl<R: Rt> Partition<R> {
 
     /// Confirms with a quorum that this node still leads, and returns the term.
     ///
-    /// A deposed leader may not know it yet. On success, everything acknowledged before the call is applied locally.
+    /// A deposed leader may not know it yet. On success, everything acknowledged before the call is
+    /// applied locally.
     pub async fn confirm(&self) -> Result<Term, Failure> {
         let term = self.serves()?;
         if self.is_replica() {
-            let again = |_| Failure::new(Code::Unavailable, "could not confirm that this node is still the leader", "retry").retry_after(20);
+            let again = |_| {
+                Failure::new(
+                    Code::Unavailable,
+                    "could not confirm that this node is still the leader",
+                    "retry",
+                )
+                .retry_after(20)
+            };
             self.driver.read_index(self.group).await.map_err(again)?;
             if self.serves()? != term {
                 return Err(not_owner(None));
@@ -185,16 +201,22 @@ impl<R: Rt> Partition<R> {
         Ok(term)
     }
 
-    /// Returns the current term if an error from [`Partition::append`] depends on producer state that may be stale.
+    /// Returns the current term if an error from [`Partition::append`] depends on producer state
+    /// that may be stale.
     ///
-    /// Such an error is final for the producer, so leadership must be [confirmed](Partition::confirm_in) before it is returned.
+    /// Such an error is final for the producer, so leadership must be
+    /// [confirmed](Partition::confirm_in) before it is returned.
     #[must_use]
     pub fn term_to_confirm(&self, refusal: &Failure) -> Option<Term> {
-        let of_producer = matches!(refusal.code(), Code::OutOfOrderSequence | Code::ProducerFenced | Code::BadBatch);
+        let of_producer = matches!(
+            refusal.code(),
+            Code::OutOfOrderSequence | Code::ProducerFenced | Code::BadBatch
+        );
         self.driver.status(self.group).filter(|_| of_producer).map(|status| status.term)
     }
 
-    /// Confirms that this node still leads in `term`, which proves that state read in that term was current.
+    /// Confirms that this node still leads in `term`, which proves that state read in that term was
+    /// current.
     pub async fn confirm_in(&self, term: Term) -> Result<(), Failure> {
         if self.confirm().await? == term { Ok(()) } else { Err(not_owner(None)) }
     }
@@ -207,20 +229,34 @@ impl<R: Rt> Partition<R> {
         }
     }
 
-    /// Rejects a request whose leader epoch differs from the local one. A request without an epoch passes.
+    /// Rejects a request whose leader epoch differs from the local one. A request without an epoch
+    /// passes.
     pub fn check_epoch(&self, known: Option<i32>) -> Result<(), Failure> {
         let (Some(known), Some(term)) = (known, self.term()) else { return Ok(()) };
         let epoch = epoch_of(term);
         let (code, advice) = match known.cmp(&epoch) {
             std::cmp::Ordering::Equal => return Ok(()),
-            std::cmp::Ordering::Less => (Code::LeaderFenced, "refresh the metadata and retry with the newer epoch"),
-            std::cmp::Ordering::Greater => (Code::LeaderUnknown, "retry: this node has not seen that epoch yet"),
+            std::cmp::Ordering::Less => {
+                (Code::LeaderFenced, "refresh the metadata and retry with the newer epoch")
+            }
+            std::cmp::Ordering::Greater => {
+                (Code::LeaderUnknown, "retry: this node has not seen that epoch yet")
+            }
         };
-        Err(Failure::new(code, format!("the request has leader epoch {known}, but the current epoch is {epoch}"), advice))
+        Err(Failure::new(
+            code,
+            format!("the request has leader epoch {known}, but the current epoch is {epoch}"),
+            advice,
+        ))
     }
 
-    /// Returns the end offset of the largest epoch in the log that is at most `epoch`. See [`Log::term_end`].
-    pub async fn epoch_end(&self, epoch: i32, leader_epoch: Option<i32>) -> Result<Option<EpochEnd>, Failure> {
+    /// Returns the end offset of the largest epoch in the log that is at most `epoch`. See
+    /// [`Log::term_end`].
+    pub async fn epoch_end(
+        &self,
+        epoch: i32,
+        leader_epoch: Option<i32>,
+    ) -> Result<Option<EpochEnd>, Failure> {
         self.confirm().await?;
         self.check_epoch(leader_epoch)?;
         self.known_end(epoch).await
@@ -234,10 +270,16 @@ impl<R: Rt> Partition<R> {
         Ok(found.map(|(term, Offset(end_offset))| EpochEnd { epoch: epoch_of(term), end_offset }))
     }
 
-    /// Returns where a reader at `from` with `last_epoch` has diverged from this log; `None` if it has not or sent no epoch.
+    /// Returns where a reader at `from` with `last_epoch` has diverged from this log; `None` if it
+    /// has not or sent no epoch.
     ///
-    /// If the reader is ahead of this replica, a follower reports nothing and a leader first confirms leadership.
-    pub async fn diverging(&self, from: Offset, last_epoch: Option<i32>) -> Result<Option<EpochEnd>, Failure> {
+    /// If the reader is ahead of this replica, a follower reports nothing and a leader first
+    /// confirms leadership.
+    pub async fn diverging(
+        &self,
+        from: Offset,
+        last_epoch: Option<i32>,
+    ) -> Result<Option<EpochEnd>, Failure> {
         let Some(last) = last_epoch else { return Ok(None) };
         let mut state = self.state()?;
         if from > state.high_watermark {
@@ -251,13 +293,24 @@ impl<R: Rt> Partition<R> {
                 return Ok(None);
             }
         }
-        let unknown = LogError::OffsetOutOfRange { group: self.group, start: state.start_offset, end: state.high_watermark, asked: from };
+        let unknown = LogError::OffsetOutOfRange {
+            group: self.group,
+            start: state.start_offset,
+            end: state.high_watermark,
+            asked: from,
+        };
         let end = self.known_end(last).await?.ok_or_else(|| failure_of(&unknown))?;
         Ok(Some(end).filter(|end| end.epoch < last || end.end_offset < from.0))
     }
 
-    /// Appends a [validated](super::produce) batch. Fails without waiting if the log has no capacity.
-    pub fn append(&self, mut batch: BytesMut, mut header: Header, now_ms: i64) -> Result<Pending, Failure> {
+    /// Appends a [validated](super::produce) batch. Fails without waiting if the log has no
+    /// capacity.
+    pub fn append(
+        &self,
+        mut batch: BytesMut,
+        mut header: Header,
+        now_ms: i64,
+    ) -> Result<Pending, Failure> {
         // Markers are exempt from the size limit; otherwise a transaction could stay open forever.
         if !header.is_control() {
             check_length(batch.len(), self.message_bytes_max.get())?;
@@ -270,12 +323,19 @@ impl<R: Rt> Partition<R> {
         if self.is_replica() {
             return self.propose(batch, &header, append_time_ms);
         }
-        let appended = self.log.append(self.group, batch, &header, now_ms).map_err(|e| failure_of(&e))?;
+        let appended =
+            self.log.append(self.group, batch, &header, now_ms).map_err(|e| failure_of(&e))?;
         let (base_offset, lsn, duplicate) = match appended {
             Appended::New { base_offset, lsn } => (base_offset, lsn, false),
             Appended::Duplicate { base_offset, lsn } => (base_offset, lsn, true),
         };
-        Ok(Pending { base_offset, durability: Durability::Synced(lsn), duplicate, append_time_ms, start_offset: self.start_offset() })
+        Ok(Pending {
+            base_offset,
+            durability: Durability::Synced(lsn),
+            duplicate,
+            append_time_ms,
+            start_offset: self.start_offset(),
+        })
     }
 
     /// Returns a producer's state. Fails unless this node is the leader.
@@ -284,43 +344,67 @@ impl<R: Rt> Partition<R> {
         Ok(i64::try_from(id).ok().and_then(|id| self.log.producer(self.group, id)))
     }
 
-    /// Checks that a transactional batch may be appended: its transaction is open here, or none has ended since the coordinator verified it.
+    /// Checks that a transactional batch may be appended: its transaction is open here, or none has
+    /// ended since the coordinator verified it.
     ///
-    /// `ended` is the producer's last ended transaction at the time of verification. Leadership is checked first, because a follower's stale state would make the client retry indefinitely.
+    /// `ended` is the producer's last ended transaction at the time of verification. Leadership is
+    /// checked first, because a follower's stale state would make the client retry indefinitely.
     pub fn check_transaction(&self, header: &Header, ended: Option<i32>) -> Result<(), Failure> {
         self.serves()?;
         let view = self.log.producer(self.group, header.producer_id);
         match (view, ended) {
-            (Some(ProducerView { open: Some(_), epoch, .. }), _) if epoch == header.producer_epoch => Ok(()),
-            (view, Some(ended)) if view.map_or(0, |view| view.ended) == ended => Ok(()),
-            (_, Some(_)) => {
-                Err(Failure::new(Code::Outdated, "another transaction of the producer has ended meanwhile", "retry").retry_after(20))
+            (Some(ProducerView { open: Some(_), epoch, .. }), _)
+                if epoch == header.producer_epoch =>
+            {
+                Ok(())
             }
+            (view, Some(ended)) if view.map_or(0, |view| view.ended) == ended => Ok(()),
+            (_, Some(_)) => Err(Failure::new(
+                Code::Outdated,
+                "another transaction of the producer has ended meanwhile",
+                "retry",
+            )
+            .retry_after(20)),
             (_, None) => Err(bad("transactional batch without a verified transaction")),
         }
     }
 
-    /// Writes a transaction marker, unless the transaction has already ended, and waits until it is durable.
-    pub async fn end_transaction(&self, producer_id: u64, epoch: i16, marker: Marker) -> Result<(), Failure> {
+    /// Writes a transaction marker, unless the transaction has already ended, and waits until it is
+    /// durable.
+    pub async fn end_transaction(
+        &self,
+        producer_id: u64,
+        epoch: i16,
+        marker: Marker,
+    ) -> Result<(), Failure> {
         let ended = |view: ProducerView| view.ended >= marker.number || view.epoch > epoch;
         if self.producer(producer_id)?.is_some_and(ended) {
             return self.wait_high_watermark(self.state()?.end_offset).await;
         }
         let now_ms = self.driver.rt().wall_ms();
-        let batch = marker.batch(producer_id as i64, epoch, now_ms).map_err(|e| bad(e.to_string()))?;
+        let batch =
+            marker.batch(producer_id as i64, epoch, now_ms).map_err(|e| bad(e.to_string()))?;
         let header = Header::parse(&batch).map_err(|e| bad(e.to_string()))?;
         self.append(batch, header, now_ms)?.wait_durable(&self.log).await
     }
 
     /// Aborts a hanging transaction with a marker numbered `number` and waits until it is durable.
     ///
-    /// Returns false if the producer's state differs from `seen`: a different transaction may be open now.
-    pub async fn abort_hanging(&self, producer_id: u64, seen: ProducerView, number: i32) -> Result<bool, Failure> {
+    /// Returns false if the producer's state differs from `seen`: a different transaction may be
+    /// open now.
+    pub async fn abort_hanging(
+        &self,
+        producer_id: u64,
+        seen: ProducerView,
+        number: i32,
+    ) -> Result<bool, Failure> {
         if self.producer(producer_id)? != Some(seen) {
             return Ok(false);
         }
         // The marker is appended before the first await point.
-        self.end_transaction(producer_id, seen.epoch, Marker { commit: false, number }).await.map(|()| true)
+        self.end_transaction(producer_id, seen.epoch, Marker { commit: false, number })
+            .await
+            .map(|()| true)
     }
 
     /// Waits until the high watermark reaches `end`.
@@ -336,22 +420,37 @@ impl<R: Rt> Partition<R> {
         }
     }
 
-    fn propose(&self, batch: BytesMut, header: &Header, append_time_ms: i64) -> Result<Pending, Failure> {
-        let proposed = self.driver.propose(self.group, batch, header).map_err(|error| match &error {
-            ProposeError::Log(error) => failure_of(error),
-            ProposeError::NotLeader { leader } => not_owner(*leader),
-            ProposeError::Unknown(_) => self.serves().err().unwrap_or_else(|| not_owner(None)),
-            ProposeError::Busy => Failure::new(Code::Overloaded, error.to_string(), "retry").retry_after(20),
-        })?;
+    fn propose(
+        &self,
+        batch: BytesMut,
+        header: &Header,
+        append_time_ms: i64,
+    ) -> Result<Pending, Failure> {
+        let proposed =
+            self.driver.propose(self.group, batch, header).map_err(|error| match &error {
+                ProposeError::Log(error) => failure_of(error),
+                ProposeError::NotLeader { leader } => not_owner(*leader),
+                ProposeError::Unknown(_) => self.serves().err().unwrap_or_else(|| not_owner(None)),
+                ProposeError::Busy => {
+                    Failure::new(Code::Overloaded, error.to_string(), "retry").retry_after(20)
+                }
+            })?;
         let (base_offset, duplicate) = (proposed.offset, proposed.duplicate);
-        Ok(Pending { base_offset, durability: Durability::Committed(proposed), duplicate, append_time_ms, start_offset: self.start_offset() })
+        Ok(Pending {
+            base_offset,
+            durability: Durability::Committed(proposed),
+            duplicate,
+            append_time_ms,
+            start_offset: self.start_offset(),
+        })
     }
 
     fn start_offset(&self) -> Offset {
         self.log.start_offset(self.group).unwrap_or_default()
     }
 
-    /// Picks one of `replicas` to serve reads at `from`, if this replica leads. Returns `None` for an offset outside the log, which only the leader can report as out of range.
+    /// Picks one of `replicas` to serve reads at `from`, if this replica leads. Returns `None` for
+    /// an offset outside the log, which only the leader can report as out of range.
     #[must_use]
     pub fn preferred_read_replica(&self, replicas: &[Replica], from: Offset) -> Option<NodeId> {
         let status = self.driver.status(self.group).filter(|status| status.serves)?;
@@ -361,20 +460,27 @@ impl<R: Rt> Partition<R> {
         }
         let matched = |id| self.driver.matched_by(self.group, id).map(|index| index.0);
         let last = matched(status.me)?;
-        let is_in_sync = |replica: &&Replica| matched(replica.id).is_some_and(|index| last.saturating_sub(index) <= LAG_ENTRIES_MAX);
+        let is_in_sync = |replica: &&Replica| {
+            matched(replica.id).is_some_and(|index| last.saturating_sub(index) <= LAG_ENTRIES_MAX)
+        };
         let is_reachable = |replica: &&Replica| self.driver.is_peer_alive(NodeId(replica.node));
         replicas.iter().filter(is_reachable).find(is_in_sync).map(|replica| NodeId(replica.node))
     }
 
     /// Returns the partition's offsets and size.
     pub fn state(&self) -> Result<GroupState, Failure> {
-        self.log.state(self.group).ok_or_else(|| self.failed(&LogError::UnknownGroup { group: self.group }))
+        self.log
+            .state(self.group)
+            .ok_or_else(|| self.failed(&LogError::UnknownGroup { group: self.group }))
     }
 
-    /// Maps a log error to a client failure. A replica missing from the log is starting or being rebuilt, so the client is redirected.
+    /// Maps a log error to a client failure. A replica missing from the log is starting or being
+    /// rebuilt, so the client is redirected.
     fn failed(&self, error: &LogError) -> Failure {
         match error {
-            LogError::UnknownGroup { .. } if self.is_replica() => self.serves().err().unwrap_or_else(|| not_owner(None)),
+            LogError::UnknownGroup { .. } if self.is_replica() => {
+                self.serves().err().unwrap_or_else(|| not_owner(None))
+            }
             error => failure_of(error),
         }
     }
@@ -385,13 +491,15 @@ impl<R: Rt> Partition<R> {
         self.driver.is_transferring(self.group)
     }
 
-    /// Whether reads are served here: on the leader, also during a transfer, or on any replica if `any_replica` is set.
+    /// Whether reads are served here: on the leader, also during a transfer, or on any replica if
+    /// `any_replica` is set.
     #[must_use]
     pub fn serves_reads(&self, any_replica: bool) -> bool {
         any_replica || self.serves().is_ok() || self.is_transferring()
     }
 
-    /// Notes that everything appended so far is acknowledged, though it may not be committed yet: readers that find nothing wait for it.
+    /// Notes that everything appended so far is acknowledged, though it may not be committed yet:
+    /// readers that find nothing wait for it.
     pub fn note_acknowledged(&self) {
         if let Ok(state) = self.state() {
             self.acknowledged.set(state.end_offset);
@@ -406,7 +514,8 @@ impl<R: Rt> Partition<R> {
         (end > state.high_watermark && self.serves().is_ok()).then_some(end)
     }
 
-    /// Waits until the high watermark reaches `end` or the deadline passes. The caller must check leadership.
+    /// Waits until the high watermark reaches `end` or the deadline passes. The caller must check
+    /// leadership.
     pub async fn wait_visible(&self, end: Offset, until: Nanos) {
         let rt = self.driver.rt();
         let left = Duration::from_nanos(until.saturating_sub(rt.mono()));
@@ -419,26 +528,50 @@ impl<R: Rt> Partition<R> {
     pub fn awaits_acked(&self, from: Offset, committed: bool) -> bool {
         let Some(end) = self.acknowledged_ahead() else { return false };
         // Records after an open transaction stay invisible even when committed.
-        self.state().is_ok_and(|state| end_for(&state, committed) == state.high_watermark && (state.high_watermark..end).contains(&from))
+        self.state().is_ok_and(|state| {
+            end_for(&state, committed) == state.high_watermark
+                && (state.high_watermark..end).contains(&from)
+        })
     }
 
-    /// Whether a read from this position returns something at once: records or an error. If not, the reader waits for the partition to grow.
+    /// Whether a read from this position returns something at once: records or an error. If not,
+    /// the reader waits for the partition to grow.
     #[must_use]
-    pub fn is_read_ready(&self, from: Offset, any_replica: bool, committed: bool, leader_epoch: Option<i32>) -> bool {
+    pub fn is_read_ready(
+        &self,
+        from: Offset,
+        any_replica: bool,
+        committed: bool,
+        leader_epoch: Option<i32>,
+    ) -> bool {
         let Ok(state) = self.state() else { return true };
         let is_beyond_end = from > state.end_offset && self.serves().is_ok();
-        from < end_for(&state, committed) || is_beyond_end || !self.serves_reads(any_replica) || self.check_epoch(leader_epoch).is_err()
+        from < end_for(&state, committed)
+            || is_beyond_end
+            || !self.serves_reads(any_replica)
+            || self.check_epoch(leader_epoch).is_err()
     }
 
-    /// Reads about `bytes_max` bytes of committed batches starting at `from`, and at least one batch if there is any. With `committed`, stops at the last stable offset.
+    /// Reads about `bytes_max` bytes of committed batches starting at `from`, and at least one
+    /// batch if there is any. With `committed`, stops at the last stable offset.
     ///
-    /// The result is empty for offsets that exist but are past the last stable offset or the high watermark. Offsets outside the log are out of range at any isolation level. A follower may lag behind its reader, so it never reports an offset past its own end as out of range.
-    pub async fn read(&self, from: Offset, bytes_max: usize, any_replica: bool, committed: bool) -> Result<ReadOut, Failure> {
+    /// The result is empty for offsets that exist but are past the last stable offset or the high
+    /// watermark. Offsets outside the log are out of range at any isolation level. A follower may
+    /// lag behind its reader, so it never reports an offset past its own end as out of range.
+    pub async fn read(
+        &self,
+        from: Offset,
+        bytes_max: usize,
+        any_replica: bool,
+        committed: bool,
+    ) -> Result<ReadOut, Failure> {
         let leads = self.serves();
         let mut state = self.state()?;
         match leads {
             Err(failure) if !any_replica && !self.is_transferring() => return Err(failure),
-            Err(_) if from > state.high_watermark => return Ok(ReadOut { batches: Vec::new(), next: from }),
+            Err(_) if from > state.high_watermark => {
+                return Ok(ReadOut { batches: Vec::new(), next: from });
+            }
             Ok(_) if from > state.high_watermark => {
                 // The reader may know the position from a newer leader.
                 self.confirm().await?;
@@ -456,7 +589,8 @@ impl<R: Rt> Partition<R> {
 
     /// Looks up the offset for a timestamp, including the special values of ListOffsets.
     ///
-    /// Returns the offset, the record's timestamp (-1 for none) and its leader epoch (the current one at the end of the log).
+    /// Returns the offset, the record's timestamp (-1 for none) and its leader epoch (the current
+    /// one at the end of the log).
     pub async fn offset_for(
         &self,
         time_ms: i64,
@@ -474,7 +608,11 @@ impl<R: Rt> Partition<R> {
         let wanted = match time_ms {
             END => return Ok((end, -1, leads.map(epoch_of))),
             START => {
-                let term = self.log.term_at(self.group, state.start_offset).await.map_err(|e| self.failed(&e))?;
+                let term = self
+                    .log
+                    .term_at(self.group, state.start_offset)
+                    .await
+                    .map_err(|e| self.failed(&e))?;
                 return Ok((state.start_offset, -1, term.or(leads).map(epoch_of)));
             }
             NEWEST => match state.max_timestamp {
@@ -483,12 +621,21 @@ impl<R: Rt> Partition<R> {
             },
             ms if ms >= 0 => ms,
             ms => {
-                let message = format!("invalid timestamp {ms}: -1 is the end, -2 the start, -3 the newest record");
-                return Err(Failure::new(Code::InvalidArgument, message, "use milliseconds since 1970"));
+                let message = format!(
+                    "invalid timestamp {ms}: -1 is the end, -2 the start, -3 the newest record"
+                );
+                return Err(Failure::new(
+                    Code::InvalidArgument,
+                    message,
+                    "use milliseconds since 1970",
+                ));
             }
         };
-        let found = self.log.offset_for_time(self.group, wanted).await.map_err(|e| self.failed(&e))?;
-        let Some((offset, ms)) = found.filter(|(offset, _)| *offset < end) else { return Ok((end, -1, leads.map(epoch_of))) };
+        let found =
+            self.log.offset_for_time(self.group, wanted).await.map_err(|e| self.failed(&e))?;
+        let Some((offset, ms)) = found.filter(|(offset, _)| *offset < end) else {
+            return Ok((end, -1, leads.map(epoch_of)));
+        };
         let term = self.log.term_at(self.group, offset).await.map_err(|e| self.failed(&e))?;
         Ok((offset, ms, term.map(epoch_of)))
     }
@@ -498,8 +645,12 @@ impl<R: Rt> Partition<R> {
         self.confirm().await?;
         let state = self.state()?;
         if before > state.high_watermark {
-            let error =
-                LogError::OffsetOutOfRange { group: self.group, start: state.start_offset, end: state.high_watermark, asked: before };
+            let error = LogError::OffsetOutOfRange {
+                group: self.group,
+                start: state.start_offset,
+                end: state.high_watermark,
+                asked: before,
+            };
             return Err(failure_of(&error));
         }
         let lsn = self.log.trim(self.group, before).map_err(|e| self.failed(&e))?;

@@ -1,13 +1,20 @@
 //! The produce path: appends a batch to a partition on any core.
 //!
-//! The owning core appends directly. Other cores forward the batch as an owned message; it is appended in arrival order and acknowledged after the sync. If the log has no capacity, the request and all later ones on its connection wait, which provides backpressure. It fails only if the log has admitted no producer for [`CAPACITY_WAIT`] or the disk is full.
+//! The owning core appends directly. Other cores forward the batch as an owned message; it is
+//! appended in arrival order and acknowledged after the sync. If the log has no capacity, the
+//! request and all later ones on its connection wait, which provides backpressure. It fails only if
+//! the log has admitted no producer for [`CAPACITY_WAIT`] or the disk is full.
 //!
-//! Errors based on producer state are final, and a deposed leader may have stale state. With `acks=all` they are returned only after a quorum confirms leadership. Later batches fail likewise or are appended by a leader that has seen all earlier ones, so order is preserved either way.
+//! Errors based on producer state are final, and a deposed leader may have stale state. With
+//! `acks=all` they are returned only after a quorum confirms leadership. Later batches fail
+//! likewise or are appended by a leader that has seen all earlier ones, so order is preserved
+//! either way.
 
 use super::{
     budget::MemoryPermit,
+    catching_up,
     core::Core,
-    failure_of, catching_up,
+    failure_of,
     mesh::{Call, CoreStopped},
     not_owner,
     partition::{Partition, Pending},
@@ -63,7 +70,10 @@ impl<R: Rt> Outcome<R> {
         let result = match self {
             Self::Done(_) => return,
             Self::Local(log, pending) => pending.wait_durable(log).await.map(|()| pending.result()),
-            Self::Forwarded(reply) => reply.await.unwrap_or_else(|_| Err(CoreStopped.into())).map(|pending| pending.result()),
+            Self::Forwarded(reply) => reply
+                .await
+                .unwrap_or_else(|_| Err(CoreStopped.into()))
+                .map(|pending| pending.result()),
         };
         *self = Self::Done(result);
     }
@@ -76,7 +86,11 @@ impl<R: Rt> Outcome<R> {
             Self::Local(_, pending) => pending.outcome(),
             Self::Forwarded(_) => Err(CoreStopped.into()),
         };
-        result.unwrap_or_else(|failure| ProduceResult { append_time_ms: -1, failure: Some(failure), ..ProduceResult::default() })
+        result.unwrap_or_else(|failure| ProduceResult {
+            append_time_ms: -1,
+            failure: Some(failure),
+            ..ProduceResult::default()
+        })
     }
 }
 
@@ -84,7 +98,8 @@ impl<R: Rt> Outcome<R> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Checked {
     header: Header,
-    /// For a verified transactional batch: the producer's last transaction that had ended in the partition before verification.
+    /// For a verified transactional batch: the producer's last transaction that had ended in the
+    /// partition before verification.
     ended: Option<i32>,
 }
 
@@ -110,7 +125,9 @@ pub(super) struct ForwardedQueue {
 impl<R: Rt> Core<R> {
     /// Appends one client batch.
     ///
-    /// Completes immediately unless the log has no capacity or the batch is large. If a caller awaits each call, its batches to a partition are appended in call order. `ended` applies to transactional batches; see [`Partition::check_transaction`].
+    /// Completes immediately unless the log has no capacity or the batch is large. If a caller
+    /// awaits each call, its batches to a partition are appended in call order. `ended` applies to
+    /// transactional batches; see [`Partition::check_transaction`].
     pub async fn produce(
         self: &Rc<Self>,
         topic: &str,
@@ -122,16 +139,24 @@ impl<R: Rt> Core<R> {
         if self.cluster.catching_up.get() && !self.leads(topic, partition) {
             return Outcome::Done(Err(catching_up()));
         }
-        let Some(route) = self.route(topic) else { return Outcome::Done(Err(unknown_partition(topic, partition))) };
+        let Some(route) = self.route(topic) else {
+            return Outcome::Done(Err(unknown_partition(topic, partition)));
+        };
         let Some(place) = route.partitions.get(partition as usize) else {
             return Outcome::Done(Err(unknown_partition(topic, partition)));
         };
         if route.internal {
-            let failure = Failure::new(Code::InvalidArgument, format!("{topic} is an internal topic"), "write to another topic");
+            let failure = Failure::new(
+                Code::InvalidArgument,
+                format!("{topic} is an internal topic"),
+                "write to another topic",
+            );
             return Outcome::Done(Err(failure.about(Argument::Topic)));
         }
         if !place.is_local {
-            return Outcome::Done(Err(self.with_leader_address(not_owner(self.remote_leader(place.group)), place.group)));
+            return Outcome::Done(Err(
+                self.with_leader_address(not_owner(self.remote_leader(place.group)), place.group)
+            ));
         }
         if synced && place.lacks_replicas {
             let failure = Failure::new(
@@ -145,7 +170,9 @@ impl<R: Rt> Core<R> {
             Ok(header) => Checked { header, ended },
             Err(failure) => return Outcome::Done(Err(failure)),
         };
-        let Some(here) = &place.here else { return self.forward_append(place.group, place.core, batch, checked, synced).await };
+        let Some(here) = &place.here else {
+            return self.forward_append(place.group, place.core, batch, checked, synced).await;
+        };
         if !here.log.admits() {
             Box::pin(here.log.wait_turn(CAPACITY_WAIT)).await;
         }
@@ -166,13 +193,16 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Whether this node leads a partition. A leader with a quorum has current state for it, even while catching up on metadata.
+    /// Whether this node leads a partition. A leader with a quorum has current state for it, even
+    /// while catching up on metadata.
     fn leads(&self, topic: &str, partition: u32) -> bool {
         let Some(route) = self.route(topic) else { return false };
         let Some(place) = route.partitions.get(partition as usize) else { return false };
         match &place.here {
             Some(here) => here.is_replica() && here.serves().is_ok(),
-            None => place.is_local && self.leader_of(place.group) == Some(NodeId(self.identity.node_id)),
+            None => {
+                place.is_local && self.leader_of(place.group) == Some(NodeId(self.identity.node_id))
+            }
         }
     }
 
@@ -183,9 +213,14 @@ impl<R: Rt> Core<R> {
         Checked { header, ended }: Checked,
         synced: bool,
     ) -> Result<Pending, Failure> {
-        let allowed = if header.is_transactional() { partition.check_transaction(&header, ended) } else { Ok(()) };
+        let allowed = if header.is_transactional() {
+            partition.check_transaction(&header, ended)
+        } else {
+            Ok(())
+        };
         let appended = allowed.and_then(|()| partition.append(batch, header, self.record_ms()));
-        let pending = appended.map_err(|failure| self.with_leader_address(failure, partition.group))?;
+        let pending =
+            appended.map_err(|failure| self.with_leader_address(failure, partition.group))?;
         if !pending.duplicate {
             let mut counters = self.counters.borrow_mut();
             counters.batches_in += 1;
@@ -198,7 +233,13 @@ impl<R: Rt> Core<R> {
     }
 
     /// Rejects a batch after confirming that this node still leads in `term`.
-    fn confirm_and_reject(self: &Rc<Self>, partition: Rc<Partition<R>>, failure: Failure, term: Term, reply: oneshot::Sender<Appended>) {
+    fn confirm_and_reject(
+        self: &Rc<Self>,
+        partition: Rc<Partition<R>>,
+        failure: Failure,
+        term: Term,
+        reply: oneshot::Sender<Appended>,
+    ) {
         let core = Rc::clone(self);
         self.rt.spawn("confirm a refusal", SchedulingClass::Serve, async move {
             let confirmed = partition.confirm_in(term).await.err().unwrap_or(failure);
@@ -207,7 +248,14 @@ impl<R: Rt> Core<R> {
         });
     }
 
-    async fn forward_append(&self, group: GroupId, core: millpond_runtime::CoreId, batch: BytesMut, checked: Checked, synced: bool) -> Outcome<R> {
+    async fn forward_append(
+        &self,
+        group: GroupId,
+        core: millpond_runtime::CoreId,
+        batch: BytesMut,
+        checked: Checked,
+        synced: bool,
+    ) -> Outcome<R> {
         let (forwarded, reply_rx) = self.prepare_forward(group, batch, checked, synced).await;
         match self.mesh[usize::from(core.0)].send(Call::Append(forwarded)).await {
             Ok(()) => Outcome::Forwarded(reply_rx),
@@ -215,7 +263,8 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Acquires forwarding memory and wraps a batch in a message. Also returns the receiver for the result.
+    /// Acquires forwarding memory and wraps a batch in a message. Also returns the receiver for the
+    /// result.
     pub(super) async fn prepare_forward(
         &self,
         group: GroupId,
@@ -228,7 +277,8 @@ impl<R: Rt> Core<R> {
         (ForwardedAppend { group, batch, checked, synced, reply, _charge: charge }, reply_rx)
     }
 
-    /// Accepts a forwarded batch. It is appended immediately if the log has capacity, and always in arrival order.
+    /// Accepts a forwarded batch. It is appended immediately if the log has capacity, and always in
+    /// arrival order.
     pub(super) fn accept_forwarded(self: &Rc<Self>, forwarded: ForwardedAppend) {
         let has_capacity = self.partition(forwarded.group).is_none_or(|p| p.log.admits());
         if !self.forwarded.draining.get() && has_capacity {
@@ -237,7 +287,9 @@ impl<R: Rt> Core<R> {
         self.forwarded.queue.borrow_mut().push_back(forwarded);
         if !self.forwarded.draining.replace(true) {
             let core = Rc::clone(self);
-            self.rt.spawn("forwarded appends", SchedulingClass::Serve, async move { core.drain_forwarded().await });
+            self.rt.spawn("forwarded appends", SchedulingClass::Serve, async move {
+                core.drain_forwarded().await
+            });
         }
     }
 
@@ -255,15 +307,23 @@ impl<R: Rt> Core<R> {
 
     fn append_forwarded(self: &Rc<Self>, forwarded: ForwardedAppend) {
         match self.partition(forwarded.group) {
-            Some(partition) if self.must_queue(&partition) => self.queue_append(partition, forwarded),
+            Some(partition) if self.must_queue(&partition) => {
+                self.queue_append(partition, forwarded)
+            }
             partition => self.append_now(partition, forwarded),
         }
     }
 
     /// Appends a forwarded or queued batch and sends the result to its caller.
-    pub(super) fn append_now(self: &Rc<Self>, partition: Option<Rc<Partition<R>>>, forwarded: ForwardedAppend) {
+    pub(super) fn append_now(
+        self: &Rc<Self>,
+        partition: Option<Rc<Partition<R>>>,
+        forwarded: ForwardedAppend,
+    ) {
         let Some(partition) = partition else {
-            let _ = forwarded.reply.send(Err(failure_of(&LogError::UnknownGroup { group: forwarded.group })));
+            let _ = forwarded
+                .reply
+                .send(Err(failure_of(&LogError::UnknownGroup { group: forwarded.group })));
             return;
         };
         match self.append(&partition, forwarded.batch, forwarded.checked, forwarded.synced) {

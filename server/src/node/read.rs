@@ -1,8 +1,15 @@
 //! Fetches over partitions of one core or several.
 //!
-//! A fetch waits for data or its deadline, acquires memory for the response, and reads whole batches from each partition in turn, at least one overall. It repeats until it has the client's minimum. The batches are slices of the tail or of segment blocks. The memory is held until the response is sent.
+//! A fetch waits for data or its deadline, acquires memory for the response, and reads whole
+//! batches from each partition in turn, at least one overall. It repeats until it has the client's
+//! minimum. The batches are slices of the tail or of segment blocks. The memory is held until the
+//! response is sent.
 //!
-//! The request arrives with its own permit ([`RequestPermit`]). It may wait for records only if the pool for waiting requests has capacity; otherwise it returns immediately ([`Fetched::returned_early`]). Response memory is acquired when data may be available and, if unused, released before waiting. A batch that exceeds the acquired memory is dropped and read again once enough is available.
+//! The request arrives with its own permit ([`RequestPermit`]). It may wait for records only if the
+//! pool for waiting requests has capacity; otherwise it returns immediately
+//! ([`Fetched::returned_early`]). Response memory is acquired when data may be available and, if
+//! unused, released before waiting. A batch that exceeds the acquired memory is dropped and read
+//! again once enough is available.
 
 use super::{
     budget::{MemoryPermit, RequestPermit},
@@ -18,7 +25,9 @@ use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_log::{Aborted, LogError};
 use millpond_runtime::{CoreId, GroupId, Offset, Rt, SchedulingClass};
-use millpond_wire::messages::{AbortedTransaction, EpochEnd, Failure, Fetch, FetchPartition, FetchReply, FetchedPartition};
+use millpond_wire::messages::{
+    AbortedTransaction, EpochEnd, Failure, Fetch, FetchPartition, FetchReply, FetchedPartition,
+};
 use std::{
     collections::BTreeMap,
     future::{Future, poll_fn},
@@ -42,7 +51,8 @@ pub struct Fetched {
     pub records: u64,
     /// Permit to drop once the response is sent.
     pub memory: Option<MemoryPermit>,
-    /// Whether the fetch returned empty because there was no memory to wait with. The client's next fetch should be delayed.
+    /// Whether the fetch returned empty because there was no memory to wait with. The client's next
+    /// fetch should be delayed.
     pub returned_early: bool,
     /// Whether this is a replay read, which must not delay other requests.
     pub replay: bool,
@@ -115,14 +125,16 @@ impl Budget {
         self.bytes == 0 || self.records == 0
     }
 
-    /// Charges batches until the budget is spent. Returns how many fit and the offset after the last.
+    /// Charges batches until the budget is spent. Returns how many fit and the offset after the
+    /// last.
     fn take(&mut self, batches: &[Bytes]) -> Result<(usize, Option<u64>), Failure> {
         let mut end = None;
         for (n, batch) in batches.iter().enumerate() {
             if self.is_spent() || (batch.len() > self.bytes && !self.first) {
                 return Ok((n, end));
             }
-            let damaged = |e| LogError::BadBatch { what: format!("a stored batch cannot be read: {e}") };
+            let damaged =
+                |e| LogError::BadBatch { what: format!("a stored batch cannot be read: {e}") };
             let header = Header::parse(batch).map_err(|e| failure_of(&damaged(e)))?;
             self.bytes = self.bytes.saturating_sub(batch.len());
             self.records = self.records.saturating_sub(u64::from(header.count));
@@ -144,22 +156,30 @@ type Outcome = (Vec<(usize, Result<Read, Failure>)>, Budget);
 
 impl<R: Rt> Core<R> {
     /// Executes a fetch of at most `bytes_max` bytes; a single batch may exceed the limit.
-    pub async fn fetch(self: &Rc<Self>, request: &Fetch, bytes_max: usize, request_permit: &mut RequestPermit) -> Fetched {
+    pub async fn fetch(
+        self: &Rc<Self>,
+        request: &Fetch,
+        bytes_max: usize,
+        request_permit: &mut RequestPermit,
+    ) -> Fetched {
         let began = self.rt.mono();
         let deadline = began + u64::from(request.wait_ms_max.min(FETCH_WAIT_MS_MAX)) * 1_000_000;
-        let mut parts: Vec<PartitionFetch<R>> = request.partitions.iter().map(|p| self.partition_fetch(p, request)).collect();
+        let mut parts: Vec<PartitionFetch<R>> =
+            request.partitions.iter().map(|p| self.partition_fetch(p, request)).collect();
         let bytes_max = match request.bytes_max as usize {
             0 => FETCH_BYTES_DEFAULT.min(bytes_max),
             requested => requested.min(bytes_max),
         };
         let all = bytes_max;
-        let mut budget = Budget { bytes: bytes_max, records: u64::from(request.records_max), first: true };
+        let mut budget =
+            Budget { bytes: bytes_max, records: u64::from(request.records_max), first: true };
         if request.records_max == 0 {
             budget.records = u64::MAX;
         }
         let records_all = budget.records;
         let bytes_min = (request.bytes_min as usize).clamp(1, all);
-        let class = if request.replay { SchedulingClass::Background } else { SchedulingClass::Serve };
+        let class =
+            if request.replay { SchedulingClass::Background } else { SchedulingClass::Serve };
         let mut memory: Option<MemoryPermit> = None;
         let mut returned_early = false;
         loop {
@@ -174,10 +194,21 @@ impl<R: Rt> Core<R> {
             let got: usize = parts.iter().map(|p| p.bytes).sum();
             let failed = parts.iter().any(|p| p.failure.is_some() || p.diverging.is_some());
             let now = self.rt.mono();
-            // Read-your-writes for `acks=1`: even a fetch with a short wait time waits for the sync in progress.
+            // Read-your-writes for `acks=1`: even a fetch with a short wait time waits for the sync
+            // in progress.
             let awaits_acked = got == 0 && parts.iter().any(PartitionFetch::awaits_acked);
-            let until = if awaits_acked { deadline.max(began + VISIBLE_WAIT.as_nanos() as u64) } else { deadline };
-            if got >= bytes_min || failed || budget.is_spent() || parts.is_empty() || now >= until || self.stopping.get() {
+            let until = if awaits_acked {
+                deadline.max(began + VISIBLE_WAIT.as_nanos() as u64)
+            } else {
+                deadline
+            };
+            if got >= bytes_min
+                || failed
+                || budget.is_spent()
+                || parts.is_empty()
+                || now >= until
+                || self.stopping.get()
+            {
                 break;
             }
             if got == 0 {
@@ -190,12 +221,17 @@ impl<R: Rt> Core<R> {
             }
             self.wait_growth(&parts, &waiter, Duration::from_nanos(until - now)).await;
         }
-        Fetched { returned_early, replay: request.replay, ..self.fetched(parts, records_all - budget.records, memory) }
+        Fetched {
+            returned_early,
+            replay: request.replay,
+            ..self.fetched(parts, records_all - budget.records, memory)
+        }
     }
 
     /// Acquires extra memory when a single batch exceeds the response's permit.
     ///
-    /// If none is available immediately, drops the batch and the permit and reads again later: a task must not hold memory while waiting for more.
+    /// If none is available immediately, drops the batch and the permit and reads again later: a
+    /// task must not hold memory while waiting for more.
     async fn grow_permit(
         self: &Rc<Self>,
         parts: &mut [PartitionFetch<R>],
@@ -205,11 +241,14 @@ impl<R: Rt> Core<R> {
         memory: &mut Option<MemoryPermit>,
     ) {
         let got: usize = parts.iter().map(|p| p.bytes).sum();
-        let missing = got.saturating_sub(memory.as_ref().map_or(0, |permit| permit.num_permits() * 1024));
+        let missing =
+            got.saturating_sub(memory.as_ref().map_or(0, |permit| permit.num_permits() * 1024));
         if missing == 0 {
             return;
         }
-        if let (Some(permit), Some(more)) = (memory.as_mut(), self.fetch_responses.try_take(missing)) {
+        if let (Some(permit), Some(more)) =
+            (memory.as_mut(), self.fetch_responses.try_take(missing))
+        {
             return permit.merge(more);
         }
         parts.iter_mut().for_each(PartitionFetch::reset);
@@ -221,7 +260,11 @@ impl<R: Rt> Core<R> {
         budget.bytes = 0;
     }
 
-    fn partition_fetch(&self, requested: &FetchPartition, &Fetch { any_replica, committed, .. }: &Fetch) -> PartitionFetch<R> {
+    fn partition_fetch(
+        &self,
+        requested: &FetchPartition,
+        &Fetch { any_replica, committed, .. }: &Fetch,
+    ) -> PartitionFetch<R> {
         let mut reading = PartitionFetch {
             core: self.id(),
             group: GroupId(0),
@@ -232,7 +275,11 @@ impl<R: Rt> Core<R> {
             last_epoch: requested.last_epoch,
             fetch_offset: Offset(requested.offset),
             next: Offset(requested.offset),
-            bytes_max: if requested.bytes_max == 0 { usize::MAX } else { requested.bytes_max as usize },
+            bytes_max: if requested.bytes_max == 0 {
+                usize::MAX
+            } else {
+                requested.bytes_max as usize
+            },
             bytes: 0,
             batches: Vec::new(),
             start: Offset(0),
@@ -245,9 +292,15 @@ impl<R: Rt> Core<R> {
         };
         let route = self.route(&requested.topic);
         match route.as_ref().and_then(|r| r.partitions.get(requested.partition as usize)) {
-            None => reading.failure = Some(unknown_partition(&requested.topic, requested.partition)),
+            None => {
+                reading.failure = Some(unknown_partition(&requested.topic, requested.partition))
+            }
             Some(place) if !place.is_local => {
-                reading.failure = Some(self.with_leader_address(not_owner(self.remote_leader(place.group)), place.group));
+                reading.failure =
+                    Some(self.with_leader_address(
+                        not_owner(self.remote_leader(place.group)),
+                        place.group,
+                    ));
             }
             Some(PartitionRoute { group, core, here, .. }) => {
                 (reading.group, reading.core, reading.here) = (*group, *core, here.clone());
@@ -257,9 +310,16 @@ impl<R: Rt> Core<R> {
     }
 
     /// Reads what can be read now, within the budget.
-    async fn read_round(self: &Rc<Self>, parts: &mut [PartitionFetch<R>], budget: &mut Budget, class: SchedulingClass) {
+    async fn read_round(
+        self: &Rc<Self>,
+        parts: &mut [PartitionFetch<R>],
+        budget: &mut Budget,
+        class: SchedulingClass,
+    ) {
         let mut by_core: BTreeMap<CoreId, Vec<Slice>> = BTreeMap::new();
-        let wants = |p: &PartitionFetch<R>| p.failure.is_none() && p.diverging.is_none() && p.bytes < p.bytes_max;
+        let wants = |p: &PartitionFetch<R>| {
+            p.failure.is_none() && p.diverging.is_none() && p.bytes < p.bytes_max
+        };
         for (number, part) in parts.iter().enumerate().filter(|(_, part)| wants(part)) {
             let slice = Slice {
                 number,
@@ -279,7 +339,9 @@ impl<R: Rt> Core<R> {
             let outcome = if core == self.id() {
                 self.read_in(slices, given, class).await
             } else {
-                self.at(core, move |core| async move { core.read_in(slices, given, class).await }).await.and_then(|out| out)
+                self.at(core, move |core| async move { core.read_in(slices, given, class).await })
+                    .await
+                    .and_then(|out| out)
             };
             match outcome {
                 Ok((outs, left)) => {
@@ -292,7 +354,12 @@ impl<R: Rt> Core<R> {
     }
 
     /// Reads in the given scheduling class.
-    async fn read_in(self: &Rc<Self>, slices: Vec<Slice>, budget: Budget, class: SchedulingClass) -> Result<Outcome, CoreStopped> {
+    async fn read_in(
+        self: &Rc<Self>,
+        slices: Vec<Slice>,
+        budget: Budget,
+        class: SchedulingClass,
+    ) -> Result<Outcome, CoreStopped> {
         if class == SchedulingClass::Serve {
             return Ok(self.read_here(slices, budget).await);
         }
@@ -315,7 +382,9 @@ impl<R: Rt> Core<R> {
     }
 
     async fn read_slice(&self, slice: &Slice, budget: &mut Budget) -> Result<Read, Failure> {
-        let Some(partition) = self.partition(slice.group) else { return Err(failure_of(&LogError::UnknownGroup { group: slice.group })) };
+        let Some(partition) = self.partition(slice.group) else {
+            return Err(failure_of(&LogError::UnknownGroup { group: slice.group }));
+        };
         let mut read = Read {
             batches: Vec::new(),
             next: slice.from,
@@ -333,15 +402,27 @@ impl<R: Rt> Core<R> {
         // A position beyond the end is reported even if there is no budget left for records.
         let is_beyond_end = slice.from > partition.state()?.high_watermark;
         if (is_beyond_end || !budget.is_spent()) && read.diverging.is_none() {
-            let out = partition.read(slice.from, slice.bytes_max.min(budget.bytes), slice.any_replica, slice.committed).await;
+            let out = partition
+                .read(
+                    slice.from,
+                    slice.bytes_max.min(budget.bytes),
+                    slice.any_replica,
+                    slice.committed,
+                )
+                .await;
             let out = out.map_err(|failure| self.with_leader_address(failure, slice.group))?;
             let (taken, end) = budget.take(&out.batches)?;
-            read.next = if taken == out.batches.len() { out.next } else { Offset(end.unwrap_or(slice.from.0)) };
+            read.next = if taken == out.batches.len() {
+                out.next
+            } else {
+                Offset(end.unwrap_or(slice.from.0))
+            };
             read.batches = out.batches;
             read.batches.truncate(taken);
         }
         let state = partition.state()?;
-        (read.start, read.end, read.stable) = (state.start_offset, state.high_watermark, state.stable_offset);
+        (read.start, read.end, read.stable) =
+            (state.start_offset, state.high_watermark, state.stable_offset);
         read.awaits_acked = partition.awaits_acked(read.next, slice.committed);
         if slice.committed && read.next > slice.from {
             read.aborted = partition.log.aborted(slice.group, slice.from, read.next);
@@ -350,7 +431,12 @@ impl<R: Rt> Core<R> {
     }
 
     /// Builds the response.
-    fn fetched(&self, mut parts: Vec<PartitionFetch<R>>, records: u64, mut memory: Option<MemoryPermit>) -> Fetched {
+    fn fetched(
+        &self,
+        mut parts: Vec<PartitionFetch<R>>,
+        records: u64,
+        mut memory: Option<MemoryPermit>,
+    ) -> Fetched {
         let bytes = parts.iter().map(|p| p.bytes).sum::<usize>();
         // Release unused memory immediately.
         if let Some(permit) = &mut memory {
@@ -368,7 +454,10 @@ impl<R: Rt> Core<R> {
                 end_offset: part.end.0,
                 failure: part.failure.take(),
                 stable_offset: part.stable.0,
-                aborted: std::mem::take(&mut part.aborted).into_iter().map(aborted_to_wire).collect(),
+                aborted: std::mem::take(&mut part.aborted)
+                    .into_iter()
+                    .map(aborted_to_wire)
+                    .collect(),
                 diverging: part.diverging,
             });
         }
@@ -383,23 +472,43 @@ impl<R: Rt> Core<R> {
     }
 
     /// Waits until a partition has grown or gone, for at most `wait`.
-    async fn wait_growth(self: &Rc<Self>, parts: &[PartitionFetch<R>], waiter: &Notify, wait: Duration) {
+    async fn wait_growth(
+        self: &Rc<Self>,
+        parts: &[PartitionFetch<R>],
+        waiter: &Notify,
+        wait: Duration,
+    ) {
         let mut others: BTreeMap<CoreId, Vec<Awaited>> = BTreeMap::new();
         for part in parts.iter().filter(|p| p.here.is_none()) {
-            others.entry(part.core).or_default().push((part.group, part.next, part.any_replica, part.committed, part.leader_epoch));
+            others.entry(part.core).or_default().push((
+                part.group,
+                part.next,
+                part.any_replica,
+                part.committed,
+                part.leader_epoch,
+            ));
         }
         if others.is_empty() {
             return futures_lite::future::or(waiter.notified(), self.rt.sleep(wait)).await;
         }
-        let mut waits: Vec<Pin<Box<dyn Future<Output = ()> + '_>>> = vec![Box::pin(waiter.notified()), Box::pin(self.rt.sleep(wait))];
+        let mut waits: Vec<Pin<Box<dyn Future<Output = ()> + '_>>> =
+            vec![Box::pin(waiter.notified()), Box::pin(self.rt.sleep(wait))];
         for (core, requested) in others {
             waits.push(Box::pin(async move {
-                let watched = self.watch_at(core, move |core| async move { core.grown(&requested).await });
+                let watched =
+                    self.watch_at(core, move |core| async move { core.grown(&requested).await });
                 // The next read reports a stopped core.
                 let _ = watched.await;
             }));
         }
-        poll_fn(|cx| if waits.iter_mut().any(|w| w.as_mut().poll(cx).is_ready()) { Poll::Ready(()) } else { Poll::Pending }).await;
+        poll_fn(|cx| {
+            if waits.iter_mut().any(|w| w.as_mut().poll(cx).is_ready()) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
     }
 
     /// Returns when one of these partitions reaches past its offset, or is gone, or the node stops.
@@ -409,7 +518,9 @@ impl<R: Rt> Core<R> {
             for (group, offset, any_replica, committed, epoch) in requested {
                 let Some(partition) = self.partition(*group) else { return };
                 partition.wait_on(&waiter);
-                if self.stopping.get() || partition.is_read_ready(*offset, *any_replica, *committed, *epoch) {
+                if self.stopping.get()
+                    || partition.is_read_ready(*offset, *any_replica, *committed, *epoch)
+                {
                     return;
                 }
             }
@@ -419,17 +530,24 @@ impl<R: Rt> Core<R> {
 }
 
 impl<R: Rt> PartitionFetch<R> {
-    /// Whether to attempt a read: it would return data or an error, or the partition is on another core.
+    /// Whether to attempt a read: it would return data or an error, or the partition is on another
+    /// core.
     fn should_read(&self) -> bool {
         let here = |p: &Rc<Partition<R>>| {
-            self.last_epoch.is_some() || p.is_read_ready(self.next, self.any_replica, self.committed, self.leader_epoch)
+            self.last_epoch.is_some()
+                || p.is_read_ready(self.next, self.any_replica, self.committed, self.leader_epoch)
         };
-        self.failure.is_none() && self.diverging.is_none() && self.bytes < self.bytes_max && self.here.as_ref().is_none_or(here)
+        self.failure.is_none()
+            && self.diverging.is_none()
+            && self.bytes < self.bytes_max
+            && self.here.as_ref().is_none_or(here)
     }
 
     /// Whether records that were acknowledged are about to become visible to this reader.
     fn awaits_acked(&self) -> bool {
-        self.here.as_ref().map_or(self.awaits_acked, |partition| partition.awaits_acked(self.next, self.committed))
+        self.here.as_ref().map_or(self.awaits_acked, |partition| {
+            partition.awaits_acked(self.next, self.committed)
+        })
     }
 
     fn take(&mut self, read: Result<Read, Failure>) {
@@ -438,18 +556,23 @@ impl<R: Rt> PartitionFetch<R> {
             Ok(read) => {
                 self.bytes += read.batches.iter().map(Bytes::len).sum::<usize>();
                 self.batches.extend(read.batches);
-                // Report a transaction that spans several reads once: librdkafka treats each entry as a separate transaction.
-                let new = read.aborted.into_iter().filter(|aborted| !self.aborted.contains(aborted));
+                // Report a transaction that spans several reads once: librdkafka treats each entry
+                // as a separate transaction.
+                let new =
+                    read.aborted.into_iter().filter(|aborted| !self.aborted.contains(aborted));
                 self.aborted.extend(new.collect::<Vec<_>>());
-                (self.next, self.start, self.end, self.stable) = (read.next, read.start, read.end, read.stable);
-                (self.diverging, self.last_epoch, self.awaits_acked) = (read.diverging, None, read.awaits_acked);
+                (self.next, self.start, self.end, self.stable) =
+                    (read.next, read.start, read.end, read.stable);
+                (self.diverging, self.last_epoch, self.awaits_acked) =
+                    (read.diverging, None, read.awaits_acked);
             }
         }
     }
 
     /// Discards the data read so far and rewinds to the fetch offset.
     fn reset(&mut self) {
-        (self.next, self.bytes, self.batches, self.aborted) = (self.fetch_offset, 0, Vec::new(), Vec::new());
+        (self.next, self.bytes, self.batches, self.aborted) =
+            (self.fetch_offset, 0, Vec::new(), Vec::new());
     }
 
     /// Fills in the offsets of a partition that was not read.
@@ -457,7 +580,8 @@ impl<R: Rt> PartitionFetch<R> {
         if self.end == Offset(0)
             && let Some(Ok(state)) = self.here.as_ref().map(|p| p.state())
         {
-            (self.start, self.end, self.stable) = (state.start_offset, state.high_watermark, state.stable_offset);
+            (self.start, self.end, self.stable) =
+                (state.start_offset, state.high_watermark, state.stable_offset);
         }
     }
 }

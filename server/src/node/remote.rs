@@ -1,10 +1,14 @@
 //! Requests to other nodes over the native protocol: forwarded client requests and internal RPCs.
 //!
-//! A core opens a few connections to each peer on demand. Responses arrive in request order, so several connections limit head-of-line blocking. A broken connection fails all its pending requests, and the next request opens a new one.
+//! A core opens a few connections to each peer on demand. Responses arrive in request order, so
+//! several connections limit head-of-line blocking. A broken connection fails all its pending
+//! requests, and the next request opens a new one.
 
 use super::core::Core;
 use bytes::{Bytes, BytesMut};
-use millpond_runtime::{Conn as _, NodeId, Rt, SchedulingClass, limits::FRAME_BYTES_MAX, rt::timeout};
+use millpond_runtime::{
+    Conn as _, NodeId, Rt, SchedulingClass, limits::FRAME_BYTES_MAX, rt::timeout,
+};
 use millpond_wire::{
     VERSION,
     frame::{Decoder, Flags, Frame, encode, encode_as_is},
@@ -55,21 +59,31 @@ impl Remote {
 }
 
 fn unreachable(node: NodeId, why: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::Unavailable, format!("node {node} is unreachable: {why}"), "retry").retry_after(100)
+    Failure::new(Code::Unavailable, format!("node {node} is unreachable: {why}"), "retry")
+        .retry_after(100)
 }
 
 impl<R: Rt> Core<R> {
-    /// Sends a request to a peer, which does not forward it. A request that gets no response may still have taken effect.
-    pub async fn call_node<M: Message + Default>(self: &Rc<Self>, node: NodeId, kind: Kind, request: &impl Message) -> Result<M, Failure> {
+    /// Sends a request to a peer, which does not forward it. A request that gets no response may
+    /// still have taken effect.
+    pub async fn call_node<M: Message + Default>(
+        self: &Rc<Self>,
+        node: NodeId,
+        kind: Kind,
+        request: &impl Message,
+    ) -> Result<M, Failure> {
         let frame = self.forward_request(node, kind, &request.encode_to_vec()).await?;
-        let malformed = |e: millpond_wire::frame::FrameError| Failure::new(Code::Internal, e.to_string(), "report this as a bug");
+        let malformed = |e: millpond_wire::frame::FrameError| {
+            Failure::new(Code::Internal, e.to_string(), "report this as a bug")
+        };
         if frame.flags.is_failure() {
             return Err(frame.message::<Failure>().map_err(malformed)?);
         }
         frame.message().map_err(malformed)
     }
 
-    /// Returns the local result or, if that is a redirect, retries on the named leader. For callers that cannot follow redirects themselves.
+    /// Returns the local result or, if that is a redirect, retries on the named leader. For callers
+    /// that cannot follow redirects themselves.
     pub async fn or_forward<M: Message + Default>(
         self: &Rc<Self>,
         kind: Kind,
@@ -77,15 +91,24 @@ impl<R: Rt> Core<R> {
         local: Result<M, Failure>,
     ) -> Result<M, Failure> {
         match local {
-            Err(refused) if refused.code() == Code::NotOwner && ![0, self.identity.node_id].contains(&refused.node_id) => {
+            Err(refused)
+                if refused.code() == Code::NotOwner
+                    && ![0, self.identity.node_id].contains(&refused.node_id) =>
+            {
                 self.call_node(NodeId(refused.node_id), kind, request).await
             }
             local => local,
         }
     }
 
-    /// Forwards an encoded request to a peer and returns its response frame, which may hold a failure.
-    pub async fn forward_request(self: &Rc<Self>, node: NodeId, kind: Kind, meta: &[u8]) -> Response {
+    /// Forwards an encoded request to a peer and returns its response frame, which may hold a
+    /// failure.
+    pub async fn forward_request(
+        self: &Rc<Self>,
+        node: NodeId,
+        kind: Kind,
+        meta: &[u8],
+    ) -> Response {
         let remote = self.remote_to(node)?;
         let (reply_tx, reply_rx) = oneshot::channel();
         if remote.waiting.borrow().len() >= WAITING_MAX {
@@ -96,7 +119,9 @@ impl<R: Rt> Core<R> {
         encode_as_is(&mut remote.out.borrow_mut(), kind, Flags::REQUEST, number, meta);
         remote.wake.notify_one();
         match timeout(&self.rt, REQUEST_TIMEOUT, reply_rx).await {
-            Ok(response) => response.unwrap_or_else(|_| Err(unreachable(node, "the connection is gone"))),
+            Ok(response) => {
+                response.unwrap_or_else(|_| Err(unreachable(node, "the connection is gone")))
+            }
             Err(late) => {
                 remote.fail(&outcome_unknown(node, late));
                 remote.wake.notify_one();
@@ -107,11 +132,17 @@ impl<R: Rt> Core<R> {
 
     /// Number of open or opening request connections to a peer.
     pub(super) fn connections_to(&self, node: NodeId) -> usize {
-        self.cluster.remotes.borrow().get(&node).map_or(0, |all| all.iter().filter(|remote| !remote.dead.get()).count())
+        self.cluster
+            .remotes
+            .borrow()
+            .get(&node)
+            .map_or(0, |all| all.iter().filter(|remote| !remote.dead.get()).count())
     }
 
     fn remote_to(self: &Rc<Self>, node: NodeId) -> Result<Rc<Remote>, Failure> {
-        let at = self.peer_address(node, 0).ok_or_else(|| unreachable(node, "its address is unknown"))?;
+        let at = self
+            .peer_address(node, 0)
+            .ok_or_else(|| unreachable(node, "its address is unknown"))?;
         let mut remotes = self.cluster.remotes.borrow_mut();
         let all = remotes.entry(node).or_default();
         all.retain(|remote| !remote.dead.get());
@@ -134,7 +165,10 @@ impl<R: Rt> Core<R> {
                 let mut buf = BytesMut::new();
                 let welcome = handshake(&mut read, &mut write, &mut buf, &hello).await?;
                 if (welcome.cluster_id != core.identity.cluster()) || welcome.node_id != node.0 {
-                    return Err(format!("found node {} of cluster {} at {at}", welcome.node_id, welcome.cluster_id));
+                    return Err(format!(
+                        "found node {} of cluster {} at {at}",
+                        welcome.node_id, welcome.cluster_id
+                    ));
                 }
                 Ok((read, write, buf))
             };
@@ -146,7 +180,9 @@ impl<R: Rt> Core<R> {
                 // Nothing was sent.
                 Err(why) => remote.fail(&unreachable(node, why)),
                 Ok((read, write, buf)) => {
-                    let why = futures_lite::future::or(send(&remote, write), receive(&remote, read, buf)).await;
+                    let why =
+                        futures_lite::future::or(send(&remote, write), receive(&remote, read, buf))
+                            .await;
                     remote.fail(&outcome_unknown(node, why));
                 }
             }
@@ -157,7 +193,8 @@ impl<R: Rt> Core<R> {
 /// Builds the failure for a request that was sent but got no response.
 fn outcome_unknown(node: NodeId, why: impl std::fmt::Display) -> Failure {
     let message = format!("no response from node {node}: {why}");
-    Failure::new(Code::MaybeDone, message, "check whether the request took effect, and retry").retry_after(100)
+    Failure::new(Code::MaybeDone, message, "check whether the request took effect, and retry")
+        .retry_after(100)
 }
 
 /// Builds the handshake request for this protocol version.
@@ -178,16 +215,24 @@ pub async fn handshake(
     buf: &mut BytesMut,
     hello: &Hello,
 ) -> Result<Welcome, String> {
-    write.send(&[encode(Kind::Hello, Flags::REQUEST, 0, hello, 0)]).await.map_err(|e| e.to_string())?;
+    write
+        .send(&[encode(Kind::Hello, Flags::REQUEST, 0, hello, 0)])
+        .await
+        .map_err(|e| e.to_string())?;
     let frame = read_frame(read, buf).await?;
     if frame.flags.is_failure() {
-        return Err(frame.message::<Failure>().map_or_else(|e| e.to_string(), |failure| failure.message));
+        return Err(frame
+            .message::<Failure>()
+            .map_or_else(|e| e.to_string(), |failure| failure.message));
     }
     frame.message().map_err(|e| e.to_string())
 }
 
 /// Reads the next complete frame.
-pub async fn read_frame(read: &mut impl millpond_runtime::ConnRead, buf: &mut BytesMut) -> Result<Frame, String> {
+pub async fn read_frame(
+    read: &mut impl millpond_runtime::ConnRead,
+    buf: &mut BytesMut,
+) -> Result<Frame, String> {
     let decoder = Decoder { frame_bytes_max: FRAME_BYTES_MAX };
     loop {
         if let Some(frame) = decoder.decode(buf).map_err(|e| e.to_string())? {
@@ -214,7 +259,11 @@ async fn send(remote: &Remote, mut write: impl millpond_runtime::ConnWrite) -> S
     }
 }
 
-async fn receive(remote: &Remote, mut read: impl millpond_runtime::ConnRead, mut buf: BytesMut) -> String {
+async fn receive(
+    remote: &Remote,
+    mut read: impl millpond_runtime::ConnRead,
+    mut buf: BytesMut,
+) -> String {
     loop {
         match read_frame(&mut read, &mut buf).await {
             Err(why) => return why,

@@ -10,7 +10,8 @@ use std::{
     },
 };
 
-/// A connection attempt by a node of another cluster that expects one of its members at this address.
+/// A connection attempt by a node of another cluster that expects one of its members at this
+/// address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignContact {
     /// That cluster.
@@ -95,7 +96,11 @@ pub struct StartFailed {
 
 impl StartFailed {
     /// Creates an error from the failed operation, its cause and advice for the operator.
-    pub fn new(doing: impl Into<String>, why: impl fmt::Display, advice: impl Into<String>) -> Self {
+    pub fn new(
+        doing: impl Into<String>,
+        why: impl fmt::Display,
+        advice: impl Into<String>,
+    ) -> Self {
         Self { doing: doing.into(), why: why.to_string(), advice: advice.into() }
     }
 }
@@ -109,7 +114,8 @@ pub struct CorePorts {
     pub own: u16,
 }
 
-/// State shared by all threads of a node. Locks are held briefly, about once a second, and never on the request path.
+/// State shared by all threads of a node. Locks are held briefly, about once a second, and never on
+/// the request path.
 #[derive(Debug)]
 pub struct Shared {
     stage: Watch<Stage>,
@@ -154,7 +160,8 @@ impl Shared {
 
     /// Records that a node of another cluster expected one of its members at this address.
     pub fn record_foreign_contact(&self, contact: ForeignContact) {
-        *self.foreign_contact.lock().expect("no code panics while it holds this lock") = Some(contact);
+        *self.foreign_contact.lock().expect("no code panics while it holds this lock") =
+            Some(contact);
     }
 
     /// Returns the latest connection attempt by a node of another cluster.
@@ -226,9 +233,17 @@ impl Shared {
         });
     }
 
-    /// Waits until at least one core has published its ports and `enough` returns a value. Returns `None` if shutdown starts first.
-    pub async fn wait_for_ports<T>(&self, mut enough: impl FnMut(&[Option<CorePorts>]) -> Option<T>) -> Option<T> {
-        self.unless_stopping(self.listeners.wait_for(|listeners| if listeners.is_empty() { None } else { enough(listeners) })).await
+    /// Waits until at least one core has published its ports and `enough` returns a value. Returns
+    /// `None` if shutdown starts first.
+    pub async fn wait_for_ports<T>(
+        &self,
+        mut enough: impl FnMut(&[Option<CorePorts>]) -> Option<T>,
+    ) -> Option<T> {
+        self.unless_stopping(
+            self.listeners
+                .wait_for(|listeners| if listeners.is_empty() { None } else { enough(listeners) }),
+        )
+        .await
     }
 
     /// Sets whether this node is catching up on metadata.
@@ -251,7 +266,10 @@ impl Shared {
     /// Returns the disk generation.
     #[must_use]
     pub fn disk_generation(&self) -> DiskGeneration {
-        DiskGeneration { count: self.disk_generation.load(Ordering::Relaxed), start: self.start.load(Ordering::Relaxed) }
+        DiskGeneration {
+            count: self.disk_generation.load(Ordering::Relaxed),
+            start: self.start.load(Ordering::Relaxed),
+        }
     }
 
     /// Records that one more core has no requests in flight.

@@ -1,6 +1,7 @@
 //! Appends queued during a leadership transfer.
 //!
-//! Batches wait in order until the transfer ends. They are then appended, or rejected with the new leader's address. Other partitions are not blocked.
+//! Batches wait in order until the transfer ends. They are then appended, or rejected with the new
+//! leader's address. Other partitions are not blocked.
 
 use super::{
     core::Core,
@@ -35,13 +36,18 @@ impl<R: Rt> Core<R> {
         checked: Checked,
         synced: bool,
     ) -> Outcome<R> {
-        let (append, reply_rx) = self.prepare_forward(partition.group, batch, checked, synced).await;
+        let (append, reply_rx) =
+            self.prepare_forward(partition.group, batch, checked, synced).await;
         self.queue_append(Rc::clone(partition), append);
         Outcome::Forwarded(reply_rx)
     }
 
     /// Queues a batch until the leadership transfer ends.
-    pub(super) fn queue_append(self: &Rc<Self>, partition: Rc<Partition<R>>, append: ForwardedAppend) {
+    pub(super) fn queue_append(
+        self: &Rc<Self>,
+        partition: Rc<Partition<R>>,
+        append: ForwardedAppend,
+    ) {
         let mut queues = self.transfer_queues.borrow_mut();
         let waiting = queues.entry(partition.group).or_default();
         waiting.push_back(append);
@@ -57,7 +63,8 @@ impl<R: Rt> Core<R> {
                 // A timeout only triggers the next check.
                 let _ = timeout(&core.rt, POLL_INTERVAL, waiter.notified()).await;
             }
-            let waiting = core.transfer_queues.borrow_mut().remove(&partition.group).unwrap_or_default();
+            let waiting =
+                core.transfer_queues.borrow_mut().remove(&partition.group).unwrap_or_default();
             for append in waiting {
                 core.append_now(core.partition(append.group), append);
             }
@@ -70,9 +77,14 @@ impl<R: Rt> Core<R> {
             return failure;
         }
         let catalog = self.catalog.borrow();
-        let log_dir = catalog.partition_of(group).map(|(topic, n)| topic.partitions[n as usize].log_dir);
-        match log_dir.and_then(|log_dir| catalog.advertised_address(NodeId(failure.node_id), log_dir)) {
-            Some((host, port)) => Failure { host: host.to_owned(), port: u32::from(port), ..failure },
+        let log_dir =
+            catalog.partition_of(group).map(|(topic, n)| topic.partitions[n as usize].log_dir);
+        match log_dir
+            .and_then(|log_dir| catalog.advertised_address(NodeId(failure.node_id), log_dir))
+        {
+            Some((host, port)) => {
+                Failure { host: host.to_owned(), port: u32::from(port), ..failure }
+            }
             None => failure,
         }
     }

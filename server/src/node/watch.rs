@@ -1,6 +1,7 @@
 //! A value that tasks of several cores wait for.
 //!
-//! Like tokio's `watch`, but waiters are woken in FIFO order. Tokio wakes them in random order, which would make simulator runs nondeterministic.
+//! Like tokio's `watch`, but waiters are woken in FIFO order. Tokio wakes them in random order,
+//! which would make simulator runs nondeterministic.
 
 use std::{
     pin::pin,

@@ -4,7 +4,10 @@ const MS: u64 = 1_000_000;
 
 fn limited(produce: u64, fetch: u64) -> Quotas {
     let mut quotas = Quotas::new();
-    quotas.set(&QuotaEntity::client(""), Quota { produce_bytes_per_s: produce, fetch_bytes_per_s: fetch });
+    quotas.set(
+        &QuotaEntity::client(""),
+        Quota { produce_bytes_per_s: produce, fetch_bytes_per_s: fetch },
+    );
     quotas
 }
 
@@ -20,9 +23,21 @@ fn traffic_beyond_a_one_second_burst_is_throttled() {
     let mut quotas = limited(1000, 0);
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 1000), 0);
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 500), 500);
-    assert_eq!(quotas.charge(0, ("", "b"), Direction::Produce, 1000), 0, "each client has its own bucket");
-    assert_eq!(quotas.charge(500 * MS, ("", "a"), Direction::Produce, 1), 1, "half a second paid for half the debt");
-    assert_eq!(quotas.charge(5000 * MS, ("", "a"), Direction::Produce, 1000), 0, "nothing is saved up beyond a second");
+    assert_eq!(
+        quotas.charge(0, ("", "b"), Direction::Produce, 1000),
+        0,
+        "each client has its own bucket"
+    );
+    assert_eq!(
+        quotas.charge(500 * MS, ("", "a"), Direction::Produce, 1),
+        1,
+        "half a second paid for half the debt"
+    );
+    assert_eq!(
+        quotas.charge(5000 * MS, ("", "a"), Direction::Produce, 1000),
+        0,
+        "nothing is saved up beyond a second"
+    );
     assert_eq!(quotas.charge(5000 * MS, ("", "a"), Direction::Produce, u64::MAX), THROTTLE_MS_MAX);
 }
 
@@ -35,25 +50,44 @@ fn client_that_obeys_throttling_gets_the_rate() {
         now += u64::from(quotas.charge(now, ("", "a"), Direction::Produce, 700)) * MS + MS / 10;
     }
     let fair = 10_000 * 100 + 10_000;
-    assert!((fair * 99 / 100..=fair + 700).contains(&sent), "{sent} bytes in 100 s at 10,000 bytes/s");
+    assert!(
+        (fair * 99 / 100..=fair + 700).contains(&sent),
+        "{sent} bytes in 100 s at 10,000 bytes/s"
+    );
 }
 
 #[test]
 fn client_quota_overrides_the_default_and_can_be_removed() {
     let mut quotas = limited(10, 10);
-    quotas.set(&QuotaEntity::client("a"), Quota { produce_bytes_per_s: 1_000_000, fetch_bytes_per_s: 0 });
+    quotas.set(
+        &QuotaEntity::client("a"),
+        Quota { produce_bytes_per_s: 1_000_000, fetch_bytes_per_s: 0 },
+    );
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 1000), 0);
-    assert!(quotas.charge(0, ("", "a"), Direction::Fetch, 1000) > 0, "an unset direction falls back to the default");
+    assert!(
+        quotas.charge(0, ("", "a"), Direction::Fetch, 1000) > 0,
+        "an unset direction falls back to the default"
+    );
     quotas.set(&QuotaEntity::client("a"), Quota::default());
     assert!(quotas.charge(0, ("", "a"), Direction::Produce, 1000) > 0);
-    quotas.set_all([(&QuotaEntity::client("b"), Quota { produce_bytes_per_s: 10, fetch_bytes_per_s: 0 })].into_iter());
-    assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 1000), 0, "there is no default any more");
+    quotas.set_all(
+        [(&QuotaEntity::client("b"), Quota { produce_bytes_per_s: 10, fetch_bytes_per_s: 0 })]
+            .into_iter(),
+    );
+    assert_eq!(
+        quotas.charge(0, ("", "a"), Direction::Produce, 1000),
+        0,
+        "there is no default any more"
+    );
 }
 
 /// Removes the quotas in Kafka's order of precedence and checks that the next one applies.
 #[test]
 fn most_specific_quota_applies() {
-    let entity = |user: Option<&str>, client: Option<&str>| QuotaEntity { user: user.map(Into::into), client: client.map(Into::into) };
+    let entity = |user: Option<&str>, client: Option<&str>| QuotaEntity {
+        user: user.map(Into::into),
+        client: client.map(Into::into),
+    };
     let order = [
         entity(Some("ann"), Some("app")),
         entity(Some("ann"), Some("")),
@@ -66,13 +100,24 @@ fn most_specific_quota_applies() {
     ];
     let mut quotas = Quotas::new();
     for (n, entity) in order.iter().enumerate() {
-        quotas.set(entity, Quota { produce_bytes_per_s: 1000 * (n as u64 + 1), fetch_bytes_per_s: 0 });
+        quotas.set(
+            entity,
+            Quota { produce_bytes_per_s: 1000 * (n as u64 + 1), fetch_bytes_per_s: 0 },
+        );
         // Quotas of other users never apply.
-        quotas.set(&QuotaEntity { user: Some("bob".into()), ..entity.clone() }, Quota { produce_bytes_per_s: 1, fetch_bytes_per_s: 1 });
+        quotas.set(
+            &QuotaEntity { user: Some("bob".into()), ..entity.clone() },
+            Quota { produce_bytes_per_s: 1, fetch_bytes_per_s: 1 },
+        );
     }
     for (n, entity) in order.iter().enumerate() {
-        let (rate, by_user, by_client) = quotas.rate("ann", "app", Direction::Produce).expect("one is left");
-        assert_eq!((rate, by_user, by_client), (1000 * (n as u64 + 1), entity.user.is_some(), entity.client.is_some()), "{entity:?}");
+        let (rate, by_user, by_client) =
+            quotas.rate("ann", "app", Direction::Produce).expect("one is left");
+        assert_eq!(
+            (rate, by_user, by_client),
+            (1000 * (n as u64 + 1), entity.user.is_some(), entity.client.is_some()),
+            "{entity:?}"
+        );
         quotas.set(entity, Quota::default());
     }
     assert_eq!(quotas.rate("ann", "app", Direction::Produce), None);
@@ -81,12 +126,26 @@ fn most_specific_quota_applies() {
 #[test]
 fn clients_of_a_user_share_one_bucket() {
     let mut quotas = Quotas::new();
-    quotas.set(&QuotaEntity { user: Some(String::new()), client: None }, Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 });
+    quotas.set(
+        &QuotaEntity { user: Some(String::new()), client: None },
+        Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 },
+    );
     assert_eq!(quotas.charge(0, ("ann", "a"), Direction::Produce, 1000), 0);
     assert_eq!(quotas.charge(0, ("ann", "b"), Direction::Produce, 500), 500);
-    assert_eq!(quotas.charge(0, ("bob", "a"), Direction::Produce, 1000), 0, "another user has another bucket");
-    quotas.set(&QuotaEntity { user: Some("ann".into()), client: Some("a".into()) }, Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 });
-    assert_eq!(quotas.charge(0, ("ann", "a"), Direction::Produce, 1000), 0, "a client with its own quota has its own bucket");
+    assert_eq!(
+        quotas.charge(0, ("bob", "a"), Direction::Produce, 1000),
+        0,
+        "another user has another bucket"
+    );
+    quotas.set(
+        &QuotaEntity { user: Some("ann".into()), client: Some("a".into()) },
+        Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 },
+    );
+    assert_eq!(
+        quotas.charge(0, ("ann", "a"), Direction::Produce, 1000),
+        0,
+        "a client with its own quota has its own bucket"
+    );
     assert_eq!(quotas.clients(), 3);
 }
 

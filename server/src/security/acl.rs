@@ -1,8 +1,12 @@
 //! Access control lists (KIP-11, KIP-290), evaluated like Kafka's StandardAuthorizer.
 //!
-//! An ACL allows or denies a principal an operation on resources of one type, matched by literal name, prefix or wildcard. Deny takes precedence over allow, and the default is deny. Read, Write, Delete and Alter imply Describe; AlterConfigs implies DescribeConfigs.
+//! An ACL allows or denies a principal an operation on resources of one type, matched by literal
+//! name, prefix or wildcard. Deny takes precedence over allow, and the default is deny. Read,
+//! Write, Delete and Alter imply Describe; AlterConfigs implies DescribeConfigs.
 //!
-//! Rules are indexed by resource type, then principal, then name. A check visits only the rules of the principal (and of the wildcard principal) that match the resource, regardless of the total number of ACLs.
+//! Rules are indexed by resource type, then principal, then name. A check visits only the rules of
+//! the principal (and of the wildcard principal) that match the resource, regardless of the total
+//! number of ACLs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -131,17 +135,28 @@ numbered! {
 }
 
 impl ResourceType {
-    /// The operations that apply to a resource of this type, as Kafka's `AclEntry.supportedOperations` lists them.
+    /// The operations that apply to a resource of this type, as Kafka's
+    /// `AclEntry.supportedOperations` lists them.
     #[must_use]
     pub fn operations(self) -> &'static [Operation] {
         use Operation::{
-            Alter, AlterConfigs, ClusterAction, Create, CreateTokens, Delete, Describe, DescribeConfigs, DescribeTokens, IdempotentWrite,
-            Read, TwoPhaseCommit, Write,
+            Alter, AlterConfigs, ClusterAction, Create, CreateTokens, Delete, Describe,
+            DescribeConfigs, DescribeTokens, IdempotentWrite, Read, TwoPhaseCommit, Write,
         };
         match self {
-            Self::Topic => &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs],
+            Self::Topic => {
+                &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs]
+            }
             Self::Group => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
-            Self::Cluster => &[Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite],
+            Self::Cluster => &[
+                Create,
+                Alter,
+                Describe,
+                ClusterAction,
+                DescribeConfigs,
+                AlterConfigs,
+                IdempotentWrite,
+            ],
             Self::TransactionalId => &[Write, Describe, TwoPhaseCommit],
             Self::DelegationToken => &[Describe],
             Self::User => &[CreateTokens, DescribeTokens],
@@ -171,18 +186,26 @@ pub struct Acl {
 impl Acl {
     /// Validates the ACL and returns its canonical form.
     ///
-    /// An ACL that could never match is rejected, so that a deny rule is never silently ineffective.
+    /// An ACL that could never match is rejected, so that a deny rule is never silently
+    /// ineffective.
     pub fn checked(mut self) -> Result<Self, &'static str> {
-        let is_text = |text: &str, max: usize| (1..=max).contains(&text.len()) && !text.chars().any(char::is_control);
+        let is_text = |text: &str, max: usize| {
+            (1..=max).contains(&text.len()) && !text.chars().any(char::is_control)
+        };
         if !is_text(&self.name, RESOURCE_BYTES_MAX) {
-            return Err("the resource name must be 1 to 255 bytes long, without control characters");
+            return Err(
+                "the resource name must be 1 to 255 bytes long, without control characters",
+            );
         }
         if self.resource == ResourceType::Cluster && self.name != CLUSTER {
             return Err("the cluster resource name must be kafka-cluster");
         }
         let user = self.principal.strip_prefix("User:").unwrap_or_default();
         if user.is_empty() || !is_text(&self.principal, PRINCIPAL_BYTES_MAX) {
-            return Err("the principal must be User: followed by a name of 1 to 255 bytes, without control characters");
+            return Err(
+                "the principal must be User: followed by a name of 1 to 255 bytes, without \
+                 control characters",
+            );
         }
         self.host = host(&self.host).ok_or("the host must be an IP address or *")?;
         Ok(self)
@@ -191,7 +214,11 @@ impl Acl {
 
 /// Returns the canonical form of a host, since one IP address has several spellings.
 fn host(text: &str) -> Option<String> {
-    if text == ANY { Some(text.to_owned()) } else { Some(text.parse::<IpAddr>().ok()?.to_canonical().to_string()) }
+    if text == ANY {
+        Some(text.to_owned())
+    } else {
+        Some(text.parse::<IpAddr>().ok()?.to_canonical().to_string())
+    }
 }
 
 /// Filter that selects ACLs. A field that is `None` matches anything.
@@ -245,9 +272,15 @@ impl Filter {
         let name = self.name.as_deref();
         match (self.pattern, acl.pattern) {
             (PatternFilter::Exact(wanted), is) if wanted != is => false,
-            (PatternFilter::Match, Pattern::Literal) => name.is_none_or(|name| name == acl.name || acl.name == ANY),
-            (PatternFilter::Match, Pattern::Prefixed) => name.is_none_or(|name| name.starts_with(&acl.name)),
-            (PatternFilter::Any | PatternFilter::Exact(_), _) => name.is_none_or(|name| name == acl.name),
+            (PatternFilter::Match, Pattern::Literal) => {
+                name.is_none_or(|name| name == acl.name || acl.name == ANY)
+            }
+            (PatternFilter::Match, Pattern::Prefixed) => {
+                name.is_none_or(|name| name.starts_with(&acl.name))
+            }
+            (PatternFilter::Any | PatternFilter::Exact(_), _) => {
+                name.is_none_or(|name| name == acl.name)
+            }
         }
     }
 }
@@ -263,7 +296,9 @@ struct Rule {
 impl Rule {
     fn applies_to(&self, host: &str, operation: Operation) -> bool {
         (self.host == ANY || self.host == host)
-            && (self.operation == Operation::All || self.operation == operation || self.implies(operation))
+            && (self.operation == Operation::All
+                || self.operation == operation
+                || self.implies(operation))
     }
 
     /// Returns whether this rule implicitly allows `operation`. Deny rules imply nothing.
@@ -271,7 +306,10 @@ impl Rule {
         self.permission == Permission::Allow
             && match operation {
                 Operation::Describe => {
-                    matches!(self.operation, Operation::Read | Operation::Write | Operation::Delete | Operation::Alter)
+                    matches!(
+                        self.operation,
+                        Operation::Read | Operation::Write | Operation::Delete | Operation::Alter
+                    )
                 }
                 Operation::DescribeConfigs => self.operation == Operation::AlterConfigs,
                 _ => false,
@@ -306,12 +344,19 @@ impl Rules {
 
 /// Returns the rules for each prefix of `name`, longest first.
 ///
-/// After each lookup the search continues from the common prefix of `name` and the key found. The number of lookups thus depends on the matching and common prefixes, not on the total number of keys.
-fn prefix_rules<'a>(prefixed: &'a RulesByName, name: &str) -> impl Iterator<Item = &'a BTreeSet<Rule>> {
+/// After each lookup the search continues from the common prefix of `name` and the key found. The
+/// number of lookups thus depends on the matching and common prefixes, not on the total number of
+/// keys.
+fn prefix_rules<'a>(
+    prefixed: &'a RulesByName,
+    name: &str,
+) -> impl Iterator<Item = &'a BTreeSet<Rule>> {
     let mut end = name.len();
     std::iter::from_fn(move || {
         while end > 0 {
-            let (prefix, rules) = prefixed.range::<str, _>((Bound::Unbounded, Bound::Included(&name[..end]))).next_back()?;
+            let (prefix, rules) = prefixed
+                .range::<str, _>((Bound::Unbounded, Bound::Included(&name[..end])))
+                .next_back()?;
             if name.starts_with(&**prefix) {
                 // Any further matching prefix is shorter.
                 end = name.floor_char_boundary(prefix.len().saturating_sub(1));
@@ -332,11 +377,23 @@ pub struct Acls {
 }
 
 impl Acls {
-    /// Returns whether `principal`, connecting from `host`, may perform `operation` on a resource. The default is deny.
+    /// Returns whether `principal`, connecting from `host`, may perform `operation` on a resource.
+    /// The default is deny.
     #[must_use]
-    pub fn allows(&self, principal: &str, host: &str, operation: Operation, resource: ResourceType, name: &str) -> bool {
+    pub fn allows(
+        &self,
+        principal: &str,
+        host: &str,
+        operation: Operation,
+        resource: ResourceType,
+        name: &str,
+    ) -> bool {
         let mut allowed = false;
-        for rule in self.rules_for(principal, resource).flat_map(|rules| rules.matching(name)).filter(|rule| rule.applies_to(host, operation)) {
+        for rule in self
+            .rules_for(principal, resource)
+            .flat_map(|rules| rules.matching(name))
+            .filter(|rule| rule.applies_to(host, operation))
+        {
             if rule.permission == Permission::Deny {
                 return false;
             }
@@ -345,16 +402,27 @@ impl Acls {
         allowed
     }
 
-    /// Returns whether `principal` may perform `operation` on at least one possible resource of this type.
+    /// Returns whether `principal` may perform `operation` on at least one possible resource of
+    /// this type.
     #[must_use]
-    pub fn allows_some(&self, principal: &str, host: &str, operation: Operation, resource: ResourceType) -> bool {
-        let applies =
-            |rules: &BTreeSet<Rule>, permission| rules.iter().any(|rule| rule.permission == permission && rule.applies_to(host, operation));
+    pub fn allows_some(
+        &self,
+        principal: &str,
+        host: &str,
+        operation: Operation,
+        resource: ResourceType,
+    ) -> bool {
+        let applies = |rules: &BTreeSet<Rule>, permission| {
+            rules
+                .iter()
+                .any(|rule| rule.permission == permission && rule.applies_to(host, operation))
+        };
         let denied = |name: &str, pattern| {
             self.rules_for(principal, resource).any(|rules| {
                 let denies = |rules: &BTreeSet<Rule>| applies(rules, Permission::Deny);
                 let all = rules.literal.get(ANY).is_some_and(denies);
-                let same = pattern == Pattern::Literal && rules.literal.get(name).is_some_and(denies);
+                let same =
+                    pattern == Pattern::Literal && rules.literal.get(name).is_some_and(denies);
                 // A prefix deny does not cancel a wildcard allow: other names remain allowed.
                 let is_every = pattern == Pattern::Literal && name == ANY;
                 all || same || (!is_every && prefix_rules(&rules.prefixed, name).any(denies))
@@ -362,15 +430,19 @@ impl Acls {
         };
         self.rules_for(principal, resource).any(|rules| {
             let literal = rules.literal.iter().map(|(name, rules)| (name, rules, Pattern::Literal));
-            let prefixed = rules.prefixed.iter().map(|(name, rules)| (name, rules, Pattern::Prefixed));
-            literal.chain(prefixed).any(|(name, rules, pattern)| applies(rules, Permission::Allow) && !denied(name, pattern))
+            let prefixed =
+                rules.prefixed.iter().map(|(name, rules)| (name, rules, Pattern::Prefixed));
+            literal.chain(prefixed).any(|(name, rules, pattern)| {
+                applies(rules, Permission::Allow) && !denied(name, pattern)
+            })
         })
     }
 
     /// Returns the rules of `principal` and of the wildcard principal.
     fn rules_for(&self, principal: &str, resource: ResourceType) -> impl Iterator<Item = &Rules> {
         let rules = self.rules.get(&resource);
-        let own = rules.and_then(|rules| rules.get(principal)).filter(|_| principal != ANY_PRINCIPAL);
+        let own =
+            rules.and_then(|rules| rules.get(principal)).filter(|_| principal != ANY_PRINCIPAL);
         own.into_iter().chain(rules.and_then(|rules| rules.get(ANY_PRINCIPAL)))
     }
 

@@ -1,4 +1,5 @@
-//! Stored SCRAM credentials (RFC 5802, section 3). They contain neither the password nor anything sufficient to log in.
+//! Stored SCRAM credentials (RFC 5802, section 3). They contain neither the password nor anything
+//! sufficient to log in.
 //!
 //! ```text
 //!   salted password = PBKDF2(password, salt, iterations)
@@ -6,7 +7,8 @@
 //!   server key = HMAC(salted password, "Server Key")
 //! ```
 //!
-//! A client proves that it can derive the client key from the password. The stored key is enough to verify that proof.
+//! A client proves that it can derive the client key from the password. The stored key is enough to
+//! verify that proof.
 
 use ring::{digest, hmac, pbkdf2};
 use std::{fmt, num::NonZeroU32};
@@ -124,7 +126,12 @@ impl Credential {
     #[must_use]
     pub fn of_password(mechanism: Mechanism, password: &[u8], iterations: NonZeroU32) -> Self {
         let salt = super::random::<SALT_BYTES>().to_vec();
-        Self::of_salted(mechanism, &salted(mechanism, password, &salt, iterations), salt, iterations.get())
+        Self::of_salted(
+            mechanism,
+            &salted(mechanism, password, &salt, iterations),
+            salt,
+            iterations.get(),
+        )
     }
 
     /// Builds a credential from a salted password, as sent by Kafka's tools.
@@ -143,13 +150,20 @@ impl Credential {
     #[must_use]
     pub fn validation_error(&self, mechanism: Mechanism) -> Option<String> {
         if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&self.iterations) {
-            return Some(format!("{} iterations, expected {ITERATIONS_MIN} to {ITERATIONS_MAX}", self.iterations));
+            return Some(format!(
+                "{} iterations, expected {ITERATIONS_MIN} to {ITERATIONS_MAX}",
+                self.iterations
+            ));
         }
         if self.salt.is_empty() || self.salt.len() > SALT_BYTES_MAX {
-            return Some(format!("a salt of {} bytes, expected 1 to {SALT_BYTES_MAX}", self.salt.len()));
+            return Some(format!(
+                "a salt of {} bytes, expected 1 to {SALT_BYTES_MAX}",
+                self.salt.len()
+            ));
         }
         let wanted = mechanism.key_bytes();
-        let wrong = [&self.stored_key, &self.server_key].into_iter().find(|key| key.len() != wanted)?;
+        let wrong =
+            [&self.stored_key, &self.server_key].into_iter().find(|key| key.len() != wanted)?;
         Some(format!("a key of {} bytes, but {} requires {wanted}", wrong.len(), mechanism.name()))
     }
 }
@@ -173,16 +187,23 @@ pub fn check_password(credential: &Credential, mechanism: Mechanism, password: &
 }
 
 /// Verifies a client key against the stored key in constant time.
-pub(super) fn is_client_key(credential: &Credential, mechanism: Mechanism, client_key: &[u8]) -> bool {
+pub(super) fn is_client_key(
+    credential: &Credential,
+    mechanism: Mechanism,
+    client_key: &[u8],
+) -> bool {
     let presented = digest::digest(mechanism.digest(), client_key);
-    // Compare HMACs under a random key, in constant time, so that timing does not reveal how many bytes match.
+    // Compare HMACs under a random key, in constant time, so that timing does not reveal how many
+    // bytes match.
     let key = hmac::Key::new(hmac::HMAC_SHA256, &super::random::<32>());
-    hmac::verify(&key, presented.as_ref(), hmac::sign(&key, &credential.stored_key).as_ref()).is_ok()
+    hmac::verify(&key, presented.as_ref(), hmac::sign(&key, &credential.stored_key).as_ref())
+        .is_ok()
 }
 
 /// Generator of fake credentials for unknown users, which prevents user name enumeration.
 ///
-/// The salt is derived from a secret, so it is stable for each name. No password matches a fake credential.
+/// The salt is derived from a secret, so it is stable for each name. No password matches a fake
+/// credential.
 #[derive(Clone)]
 pub struct FakeCredentials {
     secret: hmac::Key,
@@ -197,13 +218,15 @@ impl fmt::Debug for FakeCredentials {
 }
 
 impl FakeCredentials {
-    /// Creates a generator keyed by `secret`. Nodes that share the secret generate identical credentials.
+    /// Creates a generator keyed by `secret`. Nodes that share the secret generate identical
+    /// credentials.
     #[must_use]
     pub fn new(secret: &[u8; 32]) -> Self {
         Self { secret: hmac::Key::new(hmac::HMAC_SHA512, secret), iterations: Vec::new() }
     }
 
-    /// Returns a copy that picks from the real users' iteration counts, so that the count does not reveal whether a user exists.
+    /// Returns a copy that picks from the real users' iteration counts, so that the count does not
+    /// reveal whether a user exists.
     #[must_use]
     pub fn with_iterations(&self, iterations: impl Iterator<Item = u32>) -> Self {
         Self { secret: self.secret.clone(), iterations: iterations.collect() }
@@ -219,14 +242,22 @@ impl FakeCredentials {
     /// Returns a plausible fake credential for `user`.
     #[must_use]
     pub fn credential(&self, mechanism: Mechanism, user: &str) -> Credential {
-        let made = |what: &str| hmac::sign(&self.secret, format!("{what} {} {user}", mechanism.name()).as_bytes()).as_ref().to_vec();
+        let made = |what: &str| {
+            hmac::sign(&self.secret, format!("{what} {} {user}", mechanism.name()).as_bytes())
+                .as_ref()
+                .to_vec()
+        };
         let cut = |mut bytes: Vec<u8>, len| {
             bytes.truncate(len);
             bytes
         };
         let key_bytes = mechanism.key_bytes();
         let pick = self.keyed_hash(&format!("iterations {} {user}", mechanism.name())) as usize;
-        let iterations = self.iterations.get(pick % self.iterations.len().max(1)).copied().unwrap_or(ITERATIONS_DEFAULT);
+        let iterations = self
+            .iterations
+            .get(pick % self.iterations.len().max(1))
+            .copied()
+            .unwrap_or(ITERATIONS_DEFAULT);
         Credential {
             salt: cut(made("salt"), SALT_BYTES),
             iterations,

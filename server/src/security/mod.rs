@@ -1,6 +1,8 @@
 //! Authentication and authorization: stored credentials, SCRAM and ACLs.
 //!
-//! This module does no I/O and knows nothing about connections. Key derivation deliberately takes milliseconds of CPU time, so callers run [`Credential::of_password`] and [`check_password`] off the cores (`Rt::offload`).
+//! This module does no I/O and knows nothing about connections. Key derivation deliberately takes
+//! milliseconds of CPU time, so callers run [`Credential::of_password`] and [`check_password`] off
+//! the cores (`Rt::offload`).
 //!
 //! - [`credential`]: stored credentials
 //! - [`scram`]: the SCRAM exchange
@@ -15,11 +17,11 @@ mod principal;
 mod scram;
 
 pub use credential::{
-    Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, PASSWORD_BYTES_MAX, SALT_BYTES_MAX, FakeCredentials,
-    USER_BYTES_MAX, check_password,
+    Credential, FakeCredentials, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism,
+    PASSWORD_BYTES_MAX, SALT_BYTES_MAX, USER_BYTES_MAX, check_password,
 };
 pub use principal::{PrincipalRules, Rule};
-pub use scram::{MESSAGE_BYTES_MAX, ScramError, Scram};
+pub use scram::{MESSAGE_BYTES_MAX, Scram, ScramError};
 
 use ring::rand::{SecureRandom, SystemRandom};
 
@@ -33,7 +35,9 @@ use ring::rand::{SecureRandom, SystemRandom};
 #[must_use]
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).expect("cannot generate secrets: the system random number generator failed");
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .expect("cannot generate secrets: the system random number generator failed");
     bytes
 }
 

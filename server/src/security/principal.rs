@@ -1,4 +1,5 @@
-//! Mapping of a certificate's distinguished name to a user, as by Kafka's `ssl.principal.mapping.rules` (KIP-371).
+//! Mapping of a certificate's distinguished name to a user, as by Kafka's
+//! `ssl.principal.mapping.rules` (KIP-371).
 
 use regex::Regex;
 use std::str::FromStr;
@@ -6,13 +7,16 @@ use std::str::FromStr;
 /// Maximum length of a mapped user name, in bytes. Each connection stores one.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// Ordered mapping rules; the first match wins. Without rules, the distinguished name is the user name.
+/// Ordered mapping rules; the first match wins. Without rules, the distinguished name is the user
+/// name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrincipalRules(pub Vec<Rule>);
 
-/// One mapping rule: `DEFAULT`, or `RULE:pattern/replacement/` optionally followed by `L` or `U` for lower or upper case.
+/// One mapping rule: `DEFAULT`, or `RULE:pattern/replacement/` optionally followed by `L` or `U`
+/// for lower or upper case.
 ///
-/// The pattern uses the syntax of the `regex` crate and must match the whole name. `$1` refers to its first capture group.
+/// The pattern uses the syntax of the `regex` crate and must match the whole name. `$1` refers to
+/// its first capture group.
 #[derive(Clone, Debug)]
 pub struct Rule {
     text: String,
@@ -36,10 +40,15 @@ impl PartialEq for Rule {
 impl Eq for Rule {}
 
 impl PrincipalRules {
-    /// Maps a distinguished name (RFC 2253) to a user. Returns `None` if no rule matches, or if the result is empty or longer than [`NAME_BYTES_MAX`].
+    /// Maps a distinguished name (RFC 2253) to a user. Returns `None` if no rule matches, or if the
+    /// result is empty or longer than [`NAME_BYTES_MAX`].
     #[must_use]
     pub fn user(&self, name: &str) -> Option<String> {
-        let user = if self.0.is_empty() { Some(name.to_owned()) } else { self.0.iter().find_map(|rule| rule.apply(name)) };
+        let user = if self.0.is_empty() {
+            Some(name.to_owned())
+        } else {
+            self.0.iter().find_map(|rule| rule.apply(name))
+        };
         user.filter(|user| (1..=NAME_BYTES_MAX).contains(&user.len()))
     }
 }
@@ -65,8 +74,12 @@ impl FromStr for Rule {
         if text == "DEFAULT" {
             return Ok(Self { text: text.to_owned(), change: None });
         }
-        let wrong =
-            || format!("invalid rule `{text}`: expected DEFAULT, or RULE:pattern/replacement/ optionally followed by L or U for lower or upper case");
+        let wrong = || {
+            format!(
+                "invalid rule `{text}`: expected DEFAULT, or RULE:pattern/replacement/ \
+                 optionally followed by L or U for lower or upper case"
+            )
+        };
         let parts = split(text.strip_prefix("RULE:").ok_or_else(wrong)?);
         let [pattern, with, case] = &parts[..] else { return Err(wrong()) };
         let case = match case.as_str() {
@@ -75,7 +88,8 @@ impl FromStr for Rule {
             "U" => Case::Upper,
             _ => return Err(wrong()),
         };
-        let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|e| format!("`{text}`: {e}"))?;
+        let pattern =
+            Regex::new(&format!("^(?:{pattern})$")).map_err(|e| format!("`{text}`: {e}"))?;
         Ok(Self { text: text.to_owned(), change: Some((pattern, groups(with), case)) })
     }
 }
@@ -98,7 +112,8 @@ fn split(text: &str) -> Vec<String> {
     parts
 }
 
-/// Converts a replacement to `regex` syntax (`$1` to `${1}`), so that a group reference ends at its last digit.
+/// Converts a replacement to `regex` syntax (`$1` to `${1}`), so that a group reference ends at its
+/// last digit.
 fn groups(with: &str) -> String {
     let mut out = String::with_capacity(with.len() + 4);
     let mut rest = with;
@@ -125,7 +140,10 @@ mod tests {
     fn first_matching_rule_wins() {
         let name = "CN=serviceuser,OU=ServiceUsers,O=Unknown,L=Unknown,ST=Unknown,C=Unknown";
         assert_eq!(rules(&[]).user(name).as_deref(), Some(name));
-        assert_eq!(rules(&[]).user(&"x".repeat(NAME_BYTES_MAX)).map(|user| user.len()), Some(NAME_BYTES_MAX));
+        assert_eq!(
+            rules(&[]).user(&"x".repeat(NAME_BYTES_MAX)).map(|user| user.len()),
+            Some(NAME_BYTES_MAX)
+        );
         assert_eq!(rules(&[]).user(&"x".repeat(NAME_BYTES_MAX + 1)), None);
         let some = rules(&[
             "RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/",
@@ -137,17 +155,27 @@ mod tests {
         assert_eq!(some.user("CN=other").as_deref(), Some("CN=other"));
         assert_eq!(rules(&["RULE:^CN=(.*?),.*$/$1/U"]).user("CN=ann,O=x").as_deref(), Some("ANN"));
         let strict = rules(&["RULE:CN=([a-z]+),O=x/$1x_$2$/"]);
-        assert_eq!(strict.user("CN=ann,O=x").as_deref(), Some("annx_$"), "a group reference ends at its last digit; a missing group is empty");
+        assert_eq!(
+            strict.user("CN=ann,O=x").as_deref(),
+            Some("annx_$"),
+            "a group reference ends at its last digit; a missing group is empty"
+        );
         for unmatched in ["CN=ann,O=xy", "O=x,CN=ann,O=x", "CN=ann", ""] {
             assert_eq!(strict.user(unmatched), None, "{unmatched}");
         }
         assert_eq!(rules(&["RULE:CN=(a\\/b)/$1\\/c/"]).user("CN=a/b").as_deref(), Some("a/b/c"));
-        assert_eq!(rules(&["RULE:CN=(.*)/$2/"]).user("CN=a"), None, "an empty user name is rejected");
+        assert_eq!(
+            rules(&["RULE:CN=(.*)/$2/"]).user("CN=a"),
+            None,
+            "an empty user name is rejected"
+        );
     }
 
     #[test]
     fn invalid_rules_are_rejected() {
-        for text in ["", "default", "RULE:", "RULE:a/b", "RULE:a/b/X", "RULE:a/b/L/", "RULE:(/b/", "CN=a"] {
+        for text in
+            ["", "default", "RULE:", "RULE:a/b", "RULE:a/b/X", "RULE:a/b/L/", "RULE:(/b/", "CN=a"]
+        {
             assert!(text.parse::<Rule>().is_err(), "{text}");
         }
     }

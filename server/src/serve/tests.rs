@@ -28,7 +28,11 @@ fn node_catching_up_on_metadata_is_not_ready() {
     shared.set_catching_up(true);
     assert_eq!(view.unready(), [CATCHING_UP]);
     shared.advance(Stage::Serving { identity, port: 1, ports: Arc::from([2]) });
-    assert_eq!(view.unready(), [CATCHING_UP], "the startup wait has timed out, and clients get retriable errors");
+    assert_eq!(
+        view.unready(),
+        [CATCHING_UP],
+        "the startup wait has timed out, and clients get retriable errors"
+    );
     shared.set_catching_up(false);
     assert_eq!(view.unready(), [""; 0]);
     shared.set_catching_up(true);

@@ -1,4 +1,5 @@
-//! Full-disk behaviour, simulated by setting the server's disk reserve to slightly less than the free space.
+//! Full-disk behaviour, simulated by setting the server's disk reserve to slightly less than the
+//! free space.
 
 use crate::{
     honest::Honest,
@@ -10,7 +11,8 @@ use millpond_batch::{DecompressLimits, records, split};
 use millpond_runtime::sys;
 use millpond_wire::messages::{Code, Fetch, FetchPartition, FetchReply, Kind, ProduceResult};
 
-/// Bytes that can be written before the disk counts as full. Approximate, because other programs use the disk too.
+/// Bytes that can be written before the disk counts as full. Approximate, because other programs
+/// use the disk too.
 const HEADROOM: Bytes = Bytes::mib(400);
 /// Bytes after which the disk must be full, even if other programs have freed space.
 const WRITTEN_MAX: Bytes = Bytes::mib(4 * 1024);
@@ -18,14 +20,22 @@ const VALUE_BYTES: usize = 120_000;
 
 fn value(number: u64) -> Vec<u8> {
     // Incompressible, so that all bytes reach the disk.
-    (0..VALUE_BYTES as u64).map(|n| ((n + number).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) as u8).collect()
+    (0..VALUE_BYTES as u64)
+        .map(|n| ((n + number).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) as u8)
+        .collect()
 }
 
 /// Reads and verifies the whole partition, and returns its end offset.
 fn read_all(client: &mut Client, partition: u32) -> u64 {
     let mut next = 0;
     loop {
-        let at = FetchPartition { topic: "filling".into(), partition, offset: next, bytes_max: 0, ..FetchPartition::default() };
+        let at = FetchPartition {
+            topic: "filling".into(),
+            partition,
+            offset: next,
+            bytes_max: 0,
+            ..FetchPartition::default()
+        };
         let fetch = Fetch { partitions: vec![at], bytes_max: 1 << 20, ..Fetch::default() };
         let (reply, payload): (FetchReply, BytesMut) = client.get(Kind::Fetch, &fetch);
         assert!(reply.partitions[0].failure.is_none(), "{reply:?}");
@@ -34,7 +44,10 @@ fn read_all(client: &mut Client, partition: u32) -> u64 {
             for record in records(&batch, DecompressLimits::default()).expect("a batch") {
                 let record = record.expect("a record");
                 assert_eq!(record.offset, next, "in order, without a gap");
-                assert!(record.value.as_deref() == Some(&value(next)[..]), "record {next} is what was written");
+                assert!(
+                    record.value.as_deref() == Some(&value(next)[..]),
+                    "record {next} is what was written"
+                );
                 next += 1;
             }
         }
@@ -47,7 +60,12 @@ fn read_all(client: &mut Client, partition: u32) -> u64 {
 fn check_refused(result: &ProduceResult) {
     let failure = result.failure.as_ref().expect("refused");
     assert_eq!(failure.code(), Code::DiskFull, "{failure:?}");
-    assert!(failure.message.contains("reserve") && !failure.advice.is_empty() && failure.retry_after_ms > 0, "{failure:?}");
+    assert!(
+        failure.message.contains("reserve")
+            && !failure.advice.is_empty()
+            && failure.retry_after_ms > 0,
+        "{failure:?}"
+    );
 }
 
 #[test]
@@ -75,9 +93,15 @@ fn a_full_disk_refuses_writes_and_loses_nothing() {
                 *count += 1;
             }
         }
-        assert!((acked[0] + acked[1]) * (VALUE_BYTES as u64) < WRITTEN_MAX.0, "the disk never became full");
+        assert!(
+            (acked[0] + acked[1]) * (VALUE_BYTES as u64) < WRITTEN_MAX.0,
+            "the disk never became full"
+        );
     };
-    println!("full after {acked:?} records of {VALUE_BYTES} bytes: {}", refused.failure.as_ref().expect("refused").message);
+    println!(
+        "full after {acked:?} records of {VALUE_BYTES} bytes: {}",
+        refused.failure.as_ref().expect("refused").message
+    );
     check_refused(&refused);
     // Acknowledged records stay readable on existing and new connections.
     honest.reconnect(&node);

@@ -3,13 +3,16 @@
 use crate::{
     honest::Honest,
     node::{MEMORY, Node, eventually},
-    wire::{Response, Client, Swarm, batch, fill, frame, hello, produce},
+    wire::{Client, Response, Swarm, batch, fill, frame, hello, produce},
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_wire::{
     VERSION,
     frame::{Flags, encode},
-    messages::{Code, DisownTransaction, EndTransaction, EndTransactionReply, Hello, Kind, Metadata, Ping, TopicPartitions, Welcome},
+    messages::{
+        Code, DisownTransaction, EndTransaction, EndTransactionReply, Hello, Kind, Metadata, Ping,
+        TopicPartitions, Welcome,
+    },
 };
 use std::time::Duration;
 
@@ -35,20 +38,31 @@ fn frame_bytes_max(node: &Node) -> u32 {
     welcome.frame_bytes_max
 }
 
-/// A peer that claims to be a node can end transactions, but not in internal topics, whose replay does not handle markers.
+/// A peer that claims to be a node can end transactions, but not in internal topics, whose replay
+/// does not handle markers.
 #[test]
 fn transactions_cannot_be_ended_in_internal_topics() {
     let mut node = Node::start();
-    let ours: Vec<TopicPartitions> =
-        ["__consumer_offsets", "__meta"].map(|topic| TopicPartitions { topic: topic.into(), partitions: vec![0] }).into();
-    let end = EndTransaction { producer_id: 1, number: 1, commit: true, partitions: ours.clone(), ..EndTransaction::default() };
+    let ours: Vec<TopicPartitions> = ["__consumer_offsets", "__meta"]
+        .map(|topic| TopicPartitions { topic: topic.into(), partitions: vec![0] })
+        .into();
+    let end = EndTransaction {
+        producer_id: 1,
+        number: 1,
+        commit: true,
+        partitions: ours.clone(),
+        ..EndTransaction::default()
+    };
     let refused = Client::connect(&node.address()).request(Kind::EndTransaction, &end).failure();
     assert_eq!(refused.code(), Code::BadRequest, "a client: {refused:?}");
-    let refused = Client::connect(&node.address()).request(Kind::DisownTransaction, &DisownTransaction::default()).failure();
+    let refused = Client::connect(&node.address())
+        .request(Kind::DisownTransaction, &DisownTransaction::default())
+        .failure();
     assert_eq!(refused.code(), Code::BadRequest, "a client: {refused:?}");
     for core in 0..2 {
         let mut client = Client::connect_raw(&node.core(core));
-        let hello = Hello { version_min: VERSION, version_max: VERSION, from_node: 7, ..Hello::default() };
+        let hello =
+            Hello { version_min: VERSION, version_max: VERSION, from_node: 7, ..Hello::default() };
         let (_, _): (Welcome, _) = client.get(Kind::Hello, &hello);
         let (left, _): (EndTransactionReply, _) = client.get(Kind::EndTransaction, &end);
         assert_eq!(left.partitions, ours);
@@ -93,7 +107,11 @@ fn a_frame_of_two_gibibytes_is_refused_by_its_length() {
         client.write(&partial_frame(claimed, 1_000));
         let failure = client.read_response().failure();
         assert_eq!(failure.code(), Code::TooLarge);
-        assert!(failure.message.contains(&claimed.to_string()) && failure.message.contains(&limit.to_string()), "{failure:?}");
+        assert!(
+            failure.message.contains(&claimed.to_string())
+                && failure.message.contains(&limit.to_string()),
+            "{failure:?}"
+        );
         assert!(!failure.advice.is_empty());
         assert!(matches!(client.read_response(), Response::Closed));
     }
@@ -114,24 +132,42 @@ fn invalid_frames_are_rejected() {
     let http = b"GET / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: somebody\r\n\r\n".to_vec();
     let tls = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[0x5a; 500]].concat();
     let kafka = [&[0, 0, 0, 35, 0, 18, 0, 4, 0, 0, 0, 1, 0, 4][..], b"kcat", &[0; 20]].concat();
-    for (what, bytes) in [("http", http.clone()), ("tls", tls), ("kafka", kafka), ("zeros", vec![0; 1_000]), ("ones", vec![0xff; 1_000])] {
+    for (what, bytes) in [
+        ("http", http.clone()),
+        ("tls", tls),
+        ("kafka", kafka),
+        ("zeros", vec![0; 1_000]),
+        ("ones", vec![0xff; 1_000]),
+    ] {
         for after_handshake in [false, true] {
-            let mut client = if after_handshake { Client::connect(&node.address()) } else { Client::connect_raw(&node.address()) };
+            let mut client = if after_handshake {
+                Client::connect(&node.address())
+            } else {
+                Client::connect_raw(&node.address())
+            };
             client.write(&bytes);
             if !after_handshake && what == "kafka" {
-                // This is detected as Kafka's protocol, which has no response to a malformed request.
+                // This is detected as Kafka's protocol, which has no response to a malformed
+                // request.
                 assert!(matches!(client.read_response(), Response::Closed), "{what}");
                 continue;
             }
             let failure = client.read_response().failure();
-            assert!(matches!(failure.code(), Code::TooLarge | Code::BadRequest), "{what}: {failure:?}");
-            assert!(!failure.message.is_empty() && !failure.advice.is_empty(), "{what}: {failure:?}");
+            assert!(
+                matches!(failure.code(), Code::TooLarge | Code::BadRequest),
+                "{what}: {failure:?}"
+            );
+            assert!(
+                !failure.message.is_empty() && !failure.advice.is_empty(),
+                "{what}: {failure:?}"
+            );
             assert!(matches!(client.read_response(), Response::Closed), "{what}");
         }
     }
     // Flood the server without reading responses.
     let mut flood = Swarm::connect_raw(&node, 300);
-    let noise: Vec<u8> = (0..1_u64 << 20).map(|n| (n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) as u8).collect();
+    let noise: Vec<u8> =
+        (0..1_u64 << 20).map(|n| (n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) as u8).collect();
     let noise = Bytes::from(noise);
     let http = Bytes::from(http.repeat(10_000));
     flood.set_output(|n| if n % 2 == 0 { noise.slice(n..) } else { http.clone() });
@@ -146,14 +182,19 @@ fn unsupported_versions_and_protocol_violations_get_clear_errors() {
     let node = Node::start();
     for (version_min, version_max) in [(0, 0), (VERSION + 1, VERSION + 9), (u32::MAX, u32::MAX)] {
         let mut client = Client::connect_raw(&node.address());
-        let failure = client.request(Kind::Hello, &Hello { version_min, version_max, ..Hello::default() }).failure();
+        let failure = client
+            .request(Kind::Hello, &Hello { version_min, version_max, ..Hello::default() })
+            .failure();
         assert_eq!(failure.code(), Code::UnsupportedVersion);
         assert!(failure.message.contains(&format!("this server {VERSION}")), "{failure:?}");
         assert!(matches!(client.read_response(), Response::Closed));
     }
     // A client that also supports newer versions is accepted.
     let mut client = Client::connect_raw(&node.address());
-    assert!(matches!(client.request(Kind::Hello, &Hello { version_min: 0, version_max: 99, ..Hello::default() }), Response::Reply(_)));
+    assert!(matches!(
+        client.request(Kind::Hello, &Hello { version_min: 0, version_max: 99, ..Hello::default() }),
+        Response::Reply(_)
+    ));
     let mut no_handshake = Client::connect_raw(&node.address());
     let failure = no_handshake.request(Kind::Metadata, &Metadata::default()).failure();
     assert_eq!(failure.code(), Code::BadRequest);
@@ -172,7 +213,14 @@ fn unsupported_versions_and_protocol_violations_get_clear_errors() {
     assert!(text.contains("unknown frame kind 999"), "{text}");
     // An unparsable message gets an error response, and the connection stays open.
     let mut garbled = Client::connect(&node.address());
-    for kind in [Kind::Produce, Kind::Fetch, Kind::Metadata, Kind::CreateTopic, Kind::GroupHeartbeat, Kind::CommitOffsets] {
+    for kind in [
+        Kind::Produce,
+        Kind::Fetch,
+        Kind::Metadata,
+        Kind::CreateTopic,
+        Kind::GroupHeartbeat,
+        Kind::CommitOffsets,
+    ] {
         let mut bytes = BytesMut::new();
         bytes.put_u32_le(16 + 5);
         bytes.put_u16_le(kind as u16);
@@ -187,7 +235,8 @@ fn unsupported_versions_and_protocol_violations_get_clear_errors() {
     node.check_memory();
 }
 
-/// Clients flood the server with minimal frames and never read. Another client then sends one byte at a time.
+/// Clients flood the server with minimal frames and never read. Another client then sends one byte
+/// at a time.
 #[test]
 fn flood_of_tiny_frames_uses_bounded_memory() {
     let node = Node::start();

@@ -1,12 +1,15 @@
-//! A well-behaved client that must be served under any abuse. It writes a few records and reads them back.
+//! A well-behaved client that must be served under any abuse. It writes a few records and reads
+//! them back.
 
 use crate::{
     node::{CORES, Node},
-    wire::{Response, Client, batch},
+    wire::{Client, Response, batch},
 };
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, records, split};
-use millpond_wire::messages::{Fetch, FetchPartition, FetchReply, Kind, ListOffset, ListOffsets, ListOffsetsReply};
+use millpond_wire::messages::{
+    Fetch, FetchPartition, FetchReply, Kind, ListOffset, ListOffsets, ListOffsetsReply,
+};
 use std::time::{Duration, Instant};
 
 /// Latency limit for a small request of the honest client while abusive clients load the machine.
@@ -31,7 +34,10 @@ impl Honest {
 
     /// Connects to the existing topic, which must contain the records in `written`.
     fn connect(node: &Node, written: Vec<Vec<u8>>) -> Self {
-        Self { clients: (0..CORES).map(|core| Client::connect(&node.core(core))).collect(), written }
+        Self {
+            clients: (0..CORES).map(|core| Client::connect(&node.core(core))).collect(),
+            written,
+        }
     }
 
     /// Replaces all connections with new ones.
@@ -39,8 +45,8 @@ impl Honest {
         *self = Self::connect(node, std::mem::take(&mut self.written));
     }
 
-    /// Writes and reads through every core, in a partition of each core; panics if anything fails or takes too long. New
-    /// connections are served too.
+    /// Writes and reads through every core, in a partition of each core; panics if anything fails
+    /// or takes too long. New connections are served too.
     pub(crate) fn round(&mut self, node: &Node) {
         let began = Instant::now();
         let mut worst = Duration::ZERO;
@@ -58,7 +64,10 @@ impl Honest {
                 assert!(worst < SERVED_WITHIN, "the honest client had to wait {worst:?}");
             }
         }
-        println!("honest: {TIMES} times through each core in {:?}, the slowest took {worst:?}", began.elapsed());
+        println!(
+            "honest: {TIMES} times through each core in {:?}, the slowest took {worst:?}",
+            began.elapsed()
+        );
     }
 
     /// Checks that all acknowledged records are present and in order.
@@ -74,17 +83,31 @@ impl Honest {
             assert!(reply.results.iter().all(|r| r.failure.is_none()), "{reply:?}");
             let batch = began.elapsed();
             // Also send a large request message.
-            let at = ListOffset { topic: "honest".into(), partition: 0, time_ms: -1, committed: false, leader_epoch: None };
-            let (offsets, _): (ListOffsetsReply, _) = client.get(Kind::ListOffsets, &ListOffsets { partitions: vec![at; 1_000] });
-            assert!(offsets.results.len() == 1_000 && offsets.results.iter().all(|r| r.failure.is_none()));
-            println!("honest: a batch of 100,000 bytes took {batch:?}, with a long message {:?}", began.elapsed());
+            let at = ListOffset {
+                topic: "honest".into(),
+                partition: 0,
+                time_ms: -1,
+                committed: false,
+                leader_epoch: None,
+            };
+            let (offsets, _): (ListOffsetsReply, _) =
+                client.get(Kind::ListOffsets, &ListOffsets { partitions: vec![at; 1_000] });
+            assert!(
+                offsets.results.len() == 1_000
+                    && offsets.results.iter().all(|r| r.failure.is_none())
+            );
+            println!(
+                "honest: a batch of 100,000 bytes took {batch:?}, with a long message {:?}",
+                began.elapsed()
+            );
             assert!(began.elapsed() < SERVED_WITHIN, "large requests took {:?}", began.elapsed());
         }
     }
 
     /// One record in each partition, both acknowledged.
     fn write(&mut self, core: usize) {
-        let value = format!("record {} of the honest client {}", self.written.len(), "x".repeat(1_000));
+        let value =
+            format!("record {} of the honest client {}", self.written.len(), "x".repeat(1_000));
         for partition in 0..2 {
             let reply = self.clients[core].produce("honest", partition, &[batch(value.as_bytes())]);
             assert_eq!(reply.results.len(), 1);
@@ -98,20 +121,37 @@ impl Honest {
         for partition in 0..2 {
             let mut next = from;
             while next < self.written.len() {
-                let at =
-                    FetchPartition { topic: "honest".into(), partition, offset: next as u64, bytes_max: 0, ..FetchPartition::default() };
-                let fetch = Fetch { partitions: vec![at], bytes_max: 1 << 20, wait_ms_max: 1_000, ..Fetch::default() };
-                let (reply, payload): (FetchReply, _) = match self.clients[core].request(Kind::Fetch, &fetch) {
-                    Response::Reply(frame) => (frame.message().expect("a fetch response"), frame.payload),
-                    other => panic!("fetch: {other:?}"),
+                let at = FetchPartition {
+                    topic: "honest".into(),
+                    partition,
+                    offset: next as u64,
+                    bytes_max: 0,
+                    ..FetchPartition::default()
                 };
+                let fetch = Fetch {
+                    partitions: vec![at],
+                    bytes_max: 1 << 20,
+                    wait_ms_max: 1_000,
+                    ..Fetch::default()
+                };
+                let (reply, payload): (FetchReply, _) =
+                    match self.clients[core].request(Kind::Fetch, &fetch) {
+                        Response::Reply(frame) => {
+                            (frame.message().expect("a fetch response"), frame.payload)
+                        }
+                        other => panic!("fetch: {other:?}"),
+                    };
                 assert!(reply.partitions[0].failure.is_none(), "{reply:?}");
                 for batch in split(&payload) {
                     let batch = Bytes::copy_from_slice(batch.expect("whole batches").1);
                     for record in records(&batch, DecompressLimits::default()).expect("a batch") {
                         let record = record.expect("a record");
                         if record.offset as usize == next {
-                            assert_eq!(record.value.as_deref(), Some(&self.written[next][..]), "record {next} of {partition}");
+                            assert_eq!(
+                                record.value.as_deref(),
+                                Some(&self.written[next][..]),
+                                "record {next} of {partition}"
+                            );
                             next += 1;
                         }
                     }

@@ -23,7 +23,9 @@ fn ten_thousand_connections_and_partitions_take_less_than_a_gibibyte() {
         for partition in 0..PARTITIONS {
             client.write(&produce(&name, partition, &one));
             if partition % 100 == 99 {
-                (0..100).for_each(|_| assert!(matches!(client.read_response(), crate::wire::Response::Reply(_))));
+                (0..100).for_each(|_| {
+                    assert!(matches!(client.read_response(), crate::wire::Response::Reply(_)))
+                });
             }
         }
     }
@@ -45,7 +47,13 @@ fn an_idle_server_takes_less_than_a_hundredth_of_a_core() {
     let mut client = Client::connect(&node.address());
     client.create("quiet", 2);
     let mut waits = Client::connect(&node.core(0));
-    let at = |partition| FetchPartition { topic: "quiet".into(), partition, offset: 0, bytes_max: 0, ..FetchPartition::default() };
+    let at = |partition| FetchPartition {
+        topic: "quiet".into(),
+        partition,
+        offset: 0,
+        bytes_max: 0,
+        ..FetchPartition::default()
+    };
     let fetch = Fetch { partitions: vec![at(0), at(1)], wait_ms_max: 60_000, ..Fetch::default() };
     waits.write(&frame(Kind::Fetch, &fetch, &[]));
     // Let the background work of startup and topic creation finish.

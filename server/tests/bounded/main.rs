@@ -1,14 +1,21 @@
 //! Resource limit tests against a real server.
 //!
-//! With abusive clients or a full disk, memory must stay within the budget, other clients must be served, errors must name the cause, and no acknowledged record may be lost.
+//! With abusive clients or a full disk, memory must stay within the budget, other clients must be
+//! served, errors must name the cause, and no acknowledged record may be lost.
 //!
-//! Each test starts its own server with a small `--memory`, fills its caches, abuses it while an honest client writes and reads, and then checks the peak RSS. The bound is exactly the budget plus the baseline measured after startup (binary, rings, thread stacks).
+//! Each test starts its own server with a small `--memory`, fills its caches, abuses it while an
+//! honest client writes and reads, and then checks the peak RSS. The bound is exactly the budget
+//! plus the baseline measured after startup (binary, rings, thread stacks).
 //!
 //! - [`node`]: the server process
 //! - [`wire`]: raw clients, single and in bulk
 //! - [`honest`]: the client that must be served
 //! - other modules: one per kind of abuse
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real processes, in real time")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "real processes, in real time"
+)]
 
 mod bombs;
 mod disk;

@@ -94,16 +94,33 @@ impl Node {
         // Use a real disk: in-memory file systems do not support O_DIRECT.
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
         let extra_args = extra_args.iter().map(|&option| option.to_owned()).collect();
-        let mut node = Self { child: None, data, port: free_ports(CORES + 1), memory, extra_args, base: Bytes(0), _guard: guard };
+        let mut node = Self {
+            child: None,
+            data,
+            port: free_ports(CORES + 1),
+            memory,
+            extra_args,
+            base: Bytes(0),
+            _guard: guard,
+        };
         node.serve();
         node
     }
 
     /// Starts the process with the same data directory and ports.
     pub(crate) fn serve(&mut self) {
-        let log = File::options().create(true).append(true).open(self.log_path()).expect("a log file");
+        let log =
+            File::options().create(true).append(true).open(self.log_path()).expect("a log file");
         let mut child = Command::new(env!("CARGO_BIN_EXE_millpond"))
-            .args(["serve", "--http", "off", "--no-pin", "--json", "--memory", &self.memory.0.to_string()])
+            .args([
+                "serve",
+                "--http",
+                "off",
+                "--no-pin",
+                "--json",
+                "--memory",
+                &self.memory.0.to_string(),
+            ])
             .args(["--cores", &CORES.to_string(), "--listen", &self.address()])
             .args(&self.extra_args)
             .arg("--data")
@@ -171,9 +188,14 @@ impl Node {
     fn status(&self, field: &str) -> Bytes {
         let status = self.proc("status");
         let line = status.lines().find_map(|line| line.strip_prefix(field));
-        let kib = line.and_then(|rest| rest.trim_start_matches(':').trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
+        let kib = line.and_then(|rest| {
+            rest.trim_start_matches(':').trim().strip_suffix("kB")?.trim().parse::<u64>().ok()
+        });
         // The status of a dead process has no memory fields.
-        Bytes(kib.unwrap_or_else(|| panic!("no {field} of the server: has it died?\n{}", self.log())) * 1024)
+        Bytes(
+            kib.unwrap_or_else(|| panic!("no {field} of the server: has it died?\n{}", self.log()))
+                * 1024,
+        )
     }
 
     /// Returns the current RSS.
@@ -199,9 +221,15 @@ impl Node {
     /// Returns the CPU time used, user plus system.
     pub(crate) fn cpu(&self) -> Duration {
         let stat = self.proc("stat");
-        // Skip the name, which may contain any character. The state is field 3; the times are fields 14 and 15.
+        // Skip the name, which may contain any character. The state is field 3; the times are
+        // fields 14 and 15.
         let rest = stat.rsplit_once(')').expect("a name in parentheses").1;
-        let ticks: u64 = rest.split_whitespace().skip(11).take(2).map(|n| n.parse::<u64>().expect("a number")).sum();
+        let ticks: u64 = rest
+            .split_whitespace()
+            .skip(11)
+            .take(2)
+            .map(|n| n.parse::<u64>().expect("a number"))
+            .sum();
         // USER_HZ is 100 on every architecture that we run on.
         Duration::from_millis(ticks * 10)
     }
@@ -210,7 +238,12 @@ impl Node {
     pub(crate) fn check_memory(&self) {
         let (peak, bound) = (self.peak(), self.bound());
         println!("memory: at most {peak} of {} and {} before serving", self.memory, self.base);
-        assert!(peak <= bound, "peak RSS {peak} exceeds the budget of {} plus the baseline of {}", self.memory, self.base);
+        assert!(
+            peak <= bound,
+            "peak RSS {peak} exceeds the budget of {} plus the baseline of {}",
+            self.memory,
+            self.base
+        );
     }
 }
 

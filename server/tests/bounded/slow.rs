@@ -20,7 +20,11 @@ fn fetch(n: usize) -> Bytes {
         bytes_max: 0,
         ..FetchPartition::default()
     };
-    frame(Kind::Fetch, &Fetch { partitions: vec![at], bytes_max: 8 << 20, wait_ms_max: 0, ..Fetch::default() }, &[])
+    frame(
+        Kind::Fetch,
+        &Fetch { partitions: vec![at], bytes_max: 8 << 20, wait_ms_max: 0, ..Fetch::default() },
+        &[],
+    )
 }
 
 /// More than memory holds, so that most of it is read from the disk.
@@ -75,9 +79,17 @@ fn a_steady_slow_consumer_gets_all() {
     let mut client = Client::connect(&node.core(0));
     let mut next = 0;
     let end = loop {
-        let at = FetchPartition { topic: "full".into(), partition: 0, offset: next, bytes_max: 0, ..FetchPartition::default() };
-        let (reply, payload): (millpond_wire::messages::FetchReply, _) =
-            client.get(Kind::Fetch, &Fetch { partitions: vec![at], bytes_max: 1 << 20, wait_ms_max: 0, ..Fetch::default() });
+        let at = FetchPartition {
+            topic: "full".into(),
+            partition: 0,
+            offset: next,
+            bytes_max: 0,
+            ..FetchPartition::default()
+        };
+        let (reply, payload): (millpond_wire::messages::FetchReply, _) = client.get(
+            Kind::Fetch,
+            &Fetch { partitions: vec![at], bytes_max: 1 << 20, wait_ms_max: 0, ..Fetch::default() },
+        );
         assert!(reply.partitions[0].failure.is_none(), "{reply:?}");
         for batch in millpond_batch::split(&payload) {
             let (header, _) = batch.expect("whole batches");
@@ -104,7 +116,11 @@ fn unread_metadata_responses_use_bounded_memory() {
         client.create(&format!("wide-{topic}"), 500);
     }
     let mut honest = Honest::new(&node);
-    let one = frame(Kind::Metadata, &Metadata { topics: Vec::new(), internal: true, rack: String::new() }, &[]);
+    let one = frame(
+        Kind::Metadata,
+        &Metadata { topics: Vec::new(), internal: true, rack: String::new() },
+        &[],
+    );
     let many = Bytes::from(one.repeat(2_000));
     let mut swarm = Swarm::connect(&node, 400);
     swarm.set_output(|_| many.clone());

@@ -7,8 +7,8 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_wire::messages::{
-    Code, CommitOffsets, Fetch, FetchOffsets, FetchPartition, GroupHeartbeat, Kind, ListGroups, ListOffset, ListOffsets, Metadata,
-    Position, Produce, ProduceBatch, TopicPartitions,
+    Code, CommitOffsets, Fetch, FetchOffsets, FetchPartition, GroupHeartbeat, Kind, ListGroups,
+    ListOffset, ListOffsets, Metadata, Position, Produce, ProduceBatch, TopicPartitions,
 };
 use prost::Message;
 use std::time::Duration;
@@ -17,8 +17,18 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a fetch request that long-polls `partitions` empty partitions.
 fn long_poll(partitions: u32) -> Bytes {
-    let at = |partition| FetchPartition { topic: "quiet".into(), partition, offset: 0, bytes_max: 0, ..FetchPartition::default() };
-    let fetch = Fetch { partitions: (0..partitions).map(at).collect(), wait_ms_max: 60_000, ..Fetch::default() };
+    let at = |partition| FetchPartition {
+        topic: "quiet".into(),
+        partition,
+        offset: 0,
+        bytes_max: 0,
+        ..FetchPartition::default()
+    };
+    let fetch = Fetch {
+        partitions: (0..partitions).map(at).collect(),
+        wait_ms_max: 60_000,
+        ..Fetch::default()
+    };
     frame(Kind::Fetch, &fetch, &[])
 }
 
@@ -28,7 +38,8 @@ fn long_polls_by_the_thousand() {
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     Client::connect(&node.address()).create("quiet", 2_000);
-    let (narrow, wide) = (Bytes::from(long_poll(10).repeat(5_000)), Bytes::from(long_poll(2_000).repeat(100)));
+    let (narrow, wide) =
+        (Bytes::from(long_poll(10).repeat(5_000)), Bytes::from(long_poll(2_000).repeat(100)));
     let mut swarm = Swarm::connect(&node, 500);
     swarm.set_output(|n| if n % 2 == 0 { narrow.clone() } else { wide.clone() });
     swarm.push(SEND_TIMEOUT);
@@ -46,13 +57,28 @@ fn group_calls_by_the_thousand() {
         let mut bytes = Vec::new();
         for turn in 0..200 {
             let (group, member_id) = (format!("group-{}", n % 50), format!("member-{n}-{turn}"));
-            let topics: Vec<String> = (0..900).map(|t| format!("a-topic-of-some-length-{t}")).collect();
-            let join =
-                GroupHeartbeat { group: group.clone(), member_id, topics, session_timeout_ms: 1_800_000, ..GroupHeartbeat::default() };
+            let topics: Vec<String> =
+                (0..900).map(|t| format!("a-topic-of-some-length-{t}")).collect();
+            let join = GroupHeartbeat {
+                group: group.clone(),
+                member_id,
+                topics,
+                session_timeout_ms: 1_800_000,
+                ..GroupHeartbeat::default()
+            };
             bytes.extend_from_slice(&frame(Kind::GroupHeartbeat, &join, &[]));
-            let at =
-                |p: u32| Position { topic: "grouped".into(), partition: p % 100, offset: 5, metadata: "m".repeat(200), leader_epoch: None };
-            let commit = CommitOffsets { group: format!("alone-{n}"), offsets: (0..900).map(at).collect(), ..CommitOffsets::default() };
+            let at = |p: u32| Position {
+                topic: "grouped".into(),
+                partition: p % 100,
+                offset: 5,
+                metadata: "m".repeat(200),
+                leader_epoch: None,
+            };
+            let commit = CommitOffsets {
+                group: format!("alone-{n}"),
+                offsets: (0..900).map(at).collect(),
+                ..CommitOffsets::default()
+            };
             bytes.extend_from_slice(&frame(Kind::CommitOffsets, &commit, &[]));
             let all = FetchOffsets { group: format!("alone-{n}"), partitions: Vec::new() };
             bytes.extend_from_slice(&frame(Kind::FetchOffsets, &all, &[]));
@@ -77,25 +103,70 @@ fn a_message_of_millions_of_parts_is_refused() {
     let mut honest = Honest::new(&node);
     let list = |message: &dyn Fn() -> Bytes| message();
     let messages: Vec<(Kind, Bytes)> = vec![
-        (Kind::Fetch, list(&|| encode_message(&Fetch { partitions: vec![FetchPartition::default(); PARTS], ..Fetch::default() }))),
-        (Kind::ListOffsets, list(&|| encode_message(&ListOffsets { partitions: vec![ListOffset::default(); PARTS] }))),
-        (Kind::Metadata, list(&|| encode_message(&Metadata { topics: vec![String::new(); PARTS], internal: false, rack: String::new() }))),
-        (Kind::Produce, list(&|| encode_message(&Produce { batches: vec![ProduceBatch::default(); PARTS], acks: 0 }))),
-        (Kind::CommitOffsets, list(&|| encode_message(&CommitOffsets { offsets: vec![Position::default(); PARTS], ..CommitOffsets::default() }))),
+        (
+            Kind::Fetch,
+            list(&|| {
+                encode_message(&Fetch {
+                    partitions: vec![FetchPartition::default(); PARTS],
+                    ..Fetch::default()
+                })
+            }),
+        ),
+        (
+            Kind::ListOffsets,
+            list(&|| {
+                encode_message(&ListOffsets { partitions: vec![ListOffset::default(); PARTS] })
+            }),
+        ),
+        (
+            Kind::Metadata,
+            list(&|| {
+                encode_message(&Metadata {
+                    topics: vec![String::new(); PARTS],
+                    internal: false,
+                    rack: String::new(),
+                })
+            }),
+        ),
+        (
+            Kind::Produce,
+            list(&|| {
+                encode_message(&Produce { batches: vec![ProduceBatch::default(); PARTS], acks: 0 })
+            }),
+        ),
+        (
+            Kind::CommitOffsets,
+            list(&|| {
+                encode_message(&CommitOffsets {
+                    offsets: vec![Position::default(); PARTS],
+                    ..CommitOffsets::default()
+                })
+            }),
+        ),
         (Kind::FetchOffsets, {
             let partitions = vec![TopicPartitions::default(); PARTS];
             encode_message(&FetchOffsets { group: "g".into(), partitions })
         }),
         (Kind::GroupHeartbeat, {
-            let (topics, owned) = (vec![String::new(); PARTS / 4], vec![TopicPartitions::default(); PARTS / 4]);
-            encode_message(&GroupHeartbeat { group: "g".into(), member_id: "m".into(), topics, owned, ..GroupHeartbeat::default() })
+            let (topics, owned) =
+                (vec![String::new(); PARTS / 4], vec![TopicPartitions::default(); PARTS / 4]);
+            encode_message(&GroupHeartbeat {
+                group: "g".into(),
+                member_id: "m".into(),
+                topics,
+                owned,
+                ..GroupHeartbeat::default()
+            })
         }),
     ];
     for (kind, message) in &messages {
         let mut client = Client::connect(&node.address());
         client.write(&encode_frame(*kind, message));
         let failure = client.read_response().failure();
-        assert!(matches!(failure.code(), Code::TooLarge | Code::InvalidArgument), "{kind:?}: {failure:?}");
+        assert!(
+            matches!(failure.code(), Code::TooLarge | Code::InvalidArgument),
+            "{kind:?}: {failure:?}"
+        );
         assert!(!failure.advice.is_empty(), "{kind:?}: {failure:?}");
     }
     let mut swarm = Swarm::connect(&node, 200);

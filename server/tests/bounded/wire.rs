@@ -1,4 +1,5 @@
-//! Raw clients of the native protocol: a blocking client, and a swarm of connections driven by one thread.
+//! Raw clients of the native protocol: a blocking client, and a swarm of connections driven by one
+//! thread.
 
 use crate::node::{Node, TIMEOUT, eventually};
 use bytes::{Bytes, BytesMut};
@@ -6,7 +7,10 @@ use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_wire::{
     VERSION,
     frame::{Decoder, Flags, Frame, encode},
-    messages::{Acks, CreateTopic, Failure, Hello, Kind, Produce, ProduceBatch, ProduceReply, Setting, TopicReply},
+    messages::{
+        Acks, CreateTopic, Failure, Hello, Kind, Produce, ProduceBatch, ProduceReply, Setting,
+        TopicReply,
+    },
 };
 use prost::Message;
 use std::{
@@ -46,7 +50,13 @@ pub(crate) fn frame(kind: Kind, message: &impl Message, payload: &[u8]) -> Bytes
 
 /// The first frame of a connection.
 pub(crate) fn hello() -> Bytes {
-    let hello = Hello { version_min: VERSION, version_max: VERSION, client_id: "tests".into(), software: "tests".into(), from_node: 0 };
+    let hello = Hello {
+        version_min: VERSION,
+        version_max: VERSION,
+        client_id: "tests".into(),
+        software: "tests".into(),
+        from_node: 0,
+    };
     frame(Kind::Hello, &hello, &[])
 }
 
@@ -64,7 +74,11 @@ pub(crate) fn compressed_batch(value: &[u8], codec: Compression) -> BytesMut {
 
 /// The frame that appends these batches to a partition of a topic.
 pub(crate) fn produce<B: AsRef<[u8]>>(topic: &str, partition: u32, batches: &[B]) -> Bytes {
-    let one = |batch: &B| ProduceBatch { topic: topic.into(), partition, len: batch.as_ref().len() as u32 };
+    let one = |batch: &B| ProduceBatch {
+        topic: topic.into(),
+        partition,
+        len: batch.as_ref().len() as u32,
+    };
     let message = Produce { batches: batches.iter().map(one).collect(), acks: Acks::All as i32 };
     let payload: Vec<u8> = batches.iter().flat_map(|batch| batch.as_ref()).copied().collect();
     frame(Kind::Produce, &message, &payload)
@@ -104,7 +118,8 @@ impl Client {
         let decoder = Decoder { frame_bytes_max: FRAME_BYTES_MAX };
         let mut piece = vec![0; 64 << 10];
         loop {
-            if let Some(frame) = decoder.decode(&mut self.buf).expect("frames come from the server") {
+            if let Some(frame) = decoder.decode(&mut self.buf).expect("frames come from the server")
+            {
                 if frame.flags.is_failure() {
                     return Response::Failed(Failure::decode(frame.meta).expect("a failure"));
                 }
@@ -114,7 +129,9 @@ impl Client {
                 Ok(0) => return Response::Closed,
                 Ok(n) => self.buf.extend_from_slice(&piece[..n]),
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
-                Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => panic!("no answer within {TIMEOUT:?}"),
+                Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+                    panic!("no answer within {TIMEOUT:?}")
+                }
                 Err(_) => return Response::Closed,
             }
         }
@@ -134,22 +151,35 @@ impl Client {
     }
 
     /// Like `request`, but decodes the reply and panics on failure.
-    pub(crate) fn get<M: Message + Default>(&mut self, kind: Kind, message: &impl Message) -> (M, BytesMut) {
+    pub(crate) fn get<M: Message + Default>(
+        &mut self,
+        kind: Kind,
+        message: &impl Message,
+    ) -> (M, BytesMut) {
         match self.request(kind, message) {
-            Response::Reply(frame) => (frame.message().expect("a reply of the expected type"), frame.payload),
+            Response::Reply(frame) => {
+                (frame.message().expect("a reply of the expected type"), frame.payload)
+            }
             other => panic!("{kind:?} from {:?}: {other:?}", self.stream.local_addr()),
         }
     }
 
     /// Creates a topic with unlimited retention.
     pub(crate) fn create(&mut self, name: &str, partitions: u32) {
-        let settings = vec![Setting { name: "retention.ms".into(), value: "-1".into(), is_default: false }];
-        let create = CreateTopic { name: name.into(), partitions, settings, ..CreateTopic::default() };
+        let settings =
+            vec![Setting { name: "retention.ms".into(), value: "-1".into(), is_default: false }];
+        let create =
+            CreateTopic { name: name.into(), partitions, settings, ..CreateTopic::default() };
         let (_, _): (TopicReply, _) = self.get(Kind::CreateTopic, &create);
     }
 
     /// Appends batches, waits until all are synced, and returns the results.
-    pub(crate) fn produce<B: AsRef<[u8]>>(&mut self, topic: &str, partition: u32, batches: &[B]) -> ProduceReply {
+    pub(crate) fn produce<B: AsRef<[u8]>>(
+        &mut self,
+        topic: &str,
+        partition: u32,
+        batches: &[B],
+    ) -> ProduceReply {
         self.write(&produce(topic, partition, batches));
         match self.read_response() {
             Response::Reply(frame) => frame.message().expect("a produce reply"),
@@ -163,7 +193,9 @@ pub(crate) fn fill(node: &Node, bytes: usize) {
     const BATCH_BYTES: usize = 60_000;
     let mut client = Client::connect(&node.address());
     client.create("full", 2);
-    let noise: Vec<u8> = (0..BATCH_BYTES as u64).map(|n| (n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) as u8).collect();
+    let noise: Vec<u8> = (0..BATCH_BYTES as u64)
+        .map(|n| (n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) as u8)
+        .collect();
     let batches: Vec<BytesMut> = (0..8).map(|_| batch(&noise)).collect();
     let rounds = bytes / (2 * batches.len() * BATCH_BYTES) + 1;
     for _ in 0..rounds {
@@ -189,7 +221,8 @@ struct Member {
 const STUCK_AFTER: Duration = Duration::from_millis(700);
 
 impl Swarm {
-    /// Opens `count` connections across all cores and completes their handshakes. Later responses are left unread.
+    /// Opens `count` connections across all cores and completes their handshakes. Later responses
+    /// are left unread.
     pub(crate) fn connect(node: &Node, count: usize) -> Self {
         let mut swarm = Self::connect_raw(node, count);
         let handshake = hello();
@@ -197,7 +230,10 @@ impl Swarm {
             member.stream.write_all(&handshake).expect("the handshake fits in the socket buffer");
         }
         for member in &mut swarm.members {
-            let mut client = Client { stream: member.stream.try_clone().expect("a socket"), buf: BytesMut::new() };
+            let mut client = Client {
+                stream: member.stream.try_clone().expect("a socket"),
+                buf: BytesMut::new(),
+            };
             client.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
             assert!(matches!(client.read_response(), Response::Reply(_)), "handshake succeeds");
         }
@@ -208,7 +244,9 @@ impl Swarm {
     /// Like `connect`, but without handshakes.
     pub(crate) fn connect_raw(node: &Node, count: usize) -> Self {
         let one = |n: usize| {
-            let stream = TcpStream::connect(node.core((n % usize::from(crate::node::CORES)) as u16)).expect("it listens");
+            let stream =
+                TcpStream::connect(node.core((n % usize::from(crate::node::CORES)) as u16))
+                    .expect("it listens");
             stream.set_nodelay(true).expect("a socket");
             Member { stream, out: Bytes::new(), closed: false }
         };
@@ -223,7 +261,8 @@ impl Swarm {
         }
     }
 
-    /// Sends until all data is sent, there is no progress for [`STUCK_AFTER`], or `at_most` elapses. Marks the connections that the server has closed.
+    /// Sends until all data is sent, there is no progress for [`STUCK_AFTER`], or `at_most`
+    /// elapses. Marks the connections that the server has closed.
     pub(crate) fn push(&mut self, at_most: Duration) {
         let until = Instant::now() + at_most;
         let mut moved = Instant::now();
@@ -239,7 +278,8 @@ impl Swarm {
                         any |= n > 0;
                         member.out = member.out.slice(n..);
                     }
-                    Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+                    Err(e)
+                        if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
                     Err(_) => member.closed = true,
                 }
             }

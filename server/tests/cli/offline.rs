@@ -7,10 +7,16 @@ use std::{fs, path::Path, process::Stdio};
 fn commands(path: &[String]) -> Vec<Vec<String>> {
     let args: Vec<&str> = path.iter().map(String::as_str).chain(["--help"]).collect();
     let help = run(&args).ok().out;
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let listed = help
+        .lines()
+        .skip_while(|line| *line != "Commands:")
+        .skip(1)
+        .take_while(|line| !line.is_empty());
     // The second line of a description is indented further.
-    let names = listed.filter_map(|line| line.strip_prefix("  ").filter(|line| !line.starts_with(' ')));
-    let names = names.filter_map(|line| line.split([' ', ',']).next()).filter(|name| *name != "help");
+    let names =
+        listed.filter_map(|line| line.strip_prefix("  ").filter(|line| !line.starts_with(' ')));
+    let names =
+        names.filter_map(|line| line.split([' ', ',']).next()).filter(|name| *name != "help");
     let mut all = vec![path.to_vec()];
     for name in names {
         all.extend(commands(&[path, &[name.to_owned()]].concat()));
@@ -36,8 +42,12 @@ fn help_matches_golden_files() {
         expected.push(path);
     }
     assert!(expected.len() > 50, "all commands were found: {expected:?}");
-    let files = fs::read_dir(&golden).expect("it is part of the repository").map(|entry| entry.expect("readable").path());
-    let stale: Vec<_> = files.filter(|path| path.to_string_lossy().contains("/help-") && !expected.contains(path)).collect();
+    let files = fs::read_dir(&golden)
+        .expect("it is part of the repository")
+        .map(|entry| entry.expect("readable").path());
+    let stale: Vec<_> = files
+        .filter(|path| path.to_string_lossy().contains("/help-") && !expected.contains(path))
+        .collect();
     assert!(stale.is_empty(), "no command has this help any more: {stale:?}");
     assert!(wrong.is_empty(), "run with UPDATE=1 if the change is intended:\n{}", wrong.join("\n"));
 }
@@ -82,12 +92,25 @@ fn usage_errors_exit_with_2_and_a_hint() {
 #[test]
 fn connection_error_explains_how_to_start_a_server() {
     // A port that was free a moment ago.
-    let port = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("loopback").port();
+    let port = std::net::TcpListener::bind("127.0.0.1:0")
+        .and_then(|l| l.local_addr())
+        .expect("loopback")
+        .port();
     let server = format!("127.0.0.1:{port}");
-    for command in [&["topic", "list"][..], &["group", "list"], &["quota", "list"], &["consume", "t"], &["produce", "t"]] {
+    for command in [
+        &["topic", "list"][..],
+        &["group", "list"],
+        &["quota", "list"],
+        &["consume", "t"],
+        &["produce", "t"],
+    ] {
         let result = run(&[command, &["--server", &server]].concat());
         assert_eq!(result.code, 69, "{command:?}: {result:?}");
-        assert!(result.err.contains("millpond serve") && result.err.contains(&server), "{command:?}: {}", result.err);
+        assert!(
+            result.err.contains("millpond serve") && result.err.contains(&server),
+            "{command:?}: {}",
+            result.err
+        );
     }
     let result = run(&["topic", "list", "--server", &server, "--json"]);
     let error: serde_json::Value = serde_json::from_str(&result.err).expect("errors are JSON too");
@@ -98,7 +121,10 @@ fn connection_error_explains_how_to_start_a_server() {
 fn completions_and_man_pages_cover_all_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = run(&["completions", shell]).ok().out;
-        for command in ["serve", "topic", "produce", "consume", "replay", "group", "quota", "user", "doctor", "inspect", "bench"] {
+        for command in [
+            "serve", "topic", "produce", "consume", "replay", "group", "quota", "user", "doctor",
+            "inspect", "bench",
+        ] {
             assert!(script.contains(command), "{shell} does not know {command}");
         }
     }
@@ -138,10 +164,26 @@ fn doctor_runs_all_checks() {
     let checks = result.json();
     let failed = checks.iter().filter(|c| c["status"] == "fail").count();
     assert_eq!(result.code, i32::from(failed > 0), "{result:?}");
-    for name in ["kernel", "io_uring", "locked memory", "open files", "clock", "disk", "direct I/O", "sync latency"] {
-        assert!(checks.iter().any(|c| c["name"].as_str().is_some_and(|n| n.contains(name))), "{name}: {checks:?}");
+    for name in [
+        "kernel",
+        "io_uring",
+        "locked memory",
+        "open files",
+        "clock",
+        "disk",
+        "direct I/O",
+        "sync latency",
+    ] {
+        assert!(
+            checks.iter().any(|c| c["name"].as_str().is_some_and(|n| n.contains(name))),
+            "{name}: {checks:?}"
+        );
     }
-    assert_eq!(fs::read_dir(dir.path()).expect("it is still there").count(), 0, "temporary files are removed");
+    assert_eq!(
+        fs::read_dir(dir.path()).expect("it is still there").count(),
+        0,
+        "temporary files are removed"
+    );
 }
 
 #[test]

@@ -1,6 +1,10 @@
-//! Disk corruption: a bit flip in one node's segments loses no data, and the replica is rebuilt from the others.
+//! Disk corruption: a bit flip in one node's segments loses no data, and the replica is rebuilt
+//! from the others.
 
-use crate::{client, cluster, wait_fully_replicated, assert_each_once, node::Node, numbers, topic, until, wait_healthy};
+use crate::{
+    assert_each_once, client, cluster, node::Node, numbers, topic, until, wait_fully_replicated,
+    wait_healthy,
+};
 use millpond_client::{Client, NewTopic, Producer, ProducerRecord, messages::NodeChange};
 use std::{
     fs::File,
@@ -10,10 +14,25 @@ use std::{
 
 /// Returns the segment files of user topics in a data directory.
 fn segments(data: &Path) -> Vec<PathBuf> {
-    let below = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("read").path()).collect::<Vec<_>>();
-    let is_of_client = |dir: &Path| dir.file_name().and_then(|name| name.to_str()?.split('.').next()?.parse::<u64>().ok()) > Some(15);
-    let groups = below(data).into_iter().flat_map(|log_dir| below(&log_dir.join("groups"))).filter(|dir| is_of_client(dir));
-    groups.flat_map(|group| below(&group)).filter(|file| file.extension().is_some_and(|e| e == "seg")).collect()
+    let below = |dir: &Path| {
+        std::fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .map(|entry| entry.expect("read").path())
+            .collect::<Vec<_>>()
+    };
+    let is_of_client = |dir: &Path| {
+        dir.file_name().and_then(|name| name.to_str()?.split('.').next()?.parse::<u64>().ok())
+            > Some(15)
+    };
+    let groups = below(data)
+        .into_iter()
+        .flat_map(|log_dir| below(&log_dir.join("groups")))
+        .filter(|dir| is_of_client(dir));
+    groups
+        .flat_map(|group| below(&group))
+        .filter(|file| file.extension().is_some_and(|e| e == "seg"))
+        .collect()
 }
 
 /// Flips one bit in each file at byte `at`, counted from the end if negative.
@@ -33,24 +52,35 @@ fn corrupt(files: &[PathBuf], at: i64) {
 async fn fill(producer: &Producer, numbers: std::ops::Range<u64>) {
     for n in numbers {
         let value = format!("{n:0400}");
-        producer.send(ProducerRecord::to("t").key(n.to_string().as_bytes()).value(value.as_bytes())).await.expect("enqueued");
+        producer
+            .send(ProducerRecord::to("t").key(n.to_string().as_bytes()).value(value.as_bytes()))
+            .await
+            .expect("enqueued");
     }
     producer.flush().await.expect("delivered");
 }
 
 /// Waits until the node's log contains `what`.
 async fn wait_for_log(node: &Node, what: &str) {
-    until(what, || async { if node.log_output().contains(what) { Ok(()) } else { Err(node.log_output()) } }).await;
+    until(what, || async {
+        if node.log_output().contains(what) { Ok(()) } else { Err(node.log_output()) }
+    })
+    .await;
 }
 
-/// Waits until all nodes report the same leaders, including a former leader whose replicas were rebuilt under leaders it did not know.
+/// Waits until all nodes report the same leaders, including a former leader whose replicas were
+/// rebuilt under leaders it did not know.
 async fn wait_for_same_leaders(nodes: &[Node]) {
     until("all name the same leaders", || async {
         let mut named = Vec::new();
         for node in nodes {
             named.push(topic(&client(std::slice::from_ref(node)).await, "t").await.1);
         }
-        if named.windows(2).all(|pair| pair[0] == pair[1]) { Ok(()) } else { Err(format!("{named:?}")) }
+        if named.windows(2).all(|pair| pair[0] == pair[1]) {
+            Ok(())
+        } else {
+            Err(format!("{named:?}"))
+        }
     })
     .await;
 }
@@ -62,7 +92,11 @@ async fn read_from(client: &Client, node: u64, count: u64) {
     }
     until("it leads all", || async {
         let leaders = topic(client, "t").await.1;
-        if leaders.iter().all(|leader| *leader == node) { Ok(()) } else { Err(format!("{leaders:?}")) }
+        if leaders.iter().all(|leader| *leader == node) {
+            Ok(())
+        } else {
+            Err(format!("{leaders:?}"))
+        }
     })
     .await;
     assert_each_once(numbers(client, "t").await, count);
@@ -75,7 +109,11 @@ async fn read_from(client: &Client, node: u64, count: u64) {
 async fn corrupt_replicas_are_rebuilt_from_the_others() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
-    client.admin().create_topic(NewTopic::new("t").partitions(2).set("segment.bytes", "1048576")).await.expect("created");
+    client
+        .admin()
+        .create_topic(NewTopic::new("t").partitions(2).set("segment.bytes", "1048576"))
+        .await
+        .expect("created");
     wait_fully_replicated(&client, 3).await;
     let producer = client.producer().build().await.expect("built");
     let count = 60_000;
@@ -95,7 +133,8 @@ async fn corrupt_replicas_are_rebuilt_from_the_others() {
     wait_fully_replicated(&client, 3).await;
     read_from(&client, 2, count + 1_000).await;
 
-    // Corrupt data is detected by a read, which another node then serves. Restart first to empty the caches.
+    // Corrupt data is detected by a read, which another node then serves. Restart first to empty
+    // the caches.
     nodes[0].stop();
     nodes[0].serve();
     wait_healthy(&client, 3).await;
@@ -119,5 +158,10 @@ async fn corrupt_replicas_are_rebuilt_from_the_others() {
     wait_for_same_leaders(&nodes).await;
     read_from(&client, 1, count + 2_000).await;
     // No node had to exit for the repair.
-    assert!(nodes.iter_mut().all(|node| node.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))));
+    assert!(
+        nodes.iter_mut().all(|node| node
+            .child
+            .as_mut()
+            .is_some_and(|child| matches!(child.try_wait(), Ok(None))))
+    );
 }

@@ -1,6 +1,6 @@
 //! `serve --join` on data directories that were used before.
 
-use super::{client, cluster, wait_fully_replicated, node::Node, send, until};
+use super::{client, cluster, node::Node, send, until, wait_fully_replicated};
 use millpond_client::NewTopic;
 use millpond_wire::messages::NodeChange;
 
@@ -17,16 +17,33 @@ fn refused(node: &mut Node) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_of_another_cluster_is_refused() {
     let (mut lone, other) = (Node::start(), Node::start());
-    client(std::slice::from_ref(&lone)).await.admin().create_topic(NewTopic::new("kept")).await.expect("created");
+    client(std::slice::from_ref(&lone))
+        .await
+        .admin()
+        .create_topic(NewTopic::new("kept"))
+        .await
+        .expect("created");
     lone.stop();
     lone.extra_args = vec!["--join".into(), other.address()];
     let output = refused(&mut lone);
-    assert!(output.contains("already belongs to node 1 of cluster") && output.contains("with 1 topic(s); --join names cluster"), "{output}");
-    assert!(output.contains("give an empty directory with --data DIR to join, or leave out --join"), "{output}");
+    assert!(
+        output.contains("already belongs to node 1 of cluster")
+            && output.contains("with 1 topic(s); --join names cluster"),
+        "{output}"
+    );
+    assert!(
+        output.contains("give an empty directory with --data DIR to join, or leave out --join"),
+        "{output}"
+    );
     // Without the option it serves what it had.
     lone.extra_args.clear();
     lone.serve();
-    client(std::slice::from_ref(&lone)).await.admin().describe_topic("kept").await.expect("it is there");
+    client(std::slice::from_ref(&lone))
+        .await
+        .admin()
+        .describe_topic("kept")
+        .await
+        .expect("it is there");
 
     // A member of a cluster is refused by another one as well.
     let mut member = Node::join(&lone);
@@ -37,7 +54,8 @@ async fn directory_of_another_cluster_is_refused() {
     assert!(output.contains("already belongs to node 2 of cluster"), "{output}");
 }
 
-/// A single-node cluster must not keep serving on its own when the nodes named by `--join` are down.
+/// A single-node cluster must not keep serving on its own when the nodes named by `--join` are
+/// down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lone_node_does_not_serve_while_the_cluster_to_join_is_down() {
     let (mut lone, mut other) = (Node::start(), Node::start());
@@ -45,8 +63,12 @@ async fn lone_node_does_not_serve_while_the_cluster_to_join_is_down() {
     other.stop();
     lone.extra_args = vec!["--join".into(), other.address()];
     let output = refused(&mut lone);
-    assert!(output.contains("that cluster has no other node, and no address of --join answers"), "{output}");
-    // The node starts if the list includes its own address, so that all nodes can use the same settings.
+    assert!(
+        output.contains("that cluster has no other node, and no address of --join answers"),
+        "{output}"
+    );
+    // The node starts if the list includes its own address, so that all nodes can use the same
+    // settings.
     lone.extra_args = vec!["--join".into(), format!("{},{}", other.address(), lone.address())];
     lone.serve();
 }
@@ -66,7 +88,8 @@ async fn members_restart_with_the_command_line_they_joined_with() {
     wait_fully_replicated(&client(&nodes).await, 3).await;
 }
 
-/// All nodes get new addresses while they are down, as containers do: they find each other by the names that they advertise.
+/// All nodes get new addresses while they are down, as containers do: they find each other by the
+/// names that they advertise.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_new_addresses_find_each_other_by_name() {
     let mut nodes: Vec<Node> = Vec::new();
@@ -84,18 +107,22 @@ async fn nodes_with_new_addresses_find_each_other_by_name() {
     wait_fully_replicated(&client(&nodes).await, 3).await;
 }
 
-/// Two of three nodes restart with new addresses and no host names. They discover each other through the third node.
+/// Two of three nodes restart with new addresses and no host names. They discover each other
+/// through the third node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_with_new_addresses_find_each_other_by_the_third() {
     let mut nodes = cluster(3);
     wait_fully_replicated(&client(&nodes).await, 3).await;
     nodes[1..].iter_mut().for_each(Node::stop);
     nodes[1..].iter_mut().for_each(|node| node.ip = "127.0.0.2");
-    std::thread::scope(|all| nodes[1..].iter_mut().for_each(|node| drop(all.spawn(|| node.serve()))));
+    std::thread::scope(|all| {
+        nodes[1..].iter_mut().for_each(|node| drop(all.spawn(|| node.serve())))
+    });
     wait_fully_replicated(&client(&nodes[..1]).await, 3).await;
 }
 
-/// The first node loses its disk while the others are down, restarts first and bootstraps a new cluster. The others keep their data and continue to serve.
+/// The first node loses its disk while the others are down, restarts first and bootstraps a new
+/// cluster. The others keep their data and continue to serve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_keep_serving_when_the_first_node_bootstraps_a_new_cluster() {
     let mut nodes = cluster(3);
@@ -106,7 +133,9 @@ async fn members_keep_serving_when_the_first_node_bootstraps_a_new_cluster() {
     nodes.iter_mut().for_each(Node::stop);
     std::fs::remove_dir_all(nodes[0].data()).expect("it was there");
     nodes[0].serve();
-    std::thread::scope(|all| nodes[1..].iter_mut().for_each(|node| drop(all.spawn(|| node.serve()))));
+    std::thread::scope(|all| {
+        nodes[1..].iter_mut().for_each(|node| drop(all.spawn(|| node.serve())))
+    });
     let topics = client.admin().list_topics(false).await.expect("two of three serve");
     assert_eq!(topics.len(), 1);
 }
@@ -121,17 +150,26 @@ async fn a_cluster_shrinks_to_one_node() {
         client.admin().alter_node(id, NodeChange::Leave).await.expect("known");
         until("the node has no replicas", || async {
             let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-            let left = state.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id)).map_or(0, |n| n.replicas);
+            let left = state
+                .nodes
+                .iter()
+                .find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id))
+                .map_or(0, |n| n.replicas);
             if left == 0 { Ok(()) } else { Err(format!("{state:?}")) }
         })
         .await;
         client.admin().alter_node(id, NodeChange::Remove).await.expect("it has nothing");
     }
     nodes[..2].iter_mut().for_each(Node::stop);
-    let refused = client.admin().alter_node(3, NodeChange::Leave).await.expect_err("it is the last one");
+    let refused =
+        client.admin().alter_node(3, NodeChange::Leave).await.expect_err("it is the last one");
     assert!(refused.to_string().contains("the only node in service"), "{refused}");
     for _ in 0..2 {
-        client.admin().create_topic(NewTopic::new("t").partitions(2).if_not_exists()).await.expect("created");
+        client
+            .admin()
+            .create_topic(NewTopic::new("t").partitions(2).if_not_exists())
+            .await
+            .expect("created");
         let producer = client.producer().build().await.expect("built");
         send(&producer, "t", 0..100).await;
         producer.close().await.expect("delivered");

@@ -1,5 +1,9 @@
 //! Cluster tests with real processes and disks: membership changes, node failures and disk loss.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real processes, in real time")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "real processes, in real time"
+)]
 
 mod damage;
 mod join;
@@ -32,12 +36,18 @@ fn cluster(nodes: usize) -> Vec<Node> {
 
 async fn client(nodes: &[Node]) -> Client {
     let all: Vec<String> = nodes.iter().map(Node::address).collect();
-    let builder = Client::builder().bootstrap(&all.join(",")).client_id("tests").request_timeout(Duration::from_secs(10));
+    let builder = Client::builder()
+        .bootstrap(&all.join(","))
+        .client_id("tests")
+        .request_timeout(Duration::from_secs(10));
     builder.connect().await.expect("one serves")
 }
 
 /// Polls `check` until it succeeds. Panics on timeout.
-async fn until<T, F: Future<Output = Result<T, String>>>(what: &str, mut check: impl FnMut() -> F) -> T {
+async fn until<T, F: Future<Output = Result<T, String>>>(
+    what: &str,
+    mut check: impl FnMut() -> F,
+) -> T {
     let end = Instant::now() + TIMEOUT;
     loop {
         match check().await {
@@ -52,7 +62,10 @@ async fn until<T, F: Future<Output = Result<T, String>>>(what: &str, mut check: 
 async fn wait_healthy(client: &Client, nodes: usize) -> DescribeClusterReply {
     until("the cluster is healthy", || async {
         let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        let ok = state.nodes.len() == nodes && state.nodes.iter().all(|n| n.up) && state.leaderless.is_empty() && state.under_replicated.is_empty();
+        let ok = state.nodes.len() == nodes
+            && state.nodes.iter().all(|n| n.up)
+            && state.leaderless.is_empty()
+            && state.under_replicated.is_empty();
         if ok { Ok(state) } else { Err(format!("{state:?}")) }
     })
     .await
@@ -62,7 +75,11 @@ async fn wait_healthy(client: &Client, nodes: usize) -> DescribeClusterReply {
 async fn wait_fully_replicated(client: &Client, nodes: usize) -> DescribeClusterReply {
     until("every node has a replica of everything", || async {
         let state = wait_healthy(client, nodes).await;
-        if state.nodes.iter().all(|n| n.replicas == state.partitions) { Ok(state) } else { Err(format!("{state:?}")) }
+        if state.nodes.iter().all(|n| n.replicas == state.partitions) {
+            Ok(state)
+        } else {
+            Err(format!("{state:?}"))
+        }
     })
     .await
 }
@@ -82,14 +99,26 @@ async fn numbers(client: &Client, name: &str) -> Vec<u64> {
         let next = next.entry(record.partition).or_default();
         assert_eq!(record.offset(), *next, "partition {}", record.partition);
         *next += 1;
-        all.push(std::str::from_utf8(record.value().expect("a value")).expect("text").parse().expect("a number"));
+        all.push(
+            std::str::from_utf8(record.value().expect("a value"))
+                .expect("text")
+                .parse()
+                .expect("a number"),
+        );
     }
     all
 }
 
 async fn send(producer: &Producer, name: &str, numbers: impl Iterator<Item = u64>) {
     for n in numbers {
-        producer.send(ProducerRecord::to(name).key(n.to_string().as_bytes()).value(n.to_string().as_bytes())).await.expect("enqueued");
+        producer
+            .send(
+                ProducerRecord::to(name)
+                    .key(n.to_string().as_bytes())
+                    .value(n.to_string().as_bytes()),
+            )
+            .await
+            .expect("enqueued");
     }
 }
 
@@ -125,8 +154,14 @@ async fn any_node_serves_as_bootstrap_for_the_cluster() {
     assert!(wait_fully_replicated(&last, 3).await.partitions >= 13);
     // All nodes return the same committed offsets.
     let first = client(&nodes[..1]).await;
-    let mut consumer: Consumer =
-        first.consumer().group("g").topics(["t0"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
+    let mut consumer: Consumer = first
+        .consumer()
+        .group("g")
+        .topics(["t0"])
+        .offset_reset(OffsetReset::Earliest)
+        .build()
+        .await
+        .expect("built");
     for _ in 0..500 {
         consumer.next().await.expect("not the end").expect("read");
     }
@@ -138,7 +173,11 @@ async fn any_node_serves_as_bootstrap_for_the_cluster() {
     };
     assert_eq!((positions(first).await, positions(last.clone()).await), (500, 500));
     assert_eq!(last.admin().list_groups().await.expect("listed").len(), 1);
-    let refused = last.admin().create_topic(NewTopic::new("many").replication(4)).await.expect_err("there are three nodes");
+    let refused = last
+        .admin()
+        .create_topic(NewTopic::new("many").replication(4))
+        .await
+        .expect_err("there are three nodes");
     assert_eq!(refused.code(), Some(Code::InvalidArgument), "{refused}");
 }
 
@@ -192,7 +231,10 @@ async fn a_node_grows_into_a_cluster_and_leaves_it() {
     let producer = single.producer().build().await.expect("built");
     send(&producer, "t", 0..4_000).await;
     producer.close().await.expect("delivered");
-    assert!(topic(&single, "t").await.0.partitions.iter().all(|p| p.replicas.is_empty()), "partitions are unreplicated");
+    assert!(
+        topic(&single, "t").await.0.partitions.iter().all(|p| p.replicas.is_empty()),
+        "partitions are unreplicated"
+    );
     for _ in 0..3 {
         let next = Node::join(&nodes[0]);
         nodes.push(next);
@@ -208,7 +250,11 @@ async fn a_node_grows_into_a_cluster_and_leaves_it() {
     send(&producer, "t", 8_000..12_000).await;
     until("its replicas go elsewhere", || async {
         let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        let first = state.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == 1)).ok_or("it is there")?;
+        let first = state
+            .nodes
+            .iter()
+            .find(|n| n.node.as_ref().is_some_and(|n| n.node_id == 1))
+            .ok_or("it is there")?;
         if first.replicas == 0 { Ok(()) } else { Err(format!("{state:?}")) }
     })
     .await;
@@ -238,7 +284,11 @@ async fn new_replicas_catch_up_from_a_trimmed_log() {
         let mut all = BTreeSet::new();
         while let Some(record) = replay.next().await {
             let record = record.expect("read");
-            assert!(all.insert((record.partition, record.offset(), record.value().map(|value| value.to_vec()))));
+            assert!(all.insert((
+                record.partition,
+                record.offset(),
+                record.value().map(|value| value.to_vec())
+            )));
         }
         all
     };
@@ -252,7 +302,11 @@ async fn new_replicas_catch_up_from_a_trimmed_log() {
     client.admin().replicate_topic("t", 3).await.expect("there are three nodes");
     until("every node has a replica of everything", || async {
         let state = wait_healthy(&client, 3).await;
-        if state.nodes.iter().all(|n| n.replicas == state.partitions) { Ok(()) } else { Err(format!("{state:?}")) }
+        if state.nodes.iter().all(|n| n.replicas == state.partitions) {
+            Ok(())
+        } else {
+            Err(format!("{state:?}"))
+        }
     })
     .await;
     nodes[0].kill();
@@ -273,7 +327,11 @@ async fn rolling_restart_is_transparent_to_clients() {
         client.admin().alter_node(id, NodeChange::Drain).await.expect("there are two others");
         until("it leads nothing", || async {
             let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-            let leads = state.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id)).map(|n| n.leads_with_others);
+            let leads = state
+                .nodes
+                .iter()
+                .find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id))
+                .map(|n| n.leads_with_others);
             if leads == Some(0) { Ok(()) } else { Err(format!("{state:?}")) }
         })
         .await;
@@ -289,25 +347,38 @@ async fn rolling_restart_is_transparent_to_clients() {
         node.serve();
         sent += 2_000;
         let state = wait_healthy(&client, 3).await;
-        assert!(state.nodes.iter().all(|n| n.node.as_ref().is_some_and(|n| n.state == "in")), "a restart clears the drained state: {state:?}");
+        assert!(
+            state.nodes.iter().all(|n| n.node.as_ref().is_some_and(|n| n.state == "in")),
+            "a restart clears the drained state: {state:?}"
+        );
     }
     producer.close().await.expect("delivered");
     assert_each_once(numbers(&client, "t").await, sent);
 }
 
-/// A long catalog log reaches a new node in several messages. The node is not in its own catalog until the last one.
+/// A long catalog log reaches a new node in several messages. The node is not in its own catalog
+/// until the last one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_a_cluster_with_a_long_history() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
     // More than goes into one message.
     for n in 0..80 {
-        client.admin().create_topic(NewTopic::new(format!("t{n}")).partitions(200)).await.expect("created");
+        client
+            .admin()
+            .create_topic(NewTopic::new(format!("t{n}")).partitions(200))
+            .await
+            .expect("created");
         client.admin().delete_topic(&format!("t{n}"), false).await.expect("deleted");
     }
     nodes.push(Node::join(&nodes[0]));
     let last = nodes.last().expect("four");
-    assert!(!last.log_output().contains("removed from its cluster") && !last.log_output().contains("has not caught up on cluster metadata"), "{}", last.log_output());
+    assert!(
+        !last.log_output().contains("removed from its cluster")
+            && !last.log_output().contains("has not caught up on cluster metadata"),
+        "{}",
+        last.log_output()
+    );
     wait_healthy(&client, 4).await;
 }
 
@@ -336,7 +407,8 @@ async fn a_lost_disk_is_replaced_by_one_command() {
     send(&producer, "t", 10_000..15_000).await;
     until("the replaced node is removed", || async {
         let state = wait_healthy(&client, 3).await;
-        let ids: Vec<u64> = state.nodes.iter().filter_map(|n| Some(n.node.as_ref()?.node_id)).collect();
+        let ids: Vec<u64> =
+            state.nodes.iter().filter_map(|n| Some(n.node.as_ref()?.node_id)).collect();
         if ids == [1, 3, 4] { Ok(()) } else { Err(format!("{ids:?}")) }
     })
     .await;
@@ -375,10 +447,14 @@ async fn unknown_and_removed_nodes_are_rejected() {
         if state.nodes.iter().all(|n| n.replicas > 0) { Ok(()) } else { Err(format!("{state:?}")) }
     })
     .await;
-    let refused = client.admin().alter_node(2, NodeChange::Remove).await.expect_err("it has replicas");
+    let refused =
+        client.admin().alter_node(2, NodeChange::Remove).await.expect_err("it has replicas");
     assert_eq!(refused.code(), Some(Code::InvalidArgument), "{refused}");
     client.admin().alter_node(2, NodeChange::Leave).await.expect("known");
-    until("the node has no replicas", || async { client.admin().alter_node(2, NodeChange::Remove).await.map_err(|e| e.to_string()) }).await;
+    until("the node has no replicas", || async {
+        client.admin().alter_node(2, NodeChange::Remove).await.map_err(|e| e.to_string())
+    })
+    .await;
     let mut gone = nodes.pop().expect("two");
     gone.kill();
     gone.launch();
@@ -389,14 +465,16 @@ async fn unknown_and_removed_nodes_are_rejected() {
     .await;
 }
 
-/// A disk restored from before a later start is rejected, by the node's own log and by the cluster. So is a disk without its journals. The node still starts with its current disk.
+/// A disk restored from before a later start is rejected, by the node's own log and by the cluster.
+/// So is a disk without its journals. The node still starts with its current disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_disk_is_rejected() {
     let mut nodes = cluster(3);
     let client = client(&nodes[..1]).await;
     wait_healthy(&client, 3).await;
     let node = &mut nodes[2];
-    let (data, old, new) = (node.data(), node.data().with_extension("old"), node.data().with_extension("new"));
+    let (data, old, new) =
+        (node.data(), node.data().with_extension("old"), node.data().with_extension("new"));
     node.stop();
     let copied = std::process::Command::new("cp").arg("-r").args([&data, &old]).status();
     assert!(copied.expect("cp is there").success());
@@ -406,9 +484,14 @@ async fn stale_disk_is_rejected() {
     let refused = |node: &mut Node, why: &'static str| {
         node.launch();
         let status = node.child.take().expect("it was started").wait().expect("it ends by itself");
-        assert!(!status.success() && node.log_output().contains(why), "{status}: {}", node.log_output());
+        assert!(
+            !status.success() && node.log_output().contains(why),
+            "{status}: {}",
+            node.log_output()
+        );
     };
-    // Both disks are started once after the copy, so they reach the same generation number but differ.
+    // Both disks are started once after the copy, so they reach the same generation number but
+    // differ.
     std::fs::rename(&data, &new).expect("renamed");
     std::fs::rename(&old, &data).expect("renamed");
     refused(node, "older than the cluster expects");
@@ -422,13 +505,18 @@ async fn stale_disk_is_rejected() {
     node.serve();
     wait_healthy(&client, 3).await;
     node.stop();
-    for log_dir in std::fs::read_dir(&data).expect("there").map(|entry| entry.expect("read").path()).filter(|path| path.is_dir()) {
+    for log_dir in std::fs::read_dir(&data)
+        .expect("there")
+        .map(|entry| entry.expect("read").path())
+        .filter(|path| path.is_dir())
+    {
         std::fs::remove_dir_all(log_dir).expect("removed");
     }
     refused(node, "its journals are gone");
 }
 
-/// A client with a rack reads history from replicas in that rack, and falls back to the leaders when they fail.
+/// A client with a rack reads history from replicas in that rack, and falls back to the leaders
+/// when they fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_read_from_the_own_rack() {
     let mut nodes = vec![Node::start_in_rack("a", None)];
@@ -438,27 +526,50 @@ async fn history_is_read_from_the_own_rack() {
     }
     let outside = client(&nodes[..1]).await;
     wait_healthy(&outside, 3).await;
-    outside.admin().create_topic(NewTopic::new("t").partitions(9).replication(3)).await.expect("created");
+    outside
+        .admin()
+        .create_topic(NewTopic::new("t").partitions(9).replication(3))
+        .await
+        .expect("created");
     let producer = outside.producer().build().await.expect("built");
     send(&producer, "t", 0..20_000).await;
     producer.close().await.expect("delivered");
     let all: Vec<String> = nodes.iter().map(Node::address).collect();
-    let in_rack = Client::builder().bootstrap(&all.join(",")).rack("c").connect().await.expect("one serves");
+    let in_rack =
+        Client::builder().bootstrap(&all.join(",")).rack("c").connect().await.expect("one serves");
     let state = in_rack.metadata(&["t"]).await.expect("metadata");
     for partition in &state.topics[0].partitions {
         let leader = state.endpoints[partition.endpoint as usize].node_id;
         let near = partition.rack_replica.map(|at| state.endpoints[at as usize].clone());
-        assert_eq!(near.as_ref().map(|at| at.node_id), Some(3).filter(|_| leader != 3), "{partition:?}");
-        assert!(near.is_none_or(|at| at.core == state.endpoints[partition.endpoint as usize].core), "replicas use the same log directory index");
+        assert_eq!(
+            near.as_ref().map(|at| at.node_id),
+            Some(3).filter(|_| leader != 3),
+            "{partition:?}"
+        );
+        assert!(
+            near.is_none_or(|at| at.core == state.endpoints[partition.endpoint as usize].core),
+            "replicas use the same log directory index"
+        );
     }
     let near = state.topics[0].partitions.iter().filter(|p| p.rack_replica.is_some()).count();
     assert!(near > 0, "others lead something");
     assert_each_once(numbers(&in_rack, "t").await, 20_000);
-    let mut replay = in_rack.replay("t").fetch_bytes(64 << 10).buffer_bytes(128 << 10).records().await.expect("begun");
+    let mut replay = in_rack
+        .replay("t")
+        .fetch_bytes(64 << 10)
+        .buffer_bytes(128 << 10)
+        .records()
+        .await
+        .expect("begun");
     let mut found = Vec::new();
     while let Some(record) = replay.next().await {
         let record = record.expect("read");
-        found.push(std::str::from_utf8(record.value().expect("a value")).expect("text").parse().expect("a number"));
+        found.push(
+            std::str::from_utf8(record.value().expect("a value"))
+                .expect("text")
+                .parse()
+                .expect("a number"),
+        );
         if found.len() == 5_000 {
             nodes[2].kill();
         }
@@ -466,14 +577,19 @@ async fn history_is_read_from_the_own_rack() {
     assert_each_once(found, 20_000);
 }
 
-/// After two of three disks are lost, there is no leader until unclean recovery is run on the third.
+/// After two of three disks are lost, there is no leader until unclean recovery is run on the
+/// third.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unclean_recovery_restores_data_from_one_disk() {
     let mut nodes = cluster(3);
     {
         let client = client(&nodes).await;
         wait_healthy(&client, 3).await;
-        client.admin().create_topic(NewTopic::new("t").partitions(4).replication(3)).await.expect("created");
+        client
+            .admin()
+            .create_topic(NewTopic::new("t").partitions(4).replication(3))
+            .await
+            .expect("created");
         let producer = client.producer().build().await.expect("built");
         send(&producer, "t", 0..2_000).await;
         producer.close().await.expect("delivered");
@@ -484,17 +600,33 @@ async fn unclean_recovery_restores_data_from_one_disk() {
     drop(nodes);
     let recover = |args: &[&str]| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_millpond"));
-        let out = command.args(["node", "recover", "--json", "--data"]).arg(left.data()).args(args).output().expect("it runs");
-        (out.status.success(), String::from_utf8_lossy(&out.stdout).into_owned() + &String::from_utf8_lossy(&out.stderr))
+        let out = command
+            .args(["node", "recover", "--json", "--data"])
+            .arg(left.data())
+            .args(args)
+            .output()
+            .expect("it runs");
+        (
+            out.status.success(),
+            String::from_utf8_lossy(&out.stdout).into_owned()
+                + &String::from_utf8_lossy(&out.stderr),
+        )
     };
     let (ok, looked) = recover(&[]);
-    assert!(ok && looked.contains(r#""topic":"t""#) && !looked.contains(r#""recovered":true"#), "{looked}");
+    assert!(
+        ok && looked.contains(r#""topic":"t""#) && !looked.contains(r#""recovered":true"#),
+        "{looked}"
+    );
     let (ok, refused) = recover(&["--unclean"]);
     assert!(!ok && refused.contains("no partitions were selected"), "{refused}");
     let (ok, refused) = recover(&["--partition", "t/9", "--unclean"]);
     assert!(!ok && refused.contains("no replica of t/9"), "{refused}");
     let (ok, recovered) = recover(&["--all", "--unclean"]);
-    assert!(ok && recovered.contains(r#""recovered":true"#) && !recovered.contains(r#""recovered":false"#), "{recovered}");
+    assert!(
+        ok && recovered.contains(r#""recovered":true"#)
+            && !recovered.contains(r#""recovered":false"#),
+        "{recovered}"
+    );
     left.serve();
     let client = client(std::slice::from_ref(&left)).await;
     until("the recovered topic is readable", || async {
@@ -513,12 +645,19 @@ async fn unclean_recovery_restores_data_from_one_disk() {
         client.admin().alter_node(lost, NodeChange::Leave).await.expect("known");
     }
     for lost in [1, 2] {
-        until("the node has no replicas", || async { client.admin().alter_node(lost, NodeChange::Remove).await.map_err(|e| e.to_string()) }).await;
+        until("the node has no replicas", || async {
+            client.admin().alter_node(lost, NodeChange::Remove).await.map_err(|e| e.to_string())
+        })
+        .await;
     }
     until("a topic that has fewer replicas than it was created with is reported", || async {
         let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
         let topics: Vec<&str> = state.under_replicated.iter().map(|one| &*one.topic).collect();
-        if topics == ["t"] && state.nodes.iter().all(|n| n.replicas == state.partitions) { Ok(()) } else { Err(format!("{state:?}")) }
+        if topics == ["t"] && state.nodes.iter().all(|n| n.replicas == state.partitions) {
+            Ok(())
+        } else {
+            Err(format!("{state:?}"))
+        }
     })
     .await;
     client.admin().replicate_topic("t", 2).await.expect("there are two nodes");
@@ -527,7 +666,11 @@ async fn unclean_recovery_restores_data_from_one_disk() {
     client.admin().alter_node(3, NodeChange::Drain).await.expect("known");
     until("the other one leads everything", || async {
         let state = wait_healthy(&client, 2).await;
-        if state.nodes.iter().any(|n| n.leads == state.partitions) { Ok(()) } else { Err(format!("{state:?}")) }
+        if state.nodes.iter().any(|n| n.leads == state.partitions) {
+            Ok(())
+        } else {
+            Err(format!("{state:?}"))
+        }
     })
     .await;
     let producer = client.producer().build().await.expect("built");

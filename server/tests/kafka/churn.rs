@@ -1,14 +1,18 @@
-//! Membership churn with raw requests: 50 members share 200 partitions, and 100 times a member dies and is replaced.
+//! Membership churn with raw requests: 50 members share 200 partitions, and 100 times a member dies
+//! and is replaced.
 //!
-//! Members record their partitions in a shared tracker. A partition with two owners is detected immediately, and one without an owner at the end.
+//! Members record their partitions in a shared tracker. A partition with two owners is detected
+//! immediately, and one without an owner at the end.
 
 use crate::{node::Node, raw::Raw};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{
-        ConsumerGroupHeartbeatRequest, GroupId, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, SyncGroupRequest,
-        TopicName, consumer_group_heartbeat_request::TopicPartitions, join_group_request::JoinGroupRequestProtocol,
-        leave_group_request::MemberIdentity, sync_group_request::SyncGroupRequestAssignment,
+        ConsumerGroupHeartbeatRequest, GroupId, HeartbeatRequest, JoinGroupRequest,
+        JoinGroupResponse, LeaveGroupRequest, SyncGroupRequest, TopicName,
+        consumer_group_heartbeat_request::TopicPartitions,
+        join_group_request::JoinGroupRequestProtocol, leave_group_request::MemberIdentity,
+        sync_group_request::SyncGroupRequestAssignment,
     },
     protocol::StrBytes,
 };
@@ -114,7 +118,10 @@ impl Member {
         let text = StrBytes::from_string;
         let id = text(format!("member-{}", self.number));
         let heartbeat = |epoch| {
-            ConsumerGroupHeartbeatRequest::default().with_group_id(self.group()).with_member_id(id.clone()).with_member_epoch(epoch)
+            ConsumerGroupHeartbeatRequest::default()
+                .with_group_id(self.group())
+                .with_member_id(id.clone())
+                .with_member_epoch(epoch)
         };
         let (mut epoch, mut owned_changed, joins) = (0, true, heartbeat(0));
         let leaves = heartbeat(-1);
@@ -128,20 +135,36 @@ impl Member {
                 .with_topic_id(TryFrom::try_from(topic_id.to_vec()).expect("sixteen bytes"))
                 .with_partitions(self.owned.iter().map(|p| *p as i32).collect());
             let owned = if self.owned.is_empty() { Vec::new() } else { vec![owned] };
-            let heartbeat = joins.clone().with_member_epoch(epoch).with_topic_partitions(owned_changed.then_some(owned));
+            let heartbeat = joins
+                .clone()
+                .with_member_epoch(epoch)
+                .with_topic_partitions(owned_changed.then_some(owned));
             let names = vec![TopicName(StrBytes::from_static_str(self.world.topic))];
-            let heartbeat = if epoch > 0 { heartbeat } else { heartbeat.with_rebalance_timeout_ms(30_000).with_subscribed_topic_names(Some(names)) };
-            let Some(response) = self.raw.call(1, &heartbeat) else { return self.report_violation("the connection ended".into()) };
+            let heartbeat = if epoch > 0 {
+                heartbeat
+            } else {
+                heartbeat.with_rebalance_timeout_ms(30_000).with_subscribed_topic_names(Some(names))
+            };
+            let Some(response) = self.raw.call(1, &heartbeat) else {
+                return self.report_violation("the connection ended".into());
+            };
             if RETRIABLE.contains(&response.error_code) {
                 self.sleep(Duration::from_millis(50));
                 continue;
             }
             if response.error_code != 0 {
-                return self.report_violation(format!("refused with {}: {:?}", response.error_code, response.error_message));
+                return self.report_violation(format!(
+                    "refused with {}: {:?}",
+                    response.error_code, response.error_message
+                ));
             }
             (epoch, owned_changed) = (response.member_epoch, false);
             if let Some(assigned) = response.assignment {
-                let next = assigned.topic_partitions.iter().flat_map(|t| t.partitions.iter().map(|p| *p as u32)).collect();
+                let next = assigned
+                    .topic_partitions
+                    .iter()
+                    .flat_map(|t| t.partitions.iter().map(|p| *p as u32))
+                    .collect();
                 owned_changed = next != self.owned;
                 self.set_assignment(next);
             }
@@ -151,13 +174,16 @@ impl Member {
         }
     }
 
-    /// Runs the member with the classic protocol and cooperative rebalancing: it keeps its partitions across generations.
+    /// Runs the member with the classic protocol and cooperative rebalancing: it keeps its
+    /// partitions across generations.
     fn run_classic_protocol(mut self) {
         let mut id = StrBytes::default();
         let kind = StrBytes::from_static_str("consumer");
         while self.stop_requested().is_none() {
             let owned: Vec<u8> = self.owned.iter().map(|p| *p as u8).collect();
-            let protocol = JoinGroupRequestProtocol::default().with_name(StrBytes::from_static_str("steady")).with_metadata(owned.into());
+            let protocol = JoinGroupRequestProtocol::default()
+                .with_name(StrBytes::from_static_str("steady"))
+                .with_metadata(owned.into());
             let join = JoinGroupRequest::default()
                 .with_group_id(self.group())
                 .with_member_id(id.clone())
@@ -165,7 +191,9 @@ impl Member {
                 .with_session_timeout_ms(5_000)
                 .with_rebalance_timeout_ms(10_000)
                 .with_protocols(vec![protocol]);
-            let Some(joined) = self.raw.call(5, &join) else { return self.report_violation("the connection ended".into()) };
+            let Some(joined) = self.raw.call(5, &join) else {
+                return self.report_violation("the connection ended".into());
+            };
             match joined.error_code {
                 0 => {}
                 MEMBER_ID_REQUIRED => id = joined.member_id.clone(),
@@ -183,7 +211,9 @@ impl Member {
                 .with_member_id(id.clone())
                 .with_generation_id(generation)
                 .with_assignments(assign(&joined, self.world.partitions));
-            let Some(synced) = self.raw.call(3, &sync) else { return self.report_violation("the connection ended".into()) };
+            let Some(synced) = self.raw.call(3, &sync) else {
+                return self.report_violation("the connection ended".into());
+            };
             match synced.error_code {
                 0 => {}
                 REBALANCE_IN_PROGRESS => continue,
@@ -193,7 +223,10 @@ impl Member {
                 // Rejoin, so that the revoked partitions can be reassigned.
                 continue;
             }
-            let heartbeat = HeartbeatRequest::default().with_group_id(self.group()).with_member_id(id.clone()).with_generation_id(generation);
+            let heartbeat = HeartbeatRequest::default()
+                .with_group_id(self.group())
+                .with_member_id(id.clone())
+                .with_generation_id(generation);
             while self.stop_requested().is_none() {
                 self.sleep(Duration::from_millis(300));
                 match self.raw.call(3, &heartbeat).map(|response| response.error_code) {
@@ -205,12 +238,18 @@ impl Member {
         }
         if self.stop_requested() == Some(true) {
             let leave = LeaveGroupRequest::default().with_group_id(self.group());
-            drop(self.raw.call(4, &leave.with_members(vec![MemberIdentity::default().with_member_id(id)])));
+            drop(
+                self.raw.call(
+                    4,
+                    &leave.with_members(vec![MemberIdentity::default().with_member_id(id)]),
+                ),
+            );
         }
     }
 }
 
-/// Computes the leader's assignment. Each member keeps its partitions up to its share; the excess stays unassigned until it is revoked.
+/// Computes the leader's assignment. Each member keeps its partitions up to its share; the excess
+/// stays unassigned until it is revoked.
 fn assign(joined: &JoinGroupResponse, partitions: u32) -> Vec<SyncGroupRequestAssignment> {
     let count = joined.members.len();
     if count == 0 {
@@ -232,8 +271,13 @@ fn assign(joined: &JoinGroupResponse, partitions: u32) -> Vec<SyncGroupRequestAs
     for (part, quota) in parts.iter_mut().zip(quota) {
         part.extend(free.by_ref().take(quota - part.len()));
     }
-    let assignment = |(m, part): (&kafka_protocol::messages::join_group_response::JoinGroupResponseMember, Vec<u8>)| {
-        SyncGroupRequestAssignment::default().with_member_id(m.member_id.clone()).with_assignment(Bytes::from(part))
+    let assignment = |(m, part): (
+        &kafka_protocol::messages::join_group_response::JoinGroupResponseMember,
+        Vec<u8>,
+    )| {
+        SyncGroupRequestAssignment::default()
+            .with_member_id(m.member_id.clone())
+            .with_assignment(Bytes::from(part))
     };
     joined.members.iter().zip(parts).map(assignment).collect()
 }
@@ -253,7 +297,12 @@ pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Group
     let mut threads: Vec<JoinHandle<()>> = Vec::new();
     let start = Instant::now();
     let begin = |threads: &mut Vec<JoinHandle<()>>| {
-        let member = Member { world: world.clone(), number: threads.len(), raw: Raw::connect(&world.address), owned: BTreeSet::new() };
+        let member = Member {
+            world: world.clone(),
+            number: threads.len(),
+            raw: Raw::connect(&world.address),
+            owned: BTreeSet::new(),
+        };
         threads.push(std::thread::spawn(move || match sort {
             GroupProtocol::Consumer(topic_id) => member.run_consumer_protocol(topic_id),
             GroupProtocol::Classic => member.run_classic_protocol(),
@@ -267,7 +316,12 @@ pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Group
             if tracker.readers.len() == partitions as usize && busy.len() == MEMBERS {
                 return;
             }
-            assert!(start.elapsed() < TIMEOUT, "{what}: {} partitions are read by {} members", tracker.readers.len(), busy.len());
+            assert!(
+                start.elapsed() < TIMEOUT,
+                "{what}: {} partitions are read by {} members",
+                tracker.readers.len(),
+                busy.len()
+            );
             drop(tracker);
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -280,7 +334,8 @@ pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Group
         std::thread::sleep(BETWEEN_DEATHS);
         rng = rng.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
         let mut tracker = world.tracker();
-        let alive: Vec<usize> = (0..threads.len()).filter(|n| !tracker.dead.contains_key(n)).collect();
+        let alive: Vec<usize> =
+            (0..threads.len()).filter(|n| !tracker.dead.contains_key(n)).collect();
         let victim = alive[(rng >> 33) as usize % alive.len()];
         // Two out of three members die without leaving the group.
         tracker.dead.insert(victim, (rng >> 17).is_multiple_of(3));
@@ -290,7 +345,8 @@ pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Group
     }
     wait("in the end");
     let taken = world.tracker().taken;
-    // Each death and each join moves one member's share. Eager rebalancing would move ten times as many partitions.
+    // Each death and each join moves one member's share. Eager rebalancing would move ten times as
+    // many partitions.
     let part = partitions as usize / MEMBERS + 1;
     assert!(taken <= 4 * part * DEATHS, "{taken} partition moves");
     for n in 0..threads.len() {

@@ -2,8 +2,8 @@
 
 use crate::{epochs::NONE, ids::name, node::Node, raw::Raw};
 use kafka_protocol::messages::{
-    CreateTopicsRequest, DeleteTopicsRequest, MetadataRequest, create_topics_request::CreatableTopic,
-    metadata_request::MetadataRequestTopic,
+    CreateTopicsRequest, DeleteTopicsRequest, MetadataRequest,
+    create_topics_request::CreatableTopic, metadata_request::MetadataRequestTopic,
 };
 use std::{
     process::Command,
@@ -14,27 +14,39 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT_MS: i32 = 30_000;
 const UNKNOWN_TOPIC: i16 = 3;
 
-/// Returns the index in `nodes` of the catalog leader according to `server`. Node IDs start at 1, in join order.
+/// Returns the index in `nodes` of the catalog leader according to `server`. Node IDs start at 1,
+/// in join order.
 fn controller(server: &str) -> usize {
-    let response = Raw::connect(server).call(12, &MetadataRequest::default().with_topics(Some(Vec::new()))).expect("a response");
+    let response = Raw::connect(server)
+        .call(12, &MetadataRequest::default().with_topics(Some(Vec::new())))
+        .expect("a response");
     response.controller_id.0 as usize - 1
 }
 
 fn create(server: &str, topic: &'static str) -> i16 {
-    let topic = CreatableTopic::default().with_name(name(topic)).with_num_partitions(1).with_replication_factor(3);
-    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
+    let topic = CreatableTopic::default()
+        .with_name(name(topic))
+        .with_num_partitions(1)
+        .with_replication_factor(3);
+    let request =
+        CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
     Raw::connect(server).call(7, &request).expect("a response").topics[0].error_code
 }
 
 fn delete(server: &str, topic: &'static str) -> i16 {
-    let request = DeleteTopicsRequest::default().with_topic_names(vec![name(topic)]).with_timeout_ms(TIMEOUT_MS);
+    let request = DeleteTopicsRequest::default()
+        .with_topic_names(vec![name(topic)])
+        .with_timeout_ms(TIMEOUT_MS);
     Raw::connect(server).call(5, &request).expect("a response").responses[0].error_code
 }
 
 fn topic_exists(server: &str, topic: &'static str) -> bool {
     let topic = MetadataRequestTopic::default().with_name(Some(name(topic)));
-    let request = MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(false);
-    Raw::connect(server).call(12, &request).expect("a response").topics[0].error_code != UNKNOWN_TOPIC
+    let request = MetadataRequest::default()
+        .with_topics(Some(vec![topic]))
+        .with_allow_auto_topic_creation(false);
+    Raw::connect(server).call(12, &request).expect("a response").topics[0].error_code
+        != UNKNOWN_TOPIC
 }
 
 /// Suspends a node with SIGSTOP.
@@ -51,11 +63,13 @@ pub(crate) fn forwarded_changes_survive_leader_failure(mut nodes: Vec<Node>, ser
     let other = &servers[(leader + 1) % servers.len()];
     assert!(topic_exists(other, "old"));
     pause(&nodes[leader]);
-    let request = [("new", create as fn(&str, &'static str) -> i16), ("old", delete)].map(|(topic, send)| {
-        let server = other.clone();
-        std::thread::spawn(move || send(&server, topic))
-    });
-    // The requests are forwarded to the suspended leader and wait there while the other nodes elect a new one.
+    let request =
+        [("new", create as fn(&str, &'static str) -> i16), ("old", delete)].map(|(topic, send)| {
+            let server = other.clone();
+            std::thread::spawn(move || send(&server, topic))
+        });
+    // The requests are forwarded to the suspended leader and wait there while the other nodes elect
+    // a new one.
     let end = Instant::now() + TIMEOUT;
     while controller(other) == leader {
         assert!(Instant::now() < end, "no new catalog leader was elected");

@@ -4,15 +4,18 @@ use crate::raw::Raw;
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{
-        BrokerId, DeleteRecordsRequest, DescribeTopicPartitionsRequest, FetchRequest, GroupId, ListOffsetsRequest, MetadataRequest,
-        OffsetCommitRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest, TopicName,
+        BrokerId, DeleteRecordsRequest, DescribeTopicPartitionsRequest, FetchRequest, GroupId,
+        ListOffsetsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest,
+        OffsetForLeaderEpochRequest, ProduceRequest, TopicName,
         delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
         describe_topic_partitions_request::TopicRequest,
         fetch_request::{FetchPartition, FetchTopic},
         list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
         metadata_request::MetadataRequestTopic,
         offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
-        offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics},
+        offset_fetch_request::{
+            OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
+        },
         offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
         produce_request::{PartitionProduceData, TopicProduceData},
     },
@@ -35,7 +38,8 @@ fn name(topic: &'static str) -> TopicName {
 
 /// Builds a batch of one record with the current time, so that retention keeps it.
 pub(crate) fn batch() -> Bytes {
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_millis() as i64;
+    let now_ms =
+        SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_millis() as i64;
     let mut builder = Builder::new(Compression::None, 100);
     let headers: [(&[u8], Option<&[u8]>); 0] = [];
     builder.append(now_ms, None, Some(b"value"), &headers);
@@ -58,17 +62,22 @@ impl PartitionClient {
     /// Returns the leader ID and epoch from Metadata, cross-checked with DescribeTopicPartitions.
     pub(crate) fn leader(&mut self) -> (i32, i32) {
         let topics = vec![MetadataRequestTopic::default().with_name(Some(name(self.topic)))];
-        let result = self.raw.call(12, &MetadataRequest::default().with_topics(Some(topics))).expect("a response");
+        let result = self
+            .raw
+            .call(12, &MetadataRequest::default().with_topics(Some(topics)))
+            .expect("a response");
         let p = &result.topics[0].partitions[0];
         let request = DescribeTopicPartitionsRequest::default().with_response_partition_limit(1);
-        let request = request.with_topics(vec![TopicRequest::default().with_name(name(self.topic))]);
+        let request =
+            request.with_topics(vec![TopicRequest::default().with_name(name(self.topic))]);
         let again = self.raw.call(0, &request).expect("a response");
         let again = &again.topics[0].partitions[0];
         assert!(again.leader_epoch >= p.leader_epoch, "{again:?} after {p:?}");
         (p.leader_id.0, p.leader_epoch)
     }
 
-    /// Waits for a different leader, asserts that its epoch is higher, and returns its ID and epoch.
+    /// Waits for a different leader, asserts that its epoch is higher, and returns its ID and
+    /// epoch.
     pub(crate) fn leader_after(&mut self, (before, epoch): (i32, i32)) -> (i32, i32) {
         let end = Instant::now() + TIMEOUT;
         loop {
@@ -86,28 +95,50 @@ impl PartitionClient {
     pub(crate) fn produce(&mut self, records: usize) {
         for _ in 0..records {
             let data = PartitionProduceData::default().with_index(0).with_records(Some(batch()));
-            let topic = TopicProduceData::default().with_name(name(self.topic)).with_partition_data(vec![data]);
-            let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![topic]);
+            let topic = TopicProduceData::default()
+                .with_name(name(self.topic))
+                .with_partition_data(vec![data]);
+            let request = ProduceRequest::default()
+                .with_acks(-1)
+                .with_timeout_ms(10_000)
+                .with_topic_data(vec![topic]);
             let end = Instant::now() + TIMEOUT;
             loop {
                 let result = self.raw.call(9, &request).expect("a response");
                 match result.responses[0].partition_responses[0].error_code {
                     NONE => break,
                     // The leader was only just elected.
-                    NOT_LEADER_OR_FOLLOWER if Instant::now() < end => std::thread::sleep(Duration::from_millis(20)),
+                    NOT_LEADER_OR_FOLLOWER if Instant::now() < end => {
+                        std::thread::sleep(Duration::from_millis(20))
+                    }
                     code => panic!("{code}"),
                 }
             }
         }
     }
 
-    /// Fetches from `offset`. Returns the error code, the diverging epoch and offset, and the epoch of each batch.
-    pub(crate) fn fetch(&mut self, offset: i64, epoch: i32, last: i32) -> (i16, (i32, i64), Vec<i32>) {
-        let wanted = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
+    /// Fetches from `offset`. Returns the error code, the diverging epoch and offset, and the epoch
+    /// of each batch.
+    pub(crate) fn fetch(
+        &mut self,
+        offset: i64,
+        epoch: i32,
+        last: i32,
+    ) -> (i16, (i32, i64), Vec<i32>) {
+        let wanted =
+            FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
         let wanted = wanted.with_current_leader_epoch(epoch).with_last_fetched_epoch(last);
-        let topic = FetchTopic::default().with_topic(name(self.topic)).with_partitions(vec![wanted]);
-        let request = FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(50).with_min_bytes(1).with_max_bytes(1 << 20);
-        let result = self.raw.call(12, &request.with_session_epoch(-1).with_topics(vec![topic])).expect("a response");
+        let topic =
+            FetchTopic::default().with_topic(name(self.topic)).with_partitions(vec![wanted]);
+        let request = FetchRequest::default()
+            .with_replica_id(BrokerId(-1))
+            .with_max_wait_ms(50)
+            .with_min_bytes(1)
+            .with_max_bytes(1 << 20);
+        let result = self
+            .raw
+            .call(12, &request.with_session_epoch(-1).with_topics(vec![topic]))
+            .expect("a response");
         let p = &result.responses[0].partitions[0];
         let batches = p.records.clone().unwrap_or_default();
         let epochs = split(&batches).map(|batch| batch.expect("whole").0.leader_epoch).collect();
@@ -117,9 +148,14 @@ impl PartitionClient {
 
     /// Looks up a timestamp. Returns the error code, epoch and offset.
     pub(crate) fn list(&mut self, time: i64, epoch: i32) -> (i16, i32, i64) {
-        let wanted = ListOffsetsPartition::default().with_timestamp(time).with_current_leader_epoch(epoch);
-        let topic = ListOffsetsTopic::default().with_name(name(self.topic)).with_partitions(vec![wanted]);
-        let result = self.raw.call(7, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
+        let wanted =
+            ListOffsetsPartition::default().with_timestamp(time).with_current_leader_epoch(epoch);
+        let topic =
+            ListOffsetsTopic::default().with_name(name(self.topic)).with_partitions(vec![wanted]);
+        let result = self
+            .raw
+            .call(7, &ListOffsetsRequest::default().with_topics(vec![topic]))
+            .expect("a response");
         let p = &result.topics[0].partitions[0];
         (p.error_code, p.leader_epoch, p.offset)
     }
@@ -128,17 +164,30 @@ impl PartitionClient {
     fn list_in(&mut self, version: i16) -> i64 {
         let topic = ListOffsetsTopic::default().with_name(name(self.topic));
         let topic = topic.with_partitions(vec![ListOffsetsPartition::default().with_timestamp(-1)]);
-        let result = self.raw.call(version, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
+        let result = self
+            .raw
+            .call(version, &ListOffsetsRequest::default().with_topics(vec![topic]))
+            .expect("a response");
         result.topics[0].partitions[0].offset
     }
 
-    /// Returns the error code, epoch and end offset from OffsetForLeaderEpoch, and asserts that all versions agree.
+    /// Returns the error code, epoch and end offset from OffsetForLeaderEpoch, and asserts that all
+    /// versions agree.
     pub(crate) fn end_of(&mut self, epoch: i32, known: i32) -> (i16, i32, i64) {
         let mut result = Vec::new();
         for version in 2..=4 {
-            let wanted = OffsetForLeaderPartition::default().with_leader_epoch(epoch).with_current_leader_epoch(known);
-            let topics = vec![OffsetForLeaderTopic::default().with_topic(name(self.topic)).with_partitions(vec![wanted])];
-            let response = self.raw.call(version, &OffsetForLeaderEpochRequest::default().with_topics(topics)).expect("a response");
+            let wanted = OffsetForLeaderPartition::default()
+                .with_leader_epoch(epoch)
+                .with_current_leader_epoch(known);
+            let topics = vec![
+                OffsetForLeaderTopic::default()
+                    .with_topic(name(self.topic))
+                    .with_partitions(vec![wanted]),
+            ];
+            let response = self
+                .raw
+                .call(version, &OffsetForLeaderEpochRequest::default().with_topics(topics))
+                .expect("a response");
             let p = &response.topics[0].partitions[0];
             result.push((p.error_code, p.leader_epoch, p.end_offset));
         }
@@ -147,12 +196,19 @@ impl PartitionClient {
     }
 
     fn commit(&mut self, group: &'static str, offset: i64, epoch: i32) {
-        let wanted = OffsetCommitRequestPartition::default().with_committed_offset(offset).with_committed_leader_epoch(epoch);
-        let topic = OffsetCommitRequestTopic::default().with_name(name(self.topic)).with_partitions(vec![wanted]);
-        let request = OffsetCommitRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
+        let wanted = OffsetCommitRequestPartition::default()
+            .with_committed_offset(offset)
+            .with_committed_leader_epoch(epoch);
+        let topic = OffsetCommitRequestTopic::default()
+            .with_name(name(self.topic))
+            .with_partitions(vec![wanted]);
+        let request =
+            OffsetCommitRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
         let request = request.with_generation_id_or_member_epoch(-1).with_topics(vec![topic]);
         let end = Instant::now() + TIMEOUT;
-        while self.raw.call(9, &request).expect("a response").topics[0].partitions[0].error_code != NONE {
+        while self.raw.call(9, &request).expect("a response").topics[0].partitions[0].error_code
+            != NONE
+        {
             assert!(Instant::now() < end, "the group has no coordinator");
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -160,17 +216,29 @@ impl PartitionClient {
 
     /// Returns the committed offset, using a single-group version of OffsetFetch.
     fn committed_in(&mut self, version: i16, group: &'static str) -> i64 {
-        let topics = vec![OffsetFetchRequestTopic::default().with_name(name(self.topic)).with_partition_indexes(vec![0])];
-        let request = OffsetFetchRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
-        let result = self.raw.call(version, &request.with_topics(Some(topics))).expect("a response");
+        let topics = vec![
+            OffsetFetchRequestTopic::default()
+                .with_name(name(self.topic))
+                .with_partition_indexes(vec![0]),
+        ];
+        let request =
+            OffsetFetchRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
+        let result =
+            self.raw.call(version, &request.with_topics(Some(topics))).expect("a response");
         result.topics[0].partitions[0].committed_offset
     }
 
     /// Returns the committed offset and its leader epoch.
     fn committed(&mut self, group: &'static str) -> (i64, i32) {
-        let topics = vec![OffsetFetchRequestTopics::default().with_name(name(self.topic)).with_partition_indexes(vec![0])];
-        let request = OffsetFetchRequestGroup::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
-        let request = OffsetFetchRequest::default().with_groups(vec![request.with_topics(Some(topics))]);
+        let topics = vec![
+            OffsetFetchRequestTopics::default()
+                .with_name(name(self.topic))
+                .with_partition_indexes(vec![0]),
+        ];
+        let request = OffsetFetchRequestGroup::default()
+            .with_group_id(GroupId(StrBytes::from_static_str(group)));
+        let request =
+            OffsetFetchRequest::default().with_groups(vec![request.with_topics(Some(topics))]);
         let result = self.raw.call(9, &request).expect("a response");
         let p = &result.groups[0].topics[0].partitions[0];
         (p.committed_offset, p.committed_leader_epoch)
@@ -186,29 +254,54 @@ pub(crate) fn single_node_has_one_epoch(server: &str, topic: &'static str) {
     assert_eq!(at.fetch(0, 1, -1), (NONE, (-1, -1), vec![1; 5]));
     assert_eq!(at.fetch(0, -1, -1), (NONE, (-1, -1), vec![1; 5]), "epoch -1 skips the check");
     assert_eq!(at.fetch(0, 0, -1), (FENCED_LEADER_EPOCH, (-1, -1), vec![]));
-    assert_eq!(at.fetch(0, 2, -1), (NOT_LEADER_OR_FOLLOWER, (-1, -1), vec![]), "makes the client refresh its metadata");
-    assert_eq!(at.fetch(5, 0, -1).0, FENCED_LEADER_EPOCH, "at the end, too, where there is nothing to read");
+    assert_eq!(
+        at.fetch(0, 2, -1),
+        (NOT_LEADER_OR_FOLLOWER, (-1, -1), vec![]),
+        "makes the client refresh its metadata"
+    );
+    assert_eq!(
+        at.fetch(5, 0, -1).0,
+        FENCED_LEADER_EPOCH,
+        "at the end, too, where there is nothing to read"
+    );
     assert_eq!(at.fetch(3, 1, 1), (NONE, (-1, -1), vec![1; 2]));
     assert_eq!(at.fetch(3, 1, 0), (NONE, (0, 0), vec![]), "epoch 0 has no records");
     assert_eq!(at.fetch(5, 1, 0), (NONE, (0, 0), vec![]), "also at the end offset");
     assert_eq!(at.fetch(3, 1, 2).0, OFFSET_OUT_OF_RANGE, "epoch 2 is unknown");
-    assert_eq!((at.list(-1, 1), at.list(-2, -1), at.list(0, 1)), ((NONE, 1, 5), (NONE, 1, 0), (NONE, 1, 0)));
+    assert_eq!(
+        (at.list(-1, 1), at.list(-2, -1), at.list(0, 1)),
+        ((NONE, 1, 5), (NONE, 1, 0), (NONE, 1, 0))
+    );
     assert_eq!(at.list(i64::MAX, 1), (NONE, -1, -1), "no record has such a late timestamp");
     assert_eq!((at.list(-1, 0).0, at.list(-1, 2).0), (FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH));
     assert_eq!((at.end_of(1, 1), at.end_of(1, -1)), ((NONE, 1, 5), (NONE, 1, 5)));
     assert_eq!((at.end_of(0, 1), at.end_of(2, 1)), ((NONE, 0, 0), (NONE, -1, -1)));
-    assert_eq!((at.end_of(-1, 1), at.end_of(i32::MIN, 1), at.end_of(i32::MAX, 1)), ((NONE, -1, -1), (NONE, -1, -1), (NONE, -1, -1)));
+    assert_eq!(
+        (at.end_of(-1, 1), at.end_of(i32::MIN, 1), at.end_of(i32::MAX, 1)),
+        ((NONE, -1, -1), (NONE, -1, -1), (NONE, -1, -1))
+    );
     assert_eq!((at.end_of(1, 0).0, at.end_of(1, 2).0), (FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH));
     let partition = DeleteRecordsPartition::default().with_offset(2);
-    let deleted = DeleteRecordsTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
-    at.raw.call(2, &DeleteRecordsRequest::default().with_topics(vec![deleted])).expect("a response");
-    assert_eq!((at.end_of(0, 1), at.end_of(1, 1)), ((NONE, 0, 2), (NONE, 1, 5)), "the first remaining record has epoch 1");
+    let deleted =
+        DeleteRecordsTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
+    at.raw
+        .call(2, &DeleteRecordsRequest::default().with_topics(vec![deleted]))
+        .expect("a response");
+    assert_eq!(
+        (at.end_of(0, 1), at.end_of(1, 1)),
+        ((NONE, 0, 2), (NONE, 1, 5)),
+        "the first remaining record has epoch 1"
+    );
     for (offset, epoch) in [(3, 1), (4, -1), (5, 0)] {
         at.commit("epochs", offset, epoch);
         assert_eq!(at.committed("epochs"), (offset, epoch));
     }
     at.commit("epochs", 5, 1);
-    assert_eq!((at.list_in(1), at.committed_in(1, "epochs")), (5, 5), "versions without epochs still work");
+    assert_eq!(
+        (at.list_in(1), at.committed_in(1, "epochs")),
+        (5, 5),
+        "versions without epochs still work"
+    );
     let mut nowhere = PartitionClient::new(server, "nowhere");
     assert_eq!(nowhere.end_of(1, 1).0, UNKNOWN_TOPIC_OR_PARTITION);
 }

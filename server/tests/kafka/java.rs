@@ -1,4 +1,5 @@
-//! Runs Apache Kafka's Java client and command line tools, built with Maven. Installs Java and Maven if they are missing.
+//! Runs Apache Kafka's Java client and command line tools, built with Maven. Installs Java and
+//! Maven if they are missing.
 
 use crate::python::{Running, assert_success, run_command_with};
 use std::{
@@ -33,16 +34,27 @@ impl Programs {
         if built.contains(self.0) {
             return;
         }
-        let is_there = |name: &str| Command::new(name).arg("-version").output().is_ok_and(|output| output.status.success());
+        let is_there = |name: &str| {
+            Command::new(name).arg("-version").output().is_ok_and(|output| output.status.success())
+        };
         if !is_there("javac") || !is_there("mvn") {
             let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; \
-                          DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq default-jdk-headless maven";
-            assert_success("install Java and Maven", Command::new("sh").args(["-c", script]).output().expect("a shell"));
+                     DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq \
+                     default-jdk-headless maven";
+            assert_success(
+                "install Java and Maven",
+                Command::new("sh").args(["-c", script]).output().expect("a shell"),
+            );
         }
-        let pom = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka/clients").join(self.0).join("pom.xml");
+        let pom = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/kafka/clients")
+            .join(self.0)
+            .join("pom.xml");
         let mut maven = Command::new("mvn");
         maven.args(["-q", "-B", "-f"]).arg(pom).arg(format!("-Dout={}", self.built().display()));
-        maven.args(["package", "dependency:copy-dependencies"]).arg(format!("-DoutputDirectory={}", self.built().join("lib").display()));
+        maven
+            .args(["package", "dependency:copy-dependencies"])
+            .arg(format!("-DoutputDirectory={}", self.built().join("lib").display()));
         assert_success("compile the programs in Java", maven.output().expect("it is there"));
         built.insert(self.0);
     }
@@ -52,7 +64,8 @@ impl Programs {
         assert_success(class, self.command(class, args).output().expect("timeout is there"));
     }
 
-    /// Like `run`, but calls `meanwhile` when the program prints a line and then lets the program resume.
+    /// Like `run`, but calls `meanwhile` when the program prints a line and then lets the program
+    /// resume.
     pub(crate) fn run_with(self, class: &str, args: &[&str], meanwhile: impl FnOnce(&str)) {
         run_command_with(class, &mut self.command(class, args), meanwhile);
     }

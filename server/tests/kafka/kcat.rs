@@ -21,9 +21,14 @@ fn install() {
         if Command::new("kcat").arg("-V").output().is_ok() {
             return;
         }
-        let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq kcat";
+        let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; \
+                 DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq kcat";
         let done = Command::new("sh").args(["-c", script]).output().expect("a shell");
-        assert!(done.status.success(), "install kcat (Debian: apt-get install kcat): {}", String::from_utf8_lossy(&done.stderr));
+        assert!(
+            done.status.success(),
+            "install kcat (Debian: apt-get install kcat): {}",
+            String::from_utf8_lossy(&done.stderr)
+        );
     });
 }
 
@@ -55,13 +60,20 @@ impl Kcat {
 
     /// Consumes to the end, from the beginning unless `args` gives an offset.
     pub(crate) fn consume(&self, args: &[&str]) -> String {
-        succeeded(self.command("-C", &[&["-e", "-q"], args].concat()).output().expect("it is installed"))
+        succeeded(
+            self.command("-C", &[&["-e", "-q"], args].concat()).output().expect("it is installed"),
+        )
     }
 
     /// Consumes to the end as a member of `group`.
     pub(crate) fn group(&self, group: &str, topics: &[&str]) -> String {
-        let args = ["-e", "-q", "-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=6000"];
-        succeeded(self.command("-G", &[&[group], topics, &args].concat()).output().expect("it is installed"))
+        let args =
+            ["-e", "-q", "-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=6000"];
+        succeeded(
+            self.command("-G", &[&[group], topics, &args].concat())
+                .output()
+                .expect("it is installed"),
+        )
     }
 
     /// Offsets by time: `topic:partition:time`.

@@ -1,8 +1,14 @@
-//! Kafka protocol tests against a real server, with raw requests and real clients such as Debian's kcat (librdkafka 2.0.2, which is strict about protocol errors).
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real processes, in real time")]
+//! Kafka protocol tests against a real server, with raw requests and real clients such as Debian's
+//! kcat (librdkafka 2.0.2, which is strict about protocol errors).
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "real processes, in real time"
+)]
 
-mod commits;
+mod authorization;
 mod churn;
+mod commits;
 mod controller_failover;
 mod epochs;
 mod error_codes;
@@ -20,7 +26,6 @@ mod python;
 mod racks;
 mod raw;
 mod records;
-mod authorization;
 mod secure;
 mod sessions;
 
@@ -36,13 +41,23 @@ use raw::Raw;
 use std::time::{Duration, Instant};
 
 async fn client(node: &Node) -> Client {
-    Client::builder().bootstrap(&node.address()).client_id("tests").connect().await.expect("it serves")
+    Client::builder()
+        .bootstrap(&node.address())
+        .client_id("tests")
+        .connect()
+        .await
+        .expect("it serves")
 }
 
 /// Waits until each of the nodes has a replica of everything.
 async fn wait_fully_replicated(client: &Client) {
     let end = Instant::now() + Duration::from_secs(60);
-    while client.admin().describe_cluster().await.is_ok_and(|state| state.nodes.iter().any(|n| n.replicas < state.partitions)) {
+    while client
+        .admin()
+        .describe_cluster()
+        .await
+        .is_ok_and(|state| state.nodes.iter().any(|n| n.replicas < state.partitions))
+    {
         assert!(Instant::now() < end, "timed out waiting for full replication");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -61,38 +76,65 @@ async fn three_node_cluster() -> (Vec<Node>, Vec<String>, Client) {
     (nodes, servers, client)
 }
 
-/// Keys, nulls, headers (including a duplicate), timestamps and offsets are the same through both protocols.
+/// Keys, nulls, headers (including a duplicate), timestamps and offsets are the same through both
+/// protocols.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kafka_clients_and_native_ones_read_what_the_other_wrote() {
     let node = Node::start();
     let kcat = Kcat::new(&node.address());
     let client = client(&node).await;
     client.admin().create_topic(NewTopic::new("both").partitions(1)).await.expect("created");
-    kcat.produce(&["-t", "both", "-K:", "-Z", "-H", "trace=7", "-H", "trace=8"], "one:first\ntwo:\n");
+    kcat.produce(
+        &["-t", "both", "-K:", "-Z", "-H", "trace=7", "-H", "trace=8"],
+        "one:first\ntwo:\n",
+    );
     let producer = client.producer().build().await.expect("built");
-    let record = ProducerRecord::to("both").key(b"three").value(b"third").timestamp_ms(1_700_000_000_123).header("from", b"here");
+    let record = ProducerRecord::to("both")
+        .key(b"three")
+        .value(b"third")
+        .timestamp_ms(1_700_000_000_123)
+        .header("from", b"here");
     producer.send(record).await.expect("sent").await.expect("delivered");
 
     let mut replay = client.replay("both").records().await.expect("begun");
     let mut seen = Vec::new();
     while let Some(record) = replay.next().await {
         let record = record.expect("read");
-        let headers: Vec<String> = record.headers().map(|h| format!("{}={}", text(Some(h.key)), text(h.value))).collect();
-        seen.push(format!("{} {} {} {}", record.offset(), text(record.key()), text(record.value()), headers.join(",")));
+        let headers: Vec<String> =
+            record.headers().map(|h| format!("{}={}", text(Some(h.key)), text(h.value))).collect();
+        seen.push(format!(
+            "{} {} {} {}",
+            record.offset(),
+            text(record.key()),
+            text(record.value()),
+            headers.join(",")
+        ));
     }
-    assert_eq!(seen, ["0 one first trace=7,trace=8", "1 two null trace=7,trace=8", "2 three third from=here"]);
+    assert_eq!(
+        seen,
+        ["0 one first trace=7,trace=8", "1 two null trace=7,trace=8", "2 three third from=here"]
+    );
 
     let read = kcat.consume(&["-t", "both", "-Z", "-f", "%o %k %s %h\n"]);
-    assert_eq!(read, "0 one first trace=7,trace=8\n1 two NULL trace=7,trace=8\n2 three third from=here\n");
+    assert_eq!(
+        read,
+        "0 one first trace=7,trace=8\n1 two NULL trace=7,trace=8\n2 three third from=here\n"
+    );
     assert_eq!(kcat.consume(&["-t", "both", "-o", "2", "-f", "%o %T\n"]), "2 1700000000123\n");
-    assert_eq!(kcat.query("both:0:1700000000123"), "both [0] offset 0\n", "the first record that is not older");
+    assert_eq!(
+        kcat.query("both:0:1700000000123"),
+        "both [0] offset 0\n",
+        "the first record that is not older"
+    );
 }
 
 fn text(bytes: Option<impl AsRef<[u8]>>) -> String {
-    bytes.map_or_else(|| "null".into(), |bytes| String::from_utf8_lossy(bytes.as_ref()).into_owned())
+    bytes
+        .map_or_else(|| "null".into(), |bytes| String::from_utf8_lossy(bytes.as_ref()).into_owned())
 }
 
-/// Acknowledged records survive SIGKILL with every codec, `acks=1` and `acks=all`, an idempotent producer, and multiple batches.
+/// Acknowledged records survive SIGKILL with every codec, `acks=1` and `acks=all`, an idempotent
+/// producer, and multiple batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_kcat_records_survive_a_kill() {
     let mut node = Node::start();
@@ -114,7 +156,12 @@ async fn acknowledged_kcat_records_survive_a_kill() {
     node.serve();
     for n in 0..settings.len() {
         let read = kcat.consume(&["-t", &format!("topic-{n}")]);
-        assert!(read == numbers, "topic {n}: {} lines of {}", read.lines().count(), numbers.lines().count());
+        assert!(
+            read == numbers,
+            "topic {n}: {} lines of {}",
+            read.lines().count(),
+            numbers.lines().count()
+        );
     }
 }
 
@@ -129,7 +176,10 @@ async fn topics_are_auto_created_and_listed_with_their_partitions() {
     assert_eq!(topics.get("wide"), Some(&12));
     assert_eq!(topics.get("made"), Some(&1));
     // Records without a key go anywhere, those of one key to one partition.
-    kcat.produce(&["-t", "wide", "-K:"], &(0..600).map(|n| format!("key-{}:{n}\n", n % 60)).collect::<String>());
+    kcat.produce(
+        &["-t", "wide", "-K:"],
+        &(0..600).map(|n| format!("key-{}:{n}\n", n % 60)).collect::<String>(),
+    );
     let read = kcat.consume(&["-t", "wide", "-f", "%p %k\n"]);
     let mut places: Vec<&str> = read.lines().collect();
     assert_eq!(places.len(), 600);
@@ -164,7 +214,9 @@ fn a_restarted_node_does_not_wait_for_members_that_had_left() {
     python::run_with("leaves.py", &[&node.address()], |_| {
         let mut child = node.child.take().expect("it runs");
         let result = std::process::Command::new("kill").arg(child.id().to_string()).status();
-        assert!(result.is_ok_and(|result| result.success()) && child.wait().expect("it ends").success());
+        assert!(
+            result.is_ok_and(|result| result.success()) && child.wait().expect("it ends").success()
+        );
         node.serve();
     });
 }
@@ -178,7 +230,8 @@ fn java_groups_rebalance_resume_and_are_administered() {
     }
 }
 
-/// librdkafka groups with server-side assignment (KIP-848): both assignors, regex subscriptions, and a SIGKILL.
+/// librdkafka groups with server-side assignment (KIP-848): both assignors, regex subscriptions,
+/// and a SIGKILL.
 #[test]
 fn librdkafka_kip_848_groups_survive_a_kill() {
     let mut node = Node::start();
@@ -202,7 +255,8 @@ fn java_kip_848_groups_survive_a_kill() {
     }
 }
 
-/// Java client with transaction protocol version 2 (KIP-890): isolation, fencing, offset commits, timeouts and admin queries.
+/// Java client with transaction protocol version 2 (KIP-890): isolation, fencing, offset commits,
+/// timeouts and admin queries.
 #[test]
 fn transactions_of_the_java_client() {
     let node = Node::start();
@@ -223,7 +277,12 @@ fn transactions_of_librdkafka_kafka_python_and_aiokafka() {
 async fn late_transactional_requests_have_no_effect() {
     let node = Node::start();
     for topic in ["late", "given-up", "torn"] {
-        client(&node).await.admin().create_topic(NewTopic::new(topic).partitions(1)).await.expect("created");
+        client(&node)
+            .await
+            .admin()
+            .create_topic(NewTopic::new(topic).partitions(1))
+            .await
+            .expect("created");
     }
     tokio::task::spawn_blocking(move || {
         late::late_write_is_not_part_of_the_next_transaction(&node.address(), "late");
@@ -255,14 +314,20 @@ fn kafka_streams_counts_exactly_once_over_a_kill() {
     let dir = tempfile::tempdir().expect("a directory");
     for n in 0..if is_full_suite() { 5 } else { 1 } {
         let at = dir.path().join(n.to_string()).display().to_string();
-        java::STREAMS.run_with("WordCount", &[&node.address(), &format!("words-{n}"), &at, "1"], |_| {
-            node.kill();
-            node.serve();
-        });
+        java::STREAMS.run_with(
+            "WordCount",
+            &[&node.address(), &format!("words-{n}"), &at, "1"],
+            |_| {
+                node.kill();
+                node.serve();
+            },
+        );
     }
 }
 
-/// One of three nodes is killed during a transactional consume-transform-produce loop. Each record must appear in the output once and in order. Then every client's transaction tests run on the cluster.
+/// One of three nodes is killed during a transactional consume-transform-produce loop. Each record
+/// must appear in the output once and in order. Then every client's transaction tests run on the
+/// cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_outlive_a_node() {
     let (mut nodes, servers, admin) = three_node_cluster().await;
@@ -271,7 +336,9 @@ async fn transactions_outlive_a_node() {
     let (times, records) = if is_full_suite() { (3, "3000") } else { (1, "1500") };
     for n in 0..times * nodes.len() {
         let victim = &mut nodes[n % 3];
-        python::run_with("exactly_once.py", &[&servers, &format!("once-{n}"), records], |_| victim.kill());
+        python::run_with("exactly_once.py", &[&servers, &format!("once-{n}"), records], |_| {
+            victim.kill()
+        });
         victim.serve();
         wait_fully_replicated(&admin).await;
     }
@@ -281,7 +348,8 @@ async fn transactions_outlive_a_node() {
     }
 }
 
-/// kcat, current librdkafka, and Java with both group protocols run while three nodes are killed in turn.
+/// kcat, current librdkafka, and Java with both group protocols run while three nodes are killed in
+/// turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_outlive_nodes() {
     let (mut nodes, servers, client) = three_node_cluster().await;
@@ -301,7 +369,8 @@ fn kafka_python_and_aiokafka_groups_rebalance_and_resume() {
     python::run("aiokafka_group.py", &[&node.address()]);
 }
 
-/// Kafka Connect stores its state in compacted topics and uses its own group protocol. After the server is killed, a second worker resumes where the first stopped.
+/// Kafka Connect stores its state in compacted topics and uses its own group protocol. After the
+/// server is killed, a second worker resumes where the first stopped.
 #[test]
 fn kafka_connect_copies_files_and_resumes() {
     let mut node = Node::start();
@@ -313,7 +382,8 @@ fn kafka_connect_copies_files_and_resumes() {
     java::TOOLS.run("Connect", &[&node.address(), &at, "1000", "2000"]);
 }
 
-/// Kills the group coordinator of a three-node cluster, once per group protocol. Consumption continues with no rebalance, loss or duplicates.
+/// Kills the group coordinator of a three-node cluster, once per group protocol. Consumption
+/// continues with no rebalance, loss or duplicates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_survives_coordinator_failure() {
     let (mut nodes, servers, _) = three_node_cluster().await;
@@ -335,8 +405,17 @@ async fn group_survives_coordinator_failure() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_epochs_are_reported_and_checked() {
     let node = Node::start();
-    client(&node).await.admin().create_topic(NewTopic::new("alone").partitions(1)).await.expect("created");
-    tokio::task::spawn_blocking(move || epochs::single_node_has_one_epoch(&node.address(), "alone")).await.expect("it ends");
+    client(&node)
+        .await
+        .admin()
+        .create_topic(NewTopic::new("alone").partitions(1))
+        .await
+        .expect("created");
+    tokio::task::spawn_blocking(move || {
+        epochs::single_node_has_one_epoch(&node.address(), "alone")
+    })
+    .await
+    .expect("it ends");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -347,38 +426,80 @@ async fn forwarded_catalog_change_is_retried_on_the_next_leader() {
 
 /// Kills the leader in a three-node cluster.
 ///
-/// All nodes, with or without a replica, report the same leader and epoch. The epoch increases, and each epoch's offset range is known. Clients keep reading; those that resume from an earlier epoch request its end offset.
+/// All nodes, with or without a replica, report the same leader and epoch. The epoch increases, and
+/// each epoch's offset range is known. Clients keep reading; those that resume from an earlier
+/// epoch request its end offset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
     let (mut nodes, servers, admin) = three_node_cluster().await;
     for (topic, replicas) in [("everywhere", 3), ("somewhere", 1)] {
-        admin.admin().create_topic(NewTopic::new(topic).partitions(1).replication(replicas)).await.expect("created");
+        admin
+            .admin()
+            .create_topic(NewTopic::new(topic).partitions(1).replication(replicas))
+            .await
+            .expect("created");
     }
     for topic in ["everywhere", "somewhere", "__consumer_offsets"] {
-        let all: Vec<(i32, i32)> = servers.iter().map(|server| epochs::PartitionClient::new(server, topic).leader()).collect();
+        let all: Vec<(i32, i32)> = servers
+            .iter()
+            .map(|server| epochs::PartitionClient::new(server, topic).leader())
+            .collect();
         assert!(all.iter().all(|result| *result == all[0] && result.1 > 0), "{topic}: {all:?}");
     }
     admin.admin().delete_topic("somewhere", false).await.expect("deleted");
     let before = epochs::PartitionClient::new(&servers[0], "everywhere").leader();
     epochs::PartitionClient::new(&servers[before.0 as usize - 1], "everywhere").produce(5);
     nodes[before.0 as usize - 1].kill();
-    let rest: Vec<&String> = servers.iter().enumerate().filter(|(n, _)| *n as i32 + 1 != before.0).map(|(_, server)| server).collect();
-    let result: Vec<(i32, i32)> = rest.iter().map(|server| epochs::PartitionClient::new(server, "everywhere").leader_after(before)).collect();
+    let rest: Vec<&String> = servers
+        .iter()
+        .enumerate()
+        .filter(|(n, _)| *n as i32 + 1 != before.0)
+        .map(|(_, server)| server)
+        .collect();
+    let result: Vec<(i32, i32)> = rest
+        .iter()
+        .map(|server| epochs::PartitionClient::new(server, "everywhere").leader_after(before))
+        .collect();
     assert_eq!(result[0], result[1]);
-    let (now, mut at) = (result[0], epochs::PartitionClient::new(&servers[result[0].0 as usize - 1], "everywhere"));
+    let (now, mut at) =
+        (result[0], epochs::PartitionClient::new(&servers[result[0].0 as usize - 1], "everywhere"));
     at.produce(3);
     let ((_, old), (_, new)) = (before, now);
-    assert_eq!(at.fetch(0, new, -1), (epochs::NONE, (-1, -1), [vec![old; 5], vec![new; 3]].concat()));
-    assert_eq!((at.fetch(0, old, -1).0, at.fetch(0, new + 1, -1).0), (epochs::FENCED_LEADER_EPOCH, epochs::NOT_LEADER_OR_FOLLOWER));
-    assert_eq!((at.list(-1, new), at.list(-2, new)), ((epochs::NONE, new, 8), (epochs::NONE, old, 0)));
-    assert_eq!((at.end_of(old, new), at.end_of(new, new)), ((epochs::NONE, old, 5), (epochs::NONE, new, 8)));
+    assert_eq!(
+        at.fetch(0, new, -1),
+        (epochs::NONE, (-1, -1), [vec![old; 5], vec![new; 3]].concat())
+    );
+    assert_eq!(
+        (at.fetch(0, old, -1).0, at.fetch(0, new + 1, -1).0),
+        (epochs::FENCED_LEADER_EPOCH, epochs::NOT_LEADER_OR_FOLLOWER)
+    );
+    assert_eq!(
+        (at.list(-1, new), at.list(-2, new)),
+        ((epochs::NONE, new, 8), (epochs::NONE, old, 0))
+    );
+    assert_eq!(
+        (at.end_of(old, new), at.end_of(new, new)),
+        ((epochs::NONE, old, 5), (epochs::NONE, new, 8))
+    );
     assert_eq!(at.end_of(new + 1, new), (epochs::NONE, -1, -1));
-    assert!(matches!(at.end_of(old - 1, new), (epochs::NONE, epoch, 0) if epoch < old), "it has no records of earlier ones");
-    assert_eq!(at.end_of(new - 1, new), (epochs::NONE, old, 5), "the latest epoch up to the requested one");
-    assert_eq!(at.fetch(6, new, old), (epochs::NONE, (old, 5), vec![]), "no record of that epoch was there");
+    assert!(
+        matches!(at.end_of(old - 1, new), (epochs::NONE, epoch, 0) if epoch < old),
+        "it has no records of earlier ones"
+    );
+    assert_eq!(
+        at.end_of(new - 1, new),
+        (epochs::NONE, old, 5),
+        "the latest epoch up to the requested one"
+    );
+    assert_eq!(
+        at.fetch(6, new, old),
+        (epochs::NONE, (old, 5), vec![]),
+        "no record of that epoch was there"
+    );
     assert_eq!(at.fetch(5, new, old), (epochs::NONE, (-1, -1), vec![new; 3]));
     assert_eq!(at.current_leader, (-1, -1), "no leader hint on success");
-    let other = rest.iter().find(|server| ***server != servers[now.0 as usize - 1]).expect("there are two");
+    let other =
+        rest.iter().find(|server| ***server != servers[now.0 as usize - 1]).expect("there are two");
     let mut follower = epochs::PartitionClient::new(other, "everywhere");
     assert_eq!(follower.end_of(old, new).0, epochs::NOT_LEADER_OR_FOLLOWER);
     assert_eq!(follower.fetch(0, new, -1).0, epochs::NOT_LEADER_OR_FOLLOWER);
@@ -387,21 +508,32 @@ async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
     // A restarted node learns the new epoch, and epochs survive a restart of all nodes.
     nodes[before.0 as usize - 1].serve();
     wait_fully_replicated(&admin).await;
-    let again = epochs::PartitionClient::new(&servers[before.0 as usize - 1], "everywhere").leader();
+    let again =
+        epochs::PartitionClient::new(&servers[before.0 as usize - 1], "everywhere").leader();
     assert!(again.1 >= new, "{again:?} after {now:?}");
     nodes.iter_mut().for_each(Node::kill);
     let started: Vec<_> = nodes.iter_mut().map(Node::launch).collect();
-    started.iter().for_each(|line| drop(line.recv_timeout(Duration::from_secs(60)).expect("it starts")));
+    started
+        .iter()
+        .for_each(|line| drop(line.recv_timeout(Duration::from_secs(60)).expect("it starts")));
     let admin = client(&nodes[0]).await;
     wait_fully_replicated(&admin).await;
     let result = epochs::PartitionClient::new(&servers[0], "everywhere").leader_after((-1, new));
     assert!(result.1 > new);
     // Try all nodes, since leadership may be moving to the preferred leader.
     let ends = [old, new].map(|epoch| {
-        let mut responses = servers.iter().cycle().take(3 * 1_000).map(|server| epochs::PartitionClient::new(server, "everywhere").end_of(epoch, -1));
+        let mut responses = servers
+            .iter()
+            .cycle()
+            .take(3 * 1_000)
+            .map(|server| epochs::PartitionClient::new(server, "everywhere").end_of(epoch, -1));
         responses.find(|result| result.0 == epochs::NONE).expect("a leader")
     });
-    assert_eq!(ends, [(epochs::NONE, old, 5), (epochs::NONE, new, 8)], "epoch end offsets survive a restart");
+    assert_eq!(
+        ends,
+        [(epochs::NONE, old, 5), (epochs::NONE, new, 8)],
+        "epoch end offsets survive a restart"
+    );
     for client in ["java", "librdkafka"] {
         let mut gone = 0;
         let mut kill = |line: &str| {
@@ -422,7 +554,9 @@ async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
 async fn recreated_topic_has_a_new_id() {
     let node = Node::start();
     let admin = client(&node).await;
-    let make = async || admin.admin().create_topic(NewTopic::new("again").partitions(1)).await.expect("created");
+    let make = async || {
+        admin.admin().create_topic(NewTopic::new("again").partitions(1)).await.expect("created")
+    };
     make().await;
     tokio::task::block_in_place(|| {
         ids::old_id_does_not_match_recreated_topic(&node.address(), "again", || {
@@ -434,15 +568,26 @@ async fn recreated_topic_has_a_new_id() {
     });
 }
 
-/// Fetch sessions with raw requests: unchanged partitions are omitted, and an unknown session is an error.
+/// Fetch sessions with raw requests: unchanged partitions are omitted, and an unknown session is an
+/// error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fetch_sessions_return_only_changes() {
     let node = Node::start();
-    client(&node).await.admin().create_topic(NewTopic::new("kept").partitions(3)).await.expect("created");
-    tokio::task::spawn_blocking(move || sessions::only_changes_are_returned(&node.address(), "kept")).await.expect("it ends");
+    client(&node)
+        .await
+        .admin()
+        .create_topic(NewTopic::new("kept").partitions(3))
+        .await
+        .expect("created");
+    tokio::task::spawn_blocking(move || {
+        sessions::only_changes_are_returned(&node.address(), "kept")
+    })
+    .await
+    .expect("it ends");
 }
 
-/// The Java client reads 200 partitions in a fetch session. Its requests stay small, and it continues after the session is lost with the connection.
+/// The Java client reads 200 partitions in a fetch session. Its requests stay small, and it
+/// continues after the session is lost with the connection.
 #[test]
 fn the_java_client_reads_in_a_session() {
     let mut node = Node::start();
@@ -459,34 +604,52 @@ fn kafkas_command_line_tools_work() {
     java::TOOLS.run("Tools", &[&node.address(), "1"]);
 }
 
-/// Under heavy churn, no partition ever has two owners, every partition ends up with one, and surviving members keep reading.
+/// Under heavy churn, no partition ever has two owners, every partition ends up with one, and
+/// surviving members keep reading.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kip_848_assignment_stays_exclusive_under_churn() {
     const PARTITIONS: u32 = 200;
     let node = Node::start();
-    client(&node).await.admin().create_topic(NewTopic::new("wide").partitions(PARTITIONS)).await.expect("created");
+    client(&node)
+        .await
+        .admin()
+        .create_topic(NewTopic::new("wide").partitions(PARTITIONS))
+        .await
+        .expect("created");
     let mut raw = Raw::connect(&node.address());
-    let named = MetadataRequestTopic::default().with_name(Some(TopicName(StrBytes::from_static_str("wide"))));
-    let result = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![named]))).expect("a response");
+    let named = MetadataRequestTopic::default()
+        .with_name(Some(TopicName(StrBytes::from_static_str("wide"))));
+    let result = raw
+        .call(12, &MetadataRequest::default().with_topics(Some(vec![named])))
+        .expect("a response");
     let topic_id = result.topics[0].topic_id;
     assert!(!topic_id.is_nil());
     // Lookup by ID finds the topic, and fails for an unknown ID.
     let by_id = |id| MetadataRequestTopic::default().with_topic_id(id).with_name(None);
     let unknown_id = TryFrom::try_from(vec![7; 16]).expect("sixteen bytes");
-    let result = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![by_id(topic_id), by_id(unknown_id)]))).expect("a response");
+    let result = raw
+        .call(
+            12,
+            &MetadataRequest::default().with_topics(Some(vec![by_id(topic_id), by_id(unknown_id)])),
+        )
+        .expect("a response");
     assert_eq!(result.topics[0].name.as_ref().map(|name| name.as_str()), Some("wide"));
     assert_eq!(result.topics[0].partitions.len(), PARTITIONS as usize);
     assert_eq!((result.topics[1].error_code, &result.topics[1].name), (100, &None));
-    tokio::task::spawn_blocking(move || churn::run(&node, "wide", PARTITIONS, GroupProtocol::Consumer(topic_id.into_bytes())))
-        .await
-        .expect("it ends");
+    tokio::task::spawn_blocking(move || {
+        churn::run(&node, "wide", PARTITIONS, GroupProtocol::Consumer(topic_id.into_bytes()))
+    })
+    .await
+    .expect("it ends");
 }
 
 /// The churn test for classic groups with cooperative rebalancing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn classic_assignment_stays_exclusive_under_churn() {
     let node = Node::start();
-    tokio::task::spawn_blocking(move || churn::run(&node, "wide", 200, GroupProtocol::Classic)).await.expect("it ends");
+    tokio::task::spawn_blocking(move || churn::run(&node, "wide", 200, GroupProtocol::Classic))
+        .await
+        .expect("it ends");
 }
 
 /// A kcat group resumes after the node is killed, and the native client sees its committed offsets.
@@ -501,8 +664,21 @@ async fn kcat_group_resumes_after_a_kill() {
     node.serve();
     kcat.produce(&["-t", "numbers"], "100\n101\n");
     assert_eq!(kcat.group("cats", &["numbers"]), "100\n101\n");
-    let described = client(&node).await.admin().describe_group("cats").await.expect("the group has committed offsets");
-    assert_eq!(described.offsets.iter().filter_map(|at| at.position.as_ref()).map(|p| p.offset).sum::<u64>(), 102);
+    let described = client(&node)
+        .await
+        .admin()
+        .describe_group("cats")
+        .await
+        .expect("the group has committed offsets");
+    assert_eq!(
+        described
+            .offsets
+            .iter()
+            .filter_map(|at| at.position.as_ref())
+            .map(|p| p.offset)
+            .sum::<u64>(),
+        102
+    );
 }
 
 /// Responses are in request order, even if the requests arrive one byte at a time.
@@ -512,7 +688,11 @@ fn responses_are_in_request_order() {
     let mut raw = Raw::connect(&node.address());
     let mut all = Vec::new();
     for number in 0..20 {
-        all.extend(if number % 3 == 0 { raw::metadata(number) } else { raw::api_versions(number, 3) });
+        all.extend(if number % 3 == 0 {
+            raw::metadata(number)
+        } else {
+            raw::api_versions(number, 3)
+        });
     }
     for byte in &all {
         raw.send(&[*byte]);
@@ -520,7 +700,8 @@ fn responses_are_in_request_order() {
     for number in 0..20 {
         assert_eq!(raw.receive().expect("a response").0, number);
     }
-    // Trailing bytes are ignored, as in Kafka: librdkafka 2.16 sends three extra bytes after a request for all topics.
+    // Trailing bytes are ignored, as in Kafka: librdkafka 2.16 sends three extra bytes after a
+    // request for all topics.
     raw.send(&raw::request(20, 3, 4, &[0, 0, 0, 0, 1, 9, 9, 9]));
     assert_eq!(raw.receive().expect("a response").0, 20);
     // An unknown version gets a version 0 response that lists the supported versions (KIP-511).
@@ -544,9 +725,15 @@ fn malformed_request_closes_only_its_connection() {
         ("an unsupported version", raw::request(1, 3, 99, &[])),
         ("a truncated body", raw::request(1, 3, 4, &[0, 0, 0, 9])),
         ("i32::MAX topics", raw::request(1, 3, 4, &[0x7f, 0xff, 0xff, 0xff])),
-        ("as many topics to list offsets of", raw::request(1, 2, 1, &[0xff, 0xff, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff])),
+        (
+            "as many topics to list offsets of",
+            raw::request(1, 2, 1, &[0xff, 0xff, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]),
+        ),
         ("as many topics to create", raw::request(1, 19, 2, &[0x7f, 0xff, 0xff, 0xff])),
-        ("as many partitions to produce to", raw::request(1, 0, 3, &[0xff, 0xff, 0, 1, 0, 0, 0, 9, 0x7f, 0xff, 0xff, 0xff])),
+        (
+            "as many partitions to produce to",
+            raw::request(1, 0, 3, &[0xff, 0xff, 0, 1, 0, 0, 0, 9, 0x7f, 0xff, 0xff, 0xff]),
+        ),
     ];
     for (what, bytes) in frames {
         let mut raw = Raw::connect(&node.address());
@@ -555,7 +742,11 @@ fn malformed_request_closes_only_its_connection() {
         raw.send(&bytes);
         assert!(raw.receive().is_none(), "{what}: the connection was not closed");
         bystander.send(&raw::api_versions(5, 3));
-        assert_eq!(bystander.receive().map(|(number, _)| number), Some(5), "{what}: others are served");
+        assert_eq!(
+            bystander.receive().map(|(number, _)| number),
+            Some(5),
+            "{what}: others are served"
+        );
     }
     // Clients that stall mid-request and then disconnect do not block others.
     let began = Instant::now();
@@ -572,7 +763,8 @@ fn malformed_request_closes_only_its_connection() {
     assert!(began.elapsed() < Duration::from_secs(30));
 }
 
-/// Java, current and Debian librdkafka, kafka-python, aiokafka and the native client, on three nodes.
+/// Java, current and Debian librdkafka, kafka-python, aiokafka and the native client, on three
+/// nodes.
 #[test]
 fn all_clients_support_tls() {
     secure::all_clients_speak_tls();

@@ -1,4 +1,5 @@
-//! Client workloads (admin, produce, group rebalances, transactions, replays) while three nodes are killed in turn.
+//! Client workloads (admin, produce, group rebalances, transactions, replays) while three nodes are
+//! killed in turn.
 
 use crate::{
     java,
@@ -56,7 +57,10 @@ struct KcatWorkload {
 impl KcatWorkload {
     fn begin(servers: &str) -> Self {
         let (kcat, stop) = (Kcat::new(servers), Arc::new(AtomicBool::new(false)));
-        let mut writer = kcat.command("-P", &["-t", TOPIC, "-X", "enable.idempotence=true"]).spawn().expect("it is installed");
+        let mut writer = kcat
+            .command("-P", &["-t", TOPIC, "-X", "enable.idempotence=true"])
+            .spawn()
+            .expect("it is installed");
         let until = Arc::clone(&stop);
         let writing = thread::spawn(move || {
             let mut lines = writer.stdin.take().expect("piped");
@@ -72,29 +76,60 @@ impl KcatWorkload {
         });
         let dir = tempfile::tempdir().expect("a directory");
         let reader = |n: usize| {
-            let file = |what: &str| Stdio::from(File::create(dir.path().join(format!("{n}.{what}"))).expect("a file"));
-            let args = [TOPIC, TOPIC, "-q", "-u", "-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=10000"];
+            let file = |what: &str| {
+                Stdio::from(File::create(dir.path().join(format!("{n}.{what}"))).expect("a file"))
+            };
+            let args = [
+                TOPIC,
+                TOPIC,
+                "-q",
+                "-u",
+                "-X",
+                "auto.offset.reset=earliest",
+                "-X",
+                "session.timeout.ms=10000",
+            ];
             let mut command = kcat.command("-G", &args);
-            ChildGuard(command.stdout(file("out")).stderr(file("err")).spawn().expect("it is installed"))
+            ChildGuard(
+                command.stdout(file("out")).stderr(file("err")).spawn().expect("it is installed"),
+            )
         };
         let readers = (0..2).map(reader).collect();
         Self { kcat, stop, writing: Some(writing), dir, readers }
     }
 
     fn read(&self) -> BTreeSet<usize> {
-        let of_one = |n: usize| fs::read_to_string(self.dir.path().join(format!("{n}.out"))).expect("it is there");
+        let of_one = |n: usize| {
+            fs::read_to_string(self.dir.path().join(format!("{n}.out"))).expect("it is there")
+        };
         // The last line may not be whole yet.
-        let whole = |text: String| text.rsplit_once('\n').map(|(lines, _)| lines.to_owned()).unwrap_or_default();
-        (0..self.readers.len()).flat_map(|n| whole(of_one(n)).lines().map(|l| l.parse().expect("a number")).collect::<Vec<_>>()).collect()
+        let whole = |text: String| {
+            text.rsplit_once('\n').map(|(lines, _)| lines.to_owned()).unwrap_or_default()
+        };
+        (0..self.readers.len())
+            .flat_map(|n| {
+                whole(of_one(n)).lines().map(|l| l.parse().expect("a number")).collect::<Vec<_>>()
+            })
+            .collect()
     }
 
-    /// Checks that every acknowledged record was consumed by the group and is stored once and in order, and that seeks by offset and time work.
+    /// Checks that every acknowledged record was consumed by the group and is stored once and in
+    /// order, and that seeks by offset and time work.
     fn finish(mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        let count = self.writing.take().expect("it is waited for once").join().expect("all was acknowledged");
+        let count = self
+            .writing
+            .take()
+            .expect("it is waited for once")
+            .join()
+            .expect("all was acknowledged");
         let end = Instant::now() + TIMEOUT;
         while self.read() != (0..count).collect() {
-            assert!(Instant::now() < end, "{} of {count} are read by the group of kcat", self.read().len());
+            assert!(
+                Instant::now() < end,
+                "{} of {count} are read by the group of kcat",
+                self.read().len()
+            );
             thread::sleep(LINE_INTERVAL * 10);
         }
         let mut found: Vec<usize> = Vec::new();
@@ -102,19 +137,29 @@ impl KcatWorkload {
             let part = ["-t", TOPIC, "-p", &partition.to_string()];
             let output = self.kcat.consume(&[&part[..], &["-f", "%o %T %s\n"]].concat());
             let lines: Vec<&str> = output.lines().collect();
-            let value = |line: &str| line.rsplit(' ').next().and_then(|value| value.parse().ok()).expect("a number");
+            let value = |line: &str| {
+                line.rsplit(' ').next().and_then(|value| value.parse().ok()).expect("a number")
+            };
             let values: Vec<usize> = lines.iter().map(|line| value(line)).collect();
-            assert!(values.is_sorted(), "partition {partition} is in another order than it was written in");
+            assert!(
+                values.is_sorted(),
+                "partition {partition} is in another order than it was written in"
+            );
             found.extend(values);
             let Some(middle) = lines.get(lines.len() / 2) else { continue };
             let (offset, rest) = middle.split_once(' ').expect("two parts");
             let time = rest.split(' ').next().expect("a time");
             let from = |point: &str| {
-                let read = self.kcat.consume(&[&part[..], &["-o", point, "-c", "1", "-f", "%o %T %s\n"]].concat());
+                let read = self
+                    .kcat
+                    .consume(&[&part[..], &["-o", point, "-c", "1", "-f", "%o %T %s\n"]].concat());
                 read.trim().to_owned()
             };
             assert_eq!(&from(offset), middle);
-            let first = lines.iter().find(|line| line.split(' ').nth(1) >= Some(time)).expect("it is there");
+            let first = lines
+                .iter()
+                .find(|line| line.split(' ').nth(1) >= Some(time))
+                .expect("it is there");
             assert_eq!(&from(&format!("s@{time}")), first);
         }
         found.sort_unstable();
@@ -124,12 +169,24 @@ impl KcatWorkload {
 
 /// Runs all clients concurrently while the nodes are killed and restarted one at a time.
 ///
-/// kafka-python and aiokafka are excluded (see `docs/known-issues.md`). `with_all` adds Kafka Streams and Connect.
-pub(crate) async fn all_clients(nodes: &mut [Node], servers: &str, client: &Client, with_all: bool) {
-    client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS).replication(3)).await.expect("created");
+/// kafka-python and aiokafka are excluded (see `docs/known-issues.md`). `with_all` adds Kafka
+/// Streams and Connect.
+pub(crate) async fn all_clients(
+    nodes: &mut [Node],
+    servers: &str,
+    client: &Client,
+    with_all: bool,
+) {
+    client
+        .admin()
+        .create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS).replication(3))
+        .await
+        .expect("created");
     let kcat = KcatWorkload::begin(servers);
-    let mut others: Vec<Running> =
-        vec![java::CLIENT.spawn("Outlive", &[servers, "classic"]), java::CLIENT.spawn("Outlive", &[servers, "consumer"])];
+    let mut others: Vec<Running> = vec![
+        java::CLIENT.spawn("Outlive", &[servers, "classic"]),
+        java::CLIENT.spawn("Outlive", &[servers, "consumer"]),
+    ];
     others.push(python::spawn("outlive.py", &["confluent", servers]));
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     if with_all {

@@ -18,7 +18,8 @@ fn environment() -> PathBuf {
 }
 
 pub(crate) fn assert_success(what: &str, output: Output) {
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let (out, err) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{what}: {out}{err}");
 }
 
@@ -28,12 +29,26 @@ fn install() {
         let python = environment().join("bin/python");
         let made = Command::new("python3").args(["-m", "venv"]).arg(environment()).output();
         if !made.is_ok_and(|made| made.status.success()) {
-            let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq python3-venv";
-            assert_success("install python3-venv", Command::new("sh").args(["-c", script]).output().expect("a shell"));
-            assert_success("make an environment", Command::new("python3").args(["-m", "venv"]).arg(environment()).output().expect("python3"));
+            let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; \
+                     DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq python3-venv";
+            assert_success(
+                "install python3-venv",
+                Command::new("sh").args(["-c", script]).output().expect("a shell"),
+            );
+            assert_success(
+                "make an environment",
+                Command::new("python3")
+                    .args(["-m", "venv"])
+                    .arg(environment())
+                    .output()
+                    .expect("python3"),
+            );
         }
         let pip = ["-m", "pip", "install", "-q", "--disable-pip-version-check"];
-        assert_success("install clients", Command::new(python).args(pip).args(CLIENTS).output().expect("it is there"));
+        assert_success(
+            "install clients",
+            Command::new(python).args(pip).args(CLIENTS).output().expect("it is there"),
+        );
     });
 }
 
@@ -42,7 +57,8 @@ pub(crate) fn run(program: &str, args: &[&str]) {
     assert_success(program, command(program, args).output().expect("timeout is there"));
 }
 
-/// Like `run`, but calls `meanwhile` when the program prints a line and then lets the program resume.
+/// Like `run`, but calls `meanwhile` when the program prints a line and then lets the program
+/// resume.
 pub(crate) fn run_with(program: &str, args: &[&str], meanwhile: impl FnOnce(&str)) {
     run_command_with(program, &mut command(program, args), meanwhile);
 }
@@ -74,7 +90,12 @@ pub(crate) struct Running {
 
 impl Running {
     pub(crate) fn spawn(name: &str, command: &mut Command) -> Self {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("timeout is there");
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("timeout is there");
         let stdout = BufReader::new(child.stdout.take().expect("piped"));
         let mut stderr = child.stderr.take().expect("piped");
         let errors = thread::spawn(move || {
@@ -98,7 +119,8 @@ impl Running {
         let _ = self.child.stdin.as_mut().expect("piped").write_all(b"done\n");
     }
 
-    /// Asserts that the next line of output is `line`. If the program fails instead, panics with its output.
+    /// Asserts that the next line of output is `line`. If the program fails instead, panics with
+    /// its output.
     pub(crate) fn expect_line(&mut self, line: &str) {
         let stdout = self.read_line();
         if stdout != line {
@@ -116,7 +138,11 @@ impl Running {
         let mut out = String::new();
         self.stdout.read_to_string(&mut out).expect("text");
         let status = self.child.wait().expect("it ends");
-        let errors = self.errors.take().map(|read| read.join().expect("it does not panic")).unwrap_or_default();
+        let errors = self
+            .errors
+            .take()
+            .map(|read| read.join().expect("it does not panic"))
+            .unwrap_or_default();
         assert!(status.success(), "{}: {out}{errors}", self.name);
         println!("{}: {}", self.name, errors.lines().last().unwrap_or_default());
     }
@@ -124,7 +150,8 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Normally the program has exited. Otherwise send SIGTERM, which `timeout` forwards to its child.
+        // Normally the program has exited. Otherwise send SIGTERM, which `timeout` forwards to its
+        // child.
         if self.child.try_wait().is_ok_and(|status| status.is_none()) {
             let _ = Command::new("kill").arg(self.child.id().to_string()).status();
             let _ = self.child.wait();

@@ -28,12 +28,15 @@ impl Raw {
         let _ = self.0.write_all(bytes);
     }
 
-    /// Returns the correlation ID and the remaining bytes of the next response, or `None` if the connection is closed.
+    /// Returns the correlation ID and the remaining bytes of the next response, or `None` if the
+    /// connection is closed.
     pub(crate) fn receive(&mut self) -> Option<(i32, Vec<u8>)> {
         let mut len = [0; 4];
         match self.0.read_exact(&mut len) {
             Ok(()) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => panic!("timed out waiting for a response or a close"),
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+                panic!("timed out waiting for a response or a close")
+            }
             Err(_) => return None,
         }
         let mut frame = vec![0; u32::from_be_bytes(len) as usize];
@@ -44,11 +47,15 @@ impl Raw {
 }
 
 impl Raw {
-    /// Sends a `kafka_protocol` request and returns its response, or `None` if the connection is closed.
+    /// Sends a `kafka_protocol` request and returns its response, or `None` if the connection is
+    /// closed.
     pub(crate) fn call<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
         const CORRELATION_ID: i32 = 4711;
-        let header = RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
-        let header = header.with_correlation_id(CORRELATION_ID).with_client_id(Some(StrBytes::from_static_str("test")));
+        let header =
+            RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
+        let header = header
+            .with_correlation_id(CORRELATION_ID)
+            .with_client_id(Some(StrBytes::from_static_str("test")));
         let mut frame = BytesMut::new();
         header.encode(&mut frame, R::header_version(version)).expect("a header");
         request.encode(&mut frame, version).expect("a request of this version");
@@ -76,7 +83,8 @@ pub(crate) fn request(correlation_id: i32, key: i16, version: i16, body: &[u8]) 
     [&(frame.len() as u32).to_be_bytes()[..], &frame].concat()
 }
 
-/// Encodes an ApiVersions request with a flexible header, for version 3 or later (including unknown versions).
+/// Encodes an ApiVersions request with a flexible header, for version 3 or later (including unknown
+/// versions).
 pub(crate) fn api_versions(correlation_id: i32, version: i16) -> Vec<u8> {
     request(correlation_id, 18, version, &[0, 5, b't', b'e', b's', b't', 2, b'1', 0])
 }

@@ -45,9 +45,19 @@ fn with(at: usize, field: &[u8]) -> Bytes {
 
 fn produce(raw: &mut Raw, version: i16, topic: &str, records: Bytes) -> PartitionProduceResponse {
     let data = PartitionProduceData::default().with_index(0).with_records(Some(records));
-    let topic = TopicProduceData::default().with_name(TopicName(StrBytes::from_string(topic.into()))).with_partition_data(vec![data]);
-    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![topic]);
-    raw.call(version, &request).expect("a response").responses.remove(0).partition_responses.remove(0)
+    let topic = TopicProduceData::default()
+        .with_name(TopicName(StrBytes::from_string(topic.into())))
+        .with_partition_data(vec![data]);
+    let request = ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(10_000)
+        .with_topic_data(vec![topic]);
+    raw.call(version, &request)
+        .expect("a response")
+        .responses
+        .remove(0)
+        .partition_responses
+        .remove(0)
 }
 
 /// Batches that break the format, to a topic with default settings.
@@ -69,8 +79,16 @@ pub(crate) fn malformed_batches_are_refused(server: &str, topic: &'static str) {
         ("a control batch", with(21, &[0, 0x20]), INVALID_RECORD),
         ("offsets that no record has", with(23, &5_i32.to_be_bytes()), INVALID_RECORD),
         ("a record less than it has", with(57, &1_i32.to_be_bytes()), INVALID_RECORD),
-        ("a producer without a sequence", with(43, &[&5_i64.to_be_bytes()[..], &[0, 0], &[255; 4]].concat()), INVALID_RECORD),
-        ("a transaction without its id", with(21, &[0, 0x10]), TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+        (
+            "a producer without a sequence",
+            with(43, &[&5_i64.to_be_bytes()[..], &[0, 0], &[255; 4]].concat()),
+            INVALID_RECORD,
+        ),
+        (
+            "a transaction without its id",
+            with(21, &[0, 0x10]),
+            TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        ),
         ("two batches", [&good[..], &good[..]].concat().into(), INVALID_RECORD),
         ("a part of a batch", good.slice(..good.len() - 3), INVALID_RECORD),
         ("nothing", Bytes::new(), INVALID_RECORD),
@@ -87,11 +105,18 @@ pub(crate) fn malformed_batches_are_refused(server: &str, topic: &'static str) {
     assert_eq!(produce(&mut raw, 6, topic, zstd.clone()).error_code, UNSUPPORTED_COMPRESSION_TYPE);
     assert_eq!(produce(&mut raw, 7, topic, zstd).error_code, NONE);
     let taken = produce(&mut raw, 9, topic, good);
-    assert_eq!((taken.error_code, taken.base_offset, taken.log_start_offset, taken.error_message), (NONE, 1, 0, None));
+    assert_eq!(
+        (taken.error_code, taken.base_offset, taken.log_start_offset, taken.error_message),
+        (NONE, 1, 0, None)
+    );
 }
 
 /// A record from the future would keep its partition's retention from deleting anything.
-pub(crate) fn timestamps_far_from_the_clock_are_refused(server: &str, topic: &str, append_time: &str) {
+pub(crate) fn timestamps_far_from_the_clock_are_refused(
+    server: &str,
+    topic: &str,
+    append_time: &str,
+) {
     let mut raw = Raw::connect(server);
     let now = now_ms();
     let future = batch(Compression::Gzip, &[(now, None), (now + HOUR_MS + 60_000, None)]).freeze();
@@ -99,22 +124,46 @@ pub(crate) fn timestamps_far_from_the_clock_are_refused(server: &str, topic: &st
     let bad: Vec<i32> = refused.record_errors.iter().map(|record| record.batch_index).collect();
     assert_eq!((refused.error_code, bad), (INVALID_TIMESTAMP, vec![1]), "{refused:?}");
     for time in [now + HOUR_MS - 60_000, 5, -1] {
-        assert_eq!(produce(&mut raw, 9, topic, batch(Compression::None, &[(time, None)]).freeze()).error_code, NONE, "{time}");
+        assert_eq!(
+            produce(&mut raw, 9, topic, batch(Compression::None, &[(time, None)]).freeze())
+                .error_code,
+            NONE,
+            "{time}"
+        );
     }
     let stamped = produce(&mut raw, 9, append_time, future);
     assert_eq!(stamped.error_code, NONE, "LogAppendTime overrides the timestamp: {stamped:?}");
     assert!(stamped.log_append_time_ms >= now);
-    assert_eq!(produce(&mut raw, 9, append_time, with(21, &[0, 8])).error_code, INVALID_TIMESTAMP, "only the server may set the LogAppendTime flag");
+    assert_eq!(
+        produce(&mut raw, 9, append_time, with(21, &[0, 8])).error_code,
+        INVALID_TIMESTAMP,
+        "only the server may set the LogAppendTime flag"
+    );
 }
 
 pub(crate) fn compacted_topics_refuse_records_without_a_key(server: &str, topic: &str) {
     let mut raw = Raw::connect(server);
     let now = now_ms();
-    let refused = produce(&mut raw, 9, topic, batch(Compression::Lz4, &[(now, Some(b"key")), (now, None), (now, None)]).freeze());
+    let refused = produce(
+        &mut raw,
+        9,
+        topic,
+        batch(Compression::Lz4, &[(now, Some(b"key")), (now, None), (now, None)]).freeze(),
+    );
     let bad: Vec<i32> = refused.record_errors.iter().map(|record| record.batch_index).collect();
     assert_eq!((refused.error_code, bad), (INVALID_RECORD, vec![1, 2]), "{refused:?}");
-    assert!(refused.error_message.is_some() && refused.record_errors.iter().all(|record| record.batch_index_error_message.is_some()));
-    assert_eq!(produce(&mut raw, 9, topic, batch(Compression::Lz4, &[(now, Some(b"key"))]).freeze()).error_code, NONE);
+    assert!(
+        refused.error_message.is_some()
+            && refused
+                .record_errors
+                .iter()
+                .all(|record| record.batch_index_error_message.is_some())
+    );
+    assert_eq!(
+        produce(&mut raw, 9, topic, batch(Compression::Lz4, &[(now, Some(b"key"))]).freeze())
+            .error_code,
+        NONE
+    );
     // The length is checked first: the Java client splits such a batch.
     let mut builder = Builder::new(Compression::None, 2 << 20);
     builder.append(now, None, Some(&vec![7; 1_100_000]), NO_HEADERS);
@@ -122,7 +171,8 @@ pub(crate) fn compacted_topics_refuse_records_without_a_key(server: &str, topic:
     assert_eq!(produce(&mut raw, 9, topic, long).error_code, MESSAGE_TOO_LARGE);
 }
 
-/// Sarama 1.43 sends no max timestamp. Retention and timestamp lookups must use the records' own timestamps.
+/// Sarama 1.43 sends no max timestamp. Retention and timestamp lookups must use the records' own
+/// timestamps.
 pub(crate) fn a_missing_largest_timestamp_is_computed(server: &str, topic: &'static str) {
     let now = now_ms();
     for codec in [Compression::None, Compression::Zstd] {
@@ -135,5 +185,8 @@ pub(crate) fn a_missing_largest_timestamp_is_computed(server: &str, topic: &'sta
     std::thread::sleep(std::time::Duration::from_millis(2_500));
     let mut at = PartitionClient::new(server, topic);
     let offset = |found: (i16, i32, i64)| (found.0, found.2);
-    assert_eq!((offset(at.list(-2, -1)), offset(at.list(-1, -1)), offset(at.list(now + 1, -1))), ((NONE, 0), (NONE, 6), (NONE, 1)));
+    assert_eq!(
+        (offset(at.list(-2, -1)), offset(at.list(-1, -1)), offset(at.list(now + 1, -1))),
+        ((NONE, 0), (NONE, 6), (NONE, 1))
+    );
 }

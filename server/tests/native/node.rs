@@ -58,7 +58,16 @@ impl Node {
     /// Creates a node without starting it.
     pub(crate) fn new(join: Option<String>, replace: Option<u64>) -> Self {
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
-        Self { child: None, data, ip: "127.0.0.1", port: free_ports(CORES + 1), join, rack: String::new(), replace, extra_args: Vec::new() }
+        Self {
+            child: None,
+            data,
+            ip: "127.0.0.1",
+            port: free_ports(CORES + 1),
+            join,
+            rack: String::new(),
+            replace,
+            extra_args: Vec::new(),
+        }
     }
 
     pub(crate) fn address(&self) -> String {
@@ -88,7 +97,11 @@ impl Node {
 
     /// Starts the process without waiting. The returned channel receives its ready line.
     pub(crate) fn launch(&mut self) -> mpsc::Receiver<String> {
-        let log = std::fs::File::options().create(true).append(true).open(self.log()).expect("a log file");
+        let log = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.log())
+            .expect("a log file");
         let mut child = Command::new(env!("CARGO_BIN_EXE_millpond"))
             .args(["serve", "--http", "off", "--no-pin", "--memory", "256MiB", "--json"])
             .args(["--cores", &CORES.to_string(), "--listen", &self.address()])

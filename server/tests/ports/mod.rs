@@ -5,11 +5,13 @@ use std::{
     net::TcpListener,
 };
 
-/// Start of a range below the ephemeral ports (from 32,768 on Linux, 49,152 in RFC 6335), so that no outgoing connection takes a port during a restart.
+/// Start of a range below the ephemeral ports (from 32,768 on Linux, 49,152 in RFC 6335), so that
+/// no outgoing connection takes a port during a restart.
 const FIRST: u16 = 10_000;
 const LAST: u16 = 32_000;
 
-/// Returns the first of `count` consecutive free ports. The choice is random, so concurrent callers rarely collide.
+/// Returns the first of `count` consecutive free ports. The choice is random, so concurrent callers
+/// rarely collide.
 pub(crate) fn free_ports(count: u16) -> u16 {
     for _ in 0..1_000 {
         let random = RandomState::new().build_hasher().finish();

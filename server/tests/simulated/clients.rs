@@ -1,17 +1,19 @@
-//! Client workloads that run throughout a simulation. Each contacts a random node, follows redirects and retries like a real client.
+//! Client workloads that run throughout a simulation. Each contacts a random node, follows
+//! redirects and retries like a real client.
 
 use crate::{
-    rpc::{Connection, RequestError},
-    history::{History, GROUPS, SHARED, TOPIC},
+    history::{GROUPS, History, SHARED, TOPIC},
     members::{MEMBERS, Member},
+    rpc::{Connection, RequestError},
 };
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, DecompressLimits, Header, Producer};
 use millpond_runtime::{Rt, SchedulingClass, sim::SimRt};
 use millpond_wire::messages::{
-    Code, CommitOffsets, CommitOffsetsReply, CreateTopic, DeleteTopic, Done, Failure, Fetch, FetchOffsets, FetchOffsetsReply,
-    FetchPartition, FetchReply, InitProducer, InitProducerReply, Kind, ListOffset, ListOffsets, ListOffsetsReply, Metadata, MetadataReply,
-    Position, Produce, ProduceBatch, ProduceReply, TopicPartitions, TopicReply,
+    Code, CommitOffsets, CommitOffsetsReply, CreateTopic, DeleteTopic, Done, Failure, Fetch,
+    FetchOffsets, FetchOffsetsReply, FetchPartition, FetchReply, InitProducer, InitProducerReply,
+    Kind, ListOffset, ListOffsets, ListOffsetsReply, Metadata, MetadataReply, Position, Produce,
+    ProduceBatch, ProduceReply, TopicPartitions, TopicReply,
 };
 use prost::Message;
 use std::{
@@ -38,8 +40,14 @@ pub(crate) fn start(rt: &SimRt, history: &Rc<History>, partitions: u32) {
     let client = || Client { at: Cell::new(None), ..Client::of(rt, history, history.servers[0]) };
     for partition in 0..partitions {
         let (plain, again, reader) = (client(), client(), client());
-        rt.spawn("plain producer", SchedulingClass::Serve, async move { plain.send(partition).await });
-        rt.spawn("idempotent producer", SchedulingClass::Serve, async move { again.send_idempotent(partition).await });
+        rt.spawn(
+            "plain producer",
+            SchedulingClass::Serve,
+            async move { plain.send(partition).await },
+        );
+        rt.spawn("idempotent producer", SchedulingClass::Serve, async move {
+            again.send_idempotent(partition).await
+        });
         rt.spawn("reader", SchedulingClass::Serve, async move { reader.read(partition).await });
     }
     for group in 0..GROUPS {
@@ -47,7 +55,9 @@ pub(crate) fn start(rt: &SimRt, history: &Rc<History>, partitions: u32) {
         rt.spawn("committer", SchedulingClass::Serve, async move { writer.commit(group).await });
         for _ in 0..2 {
             let reader = client();
-            rt.spawn("reader of positions", SchedulingClass::Serve, async move { reader.look_up(group).await });
+            rt.spawn("reader of positions", SchedulingClass::Serve, async move {
+                reader.look_up(group).await
+            });
         }
     }
     for number in 0..MEMBERS {
@@ -132,9 +142,15 @@ impl Client {
     }
 
     /// Appends a batch of one record.
-    pub(crate) async fn produce(&self, partition: u32, batch: &[u8]) -> Result<(u64, bool), RequestError> {
-        let batches = vec![ProduceBatch { topic: TOPIC.into(), partition, len: batch.len() as u32 }];
-        let (reply, _): (ProduceReply, _) = self.call(Kind::Produce, &Produce { batches, acks: 0 }, batch).await?;
+    pub(crate) async fn produce(
+        &self,
+        partition: u32,
+        batch: &[u8],
+    ) -> Result<(u64, bool), RequestError> {
+        let batches =
+            vec![ProduceBatch { topic: TOPIC.into(), partition, len: batch.len() as u32 }];
+        let (reply, _): (ProduceReply, _) =
+            self.call(Kind::Produce, &Produce { batches, acks: 0 }, batch).await?;
         let result = reply.results.into_iter().next().unwrap();
         match result.failure {
             Some(failure) => Err(self.on_failure(failure)),
@@ -177,7 +193,11 @@ impl Client {
         for number in 0.. {
             self.pause(120).await;
             let value = self.history.value();
-            let producer = Producer { id: given.producer_id as i64, epoch: given.epoch as i16, base_sequence: number };
+            let producer = Producer {
+                id: given.producer_id as i64,
+                epoch: given.epoch as i16,
+                base_sequence: number,
+            };
             let batch = batch(value, Some(producer));
             let until_there = async {
                 loop {
@@ -201,7 +221,8 @@ impl Client {
         loop {
             self.pause(300).await;
             let known = self.history.ends.borrow()[partition as usize];
-            // Half of the time, resume after the last record read, which some replicas may not have yet.
+            // Half of the time, resume after the last record read, which some replicas may not have
+            // yet.
             let again = self.rt.rand().is_multiple_of(2);
             let (from, epoch) = match last.filter(|_| again) {
                 Some((offset, epoch)) => (offset + 1, Some(epoch)),
@@ -211,36 +232,73 @@ impl Client {
             self.at.set(None);
             match self.fetch(partition, from, epoch).await {
                 Ok((records, _)) => {
-                    for (offset, epoch, value) in records.into_iter().filter(|(offset, ..)| *offset >= from) {
+                    for (offset, epoch, value) in
+                        records.into_iter().filter(|(offset, ..)| *offset >= from)
+                    {
                         self.history.record_read(partition, offset, value);
                         last = Some((offset, epoch));
                     }
                 }
-                // The reader has seen only committed records, so divergence and out-of-range errors are impossible.
+                // The reader has seen only committed records, so divergence and out-of-range errors
+                // are impossible.
                 Err(error) => self.back_off(error).await,
             }
-            let look_up = ListOffset { topic: TOPIC.into(), partition, time_ms: -1, ..ListOffset::default() };
+            let look_up =
+                ListOffset { topic: TOPIC.into(), partition, time_ms: -1, ..ListOffset::default() };
             let known = self.history.ends.borrow()[partition as usize];
-            let result = self.call::<ListOffsetsReply>(Kind::ListOffsets, &ListOffsets { partitions: vec![look_up] }, &[]).await;
+            let result = self
+                .call::<ListOffsetsReply>(
+                    Kind::ListOffsets,
+                    &ListOffsets { partitions: vec![look_up] },
+                    &[],
+                )
+                .await;
             let Ok((reply, _)) = result else { continue };
             let found = reply.results.into_iter().next().unwrap();
             match found.failure {
                 Some(failure) => drop(self.on_failure(failure)),
                 None => {
-                    assert!(found.offset >= known, "partition {partition} reports end offset {}, but {known} records were acknowledged", found.offset);
+                    assert!(
+                        found.offset >= known,
+                        "partition {partition} reports end offset {}, but {known} records were \
+                         acknowledged",
+                        found.offset
+                    );
                     self.history.mark("ends of partitions looked up");
                 }
             }
         }
     }
 
-    /// Fetches from any replica. Returns the offset, epoch and value of each record, and the replica's end offset. `last_epoch` is the epoch of the preceding record.
-    pub(crate) async fn fetch(&self, partition: u32, offset: u64, last_epoch: Option<i32>) -> Result<(Vec<(u64, i32, u64)>, u64), RequestError> {
-        let part = FetchPartition { topic: TOPIC.into(), partition, offset, bytes_max: 64 << 10, leader_epoch: None, last_epoch };
-        let request = Fetch { partitions: vec![part], bytes_min: 1, bytes_max: 64 << 10, any_replica: true, ..Fetch::default() };
+    /// Fetches from any replica. Returns the offset, epoch and value of each record, and the
+    /// replica's end offset. `last_epoch` is the epoch of the preceding record.
+    pub(crate) async fn fetch(
+        &self,
+        partition: u32,
+        offset: u64,
+        last_epoch: Option<i32>,
+    ) -> Result<(Vec<(u64, i32, u64)>, u64), RequestError> {
+        let part = FetchPartition {
+            topic: TOPIC.into(),
+            partition,
+            offset,
+            bytes_max: 64 << 10,
+            leader_epoch: None,
+            last_epoch,
+        };
+        let request = Fetch {
+            partitions: vec![part],
+            bytes_min: 1,
+            bytes_max: 64 << 10,
+            any_replica: true,
+            ..Fetch::default()
+        };
         let (reply, payload): (FetchReply, _) = self.call(Kind::Fetch, &request, &[]).await?;
         let fetched = reply.partitions.into_iter().next().unwrap();
-        assert_eq!(fetched.diverging, None, "offset {offset} of partition {partition}, after a record of epoch {last_epoch:?}");
+        assert_eq!(
+            fetched.diverging, None,
+            "offset {offset} of partition {partition}, after a record of epoch {last_epoch:?}"
+        );
         match fetched.failure {
             Some(failure) => Err(self.on_failure(failure)),
             None => Ok((values_of(&payload.freeze()), fetched.end_offset)),
@@ -249,7 +307,12 @@ impl Client {
 
     /// Creates a client that first contacts the node `at`.
     pub(crate) fn of(rt: &SimRt, history: &Rc<History>, at: SocketAddr) -> Self {
-        Self { rt: rt.clone(), history: Rc::clone(history), at: Cell::new(Some(at)), connection: RefCell::new(None) }
+        Self {
+            rt: rt.clone(),
+            history: Rc::clone(history),
+            at: Cell::new(Some(at)),
+            connection: RefCell::new(None),
+        }
     }
 
     /// Returns the current target node, if any.
@@ -263,7 +326,12 @@ impl Client {
         for number in 1.. {
             self.pause(400).await;
             self.history.registers.borrow_mut()[group].record_sent(number);
-            let position = Position { topic: TOPIC.into(), partition: 0, offset: number, ..Position::default() };
+            let position = Position {
+                topic: TOPIC.into(),
+                partition: 0,
+                offset: number,
+                ..Position::default()
+            };
             let request = CommitOffsets {
                 group: format!("group-{group}"),
                 offsets: vec![position],
@@ -273,8 +341,11 @@ impl Client {
             };
             let until_kept = async {
                 loop {
-                    let result = self.call::<CommitOffsetsReply>(Kind::CommitOffsets, &request, &[]).await;
-                    let failed = |reply: CommitOffsetsReply| reply.failures.into_iter().next().and_then(|failed| failed.failure);
+                    let result =
+                        self.call::<CommitOffsetsReply>(Kind::CommitOffsets, &request, &[]).await;
+                    let failed = |reply: CommitOffsetsReply| {
+                        reply.failures.into_iter().next().and_then(|failed| failed.failure)
+                    };
                     match result.map(|(reply, _)| failed(reply)) {
                         Ok(None) => return,
                         Ok(Some(failure)) => self.back_off(self.on_failure(failure)).await,
@@ -300,19 +371,31 @@ impl Client {
         }
     }
 
-    /// Reads and checks the committed offset of a group without members. Returns whether the request succeeded.
+    /// Reads and checks the committed offset of a group without members. Returns whether the
+    /// request succeeded.
     pub(crate) async fn check_offset(&self, group: usize) -> bool {
         let before = self.history.registers.borrow()[group];
-        let Some(found) = self.fetch_committed_offset(&format!("group-{group}"), 0).await else { return false };
-        self.history.registers.borrow_mut()[group].check_read(found, before, &format!("group {group}"));
+        let Some(found) = self.fetch_committed_offset(&format!("group-{group}"), 0).await else {
+            return false;
+        };
+        self.history.registers.borrow_mut()[group].check_read(
+            found,
+            before,
+            &format!("group {group}"),
+        );
         true
     }
 
-    /// Reads and checks the shared group's committed offset in a partition. Returns `None` if the request failed.
+    /// Reads and checks the shared group's committed offset in a partition. Returns `None` if the
+    /// request failed.
     pub(crate) async fn shared_offset(&self, partition: u32) -> Option<u64> {
         let before = self.history.shared.borrow()[partition as usize];
         let found = self.fetch_committed_offset(SHARED, partition).await?;
-        self.history.shared.borrow_mut()[partition as usize].check_read(found, before, &format!("members in partition {partition}"));
+        self.history.shared.borrow_mut()[partition as usize].check_read(
+            found,
+            before,
+            &format!("members in partition {partition}"),
+        );
         Some(found)
     }
 
@@ -346,18 +429,29 @@ impl Client {
     async fn make_topic(&self, name: &str) {
         let attempt = self.rt.rand() | 1;
         let id = loop {
-            // Send the catalog epoch as the real client does, so that a delayed request cannot recreate a deleted topic.
-            let as_of = match self.call::<MetadataReply>(Kind::Metadata, &Metadata::default(), &[]).await {
-                Ok((reply, _)) => reply.epoch,
-                Err(error) => {
-                    self.back_off(error).await;
-                    continue;
-                }
+            // Send the catalog epoch as the real client does, so that a delayed request cannot
+            // recreate a deleted topic.
+            let as_of =
+                match self.call::<MetadataReply>(Kind::Metadata, &Metadata::default(), &[]).await {
+                    Ok((reply, _)) => reply.epoch,
+                    Err(error) => {
+                        self.back_off(error).await;
+                        continue;
+                    }
+                };
+            let request = CreateTopic {
+                name: name.to_owned(),
+                partitions: 1,
+                replication: 3,
+                as_of,
+                attempt,
+                ..CreateTopic::default()
             };
-            let request = CreateTopic { name: name.to_owned(), partitions: 1, replication: 3, as_of, attempt, ..CreateTopic::default() };
             match self.call::<TopicReply>(Kind::CreateTopic, &request, &[]).await {
                 Ok((reply, _)) => break reply.topic.unwrap().topic_id,
-                Err(RequestError::Refused(failure)) if failure.code() == Code::Outdated => self.history.mark("topic creations with a stale epoch"),
+                Err(RequestError::Refused(failure)) if failure.code() == Code::Outdated => {
+                    self.history.mark("topic creations with a stale epoch")
+                }
                 Err(error) => self.back_off(error).await,
             }
         };
@@ -382,15 +476,31 @@ impl Client {
 pub(crate) fn batch(value: u64, producer: Option<Producer>) -> BytesMut {
     let mut builder = Builder::new(Compression::None, 256);
     let headers: [(&[u8], Option<&[u8]>); 0] = [];
-    builder.append(1_700_000_000_000, Some(&value.to_le_bytes()), Some(&vec![value as u8; value as usize % 2_000]), &headers);
+    builder.append(
+        1_700_000_000_000,
+        Some(&value.to_le_bytes()),
+        Some(&vec![value as u8; value as usize % 2_000]),
+        &headers,
+    );
     builder.build(producer).unwrap()
 }
 
 /// Offsets, epochs and values of batches of one record each.
 fn values_of(batches: &Bytes) -> Vec<(u64, i32, u64)> {
     let value = |(header, batch): (Header, &[u8])| {
-        let record = millpond_batch::records(&Bytes::copy_from_slice(batch), DecompressLimits::bytes(1 << 20)).unwrap().next();
-        (header.base_offset, header.leader_epoch, u64::from_le_bytes(record.unwrap().unwrap().key.as_deref().unwrap().try_into().unwrap()))
+        let record = millpond_batch::records(
+            &Bytes::copy_from_slice(batch),
+            DecompressLimits::bytes(1 << 20),
+        )
+        .unwrap()
+        .next();
+        (
+            header.base_offset,
+            header.leader_epoch,
+            u64::from_le_bytes(
+                record.unwrap().unwrap().key.as_deref().unwrap().try_into().unwrap(),
+            ),
+        )
     };
     millpond_batch::split(batches).map(|split| value(split.unwrap())).collect()
 }

@@ -34,8 +34,15 @@ impl Register {
     /// Checks and records a read that started when the register was in state `before`.
     pub(crate) fn check_read(&mut self, found: u64, before: Self, label: &str) {
         let least = before.acked.max(before.read);
-        assert!(found >= least, "{label}: read committed offset {found}, but {least} was acknowledged or read earlier");
-        assert!(found <= self.sent, "{label}: read committed offset {found}, but the highest sent is {}", self.sent);
+        assert!(
+            found >= least,
+            "{label}: read committed offset {found}, but {least} was acknowledged or read earlier"
+        );
+        assert!(
+            found <= self.sent,
+            "{label}: read committed offset {found}, but the highest sent is {}",
+            self.sent
+        );
         self.read = self.read.max(found);
     }
 }
@@ -109,6 +116,9 @@ impl History {
     pub(crate) fn record_read(&self, partition: u32, offset: u64, value: u64) {
         self.mark("records seen");
         let first = *self.seen.borrow_mut().entry((partition, offset)).or_insert(value);
-        assert_eq!(first, value, "two readers saw different records at offset {offset} of partition {partition}");
+        assert_eq!(
+            first, value,
+            "two readers saw different records at offset {offset} of partition {partition}"
+        );
     }
 }

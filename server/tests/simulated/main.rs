@@ -1,14 +1,18 @@
 //! Simulation of complete nodes, from recovery to listeners, with clients that connect to them.
 //!
-//! The simulation tests of `millpond-raft` inspect logs and replicas directly and also inject disk faults. These tests check only what clients observe. Under any node and network faults:
+//! The simulation tests of `millpond-raft` inspect logs and replicas directly and also inject disk
+//! faults. These tests check only what clients observe. Under any node and network faults:
 //!
-//! - An acknowledged record is stored once, at its offset. A rejected record is never stored. All readers see the same record at an offset.
+//! - An acknowledged record is stored once, at its offset. A rejected record is never stored. All
+//!   readers see the same record at an offset.
 //! - An end offset covers all records acknowledged before it was requested.
-//! - A committed offset is a linearizable register: a read returns the last acknowledged commit or a later one, and never goes back. This also holds when members share the partitions.
+//! - A committed offset is a linearizable register: a read returns the last acknowledged commit or
+//!   a later one, and never goes back. This also holds when members share the partitions.
 //! - An acknowledged topic creation (with its ID) or deletion is visible on all nodes.
 //! - All clients make progress after the faults are healed.
 //!
-//! Run one seed with `SEED=123 cargo test -p millpond --test simulated -- --nocapture`. `SEEDS=500` runs many, starting at `FIRST` (default 0), on `JOBS` threads.
+//! Run one seed with `SEED=123 cargo test -p millpond --test simulated -- --nocapture`. `SEEDS=500`
+//! runs many, starting at `FIRST` (default 0), on `JOBS` threads.
 //!
 //! Modules in reading order:
 //!
@@ -24,14 +28,14 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
-mod rpc;
-mod history;
 mod check;
 mod clients;
 mod deposed;
+mod history;
 mod members;
 mod nodes;
 mod operators;
+mod rpc;
 mod schedule;
 
 use nodes::Nodes;
@@ -97,8 +101,12 @@ fn client_observations_are_consistent_under_faults() {
         return;
     }
     let (first, seeds) = (env("FIRST").unwrap_or(0), env("SEEDS").unwrap_or(16));
-    let jobs = env("JOBS").map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), |jobs| jobs as usize);
-    let (next, sum) = (AtomicU64::new(first), Mutex::new((BTreeMap::<&str, u64>::new(), Vec::new())));
+    let jobs = env("JOBS").map_or_else(
+        || std::thread::available_parallelism().map_or(1, usize::from),
+        |jobs| jobs as usize,
+    );
+    let (next, sum) =
+        (AtomicU64::new(first), Mutex::new((BTreeMap::<&str, u64>::new(), Vec::new())));
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
@@ -110,7 +118,9 @@ fn client_observations_are_consistent_under_faults() {
                     let ran = std::panic::catch_unwind(|| run(seed));
                     let mut sum = sum.lock().unwrap();
                     match ran {
-                        Ok((marks, _)) => marks.into_iter().for_each(|(mark, n)| *sum.0.entry(mark).or_default() += n),
+                        Ok((marks, _)) => marks
+                            .into_iter()
+                            .for_each(|(mark, n)| *sum.0.entry(mark).or_default() += n),
                         Err(_) => sum.1.push(seed),
                     }
                 }
@@ -120,7 +130,8 @@ fn client_observations_are_consistent_under_faults() {
     let (marks, failed) = sum.into_inner().unwrap();
     println!("{seeds} seeds from {first} on: {marks:#?}");
     assert!(failed.is_empty(), "seeds {failed:?}: SEED={} runs one again", failed[0]);
-    let missing: Vec<&str> = REQUIRED_MARKS.into_iter().filter(|mark| !marks.contains_key(mark)).collect();
+    let missing: Vec<&str> =
+        REQUIRED_MARKS.into_iter().filter(|mark| !marks.contains_key(mark)).collect();
     assert!(missing.is_empty(), "coverage marks never hit: {missing:?}");
 }
 

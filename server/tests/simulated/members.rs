@@ -1,13 +1,15 @@
-//! Members of a native consumer group. Each advances the committed offsets of its assigned partitions. An offset must never go back, despite member, coordinator or link failures.
+//! Members of a native consumer group. Each advances the committed offsets of its assigned
+//! partitions. An offset must never go back, despite member, coordinator or link failures.
 
 use crate::{
-    rpc::RequestError,
-    history::{SHARED, TOPIC},
     clients::Client,
+    history::{SHARED, TOPIC},
+    rpc::RequestError,
 };
 use millpond_runtime::Rt;
 use millpond_wire::messages::{
-    Code, CommitOffsets, CommitOffsetsReply, GroupHeartbeat, GroupHeartbeatReply, Kind, Position, TopicPartitions,
+    Code, CommitOffsets, CommitOffsetsReply, GroupHeartbeat, GroupHeartbeatReply, Kind, Position,
+    TopicPartitions,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +30,13 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn new(client: Client, number: usize) -> Self {
-        Self { client, id: format!("member-{number}"), epoch: 0, owned: BTreeMap::new(), commits: 0 }
+        Self {
+            client,
+            id: format!("member-{number}"),
+            epoch: 0,
+            owned: BTreeMap::new(),
+            commits: 0,
+        }
     }
 
     /// Sends heartbeats and commits for the whole run, occasionally leaving and rejoining.
@@ -52,7 +60,10 @@ impl Member {
     }
 
     async fn heartbeat(&self, member_epoch: i64) -> Result<GroupHeartbeatReply, RequestError> {
-        let owned = vec![TopicPartitions { topic: TOPIC.into(), partitions: self.owned.keys().copied().collect() }];
+        let owned = vec![TopicPartitions {
+            topic: TOPIC.into(),
+            partitions: self.owned.keys().copied().collect(),
+        }];
         let request = GroupHeartbeat {
             group: SHARED.into(),
             member_id: self.id.clone(),
@@ -81,7 +92,8 @@ impl Member {
             self.client.history.mark("members joined");
         }
         self.epoch = reply.member_epoch;
-        let wanted: BTreeSet<u32> = reply.assigned.iter().flat_map(|of| of.partitions.iter().copied()).collect();
+        let wanted: BTreeSet<u32> =
+            reply.assigned.iter().flat_map(|of| of.partitions.iter().copied()).collect();
         self.owned.retain(|partition, _| wanted.contains(partition));
         for partition in wanted {
             if !self.owned.contains_key(&partition)
@@ -100,7 +112,9 @@ impl Member {
     /// Resets the member if it was evicted or fenced; otherwise backs off.
     async fn fail(&mut self, error: RequestError) {
         match &error {
-            RequestError::Refused(failure) if [Code::UnknownMember, Code::FencedMember].contains(&failure.code()) => {
+            RequestError::Refused(failure)
+                if [Code::UnknownMember, Code::FencedMember].contains(&failure.code()) =>
+            {
                 self.client.history.mark("members that were forgotten, or fenced");
                 self.reset();
             }
@@ -118,12 +132,20 @@ impl Member {
                 group: SHARED.into(),
                 member_id: self.id.clone(),
                 member_epoch: self.epoch,
-                offsets: vec![Position { topic: TOPIC.into(), partition, offset: next, ..Position::default() }],
+                offsets: vec![Position {
+                    topic: TOPIC.into(),
+                    partition,
+                    offset: next,
+                    ..Position::default()
+                }],
                 sequence: self.commits,
                 ..CommitOffsets::default()
             };
-            let result: Result<(CommitOffsetsReply, _), _> = self.client.call(Kind::CommitOffsets, &request, &[]).await;
-            let failed = result.map(|(reply, _)| reply.failures.into_iter().next().and_then(|failed| failed.failure));
+            let result: Result<(CommitOffsetsReply, _), _> =
+                self.client.call(Kind::CommitOffsets, &request, &[]).await;
+            let failed = result.map(|(reply, _)| {
+                reply.failures.into_iter().next().and_then(|failed| failed.failure)
+            });
             match failed {
                 Ok(None) => {
                     self.client.history.mark("offsets committed by members");

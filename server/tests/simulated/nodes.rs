@@ -1,9 +1,9 @@
 //! Simulated nodes, started as `millpond serve` does, and fault injection.
 
 use crate::{
-    rpc::call,
-    history::{History, TOPIC},
     clients,
+    history::{History, TOPIC},
+    rpc::call,
     schedule::{Fault, Schedule},
 };
 use millpond::{
@@ -23,7 +23,9 @@ use millpond_runtime::{
     mailbox::mailbox,
     sim::{FaultPlan, Sim, SimConfig},
 };
-use millpond_wire::messages::{CreateTopic, DescribeCluster, DescribeClusterReply, Kind, Setting, TopicReply};
+use millpond_wire::messages::{
+    CreateTopic, DescribeCluster, DescribeClusterReply, Kind, Setting, TopicReply,
+};
 use std::{path::PathBuf, rc::Rc, sync::Arc, time::Duration};
 
 pub(crate) const PORT: u16 = 7400;
@@ -46,7 +48,9 @@ impl Nodes {
         let this = Self::bootstrap(schedule);
         this.sim.set_faults(FaultPlan::survivable());
         let (history, partitions) = (Rc::clone(&this.history), this.schedule.partitions);
-        this.sim.node(CLIENTS).start(CoreId(0), move |rt| async move { clients::start(&rt, &history, partitions) });
+        this.sim
+            .node(CLIENTS)
+            .start(CoreId(0), move |rt| async move { clients::start(&rt, &history, partitions) });
         this
     }
 
@@ -58,7 +62,9 @@ impl Nodes {
         let this = Self { sim, schedule: schedule.clone(), history };
         this.schedule.nodes.iter().for_each(|node| this.boot(*node));
         let count = this.schedule.nodes.len();
-        this.wait_for("all nodes have joined", move |health| health.nodes.len() == count && health.nodes.iter().all(|node| node.up));
+        this.wait_for("all nodes have joined", move |health| {
+            health.nodes.len() == count && health.nodes.iter().all(|node| node.up)
+        });
         this.create_topic();
         this.wait_for("the topic is fully replicated", is_healthy);
         this
@@ -72,9 +78,16 @@ impl Nodes {
     fn boot(&self, node: NodeId) {
         let config = Arc::new(self.config(node));
         let shared = Arc::new(Shared::new());
-        let (senders, receivers): (Vec<_>, Vec<_>) = (0..self.schedule.cores).map(|_| mailbox(mesh::DEPTH)).unzip();
+        let (senders, receivers): (Vec<_>, Vec<_>) =
+            (0..self.schedule.cores).map(|_| mailbox(mesh::DEPTH)).unzip();
         for (core, calls) in receivers.into_iter().enumerate() {
-            let start = Start { config: Arc::clone(&config), shared: Arc::clone(&shared), calls, mesh: senders.clone(), busy: |_| 0 };
+            let start = Start {
+                config: Arc::clone(&config),
+                shared: Arc::clone(&shared),
+                calls,
+                mesh: senders.clone(),
+                busy: |_| 0,
+            };
             self.sim.node(node).start(CoreId(core as u16), |rt| async move {
                 if let Err(failed) = boot::run(rt.clone(), start).await {
                     // Simulate the process exiting.
@@ -103,7 +116,10 @@ impl Nodes {
                 ..LogConfig::default()
             },
             // Simulated clocks drift by up to 5% in either direction.
-            raft: RaftConfig { lease_drift_percent: self.schedule.leases.then_some(11), ..RaftConfig::default() },
+            raft: RaftConfig {
+                lease_drift_percent: self.schedule.leases.then_some(11),
+                ..RaftConfig::default()
+            },
             ip: at(node).ip(),
             tls: false,
             authenticate: false,
@@ -121,14 +137,26 @@ impl Nodes {
     }
 
     /// Waits until any node's cluster description satisfies `enough`.
-    pub(crate) fn wait_for(&self, what: &str, enough: impl Fn(&DescribeClusterReply) -> bool + 'static) {
+    pub(crate) fn wait_for(
+        &self,
+        what: &str,
+        enough: impl Fn(&DescribeClusterReply) -> bool + 'static,
+    ) {
         let servers = self.history.servers.clone();
         let result = self.sim.block_on(CLIENTS, move |rt| async move {
             let mut last = "no node responded".to_owned();
             let until = rt.mono() + RECOVERY_TIMEOUT.as_nanos() as u64;
             while rt.mono() < until {
                 for at in &servers {
-                    match call::<DescribeClusterReply>(&rt, *at, Kind::DescribeCluster, &DescribeCluster {}, &[]).await {
+                    match call::<DescribeClusterReply>(
+                        &rt,
+                        *at,
+                        Kind::DescribeCluster,
+                        &DescribeCluster {},
+                        &[],
+                    )
+                    .await
+                    {
                         Ok((health, _)) if enough(&health) => return Ok(()),
                         Ok((health, _)) => last = format!("{health:?}"),
                         Err(_) => {}
@@ -151,9 +179,21 @@ impl Nodes {
     fn create_topic(&self) {
         let (at, partitions) = (self.history.servers[0], self.schedule.partitions);
         // The records' timestamps are those of the start, and clocks may be set back.
-        let settings = vec![Setting { name: "message.timestamp.after.max.ms".into(), value: i64::MAX.to_string(), ..Setting::default() }];
-        let request = CreateTopic { name: TOPIC.into(), partitions, replication: 3, settings, ..CreateTopic::default() };
-        let made = self.sim.block_on(CLIENTS, move |rt| async move { call::<TopicReply>(&rt, at, Kind::CreateTopic, &request, &[]).await });
+        let settings = vec![Setting {
+            name: "message.timestamp.after.max.ms".into(),
+            value: i64::MAX.to_string(),
+            ..Setting::default()
+        }];
+        let request = CreateTopic {
+            name: TOPIC.into(),
+            partitions,
+            replication: 3,
+            settings,
+            ..CreateTopic::default()
+        };
+        let made = self.sim.block_on(CLIENTS, move |rt| async move {
+            call::<TopicReply>(&rt, at, Kind::CreateTopic, &request, &[]).await
+        });
         made.unwrap().unwrap();
     }
 
@@ -188,15 +228,21 @@ impl Nodes {
                 sim.kill(*node);
             }
             Fault::Kill(_) => {}
-            Fault::CrashAtPoll(node, polls) => sim.crash_at_poll(*node, sim.node(*node).polls() + polls),
-            Fault::KillAtPoll(node, polls) => sim.kill_at_poll(*node, sim.node(*node).polls() + polls),
+            Fault::CrashAtPoll(node, polls) => {
+                sim.crash_at_poll(*node, sim.node(*node).polls() + polls)
+            }
+            Fault::KillAtPoll(node, polls) => {
+                sim.kill_at_poll(*node, sim.node(*node).polls() + polls)
+            }
             Fault::Cut(from, to) => {
                 mark("cuts of links");
                 sim.cut(*from, *to);
             }
             Fault::Isolate { node, inbound, outbound } => {
                 mark("nodes cut off");
-                for other in self.schedule.nodes.iter().chain([&CLIENTS]).filter(|other| *other != node) {
+                for other in
+                    self.schedule.nodes.iter().chain([&CLIENTS]).filter(|other| *other != node)
+                {
                     if *outbound {
                         sim.cut(*node, *other);
                     }
@@ -225,5 +271,7 @@ impl Nodes {
 
 /// Returns whether all nodes are up and every partition has a leader and all replicas in sync.
 pub(crate) fn is_healthy(health: &DescribeClusterReply) -> bool {
-    health.nodes.iter().all(|node| node.up) && health.leaderless.is_empty() && health.under_replicated.is_empty()
+    health.nodes.iter().all(|node| node.up)
+        && health.leaderless.is_empty()
+        && health.under_replicated.is_empty()
 }

@@ -1,14 +1,17 @@
-//! Operator and machine failures that the fault schedule does not cover: lost disks and large clock skew.
+//! Operator and machine failures that the fault schedule does not cover: lost disks and large clock
+//! skew.
 
 use crate::{
-    rpc::call,
-    history::TOPIC,
     clients::{Client, batch},
     deposed::cluster,
+    history::TOPIC,
     nodes::{CLIENTS, Nodes},
+    rpc::call,
 };
 use millpond_runtime::{NodeId, Rt};
-use millpond_wire::messages::{DescribeCluster, DescribeClusterReply, Kind, ListOffset, ListOffsets, ListOffsetsReply};
+use millpond_wire::messages::{
+    DescribeCluster, DescribeClusterReply, Kind, ListOffset, ListOffsets, ListOffsetsReply,
+};
 use std::time::Duration;
 
 const DAY_MS: i64 = 86_400_000;
@@ -29,11 +32,14 @@ impl Nodes {
     /// Returns the partition's start offset (`time_ms` -2) or end offset (-1).
     fn offset(&self, time_ms: i64) -> u64 {
         self.with_client(move |client: Client| async move {
-            let queried = ListOffset { topic: TOPIC.into(), partition: 0, time_ms, ..ListOffset::default() };
+            let queried =
+                ListOffset { topic: TOPIC.into(), partition: 0, time_ms, ..ListOffset::default() };
             let request = ListOffsets { partitions: vec![queried] };
             loop {
                 match client.call::<ListOffsetsReply>(Kind::ListOffsets, &request, &[]).await {
-                    Ok((reply, _)) if reply.results[0].failure.is_none() => return reply.results[0].offset,
+                    Ok((reply, _)) if reply.results[0].failure.is_none() => {
+                        return reply.results[0].offset;
+                    }
                     Ok(_) => client.rt.sleep(Duration::from_millis(100)).await,
                     Err(error) => client.back_off(error).await,
                 }
@@ -42,7 +48,8 @@ impl Nodes {
     }
 }
 
-/// The topic keeps its records for a week. Neither a follower nor a leader whose clock is a month ahead may remove them.
+/// The topic keeps its records for a week. Neither a follower nor a leader whose clock is a month
+/// ahead may remove them.
 #[test]
 fn one_clock_that_is_ahead_deletes_nothing() {
     for seed in 0..6 {
@@ -58,11 +65,16 @@ fn one_clock_that_is_ahead_deletes_nothing() {
             nodes.up(ahead);
             nodes.run_for(Duration::from_secs(100));
         }
-        assert_eq!((nodes.offset(-2), nodes.offset(-1)), (0, RECORDS), "seed {seed}: node {ahead} was ahead");
+        assert_eq!(
+            (nodes.offset(-2), nodes.offset(-1)),
+            (0, RECORDS),
+            "seed {seed}: node {ahead} was ahead"
+        );
     }
 }
 
-/// A follower whose clock was behind must not delete records after it becomes leader and its clock is corrected, although they appear to have arrived long ago.
+/// A follower whose clock was behind must not delete records after it becomes leader and its clock
+/// is corrected, although they appear to have arrived long ago.
 #[test]
 fn one_clock_that_was_behind_deletes_nothing() {
     for seed in 10..16 {
@@ -81,7 +93,11 @@ fn one_clock_that_was_behind_deletes_nothing() {
             nodes.up(*other);
             nodes.run_for(Duration::from_secs(100));
         }
-        assert_eq!((nodes.offset(-2), nodes.offset(-1)), (0, RECORDS), "seed {seed}: node {behind} was behind");
+        assert_eq!(
+            (nodes.offset(-2), nodes.offset(-1)),
+            (0, RECORDS),
+            "seed {seed}: node {behind} was behind"
+        );
     }
 }
 
@@ -118,15 +134,22 @@ fn bootstrap_node_without_its_disk_starts_no_second_cluster() {
 fn partitions_behind_a_cut_link_are_not_reported_as_leaderless() {
     for seed in 0..3 {
         let nodes = cluster(seed);
-        let (queried, other) = (nodes.schedule.nodes[seed as usize], nodes.schedule.nodes[(seed as usize + 1) % 3]);
+        let (queried, other) =
+            (nodes.schedule.nodes[seed as usize], nodes.schedule.nodes[(seed as usize + 1) % 3]);
         nodes.sim.cut(queried, other);
         nodes.sim.cut(other, queried);
         nodes.run_for(Duration::from_secs(20));
         let at = nodes.history.servers[seed as usize];
         let health = nodes.sim.block_on(CLIENTS, move |rt| async move {
-            call::<DescribeClusterReply>(&rt, at, Kind::DescribeCluster, &DescribeCluster {}, &[]).await.unwrap().0
+            call::<DescribeClusterReply>(&rt, at, Kind::DescribeCluster, &DescribeCluster {}, &[])
+                .await
+                .unwrap()
+                .0
         });
         let health = health.unwrap();
-        assert!(health.leaderless.is_empty() && health.nodes.iter().all(|node| node.up), "seed {seed}: {health:?}");
+        assert!(
+            health.leaderless.is_empty() && health.nodes.iter().all(|node| node.up),
+            "seed {seed}: {health:?}"
+        );
     }
 }

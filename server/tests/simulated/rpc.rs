@@ -66,7 +66,10 @@ impl Connection {
         payload: &[u8],
     ) -> Result<(M, BytesMut), RequestError> {
         let response = timeout(rt, RESPONSE_TIMEOUT, async {
-            let pieces = [encode(kind, Flags::REQUEST, 1, request, payload.len()), Bytes::copy_from_slice(payload)];
+            let pieces = [
+                encode(kind, Flags::REQUEST, 1, request, payload.len()),
+                Bytes::copy_from_slice(payload),
+            ];
             let pieces = if payload.is_empty() { &pieces[..1] } else { &pieces[..] };
             self.write.send(pieces).await.ok()?;
             read_frame(&mut self.read, &mut self.buf).await.ok()

@@ -48,7 +48,9 @@ impl Schedule {
         let cores = 1 + rng.below(2) as u16;
         let (partitions, leases) = (1 + rng.below(3) as u32, rng.below(3) == 0);
         let steps = (0..6 + rng.below(16)).map(|_| {
-            let wait = Duration::from_millis(50 + if rng.below(2) == 0 { rng.below(500) } else { rng.below(4_000) });
+            let wait = Duration::from_millis(
+                50 + if rng.below(2) == 0 { rng.below(500) } else { rng.below(4_000) },
+            );
             (wait, fault(&nodes, cores, &mut rng))
         });
         let steps = steps.collect();
@@ -59,7 +61,8 @@ impl Schedule {
 fn fault(nodes: &[NodeId], cores: u16, rng: &mut ScheduleRng) -> Fault {
     let count = nodes.len() as u64;
     let at = rng.below(count);
-    let (node, other) = (nodes[at as usize], nodes[((at + 1 + rng.below(count - 1)) % count) as usize]);
+    let (node, other) =
+        (nodes[at as usize], nodes[((at + 1 + rng.below(count - 1)) % count) as usize]);
     match rng.below(24) {
         0..=2 => Fault::Crash(node),
         3 | 4 => Fault::Kill(node),
@@ -67,14 +70,23 @@ fn fault(nodes: &[NodeId], cores: u16, rng: &mut ScheduleRng) -> Fault {
         6 => Fault::KillAtPoll(node, 1 + rng.below(4_000)),
         7 => Fault::Cut(node, other),
         8 | 9 => {
-            let (inbound, outbound) = [(true, true), (true, false), (false, true)][rng.below(3) as usize];
+            let (inbound, outbound) =
+                [(true, true), (true, false), (false, true)][rng.below(3) as usize];
             Fault::Isolate { node, inbound, outbound }
         }
         // Client requests may be delayed beyond their timeout.
-        10 => Fault::Clog(if rng.below(2) == 0 { CLIENTS } else { other }, node, Duration::from_millis(rng.below(12_000))),
+        10 => Fault::Clog(
+            if rng.below(2) == 0 { CLIENTS } else { other },
+            node,
+            Duration::from_millis(rng.below(12_000)),
+        ),
         11 => Fault::Slow(node, other, 2 << rng.below(6)),
         12 => Fault::Reset(node, other),
-        13 | 14 => Fault::Pause(node, CoreId(rng.below(u64::from(cores)) as u16), Duration::from_millis(rng.below(3_000))),
+        13 | 14 => Fault::Pause(
+            node,
+            CoreId(rng.below(u64::from(cores)) as u16),
+            Duration::from_millis(rng.below(3_000)),
+        ),
         15 => Fault::SlowDisk(node, 2 << rng.below(5)),
         16 => {
             // Only one node's clock is wrong by days: the cluster follows the majority.

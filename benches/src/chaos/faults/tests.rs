@@ -2,7 +2,8 @@ use super::*;
 use rand::SeedableRng;
 use std::collections::BTreeSet;
 
-const KINDS: [Kind; 7] = [Kind::Kill, Kind::Pause, Kind::Cut, Kind::OneWay, Kind::Pair, Kind::Slow, Kind::Full];
+const KINDS: [Kind; 7] =
+    [Kind::Kill, Kind::Pause, Kind::Cut, Kind::OneWay, Kind::Pair, Kind::Slow, Kind::Full];
 
 #[test]
 fn faults_never_overlap_on_a_node_and_end_in_time() {
@@ -13,7 +14,10 @@ fn faults_never_overlap_on_a_node_and_end_in_time() {
         assert!(faults.len() >= 2, "seed {seed}: {faults:?}");
         for (n, fault) in faults.iter().enumerate() {
             assert!(fault.begin <= fault.end && fault.end < 30_000, "seed {seed}: {fault:?}");
-            assert!(fault.node < 3 && fault.destination != Destination::Node(fault.node), "seed {seed}: {fault:?}");
+            assert!(
+                fault.node < 3 && fault.destination != Destination::Node(fault.node),
+                "seed {seed}: {fault:?}"
+            );
             seen.insert(fault.kind);
             for other in &faults[..n] {
                 assert!(!other.conflicts_with(fault), "seed {seed}: {other:?} and {fault:?}");

@@ -24,5 +24,8 @@ fn health_problems_are_reported() {
     assert_eq!(with(&|c, _| c.meta_leader = 0), "no leader for the meta group");
     assert_eq!(with(&|c, _| c.leaderless = gone()), "no leader for t [0]");
     assert_eq!(with(&|c, _| c.under_replicated = gone()), "replicas are missing or behind: t [0]");
-    assert_eq!(with(&|_, m| m.topics[0].partitions[0].replicas.truncate(1)), "t has too few replicas");
+    assert_eq!(
+        with(&|_, m| m.topics[0].partitions[0].replicas.truncate(1)),
+        "t has too few replicas"
+    );
 }

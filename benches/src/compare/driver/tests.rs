@@ -25,7 +25,9 @@ fn client_report_is_parsed() {
     assert_eq!(report.on[1], ("linger.ms".to_owned(), "5".to_owned()));
     report.check("java").expect("all is well");
     let way = r#""end_to_end":{"count":9,"p50_ns":1,"p99_ns":2,"p999_ns":3,"max_ns":4}"#;
-    let Line::Report(report) = Line::parse(&FIGURES.replace(r#""end_to_end":null"#, way)).expect("well-formed") else {
+    let Line::Report(report) =
+        Line::parse(&FIGURES.replace(r#""end_to_end":null"#, way)).expect("well-formed")
+    else {
         panic!("no figures")
     };
     assert_eq!(report.end_to_end, Some(Latencies { count: 9, p50_ns: 1, p99_ns: 2, p999_ns: 3 }));
@@ -34,7 +36,10 @@ fn client_report_is_parsed() {
 #[test]
 fn failed_or_missing_records_fail_the_comparison() {
     let failed = DriverReport { failed: 2, error: "no room".into(), ..sample_report() };
-    assert_eq!(failed.check("java").expect_err("it failed").to_string(), "2 records of java failed, the last with: no room");
+    assert_eq!(
+        failed.check("java").expect_err("it failed").to_string(),
+        "2 records of java failed, the last with: no room"
+    );
     assert!(DriverReport { missing: 1, ..sample_report() }.check("java").is_err());
     assert!(DriverReport { records: 0, ..sample_report() }.check("java").is_err());
 }
@@ -51,7 +56,20 @@ fn linger_argument_is_passed_only_when_set() {
         duration: Duration::from_millis(2500),
         cpus: Vec::new(),
     };
-    assert_eq!(load.args(), ["topic=t", "partitions=3", "rate=0", "record-size=10", "warm-up-ms=1000", "measure-ms=2500"]);
+    assert_eq!(
+        load.args(),
+        [
+            "topic=t",
+            "partitions=3",
+            "rate=0",
+            "record-size=10",
+            "warm-up-ms=1000",
+            "measure-ms=2500"
+        ]
+    );
     let paced = Load { rate: Some(500), linger: Some(Duration::ZERO), ..load };
-    assert!(paced.args().contains(&"rate=500".to_owned()) && paced.args().contains(&"linger-ms=0".to_owned()));
+    assert!(
+        paced.args().contains(&"rate=500".to_owned())
+            && paced.args().contains(&"linger-ms=0".to_owned())
+    );
 }

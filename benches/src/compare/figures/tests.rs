@@ -19,7 +19,11 @@ fn measured() -> Measured {
 }
 
 fn value(values: &[Value], name: &str) -> f64 {
-    values.iter().find(|value| value.name == name).unwrap_or_else(|| panic!("no {name} in {values:?}")).value
+    values
+        .iter()
+        .find(|value| value.name == name)
+        .unwrap_or_else(|| panic!("no {name} in {values:?}"))
+        .value
 }
 
 #[test]
@@ -34,7 +38,11 @@ fn throughput_is_in_bytes_and_cpu_for_a_million_records() {
 #[test]
 fn fixed_rate_targets_apply_to_ack_and_end_to_end_p99() {
     let values = fixed_rate("java", &measured());
-    let judged: Vec<&str> = values.iter().filter(|value| value.bound != Kind::None).map(|value| value.name.as_str()).collect();
+    let judged: Vec<&str> = values
+        .iter()
+        .filter(|value| value.bound != Kind::None)
+        .map(|value| value.name.as_str())
+        .collect();
     assert_eq!(judged, ["java: ack at the rate, p99", "java: end to end at the rate, p99"]);
     assert_eq!(value(&values, "java: reached at the rate"), 250_000.0);
 }
@@ -53,9 +61,19 @@ fn rows_contain_runs_and_targets_of_each_system() {
 #[test]
 fn system_that_misses_the_rate_is_reported() {
     let figure = |value| Figure { turns: vec![value], wanted: None };
-    let row = |unit| Row { name: "java: reached".into(), unit, figures: vec![figure(499.0), figure(101.0), figure(717.0)] };
-    let systems: Vec<SystemInfo> = ["we", "they", "others"].map(|name| SystemInfo { name: name.into(), on: Vec::new() }).into();
+    let row = |unit| Row {
+        name: "java: reached".into(),
+        unit,
+        figures: vec![figure(499.0), figure(101.0), figure(717.0)],
+    };
+    let systems: Vec<SystemInfo> = ["we", "they", "others"]
+        .map(|name| SystemInfo { name: name.into(), on: Vec::new() })
+        .into();
     let remarks = remarks(&[row(Unit::RecordsPerS), row(Unit::Ns)], &systems, 500);
     assert_eq!(remarks.len(), 2, "{remarks:?}");
-    assert_eq!(remarks[0], "they reached 101/s at a target rate of 500 (java: reached): its latencies include queueing delay");
+    assert_eq!(
+        remarks[0],
+        "they reached 101/s at a target rate of 500 (java: reached): its latencies include \
+         queueing delay"
+    );
 }

@@ -4,9 +4,20 @@ use super::*;
 fn metadata(leaders: &[i32]) -> Vec<u8> {
     let mut body = Body::default();
     body.count(1).int(1).text("127.0.0.1").int(9092).short(-1);
-    body.int(1).count(1).short(0).text("events").byte(0).count(i32::try_from(leaders.len()).expect("few"));
+    body.int(1)
+        .count(1)
+        .short(0)
+        .text("events")
+        .byte(0)
+        .count(i32::try_from(leaders.len()).expect("few"));
     for (n, leader) in leaders.iter().enumerate() {
-        body.short(0).int(i32::try_from(n).expect("few")).int(*leader).count(1).int(1).count(1).int(1);
+        body.short(0)
+            .int(i32::try_from(n).expect("few"))
+            .int(*leader)
+            .count(1)
+            .int(1)
+            .count(1)
+            .int(1);
     }
     body.0
 }

@@ -1,18 +1,25 @@
-//! The pure model of the crash test: tracks what was sent, acknowledged and read, and checks logs against it.
+//! The pure model of the crash test: tracks what was sent, acknowledged and read, and checks logs
+//! against it.
 //!
-//! A record's value starts with its identity, from which all its other bytes are derived. A reader can therefore verify that the record was sent, by which producer, to which partition, and that every byte is correct. The format is
+//! A record's value starts with its identity, from which all its other bytes are derived. A reader
+//! can therefore verify that the record was sent, by which producer, to which partition, and that
+//! every byte is correct. The format is
 //!
 //! ```text
 //! topic#incarnation/partition producer number|filler ...
 //! ```
 //!
-//! where `incarnation` increases when a topic is recreated, and `number` counts a producer's records in a partition from 0. A record is entered before it is passed to the client, and its ack after the client has received it. The ledger therefore knows every record the server can hold, whenever a crash happens.
+//! where `incarnation` increases when a topic is recreated, and `number` counts a producer's
+//! records in a partition from 0. A record is entered before it is passed to the client, and its
+//! ack after the client has received it. The ledger therefore knows every record the server can
+//! hold, whenever a crash happens.
 
 use std::{collections::BTreeMap, fmt::Write, time::Duration};
 
 /// Maximum number of violations listed; the rest are only counted.
 const LISTED_MAX: usize = 12;
-/// The time of record 0, in milliseconds since 1970; each one is a millisecond later than the one before.
+/// The time of record 0, in milliseconds since 1970; each one is a millisecond later than the one
+/// before.
 const TIME_MS: i64 = 1_700_000_000_000;
 
 /// Identifies a record within a partition by its producer and sequence number.
@@ -83,7 +90,9 @@ impl OffsetModel {
     /// Returns a note for error messages if the commit of `offset` was slow.
     fn history(&self, offset: Option<u64>) -> String {
         let slow = offset.and_then(|offset| self.slow.get(&offset));
-        slow.map_or_else(String::new, |took| format!(" (the commit of {} took {took:.1?})", offset.unwrap_or_default()))
+        slow.map_or_else(String::new, |took| {
+            format!(" (the commit of {} took {took:.1?})", offset.unwrap_or_default())
+        })
     }
 }
 
@@ -110,7 +119,8 @@ pub(crate) struct Read<'a> {
 pub(crate) struct Totals {
     pub(crate) sent: u64,
     pub(crate) acked: u64,
-    /// Records whose delivery failed from the producer's view; in a passing run, only tolerated failures.
+    /// Records whose delivery failed from the producer's view; in a passing run, only tolerated
+    /// failures.
     pub(crate) undelivered: u64,
     /// Records read by consumers and audits, including repeated reads.
     pub(crate) read: u64,
@@ -184,7 +194,9 @@ pub(crate) fn time_ms(id: Id) -> i64 {
 /// The value of a record.
 pub(crate) fn value(label: &str, id: Id) -> String {
     let mut value = format!("{label} {} {}|", id.producer, id.number);
-    let mut state = (u64::from(id.producer) << 32 | u64::from(id.number)).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut state = (u64::from(id.producer) << 32 | u64::from(id.number))
+        .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        | 1;
     let mut next = || {
         state ^= state << 13;
         state ^= state >> 7;
@@ -197,7 +209,11 @@ pub(crate) fn value(label: &str, id: Id) -> String {
     while (value.len() as u64) < len {
         // Half of it repeats itself, so that compression has something to do.
         let word = next();
-        let _ = if word & 1 == 0 { write!(value, "{word:016x}") } else { write!(value, "millpond keeps it ") };
+        let _ = if word & 1 == 0 {
+            write!(value, "{word:016x}")
+        } else {
+            write!(value, "millpond keeps it ")
+        };
     }
     value
 }
@@ -206,7 +222,8 @@ pub(crate) fn value(label: &str, id: Id) -> String {
 fn parse_identity(value: &[u8]) -> Option<(&str, Id)> {
     let end = value.iter().position(|byte| *byte == b'|')?;
     let mut words = std::str::from_utf8(&value[..end]).ok()?.split(' ');
-    let (label, producer, number) = (words.next()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+    let (label, producer, number) =
+        (words.next()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?);
     Some((label, Id { producer, number }))
 }
 
@@ -226,7 +243,11 @@ impl Ledger {
     /// Registers a record before it is passed to the client.
     pub(crate) fn sending(&mut self, label: &str, producer: u32, guarantee: Guarantee) -> Id {
         self.sums.sent += 1;
-        let sender = self.partition_mut(label).senders.entry(producer).or_insert(Sender { guarantee, outcomes: Vec::new() });
+        let sender = self
+            .partition_mut(label)
+            .senders
+            .entry(producer)
+            .or_insert(Sender { guarantee, outcomes: Vec::new() });
         sender.outcomes.push(SendOutcome::Unknown);
         Id { producer, number: sender.outcomes.len() as u32 - 1 }
     }
@@ -237,19 +258,29 @@ impl Ledger {
         self.sums.acked += u64::from(acked);
         self.sums.undelivered += u64::from(!acked);
         let partition = self.partition_mut(label);
-        let known = partition.senders.get_mut(&id.producer).and_then(|s| s.outcomes.get_mut(id.number as usize));
+        let known = partition
+            .senders
+            .get_mut(&id.producer)
+            .and_then(|s| s.outcomes.get_mut(id.number as usize));
         *known.expect("a record is registered before its outcome is recorded") = outcome;
         if let SendOutcome::Refused = outcome
-            && let Some(offset) = partition.seen.iter().find_map(|(offset, seen)| (*seen == id).then_some(*offset))
+            && let Some(offset) =
+                partition.seen.iter().find_map(|(offset, seen)| (*seen == id).then_some(*offset))
         {
-            self.violations.add(format!("{label}@{offset}: {id} was refused as having no effect, and a reader had seen it"));
+            self.violations.add(format!(
+                "{label}@{offset}: {id} was refused as having no effect, and a reader had seen it"
+            ));
         }
     }
 
     /// Counts a tolerated delivery failure.
     pub(crate) fn tolerate_failure(&mut self, why: String) {
-        let known = self.tolerated_failures.len() < LISTED_MAX || self.tolerated_failures.contains_key(&why);
-        *self.tolerated_failures.entry(if known { why } else { "other reasons".into() }).or_default() += 1;
+        let known = self.tolerated_failures.len() < LISTED_MAX
+            || self.tolerated_failures.contains_key(&why);
+        *self
+            .tolerated_failures
+            .entry(if known { why } else { "other reasons".into() })
+            .or_default() += 1;
     }
 
     /// Records that a topic is about to be created, which starts a new incarnation.
@@ -323,25 +354,49 @@ impl Ledger {
         of_group.filter_map(|((_, label), commits)| Some((label.clone(), commits.acked?))).collect()
     }
 
-    /// Checks that a member's position is not below the offset committed before the partition was assigned to it.
-    pub(crate) fn check_member_position(&mut self, group: &str, label: &str, offset: u64, committed: u64) {
+    /// Checks that a member's position is not below the offset committed before the partition was
+    /// assigned to it.
+    pub(crate) fn check_member_position(
+        &mut self,
+        group: &str,
+        label: &str,
+        offset: u64,
+        committed: u64,
+    ) {
         self.violations.unless(offset >= committed, || {
-            format!("group {group}, {label}: member is at offset {offset}, but {committed} was committed before")
+            format!(
+                "group {group}, {label}: member is at offset {offset}, but {committed} was \
+                 committed before"
+            )
         });
     }
 
     /// Checks that a fetched offset is not below the offset committed before the fetch.
-    pub(crate) fn check_fetched_offset(&mut self, group: &str, label: &str, fetched: Option<u64>, committed: u64) {
+    pub(crate) fn check_fetched_offset(
+        &mut self,
+        group: &str,
+        label: &str,
+        fetched: Option<u64>,
+        committed: u64,
+    ) {
         if fetched.is_none_or(|fetched| fetched < committed) {
-            let history = self.offsets.get(&(group.to_owned(), label.to_owned())).map(|p| p.history(fetched)).unwrap_or_default();
+            let history = self
+                .offsets
+                .get(&(group.to_owned(), label.to_owned()))
+                .map(|p| p.history(fetched))
+                .unwrap_or_default();
             let detail = format!("but {committed} was committed before the request{history}");
-            self.violations.add(format!("group {group}, {label}: offset fetch returned {fetched:?}, {detail}"));
+            self.violations.add(format!(
+                "group {group}, {label}: offset fetch returned {fetched:?}, {detail}"
+            ));
         }
     }
 
     /// Checks that a reader received the expected next offset.
     pub(crate) fn check_next_offset(&mut self, label: &str, expected: u64, offset: u64) {
-        self.violations.unless(offset == expected, || format!("{label}: a reader got offset {offset}, expected {expected}"));
+        self.violations.unless(offset == expected, || {
+            format!("{label}: a reader got offset {offset}, expected {expected}")
+        });
     }
 
     /// Returns the highest end offset of a partition that readers have observed.
@@ -349,7 +404,8 @@ impl Ledger {
         self.partitions.get(label).map_or(0, |partition| partition.end)
     }
 
-    /// Records a read and checks it against what was sent and read before. Returns the record's id if it is valid.
+    /// Records a read and checks it against what was sent and read before. Returns the record's id
+    /// if it is valid.
     pub(crate) fn record_read(&mut self, label: &str, read: &Read<'_>) -> Option<Id> {
         self.sums.read += 1;
         match self.check(label, read) {
@@ -369,39 +425,58 @@ impl Ledger {
     fn check(&self, label: &str, read: &Read<'_>) -> Result<Id, String> {
         let bytes = read.value.unwrap_or_default();
         let head = || String::from_utf8_lossy(&bytes[..bytes.len().min(60)]).into_owned();
-        let (partition, id) = parse_identity(bytes).ok_or_else(|| format!("a record that was never sent: {:?}", head()))?;
+        let (partition, id) = parse_identity(bytes)
+            .ok_or_else(|| format!("a record that was never sent: {:?}", head()))?;
         if partition != label {
             return Err(format!("a record of {partition}: {:?}", head()));
         }
-        let outcome = self.partitions.get(label).and_then(|partition| partition.senders.get(&id.producer)?.outcomes.get(id.number as usize));
+        let outcome = self.partitions.get(label).and_then(|partition| {
+            partition.senders.get(&id.producer)?.outcomes.get(id.number as usize)
+        });
         match outcome {
             None => return Err(format!("{id} was never sent")),
-            Some(SendOutcome::Refused) => return Err(format!("{id} was refused as having no effect, and is there")),
+            Some(SendOutcome::Refused) => {
+                return Err(format!("{id} was refused as having no effect, and is there"));
+            }
             Some(SendOutcome::Unknown | SendOutcome::Acked(_)) => {}
         }
-        if value(label, id).as_bytes() != bytes || key(id).as_deref().map(str::as_bytes) != read.key || time_ms(id) != read.time_ms {
+        if value(label, id).as_bytes() != bytes
+            || key(id).as_deref().map(str::as_bytes) != read.key
+            || time_ms(id) != read.time_ms
+        {
             return Err(format!("{id} has other bytes than were sent"));
         }
         match self.partitions.get(label).and_then(|partition| partition.seen.get(&read.offset)) {
-            Some(before) if *before != id => Err(format!("{id}, where a reader saw {before} before")),
+            Some(before) if *before != id => {
+                Err(format!("{id}, where a reader saw {before} before"))
+            }
             _ => Ok(id),
         }
     }
 
-    /// Checks a complete read of a partition, in read order, given the start and end offsets that the server reported.
+    /// Checks a complete read of a partition, in read order, given the start and end offsets that
+    /// the server reported.
     pub(crate) fn check_partition(&mut self, label: &str, bounds: (u64, u64), reads: &[(u64, Id)]) {
         let (start, end) = bounds;
         let mut violations = std::mem::take(&mut self.violations);
         let partition = self.partition_mut(label);
         let (least, most) = partition.trimmed;
-        violations.unless((least..=most).contains(&start), || format!("{label} starts at {start}; it was trimmed to {least}, or up to {most}"));
-        violations.unless(end >= partition.end, || format!("{label} ends at {end}; a reader saw it end at {} or later", partition.end));
+        violations.unless((least..=most).contains(&start), || {
+            format!("{label} starts at {start}; it was trimmed to {least}, or up to {most}")
+        });
+        violations.unless(end >= partition.end, || {
+            format!("{label} ends at {end}; a reader saw it end at {} or later", partition.end)
+        });
         let mut expected = start;
         for (offset, id) in reads {
-            violations.unless(*offset == expected, || format!("{label}@{offset}: {id}, expected offset {expected}"));
+            violations.unless(*offset == expected, || {
+                format!("{label}@{offset}: {id}, expected offset {expected}")
+            });
             expected = offset + 1;
         }
-        violations.unless(expected == end, || format!("{label}: reading ended at {expected}, before the end at {end}"));
+        violations.unless(expected == end, || {
+            format!("{label}: reading ended at {expected}, before the end at {end}")
+        });
         let stored: BTreeMap<u64, Id> = reads.iter().copied().collect();
         for (producer, sender) in &partition.senders {
             sender.check(label, *producer, start, &stored, &mut violations);
@@ -415,8 +490,12 @@ impl Ledger {
         for (topic, (_, presence)) in &self.topics {
             let is_there = names.contains(topic);
             match presence {
-                Presence::Present if !is_there => self.violations.add(format!("topic {topic} was created but does not exist")),
-                Presence::Absent if is_there => self.violations.add(format!("topic {topic} was deleted but still exists")),
+                Presence::Present if !is_there => {
+                    self.violations.add(format!("topic {topic} was created but does not exist"))
+                }
+                Presence::Absent if is_there => {
+                    self.violations.add(format!("topic {topic} was deleted but still exists"))
+                }
                 _ => {}
             }
         }
@@ -431,9 +510,15 @@ impl Ledger {
             let what = match (commits.acked, found.get(label)) {
                 (Some(acked), None) => format!("committed offset {acked} was lost"),
                 (Some(acked), Some(now)) if *now < acked => {
-                    format!("committed offset regressed from {acked} to {now}{}", commits.history(Some(*now)))
+                    format!(
+                        "committed offset regressed from {acked} to {now}{}",
+                        commits.history(Some(*now))
+                    )
                 }
-                (_, Some(now)) if *now > commits.attempted => format!("committed offset is {now}, but at most {} was committed", commits.attempted),
+                (_, Some(now)) if *now > commits.attempted => format!(
+                    "committed offset is {now}, but at most {} was committed",
+                    commits.attempted
+                ),
                 _ => continue,
             };
             self.violations.add(format!("group {group}, {label}: {what}"));
@@ -449,20 +534,39 @@ impl Ledger {
 
     /// Returns the topics that are known to exist.
     pub(crate) fn topics(&self) -> Vec<String> {
-        self.topics.iter().filter(|(_, (_, presence))| *presence == Presence::Present).map(|(name, _)| name.clone()).collect()
+        self.topics
+            .iter()
+            .filter(|(_, (_, presence))| *presence == Presence::Present)
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 }
 
 impl Sender {
-    fn check(&self, label: &str, producer: u32, start: u64, stored: &BTreeMap<u64, Id>, violations: &mut Violations) {
-        let mine = stored.iter().filter(|(_, id)| id.producer == producer).map(|(offset, id)| (*offset, id.number));
+    fn check(
+        &self,
+        label: &str,
+        producer: u32,
+        start: u64,
+        stored: &BTreeMap<u64, Id>,
+        violations: &mut Violations,
+    ) {
+        let mine = stored
+            .iter()
+            .filter(|(_, id)| id.producer == producer)
+            .map(|(offset, id)| (*offset, id.number));
         if self.guarantee.idempotent {
             let mut last: Option<u32> = None;
             for (offset, number) in mine {
                 let id = Id { producer, number };
-                violations.unless(last != Some(number), || format!("{label}@{offset}: {id} for the second time in a row"));
+                violations.unless(last != Some(number), || {
+                    format!("{label}@{offset}: {id} for the second time in a row")
+                });
                 violations.unless(last.is_none_or(|last| last <= number), || {
-                    format!("{label}@{offset}: {id} after record {}, which was sent later", last.unwrap_or_default())
+                    format!(
+                        "{label}@{offset}: {id} after record {}, which was sent later",
+                        last.unwrap_or_default()
+                    )
                 });
                 last = last.max(Some(number));
             }
@@ -478,10 +582,15 @@ impl Sender {
                 None => "is lost".to_owned(),
             };
             match stored.get(offset) {
-                Some(there) => {
-                    violations.unless(*there == id, || format!("{label}@{offset}: {there}, where {id} was acknowledged, which {}", elsewhere()))
-                }
-                None => violations.unless(*offset < start, || format!("{label}@{offset}: {id} was acknowledged there and {}", elsewhere())),
+                Some(there) => violations.unless(*there == id, || {
+                    format!(
+                        "{label}@{offset}: {there}, where {id} was acknowledged, which {}",
+                        elsewhere()
+                    )
+                }),
+                None => violations.unless(*offset < start, || {
+                    format!("{label}@{offset}: {id} was acknowledged there and {}", elsewhere())
+                }),
             }
         }
     }

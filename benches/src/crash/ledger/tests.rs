@@ -34,7 +34,12 @@ impl Mock {
         let mut reads = Vec::new();
         for (n, id) in self.log.iter().enumerate() {
             let (offset, bytes, key) = (from + n as u64, value(T, *id), key(*id));
-            let read = Read { offset, time_ms: time_ms(*id), key: key.as_deref().map(str::as_bytes), value: Some(bytes.as_bytes()) };
+            let read = Read {
+                offset,
+                time_ms: time_ms(*id),
+                key: key.as_deref().map(str::as_bytes),
+                value: Some(bytes.as_bytes()),
+            };
             reads.extend(self.ledger.record_read(T, &read).map(|id| (offset, id)));
         }
         reads
@@ -50,7 +55,10 @@ impl Mock {
 
 #[track_caller]
 fn assert_reported(violations: &[String], what: &str) {
-    assert!(violations.iter().any(|line| line.contains(what)), "`{what}` is not in {violations:#?}");
+    assert!(
+        violations.iter().any(|line| line.contains(what)),
+        "`{what}` is not in {violations:#?}"
+    );
 }
 
 #[test]
@@ -73,7 +81,10 @@ fn a_lost_record_is_found() {
     }
     let mut mock = Mock::new(6);
     mock.log.pop();
-    assert_reported(&mock.audit(), "t#0/0@5: record 2 of producer 1 was acknowledged there and is lost");
+    assert_reported(
+        &mock.audit(),
+        "t#0/0@5: record 2 of producer 1 was acknowledged there and is lost",
+    );
 }
 
 #[test]
@@ -112,13 +123,23 @@ fn unsent_and_rejected_records_are_found() {
 fn wrong_bytes_are_found() {
     let id = Id { producer: 0, number: 1 };
     let whole = value(T, id);
-    let at = |value: &str| Read { offset: 2, time_ms: time_ms(id), key: Some(b"key-1"), value: Some(value.as_bytes()) }.check(value);
+    let at = |value: &str| {
+        Read { offset: 2, time_ms: time_ms(id), key: Some(b"key-1"), value: Some(value.as_bytes()) }
+            .check(value)
+    };
     assert_eq!(at(&whole), [""; 0]);
     assert_reported(&at(&format!("{whole}x")), "has other bytes");
     assert_reported(&at(&whole.replace("#0", "#1")), "a record of t#1/0");
     assert_reported(&at("anything"), "never sent");
-    assert_reported(&Read { time_ms: 0, ..Read { offset: 2, time_ms: 0, key: Some(b"key-1"), value: None } }.check(&whole), "other bytes");
-    assert_reported(&Read { offset: 2, time_ms: time_ms(id), key: None, value: None }.check(&whole), "other bytes");
+    assert_reported(
+        &Read { time_ms: 0, ..Read { offset: 2, time_ms: 0, key: Some(b"key-1"), value: None } }
+            .check(&whole),
+        "other bytes",
+    );
+    assert_reported(
+        &Read { offset: 2, time_ms: time_ms(id), key: None, value: None }.check(&whole),
+        "other bytes",
+    );
 }
 
 impl Read<'_> {
@@ -137,7 +158,10 @@ fn an_offset_that_changes_under_a_reader_is_found() {
     mock.log = ids.to_vec();
     mock.read(0);
     mock.log.swap(0, 1);
-    assert_reported(&mock.audit(), "t#0/0@0: record 0 of producer 1, where a reader saw record 0 of producer 0 before");
+    assert_reported(
+        &mock.audit(),
+        "t#0/0@0: record 0 of producer 1, where a reader saw record 0 of producer 0 before",
+    );
     let mut mock = Mock::default();
     mock.log = vec![mock.ledger.sending(T, 0, GUARANTEE)];
     mock.read(0);
@@ -147,7 +171,12 @@ fn an_offset_that_changes_under_a_reader_is_found() {
 
 #[test]
 fn log_start_offset_must_match_trims() {
-    for (start, violations) in [(3, "t#0/0 starts at 3; it was trimmed to 4, or up to 6"), (4, ""), (6, ""), (7, "starts at 7")] {
+    for (start, violations) in [
+        (3, "t#0/0 starts at 3; it was trimmed to 4, or up to 6"),
+        (4, ""),
+        (6, ""),
+        (7, "starts at 7"),
+    ] {
         let mut mock = Mock::new(10);
         mock.ledger.trimming(T, 4);
         mock.ledger.trimmed(T, 4);
@@ -156,7 +185,9 @@ fn log_start_offset_must_match_trims() {
         let reads = mock.read(start);
         mock.ledger.check_partition(T, (start, 10), &reads);
         match violations {
-            "" => assert_eq!(mock.ledger.violations.count, 0, "{start}: {:?}", mock.ledger.violations),
+            "" => {
+                assert_eq!(mock.ledger.violations.count, 0, "{start}: {:?}", mock.ledger.violations)
+            }
             violations => assert_reported(&mock.ledger.violations.listed, violations),
         }
     }
@@ -177,7 +208,10 @@ fn weaker_guarantees_relax_the_checks() {
         mock.log = log.iter().map(|number| Id { producer: 0, number: *number }).collect();
         mock.audit().is_empty()
     };
-    let (all, leader) = (Guarantee { durable: true, idempotent: false }, Guarantee { durable: false, idempotent: true });
+    let (all, leader) = (
+        Guarantee { durable: true, idempotent: false },
+        Guarantee { durable: false, idempotent: true },
+    );
     assert!(audit(all, &[0, 1, 2, 1]) && !audit(all, &[0, 1]));
     assert!(audit(leader, &[0, 2]) && !audit(leader, &[0, 1, 0]));
 }
@@ -190,10 +224,16 @@ fn lost_committed_offsets_and_topics_are_found() {
     ledger.committing("g", T, 7);
     let check = |ledger: &mut Ledger, found: Option<u64>| {
         ledger.violations = Violations::default();
-        ledger.check_committed_offsets("g", &found.map(|offset| (T.to_owned(), offset)).into_iter().collect());
+        ledger.check_committed_offsets(
+            "g",
+            &found.map(|offset| (T.to_owned(), offset)).into_iter().collect(),
+        );
         ledger.violations.count
     };
-    assert_eq!([None, Some(4), Some(5), Some(7), Some(8)].map(|found| check(&mut ledger, found)), [1, 1, 0, 0, 1]);
+    assert_eq!(
+        [None, Some(4), Some(5), Some(7), Some(8)].map(|found| check(&mut ledger, found)),
+        [1, 1, 0, 0, 1]
+    );
     assert_eq!(ledger.acked("g"), BTreeMap::from([(T.to_owned(), 5)]));
     assert_eq!(ledger.acked("other"), BTreeMap::new());
     for (offset, violations) in [(4, 2), (5, 0), (9, 0)] {

@@ -1,6 +1,8 @@
 //! The pure checker of the demo: compares the records read with the records sent.
 //!
-//! Each record carries its input index in a header. The index identifies the record; correctness is decided by its bytes. The partition, order and acknowledged offset of every record are known, so exactly one log content is correct.
+//! Each record carries its input index in a header. The index identifies the record; correctness is
+//! decided by its bytes. The partition, order and acknowledged offset of every record are known, so
+//! exactly one log content is correct.
 
 use super::NUMBER;
 use crate::flights::Flight;
@@ -75,7 +77,8 @@ impl Sent<'_> {
         wanted
     }
 
-    /// Returns each partition's first offset with a timestamp of at least `time_ms`, or `u64::MAX` if there is none.
+    /// Returns each partition's first offset with a timestamp of at least `time_ms`, or `u64::MAX`
+    /// if there is none.
     pub(super) fn offsets_of(&self, time_ms: i64) -> Vec<u64> {
         let mut firsts = vec![u64::MAX; self.partitions as usize];
         for (flight, ack) in self.flights.iter().zip(self.acks) {
@@ -88,7 +91,11 @@ impl Sent<'_> {
     }
 
     /// Checks the records of a replay from `from` (one offset per partition) to the end.
-    pub(super) fn check<'r>(&self, from: &[u64], seen: impl IntoIterator<Item = Seen<'r>>) -> Differences {
+    pub(super) fn check<'r>(
+        &self,
+        from: &[u64],
+        seen: impl IntoIterator<Item = Seen<'r>>,
+    ) -> Differences {
         let mut differences = Differences::default();
         let mut cursors = vec![Cursor::default(); self.partitions as usize];
         let mut found: Vec<Option<u64>> = vec![None; self.flights.len()];
@@ -109,22 +116,37 @@ impl Sent<'_> {
             };
             self.check_record(&record, n, &at, &mut differences);
             if let Some(before) = found[n].replace(record.offset) {
-                differences.add(|| format!("{at}: record {n} for the second time, after offset {before}"));
+                differences
+                    .add(|| format!("{at}: record {n} for the second time, after offset {before}"));
                 continue;
             }
             differences.unless(cursor.last.is_none_or(|last| last < n), || {
-                format!("{at}: record {n} after record {}, which was sent later", cursor.last.unwrap_or_default())
+                format!(
+                    "{at}: record {n} after record {}, which was sent later",
+                    cursor.last.unwrap_or_default()
+                )
             });
             cursor.last = Some(n);
             let key = &*self.flights[n].key;
             if let Some((partition, last)) = keys.insert(key, (record.partition, n)) {
-                differences.unless(partition == record.partition, || format!("{at}: key {key} was in partition {partition} before"));
-                differences.unless(last < n, || format!("{at}: record {n} of key {key} after record {last}, which was sent later"));
+                differences.unless(partition == record.partition, || {
+                    format!("{at}: key {key} was in partition {partition} before")
+                });
+                differences.unless(last < n, || {
+                    format!(
+                        "{at}: record {n} of key {key} after record {last}, which was sent later"
+                    )
+                });
             }
         }
-        for n in self.expected(|_, ack| ack.offset >= from[ack.partition as usize]).into_iter().flatten() {
+        for n in
+            self.expected(|_, ack| ack.offset >= from[ack.partition as usize]).into_iter().flatten()
+        {
             differences.unless(found[n].is_some(), || {
-                format!("record {n} is lost; it was acknowledged at {}@{}", self.acks[n].partition, self.acks[n].offset)
+                format!(
+                    "record {n} is lost; it was acknowledged at {}@{}",
+                    self.acks[n].partition, self.acks[n].offset
+                )
             });
         }
         differences
@@ -140,15 +162,21 @@ impl Sent<'_> {
         let (flight, ack) = (&self.flights[n], self.acks[n]);
         differences.unless(record.value == Some(flight.line.as_bytes()), || {
             let bytes = record.value.map(String::from_utf8_lossy).unwrap_or_default();
-            format!("{at}: record {n} has other bytes than were sent: {bytes:?} instead of {:?}", flight.line)
+            format!(
+                "{at}: record {n} has other bytes than were sent: {bytes:?} instead of {:?}",
+                flight.line
+            )
         });
-        differences.unless(record.key == Some(flight.key.as_bytes()), || format!("{at}: record {n} has another key than {}", flight.key));
+        differences.unless(record.key == Some(flight.key.as_bytes()), || {
+            format!("{at}: record {n} has another key than {}", flight.key)
+        });
         differences.unless(record.time_ms == flight.time_ms, || {
             format!("{at}: record {n} has time {} instead of {} ms", record.time_ms, flight.time_ms)
         });
-        differences.unless((record.partition, record.offset) == (ack.partition, ack.offset), || {
-            format!("{at}: record {n} was acknowledged at {}@{}", ack.partition, ack.offset)
-        });
+        differences
+            .unless((record.partition, record.offset) == (ack.partition, ack.offset), || {
+                format!("{at}: record {n} was acknowledged at {}@{}", ack.partition, ack.offset)
+            });
     }
 }
 

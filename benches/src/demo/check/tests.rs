@@ -24,7 +24,11 @@ impl Case {
             let partition = u32::from(key == "b");
             let offset = ends[partition as usize];
             ends[partition as usize] += 1;
-            flights.push(Flight { time_ms: n as i64 * 10, key: key.into(), line: format!("line {n}").into() });
+            flights.push(Flight {
+                time_ms: n as i64 * 10,
+                key: key.into(),
+                line: format!("line {n}").into(),
+            });
             acks.push(Ack { partition, offset });
         }
         Self { flights, acks }
@@ -58,7 +62,11 @@ impl Case {
     #[track_caller]
     fn assert_reported(&self, log: &[StoredRecord], what: &str) {
         let differences = self.check_from(&[0, 0], log);
-        assert!(differences.listed.iter().any(|line| line.contains(what)), "`{what}` is not in {:#?}", differences.listed);
+        assert!(
+            differences.listed.iter().any(|line| line.contains(what)),
+            "`{what}` is not in {:#?}",
+            differences.listed
+        );
     }
 }
 
@@ -69,7 +77,8 @@ fn correct_log_passes_from_any_offset() {
     let sent = Sent { flights: &case.flights, acks: &case.acks, partitions: 2 };
     let from = sent.offsets_of(25);
     assert_eq!(from, [2, 1]);
-    let late: Vec<StoredRecord> = case.log().into_iter().filter(|stored| stored.time_ms >= 25).collect();
+    let late: Vec<StoredRecord> =
+        case.log().into_iter().filter(|stored| stored.time_ms >= 25).collect();
     assert_eq!(case.check_from(&from, &late).count, 0);
     // Start one record too early, then one too late.
     let differences = case.check_from(&from, &case.log()[2..]);

@@ -2,7 +2,8 @@ use super::*;
 use crate::measure::record;
 
 fn row(wanted: Target, p99_ms: u64, pause_ms: u64, failed: u64) -> Row {
-    let mut measured = Measured { pause: Duration::from_millis(pause_ms), failed, ..Measured::default() };
+    let mut measured =
+        Measured { pause: Duration::from_millis(pause_ms), failed, ..Measured::default() };
     record(&mut measured.latency, Duration::from_millis(p99_ms));
     Row::of("a move", wanted, Duration::from_secs(1), 0.5, &measured)
 }
@@ -29,7 +30,12 @@ fn rows_are_evaluated_against_baseline_and_targets() {
     ];
     for (row, is_met) in rows {
         summary.add(row);
-        assert_eq!(summary.rows.last().map(|row| row.is_met), Some(is_met), "{:?}", summary.rows.last());
+        assert_eq!(
+            summary.rows.last().map(|row| row.is_met),
+            Some(is_met),
+            "{:?}",
+            summary.rows.last()
+        );
     }
     // A missed target is only reported; a failed request is an error.
     assert!(summary.text().contains("missed") && summary.verdict().is_ok());

@@ -1,7 +1,10 @@
 use super::*;
 
 fn row(unit: Unit, ours: &[f64], theirs: &[f64], wanted: Option<f64>) -> Row {
-    let figures = vec![Figure { turns: ours.to_vec(), wanted: None }, Figure { turns: theirs.to_vec(), wanted }];
+    let figures = vec![
+        Figure { turns: ours.to_vec(), wanted: None },
+        Figure { turns: theirs.to_vec(), wanted },
+    ];
     Row { name: "a figure".into(), unit, figures }
 }
 
@@ -36,11 +39,28 @@ fn reaching_a_target_meets_it_but_a_tie_does_not() {
 #[test]
 fn table_lists_all_systems_and_counts_targets_met() {
     let side = |name: &str| SystemInfo { name: name.into(), on: Vec::new() };
-    let rows = vec![row(Unit::Bytes, &[1024.0, 2048.0], &[8192.0, 8192.0], Some(4.0)), row(Unit::S, &[2.0], &[1.0], Some(1.0))];
-    let compared = Comparison { on: Vec::new(), systems: vec![side("ours"), side("theirs")], rows, remarks: Vec::new() };
+    let rows = vec![
+        row(Unit::Bytes, &[1024.0, 2048.0], &[8192.0, 8192.0], Some(4.0)),
+        row(Unit::S, &[2.0], &[1.0], Some(1.0)),
+    ];
+    let compared = Comparison {
+        on: Vec::new(),
+        systems: vec![side("ours"), side("theirs")],
+        rows,
+        remarks: Vec::new(),
+    };
     let table = compared.table();
     assert_eq!(table[0], ["figure", "ours", "theirs", "ratio", "wanted"]);
-    assert_eq!(table[1], ["a figure", "1.50 KiB (1.00 KiB to 2.00 KiB)", "8.00 KiB", "6.00 (4.00 to 8.00)", "≥ 4.00: met"]);
+    assert_eq!(
+        table[1],
+        [
+            "a figure",
+            "1.50 KiB (1.00 KiB to 2.00 KiB)",
+            "8.00 KiB",
+            "6.00 (4.00 to 8.00)",
+            "≥ 4.00: met"
+        ]
+    );
     assert_eq!(table[2], ["a figure", "2.00 s", "1.00 s", "0.50", "> 1.00: missed"]);
     assert_eq!(compared.met(), (1, 2));
 }

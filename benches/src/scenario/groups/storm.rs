@@ -1,7 +1,10 @@
-//! Election storms: kills and restarts a node with thousands of quiescent groups, and measures the time until all have a leader and until leadership is stable.
+//! Election storms: kills and restarts a node with thousands of quiescent groups, and measures the
+//! time until all have a leader and until leadership is stable.
 
 use super::{HEALTHY_TIMEOUT, summary::Storm};
-use crate::{args::GroupsArgs, cluster::Cluster, machine::usage::Process, system::native::conn::Conn};
+use crate::{
+    args::GroupsArgs, cluster::Cluster, machine::usage::Process, system::native::conn::Conn,
+};
 use anyhow::{Context, Result, ensure};
 use indicatif::ProgressBar;
 use millpond_client::{Client, NewTopic};
@@ -17,10 +20,19 @@ const PARTITIONS_PER_TOPIC: usize = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates the topics and measures `args.turns` kills and restarts.
-pub(super) async fn storms(args: &GroupsArgs, cluster: &mut Cluster, progress: &ProgressBar) -> Result<Vec<Storm>> {
+pub(super) async fn storms(
+    args: &GroupsArgs,
+    cluster: &mut Cluster,
+    progress: &ProgressBar,
+) -> Result<Vec<Storm>> {
     let admin = Client::connect(&cluster.addresses().join(",")).await?.admin();
     let names: Vec<(String, usize)> = (0..args.groups.div_ceil(PARTITIONS_PER_TOPIC))
-        .map(|n| (format!("{TOPIC}-{n}"), PARTITIONS_PER_TOPIC.min(args.groups - n * PARTITIONS_PER_TOPIC)))
+        .map(|n| {
+            (
+                format!("{TOPIC}-{n}"),
+                PARTITIONS_PER_TOPIC.min(args.groups - n * PARTITIONS_PER_TOPIC),
+            )
+        })
         .collect();
     for (name, partitions) in &names {
         progress.set_message(format!("creating topic {name}"));
@@ -31,27 +43,39 @@ pub(super) async fn storms(args: &GroupsArgs, cluster: &mut Cluster, progress: &
     let mut storms = Vec::new();
     for turn in 0..args.turns {
         progress.set_message(format!("kill {} of {}", turn + 1, args.turns));
-        storms.push(storm(args, cluster, &topics, turn % 3).await.with_context(|| format!("kill {}", turn + 1))?);
+        storms.push(
+            storm(args, cluster, &topics, turn % 3)
+                .await
+                .with_context(|| format!("kill {}", turn + 1))?,
+        );
     }
     Ok(storms)
 }
 
-async fn storm(args: &GroupsArgs, cluster: &mut Cluster, topics: &[String], victim: usize) -> Result<Storm> {
+async fn storm(
+    args: &GroupsArgs,
+    cluster: &mut Cluster,
+    topics: &[String],
+    victim: usize,
+) -> Result<Storm> {
     sleep(args.calm).await;
     let (before, began) = (cpu_s(cluster), Instant::now());
     sleep(args.duration).await;
-    let idle_cpus = (cpu_s(cluster) - before) / began.elapsed().as_secs_f64() / cluster.pids().len() as f64;
+    let idle_cpus =
+        (cpu_s(cluster) - before) / began.elapsed().as_secs_f64() / cluster.pids().len() as f64;
     let led = leaders(cluster, topics).await?.iter().filter(|leader| **leader == victim).count();
     cluster.kill(victim).await?;
     let before = cpu_s(cluster);
-    let killed = watch(cluster, topics, Some(victim), args.calm).await.context("after killing the node")?;
+    let killed =
+        watch(cluster, topics, Some(victim), args.calm).await.context("after killing the node")?;
     let killed_cpu_s = cpu_s(cluster) - before;
     let before = cpu_s(cluster);
     let began = Instant::now();
     cluster.launch(victim)?;
     cluster.start_all().await?;
     let serves = began.elapsed();
-    let back = watch(cluster, topics, None, args.calm).await.context("after restarting the node")?;
+    let back =
+        watch(cluster, topics, None, args.calm).await.context("after restarting the node")?;
     cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     Ok(Storm {
         idle_cpus,
@@ -75,7 +99,12 @@ struct RecoveryTimes {
 }
 
 /// Polls until leadership is stable and node `gone`, if given, leads no partition.
-async fn watch(cluster: &Cluster, topics: &[String], gone: Option<usize>, stable_for: Duration) -> Result<RecoveryTimes> {
+async fn watch(
+    cluster: &Cluster,
+    topics: &[String],
+    gone: Option<usize>,
+    stable_for: Duration,
+) -> Result<RecoveryTimes> {
     let began = Instant::now();
     let (mut last, mut led, mut stable) = (Vec::new(), None, Duration::ZERO);
     loop {
@@ -95,7 +124,10 @@ async fn watch(cluster: &Cluster, topics: &[String], gone: Option<usize>, stable
         if let Some(led) = led.filter(|_| began.elapsed() >= stable + stable_for) {
             return Ok(RecoveryTimes { elected: led, stable: stable.max(led) });
         }
-        ensure!(began.elapsed() < HEALTHY_TIMEOUT, "leadership is still changing after {HEALTHY_TIMEOUT:?}");
+        ensure!(
+            began.elapsed() < HEALTHY_TIMEOUT,
+            "leadership is still changing after {HEALTHY_TIMEOUT:?}"
+        );
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -112,11 +144,17 @@ async fn leaders(cluster: &Cluster, topics: &[String]) -> Result<Vec<usize>> {
 async fn leaderless(cluster: &Cluster) -> Result<usize> {
     let serving = cluster.serving();
     let mut conn = Conn::open(serving.first().context("no node is running")?).await?;
-    let reply: DescribeClusterReply = conn.request(Kind::DescribeCluster, &DescribeCluster {}).await?;
+    let reply: DescribeClusterReply =
+        conn.request(Kind::DescribeCluster, &DescribeCluster {}).await?;
     Ok(reply.leaderless.iter().map(|topic| topic.partitions.len()).sum())
 }
 
 /// Returns the total CPU time of the running nodes.
 fn cpu_s(cluster: &Cluster) -> f64 {
-    cluster.pids().into_iter().filter_map(|pid| Process::sample(pid).ok()).map(|process| process.cpu.total_s()).sum()
+    cluster
+        .pids()
+        .into_iter()
+        .filter_map(|pid| Process::sample(pid).ok())
+        .map(|process| process.cpu.total_s())
+        .sum()
 }

@@ -3,7 +3,7 @@
 use crate::{
     args::GroupsArgs,
     measure::median,
-    units::{show_count, show_ns, show_rate, show_number},
+    units::{show_count, show_ns, show_number, show_rate},
 };
 use anyhow::{Context, Result};
 use serde::Serialize;
@@ -56,14 +56,22 @@ pub(super) struct Summary {
 
 impl Summary {
     pub(super) fn new(args: &GroupsArgs) -> Self {
-        Self { few: args.few, active: args.active, groups: args.groups, turns: Vec::new(), storms: Vec::new() }
+        Self {
+            few: args.few,
+            active: args.active,
+            groups: args.groups,
+            turns: Vec::new(),
+            storms: Vec::new(),
+        }
     }
 
     /// Prints the report to standard output.
     pub(super) fn print(&self, json: bool) -> Result<()> {
         let text = if json { self.json()? } else { self.text() };
         match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("writing to standard output"),
+            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+                Err(error).context("writing to standard output")
+            }
             _ => Ok(()),
         }
     }
@@ -80,16 +88,26 @@ impl Summary {
         Ok(value.to_string())
     }
 
-    /// Returns, per cluster size, the ratio of median throughput with many partitions to that with few.
+    /// Returns, per cluster size, the ratio of median throughput with many partitions to that with
+    /// few.
     fn throughput_ratios(&self) -> Vec<(usize, f64)> {
         let mut sides: Vec<usize> = self.turns.iter().map(|turn| turn.nodes).collect();
         sides.dedup();
         let of = |nodes, partitions| {
-            let all: Vec<f64> =
-                self.turns.iter().filter(|t| (t.nodes, t.partitions) == (nodes, partitions)).map(|t| t.bytes_per_s).collect();
+            let all: Vec<f64> = self
+                .turns
+                .iter()
+                .filter(|t| (t.nodes, t.partitions) == (nodes, partitions))
+                .map(|t| t.bytes_per_s)
+                .collect();
             median(&all)
         };
-        sides.into_iter().map(|nodes| (nodes, of(nodes, self.active) / of(nodes, self.few).max(f64::MIN_POSITIVE))).collect()
+        sides
+            .into_iter()
+            .map(|nodes| {
+                (nodes, of(nodes, self.active) / of(nodes, self.few).max(f64::MIN_POSITIVE))
+            })
+            .collect()
     }
 
     fn storm_is_met(&self) -> bool {
@@ -114,7 +132,12 @@ impl Summary {
             );
         }
         for (nodes, share) in self.throughput_ratios() {
-            let of = format!("{} partitions have {} of the throughput of {}", show_count(self.active as f64), show_number(share), self.few);
+            let of = format!(
+                "{} partitions have {} of the throughput of {}",
+                show_count(self.active as f64),
+                show_number(share),
+                self.few
+            );
             out += &format!(
                 "{nodes} {}: {of}; wanted {THROUGHPUT_RATIO_MIN} at least: {}\n",
                 if nodes == 1 { "node" } else { "nodes" },
@@ -125,13 +148,16 @@ impl Summary {
             return out;
         }
         out += &format!(
-            "{} groups on 3 nodes, each with a replica on each; times from the kill, and from the start of the process\n",
+            "{} groups on 3 nodes, each with a replica on each; times from the kill, and from \
+             the start of the process\n",
             show_count(self.groups as f64)
         );
-        out += "idle CPU      led   killed: elected   stable  CPU   started:  ready  elected   stable  CPU\n";
+        out += "idle CPU      led   killed: elected   stable  CPU   started:  ready  elected   \
+                stable  CPU\n";
         for s in &self.storms {
             out += &format!(
-                "{:>7.1} % {:>8} {:>13.2} s {:>6.2} s {:>4.1} s {:>11.2} s {:>6.2} s {:>6.2} s {:>4.1} s\n",
+                "{:>7.1} % {:>8} {:>13.2} s {:>6.2} s {:>4.1} s {:>11.2} s {:>6.2} s {:>6.2} s \
+                 {:>4.1} s\n",
                 s.idle_cpus * 100.0,
                 show_count(s.led as f64),
                 s.led_again_s,
@@ -143,7 +169,10 @@ impl Summary {
                 s.back_cpu_s
             );
         }
-        out += &format!("leadership stable within {STORM_MAX_S:.0} s of a restart: {}\n", met(self.storm_is_met()));
+        out += &format!(
+            "leadership stable within {STORM_MAX_S:.0} s of a restart: {}\n",
+            met(self.storm_is_met())
+        );
         out
     }
 }

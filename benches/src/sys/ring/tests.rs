@@ -15,7 +15,8 @@ fn what_is_written_is_read_back() {
         *byte = (i / ALIGN) as u8 + 1;
     }
     for block in 0..4 {
-        ring.write(block as u64, (3 - block) * ALIGN, ALIGN, (block * ALIGN) as u64).expect("queue has capacity");
+        ring.write(block as u64, (3 - block) * ALIGN, ALIGN, (block * ALIGN) as u64)
+            .expect("queue has capacity");
     }
     let mut seen = 0;
     while seen < 4 {

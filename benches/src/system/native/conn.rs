@@ -1,6 +1,7 @@
 //! A framed connection for the native protocol.
 //!
-//! Large payloads are written to the socket directly, without a copy. Small frames and bytes that the socket does not accept are buffered until the next receive.
+//! Large payloads are written to the socket directly, without a copy. Small frames and bytes that
+//! the socket does not accept are buffered until the next receive.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, BytesMut};
@@ -34,7 +35,11 @@ pub struct Conn {
 
 /// Formats a failure's message and advice.
 pub(crate) fn describe(failure: &Failure) -> String {
-    if failure.advice.is_empty() { failure.message.clone() } else { format!("{}; {}", failure.message, failure.advice) }
+    if failure.advice.is_empty() {
+        failure.message.clone()
+    } else {
+        format!("{}; {}", failure.message, failure.advice)
+    }
 }
 
 impl Conn {
@@ -44,14 +49,24 @@ impl Conn {
     /// If the connection fails or times out, or the server rejects the handshake.
     pub async fn open(address: &str) -> Result<Self> {
         let doing = || format!("connecting to {address}");
-        tokio::time::timeout(OPEN_TIMEOUT, Self::handshake(address)).await.with_context(doing)?.with_context(doing)
+        tokio::time::timeout(OPEN_TIMEOUT, Self::handshake(address))
+            .await
+            .with_context(doing)?
+            .with_context(doing)
     }
 
     async fn handshake(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (out, inbox) = (BytesMut::new(), BytesMut::with_capacity(READ_BYTES));
-        let mut conn = Self { stream, out, inbox, read_bytes: READ_BYTES, correlation: 0, software: String::new() };
+        let mut conn = Self {
+            stream,
+            out,
+            inbox,
+            read_bytes: READ_BYTES,
+            correlation: 0,
+            software: String::new(),
+        };
         let software = concat!("millpond-bench ", env!("CARGO_PKG_VERSION"));
         let hello = Hello {
             version_min: VERSION,
@@ -83,14 +98,18 @@ impl Conn {
     pub fn send(&mut self, head: &[u8], payload: &[u8]) -> Result<()> {
         let mut sent = 0;
         if self.out.is_empty() && payload.len() >= DIRECT_BYTES_MIN {
-            match self.stream.try_write_vectored(&[io::IoSlice::new(head), io::IoSlice::new(payload)]) {
+            match self
+                .stream
+                .try_write_vectored(&[io::IoSlice::new(head), io::IoSlice::new(payload)])
+            {
                 Ok(n) => sent = n,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error).context("sending"),
             }
         }
         self.out.extend_from_slice(head.get(sent..).unwrap_or_default());
-        self.out.extend_from_slice(payload.get(sent.saturating_sub(head.len())..).unwrap_or_default());
+        self.out
+            .extend_from_slice(payload.get(sent.saturating_sub(head.len())..).unwrap_or_default());
         Ok(())
     }
 

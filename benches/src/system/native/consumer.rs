@@ -1,6 +1,7 @@
 //! The consumer connection of the native protocol.
 //!
-//! Bulk reads keep two fetches of different partitions in flight, so that the server reads one while the other is transferred. Tailing uses a single long-polling fetch of all partitions.
+//! Bulk reads keep two fetches of different partitions in flight, so that the server reads one
+//! while the other is transferred. Tailing uses a single long-polling fetch of all partitions.
 
 use super::{
     PartitionLocation,
@@ -45,13 +46,19 @@ pub struct NativeConsumer {
     stamp_at: Option<usize>,
     /// Partitions that have unread data and no fetch in flight.
     idle: VecDeque<usize>,
-    /// Fetches in flight, oldest first: the send time and the partition (`None` for all, when tailing).
+    /// Fetches in flight, oldest first: the send time and the partition (`None` for all, when
+    /// tailing).
     in_flight: VecDeque<(Instant, Option<usize>)>,
     empty: u32,
 }
 
 impl NativeConsumer {
-    pub(crate) fn new(conn: Conn, locations: Vec<PartitionLocation>, bounds: &[(u64, u64)], spec: &ConsumerSpec) -> Self {
+    pub(crate) fn new(
+        conn: Conn,
+        locations: Vec<PartitionLocation>,
+        bounds: &[(u64, u64)],
+        spec: &ConsumerSpec,
+    ) -> Self {
         let mut conn = conn;
         conn.set_read_bytes(spec.fetch_bytes);
         let is_tailing = spec.reading == ReadMode::Tail;
@@ -62,7 +69,11 @@ impl NativeConsumer {
             end: *end,
         };
         let parts: Vec<Part> = locations.into_iter().zip(bounds).map(part).collect();
-        let idle = if is_tailing { VecDeque::new() } else { (0..parts.len()).filter(|n| parts[*n].next < parts[*n].end).collect() };
+        let idle = if is_tailing {
+            VecDeque::new()
+        } else {
+            (0..parts.len()).filter(|n| parts[*n].next < parts[*n].end).collect()
+        };
         Self {
             conn,
             parts,
@@ -77,7 +88,8 @@ impl NativeConsumer {
     }
 
     fn send_fetch(&mut self, part: Option<usize>) -> Result<()> {
-        let requested: Vec<&Part> = part.map_or_else(|| self.parts.iter().collect(), |n| vec![&self.parts[n]]);
+        let requested: Vec<&Part> =
+            part.map_or_else(|| self.parts.iter().collect(), |n| vec![&self.parts[n]]);
         let partition = |part: &&Part| FetchPartition {
             topic: part.location.topic.clone(),
             partition: part.location.partition,
@@ -91,7 +103,10 @@ impl NativeConsumer {
             bytes_max: self.fetch_bytes,
             wait_ms_max: WAIT_MS,
             records_max: 0,
-            replay: matches!(self.reading, ReadMode::Once { background: true } | ReadMode::Repeat { background: true }),
+            replay: matches!(
+                self.reading,
+                ReadMode::Once { background: true } | ReadMode::Repeat { background: true }
+            ),
             any_replica: false,
             committed: false,
         };
@@ -102,7 +117,11 @@ impl NativeConsumer {
 
     fn fill_pipeline(&mut self) -> Result<()> {
         if self.reading == ReadMode::Tail {
-            return if self.in_flight.is_empty() && !self.parts.is_empty() { self.send_fetch(None) } else { Ok(()) };
+            return if self.in_flight.is_empty() && !self.parts.is_empty() {
+                self.send_fetch(None)
+            } else {
+                Ok(())
+            };
         }
         while self.in_flight.len() < DEPTH {
             let Some(part) = self.idle.pop_front() else { break };
@@ -112,17 +131,30 @@ impl NativeConsumer {
     }
 
     fn handle_response(&mut self, frame: &Frame, chunk: &mut Chunk) -> Result<()> {
-        let (requested, part) = self.in_flight.pop_front().context("received a response with no fetch in flight")?;
+        let (requested, part) =
+            self.in_flight.pop_front().context("received a response with no fetch in flight")?;
         let reply: FetchReply = decode_reply(frame)?;
         let parts = part.map_or(0..self.parts.len(), |n| n..n + 1);
-        ensure!(reply.partitions.len() == parts.len(), "fetch response has {} partitions, expected {}", reply.partitions.len(), parts.len());
+        ensure!(
+            reply.partitions.len() == parts.len(),
+            "fetch response has {} partitions, expected {}",
+            reply.partitions.len(),
+            parts.len()
+        );
         let mut rest = &frame.payload[..];
         for (n, fetched) in parts.zip(&reply.partitions) {
             let part = &mut self.parts[n];
             if let Some(failure) = &fetched.failure {
-                bail!("reading partition {} of {}: {}", part.location.partition, part.location.topic, describe(failure));
+                bail!(
+                    "reading partition {} of {}: {}",
+                    part.location.partition,
+                    part.location.topic,
+                    describe(failure)
+                );
             }
-            let (bytes, behind) = rest.split_at_checked(fetched.len as usize).context("fetch payload is shorter than its declared length")?;
+            let (bytes, behind) = rest
+                .split_at_checked(fetched.len as usize)
+                .context("fetch payload is shorter than its declared length")?;
             rest = behind;
             part.next = part.next.max(fetched.next_offset);
             for batch in split(bytes) {
@@ -131,7 +163,8 @@ impl NativeConsumer {
                     check(batch).context("verifying a fetched batch")?;
                 }
                 chunk.records += u64::from(header.count);
-                let stamp = self.stamp_at.and_then(|at| batch.get(at..at + STAMP_BYTES)?.try_into().ok());
+                let stamp =
+                    self.stamp_at.and_then(|at| batch.get(at..at + STAMP_BYTES)?.try_into().ok());
                 chunk.stamps.extend(stamp.map(u64::from_be_bytes));
             }
         }

@@ -1,6 +1,7 @@
 //! The adapter for Millpond's native protocol, using raw frames.
 //!
-//! It shares only the message types with the client crate, so that it measures the server and not a client. Connections go directly to the cores that own the partitions.
+//! It shares only the message types with the client crate, so that it measures the server and not a
+//! client. Connections go directly to the cores that own the partitions.
 //!
 //! - [`conn`]: a framed connection
 //! - [`producer`]: producer connections
@@ -12,11 +13,12 @@ pub mod producer;
 #[cfg(test)]
 mod tests;
 
-use super::{ConsumerSpec, ProducerSpec, ConnectionIndex, System, Topic};
+use super::{ConnectionIndex, ConsumerSpec, ProducerSpec, System, Topic};
 use anyhow::{Context, Result, bail, ensure};
 use conn::Conn;
 use millpond_wire::messages::{
-    CreateTopic, DeleteTopic, Done, Kind, ListOffset, ListOffsets, ListOffsetsReply, Metadata, MetadataReply, Setting, TopicReply,
+    CreateTopic, DeleteTopic, Done, Kind, ListOffset, ListOffsets, ListOffsetsReply, Metadata,
+    MetadataReply, Setting, TopicReply,
 };
 use std::collections::BTreeMap;
 
@@ -66,20 +68,32 @@ impl Native {
     /// Returns the locations of all partitions of `topics`, in order.
     async fn locations(&self, topics: &[Topic]) -> Result<Vec<PartitionLocation>> {
         let mut conn = self.any().await?;
-        let request = Metadata { topics: topics.iter().map(|t| t.name.clone()).collect(), internal: false, rack: String::new() };
+        let request = Metadata {
+            topics: topics.iter().map(|t| t.name.clone()).collect(),
+            internal: false,
+            rack: String::new(),
+        };
         let reply: MetadataReply = conn.request(Kind::Metadata, &request).await?;
         let mut out = Vec::new();
         for topic in topics {
             let info = reply.topics.iter().find(|info| info.name == topic.name);
-            let info = info.with_context(|| format!("topic {} is missing from the metadata response", topic.name))?;
+            let info = info.with_context(|| {
+                format!("topic {} is missing from the metadata response", topic.name)
+            })?;
             if let Some(failure) = &info.failure {
                 bail!("topic {}: {}", topic.name, failure.message);
             }
             for partition in &info.partitions {
                 let endpoint = reply.endpoints.get(partition.endpoint as usize);
-                let endpoint = endpoint.with_context(|| format!("metadata refers to unknown endpoint {}", partition.endpoint))?;
+                let endpoint = endpoint.with_context(|| {
+                    format!("metadata refers to unknown endpoint {}", partition.endpoint)
+                })?;
                 let owner = format!("{}:{}", endpoint.host, endpoint.port);
-                out.push(PartitionLocation { topic: topic.name.clone(), partition: partition.partition, owner });
+                out.push(PartitionLocation {
+                    topic: topic.name.clone(),
+                    partition: partition.partition,
+                    owner,
+                });
             }
         }
         ensure!(!out.is_empty(), "the topics have no partitions");
@@ -87,7 +101,12 @@ impl Native {
     }
 
     /// Returns the core address and the partitions assigned to one connection.
-    async fn assignment(&self, topics: &[Topic], index: ConnectionIndex, shared: bool) -> Result<(String, Vec<PartitionLocation>)> {
+    async fn assignment(
+        &self,
+        topics: &[Topic],
+        index: ConnectionIndex,
+        shared: bool,
+    ) -> Result<(String, Vec<PartitionLocation>)> {
         Ok(assign_partitions(self.locations(topics).await?, index, shared))
     }
 
@@ -98,10 +117,22 @@ impl Native {
         for time_ms in [START, END] {
             let partitions = locations
                 .iter()
-                .map(|p| ListOffset { topic: p.topic.clone(), partition: p.partition, time_ms, committed: false, leader_epoch: None })
+                .map(|p| ListOffset {
+                    topic: p.topic.clone(),
+                    partition: p.partition,
+                    time_ms,
+                    committed: false,
+                    leader_epoch: None,
+                })
                 .collect::<Vec<_>>();
-            let reply: ListOffsetsReply = conn.request(Kind::ListOffsets, &ListOffsets { partitions }).await?;
-            ensure!(reply.results.len() == locations.len(), "ListOffsets returned {} results for {} partitions", reply.results.len(), locations.len());
+            let reply: ListOffsetsReply =
+                conn.request(Kind::ListOffsets, &ListOffsets { partitions }).await?;
+            ensure!(
+                reply.results.len() == locations.len(),
+                "ListOffsets returned {} results for {} partitions",
+                reply.results.len(),
+                locations.len()
+            );
             if let Some(failure) = reply.results.iter().find_map(|r| r.failure.as_ref()) {
                 bail!("looking up offsets: {}", failure.message);
             }
@@ -113,16 +144,27 @@ impl Native {
 
 /// Assigns a core and partitions to a connection.
 ///
-/// Connections are spread round-robin over the cores. Those of one core each use all of its partitions if `shared`, and otherwise divide them.
-fn assign_partitions(locations: Vec<PartitionLocation>, index: ConnectionIndex, shared: bool) -> (String, Vec<PartitionLocation>) {
+/// Connections are spread round-robin over the cores. Those of one core each use all of its
+/// partitions if `shared`, and otherwise divide them.
+fn assign_partitions(
+    locations: Vec<PartitionLocation>,
+    index: ConnectionIndex,
+    shared: bool,
+) -> (String, Vec<PartitionLocation>) {
     let mut by_owner: BTreeMap<String, Vec<PartitionLocation>> = BTreeMap::new();
-    locations.into_iter().for_each(|location| by_owner.entry(location.owner.clone()).or_default().push(location));
+    locations
+        .into_iter()
+        .for_each(|location| by_owner.entry(location.owner.clone()).or_default().push(location));
     let owners = by_owner.len();
-    let (owner, mut locations) =
-        by_owner.into_iter().nth(index.number % owners).expect("the number is below their count, and there is at least one");
-    let (rank, of) = (index.number / owners, (index.total - index.number % owners).div_ceil(owners));
+    let (owner, mut locations) = by_owner
+        .into_iter()
+        .nth(index.number % owners)
+        .expect("the number is below their count, and there is at least one");
+    let (rank, of) =
+        (index.number / owners, (index.total - index.number % owners).div_ceil(owners));
     if shared {
-        // Stagger the starting points, so that connections do not all write to the same partition at once.
+        // Stagger the starting points, so that connections do not all write to the same partition
+        // at once.
         let begin = rank * locations.len() / of % locations.len();
         locations.rotate_left(begin);
     } else {
@@ -144,7 +186,11 @@ impl System for Native {
     }
 
     async fn create(&self, topic: &Topic) -> Result<()> {
-        let setting = |(name, value): &(String, String)| Setting { name: name.clone(), value: value.clone(), is_default: false };
+        let setting = |(name, value): &(String, String)| Setting {
+            name: name.clone(),
+            value: value.clone(),
+            is_default: false,
+        };
         let create = CreateTopic {
             name: topic.name.clone(),
             partitions: u32::try_from(topic.partitions).context("too many partitions")?,

@@ -1,4 +1,5 @@
-//! The producer connection of the native protocol. Batches are prebuilt and restamped for each send.
+//! The producer connection of the native protocol. Batches are prebuilt and restamped for each
+//! send.
 
 use super::{
     PartitionLocation,
@@ -25,7 +26,8 @@ const PRODUCER_AT: usize = 43;
 /// Offset of the correlation id in a frame.
 const CORRELATION_AT: usize = 8;
 
-/// Per-partition state. The frame head is cached until the batch length changes, which happens only with compression.
+/// Per-partition state. The frame head is cached until the batch length changes, which happens only
+/// with compression.
 #[derive(Debug)]
 struct PartitionState {
     location: PartitionLocation,
@@ -53,8 +55,13 @@ pub struct NativeProducer {
 
 /// Returns the byte offset of the send timestamp in a batch: the start of the first value.
 pub(crate) fn stamp_at(shape: &Shape) -> Result<usize> {
-    ensure!(shape.supports_stamps(), "end-to-end latency requires values of at least {STAMP_BYTES} bytes and no producer compression");
-    // Build two batches whose first values differ in every byte. The first difference after the header is the start of that value.
+    ensure!(
+        shape.supports_stamps(),
+        "end-to-end latency requires values of at least {STAMP_BYTES} bytes and no producer \
+         compression"
+    );
+    // Build two batches whose first values differ in every byte. The first difference after the
+    // header is the start of that value.
     let build = |byte: u8| {
         let mut records = shape.batch(0);
         records[0].value.fill(byte);
@@ -81,13 +88,26 @@ fn build_records(shape: &Shape, records: &[crate::batches::Record]) -> Result<By
 }
 
 impl NativeProducer {
-    pub(crate) fn new(conn: Conn, locations: &[PartitionLocation], spec: &ProducerSpec, id: Option<(u64, u32)>) -> Result<Self> {
+    pub(crate) fn new(
+        conn: Conn,
+        locations: &[PartitionLocation],
+        spec: &ProducerSpec,
+        id: Option<(u64, u32)>,
+    ) -> Result<Self> {
         let shape = &spec.shape;
         let first = (spec.index.number * shape.pool_size()) as u64;
-        let pool = (0..shape.pool_size() as u64).map(|n| build_records(shape, &shape.batch(first + n))).collect::<Result<Vec<_>>>()?;
+        let pool = (0..shape.pool_size() as u64)
+            .map(|n| build_records(shape, &shape.batch(first + n)))
+            .collect::<Result<Vec<_>>>()?;
         let bytes = pool.iter().map(|batch| batch.len() as u64).sum::<u64>() / pool.len() as u64;
-        let partition = |location: &PartitionLocation| PartitionState { location: location.clone(), head: BytesMut::new(), head_for: 0, sequence: 0 };
-        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
+        let partition = |location: &PartitionLocation| PartitionState {
+            location: location.clone(),
+            head: BytesMut::new(),
+            head_for: 0,
+            sequence: 0,
+        };
+        let wall =
+            SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
         Ok(Self {
             conn,
             partitions: locations.iter().map(partition).collect(),
@@ -99,7 +119,10 @@ impl NativeProducer {
             id,
             records: Header::parse(&pool[0])?.count,
             bytes,
-            stamp: spec.stamp_since.map(|since| stamp_at(shape).map(|at| (since, at))).transpose()?,
+            stamp: spec
+                .stamp_since
+                .map(|since| stamp_at(shape).map(|at| (since, at)))
+                .transpose()?,
             clock: (Instant::now(), wall.as_millis() as i64),
             pool,
         })
@@ -108,10 +131,14 @@ impl NativeProducer {
     fn acked(frame: &millpond_wire::frame::Frame) -> Result<Ack> {
         let slot = frame.correlation as usize;
         let reply: ProduceReply = decode_reply(frame)?;
-        let [result] = &reply.results[..] else { bail!("{} results for one batch", reply.results.len()) };
+        let [result] = &reply.results[..] else {
+            bail!("{} results for one batch", reply.results.len())
+        };
         match &result.failure {
             None => Ok(Ack { slot, accepted: true }),
-            Some(failure) if failure.code == Code::Overloaded as i32 => Ok(Ack { slot, accepted: false }),
+            Some(failure) if failure.code == Code::Overloaded as i32 => {
+                Ok(Ack { slot, accepted: false })
+            }
             Some(failure) => bail!("the server refused a batch: {}", describe(failure)),
         }
     }
@@ -131,7 +158,8 @@ impl Producer for NativeProducer {
         if let Some((id, epoch)) = self.id {
             batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&id.to_be_bytes());
             batch[PRODUCER_AT + 8..PRODUCER_AT + 10].copy_from_slice(&(epoch as u16).to_be_bytes());
-            batch[PRODUCER_AT + 10..PRODUCER_AT + 14].copy_from_slice(&partition.sequence.to_be_bytes());
+            batch[PRODUCER_AT + 10..PRODUCER_AT + 14]
+                .copy_from_slice(&partition.sequence.to_be_bytes());
             // Sequence numbers wrap after 2^31 - 1, as in Kafka.
             partition.sequence = (partition.sequence + self.records) & 0x7FFF_FFFF;
         }
@@ -141,12 +169,19 @@ impl Producer for NativeProducer {
         }
         seal(batch);
         if partition.head_for != batch.len() {
-            let location = ProduceBatch { topic: partition.location.topic.clone(), partition: partition.location.partition, len: u32::try_from(batch.len())? };
+            let location = ProduceBatch {
+                topic: partition.location.topic.clone(),
+                partition: partition.location.partition,
+                len: u32::try_from(batch.len())?,
+            };
             let message = Produce { batches: vec![location], acks: self.acks as i32 };
-            partition.head = BytesMut::from(&encode(Kind::Produce, Flags::REQUEST, 0, &message, batch.len())[..]);
+            partition.head = BytesMut::from(
+                &encode(Kind::Produce, Flags::REQUEST, 0, &message, batch.len())[..],
+            );
             partition.head_for = batch.len();
         }
-        partition.head[CORRELATION_AT..CORRELATION_AT + 8].copy_from_slice(&(slot as u64).to_le_bytes());
+        partition.head[CORRELATION_AT..CORRELATION_AT + 8]
+            .copy_from_slice(&(slot as u64).to_le_bytes());
         self.conn.send(&partition.head, batch)
     }
 

@@ -13,9 +13,11 @@ fn location(partition: u32, owner: &str) -> PartitionLocation {
 
 #[test]
 fn connections_are_spread_over_cores_and_their_partitions() {
-    let locations: Vec<PartitionLocation> = (0..6).map(|n| location(n, if n % 3 == 0 { "b" } else { "a" })).collect();
+    let locations: Vec<PartitionLocation> =
+        (0..6).map(|n| location(n, if n % 3 == 0 { "b" } else { "a" })).collect();
     let assign = |number, shared| {
-        let (owner, locations) = assign_partitions(locations.clone(), ConnectionIndex { number, total: 4 }, shared);
+        let (owner, locations) =
+            assign_partitions(locations.clone(), ConnectionIndex { number, total: 4 }, shared);
         (owner, locations.iter().map(|p| p.partition).collect::<Vec<_>>())
     };
     assert_eq!(assign(0, false), ("a".into(), vec![1, 4]));
@@ -28,7 +30,8 @@ fn connections_are_spread_over_cores_and_their_partitions() {
 
 #[test]
 fn more_connections_than_partitions_leave_some_with_nothing_to_read() {
-    let (_, locations) = assign_partitions(vec![location(0, "a")], ConnectionIndex { number: 1, total: 2 }, false);
+    let (_, locations) =
+        assign_partitions(vec![location(0, "a")], ConnectionIndex { number: 1, total: 2 }, false);
     assert!(locations.is_empty());
 }
 
@@ -48,14 +51,18 @@ fn produced_batches_are_read_back_with_timestamps() {
     let mock = Mock::start();
     let system = Native::new(std::slice::from_ref(&mock.address));
     let topic = Topic { name: "t".into(), partitions: 2 };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let shape = Shape { records: 3, keys: 10, ..Shape::single(4000) };
     let done: Result<()> = runtime.block_on(async {
         system.create(&topic).await?;
         let since = Instant::now();
-        let mut producer = system.producer(ProducerSpec { stamp_since: Some(since), ..spec(&topic, shape.clone()) }).await?;
+        let mut producer = system
+            .producer(ProducerSpec { stamp_since: Some(since), ..spec(&topic, shape.clone()) })
+            .await?;
         assert_eq!(producer.partition_count(), 2);
-        let sent: Vec<Instant> = (0..20).map(|n| since + std::time::Duration::from_micros(n)).collect();
+        let sent: Vec<Instant> =
+            (0..20).map(|n| since + std::time::Duration::from_micros(n)).collect();
         let mut acks = Vec::new();
         for (slot, at) in sent.iter().enumerate() {
             producer.put(slot, slot % 2, *at)?;
@@ -87,7 +94,11 @@ fn produced_batches_are_read_back_with_timestamps() {
     done.expect("the mock answers");
     let state = mock.state();
     let (_, batch) = &state.topics["t"][1].batches[0];
-    let first = records(batch, DecompressLimits::default()).expect("a batch").next().expect("a record").expect("whole");
+    let first = records(batch, DecompressLimits::default())
+        .expect("a batch")
+        .next()
+        .expect("a record")
+        .expect("whole");
     assert_eq!(first.value.expect("a value").len(), 4000);
     assert_eq!(first.key.expect("a key").len(), 12);
 }
@@ -96,9 +107,12 @@ fn produced_batches_are_read_back_with_timestamps() {
 fn errors_include_their_cause() {
     let mock = Mock::start();
     let system = Native::new(std::slice::from_ref(&mock.address));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let missing = Topic { name: "missing".into(), partitions: 1 };
-    let error = runtime.block_on(system.producer(spec(&missing, Shape::single(10)))).expect_err("no such topic");
+    let error = runtime
+        .block_on(system.producer(spec(&missing, Shape::single(10))))
+        .expect_err("no such topic");
     assert!(format!("{error:#}").contains("no such topic"), "{error:#}");
     let offline = Native::new(&["127.0.0.1:1".into()]);
     let error = runtime.block_on(offline.describe()).expect_err("no server is listening");

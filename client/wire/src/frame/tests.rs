@@ -57,7 +57,10 @@ proptest! {
 fn huge_declared_length_is_not_allocated() {
     let mut buf = BytesMut::new();
     buf.put_u32_le(2 << 30);
-    assert_eq!(DECODER.decode(&mut buf), Err(FrameError::TooLarge { claimed: 2 << 30, limit: 1 << 20 }));
+    assert_eq!(
+        DECODER.decode(&mut buf),
+        Err(FrameError::TooLarge { claimed: 2 << 30, limit: 1 << 20 })
+    );
     let large = Decoder { frame_bytes_max: 32 << 20 };
     let mut buf = BytesMut::from(&encode(Kind::Produce, Flags::REQUEST, 1, &Ping {}, 30 << 20)[..]);
     assert_eq!(large.decode(&mut buf), Ok(None));

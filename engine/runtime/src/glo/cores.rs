@@ -21,7 +21,8 @@ use std::{
 const PREEMPT: Duration = Duration::from_millis(1);
 /// Submission entries of each ring.
 const RING_DEPTH: usize = 512;
-/// Registered memory of an executor where memlock allows it, in bytes. It is registered with each of its three rings.
+/// Registered memory of an executor where memlock allows it, in bytes. It is registered with each
+/// of its three rings.
 const IO_MEMORY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Minimum RLIMIT_MEMLOCK that glommio requires, in bytes.
 const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
@@ -39,14 +40,15 @@ impl Backend for GloRt {
 
     fn make(plan: &CorePlan) -> Result<Self::Executor, String> {
         let pulse = Pulse::start().map_err(|e| e.to_string())?;
-        let executor = LocalExecutorBuilder::new(plan.cpu.map_or(Placement::Unbound, Placement::Fixed))
-            .name(&format!("core-{}", plan.core.0))
-            .io_memory(io_memory_bytes(sys::memlock().soft, plan.cores))
-            .ring_depth(RING_DEPTH)
-            .preempt_timer(PREEMPT)
-            .spin_before_park(Duration::ZERO)
-            .make()
-            .map_err(|e| e.to_string())?;
+        let executor =
+            LocalExecutorBuilder::new(plan.cpu.map_or(Placement::Unbound, Placement::Fixed))
+                .name(&format!("core-{}", plan.core.0))
+                .io_memory(io_memory_bytes(sys::memlock().soft, plan.cores))
+                .ring_depth(RING_DEPTH)
+                .preempt_timer(PREEMPT)
+                .spin_before_park(Duration::ZERO)
+                .make()
+                .map_err(|e| e.to_string())?;
         Ok((executor, pulse))
     }
 
@@ -77,13 +79,25 @@ impl Backend for GloRt {
 fn new_runtime(plan: &CorePlan, pool: Pool) -> GloRt {
     let executor = glommio::executor();
     let serve = executor.create_task_queue(Shares::Static(1000), Latency::NotImportant, "serve");
-    let background = executor.create_task_queue(Shares::Static(100), Latency::NotImportant, "background");
+    let background =
+        executor.create_task_queue(Shares::Static(100), Latency::NotImportant, "background");
     let random = RefCell::new(SmallRng::seed_from_u64(plan.seed));
     let counted: Cell<Counted> = Cell::default();
-    GloRt { shared: Rc::new(Shared { core: plan.core, serve, background, pool, random, started: Instant::now(), counted }) }
+    GloRt {
+        shared: Rc::new(Shared {
+            core: plan.core,
+            serve,
+            background,
+            pool,
+            random,
+            started: Instant::now(),
+            counted,
+        }),
+    }
 }
 
-/// Registered memory per executor, in bytes: within memlock, which each of the three rings of every executor counts against.
+/// Registered memory per executor, in bytes: within memlock, which each of the three rings of every
+/// executor counts against.
 fn io_memory_bytes(memlock: u64, cores: usize) -> usize {
     let share = memlock / (3 * cores.max(1) as u64 + 1);
     let share = usize::try_from(share).unwrap_or(usize::MAX).min(IO_MEMORY_BYTES_MAX);

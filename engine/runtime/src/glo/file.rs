@@ -14,7 +14,8 @@ pub struct GloFile {
     pub(super) path: PathBuf,
 }
 
-/// An aligned buffer, registered with the core's ring if the buffer pool had space. Memory past `filled` is uninitialised and never read.
+/// An aligned buffer, registered with the core's ring if the buffer pool had space. Memory past
+/// `filled` is uninitialised and never read.
 pub struct GloBuf {
     memory: DmaBuffer,
     filled: usize,
@@ -68,7 +69,10 @@ impl File for GloFile {
 
     async fn read_at(&self, position: u64, len: usize) -> Result<ReadResult> {
         check_aligned("read", &self.path, position, len)?;
-        self.file.read_at_aligned(position, len).await.map_err(|e| disk_error("read", &self.path, e))
+        self.file
+            .read_at_aligned(position, len)
+            .await
+            .map_err(|e| disk_error("read", &self.path, e))
     }
 
     async fn write_at(&self, position: u64, mut buf: GloBuf) -> Result<()> {
@@ -81,7 +85,11 @@ impl File for GloFile {
             buf.memory.trim_to_size(len);
         }
         let memory = std::rc::Rc::new(buf.memory);
-        let wrote = self.file.write_rc_at(std::rc::Rc::clone(&memory), position).await.map_err(|e| disk_error("write", &self.path, e))?;
+        let wrote = self
+            .file
+            .write_rc_at(std::rc::Rc::clone(&memory), position)
+            .await
+            .map_err(|e| disk_error("write", &self.path, e))?;
         if wrote == len {
             return Ok(());
         }
@@ -103,16 +111,28 @@ impl File for GloFile {
 }
 
 impl GloFile {
-    /// Resumes after a short write, which is legal but rare (a signal, or a nearly full disk). Restarts after the last completely written block.
+    /// Resumes after a short write, which is legal but rare (a signal, or a nearly full disk).
+    /// Restarts after the last completely written block.
     async fn write_rest(&self, position: u64, bytes: &[u8], mut done: usize) -> Result<()> {
         while done < bytes.len() {
             let from = done - done % BLOCK_BYTES;
             let mut rest = self.buf(bytes.len() - from);
             rest.put(&bytes[from..]);
-            let wrote = self.file.write_at(rest.memory, position + from as u64).await.map_err(|e| disk_error("write", &self.path, e))?;
+            let wrote = self
+                .file
+                .write_at(rest.memory, position + from as u64)
+                .await
+                .map_err(|e| disk_error("write", &self.path, e))?;
             if from + wrote <= done {
-                let full = io::Error::new(io::ErrorKind::StorageFull, format!("only {done} of {} bytes could be written", bytes.len()));
-                return Err(crate::IoError::Disk { doing: "write", path: self.path.clone(), source: full });
+                let full = io::Error::new(
+                    io::ErrorKind::StorageFull,
+                    format!("only {done} of {} bytes could be written", bytes.len()),
+                );
+                return Err(crate::IoError::Disk {
+                    doing: "write",
+                    path: self.path.clone(),
+                    source: full,
+                });
             }
             done = from + wrote;
         }

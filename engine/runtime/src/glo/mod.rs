@@ -1,10 +1,15 @@
 //! The glommio backend (feature `glommio`): one executor per core, io_uring, O_DIRECT.
 //!
 //! All workarounds for bugs in glommio 0.9 are here:
-//! - An executor preempted at the wrong moment parks with runnable tasks, including timers. A watchdog thread wakes it periodically ([`pulse`]).
-//! - Tasks in latency-sensitive queues can lose cross-thread wake-ups. Neither of our queues is latency-sensitive.
-//! - The first file that an executor opens on a device is probed for polled I/O, and an empty file breaks all later reads. Each executor first opens a non-empty file in each data directory (see [`crate::cores`]).
-//! - A task panic would stop one executor and leave the others running. Panics are caught and halt the node.
+//! - An executor preempted at the wrong moment parks with runnable tasks, including timers. A
+//!   watchdog thread wakes it periodically ([`pulse`]).
+//! - Tasks in latency-sensitive queues can lose cross-thread wake-ups. Neither of our queues is
+//!   latency-sensitive.
+//! - The first file that an executor opens on a device is probed for polled I/O, and an empty file
+//!   breaks all later reads. Each executor first opens a non-empty file in each data directory (see
+//!   [`crate::cores`]).
+//! - A task panic would stop one executor and leave the others running. Panics are caught and halt
+//!   the node.
 #![expect(clippy::disallowed_methods, reason = "the runtime implements real I/O and clocks")]
 
 mod cores;
@@ -74,11 +79,15 @@ fn system_error(error: GlommioError<()>) -> io::Error {
 }
 
 impl GloRt {
-    /// Returns the cumulative statistics. Must be the only reader of glommio's statistics, because reading resets them.
+    /// Returns the cumulative statistics. Must be the only reader of glommio's statistics, because
+    /// reading resets them.
     fn counted(&self) -> Counted {
         let since = glommio::executor().executor_stats();
         let before = self.shared.counted.get();
-        let now = Counted { busy: before.busy + since.total_runtime(), tasks: before.tasks + since.tasks_executed() };
+        let now = Counted {
+            busy: before.busy + since.total_runtime(),
+            tasks: before.tasks + since.tasks_executed(),
+        };
         self.shared.counted.set(now);
         now
     }
@@ -123,7 +132,12 @@ impl Rt for GloRt {
         glommio::yield_if_needed()
     }
 
-    fn spawn(&self, name: &'static str, class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
+    fn spawn(
+        &self,
+        name: &'static str,
+        class: SchedulingClass,
+        task: impl Future<Output = ()> + 'static,
+    ) {
         let queue = match class {
             SchedulingClass::First | SchedulingClass::Serve => self.shared.serve,
             SchedulingClass::Background => self.shared.background,
@@ -200,12 +214,15 @@ impl Rt for GloRt {
     }
 
     async fn dial(&self, to: SocketAddr) -> Result<GloConn> {
-        let stream = glommio::net::TcpStream::connect(to).await.map_err(|e| net_error(format!("connect to {to}"), e))?;
+        let stream = glommio::net::TcpStream::connect(to)
+            .await
+            .map_err(|e| net_error(format!("connect to {to}"), e))?;
         GloConn::new(stream)
     }
 
     async fn listen(&self, at: SocketAddr) -> Result<GloListener> {
-        let listener = TcpListener::bind(at).map_err(|e| net_error(format!("listen on {at}"), e))?;
+        let listener =
+            TcpListener::bind(at).map_err(|e| net_error(format!("listen on {at}"), e))?;
         let local = listener.local_addr().map_err(|e| net_error(format!("listen on {at}"), e))?;
         Ok(GloListener { listener, local })
     }

@@ -1,8 +1,9 @@
 //! Sockets on glommio's ring.
 //!
-//! Both halves of a connection share one stream; glommio keeps the waiting of the two directions apart, so a pending
-//! `recv` and a pending `send` do not disturb each other. Nothing is buffered here: bytes go from the kernel into the
-//! caller's buffer and from the caller's pieces into the kernel.
+//! Both halves of a connection share one stream; glommio keeps the waiting of the two directions
+//! apart, so a pending `recv` and a pending `send` do not disturb each other. Nothing is buffered
+//! here: bytes go from the kernel into the caller's buffer and from the caller's pieces into the
+//! kernel.
 
 use super::{net_error, raw};
 use crate::{Conn, ConnRead, ConnWrite, IoError, Listener, Result, rt::advance};
@@ -100,9 +101,12 @@ impl ConnWrite for GloWrite {
                 Ok(n) => n,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
                 // The send buffer is full: a plain write waits for space and makes some progress.
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
-                    poll_fn(|cx| Pin::new(&mut *self.stream.borrow_mut()).poll_write(cx, &pieces[piece][within..])).await.map_err(failed)?
-                }
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => poll_fn(|cx| {
+                    Pin::new(&mut *self.stream.borrow_mut())
+                        .poll_write(cx, &pieces[piece][within..])
+                })
+                .await
+                .map_err(failed)?,
                 Err(e) => return Err(failed(e)),
             };
             (piece, within) = advance(pieces, piece, within, sent);
@@ -116,7 +120,8 @@ impl ConnWrite for GloWrite {
     }
 }
 
-/// A listening socket of one core; the kernel spreads connections over the cores that listen on the same address.
+/// A listening socket of one core; the kernel spreads connections over the cores that listen on the
+/// same address.
 pub struct GloListener {
     pub(super) listener: TcpListener,
     pub(super) local: SocketAddr,

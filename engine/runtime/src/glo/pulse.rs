@@ -1,8 +1,14 @@
-//! A watchdog thread per executor that wakes it periodically, because glommio 0.9 can park an executor that has runnable tasks.
+//! A watchdog thread per executor that wakes it periodically, because glommio 0.9 can park an
+//! executor that has runnable tasks.
 //!
-//! Before each iteration, `LocalExecutor::run` arms the preemption timer and then runs task queues until preemption is due. If the thread is descheduled between the two steps for the length of that timer, the iteration ends before the first task and reports that nothing ran, as if it were idle. The executor then parks with tasks queued. Their timers have already fired, so even a task that sleeps in a loop cannot wake it. Only an external wake-up can.
+//! Before each iteration, `LocalExecutor::run` arms the preemption timer and then runs task queues
+//! until preemption is due. If the thread is descheduled between the two steps for the length of
+//! that timer, the iteration ends before the first task and reports that nothing ran, as if it were
+//! idle. The executor then parks with tasks queued. Their timers have already fired, so even a task
+//! that sleeps in a loop cannot wake it. Only an external wake-up can.
 //!
-//! If this happens in the first iteration there is no task to wake yet, so the thread is interrupted with a signal.
+//! If this happens in the first iteration there is no task to wake yet, so the thread is
+//! interrupted with a signal.
 
 use crate::sys::Sleeper;
 use std::{
@@ -19,10 +25,12 @@ use std::{
 
 /// Interval between wake-ups, which bounds the length of a stall.
 const BEAT: Duration = Duration::from_millis(10);
-/// Interval once the core has been idle for [`IDLE_AFTER`] wake-ups. A wake-up costs up to 0.2 ms of CPU, mostly in system calls around the sleep: 2 % of a CPU at a 10 ms interval.
+/// Interval once the core has been idle for [`IDLE_AFTER`] wake-ups. A wake-up costs up to 0.2 ms
+/// of CPU, mostly in system calls around the sleep: 2 % of a CPU at a 10 ms interval.
 const IDLE_BEAT: Duration = Duration::from_millis(50);
 const IDLE_AFTER: u32 = 20;
-/// Number of intervals before an unacknowledged wake-up is repeated. Each pending wake-up uses memory.
+/// Number of intervals before an unacknowledged wake-up is repeated. Each pending wake-up uses
+/// memory.
 const REPEAT: u32 = 16;
 
 #[derive(Default)]
@@ -76,8 +84,12 @@ impl Pulse {
         Ok(())
     }
 
-    /// Returns a task, to be spawned on the core, that acknowledges each wake-up and never completes. `ran` returns the number of tasks that the core has run.
-    pub(super) fn heart(&self, ran: impl Fn() -> u64 + 'static) -> impl Future<Output = ()> + 'static {
+    /// Returns a task, to be spawned on the core, that acknowledges each wake-up and never
+    /// completes. `ran` returns the number of tasks that the core has run.
+    pub(super) fn heart(
+        &self,
+        ran: impl Fn() -> u64 + 'static,
+    ) -> impl Future<Output = ()> + 'static {
         let shared = Arc::clone(&self.0);
         poll_fn(move |cx| {
             shared.ran.store(ran(), Ordering::Relaxed);
@@ -137,7 +149,8 @@ mod tests {
     use super::*;
     use std::sync::mpsc;
 
-    /// Imitates an executor that parks in its first iteration: it blocks in its ring and has no task to wake.
+    /// Imitates an executor that parks in its first iteration: it blocks in its ring and has no
+    /// task to wake.
     #[test]
     fn a_core_that_falls_asleep_before_its_first_task_is_interrupted() {
         let pulse = Pulse::start().expect("a thread");

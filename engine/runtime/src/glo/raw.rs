@@ -1,5 +1,8 @@
 //! Safe wrappers for the few calls that need `unsafe`.
-#![expect(unsafe_code, reason = "uninitialised spare capacity and sendmsg have no safe API in our dependencies")]
+#![expect(
+    unsafe_code,
+    reason = "uninitialised spare capacity and sendmsg have no safe API in our dependencies"
+)]
 
 use bytes::{BufMut, Bytes, BytesMut};
 use std::{
@@ -11,12 +14,17 @@ use std::{
 };
 
 /// Lets `read` fill the spare capacity of `into`, and counts what it filled as part of it.
-pub(super) fn fill(into: &mut BytesMut, read: impl FnOnce(&mut [u8]) -> Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+pub(super) fn fill(
+    into: &mut BytesMut,
+    read: impl FnOnce(&mut [u8]) -> Poll<io::Result<usize>>,
+) -> Poll<io::Result<usize>> {
     let spare = into.spare_capacity_mut();
     let capacity = spare.len();
-    // SAFETY: the slice covers exactly the spare capacity, for the length of this call. `read` is recv(2) by way of
-    // glommio, which only writes into it; u8 has no invalid values to be observed.
-    let slice = unsafe { std::slice::from_raw_parts_mut(spare.as_mut_ptr().cast::<u8>(), capacity) };
+    // SAFETY: the slice covers exactly the spare capacity, for the length of this call. `read` is
+    // recv(2) by way of glommio, which only writes into it; u8 has no invalid values to be
+    // observed.
+    let slice =
+        unsafe { std::slice::from_raw_parts_mut(spare.as_mut_ptr().cast::<u8>(), capacity) };
     let n = ready!(read(slice))?;
     assert!(n <= capacity, "recv returned {n} bytes for a buffer of {capacity}");
     // SAFETY: `n` bytes within the spare capacity were written by the call above.
@@ -29,7 +37,8 @@ pub(super) fn send_gathered(fd: RawFd, pieces: &[Bytes], within: usize) -> io::R
     let mut vectors: Vec<libc::iovec> = Vec::with_capacity(pieces.len());
     for (n, piece) in pieces.iter().enumerate() {
         let bytes = if n == 0 { &piece[within..] } else { &piece[..] };
-        vectors.push(libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() });
+        vectors
+            .push(libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() });
     }
     // SAFETY: an all-zero msghdr is valid: no name, no control data.
     let mut message: libc::msghdr = unsafe { MaybeUninit::zeroed().assume_init() };

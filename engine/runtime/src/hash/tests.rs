@@ -34,6 +34,12 @@ fn sequential_numbers_spread_over_the_low_bits() {
 
 #[test]
 fn two_maps_iterate_alike() {
-    let build = || (0..1000_u64).map(|n| (n * 7919, n)).collect::<FxHashMap<_, _>>().into_iter().collect::<Vec<_>>();
+    let build = || {
+        (0..1000_u64)
+            .map(|n| (n * 7919, n))
+            .collect::<FxHashMap<_, _>>()
+            .into_iter()
+            .collect::<Vec<_>>()
+    };
     assert_eq!(build(), build());
 }

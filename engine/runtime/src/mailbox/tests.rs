@@ -63,7 +63,8 @@ fn takes_many_at_once_and_ends_with_the_last_sender() {
     assert_eq!(block_on(receiver.recv_many(&mut got, 1)), 0);
 }
 
-/// The sender of a message with a reply channel waits until that channel is dropped: a message must not stay in a queue without a receiver.
+/// The sender of a message with a reply channel waits until that channel is dropped: a message must
+/// not stay in a queue without a receiver.
 #[test]
 fn message_sent_while_the_receiver_is_dropped_is_dropped_too() {
     use std::sync::{Arc, Barrier, mpsc};
@@ -88,7 +89,11 @@ fn message_sent_while_the_receiver_is_dropped_is_dropped_too() {
         let sent = sender.try_send(Arc::clone(&message));
         barrier.wait();
         drop(sent);
-        assert_eq!(Arc::strong_count(&message), 1, "round {round}: the message is still in the queue");
+        assert_eq!(
+            Arc::strong_count(&message),
+            1,
+            "round {round}: the message is still in the queue"
+        );
     }
     drop(receivers);
     dropping.join().expect("the other thread ended well");

@@ -3,7 +3,12 @@ use crate::topology::tests::machine;
 use proptest::prelude::*;
 
 fn cpus(topology: &Topology, wanted: CoreSelection) -> Vec<usize> {
-    Placement::plan(topology, wanted, true).expect("a plan").cpus().into_iter().map(|cpu| cpu.expect("pinned")).collect()
+    Placement::plan(topology, wanted, true)
+        .expect("a plan")
+        .cpus()
+        .into_iter()
+        .map(|cpu| cpu.expect("pinned"))
+        .collect()
 }
 
 #[cfg(feature = "numa")]
@@ -18,7 +23,10 @@ mod synthetic {
         assert_eq!(cpus(&two, CoreSelection::Count(3)), [0, 8, 2]);
         assert_eq!(cpus(&two, CoreSelection::Count(10)), [0, 8, 2, 10, 4, 12, 6, 14, 1, 9]);
         let plan = Placement::plan(&two, Some(4), true).expect("a plan");
-        assert_eq!(plan.spots.iter().map(|spot| spot.node).collect::<Vec<_>>(), [Some(0), Some(1), Some(0), Some(1)]);
+        assert_eq!(
+            plan.spots.iter().map(|spot| spot.node).collect::<Vec<_>>(),
+            [Some(0), Some(1), Some(0), Some(1)]
+        );
     }
 
     #[test]
@@ -26,7 +34,11 @@ mod synthetic {
         let eight = synthetic("NUMANode:8 Core:8 PU:1");
         let plan = Placement::plan(&eight, Some(16), true).expect("a plan");
         for node in 0..8 {
-            assert_eq!(plan.spots.iter().filter(|spot| spot.node == Some(node)).count(), 2, "node {node}");
+            assert_eq!(
+                plan.spots.iter().filter(|spot| spot.node == Some(node)).count(),
+                2,
+                "node {node}"
+            );
         }
         assert_eq!(cpus(&eight, CoreSelection::All).len(), 64);
         assert_eq!(cpus(&eight, CoreSelection::Count(9))[..], [0, 8, 16, 24, 32, 40, 48, 56, 1]);
@@ -36,11 +48,23 @@ mod synthetic {
     fn a_container_with_two_cpus_gets_two_cores_of_a_big_machine() {
         let big = synthetic("NUMANode:2 Core:16 PU:2");
         assert_eq!(cpus(&within(&big, &[5, 40], 2), CoreSelection::All), [5, 40]);
-        assert_eq!(cpus(&within(&big, &[6, 7], 2), CoreSelection::All), [6], "two threads of one physical core");
+        assert_eq!(
+            cpus(&within(&big, &[6, 7], 2), CoreSelection::All),
+            [6],
+            "two threads of one physical core"
+        );
         assert_eq!(cpus(&within(&big, &[6, 7], 2), CoreSelection::Count(2)), [6, 7]);
         let all: Vec<usize> = (0..64).collect();
-        assert_eq!(cpus(&within(&big, &all, 3), CoreSelection::All), [0, 32, 2], "a quota of three CPUs' time");
-        assert_eq!(cpus(&within(&big, &all, 3), CoreSelection::Count(4)).len(), 4, "an explicit count overrides the quota");
+        assert_eq!(
+            cpus(&within(&big, &all, 3), CoreSelection::All),
+            [0, 32, 2],
+            "a quota of three CPUs' time"
+        );
+        assert_eq!(
+            cpus(&within(&big, &all, 3), CoreSelection::Count(4)).len(),
+            4,
+            "an explicit count overrides the quota"
+        );
     }
 }
 
@@ -53,9 +77,17 @@ fn uneven_numa_nodes_are_fully_used() {
 #[test]
 fn invalid_selection_is_rejected_with_details() {
     let two = machine(&[(2, 0, 0), (3, 1, 0)]);
-    let refused = |wanted: CoreSelection| Placement::plan(&two, wanted, true).expect_err("refused").to_string();
-    assert_eq!(refused(CoreSelection::Count(3)), "3 cores requested, but only 2 CPUs may be used (2-3)");
-    assert_eq!(refused(CoreSelection::Count(usize::MAX)), format!("{} cores requested, but only 2 CPUs may be used (2-3)", usize::MAX));
+    let refused = |wanted: CoreSelection| {
+        Placement::plan(&two, wanted, true).expect_err("refused").to_string()
+    };
+    assert_eq!(
+        refused(CoreSelection::Count(3)),
+        "3 cores requested, but only 2 CPUs may be used (2-3)"
+    );
+    assert_eq!(
+        refused(CoreSelection::Count(usize::MAX)),
+        format!("{} cores requested, but only 2 CPUs may be used (2-3)", usize::MAX)
+    );
     assert_eq!(refused(CoreSelection::Count(0)), "a node needs at least one core");
     assert_eq!(refused(CoreSelection::Cpus(vec![])), "a node needs at least one core");
     assert_eq!(refused(CoreSelection::Cpus(vec![2, 4])), "CPU 4 may not be used; 2-3 may");
@@ -76,13 +108,18 @@ fn listed_cpus_keep_their_order_and_unpinned_cores_have_no_affinity() {
 fn pool_threads_use_spare_cpus_if_there_are_enough() {
     let four = machine(&[(0, 0, 0), (1, 0, 0), (2, 1, 0), (3, 1, 0)]);
     assert_eq!(spare_cpus(&four, &[Some(0), Some(2)], 2), Some(vec![1, 3]));
-    assert_eq!(spare_cpus(&four, &[Some(0), Some(2)], 3), None, "three threads on two CPUs would crowd");
+    assert_eq!(
+        spare_cpus(&four, &[Some(0), Some(2)], 3),
+        None,
+        "three threads on two CPUs would crowd"
+    );
     assert_eq!(spare_cpus(&four, &[Some(0), Some(1), Some(2), Some(3)], 1), None);
     assert_eq!(spare_cpus(&four, &[None, None], 1), None);
 }
 
 proptest! {
-    /// On any machine, a plan uses distinct allowed CPUs, takes physical cores first, balances NUMA nodes where possible, and is a prefix of every longer plan.
+    /// On any machine, a plan uses distinct allowed CPUs, takes physical cores first, balances NUMA
+    /// nodes where possible, and is a prefix of every longer plan.
     #[test]
     fn plans_hold_on_any_machine(shape in prop::collection::vec((0..6_usize, 1..4_usize), 1..24)) {
         let mut all = Vec::new();

@@ -12,7 +12,8 @@ fn policy() -> i64 {
 #[test]
 fn computing_is_batch_work_and_calls_have_threads_of_their_own() {
     let (started, starts) = mpsc::channel();
-    let pool = Pool::new(1, 4, move |n| started.send(n).expect("the test listens")).expect("threads");
+    let pool =
+        Pool::new(1, 4, move |n| started.send(n).expect("the test listens")).expect("threads");
     let ours = policy();
     let (go, wait) = mpsc::channel::<()>();
     let held = pool.compute("held", move || {
@@ -20,14 +21,18 @@ fn computing_is_batch_work_and_calls_have_threads_of_their_own() {
         policy()
     });
     let beside = async {
-        let seen = pool.call("beside", || (thread::current().name().map(str::to_owned), policy())).await;
+        let seen =
+            pool.call("beside", || (thread::current().name().map(str::to_owned), policy())).await;
         go.send(()).expect("the job waits");
         seen.expect("runs")
     };
     let (held, beside) = block_on(futures_lite::future::zip(held, beside));
     assert_eq!(held.expect("runs"), 3);
     let (name, policy) = beside;
-    assert!(name.is_some_and(|name| name.starts_with("calls-")) && policy == ours, "blocking calls run on their own threads with the inherited policy");
+    assert!(
+        name.is_some_and(|name| name.starts_with("calls-")) && policy == ours,
+        "blocking calls run on their own threads with the inherited policy"
+    );
     let failed = block_on(pool.compute("panic", || panic!("on purpose")));
     assert!(matches!(failed, Err(IoError::JobPanicked { job: "panic", .. })), "{failed:?}");
     assert_eq!(block_on(pool.compute("after", || 7)).expect("the thread goes on"), 7);

@@ -8,7 +8,8 @@ use std::{
 };
 
 /// Clock sources that are read without a system call.
-const QUICK: [&str; 5] = ["tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page", "riscv_clocksource"];
+const QUICK: [&str; 5] =
+    ["tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page", "riscv_clocksource"];
 /// Duration over which the two clocks are compared.
 const WATCH: Duration = Duration::from_millis(50);
 /// Maximum drift between the clocks during the comparison.
@@ -22,7 +23,11 @@ const WALL_CLOCK_S_MIN: u64 = 1_704_067_200;
 
 pub(super) fn checks(root: &Root) -> Vec<Check> {
     let source = root.read("/sys/devices/system/clocksource/clocksource0/current_clocksource");
-    vec![reading(source.as_deref(), time_reading()), drift(&watch()), synchronisation(&sys::clock_state())]
+    vec![
+        reading(source.as_deref(), time_reading()),
+        drift(&watch()),
+        synchronisation(&sys::clock_state()),
+    ]
 }
 
 /// How long a reading takes, on average.
@@ -42,10 +47,15 @@ pub(super) fn reading(source: Option<&str>, each: Duration) -> Check {
         Check::warn(
             NAME,
             found,
-            "use a quicker source if the machine has one: see /sys/devices/system/clocksource/clocksource0/available_clocksource",
+            "use a quicker source if the machine has one: see \
+             /sys/devices/system/clocksource/clocksource0/available_clocksource",
         )
     } else if known_slow {
-        Check::hint(NAME, found, "tsc, kvm-clock and arch_sys_counter are read without a system call")
+        Check::hint(
+            NAME,
+            found,
+            "tsc, kvm-clock and arch_sys_counter are read without a system call",
+        )
     } else {
         Check::ok(NAME, found)
     }
@@ -65,7 +75,11 @@ fn watch() -> ClockSample {
     let (mono, wall) = (Instant::now(), SystemTime::now());
     thread::sleep(WATCH);
     let now = SystemTime::now();
-    ClockSample { mono: mono.elapsed(), wall: now.duration_since(wall).ok(), now: now.duration_since(UNIX_EPOCH).ok() }
+    ClockSample {
+        mono: mono.elapsed(),
+        wall: now.duration_since(wall).ok(),
+        now: now.duration_since(UNIX_EPOCH).ok(),
+    }
 }
 
 pub(super) fn drift(watched: &ClockSample) -> Check {
@@ -73,13 +87,19 @@ pub(super) fn drift(watched: &ClockSample) -> Check {
     const KEEP: &str = "run chrony or systemd-timesyncd, configured to slew rather than step";
     let ms = |d: Duration| d.as_secs_f64() * 1000.0;
     if watched.now.is_none_or(|now| now.as_secs() < WALL_CLOCK_S_MIN) {
-        return Check::warn(NAME, "the wall clock is years behind", "set the clock: retention and timestamps depend on it");
+        return Check::warn(
+            NAME,
+            "the wall clock is years behind",
+            "set the clock: retention and timestamps depend on it",
+        );
     }
     match watched.wall {
         None => Check::warn(NAME, "the wall clock went backwards during the check", KEEP),
-        Some(wall) if wall.abs_diff(watched.mono) > DRIFT_MAX => {
-            Check::warn(NAME, format!("the wall clock went {:.1} ms in {:.1} ms", ms(wall), ms(watched.mono)), KEEP)
-        }
+        Some(wall) if wall.abs_diff(watched.mono) > DRIFT_MAX => Check::warn(
+            NAME,
+            format!("the wall clock went {:.1} ms in {:.1} ms", ms(wall), ms(watched.mono)),
+            KEEP,
+        ),
         Some(_) => Check::ok(NAME, "no drift against the monotonic clock"),
     }
 }
@@ -87,14 +107,20 @@ pub(super) fn drift(watched: &ClockSample) -> Check {
 pub(super) fn synchronisation(state: &io::Result<ClockState>) -> Check {
     const NAME: &str = "time synchronisation";
     match state {
-        Ok(ClockState { synchronised: true, error_us_max }) => {
-            Check::ok(NAME, format!("synchronised, at most {:.1} ms off", *error_us_max as f64 / 1000.0))
-        }
+        Ok(ClockState { synchronised: true, error_us_max }) => Check::ok(
+            NAME,
+            format!("synchronised, at most {:.1} ms off", *error_us_max as f64 / 1000.0),
+        ),
         Ok(ClockState { synchronised: false, .. }) => Check::warn(
             NAME,
             "the wall clock is not synchronised",
-            "run chrony or systemd-timesyncd on the host: timestamps, time-based retention and offset lookup by time depend on this clock",
+            "run chrony or systemd-timesyncd on the host: timestamps, time-based retention and \
+             offset lookup by time depend on this clock",
         ),
-        Err(error) => Check::hint(NAME, format!("not visible from here: {error}"), "check that chrony or systemd-timesyncd runs on the host"),
+        Err(error) => Check::hint(
+            NAME,
+            format!("not visible from here: {error}"),
+            "check that chrony or systemd-timesyncd runs on the host",
+        ),
     }
 }

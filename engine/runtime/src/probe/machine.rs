@@ -2,7 +2,7 @@
 
 use super::{Check, Root};
 use crate::{
-    placement::{Placement, CoreSelection},
+    placement::{CoreSelection, Placement},
     topology::{Topology, list_text},
 };
 use std::{collections::BTreeMap, fs};
@@ -14,7 +14,9 @@ pub(super) fn checks(root: &Root, topology: &Topology) -> Vec<Check> {
 pub(super) fn cpus(topology: &Topology) -> Check {
     const NAME: &str = "CPUs";
     let ids: Vec<usize> = topology.cpus().iter().map(|cpu| cpu.id).collect();
-    let chosen = Placement::plan(topology, CoreSelection::All, true).map(|plan| plan.cpus()).unwrap_or_default();
+    let chosen = Placement::plan(topology, CoreSelection::All, true)
+        .map(|plan| plan.cpus())
+        .unwrap_or_default();
     let mut chosen: Vec<usize> = chosen.into_iter().flatten().collect();
     chosen.sort_unstable();
     let found = format!(
@@ -26,11 +28,18 @@ pub(super) fn cpus(topology: &Topology) -> Check {
         list_text(&chosen)
     );
     if topology.granted() < topology.physical_cores() {
-        let advice =
-            format!("the container has a quota of {} CPUs: give it whole CPUs (a cpuset) instead of a quota", topology.granted());
+        let advice = format!(
+            "the container has a quota of {} CPUs: give it whole CPUs (a cpuset) instead of a \
+             quota",
+            topology.granted()
+        );
         Check::hint(NAME, found, advice)
     } else if ids.len() == 1 {
-        Check::hint(NAME, found, "with a second CPU, compression and HTTP would not compete with requests")
+        Check::hint(
+            NAME,
+            found,
+            "with a second CPU, compression and HTTP would not compete with requests",
+        )
     } else {
         Check::ok(NAME, found)
     }
@@ -45,25 +54,43 @@ pub(super) fn numa(topology: &Topology) -> Check {
     if nodes.len() == 1 {
         return Check::ok(NAME, "one node");
     }
-    let parts: Vec<String> = nodes.iter().map(|(node, cpus)| format!("node {node}: CPUs {}", list_text(cpus))).collect();
-    Check::ok(NAME, format!("{} nodes, cores and their memory are spread over them ({})", nodes.len(), parts.join("; ")))
+    let parts: Vec<String> =
+        nodes.iter().map(|(node, cpus)| format!("node {node}: CPUs {}", list_text(cpus))).collect();
+    Check::ok(
+        NAME,
+        format!(
+            "{} nodes, cores and their memory are spread over them ({})",
+            nodes.len(),
+            parts.join("; ")
+        ),
+    )
 }
 
 pub(super) fn governor(root: &Root) -> Check {
     const NAME: &str = "CPU governor";
     let mut governors: BTreeMap<String, usize> = BTreeMap::new();
-    for entry in fs::read_dir(root.path("/sys/devices/system/cpu")).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(root.path("/sys/devices/system/cpu")).into_iter().flatten().flatten()
+    {
         if let Ok(text) = fs::read_to_string(entry.path().join("cpufreq/scaling_governor")) {
             *governors.entry(text.trim().to_owned()).or_default() += 1;
         }
     }
-    let found = governors.iter().map(|(name, cpus)| format!("{name} on {cpus}")).collect::<Vec<_>>().join(", ");
+    let found = governors
+        .iter()
+        .map(|(name, cpus)| format!("{name} on {cpus}"))
+        .collect::<Vec<_>>()
+        .join(", ");
     if governors.is_empty() {
         Check::ok(NAME, "not visible: the host decides")
     } else if governors.keys().all(|name| name == "performance") {
         Check::ok(NAME, found)
     } else {
-        Check::hint(NAME, found, "`cpupower frequency-set -g performance` keeps clocks up between requests: better latency, more power")
+        Check::hint(
+            NAME,
+            found,
+            "`cpupower frequency-set -g performance` keeps clocks up between requests: better \
+             latency, more power",
+        )
     }
 }
 
@@ -77,7 +104,8 @@ pub(super) fn huge_pages(root: &Root) -> Check {
         Some("always") => Check::hint(
             NAME,
             "transparent, always",
-            "`madvise` in /sys/kernel/mm/transparent_hugepage/enabled keeps memory use and latency steadier",
+            "`madvise` in /sys/kernel/mm/transparent_hugepage/enabled keeps memory use and \
+             latency steadier",
         ),
         Some(chosen) => Check::ok(NAME, format!("transparent, {chosen}")),
         None => Check::ok(NAME, text),

@@ -1,9 +1,15 @@
 //! The checks of `millpond doctor`: whether this machine can run a node, how well, and what to fix.
 //!
-//! Each check reads a value and evaluates it with a pure function, so tests can cover other machines. /proc and /sys are read through [`Root`], which tests point at fake trees.
+//! Each check reads a value and evaluates it with a pure function, so tests can cover other
+//! machines. /proc and /sys are read through [`Root`], which tests point at fake trees.
 //!
-//! The only side effect is a 256 KiB file in the data directory that is written, synced and removed. Checks do not panic: a read error is reported as a finding.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "inspects the real machine and does not run on a core")]
+//! The only side effect is a 256 KiB file in the data directory that is written, synced and
+//! removed. Checks do not panic: a read error is reported as a finding.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "inspects the real machine and does not run on a core"
+)]
 
 mod clock;
 mod disk;
@@ -40,7 +46,8 @@ pub struct Check {
     pub status: Status,
     /// Human-readable finding, with figures and units.
     pub found: String,
-    /// Advice for the operator. Always present for a failure; with [`Status::Ok`], an optional improvement.
+    /// Advice for the operator. Always present for a failure; with [`Status::Ok`], an optional
+    /// improvement.
     pub advice: Option<String>,
 }
 
@@ -77,7 +84,8 @@ impl Root {
     }
 }
 
-/// Checks this machine and the disk of `dir`, which need not exist yet. Takes about a second, longer if syncs are slow.
+/// Checks this machine and the disk of `dir`, which need not exist yet. Takes about a second,
+/// longer if syncs are slow.
 #[must_use]
 pub fn doctor(dir: &Path) -> Vec<Check> {
     let root = Root("/".into());
@@ -98,10 +106,15 @@ pub fn file_system(dir: &Path) -> Check {
     disk::file_system_of(&Root("/".into()), dir)
 }
 
-/// Runs a group of checks and reports a panic as a failed check, so that the other groups still run.
+/// Runs a group of checks and reports a panic as a failed check, so that the other groups still
+/// run.
 fn guarded(name: &'static str, part: &dyn Fn() -> Vec<Check>) -> Vec<Check> {
     catch_unwind(AssertUnwindSafe(part)).unwrap_or_else(|panic| {
-        vec![Check::fail(name, format!("the check itself failed: {}", panic_message(&*panic)), "report this as a bug")]
+        vec![Check::fail(
+            name,
+            format!("the check itself failed: {}", panic_message(&*panic)),
+            "report this as a bug",
+        )]
     })
 }
 
@@ -115,7 +128,11 @@ fn bytes_text(bytes: u64) -> String {
         }
         (size, unit) = (size / 1024.0, next);
     }
-    if unit == "B" || size.fract() == 0.0 { format!("{size:.0} {unit}") } else { format!("{size:.1} {unit}") }
+    if unit == "B" || size.fract() == 0.0 {
+        format!("{size:.0} {unit}")
+    } else {
+        format!("{size:.1} {unit}")
+    }
 }
 
 #[cfg(test)]

@@ -34,7 +34,8 @@ fn this_machine_can_run_a_node() {
         assert!(check.status == Status::Ok || check.advice.is_some(), "{check:?}");
         assert!(!check.found.is_empty(), "{check:?}");
     }
-    let names: Vec<_> = checks.iter().map(|check| check.name).filter(|name| *name != "disk").collect();
+    let names: Vec<_> =
+        checks.iter().map(|check| check.name).filter(|name| *name != "disk").collect();
     assert_eq!(
         names,
         [
@@ -62,7 +63,10 @@ fn this_machine_can_run_a_node() {
 fn a_panic_in_a_check_is_a_finding() {
     let checks = guarded("odd", &|| panic!("on purpose"));
     assert_eq!(checks.len(), 1);
-    assert_eq!((checks[0].status, checks[0].found.as_str()), (Status::Fail, "the check itself failed: on purpose"));
+    assert_eq!(
+        (checks[0].status, checks[0].found.as_str()),
+        (Status::Fail, "the check itself failed: on purpose")
+    );
 }
 
 #[test]
@@ -73,14 +77,19 @@ fn kernel_versions_are_classified() {
     assert_eq!(status("5.13.0"), Status::Ok);
     assert_eq!(status("5.14.0-427.el9.x86_64"), Status::Ok);
     assert!(kernel::version(Some("5.14.0")).advice.is_some());
-    assert_eq!(kernel::version(Some("6.1.0-18-cloud-amd64")), Check::ok("kernel", "Linux 6.1.0-18-cloud-amd64"));
+    assert_eq!(
+        kernel::version(Some("6.1.0-18-cloud-amd64")),
+        Check::ok("kernel", "Linux 6.1.0-18-cloud-amd64")
+    );
     assert_eq!(status("something"), Status::Warn);
     assert_eq!(kernel::version(None).status, Status::Warn);
 }
 
 #[test]
 fn io_uring_failure_advice_names_the_cause() {
-    let refused = |errno, disabled, seccomp| kernel::ring(Err(io::Error::from_raw_os_error(errno)), disabled, seccomp);
+    let refused = |errno, disabled, seccomp| {
+        kernel::ring(Err(io::Error::from_raw_os_error(errno)), disabled, seccomp)
+    };
     assert_eq!(kernel::ring(Ok(()), Some("0"), true).status, Status::Ok);
     for (check, word) in [
         (refused(libc::EPERM, Some("2"), false), "kernel.io_uring_disabled=0"),
@@ -106,7 +115,10 @@ fn limits_that_are_too_low_say_what_to_set() {
     assert_eq!(kib(1024), Check::ok("locked memory", "1 MiB"), "what is advised is enough");
     assert_eq!(limits::memlock(Limit { soft: u64::MAX, hard: u64::MAX }, 64).advice, None);
     let files = |hard| limits::files(Limit { soft: 256, hard });
-    assert_eq!((files(512).status, files(4096).status, files(1 << 20).status), (Status::Fail, Status::Warn, Status::Ok));
+    assert_eq!(
+        (files(512).status, files(4096).status, files(1 << 20).status),
+        (Status::Fail, Status::Warn, Status::Ok)
+    );
     assert_eq!(files(1024).status, Status::Warn);
     assert_eq!(files(u64::MAX), Check::ok("open files", "no limit"));
 }
@@ -114,12 +126,21 @@ fn limits_that_are_too_low_say_what_to_set() {
 #[test]
 fn clocks_are_judged() {
     let ns = Duration::from_nanos;
-    assert_eq!(clock::reading(Some("tsc"), ns(25)), Check::ok("clock source", "tsc, 25 ns a reading"));
+    assert_eq!(
+        clock::reading(Some("tsc"), ns(25)),
+        Check::ok("clock source", "tsc, 25 ns a reading")
+    );
     assert!(clock::reading(Some("xen"), ns(300)).advice.is_some());
     assert_eq!(clock::reading(Some("hpet"), ns(1_500)).status, Status::Warn);
     assert_eq!(clock::reading(None, ns(30)).status, Status::Ok);
     let ms = Duration::from_millis;
-    let watched = |wall, now| clock::drift(&clock::ClockSample { mono: ms(50), wall, now: Some(Duration::from_secs(now)) });
+    let watched = |wall, now| {
+        clock::drift(&clock::ClockSample {
+            mono: ms(50),
+            wall,
+            now: Some(Duration::from_secs(now)),
+        })
+    };
     let today = 1_760_000_000;
     assert_eq!(watched(Some(ms(50)), today).status, Status::Ok);
     assert_eq!(watched(Some(ms(54)), today).status, Status::Ok);
@@ -127,10 +148,15 @@ fn clocks_are_judged() {
     assert_eq!(watched(Some(ms(40)), today).status, Status::Warn);
     assert_eq!(watched(None, today).status, Status::Warn);
     assert!(watched(Some(ms(50)), 12).found.contains("years behind"));
-    let kept = |synchronised| clock::synchronisation(&Ok(ClockState { synchronised, error_us_max: 1_500 }));
+    let kept = |synchronised| {
+        clock::synchronisation(&Ok(ClockState { synchronised, error_us_max: 1_500 }))
+    };
     assert_eq!(kept(true), Check::ok("time synchronisation", "synchronised, at most 1.5 ms off"));
     assert_eq!(kept(false).status, Status::Warn);
-    assert_eq!(clock::synchronisation(&Err(io::Error::from_raw_os_error(libc::EPERM))).status, Status::Ok);
+    assert_eq!(
+        clock::synchronisation(&Err(io::Error::from_raw_os_error(libc::EPERM))).status,
+        Status::Ok
+    );
 }
 
 #[test]
@@ -158,17 +184,33 @@ fn governors_and_huge_pages_are_read_from_sys() {
 #[test]
 fn cpus_and_numa_nodes_are_reported() {
     let two = machine(&[(0, 0, 0), (1, 0, 0), (2, 1, 1), (3, 1, 1)]);
-    assert_eq!(machine::cpus(&two), Check::ok("CPUs", "4 may be used (0-3), 2 physical cores; --cores all runs 2 on 0,2"));
-    assert_eq!(machine::numa(&two).found, "2 nodes, cores and their memory are spread over them (node 0: CPUs 0-1; node 1: CPUs 2-3)");
+    assert_eq!(
+        machine::cpus(&two),
+        Check::ok("CPUs", "4 may be used (0-3), 2 physical cores; --cores all runs 2 on 0,2")
+    );
+    assert_eq!(
+        machine::numa(&two).found,
+        "2 nodes, cores and their memory are spread over them (node 0: CPUs 0-1; node 1: CPUs 2-3)"
+    );
     let quota = machine::cpus(&within(&two, &[0, 1, 2, 3], 1));
-    assert!(advice(&quota).contains("a quota of 1 CPUs") && quota.found.ends_with("runs 1 on 0"), "{quota:?}");
+    assert!(
+        advice(&quota).contains("a quota of 1 CPUs") && quota.found.ends_with("runs 1 on 0"),
+        "{quota:?}"
+    );
     assert!(machine::cpus(&machine(&[(7, 0, 0)])).advice.is_some());
     assert_eq!(machine::numa(&machine(&[(7, 0, 0)])), Check::ok("NUMA", "one node"));
 }
 
 #[test]
 fn byte_counts_are_human_readable() {
-    for (bytes, text) in [(0, "0 B"), (1023, "1023 B"), (1024, "1 KiB"), (1536, "1.5 KiB"), (64 << 20, "64 MiB"), (1 << 50, "1 PiB")] {
+    for (bytes, text) in [
+        (0, "0 B"),
+        (1023, "1023 B"),
+        (1024, "1 KiB"),
+        (1536, "1.5 KiB"),
+        (64 << 20, "64 MiB"),
+        (1 << 50, "1 PiB"),
+    ] {
         assert_eq!(bytes_text(bytes), text);
     }
 }

@@ -1,6 +1,11 @@
 //! Detects contention for this core's CPU.
 //!
-//! Busy-polling (see [`super::idle_poll`]) takes CPU time from other threads. When all CPUs are busy, that lowers their throughput and makes batches smaller. Linux reports each thread's run time and run queue wait time as the first two numbers of `/proc/thread-self/schedstat` (ns; see `Documentation/scheduler/sched-stats.rst`). A pinned thread waits only for its own CPU, so a high ratio of wait time to work time means that the CPU is shared. Without `CONFIG_SCHED_INFO`, contention is never reported.
+//! Busy-polling (see [`super::idle_poll`]) takes CPU time from other threads. When all CPUs are
+//! busy, that lowers their throughput and makes batches smaller. Linux reports each thread's run
+//! time and run queue wait time as the first two numbers of `/proc/thread-self/schedstat` (ns; see
+//! `Documentation/scheduler/sched-stats.rst`). A pinned thread waits only for its own CPU, so a
+//! high ratio of wait time to work time means that the CPU is shared. Without `CONFIG_SCHED_INFO`,
+//! contention is never reported.
 
 use std::{fs::File, os::unix::fs::FileExt};
 
@@ -8,7 +13,8 @@ use std::{fs::File, os::unix::fs::FileExt};
 const WINDOW: u64 = 10_000_000;
 /// The moving sums decay by 1/n with each sample.
 const DECAY_DIVISOR: u64 = 8;
-/// The CPU is contended if wait time exceeds 1/n of work time. A dedicated CPU stays below this even though kernel threads complete disk I/O on it.
+/// The CPU is contended if wait time exceeds 1/n of work time. A dedicated CPU stays below this
+/// even though kernel threads complete disk I/O on it.
 const THRESHOLD_DIVISOR: u64 = 4;
 
 /// CPU contention detector for the thread that created it.
@@ -41,7 +47,11 @@ struct Estimator {
 
 impl Contention {
     pub(super) fn new() -> Self {
-        Self { schedstat: File::open("/proc/thread-self/schedstat").ok(), polled_ns: 0, estimator: Estimator::default() }
+        Self {
+            schedstat: File::open("/proc/thread-self/schedstat").ok(),
+            polled_ns: 0,
+            estimator: Estimator::default(),
+        }
     }
 
     /// Whether this CPU has recently been contended.
@@ -49,7 +59,8 @@ impl Contention {
         if now.saturating_sub(self.estimator.at) >= WINDOW {
             // Treat an unreadable or invalid sample as no activity.
             let done = self.schedstat.as_ref().and_then(read).unwrap_or(self.estimator.done);
-            self.estimator.sample(now, Times { worked: done.worked.saturating_sub(self.polled_ns), ..done });
+            self.estimator
+                .sample(now, Times { worked: done.worked.saturating_sub(self.polled_ns), ..done });
         }
         self.estimator.is_contended()
     }
@@ -64,13 +75,16 @@ impl Contention {
 fn read(schedstat: &File) -> Option<Times> {
     let mut text = [0; 64];
     let n = schedstat.read_at(&mut text, 0).ok()?;
-    let mut numbers = std::str::from_utf8(&text[..n]).ok()?.split_ascii_whitespace().map(str::parse);
+    let mut numbers =
+        std::str::from_utf8(&text[..n]).ok()?.split_ascii_whitespace().map(str::parse);
     Some(Times { worked: numbers.next()?.ok()?, waited: numbers.next()?.ok()? })
 }
 
 impl Estimator {
     fn sample(&mut self, now: u64, done: Times) {
-        let add = |lately: u64, before: u64, now: u64| lately - lately / DECAY_DIVISOR + now.saturating_sub(before);
+        let add = |lately: u64, before: u64, now: u64| {
+            lately - lately / DECAY_DIVISOR + now.saturating_sub(before)
+        };
         self.lately.worked = add(self.lately.worked, self.done.worked, done.worked);
         self.lately.waited = add(self.lately.waited, self.done.waited, done.waited);
         (self.at, self.done) = (now, done);
@@ -96,10 +110,19 @@ mod tests {
             }
             estimator.is_contended()
         };
-        assert!(!windows(&mut estimator, 100, 6_000_000, 1_000_000), "disk completion overhead is not contention");
-        assert!(!windows(&mut estimator, 1, 6_000_000, 2_500_000), "a single window is not contention");
+        assert!(
+            !windows(&mut estimator, 100, 6_000_000, 1_000_000),
+            "disk completion overhead is not contention"
+        );
+        assert!(
+            !windows(&mut estimator, 1, 6_000_000, 2_500_000),
+            "a single window is not contention"
+        );
         assert!(windows(&mut estimator, 20, 6_000_000, 2_000_000));
-        assert!(windows(&mut estimator, 20, 600_000, 200_000), "the ratio also applies at low load");
+        assert!(
+            windows(&mut estimator, 20, 600_000, 200_000),
+            "the ratio also applies at low load"
+        );
         assert!(!windows(&mut estimator, 40, 6_000_000, 100_000), "the estimate decays");
         estimator.sample(estimator.at + WINDOW, Times::default());
         assert!(!estimator.is_contended(), "decreasing counters count as no activity");
@@ -121,7 +144,11 @@ mod tests {
                 let mut contention = Contention::new();
                 spin(until);
                 // Without scheduler statistics the file is missing or all zeros.
-                let counts = contention.schedstat.as_ref().and_then(read).is_some_and(|times| times.worked > 0);
+                let counts = contention
+                    .schedstat
+                    .as_ref()
+                    .and_then(read)
+                    .is_some_and(|times| times.worked > 0);
                 assert_eq!(contention.is_contended(u64::MAX), counts);
             })
         });

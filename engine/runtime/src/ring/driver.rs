@@ -5,8 +5,14 @@
 //!   watch      -> entry in the ring ........ kernel ........ completion, again and again -> the readiness of a socket
 //! ```
 //!
-//! One system call per loop iteration submits entries and reaps completions ([`Driver::enter`]). The driver owns an operation's buffer and file until it completes, even if its future is dropped.
-#![expect(unsafe_code, reason = "the kernel is given addresses, which stay valid because the ring owns what they point to")]
+//! One system call per loop iteration submits entries and reaps completions ([`Driver::enter`]).
+//! The driver owns an operation's buffer and file until it completes, even if its future is
+//! dropped.
+#![expect(
+    unsafe_code,
+    reason = "the kernel is given addresses, which stay valid because the ring owns what they \
+              point to"
+)]
 
 use super::memory::Memory;
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
@@ -113,7 +119,8 @@ impl Readiness {
         self.refused.set(Some(errno));
     }
 
-    /// Returns the error if the poll was rejected. Such a socket can be read but must not be waited on.
+    /// Returns the error if the poll was rejected. Such a socket can be read but must not be waited
+    /// on.
     pub(super) fn refusal(&self) -> Option<io::Error> {
         self.refused.get().map(io::Error::from_raw_os_error)
     }
@@ -160,20 +167,28 @@ const NO_IOWAIT: u32 = 1 << 7;
 impl Driver {
     /// A ring that other threads wake by writing to `eventfd`.
     pub(super) fn new(eventfd: OwnedFd) -> io::Result<Self> {
-        let plain = |builder: &mut io_uring::Builder| builder.setup_cqsize(COMPLETIONS).setup_clamp().build(SUBMISSIONS);
-        // Defer completion work to `io_uring_enter` so that it never interrupts the core (Linux 6.1). Older kernels get a plain ring.
-        let ring = match plain(IoUring::builder().setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag()) {
+        let plain = |builder: &mut io_uring::Builder| {
+            builder.setup_cqsize(COMPLETIONS).setup_clamp().build(SUBMISSIONS)
+        };
+        // Defer completion work to `io_uring_enter` so that it never interrupts the core (Linux
+        // 6.1). Older kernels get a plain ring.
+        let ring = match plain(
+            IoUring::builder().setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag(),
+        ) {
             Ok(ring) => ring,
             Err(_) => plain(&mut IoUring::builder())?,
         };
-        // Multishot poll needs Linux 5.13. It has no feature flag, so check one from the same release.
+        // Multishot poll needs Linux 5.13. It has no feature flag, so check one from the same
+        // release.
         if !ring.params().is_feature_resource_tagging() {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "the kernel does not support io_uring multishot poll: Linux 5.13 or newer is needed",
+                "the kernel does not support io_uring multishot poll: Linux 5.13 or newer is \
+                 needed",
             ));
         }
-        let flags = if ring.params().is_feature_no_iowait() { GETEVENTS | NO_IOWAIT } else { GETEVENTS };
+        let flags =
+            if ring.params().is_feature_no_iowait() { GETEVENTS | NO_IOWAIT } else { GETEVENTS };
         // Saves looking up the descriptor in each call; Linux 5.18.
         let _ = ring.submitter().register_ring_fd();
         Ok(Self {
@@ -202,7 +217,9 @@ impl Driver {
     fn fill(&mut self) {
         let mut submission = self.ring.submission();
         while let Some(entry) = self.backlog.front() {
-            // SAFETY: the driver owns everything the entry points to: buffers and files in the operation's slot until completion, a timespec in `timespecs` until submission, and the counter in `woken`. Dropping the driver leaks all three.
+            // SAFETY: the driver owns everything the entry points to: buffers and files in the
+            // operation's slot until completion, a timespec in `timespecs` until submission, and
+            // the counter in `woken`. Dropping the driver leaks all three.
             if unsafe { submission.push(entry) }.is_err() {
                 return;
             }
@@ -210,16 +227,24 @@ impl Driver {
         }
     }
 
-    /// Starts the operation `entry` and keeps `resources` alive for it. An `endless` operation is cancelled when its future is dropped.
+    /// Starts the operation `entry` and keeps `resources` alive for it. An `endless` operation is
+    /// cancelled when its future is dropped.
     fn start(&mut self, entry: squeue::Entry, resources: OpResources, endless: bool) -> usize {
         self.disk += usize::from(!endless);
-        let key = self.slots.insert(Slot::Op { resources, waker: None, progress: Progress::InFlight, endless });
+        let key = self.slots.insert(Slot::Op {
+            resources,
+            waker: None,
+            progress: Progress::InFlight,
+            endless,
+        });
         self.push(entry.user_data(key as u64));
         key
     }
 
     fn poll(&mut self, key: usize, cx: &Context<'_>) -> Poll<(i32, OpResources)> {
-        let Slot::Op { waker, progress, .. } = &mut self.slots[key] else { unreachable!("an operation keeps its slot until it is taken") };
+        let Slot::Op { waker, progress, .. } = &mut self.slots[key] else {
+            unreachable!("an operation keeps its slot until it is taken")
+        };
         let Progress::Done(result) = *progress else {
             match waker {
                 Some(waker) => waker.clone_from(cx.waker()),
@@ -227,7 +252,9 @@ impl Driver {
             }
             return Poll::Pending;
         };
-        let Slot::Op { resources, .. } = self.slots.remove(key) else { unreachable!("matched above") };
+        let Slot::Op { resources, .. } = self.slots.remove(key) else {
+            unreachable!("matched above")
+        };
         Poll::Ready((result, resources))
     }
 
@@ -249,7 +276,8 @@ impl Driver {
         self.push(opcode::AsyncCancel::new(key as u64).build().user_data(tag::CANCELLED));
     }
 
-    /// Sets `readiness` whenever the socket has data or a connection to accept, until [`Driver::unwatch`].
+    /// Sets `readiness` whenever the socket has data or a connection to accept, until
+    /// [`Driver::unwatch`].
     pub(super) fn watch(&mut self, fd: RawFd, readiness: Rc<Readiness>) -> usize {
         let key = self.slots.insert(Slot::Watch { fd, readiness, stage: Stage::Watching });
         self.push(watching(fd, key));
@@ -268,7 +296,8 @@ impl Driver {
         }
     }
 
-    /// Ensures that the core wakes up by `deadline` (ns, same clock as `now`). Alarms are never cancelled, because arming one costs much more than a spurious wake-up.
+    /// Ensures that the core wakes up by `deadline` (ns, same clock as `now`). Alarms are never
+    /// cancelled, because arming one costs much more than a spurious wake-up.
     pub(super) fn alarm(&mut self, deadline: u64, now: u64) {
         if self.alarms.last().is_some_and(|next| *next <= deadline) {
             return;
@@ -289,30 +318,53 @@ impl Driver {
     /// Whether there is nothing to submit and nothing to reap.
     pub(super) fn is_idle(&mut self) -> bool {
         let submission = self.ring.submission();
-        let waits = !self.backlog.is_empty() || !submission.is_empty() || submission.taskrun() || submission.cq_overflow();
+        let waits = !self.backlog.is_empty()
+            || !submission.is_empty()
+            || submission.taskrun()
+            || submission.cq_overflow();
         drop(submission);
         !waits && self.ring.completion().is_empty()
     }
 
-    /// Submits pending entries and reaps completions, appending their wakers to `wake`. With `sleep`, blocks until there is a completion.
+    /// Submits pending entries and reaps completions, appending their wakers to `wake`. With
+    /// `sleep`, blocks until there is a completion.
     pub(super) fn enter(&mut self, sleep: bool, wake: &mut Vec<Waker>) -> io::Result<()> {
         if !self.listening {
             self.listening = true;
             let counter = (&raw mut *self.woken).cast::<u8>();
-            let entry = opcode::Read::new(types::Fd(self.eventfd.as_raw_fd()), counter, size_of::<u64>() as u32).build();
+            let entry = opcode::Read::new(
+                types::Fd(self.eventfd.as_raw_fd()),
+                counter,
+                size_of::<u64>() as u32,
+            )
+            .build();
             self.push(entry.user_data(tag::WOKEN));
         }
         self.fill();
         let sleep = sleep && self.backlog.is_empty() && self.ring.completion().is_empty();
         let waiting = self.ring.submission().len() as u32;
         self.stats.enters += 1;
-        // SAFETY: without an argument this only works on the ring's own queues; see `push` for what the entries point to.
-        let entered = unsafe { self.ring.submitter().enter::<libc::sigset_t>(waiting, u32::from(sleep), self.flags, None) };
+        // SAFETY: without an argument this only works on the ring's own queues; see `push` for what
+        // the entries point to.
+        let entered = unsafe {
+            self.ring.submitter().enter::<libc::sigset_t>(
+                waiting,
+                u32::from(sleep),
+                self.flags,
+                None,
+            )
+        };
         match entered {
-            Ok(taken) if taken == waiting as usize && self.backlog.is_empty() => self.timespecs.clear(),
+            Ok(taken) if taken == waiting as usize && self.backlog.is_empty() => {
+                self.timespecs.clear()
+            }
             Ok(_) => {}
             // Transient errors: a signal, a full completion queue, or lack of memory.
-            Err(e) if matches!(e.raw_os_error(), Some(libc::EINTR | libc::EBUSY | libc::EAGAIN | libc::ETIME)) => {}
+            Err(e)
+                if matches!(
+                    e.raw_os_error(),
+                    Some(libc::EINTR | libc::EBUSY | libc::EAGAIN | libc::ETIME)
+                ) => {}
             Err(e) => return Err(e),
         }
         self.reap();
@@ -371,9 +423,14 @@ impl Driver {
 }
 
 impl Drop for Driver {
-    /// Leaks the buffers of in-flight operations, because closing the ring does not wait for them to complete.
+    /// Leaks the buffers of in-flight operations, because closing the ring does not wait for them
+    /// to complete.
     fn drop(&mut self) {
-        std::mem::forget((std::mem::take(&mut self.slots), std::mem::take(&mut self.timespecs), std::mem::take(&mut self.woken)));
+        std::mem::forget((
+            std::mem::take(&mut self.slots),
+            std::mem::take(&mut self.timespecs),
+            std::mem::take(&mut self.woken),
+        ));
     }
 }
 
@@ -390,7 +447,12 @@ pub(super) struct Op {
 }
 
 impl Op {
-    fn start(driver: &Rc<RefCell<Driver>>, entry: squeue::Entry, resources: OpResources, endless: bool) -> Self {
+    fn start(
+        driver: &Rc<RefCell<Driver>>,
+        entry: squeue::Entry,
+        resources: OpResources,
+        endless: bool,
+    ) -> Self {
         let key = driver.borrow_mut().start(entry, resources, endless);
         Self { driver: Rc::clone(driver), key: Some(key) }
     }
@@ -404,11 +466,14 @@ impl Op {
         into: usize,
         len: usize,
     ) -> Self {
-        let entry = opcode::Read::new(types::Fd(fd), memory.ptr_at(into, len), len as u32).offset(position).build();
+        let entry = opcode::Read::new(types::Fd(fd), memory.ptr_at(into, len), len as u32)
+            .offset(position)
+            .build();
         Self::start(driver, entry, OpResources { _file: file, memory: Some(memory) }, false)
     }
 
-    /// Writes the range `piece` of the buffer at `position`. With `synced`, completes once the data is durable.
+    /// Writes the range `piece` of the buffer at `position`. With `synced`, completes once the data
+    /// is durable.
     pub(super) fn write(
         driver: &Rc<RefCell<Driver>>,
         (fd, file): (RawFd, Rc<dyn Any>),
@@ -419,7 +484,10 @@ impl Op {
     ) -> Self {
         let (from, len) = (piece.start, piece.len());
         let flags = if synced { libc::RWF_DSYNC } else { 0 };
-        let entry = opcode::Write::new(types::Fd(fd), memory.ptr_at(from, len), len as u32).offset(position).rw_flags(flags).build();
+        let entry = opcode::Write::new(types::Fd(fd), memory.ptr_at(from, len), len as u32)
+            .offset(position)
+            .rw_flags(flags)
+            .build();
         Self::start(driver, entry, OpResources { _file: file, memory: Some(memory) }, false)
     }
 
@@ -444,7 +512,10 @@ impl Future for Op {
         let polled = self.driver.borrow_mut().poll(key, cx);
         polled.map(|(result, resources)| {
             self.key = None;
-            (usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)), resources.memory)
+            (
+                usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)),
+                resources.memory,
+            )
         })
     }
 }

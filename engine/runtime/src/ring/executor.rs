@@ -4,15 +4,21 @@
 //!   inbox -> serve tasks for up to a slice -> background tasks, as much as they are due -> timers -> one call of the kernel -> ...
 //! ```
 //!
-//! An iteration costs one system call, regardless of the number of tasks and operations. The call does not block while any task is runnable. Otherwise the core sleeps in it until a completion, the next timer, or a wake-up from another thread. It may busy-poll briefly first ([`super::idle_poll`]), unless the pool is computing and may need the CPU, or the CPU is contended ([`super::contention`]).
+//! An iteration costs one system call, regardless of the number of tasks and operations. The call
+//! does not block while any task is runnable. Otherwise the core sleeps in it until a completion,
+//! the next timer, or a wake-up from another thread. It may busy-poll briefly first
+//! ([`super::idle_poll`]), unless the pool is computing and may need the CPU, or the CPU is
+//! contended ([`super::contention`]).
 //!
-//! [`SchedulingClass::First`] tasks run before other serving tasks. Background tasks run in short slices when there is nothing to serve. Under load they get 1/[`BACKGROUND_PART`] of the serving time.
+//! [`SchedulingClass::First`] tasks run before other serving tasks. Background tasks run in short
+//! slices when there is nothing to serve. Under load they get 1/[`BACKGROUND_PART`] of the serving
+//! time.
 
 use super::{
     contention::Contention,
     driver::{Driver, Op, RingStats},
+    idle_poll::{IdlePoll, WaitKind},
     memory::Memory,
-    idle_poll::{WaitKind, IdlePoll},
     tasks::{self, Inbox, Ready},
     timers::{Sleep, Timers},
 };
@@ -65,8 +71,11 @@ impl Local {
     /// Spawns a detached task.
     pub(super) fn spawn(&self, class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
         let inbox = Arc::clone(&self.inbox);
-        let schedule = async_task::WithInfo(move |task, info: async_task::ScheduleInfo| inbox.schedule(task, info.woken_while_running));
-        let (task, handle) = async_task::Builder::new().metadata(class).spawn_local(|_| task, schedule);
+        let schedule = async_task::WithInfo(move |task, info: async_task::ScheduleInfo| {
+            inbox.schedule(task, info.woken_while_running)
+        });
+        let (task, handle) =
+            async_task::Builder::new().metadata(class).spawn_local(|_| task, schedule);
         handle.detach();
         task.schedule();
     }
@@ -100,11 +109,25 @@ impl Local {
         self.driver.borrow().stats
     }
 
-    pub(super) fn read(&self, file: (RawFd, Rc<dyn Any>), position: u64, memory: Memory, into: usize, len: usize) -> Op {
+    pub(super) fn read(
+        &self,
+        file: (RawFd, Rc<dyn Any>),
+        position: u64,
+        memory: Memory,
+        into: usize,
+        len: usize,
+    ) -> Op {
         Op::read(&self.driver, file, position, memory, into, len)
     }
 
-    pub(super) fn write(&self, file: (RawFd, Rc<dyn Any>), position: u64, memory: Memory, piece: Range<usize>, synced: bool) -> Op {
+    pub(super) fn write(
+        &self,
+        file: (RawFd, Rc<dyn Any>),
+        position: u64,
+        memory: Memory,
+        piece: Range<usize>,
+        synced: bool,
+    ) -> Op {
         Op::write(&self.driver, file, position, memory, piece, synced)
     }
 
@@ -149,8 +172,14 @@ impl Executor {
         &self.local
     }
 
-    /// Runs tasks until `main` completes. Unfinished tasks are then leaked, because the kernel may still write to their buffers and the process is about to exit. The core does not busy-poll while `pool_is_busy` returns true.
-    pub(super) fn run<T: 'static>(self, main: impl Future<Output = T> + 'static, pool_is_busy: impl Fn() -> bool) -> io::Result<T> {
+    /// Runs tasks until `main` completes. Unfinished tasks are then leaked, because the kernel may
+    /// still write to their buffers and the process is about to exit. The core does not busy-poll
+    /// while `pool_is_busy` returns true.
+    pub(super) fn run<T: 'static>(
+        self,
+        main: impl Future<Output = T> + 'static,
+        pool_is_busy: impl Fn() -> bool,
+    ) -> io::Result<T> {
         let local = self.local;
         let outcome = Rc::new(RefCell::new(None));
         let place = Rc::clone(&outcome);
@@ -168,7 +197,11 @@ impl Executor {
 }
 
 /// Runs the event loop until `outcome` is set.
-fn event_loop<T>(local: &Rc<Local>, outcome: &RefCell<Option<T>>, pool_is_busy: &dyn Fn() -> bool) -> io::Result<T> {
+fn event_loop<T>(
+    local: &Rc<Local>,
+    outcome: &RefCell<Option<T>>,
+    pool_is_busy: &dyn Fn() -> bool,
+) -> io::Result<T> {
     let (mut wake, mut credit): (Vec<Waker>, u64) = (Vec::new(), 0);
     loop {
         while let Some(task) = local.inbox.take() {
@@ -184,7 +217,8 @@ fn event_loop<T>(local: &Rc<Local>, outcome: &RefCell<Option<T>>, pool_is_busy: 
             if local.ready.is_empty(SchedulingClass::Serve) {
                 ran += run_slice(local, SchedulingClass::Background, BACKGROUND_SLICE);
             } else if credit > 0 {
-                let took = run_slice(local, SchedulingClass::Background, credit.min(BACKGROUND_SLICE));
+                let took =
+                    run_slice(local, SchedulingClass::Background, credit.min(BACKGROUND_SLICE));
                 (ran, credit) = (ran + took, credit.saturating_sub(took));
             }
         }
@@ -195,7 +229,11 @@ fn event_loop<T>(local: &Rc<Local>, outcome: &RefCell<Option<T>>, pool_is_busy: 
 }
 
 /// Fires expired timers and polls the ring, blocking if no task is runnable.
-fn poll_events(local: &Local, wake: &mut Vec<Waker>, pool_is_busy: &dyn Fn() -> bool) -> io::Result<()> {
+fn poll_events(
+    local: &Local,
+    wake: &mut Vec<Waker>,
+    pool_is_busy: &dyn Fn() -> bool,
+) -> io::Result<()> {
     {
         let mut timers = local.timers.borrow_mut();
         if let Some(next) = timers.next() {
@@ -207,7 +245,9 @@ fn poll_events(local: &Local, wake: &mut Vec<Waker>, pool_is_busy: &dyn Fn() -> 
             }
         }
     }
-    let idle = wake.is_empty() && local.ready.is_empty(SchedulingClass::Serve) && local.ready.is_empty(SchedulingClass::Background);
+    let idle = wake.is_empty()
+        && local.ready.is_empty(SchedulingClass::Serve)
+        && local.ready.is_empty(SchedulingClass::Background);
     let mut driver = local.driver.borrow_mut();
     if !idle {
         return if driver.is_idle() { Ok(()) } else { driver.enter(false, wake) };
@@ -221,7 +261,8 @@ fn poll_events(local: &Local, wake: &mut Vec<Waker>, pool_is_busy: &dyn Fn() -> 
     entered
 }
 
-/// Submits pending entries and busy-polls if that is likely to pay off. Returns whether an event arrived.
+/// Submits pending entries and busy-polls if that is likely to pay off. Returns whether an event
+/// arrived.
 fn busy_poll(local: &Local, driver: &mut Driver, wake: &mut Vec<Waker>) -> io::Result<bool> {
     let what = if driver.awaits_disk() { WaitKind::Disk } else { WaitKind::Anything };
     let mut idle_poll = local.idle_poll.borrow_mut();
@@ -230,7 +271,8 @@ fn busy_poll(local: &Local, driver: &mut Driver, wake: &mut Vec<Waker>) -> io::R
     if local.contention.borrow_mut().is_contended(began) {
         return Ok(false);
     }
-    // Every completion counts, even one that wakes no task: an expired alarm must be re-armed before the core sleeps.
+    // Every completion counts, even one that wakes no task: an expired alarm must be re-armed
+    // before the core sleeps.
     let completed = driver.stats.completed;
     if !driver.is_idle() {
         driver.enter(false, wake)?;
@@ -264,7 +306,9 @@ fn run_slice(local: &Local, class: SchedulingClass, slice: u64) -> u64 {
     while let Some(task) = local.ready.pop(class) {
         task.run();
         ran += 1;
-        if (class == SchedulingClass::Background || ran.is_multiple_of(TASKS_PER_CLOCK_READ)) && now() >= ends {
+        if (class == SchedulingClass::Background || ran.is_multiple_of(TASKS_PER_CLOCK_READ))
+            && now() >= ends
+        {
             break;
         }
     }

@@ -15,7 +15,8 @@ use std::{
 
 /// Maximum size of a single write operation, which bounds the delay for concurrent writes.
 const WRITE_BYTES_MAX: usize = 1 << 20;
-/// Chunk size for larger writes. These are not latency-critical, and other disk I/O waits for at most one chunk.
+/// Chunk size for larger writes. These are not latency-critical, and other disk I/O waits for at
+/// most one chunk.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// A file of the core that opened it.
@@ -89,15 +90,23 @@ impl RingFile {
         let (mut memory, mut done) = (buf.0, 0);
         let len = IoBuf::len(&memory);
         check_aligned("write", &self.path, position, len)?;
-        // A short write is legal but rare (a signal, or a nearly full disk). Resume after the last completely written block.
+        // A short write is legal but rare (a signal, or a nearly full disk). Resume after the last
+        // completely written block.
         while done < len {
-            let piece = done..len.min(done + if len <= WRITE_BYTES_MAX { len } else { PIECE_BYTES });
-            let (wrote, back) = self.local.write(self.handle(), position + done as u64, memory, piece, synced).await;
+            let piece =
+                done..len.min(done + if len <= WRITE_BYTES_MAX { len } else { PIECE_BYTES });
+            let (wrote, back) = self
+                .local
+                .write(self.handle(), position + done as u64, memory, piece, synced)
+                .await;
             memory = back.expect("a write gives its memory back");
             match wrote {
                 Ok(n) if n >= BLOCK_BYTES => done += n / BLOCK_BYTES * BLOCK_BYTES,
                 Ok(_) => {
-                    let full = io::Error::new(io::ErrorKind::StorageFull, format!("only {done} of {len} bytes could be written"));
+                    let full = io::Error::new(
+                        io::ErrorKind::StorageFull,
+                        format!("only {done} of {len} bytes could be written"),
+                    );
                     return Err(disk_error("write", &self.path, full));
                 }
                 Err(e) if is_transient(&e) => {}
@@ -129,7 +138,10 @@ impl File for RingFile {
         let (mut memory, mut done) = (Memory::new(len), 0);
         // A short read usually means EOF. That is certain after an empty read or a partial block.
         while done < len {
-            let (read, back) = self.local.read(self.handle(), position + done as u64, memory, done, len - done).await;
+            let (read, back) = self
+                .local
+                .read(self.handle(), position + done as u64, memory, done, len - done)
+                .await;
             memory = back.expect("a read gives its memory back");
             match read {
                 Ok(n) => {
@@ -150,7 +162,8 @@ impl File for RingFile {
         self.write(position, buf, false).await
     }
 
-    /// Writes and syncs in one kernel operation if the buffer is small enough, so that the core is woken only once.
+    /// Writes and syncs in one kernel operation if the buffer is small enough, so that the core is
+    /// woken only once.
     async fn write_synced_at(&self, position: u64, buf: RingBuf) -> Result<()> {
         if IoBuf::len(&buf) <= WRITE_BYTES_MAX {
             return self.write(position, buf, true).await;
@@ -160,20 +173,31 @@ impl File for RingFile {
     }
 
     async fn sync(&self) -> Result<()> {
-        self.local.sync(self.handle()).await.0.map(drop).map_err(|e| disk_error("sync", &self.path, e))
+        self.local
+            .sync(self.handle())
+            .await
+            .0
+            .map(drop)
+            .map_err(|e| disk_error("sync", &self.path, e))
     }
 
     async fn truncate(&self, len: u64) -> Result<()> {
         let file = self.file().try_clone().map_err(|e| disk_error("truncate", &self.path, e))?;
-        self.pool.call("truncate", move || file.set_len(len)).await?.map_err(|e| disk_error("truncate", &self.path, e))
+        self.pool
+            .call("truncate", move || file.set_len(len))
+            .await?
+            .map_err(|e| disk_error("truncate", &self.path, e))
     }
 
     async fn close(mut self) -> Result<()> {
         match self.file.take().and_then(Rc::into_inner) {
-            Some(file) => {
-                self.pool.call("close", move || crate::sys::close(file.into())).await?.map_err(|e| disk_error("close", &self.path, e))
-            }
-            // A cancelled operation still holds the file, which closes when that operation completes.
+            Some(file) => self
+                .pool
+                .call("close", move || crate::sys::close(file.into()))
+                .await?
+                .map_err(|e| disk_error("close", &self.path, e)),
+            // A cancelled operation still holds the file, which closes when that operation
+            // completes.
             None => Ok(()),
         }
     }

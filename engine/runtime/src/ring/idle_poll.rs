@@ -1,10 +1,14 @@
 //! Decides whether an idle core busy-polls before it sleeps. Does no I/O.
 //!
-//! Sleeping and waking up costs tens of microseconds, mostly CPU wake-up latency. A disk operation takes about as long, and a client often sends its next request as quickly. So a core polls first, like Seastar's reactors (`--idle-poll-time-us`). Unsuccessful polls cause exponential backoff, so a core without load rarely polls.
+//! Sleeping and waking up costs tens of microseconds, mostly CPU wake-up latency. A disk operation
+//! takes about as long, and a client often sends its next request as quickly. So a core polls
+//! first, like Seastar's reactors (`--idle-poll-time-us`). Unsuccessful polls cause exponential
+//! backoff, so a core without load rarely polls.
 
 use std::time::Duration;
 
-/// Maximum number of consecutive skipped polls (powers of two): when waiting for the disk, which is certain to respond, and otherwise.
+/// Maximum number of consecutive skipped polls (powers of two): when waiting for the disk, which is
+/// certain to respond, and otherwise.
 const SKIP_MAX: [u32; 2] = [4, 64];
 
 /// The event that an idle core waits for.
@@ -35,7 +39,8 @@ impl IdlePoll {
         Self { poll_ns: duration.as_nanos() as u64, backoffs: Default::default() }
     }
 
-    /// Returns how long to poll now, in ns, or `None` to sleep. Disk waits get twice the time, because disk latency is predictable and often close to that.
+    /// Returns how long to poll now, in ns, or `None` to sleep. Disk waits get twice the time,
+    /// because disk latency is predictable and often close to that.
     pub(super) fn next_poll(&mut self, what: WaitKind) -> Option<u64> {
         let backoff = &mut self.backoffs[what as usize];
         if self.poll_ns == 0 {
@@ -51,7 +56,8 @@ impl IdlePoll {
     /// Records whether a poll found an event.
     pub(super) fn record_poll(&mut self, what: WaitKind, found: bool) {
         let backoff = &mut self.backoffs[what as usize];
-        backoff.skip_next = if found { 0 } else { (2 * backoff.skip_next).clamp(1, SKIP_MAX[what as usize]) };
+        backoff.skip_next =
+            if found { 0 } else { (2 * backoff.skip_next).clamp(1, SKIP_MAX[what as usize]) };
         backoff.skip = backoff.skip_next;
     }
 }

@@ -1,6 +1,8 @@
 //! Aligned buffers for direct I/O.
 //!
-//! Freed buffers are cached per thread, so the allocator does not constantly split and merge blocks of these sizes. Size classes are powers of two from one block to [`KEPT_BYTES_MAX`]; larger buffers are not cached.
+//! Freed buffers are cached per thread, so the allocator does not constantly split and merge blocks
+//! of these sizes. Size classes are powers of two from one block to [`KEPT_BYTES_MAX`]; larger
+//! buffers are not cached.
 #![expect(unsafe_code, reason = "direct I/O needs an alignment that Vec cannot provide")]
 
 use crate::{IoBuf, limits::BLOCK_BYTES};
@@ -45,7 +47,8 @@ fn class(capacity: usize) -> Option<usize> {
 }
 
 fn layout(capacity: usize) -> Layout {
-    Layout::from_size_align(capacity, BLOCK_BYTES).expect("a capacity is at most a few MiB, and a block is a power of two")
+    Layout::from_size_align(capacity, BLOCK_BYTES)
+        .expect("a capacity is at most a few MiB, and a block is a power of two")
 }
 
 fn release(at: NonNull<u8>, capacity: usize) {
@@ -53,7 +56,8 @@ fn release(at: NonNull<u8>, capacity: usize) {
     unsafe { dealloc(at.as_ptr(), layout(capacity)) }
 }
 
-/// Memory for whole blocks, aligned to a block, of which the first `filled` bytes have been written.
+/// Memory for whole blocks, aligned to a block, of which the first `filled` bytes have been
+/// written.
 pub(super) struct Memory {
     at: NonNull<u8>,
     capacity: usize,
@@ -64,7 +68,11 @@ impl Memory {
     /// Returns an empty buffer with a capacity of at least `bytes`.
     pub(super) fn new(bytes: usize) -> Self {
         let blocks = bytes.div_ceil(BLOCK_BYTES).max(1);
-        let capacity = if blocks * BLOCK_BYTES <= KEPT_BYTES_MAX { blocks.next_power_of_two() } else { blocks } * BLOCK_BYTES;
+        let capacity = if blocks * BLOCK_BYTES <= KEPT_BYTES_MAX {
+            blocks.next_power_of_two()
+        } else {
+            blocks
+        } * BLOCK_BYTES;
         let kept = class(capacity).and_then(|class| {
             let take = |kept: &RefCell<BufferCache>| {
                 let mut kept = kept.borrow_mut();
@@ -75,8 +83,10 @@ impl Memory {
             KEPT.try_with(take).ok().flatten()
         });
         // SAFETY: the layout's size is not zero.
-        let at = kept
-            .unwrap_or_else(|| NonNull::new(unsafe { alloc(layout(capacity)) }).unwrap_or_else(|| handle_alloc_error(layout(capacity))));
+        let at = kept.unwrap_or_else(|| {
+            NonNull::new(unsafe { alloc(layout(capacity)) })
+                .unwrap_or_else(|| handle_alloc_error(layout(capacity)))
+        });
         Self { at, capacity, filled: 0 }
     }
 
@@ -85,7 +95,11 @@ impl Memory {
     /// # Panics
     /// If the range exceeds the capacity.
     pub(super) fn ptr_at(&self, from: usize, len: usize) -> *mut u8 {
-        assert!(from.checked_add(len).is_some_and(|end| end <= self.capacity), "{len} bytes from {from} of {} bytes", self.capacity);
+        assert!(
+            from.checked_add(len).is_some_and(|end| end <= self.capacity),
+            "{len} bytes from {from} of {} bytes",
+            self.capacity
+        );
         // SAFETY: just checked to lie inside the allocation.
         unsafe { self.at.as_ptr().add(from) }
     }
@@ -148,7 +162,8 @@ impl Drop for Memory {
     fn drop(&mut self) {
         let keep = |kept: &RefCell<BufferCache>| {
             let mut kept = kept.borrow_mut();
-            let class = class(self.capacity).filter(|_| kept.bytes + self.capacity <= KEPT_BYTES_ALL)?;
+            let class =
+                class(self.capacity).filter(|_| kept.bytes + self.capacity <= KEPT_BYTES_ALL)?;
             kept.bytes += self.capacity;
             kept.free[class].push(self.at);
             Some(())
@@ -168,11 +183,16 @@ mod tests {
         let mut sizes = Vec::new();
         for bytes in [0, 1, 4096, 4097, 100_000, KEPT_BYTES_MAX, KEPT_BYTES_MAX + 1] {
             let mut memory = Memory::new(bytes);
-            assert!(memory.at.as_ptr().addr().is_multiple_of(BLOCK_BYTES) && memory.capacity >= bytes.max(1));
+            assert!(
+                memory.at.as_ptr().addr().is_multiple_of(BLOCK_BYTES)
+                    && memory.capacity >= bytes.max(1)
+            );
             memory.put(&vec![7; bytes]);
             memory.pad_to_block();
             assert_eq!(memory.len(), bytes.next_multiple_of(BLOCK_BYTES));
-            assert!(memory[..bytes].iter().all(|b| *b == 7) && memory[bytes..].iter().all(|b| *b == 0));
+            assert!(
+                memory[..bytes].iter().all(|b| *b == 7) && memory[bytes..].iter().all(|b| *b == 0)
+            );
             sizes.push(memory.capacity);
         }
         assert_eq!(sizes, [4096, 4096, 4096, 8192, 131_072, KEPT_BYTES_MAX, KEPT_BYTES_MAX + 4096]);
@@ -185,7 +205,10 @@ mod tests {
         drop((0..10).map(|_| Memory::new(KEPT_BYTES_MAX)).collect::<Vec<_>>());
         KEPT.with_borrow(|kept| {
             assert_eq!(kept.bytes, KEPT_BYTES_ALL);
-            assert_eq!(kept.free.iter().map(Vec::len).sum::<usize>(), KEPT_BYTES_ALL / KEPT_BYTES_MAX);
+            assert_eq!(
+                kept.free.iter().map(Vec::len).sum::<usize>(),
+                KEPT_BYTES_ALL / KEPT_BYTES_MAX
+            );
         });
     }
 

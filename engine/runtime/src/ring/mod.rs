@@ -15,15 +15,19 @@
 //! - [`raw`]: receiving into spare capacity
 //!
 //! A task that panics halts the node. A core that ends leaks what its tasks hold.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the runtime implements real I/O and clocks")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the runtime implements real I/O and clocks"
+)]
 
 mod contention;
 mod driver;
 mod executor;
 mod file;
+mod idle_poll;
 mod memory;
 mod net;
-mod idle_poll;
 mod raw;
 mod tasks;
 mod timers;
@@ -84,7 +88,8 @@ impl Backend for RingRt {
     ) -> T {
         let random = RefCell::new(SmallRng::seed_from_u64(plan.seed));
         let local = Rc::clone(executor.local());
-        let rt = Self { shared: Rc::new(Shared { core: plan.core, pool: pool.clone(), random, local }) };
+        let rt =
+            Self { shared: Rc::new(Shared { core: plan.core, pool: pool.clone(), random, local }) };
         executor
             .run(main(rt.clone()), move || pool.is_computing())
             .unwrap_or_else(|e| rt.halt(&format!("io_uring failed on core {}: {e}", plan.core)))
@@ -146,7 +151,12 @@ impl Rt for RingRt {
         }
     }
 
-    fn spawn(&self, name: &'static str, class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
+    fn spawn(
+        &self,
+        name: &'static str,
+        class: SchedulingClass,
+        task: impl Future<Output = ()> + 'static,
+    ) {
         let rt = self.clone();
         let guarded = async move {
             let caught = futures_lite::FutureExt::catch_unwind(AssertUnwindSafe(task)).await;
@@ -176,7 +186,8 @@ impl Rt for RingRt {
         if how == Open::Create {
             options.create(true).truncate(true);
         }
-        let file = paths::call(&self.shared.pool, "open", path, move |path| options.open(path)).await?;
+        let file =
+            paths::call(&self.shared.pool, "open", path, move |path| options.open(path)).await?;
         let (local, pool) = (Rc::clone(&self.shared.local), self.shared.pool.clone());
         Ok(RingFile { file: Some(Rc::new(file)), path: path.to_path_buf(), local, pool })
     }

@@ -1,6 +1,8 @@
 //! Sockets on the core's ring.
 //!
-//! One multishot poll per socket reports readability, and data is received directly into the caller's buffer. A send is attempted immediately and waits only if the send buffer is full. Nothing is buffered here.
+//! One multishot poll per socket reports readability, and data is received directly into the
+//! caller's buffer. A send is attempted immediately and waits only if the send buffer is full.
+//! Nothing is buffered here.
 
 use super::{
     driver::Readiness,
@@ -40,7 +42,8 @@ impl Watch {
         Self { local: Rc::clone(local), readiness, key }
     }
 
-    /// Retries `what` until it does not return `WouldBlock`. Yields first if the time slice has expired, because a socket may always be ready.
+    /// Retries `what` until it does not return `WouldBlock`. Yields first if the time slice has
+    /// expired, because a socket may always be ready.
     async fn when_ready<T>(&self, mut what: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         self.local.yield_if_needed().await;
         loop {
@@ -63,7 +66,8 @@ impl Drop for Watch {
     }
 }
 
-/// State shared by both halves of a connection. The socket can outlive it while a poll for writability is in flight.
+/// State shared by both halves of a connection. The socket can outlive it while a poll for
+/// writability is in flight.
 struct Stream {
     watch: Watch,
     socket: Rc<Socket>,
@@ -136,7 +140,10 @@ pub struct RingRead(Rc<Stream>);
 impl ConnRead for RingRead {
     async fn recv(&mut self, into: &mut BytesMut) -> Result<usize> {
         let Stream { watch, socket, .. } = &*self.0;
-        let received = watch.when_ready(|| super::raw::fill(into, |spare| socket.recv(spare))).await.map_err(net_error("receive"))?;
+        let received = watch
+            .when_ready(|| super::raw::fill(into, |spare| socket.recv(spare)))
+            .await
+            .map_err(net_error("receive"))?;
         // A short read means that the socket is drained, which saves another system call.
         if !into.spare_capacity_mut().is_empty() {
             watch.readiness.emptied();
@@ -183,7 +190,8 @@ impl ConnWrite for RingWrite {
     }
 }
 
-/// A listening socket of one core; the kernel spreads connections over the cores that listen on the same address.
+/// A listening socket of one core; the kernel spreads connections over the cores that listen on the
+/// same address.
 pub struct RingListener {
     watch: Watch,
     socket: Socket,

@@ -7,7 +7,9 @@
 //!
 //! The queues are bounded by the number of tasks, since a task is queued at most once.
 //!
-//! Before sleeping, a core sets a flag ([`Inbox::prepare_park`]) and then checks the inbox again. A waker pushes its task and then checks the flag. Both use sequentially consistent fences, so at least one side sees the other's write.
+//! Before sleeping, a core sets a flag ([`Inbox::prepare_park`]) and then checks the inbox again. A
+//! waker pushes its task and then checks the flag. Both use sequentially consistent fences, so at
+//! least one side sees the other's write.
 
 use crate::SchedulingClass;
 use async_task::Runnable;
@@ -40,7 +42,8 @@ impl Ready {
         }
     }
 
-    /// Enqueues a task at the back. A [`SchedulingClass::First`] task goes to the front unless it yielded.
+    /// Enqueues a task at the back. A [`SchedulingClass::First`] task goes to the front unless it
+    /// yielded.
     pub(super) fn push(&self, task: Task, yields: bool) {
         let class = *task.metadata();
         let mut queue = self.of(class).borrow_mut();
@@ -134,7 +137,8 @@ impl Inbox {
         self.tasks.pop()
     }
 
-    /// Marks the core as sleeping. Returns false if it must stay awake because the inbox is not empty.
+    /// Marks the core as sleeping. Returns false if it must stay awake because the inbox is not
+    /// empty.
     pub(super) fn prepare_park(&self) -> bool {
         self.asleep.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);

@@ -112,7 +112,10 @@ mod tests {
     #[test]
     fn sleepers_wake_in_order_and_leave_nothing() {
         let timers: Rc<RefCell<Timers>> = Rc::default();
-        let mut sleeps: Vec<_> = [30, 10, 20, 10].map(|after| Sleep::new(&timers, || NOW.get(), after)).into_iter().collect();
+        let mut sleeps: Vec<_> = [30, 10, 20, 10]
+            .map(|after| Sleep::new(&timers, || NOW.get(), after))
+            .into_iter()
+            .collect();
         let count = Arc::new(Count::default());
         let waker = Waker::from(Arc::clone(&count));
         let mut cx = Context::from_waker(&waker);

@@ -67,12 +67,17 @@ pub(super) async fn dial(rt: &SimRt, to: SocketAddr) -> Result<SimConn> {
     for attempt in 0..SYN_TRIES {
         let delay = latency(rt.node, target, &mut rt.world.rng.borrow_mut());
         rt.later(delay, || ()).await;
-        let Some(answer) = rt.net().map(|mut net| net.syn(&rt.world, (rt.node, rt.incarnation), to)) else {
+        let Some(answer) =
+            rt.net().map(|mut net| net.syn(&rt.world, (rt.node, rt.incarnation), to))
+        else {
             return pending().await;
         };
         match answer {
             Syn::Connected(conn) => {
-                let local = rt.net().and_then(|net| net.local(conn, 0)).expect("a connection made just now");
+                let local = rt
+                    .net()
+                    .and_then(|net| net.local(conn, 0))
+                    .expect("a connection made just now");
                 let socket = Rc::new(Socket { rt: rt.clone(), conn, side: 0, local, peer: to });
                 rt.later(delay, || ()).await;
                 return Ok(SimConn(socket));
@@ -92,7 +97,9 @@ pub(super) async fn dial(rt: &SimRt, to: SocketAddr) -> Result<SimConn> {
 
 pub(super) async fn listen(rt: &SimRt, at: SocketAddr) -> Result<SimListener> {
     let id = rt.world.id();
-    let Some(bound) = rt.net().map(|mut net| net.listen(id, (rt.node, rt.core, rt.incarnation), at)) else {
+    let Some(bound) =
+        rt.net().map(|mut net| net.listen(id, (rt.node, rt.core, rt.incarnation), at))
+    else {
         return pending().await;
     };
     let at = bound.map_err(|source| IoError::Net { doing: format!("listen on {at}"), source })?;
@@ -116,11 +123,18 @@ impl Listener for SimListener {
 
     async fn accept(&self) -> Result<SimConn> {
         poll_fn(|cx| {
-            let Some(accepted) = self.rt.net().and_then(|mut net| net.accept(self.id, cx.waker())) else {
+            let Some(accepted) = self.rt.net().and_then(|mut net| net.accept(self.id, cx.waker()))
+            else {
                 return Poll::Pending;
             };
             let (conn, local, peer) = accepted;
-            Poll::Ready(Ok(SimConn(Rc::new(Socket { rt: self.rt.clone(), conn, side: 1, local, peer }))))
+            Poll::Ready(Ok(SimConn(Rc::new(Socket {
+                rt: self.rt.clone(),
+                conn,
+                side: 1,
+                local,
+                peer,
+            }))))
         })
         .await
     }
@@ -145,12 +159,19 @@ impl Conn for SimConn {
 
 impl ConnRead for SimConnRead {
     async fn recv(&mut self, into: &mut BytesMut) -> Result<usize> {
-        assert!(into.capacity() > into.len(), "recv needs spare capacity: without any, 0 would mean the end");
+        assert!(
+            into.capacity() > into.len(),
+            "recv needs spare capacity: without any, 0 would mean the end"
+        );
         let Socket { rt, conn, side, peer, .. } = &*self.0;
-        poll_fn(|cx| match rt.net().map(|mut net| net.recv(&rt.world, *conn, *side, into, cx.waker())) {
-            Some(Io::Done(n)) => Poll::Ready(Ok(n)),
-            Some(Io::Broken(kind)) => Poll::Ready(Err(net_error(format!("receive from {peer}"))(kind))),
-            Some(Io::Wait) | None => Poll::Pending,
+        poll_fn(|cx| {
+            match rt.net().map(|mut net| net.recv(&rt.world, *conn, *side, into, cx.waker())) {
+                Some(Io::Done(n)) => Poll::Ready(Ok(n)),
+                Some(Io::Broken(kind)) => {
+                    Poll::Ready(Err(net_error(format!("receive from {peer}"))(kind)))
+                }
+                Some(Io::Wait) | None => Poll::Pending,
+            }
         })
         .await
     }
@@ -162,10 +183,17 @@ impl ConnWrite for SimConnWrite {
         for piece in pieces {
             let mut left = piece.clone();
             while !left.is_empty() {
-                poll_fn(|cx| match rt.net().map(|mut net| net.send(&rt.world, *conn, *side, &mut left, cx.waker())) {
-                    Some(Io::Done(_)) => Poll::Ready(Ok(())),
-                    Some(Io::Broken(kind)) => Poll::Ready(Err(net_error(format!("send to {peer}"))(kind))),
-                    Some(Io::Wait) | None => Poll::Pending,
+                poll_fn(|cx| {
+                    match rt
+                        .net()
+                        .map(|mut net| net.send(&rt.world, *conn, *side, &mut left, cx.waker()))
+                    {
+                        Some(Io::Done(_)) => Poll::Ready(Ok(())),
+                        Some(Io::Broken(kind)) => {
+                            Poll::Ready(Err(net_error(format!("send to {peer}"))(kind)))
+                        }
+                        Some(Io::Wait) | None => Poll::Pending,
+                    }
                 })
                 .await?;
             }

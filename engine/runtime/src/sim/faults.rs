@@ -1,6 +1,9 @@
 //! Faults that a simulation can inject.
 //!
-//! Even without a plan, a crash keeps, drops or tears unsynced data, tasks run in any order, and streams arrive in chunks of any size: the contract of [`crate::rt`] allows this. The plan adds hardware faults. Each is counted in [`super::Sim::coverage`] under the name given in its field's documentation.
+//! Even without a plan, a crash keeps, drops or tears unsynced data, tasks run in any order, and
+//! streams arrive in chunks of any size: the contract of [`crate::rt`] allows this. The plan adds
+//! hardware faults. Each is counted in [`super::Sim::coverage`] under the name given in its field's
+//! documentation.
 
 use std::time::Duration;
 
@@ -11,7 +14,9 @@ pub struct FaultPlan {
     pub read_error: f64,
     /// Per write: returns EIO and leaves any mix of old and new sectors (`write_error`).
     pub write_error: f64,
-    /// Per sync: returns EIO (`sync_error`). A file loses its dirty data, and the next sync succeeds. For a directory, either the next sync covers the changes or the file system is read-only until remounted (`file_system_read_only`).
+    /// Per sync: returns EIO (`sync_error`). A file loses its dirty data, and the next sync
+    /// succeeds. For a directory, either the next sync covers the changes or the file system is
+    /// read-only until remounted (`file_system_read_only`).
     pub sync_error: f64,
     /// Per write: lands a few blocks away and reports success (`misdirected_write`).
     pub misdirected_write: f64,
@@ -23,7 +28,8 @@ pub struct FaultPlan {
     pub lost_name: f64,
     /// Per wall clock read: the clock jumps by up to an hour in either direction (`wall_jump`).
     pub wall_jump: f64,
-    /// Maximum relative drift of a node's monotonic clock in either direction, chosen at each start (`mono_drift`).
+    /// Maximum relative drift of a node's monotonic clock in either direction, chosen at each start
+    /// (`mono_drift`).
     pub mono_drift: f64,
     /// Per poll: the core first pauses for up to 100 ms (`core_pause`).
     pub core_pause: f64,
@@ -42,7 +48,8 @@ impl FaultPlan {
         Self::default()
     }
 
-    /// Faults that a node must survive without an operator: slow disks, clock skew, paused cores, bad links.
+    /// Faults that a node must survive without an operator: slow disks, clock skew, paused cores,
+    /// bad links.
     #[must_use]
     pub fn survivable() -> Self {
         Self {
@@ -79,9 +86,11 @@ pub enum DiskFault {
     ReadError,
     /// The next write fails with EIO and leaves any mixture of old and new sectors.
     WriteError,
-    /// The next sync fails with EIO: of a file, it drops what was dirty; of a directory, see [`FaultPlan::sync_error`].
+    /// The next sync fails with EIO: of a file, it drops what was dirty; of a directory, see
+    /// [`FaultPlan::sync_error`].
     SyncError,
-    /// The next directory sync fails with EIO; its changes stay visible, but no later sync covers them. No known file system does this. Code that recognises stale names tolerates it.
+    /// The next directory sync fails with EIO; its changes stay visible, but no later sync covers
+    /// them. No known file system does this. Code that recognises stale names tolerates it.
     DirChangesDropped,
     /// The next write fails with ENOSPC.
     NoSpace,

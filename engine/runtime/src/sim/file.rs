@@ -1,7 +1,8 @@
 //! Files as the node sees them: the model of `disk`, with time.
 //!
-//! An operation begins when its future is first polled and has its effect when its time is over. A write whose future
-//! was dropped in between happens or not, by the seed; so does one that a crash interrupts.
+//! An operation begins when its future is first polled and has its effect when its time is over. A
+//! write whose future was dropped in between happens or not, by the seed; so does one that a crash
+//! interrupts.
 
 use super::{
     disk::{Disk, Ino},
@@ -55,7 +56,10 @@ const NAME_NS: std::ops::RangeInclusive<u64> = 5_000..=500_000;
 
 impl SimRt {
     /// Runs `op` on this node's disk, unless this incarnation has ended.
-    pub(super) fn with_disk<T>(&self, op: impl FnOnce(&mut Disk, &mut super::rng::SimRng) -> T) -> Option<T> {
+    pub(super) fn with_disk<T>(
+        &self,
+        op: impl FnOnce(&mut Disk, &mut super::rng::SimRng) -> T,
+    ) -> Option<T> {
         if !self.world.alive(self.node, self.incarnation) {
             return None;
         }
@@ -64,7 +68,9 @@ impl SimRt {
         Some(op(&mut node.disk, &mut self.world.rng.borrow_mut()))
     }
 
-    /// Calls `begin`, then `end` after a simulated latency, and returns the result of `end`. The last argument of `end` is whether the future is still awaited. Never completes if this incarnation has ended.
+    /// Calls `begin`, then `end` after a simulated latency, and returns the result of `end`. The
+    /// last argument of `end` is whether the future is still awaited. Never completes if this
+    /// incarnation has ended.
     pub(super) async fn disk_op<B: 'static, T: 'static>(
         &self,
         op: DiskOp,
@@ -106,12 +112,17 @@ impl SimRt {
         path: &Path,
         change: impl FnOnce(&mut Disk, &mut super::rng::SimRng) -> io::Result<T> + 'static,
     ) -> Result<T> {
-        self.disk_op(DiskOp::Name, path, |_| (), move |disk, rng, (), _| change(disk, rng)).await.map_err(disk_error(doing, path))
+        self.disk_op(DiskOp::Name, path, |_| (), move |disk, rng, (), _| change(disk, rng))
+            .await
+            .map_err(disk_error(doing, path))
     }
 }
 
 /// Returns a function that adds the operation and path to an error.
-pub(super) fn disk_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> IoError + use<> {
+pub(super) fn disk_error(
+    doing: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> IoError + use<> {
     let path = path.to_owned();
     move |source| IoError::Disk { doing, path, source }
 }
@@ -136,8 +147,13 @@ impl File for SimFile {
     async fn read_at(&self, position: u64, len: usize) -> Result<Vec<u8>> {
         check_aligned("read", &self.path, position, len)?;
         let (ino, path) = (self.ino, self.path.clone());
-        let read = move |disk: &mut Disk, rng: &mut super::rng::SimRng, (), _| disk.read(&path, ino, position, len, rng);
-        self.rt.disk_op(DiskOp::Read, &self.path, |_| (), read).await.map_err(disk_error("read", &self.path))
+        let read = move |disk: &mut Disk, rng: &mut super::rng::SimRng, (), _| {
+            disk.read(&path, ino, position, len, rng)
+        };
+        self.rt
+            .disk_op(DiskOp::Read, &self.path, |_| (), read)
+            .await
+            .map_err(disk_error("read", &self.path))
     }
 
     async fn write_at(&self, position: u64, buf: SimBuf) -> Result<()> {
@@ -154,20 +170,33 @@ impl File for SimFile {
             }
             disk.finish_write(&path, id, rng)
         };
-        self.rt.disk_op(DiskOp::Write, &self.path, begin, end).await.map_err(disk_error("write", &self.path))
+        self.rt
+            .disk_op(DiskOp::Write, &self.path, begin, end)
+            .await
+            .map_err(disk_error("write", &self.path))
     }
 
     async fn sync(&self) -> Result<()> {
         let (ino, path) = (self.ino, self.path.clone());
-        let end = move |disk: &mut Disk, rng: &mut super::rng::SimRng, mark, _| disk.sync(&path, ino, mark, rng);
-        self.rt.disk_op(DiskOp::Sync, &self.path, |disk| disk.mark(), end).await.map_err(disk_error("sync", &self.path))
+        let end = move |disk: &mut Disk, rng: &mut super::rng::SimRng, mark, _| {
+            disk.sync(&path, ino, mark, rng)
+        };
+        self.rt
+            .disk_op(DiskOp::Sync, &self.path, |disk| disk.mark(), end)
+            .await
+            .map_err(disk_error("sync", &self.path))
     }
 
     async fn write_synced_at(&self, position: u64, buf: SimBuf) -> Result<()> {
         self.write_at(position, buf).await?;
         let (ino, path) = (self.ino, self.path.clone());
-        let end = move |disk: &mut Disk, rng: &mut super::rng::SimRng, mark, _| disk.sync_write(&path, ino, mark, rng);
-        self.rt.disk_op(DiskOp::Sync, &self.path, |disk| disk.mark(), end).await.map_err(disk_error("sync", &self.path))
+        let end = move |disk: &mut Disk, rng: &mut super::rng::SimRng, mark, _| {
+            disk.sync_write(&path, ino, mark, rng)
+        };
+        self.rt
+            .disk_op(DiskOp::Sync, &self.path, |disk| disk.mark(), end)
+            .await
+            .map_err(disk_error("sync", &self.path))
     }
 
     async fn truncate(&self, len: u64) -> Result<()> {
@@ -197,7 +226,10 @@ impl SimBuf {
 
     fn check_capacity(&self, more: usize) {
         let (len, capacity) = (self.bytes.len(), self.capacity);
-        assert!(more <= capacity - len, "{more} bytes do not fit behind {len} in a buffer of {capacity}");
+        assert!(
+            more <= capacity - len,
+            "{more} bytes do not fit behind {len} in a buffer of {capacity}"
+        );
     }
 }
 

@@ -1,6 +1,8 @@
 //! The seeded simulator: whole clusters in one thread, one virtual time and one seed.
 //!
-//! The same seed, configuration and program give the same run, poll by poll ([`Sim::trace_hash`]). The program is any code generic over [`crate::Rt`]. A test starts it on simulated nodes, injects faults and checks the result:
+//! The same seed, configuration and program give the same run, poll by poll ([`Sim::trace_hash`]).
+//! The program is any code generic over [`crate::Rt`]. A test starts it on simulated nodes, injects
+//! faults and checks the result:
 //!
 //! ```
 //! use millpond_runtime::{CoreId, File, IoBuf, NodeId, Open, Rt, sim::Sim};
@@ -32,33 +34,36 @@
 //! - `rt`: the runtime trait implementation
 //! - `node`: test controls for a node
 //!
-//! Directories give only POSIX guarantees. A file is certain to survive a power failure only if its directory was synced after its creation, and a directory only if its *parent* was, up to the root. `create_dir_all` syncs nothing.
+//! Directories give only POSIX guarantees. A file is certain to survive a power failure only if its
+//! directory was synced after its creation, and a directory only if its *parent* was, up to the
+//! root. `create_dir_all` syncs nothing.
 //!
 //! Loop over seeds with [`for_seeds`], which prints the command that replays a failure.
 //!
-//! To stay deterministic, a program must not use `tokio::select!` without `biased` (it uses thread-local randomness) or iterate over a map with a random hasher.
+//! To stay deterministic, a program must not use `tokio::select!` without `biased` (it uses
+//! thread-local randomness) or iterate over a map with a random hasher.
 
 mod conn;
-mod rng;
 mod disk;
-mod schedule_rng;
 mod faults;
 mod file;
 mod net;
 mod node;
+mod rng;
 mod rt;
+mod schedule_rng;
 mod world;
 
 pub use conn::{SimConn, SimConnRead, SimConnWrite, SimListener};
-pub use schedule_rng::ScheduleRng;
 pub use faults::{DiskFault, FaultPlan};
 pub use file::{SimBuf, SimFile};
 pub use node::{DiskImage, SimDisk, SimNode};
 pub use rt::SimRt;
+pub use schedule_rng::ScheduleRng;
 
 use crate::{CoreId, NodeId};
-use rng::SimRng;
 use net::Net;
+use rng::SimRng;
 use std::{cell::RefCell, collections::BTreeMap, fmt, future::Future, rc::Rc, time::Duration};
 use world::{RunEnd, State, World};
 
@@ -137,7 +142,11 @@ struct Names<'a>(&'a [String]);
 
 impl fmt::Display for Names<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() { f.write_str("no task at all") } else { f.write_str(&self.0.join(", ")) }
+        if self.0.is_empty() {
+            f.write_str("no task at all")
+        } else {
+            f.write_str(&self.0.join(", "))
+        }
     }
 }
 
@@ -169,7 +178,8 @@ impl Sim {
         SimNode { world: self.world.clone(), id }
     }
 
-    /// Runs until `done` returns true, for at most `limit` of virtual time. `done` is called before every poll.
+    /// Runs until `done` returns true, for at most `limit` of virtual time. `done` is called before
+    /// every poll.
     pub fn run_until(&self, done: impl FnMut() -> bool, limit: Duration) -> Result<(), Stopped> {
         let seed = self.world.seed;
         let end = self.world.now.get().saturating_add(nanos(limit));
@@ -190,7 +200,11 @@ impl Sim {
     }
 
     /// Runs a task to completion on core 0 of a node. Times out after a day of virtual time.
-    pub fn block_on<T: 'static, F: Future<Output = T> + 'static>(&self, node: NodeId, task: impl FnOnce(SimRt) -> F) -> Result<T, Stopped> {
+    pub fn block_on<T: 'static, F: Future<Output = T> + 'static>(
+        &self,
+        node: NodeId,
+        task: impl FnOnce(SimRt) -> F,
+    ) -> Result<T, Stopped> {
         let result = Rc::new(RefCell::new(None));
         let (slot, node) = (result.clone(), self.node(node));
         node.start(CoreId(0), |rt| {
@@ -201,28 +215,40 @@ impl Sim {
             }
         });
         let incarnation = node.incarnation();
-        self.run_until(|| result.borrow().is_some() || !self.world.alive(node.id, incarnation), BLOCK_ON_LIMIT)?;
+        self.run_until(
+            || result.borrow().is_some() || !self.world.alive(node.id, incarnation),
+            BLOCK_ON_LIMIT,
+        )?;
         let answer = result.borrow_mut().take();
-        answer.ok_or_else(|| Stopped::NodeDown { seed: self.world.seed, node: node.id, halted: self.halted(node.id) })
+        answer.ok_or_else(|| Stopped::NodeDown {
+            seed: self.world.seed,
+            node: node.id,
+            halted: self.halted(node.id),
+        })
     }
 
-    /// Cuts a node's power: its tasks are dropped, unsynced data is kept, lost or torn, and it stops responding on the network. Also applies after the process has exited. Does nothing if the node is already off.
+    /// Cuts a node's power: its tasks are dropped, unsynced data is kept, lost or torn, and it
+    /// stops responding on the network. Also applies after the process has exited. Does nothing if
+    /// the node is already off.
     pub fn crash(&self, node: NodeId) {
         let node = self.node(node);
-        let off = self.world.nodes.borrow().get(&node.id).is_none_or(|node| node.state == State::Off);
+        let off =
+            self.world.nodes.borrow().get(&node.id).is_none_or(|node| node.state == State::Off);
         if !off {
             self.world.power_off(node.id);
         }
     }
 
-    /// Kills a node's process (`kill -9`). Written data stays visible but unsynced, and sockets are closed.
+    /// Kills a node's process (`kill -9`). Written data stays visible but unsynced, and sockets are
+    /// closed.
     pub fn kill(&self, node: NodeId) {
         if self.node(node).is_up() {
             self.world.exit(node, "kill");
         }
     }
 
-    /// Cuts a node's power just before poll number `poll` (from 0) of this incarnation. Trying every number up to [`SimNode::polls`] tests a crash at every await.
+    /// Cuts a node's power just before poll number `poll` (from 0) of this incarnation. Trying
+    /// every number up to [`SimNode::polls`] tests a crash at every await.
     pub fn crash_at_poll(&self, node: NodeId, poll: u64) {
         let node = self.node(node);
         if let Some(node) = self.world.nodes.borrow_mut().get_mut(&node.id) {
@@ -283,7 +309,8 @@ impl Sim {
         self.world.rng.borrow_mut().below(n)
     }
 
-    /// Nothing sent from `from` arrives at `to`, until healed. The other direction is a link of its own.
+    /// Nothing sent from `from` arrives at `to`, until healed. The other direction is a link of its
+    /// own.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.world.rng.borrow_mut().count("link_cut");
         self.world.net.borrow_mut().cut(from, to);
@@ -327,14 +354,17 @@ impl Drop for Sim {
     }
 }
 
-/// Calls `test` with the seeds from 0 to `count`, or with those that the environment asks for: `MILLPOND_SEED=17`
-/// or, to soak, `MILLPOND_SEED=1000..9000`. A seed that fails prints the command that replays it.
+/// Calls `test` with the seeds from 0 to `count`, or with those that the environment asks for:
+/// `MILLPOND_SEED=17` or, to soak, `MILLPOND_SEED=1000..9000`. A seed that fails prints the command
+/// that replays it.
 ///
 /// # Panics
 /// As `test` does; and if the variable is neither a number nor a range.
 pub fn for_seeds(count: u64, test: impl Fn(u64)) {
     let seeds = match std::env::var("MILLPOND_SEED") {
-        Ok(text) => seeds_of(&text).expect("MILLPOND_SEED is a number like 17 or a range like 1000..9000"),
+        Ok(text) => {
+            seeds_of(&text).expect("MILLPOND_SEED is a number like 17 or a range like 1000..9000")
+        }
         Err(_) => 0..count,
     };
     for seed in seeds {
@@ -342,7 +372,10 @@ pub fn for_seeds(count: u64, test: impl Fn(u64)) {
         if let Err(payload) = outcome {
             let package = std::env::var("CARGO_PKG_NAME").unwrap_or_default();
             let thread = std::thread::current();
-            eprintln!("replay: MILLPOND_SEED={seed} cargo test -p {package} {}", thread.name().unwrap_or_default());
+            eprintln!(
+                "replay: MILLPOND_SEED={seed} cargo test -p {package} {}",
+                thread.name().unwrap_or_default()
+            );
             std::panic::resume_unwind(payload);
         }
     }

@@ -41,7 +41,11 @@ impl SimNode {
     ///
     /// # Panics
     /// If the node is down: restart it first.
-    pub fn start<F: Future<Output = ()> + 'static>(&self, core: CoreId, task: impl FnOnce(SimRt) -> F) {
+    pub fn start<F: Future<Output = ()> + 'static>(
+        &self,
+        core: CoreId,
+        task: impl FnOnce(SimRt) -> F,
+    ) {
         assert!(self.is_up(), "node {} is down: restart it first", self.id);
         let task = task(self.rt(core));
         self.world.spawn((self.id, core, self.incarnation()), "main", Box::pin(task));
@@ -113,7 +117,8 @@ impl SimDisk {
     fn with<T>(&self, op: impl FnOnce(&mut Disk, &mut super::rng::SimRng) -> T) -> T {
         let world = &self.node.world;
         let mut nodes = world.nodes.borrow_mut();
-        let node = nodes.get_mut(&self.node.id).expect("a node with a handle was made by Sim::node");
+        let node =
+            nodes.get_mut(&self.node.id).expect("a node with a handle was made by Sim::node");
         op(&mut node.disk, &mut world.rng.borrow_mut())
     }
 
@@ -190,7 +195,9 @@ impl SimDisk {
     #[must_use]
     pub fn snapshot(&self) -> DiskImage {
         self.with(|disk, _| {
-            let image = |path: &Path| disk.visible_image(path).cloned().expect("a file that was just listed");
+            let image = |path: &Path| {
+                disk.visible_image(path).cloned().expect("a file that was just listed")
+            };
             let files = disk.files().into_iter().map(|(path, _)| (path.clone(), image(&path)));
             DiskImage { files: files.collect() }
         })

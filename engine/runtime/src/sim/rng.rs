@@ -13,7 +13,11 @@ pub(super) struct SimRng {
 
 impl SimRng {
     pub(super) fn new(seed: u64, plan: FaultPlan) -> Self {
-        Self { stream: ScheduleRng::new(seed ^ 0x6d69_6c6c_706f_6e64), plan, coverage: BTreeMap::new() }
+        Self {
+            stream: ScheduleRng::new(seed ^ 0x6d69_6c6c_706f_6e64),
+            plan,
+            coverage: BTreeMap::new(),
+        }
     }
 
     /// 64 fresh bits.

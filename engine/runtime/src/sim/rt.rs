@@ -2,10 +2,10 @@
 
 use super::{
     conn::{SimConn, SimListener},
-    rng::SimRng,
     disk::Disk,
     faults::DiskOp,
     file::{SimFile, disk_error},
+    rng::SimRng,
     world::{Event, Halting, Later, Slot, TimerKey, World, panic_message},
 };
 use crate::{CoreId, IoError, Nanos, NodeId, Open, Result, Rt, SchedulingClass, Space};
@@ -23,7 +23,8 @@ use std::{
 /// Milliseconds since 1970 at the beginning of every simulation: a day in November 2023.
 const WALL_START_MS: i64 = 1_700_000_000_000;
 
-/// Runtime handle of one core in one incarnation of a node. After a crash, its operations have no effect and never complete.
+/// Runtime handle of one core in one incarnation of a node. After a crash, its operations have no
+/// effect and never complete.
 #[derive(Clone)]
 pub struct SimRt {
     pub(super) world: Rc<World>,
@@ -64,7 +65,8 @@ impl Rt for SimRt {
     fn mono(&self) -> Nanos {
         let nodes = self.world.nodes.borrow();
         let Some(node) = nodes.get(&self.node) else { return 0 };
-        let elapsed = i128::from(self.world.now.get() - node.clock.booted_at.min(self.world.now.get()));
+        let elapsed =
+            i128::from(self.world.now.get() - node.clock.booted_at.min(self.world.now.get()));
         let drifted = elapsed + elapsed * i128::from(node.clock.drift_ppb) / 1_000_000_000;
         node.clock.mono_start + drifted as u64
     }
@@ -101,7 +103,12 @@ impl Rt for SimRt {
         yield_once(self.world.rng.borrow_mut().below(4) == 0)
     }
 
-    fn spawn(&self, name: &'static str, _class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
+    fn spawn(
+        &self,
+        name: &'static str,
+        _class: SchedulingClass,
+        task: impl Future<Output = ()> + 'static,
+    ) {
         self.world.spawn((self.node, self.core, self.incarnation), name, Box::pin(task));
     }
 
@@ -115,8 +122,9 @@ impl Rt for SimRt {
             if !rt.world.alive(rt.node, rt.incarnation) {
                 return pending().await;
             }
-            let done = catch_unwind(AssertUnwindSafe(job))
-                .map_err(|payload| IoError::JobPanicked { job: name, message: panic_message(payload.as_ref()) });
+            let done = catch_unwind(AssertUnwindSafe(job)).map_err(|payload| {
+                IoError::JobPanicked { job: name, message: panic_message(payload.as_ref()) }
+            });
             let delay = rt.world.rng.borrow_mut().skewed(10_000..=5_000_000);
             rt.later(delay, move || done).await
         }
@@ -174,11 +182,16 @@ impl Rt for SimRt {
     async fn sync_dir(&self, dir: &Path) -> Result<()> {
         let at = dir.to_owned();
         let end = move |disk: &mut Disk, rng: &mut SimRng, mark, _| disk.sync_dir(&at, mark, rng);
-        self.disk_op(DiskOp::Sync, dir, |disk| disk.mark(), end).await.map_err(disk_error("sync directory", dir))
+        self.disk_op(DiskOp::Sync, dir, |disk| disk.mark(), end)
+            .await
+            .map_err(disk_error("sync directory", dir))
     }
 
     async fn space(&self, dir: &Path) -> Result<Space> {
-        self.name_op("get free space of", dir, |disk, _| Ok(Space { free: disk.free(), total: disk.total() })).await
+        self.name_op("get free space of", dir, |disk, _| {
+            Ok(Space { free: disk.free(), total: disk.total() })
+        })
+        .await
     }
 
     async fn dial(&self, to: SocketAddr) -> Result<SimConn> {
@@ -191,8 +204,13 @@ impl Rt for SimRt {
 }
 
 impl SimRt {
-    /// Returns a future that resolves to `make()` after `delay`, if this incarnation is still running.
-    pub(super) fn later<T: 'static>(&self, delay: Nanos, make: impl FnOnce() -> T + 'static) -> Later<T> {
+    /// Returns a future that resolves to `make()` after `delay`, if this incarnation is still
+    /// running.
+    pub(super) fn later<T: 'static>(
+        &self,
+        delay: Nanos,
+        make: impl FnOnce() -> T + 'static,
+    ) -> Later<T> {
         let later = Later::new();
         let (slot, rt) = (later.0.clone(), self.clone());
         self.world.call_after(delay, move |world| {
@@ -205,7 +223,8 @@ impl SimRt {
 
     /// Returns the simulated nanoseconds in which this node's drifting clock advances by `d`.
     fn true_delay(&self, d: Duration) -> Nanos {
-        let drift = self.world.nodes.borrow().get(&self.node).map_or(0, |node| node.clock.drift_ppb);
+        let drift =
+            self.world.nodes.borrow().get(&self.node).map_or(0, |node| node.clock.drift_ppb);
         let exact = d.as_nanos() * 1_000_000_000 / (1_000_000_000 + i128::from(drift)) as u128;
         u64::try_from(exact).unwrap_or(u64::MAX / 2).saturating_add(2)
     }

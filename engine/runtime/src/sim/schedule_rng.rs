@@ -1,13 +1,15 @@
 //! Seeded pseudorandom numbers for the simulator and for fault schedules generated before a run.
 
-/// A splitmix64 generator (Steele, Lea and Flood, "Fast splittable pseudorandom number generators").
+/// A splitmix64 generator (Steele, Lea and Flood, "Fast splittable pseudorandom number
+/// generators").
 ///
 /// Implemented here so that a dependency update cannot change what a failing seed does.
 #[derive(Clone, Debug)]
 pub struct ScheduleRng(u64);
 
 impl ScheduleRng {
-    /// Creates a generator. For independent streams from one seed, use `seed ^ CONSTANT` with distinct constants.
+    /// Creates a generator. For independent streams from one seed, use `seed ^ CONSTANT` with
+    /// distinct constants.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)

@@ -1,11 +1,15 @@
-//! Tests of the simulator's executor, clocks and node restarts. Disk, fault and network tests are in submodules.
+//! Tests of the simulator's executor, clocks and node restarts. Disk, fault and network tests are
+//! in submodules.
 
 mod disk;
 mod faults;
 mod net;
 
 use super::*;
-use crate::{Conn, ConnRead, ConnWrite, CoreId, File, IoBuf, IoError, Listener, NodeId, Open, Rt, SchedulingClass, mailbox::mailbox, rt::timeout};
+use crate::{
+    Conn, ConnRead, ConnWrite, CoreId, File, IoBuf, IoError, Listener, NodeId, Open, Rt,
+    SchedulingClass, mailbox::mailbox, rt::timeout,
+};
 use bytes::{Bytes, BytesMut};
 use std::{
     cell::{Cell, RefCell},
@@ -27,7 +31,8 @@ fn filled(file: &SimFile, blocks: usize, byte: u8) -> SimBuf {
     buf
 }
 
-/// A file server that writes received data in blocks and acknowledges each with one byte after syncing.
+/// A file server that writes received data in blocks and acknowledges each with one byte after
+/// syncing.
 async fn store_and_answer(rt: SimRt) -> crate::Result<()> {
     let listener = rt.listen("0.0.0.0:7400".parse().expect("an address")).await?;
     let file = Rc::new(rt.open(Path::new("/log"), Open::Create).await?);
@@ -66,7 +71,9 @@ async fn run_client(rt: SimRt, to: std::net::SocketAddr) -> usize {
         let (mut reader, mut writer) = conn.split();
         let mut answer = BytesMut::with_capacity(16);
         let exchange = async {
-            writer.send(&[Bytes::from(vec![n; 100]), Bytes::from(vec![n; 1 + usize::from(n) * 50])]).await?;
+            writer
+                .send(&[Bytes::from(vec![n; 100]), Bytes::from(vec![n; 1 + usize::from(n) * 50])])
+                .await?;
             reader.recv(&mut answer).await
         };
         if let Ok(Ok(1..)) = timeout(&rt, SECOND, exchange).await {
@@ -76,7 +83,8 @@ async fn run_client(rt: SimRt, to: std::net::SocketAddr) -> usize {
     answered
 }
 
-/// Runs a mixed workload. Returns the trace hash, elapsed time, coverage and number of acknowledgements.
+/// Runs a mixed workload. Returns the trace hash, elapsed time, coverage and number of
+/// acknowledgements.
 fn busy_run(seed: u64, faults: FaultPlan) -> (u64, Duration, BTreeMap<&'static str, u64>, usize) {
     let sim = Sim::new(SimConfig { seed, faults });
     let (server, client) = (sim.node(N1), sim.node(N2));
@@ -145,7 +153,12 @@ fn deadlock_names_the_tasks() {
     sim.node(N1).start(C1, |rt| async move {
         rt.spawn("waits", SchedulingClass::Serve, std::future::pending());
         // A timer that is cancelled must not hide the deadlock.
-        let _ = timeout(&rt, Duration::from_millis(1), timeout(&rt, HOUR, std::future::pending::<()>())).await;
+        let _ = timeout(
+            &rt,
+            Duration::from_millis(1),
+            timeout(&rt, HOUR, std::future::pending::<()>()),
+        )
+        .await;
         std::future::pending::<()>().await;
     });
     let stopped = sim.run_until(|| false, 10 * HOUR).expect_err("the condition never holds");
@@ -241,7 +254,9 @@ impl Drop for UsesRtOnDrop {
         self.held = None;
         let (rt, _) = (self.rt.clone(), self.rt.rand());
         let _ = (rt.mono(), rt.wall_ms());
-        self.rt.spawn("from a destructor", SchedulingClass::Serve, async move { rt.sleep(SECOND).await });
+        self.rt.spawn("from a destructor", SchedulingClass::Serve, async move {
+            rt.sleep(SECOND).await
+        });
         drop(self.rt.sleep(SECOND));
         drop(self.rt.open(Path::new("/x"), Open::Create));
     }
@@ -267,7 +282,8 @@ fn destructors_may_use_the_runtime() {
             for _ in 0..3 {
                 let dropped = dropped.clone();
                 sim.node(N1).start(C0, |rt| async move {
-                    let listener = rt.listen("127.0.0.1:0".parse().expect("an address")).await.expect("free");
+                    let listener =
+                        rt.listen("127.0.0.1:0".parse().expect("an address")).await.expect("free");
                     let conn = rt.dial(listener.local()).await.expect("someone listens");
                     let file = rt.open(Path::new("/f"), Open::Create).await.expect("enough space");
                     let _guard = UsesRtOnDrop { rt: rt.clone(), dropped, held: Some((file, conn)) };
@@ -304,7 +320,10 @@ fn handles_of_a_previous_incarnation_are_inert() {
 #[test]
 fn sleep_lasts_at_least_as_long_by_the_own_clock() {
     for seed in 0..200 {
-        let sim = Sim::new(SimConfig { seed, faults: FaultPlan { mono_drift: 0.1, ..FaultPlan::none() } });
+        let sim = Sim::new(SimConfig {
+            seed,
+            faults: FaultPlan { mono_drift: 0.1, ..FaultPlan::none() },
+        });
         let slept = sim.block_on(N1, |rt| async move {
             let before = rt.mono();
             rt.sleep(SECOND).await;
@@ -319,7 +338,8 @@ fn sleep_lasts_at_least_as_long_by_the_own_clock() {
 
 #[test]
 fn wall_jumps_and_mono_does_not() {
-    let sim = Sim::new(SimConfig { seed: 1, faults: FaultPlan { wall_jump: 0.1, ..FaultPlan::none() } });
+    let sim =
+        Sim::new(SimConfig { seed: 1, faults: FaultPlan { wall_jump: 0.1, ..FaultPlan::none() } });
     let node = sim.node(N1);
     let backwards = sim.block_on(N1, |rt| async move {
         let (mut wall, mut mono, mut backwards) = (rt.wall_ms(), rt.mono(), 0);
@@ -374,7 +394,9 @@ fn offloaded_job_takes_time_and_may_panic() {
         .expect("a panic in a job is no panic of the task");
     assert_eq!(sum.expect("no panic"), 55);
     let broken = broken.expect_err("it panics");
-    assert!(matches!(broken, IoError::JobPanicked { job: "break", ref message } if message == "no such codec"));
+    assert!(
+        matches!(broken, IoError::JobPanicked { job: "break", ref message } if message == "no such codec")
+    );
 }
 
 #[test]
@@ -412,7 +434,8 @@ fn block_on_reports_a_node_failure() {
     assert_eq!(stopped.to_string(), "seed 4: node 1 went down: no more");
     sim.restart(N1);
     sim.crash_at_poll(N1, 1);
-    let stopped = sim.block_on(N1, |rt| async move { rt.sleep(SECOND).await }).expect_err("it dies");
+    let stopped =
+        sim.block_on(N1, |rt| async move { rt.sleep(SECOND).await }).expect_err("it dies");
     assert_eq!(stopped.to_string(), "seed 4: node 1 went down");
 }
 
@@ -420,7 +443,8 @@ fn block_on_reports_a_node_failure() {
 fn kill_at_poll_does_not_cut_the_power() {
     let sim = Sim::new(4);
     sim.kill_at_poll(N1, 1);
-    let stopped = sim.block_on(N1, |rt| async move { rt.sleep(SECOND).await }).expect_err("it dies");
+    let stopped =
+        sim.block_on(N1, |rt| async move { rt.sleep(SECOND).await }).expect_err("it dies");
     assert_eq!(stopped.to_string(), "seed 4: node 1 went down");
     assert_eq!((sim.coverage().get("kill_at_poll"), sim.coverage().get("crash")), (Some(&1), None));
 }
@@ -441,7 +465,13 @@ fn skewed_stays_in_its_range_and_reaches_both_ends() {
         let drawn: Vec<u64> = (0..10_000).map(|_| rng.skewed(low..=high)).collect();
         assert!(drawn.iter().all(|n| (low..=high).contains(n)), "{low}..={high}");
         let span = high - low;
-        assert!(drawn.iter().any(|n| *n >= high - span / 4), "{low}..={high} never gets near its end");
-        assert!(drawn.iter().any(|n| *n <= low + span / 4), "{low}..={high} never gets near its beginning");
+        assert!(
+            drawn.iter().any(|n| *n >= high - span / 4),
+            "{low}..={high} never gets near its end"
+        );
+        assert!(
+            drawn.iter().any(|n| *n <= low + span / 4),
+            "{low}..={high} never gets near its beginning"
+        );
     }
 }

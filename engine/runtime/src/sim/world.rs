@@ -1,12 +1,16 @@
 //! The simulator's executor: one thread, virtual time, and all choices derived from the seed.
 //!
-//! Each step fires the due timers and polls a randomly chosen runnable task. A poll costs a few hundred nanoseconds of virtual time. When no task is runnable, time jumps to the next timer.
+//! Each step fires the due timers and polls a randomly chosen runnable task. A poll costs a few
+//! hundred nanoseconds of virtual time. When no task is runnable, time jumps to the next timer.
 //!
-//! No `RefCell` of the world may be borrowed while a future, waker or event is polled, called or dropped, because destructors re-enter it to close files, cancel timers or spawn tasks.
+//! No `RefCell` of the world may be borrowed while a future, waker or event is polled, called or
+//! dropped, because destructors re-enter it to close files, cancel timers or spawn tasks.
 //!
-//! A task belongs to one *incarnation* of its node. A crash or exit ends the incarnation, and a restart begins the next. Calls through a handle of an ended incarnation (from a destructor or a late event) are ignored.
+//! A task belongs to one *incarnation* of its node. A crash or exit ends the incarnation, and a
+//! restart begins the next. Calls through a handle of an ended incarnation (from a destructor or a
+//! late event) are ignored.
 
-use super::{Stopped, rng::SimRng, disk::Disk, net::Net};
+use super::{Stopped, disk::Disk, net::Net, rng::SimRng};
 use crate::{CoreId, Nanos, NodeId};
 use std::{
     cell::{Cell, RefCell},
@@ -56,7 +60,8 @@ pub(super) struct Node {
     /// Number of starts. Tasks, handles and connections of earlier incarnations are invalid.
     pub(super) incarnation: u64,
     pub(super) state: State,
-    /// The halt message, until the next restart. Set during the poll, before the executor ends the incarnation.
+    /// The halt message, until the next restart. Set during the poll, before the executor ends the
+    /// incarnation.
     pub(super) halted: Option<String>,
     /// Number of polls in this incarnation.
     pub(super) polls: u64,
@@ -207,17 +212,29 @@ impl World {
 
     /// Whether the given incarnation of the node is still running.
     pub(super) fn alive(&self, node: NodeId, incarnation: u64) -> bool {
-        self.nodes.borrow().get(&node).is_some_and(|node| node.incarnation == incarnation && node.runs())
+        self.nodes
+            .borrow()
+            .get(&node)
+            .is_some_and(|node| node.incarnation == incarnation && node.runs())
     }
 
     /// Spawns a task, or drops it if its incarnation has ended.
-    pub(super) fn spawn(&self, (node, core, incarnation): (NodeId, CoreId, u64), name: &'static str, future: Pin<Box<dyn Future<Output = ()>>>) {
+    pub(super) fn spawn(
+        &self,
+        (node, core, incarnation): (NodeId, CoreId, u64),
+        name: &'static str,
+        future: Pin<Box<dyn Future<Output = ()>>>,
+    ) {
         if !self.alive(node, incarnation) {
             return;
         }
         let id = self.id();
-        let waker = Arc::new(TaskWaker { id, queued: AtomicBool::new(false), ready: self.ready.clone() });
-        self.tasks.borrow_mut().insert(id, Task { node, core, incarnation, name, future: Some(future), waker: waker.clone() });
+        let waker =
+            Arc::new(TaskWaker { id, queued: AtomicBool::new(false), ready: self.ready.clone() });
+        self.tasks.borrow_mut().insert(
+            id,
+            Task { node, core, incarnation, name, future: Some(future), waker: waker.clone() },
+        );
         waker.wake();
     }
 
@@ -228,7 +245,11 @@ impl World {
     }
 
     /// Runs until `stop`, called before each step, returns true or the time reaches `end`.
-    pub(super) fn run(&self, end: Nanos, mut stop: impl FnMut() -> bool) -> Result<RunEnd, Stopped> {
+    pub(super) fn run(
+        &self,
+        end: Nanos,
+        mut stop: impl FnMut() -> bool,
+    ) -> Result<RunEnd, Stopped> {
         for _ in 0..POLLS_IN_ONE_RUN_MAX {
             if let Some(failure) = self.failure.borrow().clone() {
                 return Err(failure);
@@ -269,10 +290,13 @@ impl World {
         Some(ready.swap_remove(any))
     }
 
-    /// Polls a task, or performs a scheduled crash or kill of its node instead. Returns false if the task no longer exists or its core is paused.
+    /// Polls a task, or performs a scheduled crash or kill of its node instead. Returns false if
+    /// the task no longer exists or its core is paused.
     fn poll(&self, id: u64) -> bool {
         let Some((node, core, incarnation, name, waker)) =
-            self.tasks.borrow().get(&id).map(|task| (task.node, task.core, task.incarnation, task.name, task.waker.clone()))
+            self.tasks.borrow().get(&id).map(|task| {
+                (task.node, task.core, task.incarnation, task.name, task.waker.clone())
+            })
         else {
             return false;
         };
@@ -290,7 +314,9 @@ impl World {
             self.after(until.saturating_sub(self.now.get()), Event::Wake(Waker::from(waker)));
             return false;
         }
-        let Some(mut future) = self.tasks.borrow_mut().get_mut(&id).and_then(|task| task.future.take()) else {
+        let Some(mut future) =
+            self.tasks.borrow_mut().get_mut(&id).and_then(|task| task.future.take())
+        else {
             return false;
         };
         self.trace(b'p', [id, node.0, 0]);
@@ -330,11 +356,17 @@ impl World {
     }
 
     fn crash_is_due(&self, node: NodeId) -> bool {
-        self.nodes.borrow().get(&node).is_some_and(|node| node.crash_at_poll.is_some_and(|at| node.polls >= at))
+        self.nodes
+            .borrow()
+            .get(&node)
+            .is_some_and(|node| node.crash_at_poll.is_some_and(|at| node.polls >= at))
     }
 
     fn kill_is_due(&self, node: NodeId) -> bool {
-        self.nodes.borrow().get(&node).is_some_and(|node| node.kill_at_poll.is_some_and(|at| node.polls >= at))
+        self.nodes
+            .borrow()
+            .get(&node)
+            .is_some_and(|node| node.kill_at_poll.is_some_and(|at| node.polls >= at))
     }
 
     /// Returns the end of the core's pause, if it is paused.
@@ -358,7 +390,13 @@ impl World {
     }
 
     /// Records a panic as the failure of the run, unless it was `halt` leaving its poll.
-    fn record_panic(&self, node: NodeId, core: CoreId, task: &str, payload: &(dyn std::any::Any + Send)) {
+    fn record_panic(
+        &self,
+        node: NodeId,
+        core: CoreId,
+        task: &str,
+        payload: &(dyn std::any::Any + Send),
+    ) {
         if payload.is::<Halting>() {
             return;
         }
@@ -396,7 +434,8 @@ impl World {
         node.clock.booted_at = self.now.get();
         node.clock.mono_start = rng.below(1 << 40);
         let ppb = (rng.plan.mono_drift * 1e9) as u64;
-        node.clock.drift_ppb = if ppb > 0 { rng.within(0..=2 * ppb) as i64 - ppb as i64 } else { 0 };
+        node.clock.drift_ppb =
+            if ppb > 0 { rng.within(0..=2 * ppb) as i64 - ppb as i64 } else { 0 };
         if ppb > 0 {
             rng.count("mono_drift");
         }
@@ -446,7 +485,8 @@ impl World {
         }
     }
 
-    /// Marks a node as halted, which invalidates its handles. The executor ends the incarnation after the poll.
+    /// Marks a node as halted, which invalidates its handles. The executor ends the incarnation
+    /// after the poll.
     pub(super) fn halt(&self, id: NodeId, why: &str) {
         if let Some(node) = self.nodes.borrow_mut().get_mut(&id)
             && node.runs()
@@ -485,7 +525,8 @@ pub(super) enum RunEnd {
 /// The text of a panic.
 pub(super) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_else(|| "(not a text)".to_owned())
+    text.or_else(|| payload.downcast_ref::<String>().cloned())
+        .unwrap_or_else(|| "(not a text)".to_owned())
 }
 
 /// A one-shot result slot shared by an event and a future.
@@ -504,7 +545,8 @@ impl<T> Later<T> {
 }
 
 impl<T> Slot<T> {
-    /// Stores the result and wakes the waiter. Without a waiter the result is dropped with the slot, outside the borrow.
+    /// Stores the result and wakes the waiter. Without a waiter the result is dropped with the
+    /// slot, outside the borrow.
     pub(super) fn fill(slot: &RefCell<Self>, result: T) {
         let (old, waker) = {
             let mut slot = slot.borrow_mut();

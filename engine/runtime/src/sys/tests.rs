@@ -19,7 +19,10 @@ fn run_on_sets_the_thread_affinity() {
     assert_eq!(then, [last]);
     assert_eq!(allowed_cpus().expect("the allowed CPUs"), allowed, "only that thread was bound");
     assert!(on_new_thread(|| run_on(&[CPUS_MAX])).is_err(), "a CPU beyond the mask is refused");
-    assert!(on_new_thread(|| run_on(&[CPUS_MAX - 1])).is_err(), "a CPU that does not exist is refused");
+    assert!(
+        on_new_thread(|| run_on(&[CPUS_MAX - 1])).is_err(),
+        "a CPU that does not exist is refused"
+    );
 }
 
 #[test]
@@ -35,7 +38,10 @@ fn prefer_node_sets_the_thread_memory_policy() {
     assert!(then.contains(" prefer"), "{}", then.lines().next().unwrap_or_default());
     assert!(!policy().contains(" prefer"), "only that thread was bound");
     assert!(on_new_thread(|| prefer_node(NODES_MAX)).is_err(), "a node beyond the mask is refused");
-    assert!(on_new_thread(|| prefer_node(NODES_MAX - 1)).is_err(), "a node that does not exist is refused");
+    assert!(
+        on_new_thread(|| prefer_node(NODES_MAX - 1)).is_err(),
+        "a node that does not exist is refused"
+    );
 }
 
 #[test]

@@ -7,7 +7,8 @@ use x509_parser::{
     prelude::{AttributeTypeAndValue, FromDer, X509Certificate},
 };
 
-/// Types of attributes that have a name of their own in RFC 2253, section 2.3; others are written as numbers.
+/// Types of attributes that have a name of their own in RFC 2253, section 2.3; others are written
+/// as numbers.
 static NAMED: [(Oid<'static>, &str); 9] = [
     (oid!(2.5.4.3), "CN"),
     (oid!(2.5.4.7), "L"),
@@ -20,7 +21,8 @@ static NAMED: [(Oid<'static>, &str); 9] = [
     (oid!(0.9.2342.19200300.100.1.1), "UID"),
 ];
 
-/// Returns the certificate's subject in RFC 2253 format, or `None` if it is empty. Matches Java's `X500Principal.getName()`, so Kafka's principal mapping rules see the same names.
+/// Returns the certificate's subject in RFC 2253 format, or `None` if it is empty. Matches Java's
+/// `X500Principal.getName()`, so Kafka's principal mapping rules see the same names.
 pub(super) fn of(cert: &CertificateDer<'_>) -> Option<String> {
     let (_, cert) = X509Certificate::from_der(cert).ok()?;
     let mut parts: Vec<String> = Vec::new();
@@ -39,7 +41,10 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
         (Some((_, name)), Ok(text)) => format!("{name}={}", escaped(text)),
         (named, _) => {
             let value = attribute.attr_value();
-            let mut out = named.map_or_else(|| attribute.attr_type().to_id_string(), |(_, name)| (*name).to_owned());
+            let mut out = named.map_or_else(
+                || attribute.attr_type().to_id_string(),
+                |(_, name)| (*name).to_owned(),
+            );
             out.push_str("=#");
             for byte in header(value.data.len(), value.header.tag().0).iter().chain(value.data) {
                 write!(out, "{byte:02x}").expect("writing to a String cannot fail");
@@ -65,7 +70,8 @@ fn header(len: usize, tag: u32) -> Vec<u8> {
 }
 
 fn escaped(text: &str) -> String {
-    let (first, last) = (text.len() - text.trim_start_matches(' ').len(), text.trim_end_matches(' ').len());
+    let (first, last) =
+        (text.len() - text.trim_start_matches(' ').len(), text.trim_end_matches(' ').len());
     let mut out = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
         let is_edge = c == ' ' && (at < first || at >= last);
@@ -94,9 +100,16 @@ mod tests {
 
     #[test]
     fn names_are_written_from_the_last_part_to_the_first() {
-        let parts = [(DnType::CountryName, "DE"), (DnType::OrganizationName, "Mill, pond"), (DnType::CommonName, "alice")];
+        let parts = [
+            (DnType::CountryName, "DE"),
+            (DnType::OrganizationName, "Mill, pond"),
+            (DnType::CommonName, "alice"),
+        ];
         assert_eq!(name(&parts).as_deref(), Some("CN=alice,O=Mill\\, pond,C=DE"));
-        assert_eq!(name(&[(DnType::CommonName, " a #=b\\ ")]).as_deref(), Some("CN=\\ a \\#\\=b\\\\\\ "));
+        assert_eq!(
+            name(&[(DnType::CommonName, " a #=b\\ ")]).as_deref(),
+            Some("CN=\\ a \\#\\=b\\\\\\ ")
+        );
         assert_eq!(name(&[]), None);
     }
 
@@ -104,7 +117,10 @@ mod tests {
     #[test]
     fn unknown_attributes_are_written_as_oid_and_hex() {
         let title = DnType::CustomDnType(vec![2, 5, 4, 12]);
-        assert_eq!(name(&[(DnType::CommonName, "a"), (title.clone(), "Dr")]).as_deref(), Some("2.5.4.12=#0c024472,CN=a"));
+        assert_eq!(
+            name(&[(DnType::CommonName, "a"), (title.clone(), "Dr")]).as_deref(),
+            Some("2.5.4.12=#0c024472,CN=a")
+        );
         let long = "x".repeat(200);
         let hex = "78".repeat(200);
         assert_eq!(name(&[(title, &long)]), Some(format!("2.5.4.12=#0c81c8{hex}")));

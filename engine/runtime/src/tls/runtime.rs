@@ -78,7 +78,12 @@ impl<R: Rt> Rt for Secure<R> {
         self.inner.yield_if_needed()
     }
 
-    fn spawn(&self, name: &'static str, class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
+    fn spawn(
+        &self,
+        name: &'static str,
+        class: SchedulingClass,
+        task: impl Future<Output = ()> + 'static,
+    ) {
         self.inner.spawn(name, class, task);
     }
 

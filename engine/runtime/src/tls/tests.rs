@@ -1,8 +1,14 @@
 //! Connections that speak TLS, on real sockets.
-#![expect(clippy::disallowed_methods, reason = "files of certificates are read by the control thread, before there are cores")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "files of certificates are read by the control thread, before there are cores"
+)]
 
 use super::{Secure, Tls, TlsError, TlsFiles};
-use crate::{Conn, ConnRead, ConnWrite, IoError, Listener, Rt, SchedulingClass, TransportSecurity, backend_tests::run, ring::RingRt};
+use crate::{
+    Conn, ConnRead, ConnWrite, IoError, Listener, Rt, SchedulingClass, TransportSecurity,
+    backend_tests::run, ring::RingRt,
+};
 use bytes::{Bytes, BytesMut};
 use futures_lite::future::zip;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -15,7 +21,10 @@ impl Authority {
     fn new() -> Self {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("signed by itself"))
+        Self(
+            CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
+                .expect("signed by itself"),
+        )
     }
 
     /// Writes the files of a node that is signed by this CA and trusts `nodes` as its node CA.
@@ -30,7 +39,13 @@ impl Authority {
             path
         };
         let node_ca = nodes.map(|ca| put("ca", ca.0.pem()));
-        TlsFiles { cert: put("cert", cert.pem()), key: put("key", key.serialize_pem()), node_ca, client_ca: None, optional }
+        TlsFiles {
+            cert: put("cert", cert.pem()),
+            key: put("key", key.serialize_pem()),
+            node_ca,
+            client_ca: None,
+            optional,
+        }
     }
 }
 
@@ -47,11 +62,15 @@ fn nodes_authenticate_each_other_and_exchange_data() {
     const BYTES: usize = 8 * 1024 * 1024;
     run(1, |rt: RingRt, dir| async move {
         let authority = Authority::new();
-        let (a, b) = (authority.node(&dir, "a", Some(&authority), false), authority.node(&dir, "b", Some(&authority), false));
+        let (a, b) = (
+            authority.node(&dir, "a", Some(&authority), false),
+            authority.node(&dir, "b", Some(&authority), false),
+        );
         let (a, b) = (secure(&rt, &a), secure(&rt, &b));
         let listener = a.listen(loopback()).await.expect("listen");
         let at = listener.local();
-        let (accepted, dialled) = zip(async { listener.accept().await.expect("accept").open().await }, b.dial(at)).await;
+        let (accepted, dialled) =
+            zip(async { listener.accept().await.expect("accept").open().await }, b.dial(at)).await;
         let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
         for conn in [accepted.expect("opened"), dialled.expect("dialled")] {
             assert_eq!(conn.transport_security(), TransportSecurity::Node);
@@ -62,15 +81,29 @@ fn nodes_authenticate_each_other_and_exchange_data() {
                 let mut left = BYTES;
                 while left > 0 {
                     let n = left.min(piece.len());
-                    writer.send(&[piece.slice(..n / 3), Bytes::new(), piece.slice(n / 3..n), Bytes::new()]).await.expect("send");
+                    writer
+                        .send(&[
+                            piece.slice(..n / 3),
+                            Bytes::new(),
+                            piece.slice(n / 3..n),
+                            Bytes::new(),
+                        ])
+                        .await
+                        .expect("send");
                     left -= n;
                 }
             });
             rt.spawn("reader", SchedulingClass::Serve, async move {
                 let (mut got, mut buf) = (0_usize, BytesMut::with_capacity(7_001));
                 while got < BYTES {
-                    assert!(reader.recv(&mut buf).await.expect("receive") > 0, "the stream ended after {got} bytes");
-                    assert!(buf.iter().enumerate().all(|(n, b)| *b == ((got + n) % 300_007) as u8), "behind {got}");
+                    assert!(
+                        reader.recv(&mut buf).await.expect("receive") > 0,
+                        "the stream ended after {got} bytes"
+                    );
+                    assert!(
+                        buf.iter().enumerate().all(|(n, b)| *b == ((got + n) % 300_007) as u8),
+                        "behind {got}"
+                    );
                     got += buf.len();
                     buf.clear();
                 }
@@ -88,27 +121,32 @@ fn untrusted_and_plaintext_peers_are_rejected() {
         let (ours, theirs) = (Authority::new(), Authority::new());
         let node = secure(&rt, &ours.node(&dir, "ours", Some(&ours), false));
         let listener = node.listen(loopback()).await.expect("listen");
-        // Three peers: one with an untrusted certificate, one that does not trust ours, and one without TLS.
+        // Three peers: one with an untrusted certificate, one that does not trust ours, and one
+        // without TLS.
         let strange = secure(&rt, &theirs.node(&dir, "theirs", Some(&ours), false));
         let wary = secure(&rt, &ours.node(&dir, "wary", Some(&theirs), false));
         let clear = Secure::new(rt.clone(), None);
         for dialling in [strange, wary, clear] {
             let at = listener.local();
-            let (opened, ()) = zip(async { listener.accept().await.expect("accept").open().await.map(drop) }, async {
-                let Ok(conn) = dialling.dial(at).await else { return };
-                let (mut read, mut write) = conn.split();
-                let mut buf = BytesMut::with_capacity(100);
-                // The rejection may arrive as an alert or as EOF.
-                let _ = write.send(&[Bytes::from_static(b"\0\0\0\x0ahello")]).await;
-                let _ = read.recv(&mut buf).await;
-            })
+            let (opened, ()) = zip(
+                async { listener.accept().await.expect("accept").open().await.map(drop) },
+                async {
+                    let Ok(conn) = dialling.dial(at).await else { return };
+                    let (mut read, mut write) = conn.split();
+                    let mut buf = BytesMut::with_capacity(100);
+                    // The rejection may arrive as an alert or as EOF.
+                    let _ = write.send(&[Bytes::from_static(b"\0\0\0\x0ahello")]).await;
+                    let _ = read.recv(&mut buf).await;
+                },
+            )
             .await;
             assert!(matches!(&opened, Err(IoError::Net { .. })), "{opened:?}");
         }
     });
 }
 
-/// A client certificate identifies the client but does not make it a node. Certificates from unknown CAs are rejected.
+/// A client certificate identifies the client but does not make it a node. Certificates from
+/// unknown CAs are rejected.
 #[test]
 fn clients_are_known_by_their_names() {
     run(1, |rt: RingRt, dir| async move {
@@ -120,14 +158,27 @@ fn clients_are_known_by_their_names() {
         let at = listener.local();
         let ann = secure(&rt, &clients.node(&dir, "ann", Some(&nodes), false));
         let shown = async |dialling: &Secure<RingRt>| {
-            let opened = zip(async { listener.accept().await.expect("accept").open().await }, dialling.dial(at)).await.0;
-            opened.map(|conn| (conn.transport_security(), conn.name().map(|name| name.to_string()))).ok()
+            let opened = zip(
+                async { listener.accept().await.expect("accept").open().await },
+                dialling.dial(at),
+            )
+            .await
+            .0;
+            opened
+                .map(|conn| (conn.transport_security(), conn.name().map(|name| name.to_string())))
+                .ok()
         };
         assert_eq!(shown(&ann).await, Some((TransportSecurity::Encrypted, Some("CN=ann".into()))));
         assert_eq!(shown(&node).await, Some((TransportSecurity::Node, None)));
-        assert_eq!(shown(&secure(&rt, &Authority::new().node(&dir, "strange", Some(&nodes), false))).await, None);
+        assert_eq!(
+            shown(&secure(&rt, &Authority::new().node(&dir, "strange", Some(&nodes), false))).await,
+            None
+        );
         let both = Tls::read(&TlsFiles { client_ca: files.node_ca.clone(), ..files });
-        assert!(matches!(both, Err(TlsError::File { .. })), "each client would be a node: {both:?}");
+        assert!(
+            matches!(both, Err(TlsError::File { .. })),
+            "each client would be a node: {both:?}"
+        );
     });
 }
 
@@ -169,12 +220,16 @@ fn optional_tls_accepts_plaintext_and_tls() {
         ] {
             let (received, ()) = zip(
                 async {
-                    let conn = listener.accept().await.expect("accept").open().await.expect("opened");
+                    let conn =
+                        listener.accept().await.expect("accept").open().await.expect("opened");
                     assert_eq!(conn.transport_security(), shown);
                     let (mut read, mut received) = (conn.split().0, BytesMut::with_capacity(3));
                     while received.len() < sent.len() {
                         received.reserve(1);
-                        assert!(read.recv(&mut received).await.expect("receive") > 0, "{received:?}");
+                        assert!(
+                            read.recv(&mut received).await.expect("receive") > 0,
+                            "{received:?}"
+                        );
                     }
                     received
                 },
@@ -203,8 +258,12 @@ fn errors_name_the_invalid_file() {
         assert!(why(TlsFiles { cert: missing.clone(), ..good.clone() }).contains("missing.pem"));
         assert!(why(TlsFiles { key: missing.clone(), ..good.clone() }).contains("missing.pem"));
         assert!(why(TlsFiles { node_ca: Some(missing), ..good.clone() }).contains("missing.pem"));
-        assert!(why(TlsFiles { cert: good.key.clone(), ..good.clone() }).contains("no certificate"));
-        assert!(why(TlsFiles { key: good.cert.clone(), ..good.clone() }).contains("no private key"));
+        assert!(
+            why(TlsFiles { cert: good.key.clone(), ..good.clone() }).contains("no certificate")
+        );
+        assert!(
+            why(TlsFiles { key: good.cert.clone(), ..good.clone() }).contains("no private key")
+        );
         let swapped = Tls::read(&TlsFiles { key: other.key, ..good });
         assert!(matches!(swapped, Err(TlsError::Setup(_))), "{swapped:?}");
     });

@@ -4,7 +4,10 @@ use std::iter;
 /// Builds a synthetic hwloc topology with all CPUs allowed.
 #[cfg(feature = "numa")]
 pub(crate) fn synthetic(description: &str) -> Topology {
-    let built = hwlocality::Topology::builder().from_synthetic(description).expect("a description that hwloc knows").build();
+    let built = hwlocality::Topology::builder()
+        .from_synthetic(description)
+        .expect("a description that hwloc knows")
+        .build();
     let found = of_hwloc(&built.expect("a topology"));
     let all: Vec<usize> = found.iter().map(|cpu| cpu.id).collect();
     Topology::new(found, &all, all.len())
@@ -17,7 +20,8 @@ pub(crate) fn within(topology: &Topology, allowed: &[usize], granted: usize) -> 
 
 /// Builds a topology from (CPU, core, node) tuples.
 pub(crate) fn machine(cpus: &[(usize, usize, usize)]) -> Topology {
-    let found: Vec<Cpu> = cpus.iter().map(|&(id, core, node)| Cpu { id, core, node: Some(node) }).collect();
+    let found: Vec<Cpu> =
+        cpus.iter().map(|&(id, core, node)| Cpu { id, core, node: Some(node) }).collect();
     let all: Vec<usize> = found.iter().map(|cpu| cpu.id).collect();
     Topology::new(found, &all, all.len())
 }
@@ -31,7 +35,10 @@ fn hwloc_tells_cores_and_nodes_apart() {
     assert_eq!(two.cpus()[0].core, two.cpus()[1].core);
     assert_ne!(two.cpus()[1].core, two.cpus()[2].core);
     let eight = synthetic("Package:2 NUMANode:4 L3Cache:1 Core:8 PU:1");
-    assert_eq!((eight.cpus().len(), eight.physical_cores(), eight.nodes()), (64, 64, (0..8).collect()));
+    assert_eq!(
+        (eight.cpus().len(), eight.physical_cores(), eight.nodes()),
+        (64, 64, (0..8).collect())
+    );
 }
 
 #[test]
@@ -66,7 +73,10 @@ fn a_sys_of_two_nodes_is_read() {
     put("node/node1/cpulist".into(), "2-3,6-7\n");
     put("node/has_cpu".into(), "0-1\n");
     for id in 0..8 {
-        put(format!("cpu/cpu{id}/topology/thread_siblings_list"), &format!("{},{}\n", id % 4, id % 4 + 4));
+        put(
+            format!("cpu/cpu{id}/topology/thread_siblings_list"),
+            &format!("{},{}\n", id % 4, id % 4 + 4),
+        );
     }
     let topology = Topology::new(from_sys(root.path(), &[1, 2, 5, 6]), &[1, 2, 5, 6], 4);
     let cpu = |id, core, node| Cpu { id, core, node: Some(node) };
@@ -76,17 +86,29 @@ fn a_sys_of_two_nodes_is_read() {
 #[test]
 fn each_cpu_is_a_core_without_sysfs() {
     let topology = Topology::new(from_sys(Path::new("/nowhere"), &[3, 5]), &[3, 5], 2);
-    assert_eq!((topology.cpus().len(), topology.physical_cores(), topology.nodes()), (2, 2, vec![]));
+    assert_eq!(
+        (topology.cpus().len(), topology.physical_cores(), topology.nodes()),
+        (2, 2, vec![])
+    );
     let nothing = Topology::new(Vec::new(), &[], 0);
     assert_eq!((nothing.cpus().len(), nothing.granted()), (1, 1));
     // A CPU that was plugged in after the machine was read shares no core with another.
-    let late = Topology::new(vec![Cpu { id: 0, core: 0, node: None }, Cpu { id: 1, core: 0, node: None }], &[0, 1, 2], 3);
+    let late = Topology::new(
+        vec![Cpu { id: 0, core: 0, node: None }, Cpu { id: 1, core: 0, node: None }],
+        &[0, 1, 2],
+        3,
+    );
     assert_eq!(late.physical_cores(), 2);
 }
 
 #[test]
 fn lists_are_read_and_written_as_the_kernel_does() {
-    for (text, numbers) in [("", vec![]), ("0", vec![0]), ("0-3,8", vec![0, 1, 2, 3, 8]), ("1,3,5-6", vec![1, 3, 5, 6])] {
+    for (text, numbers) in [
+        ("", vec![]),
+        ("0", vec![0]),
+        ("0-3,8", vec![0, 1, 2, 3, 8]),
+        ("1,3,5-6", vec![1, 3, 5, 6]),
+    ] {
         assert_eq!(parse_list(&format!("{text}\n")).as_ref(), Some(&numbers), "{text}");
         assert_eq!(list_text(&numbers), text);
     }

@@ -2,7 +2,13 @@ use super::*;
 use crate::{Builder, Compression, builder::NO_HEADERS, records};
 use proptest::prelude::*;
 
-const CODECS: [Compression; 5] = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+const CODECS: [Compression; 5] = [
+    Compression::None,
+    Compression::Gzip,
+    Compression::Snappy,
+    Compression::Lz4,
+    Compression::Zstd,
+];
 
 fn batch(codec: Compression, records: &[(i64, Vec<u8>)]) -> Bytes {
     let mut builder = Builder::new(codec, 1_000);
@@ -58,6 +64,10 @@ fn data_past_the_limit_is_not_read() {
         let first = find(&bomb, limits, |_, time| time >= 1);
         assert!(first == Ok(Some((0, 1))) || codec == Compression::Snappy, "{codec}: {first:?}");
         assert!(find(&bomb, limits, |_, time| time >= 2).is_err(), "{codec}");
-        assert_eq!(find(&bomb, DecompressLimits::default(), |_, time| time >= 2), Ok(Some((1, 2))), "{codec}");
+        assert_eq!(
+            find(&bomb, DecompressLimits::default(), |_, time| time >= 2),
+            Ok(Some((1, 2))),
+            "{codec}"
+        );
     }
 }

@@ -6,9 +6,12 @@
 //! ```
 
 use super::Rules;
-use crate::{BatchError, Compression, Header, RecordError, RecordFault, error::RECORD_ERRORS_MAX, varint};
+use crate::{
+    BatchError, Compression, Header, RecordError, RecordFault, error::RECORD_ERRORS_MAX, varint,
+};
 
-/// Contiguous bytes needed to parse a record prefix: the length, the attribute byte and three more varints.
+/// Contiguous bytes needed to parse a record prefix: the length, the attribute byte and three more
+/// varints.
 const FIELDS_BYTES_MAX: usize = 4 * varint::BYTES_MAX + 1;
 /// Sentinel for a missing timestamp.
 const NO_TIMESTAMP: i64 = -1;
@@ -76,10 +79,16 @@ impl RecordParser {
         self.records == self.count
     }
 
-    /// Parses at most `fields_max` keys, values and headers from `piece` and returns the bytes consumed.
+    /// Parses at most `fields_max` keys, values and headers from `piece` and returns the bytes
+    /// consumed.
     ///
     /// The caller passes the remainder again, followed by more input.
-    pub(super) fn feed(&mut self, piece: &[u8], is_last: bool, fields_max: u32) -> Result<usize, BatchError> {
+    pub(super) fn feed(
+        &mut self,
+        piece: &[u8],
+        is_last: bool,
+        fields_max: u32,
+    ) -> Result<usize, BatchError> {
         let mut rest = piece;
         let mut fields = 0;
         while self.records < self.count && fields < fields_max {
@@ -118,14 +127,18 @@ impl RecordParser {
         if self.errors_count == 0 {
             return Ok(self.max_timestamp);
         }
-        Err(BatchError::Records { count: self.errors_count, first: std::mem::take(&mut self.errors) })
+        Err(BatchError::Records {
+            count: self.errors_count,
+            first: std::mem::take(&mut self.errors),
+        })
     }
 
     /// Parses the fields up to the next key or value.
     fn fields(&mut self, rest: &mut &[u8]) -> Result<(), BatchError> {
         if self.next == Next::Record {
             let len = varint::take(rest, "record length")?;
-            self.left = usize::try_from(len).map_err(|_| BatchError::Field { field: "record length", value: len })?;
+            self.left = usize::try_from(len)
+                .map_err(|_| BatchError::Field { field: "record length", value: len })?;
         }
         // A field does not reach beyond its record.
         let mut body = &rest[..self.left.min(rest.len())];
@@ -138,12 +151,12 @@ impl RecordParser {
                 // Each header takes two bytes at the least.
                 let possible = (self.left - (before - body.len())) / 2;
                 let fits = usize::try_from(count).ok().filter(|count| *count <= possible);
-                self.headers = fits.ok_or(BatchError::Field { field: "record headers count", value: count })?;
+                self.headers =
+                    fits.ok_or(BatchError::Field { field: "record headers count", value: count })?;
                 0
             }
-            Next::HeaderKey => {
-                nullable(&mut body, "record header key")?.ok_or(BatchError::Field { field: "record header key", value: -1 })?
-            }
+            Next::HeaderKey => nullable(&mut body, "record header key")?
+                .ok_or(BatchError::Field { field: "record header key", value: -1 })?,
             Next::HeaderValue => {
                 self.headers -= 1;
                 nullable(&mut body, "record header value")?.unwrap_or(0)
@@ -180,7 +193,11 @@ impl RecordParser {
 
     /// Parses a record up to its key and returns the key length.
     fn record(&mut self, body: &mut &[u8]) -> Result<usize, BatchError> {
-        let (_attributes, mut rest) = body.split_first().ok_or(BatchError::Short { what: "record attributes", wanted: 1, left: 0 })?;
+        let (_attributes, mut rest) = body.split_first().ok_or(BatchError::Short {
+            what: "record attributes",
+            wanted: 1,
+            left: 0,
+        })?;
         let delta = varint::take(&mut rest, "timestampDelta")?;
         let offset = varint::take(&mut rest, "offsetDelta")?;
         let key = nullable(&mut rest, "record key")?;
@@ -191,7 +208,8 @@ impl RecordParser {
         // Wraps on overflow, as the reader does.
         let timestamp = self.base_timestamp.wrapping_add(delta);
         self.max_timestamp = self.max_timestamp.max(timestamp);
-        let is_out_of_range = timestamp < self.rules.timestamp_min || timestamp > self.rules.timestamp_max;
+        let is_out_of_range =
+            timestamp < self.rules.timestamp_min || timestamp > self.rules.timestamp_max;
         if self.rules.needs_keys && key.is_none() {
             self.refuse(RecordFault::NoKey);
         } else if is_out_of_range && timestamp != NO_TIMESTAMP {
@@ -201,7 +219,8 @@ impl RecordParser {
         Ok(key.unwrap_or(0))
     }
 
-    /// Notes a record that violates the topic's rules. Validation continues, so that the response can list the rejected records.
+    /// Notes a record that violates the topic's rules. Validation continues, so that the response
+    /// can list the rejected records.
     #[cold]
     fn refuse(&mut self, fault: RecordFault) {
         self.errors_count += 1;
@@ -215,6 +234,8 @@ impl RecordParser {
 fn nullable(bytes: &mut &[u8], what: &'static str) -> Result<Option<usize>, BatchError> {
     match varint::take(bytes, what)? {
         -1 => Ok(None),
-        len => usize::try_from(len).map(Some).map_err(|_| BatchError::Field { field: what, value: len }),
+        len => usize::try_from(len)
+            .map(Some)
+            .map_err(|_| BatchError::Field { field: what, value: len }),
     }
 }

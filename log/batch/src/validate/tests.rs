@@ -1,9 +1,18 @@
 use super::*;
-use crate::{Builder, Producer, RecordError, RecordFault, builder::NO_HEADERS, check, header::seal, records, varint};
+use crate::{
+    Builder, Producer, RecordError, RecordFault, builder::NO_HEADERS, check, header::seal, records,
+    varint,
+};
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
-const CODECS: [Compression; 5] = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+const CODECS: [Compression; 5] = [
+    Compression::None,
+    Compression::Gzip,
+    Compression::Snappy,
+    Compression::Lz4,
+    Compression::Zstd,
+];
 const NOW: i64 = 1_700_000_000_000;
 
 type Headers = Vec<(Vec<u8>, Option<Vec<u8>>)>;
@@ -18,11 +27,18 @@ fn build(codec: Compression, rows: &[Row]) -> BytesMut {
 }
 
 fn rows(times: &[i64]) -> Vec<Row> {
-    times.iter().map(|time| (*time, Some(b"key".to_vec()), Some(b"value".to_vec()), Vec::new())).collect()
+    times
+        .iter()
+        .map(|time| (*time, Some(b"key".to_vec()), Some(b"value".to_vec()), Vec::new()))
+        .collect()
 }
 
 /// Runs a validation to completion and returns the number of steps with the result.
-fn steps(batch: &[u8], rules: Rules, limits: DecompressLimits) -> (usize, Result<Validated, BatchError>) {
+fn steps(
+    batch: &[u8],
+    rules: Rules,
+    limits: DecompressLimits,
+) -> (usize, Result<Validated, BatchError>) {
     let mut scratch = Scratch::default();
     let mut validation = match Validation::begin(batch, rules, limits, &mut scratch) {
         Ok(validation) => validation,
@@ -119,7 +135,11 @@ proptest! {
 #[test]
 fn a_missing_largest_timestamp_is_filled_in() {
     for codec in CODECS {
-        let mut batch = patch_header(build(codec, &rows(&[NOW, NOW + 2, NOW + 1])), 35, &(-1_i64).to_be_bytes());
+        let mut batch = patch_header(
+            build(codec, &rows(&[NOW, NOW + 2, NOW + 1])),
+            35,
+            &(-1_i64).to_be_bytes(),
+        );
         let header = validate(&batch, Rules::ANY).expect("a sound batch").apply(&mut batch);
         assert_eq!((header.max_timestamp, check(&batch)), (NOW + 2, Ok(header)), "{codec}");
     }
@@ -136,8 +156,12 @@ fn valid_batch_is_unchanged() {
 /// A producer must not set LogAppendTime on a topic where the server assigns timestamps.
 #[test]
 fn topic_determines_the_timestamp_type() {
-    let mut batch = patch_header(build(Compression::None, &rows(&[NOW, NOW + 5])), 21, &0x08_u16.to_be_bytes());
-    assert_eq!(validate(&batch, Rules { append_time: true, ..Rules::ANY }), Err(BatchError::AppendTime));
+    let mut batch =
+        patch_header(build(Compression::None, &rows(&[NOW, NOW + 5])), 21, &0x08_u16.to_be_bytes());
+    assert_eq!(
+        validate(&batch, Rules { append_time: true, ..Rules::ANY }),
+        Err(BatchError::AppendTime)
+    );
     let header = validate(&batch, Rules::ANY).expect("as Kafka does").apply(&mut batch);
     assert_eq!((header.timestamp_type(), header.max_timestamp), (TimestampType::Create, NOW + 5));
 }
@@ -153,22 +177,37 @@ fn reserved_attributes_are_cleared() {
 #[test]
 fn invalid_producer_headers_are_rejected() {
     let batch = || build(Compression::None, &rows(&[NOW, NOW]));
-    let refused = |at, field: &[u8]| validate(&patch_header(batch(), at, field), Rules::ANY).expect_err("refused");
-    assert_eq!(refused(0, &7_i64.to_be_bytes()), BatchError::Field { field: "baseOffset", value: 7 });
+    let refused = |at, field: &[u8]| {
+        validate(&patch_header(batch(), at, field), Rules::ANY).expect_err("refused")
+    };
+    assert_eq!(
+        refused(0, &7_i64.to_be_bytes()),
+        BatchError::Field { field: "baseOffset", value: 7 }
+    );
     assert_eq!(refused(21, &0x20_u16.to_be_bytes()), BatchError::Control);
-    assert_eq!(refused(21, &0x10_u16.to_be_bytes()), BatchError::Field { field: "producerId", value: -1 });
+    assert_eq!(
+        refused(21, &0x10_u16.to_be_bytes()),
+        BatchError::Field { field: "producerId", value: -1 }
+    );
     assert_eq!(refused(21, &0x07_u16.to_be_bytes()), BatchError::Codec(7));
     assert_eq!(refused(23, &5_i32.to_be_bytes()), BatchError::Count { count: 2, offsets: 6 });
     assert_eq!(refused(57, &1_i32.to_be_bytes()), BatchError::Count { count: 1, offsets: 2 });
-    assert_eq!(refused(43, &9_i64.to_be_bytes()), BatchError::Field { field: "producerEpoch", value: -1 });
+    assert_eq!(
+        refused(43, &9_i64.to_be_bytes()),
+        BatchError::Field { field: "producerEpoch", value: -1 }
+    );
     let mut damaged = batch();
     damaged[70] ^= 1;
     assert!(matches!(validate(&damaged, Rules::ANY), Err(BatchError::Crc { .. })));
     assert!(matches!(validate(&batch()[..70], Rules::ANY), Err(BatchError::Length { .. })));
     let mut builder = Builder::new(Compression::None, 100);
     builder.append(NOW, None, None, NO_HEADERS);
-    let without_sequence = builder.build(Some(Producer { id: 1, epoch: 0, base_sequence: -1 })).expect("built");
-    assert_eq!(validate(&without_sequence, Rules::ANY), Err(BatchError::Field { field: "baseSequence", value: -1 }));
+    let without_sequence =
+        builder.build(Some(Producer { id: 1, epoch: 0, base_sequence: -1 })).expect("built");
+    assert_eq!(
+        validate(&without_sequence, Rules::ANY),
+        Err(BatchError::Field { field: "baseSequence", value: -1 })
+    );
 }
 
 /// A batch whose records have no timestamps must have no base timestamp.
@@ -188,7 +227,10 @@ fn a_base_timestamp_without_timestamps_is_refused() {
     batch.extend_from_slice(&record);
     let len = (batch.len() - 12) as i32;
     let batch = patch_header(batch, 8, &len.to_be_bytes());
-    assert_eq!(validate(&batch, Rules::ANY), Err(BatchError::Field { field: "baseTimestamp", value: NOW }));
+    assert_eq!(
+        validate(&batch, Rules::ANY),
+        Err(BatchError::Field { field: "baseTimestamp", value: NOW })
+    );
 }
 
 #[test]
@@ -211,8 +253,13 @@ fn compacted_topics_need_keys() {
         validate(&build(codec, &all), rules).expect("every record has a key");
         all[2].1 = None;
         all[20..].iter_mut().for_each(|row| row.1 = None);
-        let Err(BatchError::Records { count, first }) = validate(&build(codec, &all), rules) else { panic!("accepted") };
-        assert_eq!((count, first.len(), first[0]), (11, 10, RecordError { index: 2, fault: RecordFault::NoKey }));
+        let Err(BatchError::Records { count, first }) = validate(&build(codec, &all), rules) else {
+            panic!("accepted")
+        };
+        assert_eq!(
+            (count, first.len(), first[0]),
+            (11, 10, RecordError { index: 2, fault: RecordFault::NoKey })
+        );
         validate(&build(codec, &all), Rules::ANY).expect("other topics do not");
     }
 }
@@ -221,10 +268,14 @@ fn compacted_topics_need_keys() {
 fn timestamps_out_of_range_are_refused() {
     let (min, max) = (NOW - 1_000, NOW + 500);
     let rules = Rules { timestamp_min: min, timestamp_max: max, ..Rules::ANY };
-    validate(&build(Compression::None, &rows(&[NOW - 1_000, NOW + 500, -1])), rules).expect("-1 stands for none");
+    validate(&build(Compression::None, &rows(&[NOW - 1_000, NOW + 500, -1])), rules)
+        .expect("-1 stands for none");
     let refused = validate(&build(Compression::None, &rows(&[NOW - 1_001, NOW, NOW + 501])), rules);
     let fault = |found| RecordFault::Timestamp { found, min, max };
-    let first = vec![RecordError { index: 0, fault: fault(NOW - 1_001) }, RecordError { index: 2, fault: fault(NOW + 501) }];
+    let first = vec![
+        RecordError { index: 0, fault: fault(NOW - 1_001) },
+        RecordError { index: 2, fault: fault(NOW + 501) },
+    ];
     assert_eq!(refused, Err(BatchError::Records { count: 2, first }));
 }
 
@@ -248,13 +299,19 @@ fn large_batches_take_many_steps() {
     let small: Vec<Row> = vec![(NOW, None, None, Vec::new()); 100_000];
     let large: Vec<Row> = vec![(NOW, None, Some(vec![5; 4 << 20]), Vec::new())];
     for codec in CODECS {
-        let (steps_small, validated) = steps(&build(codec, &small), Rules::ANY, DecompressLimits::default());
+        let (steps_small, validated) =
+            steps(&build(codec, &small), Rules::ANY, DecompressLimits::default());
         assert!(validated.is_ok() && steps_small > 4, "{codec}: {steps_small} steps");
-        let (steps_large, validated) = steps(&build(codec, &large), Rules::ANY, DecompressLimits::default());
-        assert!(validated.is_ok() && steps_large > if codec == Compression::None { 3 } else { 30 }, "{codec}: {steps_large} steps");
+        let (steps_large, validated) =
+            steps(&build(codec, &large), Rules::ANY, DecompressLimits::default());
+        assert!(
+            validated.is_ok() && steps_large > if codec == Compression::None { 3 } else { 30 },
+            "{codec}: {steps_large} steps"
+        );
     }
     let many_headers: Vec<Row> = vec![(NOW, None, None, vec![Default::default(); 200_000])];
-    let (steps, validated) = steps(&build(Compression::None, &many_headers), Rules::ANY, DecompressLimits::default());
+    let (steps, validated) =
+        steps(&build(Compression::None, &many_headers), Rules::ANY, DecompressLimits::default());
     assert!(validated.is_ok() && steps > 4, "{steps} steps");
 }
 
@@ -266,7 +323,8 @@ fn large_windows_of_zstd_are_read() {
         let mut packed = Vec::new();
         let body = &plain[HEADER_BYTES..];
         for piece in body.chunks(body.len().div_ceil(frames)) {
-            let mut encoder = zstd::stream::write::Encoder::new(&mut packed, 3).expect("an encoder");
+            let mut encoder =
+                zstd::stream::write::Encoder::new(&mut packed, 3).expect("an encoder");
             encoder.window_log(27).expect("a window");
             std::io::Write::write_all(&mut encoder, piece).expect("packed");
             encoder.finish().expect("packed");
@@ -286,7 +344,9 @@ fn scratch_is_reusable() {
     let mut scratch = Scratch::default();
     for codec in CODECS.into_iter().cycle().take(20) {
         let batch = Bytes::from(build(codec, &rows(&[NOW, NOW + 1])));
-        let mut validation = Validation::begin(&batch, Rules::ANY, DecompressLimits::default(), &mut scratch).expect("a batch");
+        let mut validation =
+            Validation::begin(&batch, Rules::ANY, DecompressLimits::default(), &mut scratch)
+                .expect("a batch");
         // Abandon the validation before it finishes.
         validation.step().expect("sound");
         drop(validation);

@@ -27,7 +27,9 @@ fn batch_of(id: i64, sequence: i32, count: u32) -> Header {
     let mut builder = Builder::new(Compression::None, 256);
     let headers: [(&[u8], Option<&[u8]>); 0] = [];
     (0..count).for_each(|n| builder.append(i64::from(n), None, None, &headers));
-    let batch = builder.build(Some(Producer { id, epoch: 1, base_sequence: sequence })).expect("no codec, so none can fail");
+    let batch = builder
+        .build(Some(Producer { id, epoch: 1, base_sequence: sequence }))
+        .expect("no codec, so none can fail");
     millpond_batch::check(&batch).expect("what was just built")
 }
 

@@ -3,22 +3,30 @@ use proptest::prelude::*;
 
 fn file_header() -> impl Strategy<Value = FileHeader> {
     (any::<u64>(), any::<u64>(), any::<u16>(), any::<u64>(), any::<u64>(), any::<u64>()).prop_map(
-        |(cluster_id, node_id, log_dir, file_seq, nonce, file_len)| FileHeader { cluster_id, node_id, log_dir, file_seq, nonce, file_len },
+        |(cluster_id, node_id, log_dir, file_seq, nonce, file_len)| FileHeader {
+            cluster_id,
+            node_id,
+            log_dir,
+            file_seq,
+            nonce,
+            file_len,
+        },
     )
 }
 
 fn commit_header() -> impl Strategy<Value = CommitHeader> {
-    (any::<u32>(), any::<u64>(), any::<u64>(), any::<u64>(), any::<u32>(), any::<u32>(), any::<u32>()).prop_map(
-        |(frames, nonce, commit_seq, position, body_len, stamp, prev_crc)| CommitHeader {
-            frames,
-            nonce,
-            commit_seq,
-            position,
-            body_len,
-            stamp,
-            prev_crc,
-        },
+    (
+        any::<u32>(),
+        any::<u64>(),
+        any::<u64>(),
+        any::<u64>(),
+        any::<u32>(),
+        any::<u32>(),
+        any::<u32>(),
     )
+        .prop_map(|(frames, nonce, commit_seq, position, body_len, stamp, prev_crc)| {
+            CommitHeader { frames, nonce, commit_seq, position, body_len, stamp, prev_crc }
+        })
 }
 
 fn kind() -> impl Strategy<Value = FrameKind> {
@@ -26,13 +34,15 @@ fn kind() -> impl Strategy<Value = FrameKind> {
 }
 
 fn frame() -> impl Strategy<Value = (FrameHead, Vec<u8>)> {
-    let head = (kind(), any::<u8>(), any::<u64>(), any::<u64>(), any::<u64>()).prop_map(|(kind, variant, group, index, term)| FrameHead {
-        kind,
-        variant,
-        group: GroupId(group),
-        index: Index(index),
-        term: Term(term),
-    });
+    let head = (kind(), any::<u8>(), any::<u64>(), any::<u64>(), any::<u64>()).prop_map(
+        |(kind, variant, group, index, term)| FrameHead {
+            kind,
+            variant,
+            group: GroupId(group),
+            index: Index(index),
+            term: Term(term),
+        },
+    );
     (head, proptest::collection::vec(any::<u8>(), 0..200))
 }
 
@@ -42,7 +52,11 @@ fn flushed() -> impl Strategy<Value = Flushed> {
         index: Index(index),
         term: Term(term),
         next_offset: Offset(next),
-        segment: mark.map(|(base, generation, position)| SegmentMark { base_offset: Offset(base), generation, position }),
+        segment: mark.map(|(base, generation, position)| SegmentMark {
+            base_offset: Offset(base),
+            generation,
+            position,
+        }),
     })
 }
 
@@ -114,7 +128,8 @@ proptest! {
 
 #[test]
 fn a_newer_version_is_refused_by_name() {
-    let header = FileHeader { cluster_id: 1, node_id: 2, log_dir: 3, file_seq: 4, nonce: 5, file_len: 6 };
+    let header =
+        FileHeader { cluster_id: 1, node_id: 2, log_dir: 3, file_seq: 4, nonce: 5, file_len: 6 };
     let mut bytes = header.encode();
     bytes[4..8].copy_from_slice(&7u32.to_le_bytes());
     let crc = crc32fast::hash(&bytes[..60]);
@@ -124,11 +139,29 @@ fn a_newer_version_is_refused_by_name() {
 
 #[test]
 fn commit_is_valid_only_at_its_position_and_nonce() {
-    let file = FileHeader { cluster_id: 1, node_id: 2, log_dir: 3, file_seq: 4, nonce: 5, file_len: 65536 };
-    let commit = CommitHeader { frames: 1, nonce: 5, commit_seq: 9, position: 8192, body_len: 100, stamp: 0, prev_crc: 0 };
+    let file = FileHeader {
+        cluster_id: 1,
+        node_id: 2,
+        log_dir: 3,
+        file_seq: 4,
+        nonce: 5,
+        file_len: 65536,
+    };
+    let commit = CommitHeader {
+        frames: 1,
+        nonce: 5,
+        commit_seq: 9,
+        position: 8192,
+        body_len: 100,
+        stamp: 0,
+        prev_crc: 0,
+    };
     assert!(commit.belongs(&file, 8192));
     assert!(!commit.belongs(&file, 4096), "misdirected");
-    assert!(!commit.belongs(&FileHeader { nonce: 6, ..file }, 8192), "an earlier incarnation of the file");
+    assert!(
+        !commit.belongs(&FileHeader { nonce: 6, ..file }, 8192),
+        "an earlier incarnation of the file"
+    );
     let long = CommitHeader { body_len: 60000, ..commit };
     assert!(!long.belongs(&file, 8192), "past the end of the file");
 }

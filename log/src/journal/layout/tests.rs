@@ -12,7 +12,11 @@ fn entries_leave_the_reserve_to_control_frames() {
     assert_eq!(nearly_full.fit(4096, Class::Entry), Fit::Here);
     assert_eq!(nearly_full.fit(2 * 4096, Class::Entry), Fit::No);
     assert_eq!(nearly_full.fit(3 * 4096, Class::Control), Fit::Here);
-    assert_eq!(nearly_full.fit(4 * 4096, Class::Control), Fit::No, "half of the reserve is for reclaiming space");
+    assert_eq!(
+        nearly_full.fit(4 * 4096, Class::Control),
+        Fit::No,
+        "half of the reserve is for reclaiming space"
+    );
     assert_eq!(nearly_full.fit(5 * 4096, Class::Reclaim), Fit::Here);
     assert_eq!(layout(FILE, 0).fit(4096, Class::Reclaim), Fit::No);
 }
@@ -22,7 +26,11 @@ fn prepared_file_is_used_only_when_the_commit_does_not_fit() {
     let prepared = FILE - 4096;
     assert_eq!(layout(FILE - 4096, prepared).fit(4096, Class::Entry), Fit::Here);
     assert_eq!(layout(FILE - 4096, prepared).fit(8192, Class::Entry), Fit::Next);
-    assert_eq!(layout(FILE - 4096, 5 * 4096).fit(8192, Class::Entry), Fit::No, "the reserve would be lost");
+    assert_eq!(
+        layout(FILE - 4096, 5 * 4096).fit(8192, Class::Entry),
+        Fit::No,
+        "the reserve would be lost"
+    );
     assert_eq!(layout(FILE - 4096, 5 * 4096).fit(8192, Class::Control), Fit::Next);
 }
 

@@ -34,8 +34,11 @@ proptest! {
 #[test]
 fn torn_sector_is_not_corrupt() {
     let new = sector(SEAL, 8192, 7);
-    for old in [vec![0; SECTOR_BYTES], sector(Seal { stamp: 76, ..SEAL }, 8192, 6), sector(Seal { nonce: 1, stamp: 0x0100_004d }, 8192, 6)]
-    {
+    for old in [
+        vec![0; SECTOR_BYTES],
+        sector(Seal { stamp: 76, ..SEAL }, 8192, 6),
+        sector(Seal { nonce: 1, stamp: 0x0100_004d }, 8192, 6),
+    ] {
         for at in 0..SECTOR_BYTES {
             let torn: Vec<u8> = new[..at].iter().chain(&old[at..]).copied().collect();
             // Only a part of the stamp may be missing: then the content is whole.
@@ -55,7 +58,9 @@ fn sector_with_another_position_or_nonce_is_rejected() {
 
 #[test]
 fn overwrite_after_clearing_stamps_never_looks_corrupt() {
-    for (seal, newer) in [(SEAL, Seal { stamp: 78, ..SEAL }), (SEAL.head(), Seal { stamp: 78, ..SEAL }.head())] {
+    for (seal, newer) in
+        [(SEAL, Seal { stamp: 78, ..SEAL }), (SEAL.head(), Seal { stamp: 78, ..SEAL }.head())]
+    {
         let old = sector(seal, 8192, 7);
         let mut cleared = old.clone();
         clear_stamps(&SEAL, &mut cleared);
@@ -84,7 +89,10 @@ fn head_with_the_stamp_of_a_later_sector_is_corrupt() {
     assert!(!head_is_corrupt(SEAL.nonce + 1, 4096, &block), "an earlier incarnation");
     assert!(!head_is_corrupt(SEAL.nonce, 8192, &block), "another place");
     let middle: Vec<u8> = (0..8).flat_map(|i| sector(SEAL, 4096 + i * 512, 3)).collect();
-    assert!(!head_is_corrupt(SEAL.nonce, 4096, &[&[0; 100], &middle[100..]].concat()), "the middle of an older commit");
+    assert!(
+        !head_is_corrupt(SEAL.nonce, 4096, &[&[0; 100], &middle[100..]].concat()),
+        "the middle of an older commit"
+    );
     block[..SECTOR_BYTES].fill(0);
     assert!(!head_is_corrupt(SEAL.nonce, 4096, &block), "the head was not written");
     assert!(!head_is_corrupt(SEAL.nonce, 4096, &[0; 4096]), "nothing was written");

@@ -1,19 +1,26 @@
 use super::*;
 use crate::journal::{
-    format::{FrameHead, FrameKind},
     batch::JournalBatch,
+    format::{FrameHead, FrameKind},
     sector::{Seal, clear_stamps},
 };
 use crate::lsn::Lsn;
 use millpond_runtime::{GroupId, Index, Term};
 
-const FILE: FileHeader = FileHeader { cluster_id: 1, node_id: 1, log_dir: 1, file_seq: 1, nonce: 99, file_len: 1 << 20 };
+const FILE: FileHeader =
+    FileHeader { cluster_id: 1, node_id: 1, log_dir: 1, file_seq: 1, nonce: 99, file_len: 1 << 20 };
 
 fn commit(position: u64, seq: u64, prev: u32, payloads: &[&[u8]]) -> (Vec<u8>, u32) {
     let seal = Seal { nonce: FILE.nonce, stamp: seq as u32 + 1000 };
     let mut batch = JournalBatch::new(Vec::with_capacity(1 << 20), seal, 1, position, Lsn(0));
     for payload in payloads {
-        let head = FrameHead { kind: FrameKind::Entry, variant: 1, group: GroupId(1), index: Index(1), term: Term(1) };
+        let head = FrameHead {
+            kind: FrameKind::Entry,
+            variant: 1,
+            group: GroupId(1),
+            index: Index(1),
+            term: Term(1),
+        };
         batch.put(&head, payload, Lsn(1));
     }
     let expected = batch.disk_len();
@@ -26,17 +33,26 @@ fn commit(position: u64, seq: u64, prev: u32, payloads: &[&[u8]]) -> (Vec<u8>, u
 fn commit_is_accepted_only_at_its_position() {
     let (bytes, crc) = commit(8192, 5, 77, &[b"one", b"two"]);
     let chain = Chain { next_seq: 5, prev_crc: Some(77) };
-    let Probe::Expected(header, found) = probe(&bytes, &FILE, 8192, &chain) else { panic!("not accepted") };
+    let Probe::Expected(header, found) = probe(&bytes, &FILE, 8192, &chain) else {
+        panic!("not accepted")
+    };
     assert_eq!(found, crc);
     let mut body = Vec::new();
     assert_eq!(read_body(&header, &bytes, &mut body), Ok(()));
-    let payloads: Vec<_> = Frames::new(&body).map(|f| f.expect("what we encoded").payload).collect();
+    let payloads: Vec<_> =
+        Frames::new(&body).map(|f| f.expect("what we encoded").payload).collect();
     assert_eq!(payloads, [&b"one"[..], &b"two"[..]]);
     assert!(matches!(probe(&bytes, &FILE, 4096, &chain), Probe::Nothing(_)), "misdirected");
-    assert!(matches!(probe(&bytes, &FileHeader { nonce: 98, ..FILE }, 8192, &chain), Probe::Nothing(_)), "an earlier incarnation");
+    assert!(
+        matches!(probe(&bytes, &FileHeader { nonce: 98, ..FILE }, 8192, &chain), Probe::Nothing(_)),
+        "an earlier incarnation"
+    );
     assert!(matches!(probe(&bytes, &FILE, 8192, &Chain { next_seq: 4, ..chain }), Probe::Later(_)));
     assert!(matches!(probe(&bytes, &FILE, 8192, &Chain { next_seq: 6, ..chain }), Probe::Stale(_)));
-    assert!(matches!(probe(&bytes, &FILE, 8192, &Chain { prev_crc: Some(78), ..chain }), Probe::Unchained(_)));
+    assert!(matches!(
+        probe(&bytes, &FILE, 8192, &Chain { prev_crc: Some(78), ..chain }),
+        Probe::Unchained(_)
+    ));
 }
 
 /// Checks a commit's header, then its body.
@@ -44,7 +60,9 @@ fn verdict(bytes: &[u8], position: u64, chain: &Chain) -> Result<Vec<u8>, String
     match probe(bytes, &FILE, position, chain) {
         Probe::Expected(header, _) => {
             let mut body = Vec::new();
-            read_body(&header, bytes, &mut body).map(|()| body).map_err(|fault| format!("{fault:?}"))
+            read_body(&header, bytes, &mut body)
+                .map(|()| body)
+                .map_err(|fault| format!("{fault:?}"))
         }
         other => Err(format!("{other:?}")),
     }
@@ -88,8 +106,17 @@ fn missing_sectors_mean_a_torn_write() {
                 bytes[at..at + whole].copy_from_slice(&new[at..at + whole]);
             }
             match verdict(&bytes, 4096, &chain) {
-                Ok(body) => assert!(body.len() > 9000 && bytes.chunks(512).zip(new.chunks(512)).all(|(a, b)| a[..508] == b[..508])),
-                Err(what) => assert!(["Torn", "Stale", "Nothing"].iter().any(|w| what.starts_with(w)), "{what}"),
+                Ok(body) => assert!(
+                    body.len() > 9000
+                        && bytes
+                            .chunks(512)
+                            .zip(new.chunks(512))
+                            .all(|(a, b)| a[..508] == b[..508])
+                ),
+                Err(what) => assert!(
+                    ["Torn", "Stale", "Nothing"].iter().any(|w| what.starts_with(w)),
+                    "{what}"
+                ),
             }
         }
     }
@@ -98,8 +125,15 @@ fn missing_sectors_mean_a_torn_write() {
 #[test]
 fn file_ending_inside_a_commit_is_torn() {
     let (bytes, _) = commit(4096, 1, 0, &[&[5; 9000]]);
-    let Probe::Expected(header, _) = probe(&bytes, &FILE, 4096, &Chain { next_seq: 1, prev_crc: None }) else { panic!("not accepted") };
-    assert_eq!(read_body(&header, &bytes[..5000], &mut Vec::new()), Err(Fault::Torn { position: 4096 + 4608 }));
+    let Probe::Expected(header, _) =
+        probe(&bytes, &FILE, 4096, &Chain { next_seq: 1, prev_crc: None })
+    else {
+        panic!("not accepted")
+    };
+    assert_eq!(
+        read_body(&header, &bytes[..5000], &mut Vec::new()),
+        Err(Fault::Torn { position: 4096 + 4608 })
+    );
 }
 
 #[test]
@@ -109,7 +143,9 @@ fn sync_marker_proves_earlier_commits() {
     let torn = vec![7; 8192];
     let rest: Vec<u8> = torn.iter().chain(&mark).copied().collect();
     let chain = Chain { next_seq: 8, prev_crc: Some(1) };
-    assert!(matches!(find_proof(&rest, &FILE, 4096, &chain), Some(Proof::Later(header)) if header.commit_seq == 9));
+    assert!(
+        matches!(find_proof(&rest, &FILE, 4096, &chain), Some(Proof::Later(header)) if header.commit_seq == 9)
+    );
     let later = Chain { next_seq: 9, prev_crc: Some(1) };
     assert_eq!(find_proof(&rest, &FILE, 4096, &later), None, "a commit does not prove itself");
 }

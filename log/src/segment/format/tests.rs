@@ -2,18 +2,20 @@ use super::*;
 use proptest::prelude::*;
 
 fn header() -> impl Strategy<Value = SegmentHeader> {
-    (any::<[u64; 3]>(), any::<u32>(), any::<i64>()).prop_map(|(n, generation, created_ms)| SegmentHeader {
-        group: GroupId(n[0]),
-        generation,
-        base_index: Index(n[1]),
-        base_offset: Offset(n[2]),
-        created_ms,
+    (any::<[u64; 3]>(), any::<u32>(), any::<i64>()).prop_map(|(n, generation, created_ms)| {
+        SegmentHeader {
+            group: GroupId(n[0]),
+            generation,
+            base_index: Index(n[1]),
+            base_offset: Offset(n[2]),
+            created_ms,
+        }
     })
 }
 
 fn block() -> impl Strategy<Value = BlockHeader> {
-    (any::<[u64; 5]>(), 0..RAW_BYTES_MAX as u32, any::<u32>(), any::<i64>(), any::<bool>()).prop_map(
-        |(n, raw_len, count, max_timestamp, zipped)| BlockHeader {
+    (any::<[u64; 5]>(), 0..RAW_BYTES_MAX as u32, any::<u32>(), any::<i64>(), any::<bool>())
+        .prop_map(|(n, raw_len, count, max_timestamp, zipped)| BlockHeader {
             codec: if zipped { Codec::Zstd } else { Codec::Raw },
             raw_len,
             stored_len: 0,
@@ -24,12 +26,14 @@ fn block() -> impl Strategy<Value = BlockHeader> {
             first_offset: Offset(n[3].min(n[4])),
             next_offset: Offset(n[3].max(n[4])),
             max_timestamp,
-        },
-    )
+        })
 }
 
 fn index() -> impl Strategy<Value = Vec<BlockIndex>> {
-    proptest::collection::vec((any::<u64>(), block()).prop_map(|(position, header)| BlockIndex::of(position, &header)), 0..200)
+    proptest::collection::vec(
+        (any::<u64>(), block()).prop_map(|(position, header)| BlockIndex::of(position, &header)),
+        0..200,
+    )
 }
 
 proptest! {

@@ -26,12 +26,16 @@ fn blocks(position: u64, lens: &[u32]) -> Vec<BlockIndex> {
 
 fn read(group: GroupId, end: u64, bytes: &[u8]) -> Result<Vec<BlockIndex>, Damage> {
     let tail = decode_list_tail(group, end, bytes)?;
-    let from = bytes.len().checked_sub((end - tail.position) as usize).ok_or_else(|| Damage("longer than the file".into()))?;
+    let from = bytes
+        .len()
+        .checked_sub((end - tail.position) as usize)
+        .ok_or_else(|| Damage("longer than the file".into()))?;
     decode_list(group, end, &tail, &bytes[from..])
 }
 
 proptest! {
-    /// Following the lists backwards finds each block once, and listing earlier blocks never enlarges a chunk.
+    /// Following the lists backwards finds each block once, and listing earlier blocks never
+    /// enlarges a chunk.
     #[test]
     fn lists_lead_back_to_all_blocks(chunks in proptest::collection::vec(proptest::collection::vec(1..9_000_u32, 1..90), 1..40)) {
         let mut file = vec![0; HEADER_BYTES as usize];
@@ -90,7 +94,10 @@ fn small_chunks_share_their_lists() {
     }
     assert_eq!(last.len(), BLOCK_BYTES);
     let list = read(GROUP, position, &last).expect("what we encoded");
-    assert_eq!(list.len(), (BLOCK_BYTES - 1000 - PREFIX_BYTES - LIST_TAIL_BYTES) / INDEX_ENTRY_BYTES);
+    assert_eq!(
+        list.len(),
+        (BLOCK_BYTES - 1000 - PREFIX_BYTES - LIST_TAIL_BYTES) / INDEX_ENTRY_BYTES
+    );
 }
 
 /// An inconsistent list is rejected even if its checksums match.

@@ -12,7 +12,13 @@ type Pair = (Option<Vec<u8>>, Option<Vec<u8>>);
 fn entry(base: u64, payload: BytesMut) -> Entry {
     let mut payload = payload;
     stamp(&mut payload, base, 1);
-    Entry { index: Index(base + 1), term: Term(3), kind: EntryKind::Batch, base_offset: Offset(base), payload: payload.freeze() }
+    Entry {
+        index: Index(base + 1),
+        term: Term(3),
+        kind: EntryKind::Batch,
+        base_offset: Offset(base),
+        payload: payload.freeze(),
+    }
 }
 
 fn one(base: u64, pair: &Pair, transactional: bool) -> Entry {
@@ -30,7 +36,12 @@ fn pair(key: u64, value: Option<&str>) -> Pair {
 
 fn config() -> GroupConfig {
     // Each append is a segment of its own.
-    GroupConfig { segment_bytes: 1, compact: true, delete_retention_ms: 1_000, ..GroupConfig::default() }
+    GroupConfig {
+        segment_bytes: 1,
+        compact: true,
+        delete_retention_ms: 1_000,
+        ..GroupConfig::default()
+    }
 }
 
 /// Appends each run of entries as a segment; the last one is active.
@@ -46,7 +57,12 @@ async fn segments(rt: &SimRt, runs: Vec<Vec<Entry>>) -> (GroupSegments<SimRt>, M
     (group, mark.expect("at least one run"))
 }
 
-async fn compact(group: &GroupSegments<SimRt>, mark: Mark, now_ms: i64, keys_max: usize) -> Compacted {
+async fn compact(
+    group: &GroupSegments<SimRt>,
+    mark: Mark,
+    now_ms: i64,
+    keys_max: usize,
+) -> Compacted {
     let range = compact::pick(&group.sealed(), mark.name.base_offset, &config(), now_ms);
     // Outputs may be large again: only the inputs were to be small.
     let config = GroupConfig { segment_bytes: 1 << 20, ..config() };
@@ -55,7 +71,11 @@ async fn compact(group: &GroupSegments<SimRt>, mark: Mark, now_ms: i64, keys_max
 
 async fn rows(group: &GroupSegments<SimRt>) -> Vec<Record> {
     let all = group.read(Offset(0), ALL).await.expect("read").batches;
-    all.iter().flat_map(|b| records(b, DecompressLimits::default()).expect("a batch").map(|r| r.expect("a record"))).collect()
+    all.iter()
+        .flat_map(|b| {
+            records(b, DecompressLimits::default()).expect("a batch").map(|r| r.expect("a record"))
+        })
+        .collect()
 }
 
 async fn left(group: &GroupSegments<SimRt>) -> Vec<u64> {
@@ -70,7 +90,11 @@ fn compaction_converges_with_any_budget() {
         let log = log.clone();
         on_sim(move |rt| async move {
             let runs = log.chunks(40).enumerate();
-            let runs = runs.map(|(n, c)| c.iter().zip(n as u64 * 40..).map(|(p, at)| one(at, p, false)).collect()).collect();
+            let runs = runs
+                .map(|(n, c)| {
+                    c.iter().zip(n as u64 * 40..).map(|(p, at)| one(at, p, false)).collect()
+                })
+                .collect();
             let (group, mark) = segments(&rt, runs).await;
             let mut work = 0;
             loop {
@@ -79,7 +103,10 @@ fn compaction_converges_with_any_budget() {
                     break;
                 }
                 work += 1;
-                assert!(work <= 6, "{keys_max} keys at a time: each run must leave fewer dirty segments");
+                assert!(
+                    work <= 6,
+                    "{keys_max} keys at a time: each run must leave fewer dirty segments"
+                );
             }
             // Expect the newest sealed record of each key and all 40 records of the active segment.
             let newest: BTreeMap<_, _> = (0..200).map(|n| (log[n].0.clone(), n as u64)).collect();
@@ -87,12 +114,18 @@ fn compaction_converges_with_any_budget() {
             expected.sort_unstable();
             expected.extend(200..240);
             let got = left(&group).await;
-            assert!(expected.iter().all(|o| got.contains(o)), "{keys_max} keys at a time: a newest record is gone");
+            assert!(
+                expected.iter().all(|o| got.contains(o)),
+                "{keys_max} keys at a time: a newest record is gone"
+            );
             if keys_max >= 37 {
                 assert_eq!(got, expected);
             }
             // Every dirty segment was compacted, even when that took several rounds.
-            assert!(group.sealed().iter().all(|s| s.name.generation > 0), "{keys_max} keys at a time: a segment was left dirty");
+            assert!(
+                group.sealed().iter().all(|s| s.name.generation > 0),
+                "{keys_max} keys at a time: a segment was left dirty"
+            );
         });
     }
 }
@@ -102,10 +135,16 @@ fn compaction_converges_with_any_budget() {
 fn multiple_rounds_match_a_single_pass() {
     for keys_max in [1, 3, 7, 1000] {
         on_sim(move |rt| async move {
-            let run = |range: std::ops::Range<u64>| range.map(|n| one(n, &pair(n % 23, Some("v")), false)).collect::<Vec<_>>();
+            let run = |range: std::ops::Range<u64>| {
+                range.map(|n| one(n, &pair(n % 23, Some("v")), false)).collect::<Vec<_>>()
+            };
             let (group, mark) = segments(&rt, vec![run(0..100), run(100..101)]).await;
             compact(&group, mark, 5_000, keys_max).await;
-            assert_eq!(left(&group).await, (77..101).collect::<Vec<_>>(), "{keys_max} keys at a time");
+            assert_eq!(
+                left(&group).await,
+                (77..101).collect::<Vec<_>>(),
+                "{keys_max} keys at a time"
+            );
         });
     }
 }
@@ -124,7 +163,8 @@ fn a_large_clean_head_does_not_stop_the_rest() {
         for n in 0..6 {
             let from = 51 + n * 50;
             let run = run(from..from + 50, 10);
-            mark = group.append(run, Offset(from + 50), &config(), 1, 10_000).await.expect("append");
+            mark =
+                group.append(run, Offset(from + 50), &config(), 1, 10_000).await.expect("append");
         }
         for _ in 0..8 {
             compact(&group, mark, 5_000, 20).await;
@@ -133,7 +173,11 @@ fn a_large_clean_head_does_not_stop_the_rest() {
         assert_ne!(group.sealed()[0].name, clean);
         let got = left(&group).await;
         let sealed_end = mark.name.base_offset.0;
-        assert!(got.iter().filter(|o| (51..sealed_end).contains(o)).count() <= 10 * group.sealed().len(), "{got:?}");
+        assert!(
+            got.iter().filter(|o| (51..sealed_end).contains(o)).count()
+                <= 10 * group.sealed().len(),
+            "{got:?}"
+        );
     });
 }
 
@@ -150,15 +194,26 @@ fn tombstones_are_kept_until_the_delete_horizon() {
         assert_eq!(left(&group).await, [1, 2, 3], "the value goes, the tombstone stays");
         let stone = rows(&group).await[1].clone();
         assert!(stone.is_tombstone() && stone.timestamp == 1_002);
-        // A run before the horizon keeps the tombstone without extending it; a later run removes it.
-        for (n, later, expected) in [(4_u64, now + 1_000, vec![1, 2, 3, 4]), (5, now + 1_001, vec![1, 3, 4, 5])] {
+        // A run before the horizon keeps the tombstone without extending it; a later run removes
+        // it.
+        for (n, later, expected) in
+            [(4_u64, now + 1_000, vec![1, 2, 3, 4]), (5, now + 1_001, vec![1, 3, 4, 5])]
+        {
             mark = group
-                .append(vec![one(n, &pair(n, Some(&"v".repeat(5000))), false)], Offset(n + 1), &config(), 0, 10_000)
+                .append(
+                    vec![one(n, &pair(n, Some(&"v".repeat(5000))), false)],
+                    Offset(n + 1),
+                    &config(),
+                    0,
+                    10_000,
+                )
                 .await
                 .expect("append");
             let range = compact::pick(&group.sealed(), mark.name.base_offset, &config(), later);
             let range = if range.is_empty() { 0..group.sealed().len() } else { range };
-            run_within(&group, range, &config(), 0, later, Budget::default()).await.expect("compact");
+            run_within(&group, range, &config(), 0, later, Budget::default())
+                .await
+                .expect("compact");
             assert_eq!(left(&group).await, expected);
         }
     });
@@ -170,9 +225,12 @@ fn a_producers_horizon_is_ignored() {
     on_sim(|rt| async move {
         let plain = one(0, &pair(1, None), false).payload;
         let forged =
-            millpond_batch::filter::retain(&plain, DecompressLimits::default(), Some(5), |_| true).expect("a batch").expect("stamped");
+            millpond_batch::filter::retain(&plain, DecompressLimits::default(), Some(5), |_| true)
+                .expect("a batch")
+                .expect("stamped");
         assert_eq!(check(&forged).expect("sound").delete_horizon(), Some(5));
-        let (group, mark) = segments(&rt, vec![vec![entry(0, forged)], vec![one(1, &pair(2, None), false)]]).await;
+        let (group, mark) =
+            segments(&rt, vec![vec![entry(0, forged)], vec![one(1, &pair(2, None), false)]]).await;
         compact(&group, mark, 1_000_000, 100).await;
         assert_eq!(left(&group).await, [0, 1]);
         let first = group.read(Offset(0), ALL).await.expect("read").batches[0].clone();
@@ -180,7 +238,8 @@ fn a_producers_horizon_is_ignored() {
     });
 }
 
-/// Transactional records may be aborted and supersede nothing. Neither do records of an unparsable batch.
+/// Transactional records may be aborted and supersede nothing. Neither do records of an unparsable
+/// batch.
 #[test]
 fn transactional_and_unparsable_records_supersede_nothing() {
     on_sim(|rt| async move {
@@ -190,7 +249,8 @@ fn transactional_and_unparsable_records_supersede_nothing() {
             builder.append(5, key.as_deref(), value.as_deref(), NO_HEADERS);
         }
         let mut broken = builder.build(None).expect("a batch");
-        // The last record claims a header that is not there; the checksum is right, as a broken producer's would be.
+        // The last record claims a header that is not there; the checksum is right, as a broken
+        // producer's would be.
         *broken.last_mut().expect("bytes") = 2;
         let crc = crc32c_of(&broken[21..]);
         broken[17..21].copy_from_slice(&crc.to_be_bytes());
@@ -225,7 +285,11 @@ fn compaction_preserves_terms() {
         let (group, mark) = segments(&rt, runs).await;
         compact(&group, mark, 5_000, 100).await;
         let name = group.sealed()[0].name;
-        let opened = group.cache().sealed(group.key(name), || group.dir().join(name.to_string())).await.expect("open");
+        let opened = group
+            .cache()
+            .sealed(group.key(name), || group.dir().join(name.to_string()))
+            .await
+            .expect("open");
         assert!(!opened.index.is_empty() && opened.index.iter().all(|b| b.term == Term(3)));
     });
 }
@@ -234,12 +298,21 @@ fn compaction_preserves_terms() {
 fn read_ending_in_a_compaction_gap_makes_progress() {
     on_sim(|rt| async move {
         // One key: only the last of ten records remains, past the read's end offset.
-        let runs = vec![(0..10).map(|n| one(n, &pair(1, Some("v")), false)).collect(), vec![one(10, &pair(2, Some("v")), false)]];
+        let runs = vec![
+            (0..10).map(|n| one(n, &pair(1, Some("v")), false)).collect(),
+            vec![one(10, &pair(2, Some("v")), false)],
+        ];
         let (group, mark) = segments(&rt, runs).await;
         compact(&group, mark, 5_000, 100).await;
-        let out = group.read(Offset(3), ReadLimits { bytes_max: 1000, end: Offset(6) }).await.expect("read");
+        let out = group
+            .read(Offset(3), ReadLimits { bytes_max: 1000, end: Offset(6) })
+            .await
+            .expect("read");
         assert_eq!((out.batches.len(), out.next), (0, Offset(6)));
-        let out = group.read(Offset(3), ReadLimits { bytes_max: 1000, end: Offset(10) }).await.expect("read");
+        let out = group
+            .read(Offset(3), ReadLimits { bytes_max: 1000, end: Offset(10) })
+            .await
+            .expect("read");
         assert_eq!((out.batches.len(), out.next), (1, Offset(10)));
     });
 }
@@ -253,7 +326,11 @@ fn record_dated_in_the_future_delays_compaction_by_the_lag_at_most() {
     assert_eq!(compact::pick(&sealed, Offset(20), &lagging, ARRIVED_MS + 99), 0..0);
     assert_eq!(compact::pick(&sealed, Offset(20), &lagging, ARRIVED_MS + 100), 0..2);
     assert_eq!(compact::pick(&sealed[1..], Offset(20), &lagging, ARRIVED_MS + 99), 0..1);
-    assert_eq!(compact::pick(&sealed, Offset(10), &config(), 1_000), 0..1, "segments not yet recorded in the journal are skipped");
+    assert_eq!(
+        compact::pick(&sealed, Offset(10), &config(), 1_000),
+        0..1,
+        "segments not yet recorded in the journal are skipped"
+    );
 }
 
 /// When the records of [`compacting_facts`] arrived, in milliseconds since 1970.
@@ -261,18 +338,30 @@ const ARRIVED_MS: i64 = 500;
 
 fn compacting_facts(name: SegmentName, next: u64, max_timestamp: i64) -> group::Sealed {
     let (next_offset, last_index) = (Offset(next), Index(next));
-    group::Sealed { name, next_offset, last_index, bytes: 100, max_timestamp, created_ms: 0, arrived_ms: ARRIVED_MS }
+    group::Sealed {
+        name,
+        next_offset,
+        last_index,
+        bytes: 100,
+        max_timestamp,
+        created_ms: 0,
+        arrived_ms: ARRIVED_MS,
+    }
 }
 
-/// With concurrent flushes, trims and compaction in any order, the log stays complete from its start offset.
+/// With concurrent flushes, trims and compaction in any order, the log stays complete from its
+/// start offset.
 #[test]
 fn appends_and_trims_run_concurrently_with_compaction() {
     let (mut compacted, mut interrupted) = (0, 0);
     for seed in 0..200_u64 {
         let (done, trimmed) = Sim::new(seed)
             .block_on(NODE, move |rt| async move {
-                let run = |range: std::ops::Range<u64>| range.map(|n| one(n, &pair(n % 5, Some("v")), false)).collect::<Vec<_>>();
-                let (group, mark) = segments(&rt, (0..6).map(|n| run(n * 20..n * 20 + 20)).collect()).await;
+                let run = |range: std::ops::Range<u64>| {
+                    range.map(|n| one(n, &pair(n % 5, Some("v")), false)).collect::<Vec<_>>()
+                };
+                let (group, mark) =
+                    segments(&rt, (0..6).map(|n| run(n * 20..n * 20 + 20)).collect()).await;
                 let work = async {
                     let mut start = 0;
                     for n in 0..4_u64 {
@@ -285,24 +374,34 @@ fn appends_and_trims_run_concurrently_with_compaction() {
                             group.remove_before(Offset(start)).await.expect("trim");
                         }
                         let from = 120 + n * 20;
-                        group.append(run(from..from + 20), Offset(from + 20), &config(), 1, 10_000).await.expect("append");
+                        group
+                            .append(run(from..from + 20), Offset(from + 20), &config(), 1, 10_000)
+                            .await
+                            .expect("append");
                     }
                     start
                 };
                 let compaction = async {
-                    let range = compact::pick(&group.sealed(), mark.name.base_offset, &config(), 5_000);
+                    let range =
+                        compact::pick(&group.sealed(), mark.name.base_offset, &config(), 5_000);
                     let config = GroupConfig { segment_bytes: 20_000, ..config() };
-                    run_within(&group, range, &config, 1, 5_000, Budget::default()).await.expect("compact")
+                    run_within(&group, range, &config, 1, 5_000, Budget::default())
+                        .await
+                        .expect("compact")
                 };
                 let (done, start) = futures_lite::future::zip(compaction, work).await;
                 group.remove_before(Offset(start)).await.expect("trim");
                 let sealed = group.sealed();
-                assert!(sealed.windows(2).all(|w| w[0].next_offset == w[1].name.base_offset), "{sealed:?}");
+                assert!(
+                    sealed.windows(2).all(|w| w[0].next_offset == w[1].name.base_offset),
+                    "{sealed:?}"
+                );
                 let names = rt.list(group.dir()).await.expect("list");
                 let mut expected: Vec<_> = sealed.iter().map(|s| s.name.to_string()).collect();
                 expected.push(SegmentName { base_offset: Offset(180), generation: 0 }.to_string());
                 assert_eq!(names, expected, "an abandoned compaction leaves no files");
-                let got: Vec<u64> = left(&group).await.into_iter().filter(|o| *o >= start).collect();
+                let got: Vec<u64> =
+                    left(&group).await.into_iter().filter(|o| *o >= start).collect();
                 for n in start..200 {
                     // The newest five of what was sealed when it ran, and all that came later.
                     assert!(n < 95 || got.contains(&n), "{n} is missing from {start} on");
@@ -313,7 +412,10 @@ fn appends_and_trims_run_concurrently_with_compaction() {
         compacted += u32::from(done.segments > 0);
         interrupted += u32::from(done.interrupted && trimmed > 0);
     }
-    assert!(compacted > 20 && interrupted > 20, "{compacted} compactions did something, {interrupted} were interrupted");
+    assert!(
+        compacted > 20 && interrupted > 20,
+        "{compacted} compactions did something, {interrupted} were interrupted"
+    );
 }
 
 proptest! {
@@ -362,16 +464,29 @@ fn compaction_keeps_the_newest_of_each_key_and_every_offset() {
         let wide = GroupConfig { segment_bytes: 1 << 20, ..config.clone() };
         let done = compact::run(&group, range, &wide, 1, 5_000_000).await.expect("compact");
         assert!(done.bytes_after < done.bytes_before / 2 && group.bytes() < before);
-        assert!(compact::pick(&group.sealed(), noted, &config, i64::MAX).is_empty(), "clean segments are left alone");
+        assert!(
+            compact::pick(&group.sealed(), noted, &config, i64::MAX).is_empty(),
+            "clean segments are left alone"
+        );
         for group in [group, reopen(&rt, mark, 0).await.expect("opens")] {
             let all = offsets(&group.read(Offset(0), ALL).await.expect("read"));
             let sealed_end = noted.0;
             let kept: Vec<_> = all.iter().copied().filter(|o| *o < sealed_end).collect();
-            assert_eq!(kept, (sealed_end - 5..sealed_end).collect::<Vec<_>>(), "the last of five keys");
+            assert_eq!(
+                kept,
+                (sealed_end - 5..sealed_end).collect::<Vec<_>>(),
+                "the last of five keys"
+            );
             assert_eq!(all[5..], (sealed_end..1200).collect::<Vec<_>>());
-            let hole = group.read(Offset(3), ReadLimits { bytes_max: 1, end: Offset(1200) }).await.expect("read");
+            let hole = group
+                .read(Offset(3), ReadLimits { bytes_max: 1, end: Offset(1200) })
+                .await
+                .expect("read");
             assert_eq!(offsets(&hole), [sealed_end - 5]);
-            assert_eq!(group.find_time(1_000, Offset(0)).await.expect("find"), Some((Offset(sealed_end - 5), 995 + sealed_end as i64)));
+            assert_eq!(
+                group.find_time(1_000, Offset(0)).await.expect("find"),
+                Some((Offset(sealed_end - 5), 995 + sealed_end as i64))
+            );
         }
     });
 }
@@ -410,7 +525,10 @@ fn crashes_inside_compaction_leave_the_old_or_the_new() {
         assert_eq!(last, Some(799), "poll {poll}");
         let sealed_end = mark.name.base_offset.0;
         for key in 0..5 {
-            assert!(all.contains(&(sealed_end - 5 + key)), "poll {poll}: the newest of key {key} is gone");
+            assert!(
+                all.contains(&(sealed_end - 5 + key)),
+                "poll {poll}: the newest of key {key} is gone"
+            );
         }
         assert!(whole || all.iter().filter(|o| **o < sealed_end).count() >= 5);
     }

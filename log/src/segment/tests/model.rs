@@ -1,4 +1,5 @@
-//! Model test of a group's segments against a list of records, with random appends, rolls, restarts, unjournaled writes, trims, compactions, reads and timestamp lookups.
+//! Model test of a group's segments against a list of records, with random appends, rolls,
+//! restarts, unjournaled writes, trims, compactions, reads and timestamp lookups.
 
 use super::*;
 use crate::segment::compact::{Budget, pick, run_within};
@@ -58,7 +59,12 @@ struct World {
 }
 
 fn group_config() -> GroupConfig {
-    GroupConfig { segment_bytes: 20_000, compact: true, delete_retention_ms: 0, ..GroupConfig::default() }
+    GroupConfig {
+        segment_bytes: 20_000,
+        compact: true,
+        delete_retention_ms: 0,
+        ..GroupConfig::default()
+    }
 }
 
 impl World {
@@ -70,14 +76,22 @@ impl World {
     }
 
     fn make(&mut self, n: u64, records_each: u8, value: u16, codec: u8) -> Entry {
-        const CODECS: [Compression; 5] = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+        const CODECS: [Compression; 5] = [
+            Compression::None,
+            Compression::Gzip,
+            Compression::Snappy,
+            Compression::Lz4,
+            Compression::Zstd,
+        ];
         let mut builder = Builder::new(CODECS[usize::from(codec)], 256);
         for r in 0..u64::from(records_each) {
             let at = n + r;
             // Times go forth and back; every seventh record has no key, every fifth is a tombstone.
             let time = 1_000 + (at as i64 * 7) - (at as i64 % 11) * 20;
-            let key = (!at.is_multiple_of(7)).then(|| format!("key {}", at * at % KEYS).into_bytes());
-            let value: Vec<u8> = (0..u64::from(value)).map(|i| (i.wrapping_mul(at + 3) >> 3) as u8).collect();
+            let key =
+                (!at.is_multiple_of(7)).then(|| format!("key {}", at * at % KEYS).into_bytes());
+            let value: Vec<u8> =
+                (0..u64::from(value)).map(|i| (i.wrapping_mul(at + 3) >> 3) as u8).collect();
             let value = (!at.is_multiple_of(5) || key.is_none()).then_some(value);
             builder.append(time, key.as_deref(), value.as_deref(), NO_HEADERS);
         }
@@ -85,8 +99,18 @@ impl World {
         stamp(&mut bytes, n, 1);
         self.last_index += 1;
         let payload = bytes.freeze();
-        self.log.extend(records(&payload, DecompressLimits::default()).expect("a batch").map(|r| r.expect("a record")));
-        Entry { index: Index(self.last_index), term: Term(1 + n / 100), kind: EntryKind::Batch, base_offset: Offset(n), payload }
+        self.log.extend(
+            records(&payload, DecompressLimits::default())
+                .expect("a batch")
+                .map(|r| r.expect("a record")),
+        );
+        Entry {
+            index: Index(self.last_index),
+            term: Term(1 + n / 100),
+            kind: EntryKind::Batch,
+            base_offset: Offset(n),
+            payload,
+        }
     }
 
     async fn append(&mut self, batches: u8, each: u8, value: u16, codec: u8, journaled: bool) {
@@ -97,7 +121,11 @@ impl World {
             run.push(entry);
             self.end += u64::from(each);
         }
-        let mark = self.group.append(run, Offset(self.end), &group_config(), 1, NOW_MS).await.expect("append");
+        let mark = self
+            .group
+            .append(run, Offset(self.end), &group_config(), 1, NOW_MS)
+            .await
+            .expect("append");
         if journaled {
             self.mark = Some(mark);
         } else {
@@ -110,7 +138,16 @@ impl World {
     async fn restart(&mut self) {
         let handles = Rc::new(SegmentCache::new(self.rt.clone(), trash(&self.rt), 3, 1 << 18));
         let dir = PathBuf::from("/groups/7");
-        self.group = GroupSegments::open(handles, dir, GROUP, self.mark, Index(self.last_index), Offset(self.start)).await.expect("opens");
+        self.group = GroupSegments::open(
+            handles,
+            dir,
+            GROUP,
+            self.mark,
+            Index(self.last_index),
+            Offset(self.start),
+        )
+        .await
+        .expect("opens");
     }
 
     async fn trim(&mut self, to: u8) {
@@ -127,14 +164,21 @@ impl World {
         let budget = Budget { keys_max: usize::from(keys_max) };
         run_within(&self.group, range, &group_config(), 1, NOW_MS, budget).await.expect("compact");
         let after = self.read_all().await;
-        // A record that is gone had a key, lay in a sealed segment, and has a later one there; or was a tombstone.
+        // A record that is gone had a key, lay in a sealed segment, and has a later one there; or
+        // was a tombstone.
         let sealed_end = mark.name.base_offset.0;
         for gone in self.log.iter().filter(|r| !after.iter().any(|a| a.offset == r.offset)) {
             assert!(gone.offset < sealed_end && gone.key.is_some(), "{gone:?} must stay");
-            let later = self.log.iter().any(|r| r.key == gone.key && r.offset > gone.offset && r.offset < sealed_end);
+            let later = self
+                .log
+                .iter()
+                .any(|r| r.key == gone.key && r.offset > gone.offset && r.offset < sealed_end);
             assert!(later || gone.is_tombstone(), "{gone:?} is the newest of its key");
         }
-        assert!(after.iter().all(|a| self.log.contains(a)), "compaction invents nothing and changes nothing");
+        assert!(
+            after.iter().all(|a| self.log.contains(a)),
+            "compaction invents nothing and changes nothing"
+        );
         self.log = after;
     }
 
@@ -148,7 +192,9 @@ impl World {
     }
 
     fn of(&self, batches: &[Bytes], from: u64) -> Vec<Record> {
-        let all = batches.iter().flat_map(|b| records(b, DecompressLimits::default()).expect("a batch").map(|r| r.expect("a record")));
+        let all = batches.iter().flat_map(|b| {
+            records(b, DecompressLimits::default()).expect("a batch").map(|r| r.expect("a record"))
+        });
         all.filter(|r| r.offset >= from).collect()
     }
 
@@ -157,22 +203,34 @@ impl World {
         let limits = ReadLimits { bytes_max: bytes_max as usize, end: Offset(self.end) };
         let out = self.group.read(Offset(from), limits).await.expect("read");
         let next = out.next.0;
-        let expected: Vec<&Record> = self.log.iter().filter(|r| r.offset >= from && r.offset < next).collect();
+        let expected: Vec<&Record> =
+            self.log.iter().filter(|r| r.offset >= from && r.offset < next).collect();
         assert_eq!(self.of(&out.batches, from).iter().collect::<Vec<_>>(), expected);
-        assert!(next > from || from == self.end, "a read must make progress: {from} of {}", self.end);
+        assert!(
+            next > from || from == self.end,
+            "a read must make progress: {from} of {}",
+            self.end
+        );
         let bytes: usize = out.batches.iter().map(Bytes::len).sum();
         assert!(bytes <= bytes_max as usize || out.batches.len() == 1);
     }
 
     async fn find(&self, at: u8, time: u8) {
-        let (from, ms) = (self.place(at), 900 + i64::from(time) * (self.end as i64 * 7 + 400) / 255);
-        let expected = self.log.iter().find(|r| r.offset >= from && r.timestamp >= ms).map(|r| (Offset(r.offset), r.timestamp));
+        let (from, ms) =
+            (self.place(at), 900 + i64::from(time) * (self.end as i64 * 7 + 400) / 255);
+        let expected = self
+            .log
+            .iter()
+            .find(|r| r.offset >= from && r.timestamp >= ms)
+            .map(|r| (Offset(r.offset), r.timestamp));
         assert_eq!(self.group.find_time(ms, Offset(from)).await.expect("find"), expected);
     }
 
     async fn take(&mut self, step: Step) {
         match step {
-            Step::Append { batches, records, value, codec, journaled } => self.append(batches, records, value, codec, journaled).await,
+            Step::Append { batches, records, value, codec, journaled } => {
+                self.append(batches, records, value, codec, journaled).await
+            }
             Step::Restart => self.restart().await,
             Step::Trim(to) => self.trim(to).await,
             Step::Compact { keys_max } => self.compact(keys_max).await,
@@ -184,7 +242,10 @@ impl World {
 
     fn check(&self) {
         let sealed = self.group.sealed();
-        assert!(sealed.windows(2).all(|w| w[0].next_offset == w[1].name.base_offset), "segments without a hole: {sealed:?}");
+        assert!(
+            sealed.windows(2).all(|w| w[0].next_offset == w[1].name.base_offset),
+            "segments without a hole: {sealed:?}"
+        );
         let (open, bytes) = self.group.cache().used();
         assert!(open <= 4 && bytes <= 1 << 20);
     }

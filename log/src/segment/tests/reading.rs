@@ -9,7 +9,11 @@ fn wide() -> GroupConfig {
 
 /// Entries that do not compress, so that blocks are many.
 fn noise(base: u64, count: u64) -> Vec<Entry> {
-    let value = |n: u64| (0..3000_u64).map(|i| (n.wrapping_mul(i.wrapping_mul(0x9e37_79b9)) >> 7) as u8).collect::<Vec<u8>>();
+    let value = |n: u64| {
+        (0..3000_u64)
+            .map(|i| (n.wrapping_mul(i.wrapping_mul(0x9e37_79b9)) >> 7) as u8)
+            .collect::<Vec<u8>>()
+    };
     let entry = |n: u64| Entry {
         index: Index(n + 1),
         term: Term(1),
@@ -20,7 +24,8 @@ fn noise(base: u64, count: u64) -> Vec<Entry> {
     (base..base + count).map(entry).collect()
 }
 
-/// A sequential scan returns each record once for any read size. Readahead stays within its budget and is fully consumed.
+/// A sequential scan returns each record once for any read size. Readahead stays within its budget
+/// and is fully consumed.
 #[test]
 fn sequential_scan_uses_readahead_and_misses_nothing() {
     for bytes_max in [1, 5_000, 200_000, 1 << 20, 5 << 20] {
@@ -32,12 +37,20 @@ fn sequential_scan_uses_readahead_and_misses_nothing() {
             let group = GroupSegments::new(handles, PathBuf::from("/groups/7"), GROUP);
             let mut mark = None;
             for run in 0..10 {
-                mark = Some(group.append(noise(run * 200, 200), Offset((run + 1) * 200), &wide(), 0, 10_000).await.expect("append"));
+                mark = Some(
+                    group
+                        .append(noise(run * 200, 200), Offset((run + 1) * 200), &wide(), 0, 10_000)
+                        .await
+                        .expect("append"),
+                );
             }
             assert!(!group.sealed().is_empty() && mark.is_some());
             let (mut at, mut most) = (Offset(0), 0);
             while at < Offset(2000) {
-                let out = group.read(at, ReadLimits { bytes_max, end: Offset(2000) }).await.expect("read");
+                let out = group
+                    .read(at, ReadLimits { bytes_max, end: Offset(2000) })
+                    .await
+                    .expect("read");
                 assert_eq!(offsets(&out), (at.0..out.next.0).collect::<Vec<_>>());
                 assert!(out.next > at);
                 at = out.next;
@@ -57,29 +70,50 @@ fn random_reads_do_not_trigger_readahead() {
     on_sim(|rt| async move {
         rt.create_dir_all("/groups".as_ref()).await.expect("create");
         rt.sync_dir("/".as_ref()).await.expect("sync");
-        let group = GroupSegments::new(Rc::new(SegmentCache::new(rt.clone(), trash(&rt), 4, 8 << 20)), PathBuf::from("/groups/7"), GROUP);
+        let group = GroupSegments::new(
+            Rc::new(SegmentCache::new(rt.clone(), trash(&rt), 4, 8 << 20)),
+            PathBuf::from("/groups/7"),
+            GROUP,
+        );
         group.append(noise(0, 600), Offset(600), &wide(), 0, 10_000).await.expect("append");
         for from in [500, 300, 100, 400, 200] {
-            let out = group.read(Offset(from), ReadLimits { bytes_max: 1, end: Offset(600) }).await.expect("read");
+            let out = group
+                .read(Offset(from), ReadLimits { bytes_max: 1, end: Offset(600) })
+                .await
+                .expect("read");
             assert_eq!(offsets(&out), [from]);
             assert_eq!(group.cache().readahead_bytes(), 0);
         }
     });
 }
 
-/// Many groups, all appending and read in turn, never have more files open than allowed; nor does the cache outgrow its budget.
+/// Many groups, all appending and read in turn, never have more files open than allowed; nor does
+/// the cache outgrow its budget.
 #[test]
 fn many_groups_share_few_files() {
     on_sim(|rt| async move {
         rt.create_dir_all("/groups".as_ref()).await.expect("create");
         rt.sync_dir("/".as_ref()).await.expect("sync");
         let handles = Rc::new(SegmentCache::new(rt.clone(), trash(&rt), 5, 64 * 1024));
-        let groups: Vec<_> =
-            (0..60).map(|n| GroupSegments::new(handles.clone(), PathBuf::from(format!("/groups/{n}")), GroupId(n))).collect();
+        let groups: Vec<_> = (0..60)
+            .map(|n| {
+                GroupSegments::new(
+                    handles.clone(),
+                    PathBuf::from(format!("/groups/{n}")),
+                    GroupId(n),
+                )
+            })
+            .collect();
         for run in 0..3 {
             for group in &groups {
                 group
-                    .append(make_entries(run * 10, 10, 100), Offset(run * 10 + 10), &GroupConfig { segment_bytes: 1, ..small() }, 1, 10_000)
+                    .append(
+                        make_entries(run * 10, 10, 100),
+                        Offset(run * 10 + 10),
+                        &GroupConfig { segment_bytes: 1, ..small() },
+                        1,
+                        10_000,
+                    )
                     .await
                     .expect("append");
                 assert!(handles.used().0 <= 5);
@@ -87,7 +121,10 @@ fn many_groups_share_few_files() {
         }
         for group in &groups {
             assert_eq!(group.sealed().len(), 2);
-            assert_eq!(offsets(&group.read(Offset(0), ALL).await.expect("read")), (0..30).collect::<Vec<_>>());
+            assert_eq!(
+                offsets(&group.read(Offset(0), ALL).await.expect("read")),
+                (0..30).collect::<Vec<_>>()
+            );
             let (open, bytes) = handles.used();
             assert!(open <= 5 && bytes <= 64 * 1024, "{open} files, {bytes} bytes");
         }
@@ -98,7 +135,12 @@ fn many_groups_share_few_files() {
 #[test]
 fn inconsistent_blocks_are_rejected() {
     let entries = make_entries(0, 4, 50);
-    let chunk = encode_chunk(&entries, Offset(4), ChunkOptions { group: GROUP, position: 4096, level: 0 }, &[]);
+    let chunk = encode_chunk(
+        &entries,
+        Offset(4),
+        ChunkOptions { group: GROUP, position: 4096, level: 0 },
+        &[],
+    );
     let (header, data) = format::check_block(GROUP, 4096, &chunk.bytes).expect("sound");
     let raw = Bytes::copy_from_slice(data);
     check_entries(&header, &raw).expect("sound");
@@ -109,7 +151,10 @@ fn inconsistent_blocks_are_rejected() {
     assert!(check_entries(&header, &raw.slice(..raw.len() - 1)).is_err());
     let mut twice = raw.to_vec();
     twice.extend_from_slice(&raw);
-    assert!(check_entries(&BlockHeader { count: 8, ..of_next(100) }, &Bytes::from(twice)).is_err(), "offsets that go back");
+    assert!(
+        check_entries(&BlockHeader { count: 8, ..of_next(100) }, &Bytes::from(twice)).is_err(),
+        "offsets that go back"
+    );
     let index = chunk.index[0];
     let whole = Bytes::copy_from_slice(&chunk.bytes[..index.len as usize]);
     unpack_checked(GROUP, &index, &whole).expect("sound");
@@ -127,44 +172,70 @@ fn every_byte_is_guarded() {
             rt.create_dir_all("/groups".as_ref()).await.expect("create");
             rt.sync_dir("/".as_ref()).await.expect("sync");
             let group = fresh(&rt);
-            group.append(make_entries(0, 3, 40), Offset(3), &config, 0, 10_000).await.expect("append");
-            group.append(make_entries(3, 3, 40), Offset(6), &config, 0, 10_000).await.expect("append")
+            group
+                .append(make_entries(0, 3, 40), Offset(3), &config, 0, 10_000)
+                .await
+                .expect("append");
+            group
+                .append(make_entries(3, 3, 40), Offset(6), &config, 0, 10_000)
+                .await
+                .expect("append")
         })
         .expect("the simulation ends well");
     let disk = sim.node(NODE).disk();
     let (mut reported, mut silent) = (0, 0);
     for (path, len) in disk.files() {
-        let counts = if path.to_string_lossy().contains(&mark.name.to_string()) { mark.position } else { len };
+        let counts = if path.to_string_lossy().contains(&mark.name.to_string()) {
+            mark.position
+        } else {
+            len
+        };
         for position in 0..counts {
             let damaged = path.clone();
             disk.flip(&damaged, position, 1 << (position % 8)).expect("flip");
             let outcome = sim
-                .block_on(NODE, move |rt| async move { reopen(&rt, mark, 0).await?.read(Offset(0), ALL).await })
+                .block_on(NODE, move |rt| async move {
+                    reopen(&rt, mark, 0).await?.read(Offset(0), ALL).await
+                })
                 .expect("the simulation ends well");
             disk.flip(&damaged, position, 1 << (position % 8)).expect("flip back");
             match outcome {
                 Ok(out) => {
-                    assert_eq!(offsets(&out), (0..6).collect::<Vec<_>>(), "{} byte {position}", path.display());
+                    assert_eq!(
+                        offsets(&out),
+                        (0..6).collect::<Vec<_>>(),
+                        "{} byte {position}",
+                        path.display()
+                    );
                     silent += 1;
                 }
                 Err(LogError::Corrupt { file, position: at, len, .. }) => {
                     assert_eq!(file, path);
-                    assert!(at <= position && position < at + len.max(1), "byte {position} is reported as {at}+{len}");
+                    assert!(
+                        at <= position && position < at + len.max(1),
+                        "byte {position} is reported as {at}+{len}"
+                    );
                     reported += 1;
                 }
                 Err(other) => panic!("{other}"),
             }
         }
     }
-    // Checksums cover two 48-byte headers, two blocks, the 4 KiB footer and the active segment's list. The rest is padding and the sealed segment's list, which the footer supersedes.
+    // Checksums cover two 48-byte headers, two blocks, the 4 KiB footer and the active segment's
+    // list. The rest is padding and the sealed segment's list, which the footer supersedes.
     let block = |base| {
         let options = ChunkOptions { group: GROUP, position: 4096, level: 0 };
         encode_chunk(&make_entries(base, 3, 40), Offset(base + 3), options, &[]).index[0].len
     };
-    assert_eq!(reported, 2 * 48 + block(0) + block(3) + 4096 + (4096 - block(3)), "{silent} bytes were taken for padding");
+    assert_eq!(
+        reported,
+        2 * 48 + block(0) + block(3) + 4096 + (4096 - block(3)),
+        "{silent} bytes were taken for padding"
+    );
 }
 
-/// A verified group is fully readable, including the gaps between blocks. Regression from the cluster simulator (seed 44864).
+/// A verified group is fully readable, including the gaps between blocks. Regression from the
+/// cluster simulator (seed 44864).
 #[test]
 fn verified_segments_are_readable() {
     let filled = || {
@@ -172,12 +243,18 @@ fn verified_segments_are_readable() {
         let mark = sim.block_on(NODE, |rt| async move {
             rt.create_dir_all("/groups".as_ref()).await.expect("create");
             rt.sync_dir("/".as_ref()).await.expect("sync");
-            let (group, config) = (fresh(&rt), GroupConfig { segment_bytes: 32 << 10, ..GroupConfig::default() });
+            let (group, config) =
+                (fresh(&rt), GroupConfig { segment_bytes: 32 << 10, ..GroupConfig::default() });
             let mut mark = None;
             // In some chunks the list does not fit after the block and takes another 4 KiB.
             for run in 0..10 {
                 let entries = make_entries(run * 3, 3, 1200 + 10 * run as usize);
-                mark = Some(group.append(entries, Offset(run * 3 + 3), &config, 0, 10_000).await.expect("append"));
+                mark = Some(
+                    group
+                        .append(entries, Offset(run * 3 + 3), &config, 0, 10_000)
+                        .await
+                        .expect("append"),
+                );
             }
             assert_eq!(group.sealed().len(), 1, "one is sealed, and one grows");
             mark.expect("some runs")
@@ -187,7 +264,11 @@ fn verified_segments_are_readable() {
     let (sim, mark) = filled();
     let (mut all, mut refused) = (0, 0);
     for (path, len) in sim.node(NODE).disk().files() {
-        let counts = if path.to_string_lossy().contains(&mark.name.to_string()) { mark.position } else { len };
+        let counts = if path.to_string_lossy().contains(&mark.name.to_string()) {
+            mark.position
+        } else {
+            len
+        };
         for position in (0..counts).step_by(512) {
             let (sim, mark) = filled();
             sim.node(NODE).disk().mark_bad_sector(&path, position).expect("it is there");
@@ -216,7 +297,12 @@ fn active_segment_is_opened_without_reading_its_blocks() {
             let mut mark = None;
             for run in 0..runs {
                 let entries = make_entries(run * 6, 6, 100_000);
-                mark = Some(group.append(entries, Offset(run * 6 + 6), &GroupConfig::default(), 0, 10_000).await.expect("append"));
+                mark = Some(
+                    group
+                        .append(entries, Offset(run * 6 + 6), &GroupConfig::default(), 0, 10_000)
+                        .await
+                        .expect("append"),
+                );
             }
             let blocks = group.open_active().await.expect("open").expect("it grows").index;
             (mark.expect("some runs"), blocks.to_vec())
@@ -234,11 +320,18 @@ fn active_segment_is_opened_without_reading_its_blocks() {
     assert_eq!(found, blocks);
     let read = disk.bytes_read() - before;
     let bound = mark.position / 500;
-    assert!(read <= bound, "{read} bytes read, {bound} are enough for the index of {} bytes", mark.position);
+    assert!(
+        read <= bound,
+        "{read} bytes read, {bound} are enough for the index of {} bytes",
+        mark.position
+    );
     let first = sim.block_on(NODE, move |rt| async move {
         let one = ReadLimits { bytes_max: 1, end: Offset(u64::MAX) };
         reopen(&rt, mark, 0).await.expect("opens").read(Offset(300), one).await.expect("read")
     });
     assert_eq!(offsets(&first.expect("the simulation ends well")), [300]);
-    assert!(disk.bytes_read() - before - read <= bound + (1 << 20), "the first read costs its blocks and the index");
+    assert!(
+        disk.bytes_read() - before - read <= bound + (1 << 20),
+        "the first read costs its blocks and the index"
+    );
 }

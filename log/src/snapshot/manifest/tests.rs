@@ -4,7 +4,10 @@ use millpond_batch::{Builder, Compression, Header, Producer};
 use proptest::prelude::*;
 
 fn file(base: u64, generation: u32, blocks: u64) -> SnapshotFile {
-    SnapshotFile { name: SegmentName { base_offset: Offset(base), generation }, bytes: 4096 * blocks }
+    SnapshotFile {
+        name: SegmentName { base_offset: Offset(base), generation },
+        bytes: 4096 * blocks,
+    }
 }
 
 fn sample() -> Manifest {
@@ -14,7 +17,8 @@ fn sample() -> Manifest {
     let mut builder = Builder::new(Compression::None, 64);
     let headers: [(&[u8], Option<&[u8]>); 0] = [];
     builder.append(1, None, Some(b"v"), &headers);
-    let batch = builder.build(Some(Producer { id: 4, epoch: 1, base_sequence: 9 })).expect("no codec");
+    let batch =
+        builder.build(Some(Producer { id: 4, epoch: 1, base_sequence: 9 })).expect("no codec");
     let mut producers = Producers::default();
     producers.record(&Header::parse(&batch).expect("just built"), None, Offset(12), 55);
     Manifest {
@@ -53,12 +57,29 @@ fn manifest_round_trips() {
 
 #[test]
 fn invalid_manifest_is_rejected() {
-    assert!(refused(|m| m.index = Index(0)) && refused(|m| m.next_offset = Offset(u64::MAX)) && refused(|m| m.start_offset = Offset(31)));
+    assert!(
+        refused(|m| m.index = Index(0))
+            && refused(|m| m.next_offset = Offset(u64::MAX))
+            && refused(|m| m.start_offset = Offset(31))
+    );
     assert!(refused(|m| m.members.index = Index(51)), "members of an entry that is not in it");
-    assert!(refused(|m| m.term = Term(6)) && refused(|m| m.index = Index(39)), "terms of other entries");
-    assert!(refused(|m| m.files.clear()) && refused(|m| m.files[0].name.base_offset = Offset(11)), "what it retains is not in it");
-    assert!(refused(|m| m.files.swap(1, 2)) && refused(|m| m.files[2].name.base_offset = Offset(31)), "out of order");
-    assert!(refused(|m| m.files[1].bytes = 4097) && refused(|m| m.files[1].bytes = 0) && refused(|m| m.files[1].bytes = 1 << 63));
+    assert!(
+        refused(|m| m.term = Term(6)) && refused(|m| m.index = Index(39)),
+        "terms of other entries"
+    );
+    assert!(
+        refused(|m| m.files.clear()) && refused(|m| m.files[0].name.base_offset = Offset(11)),
+        "what it retains is not in it"
+    );
+    assert!(
+        refused(|m| m.files.swap(1, 2)) && refused(|m| m.files[2].name.base_offset = Offset(31)),
+        "out of order"
+    );
+    assert!(
+        refused(|m| m.files[1].bytes = 4097)
+            && refused(|m| m.files[1].bytes = 0)
+            && refused(|m| m.files[1].bytes = 1 << 63)
+    );
 }
 
 proptest! {

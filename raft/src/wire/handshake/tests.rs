@@ -1,6 +1,13 @@
 use super::*;
 
-const HANDSHAKE: Handshake = Handshake { cluster: 0xfeed, from: NodeId(1), to: NodeId(2), log_dir: 3, disk_generation: 4, start: 5 };
+const HANDSHAKE: Handshake = Handshake {
+    cluster: 0xfeed,
+    from: NodeId(1),
+    to: NodeId(2),
+    log_dir: 3,
+    disk_generation: 4,
+    start: 5,
+};
 
 fn versions(oldest: u32, newest: u32) -> Versions {
     Versions { oldest, newest }
@@ -36,9 +43,21 @@ fn newest_common_version_is_negotiated() {
     assert_eq!(agreed(versions(3, 4), versions(4, 6)), Ok(4));
     assert_eq!(agreed(versions(2, 9), versions(4, 6)), Ok(6));
     let error = agreed(versions(1, 2), versions(3, 4)).expect_err("nothing in common").to_string();
-    assert!(error.contains("the peer supports protocol versions 3 to 4, this node versions 1 to 2: upgrade this node first"), "{error}");
+    assert!(
+        error.contains(
+            "the peer supports protocol versions 3 to 4, this node versions 1 to 2: upgrade \
+             this node first"
+        ),
+        "{error}"
+    );
     let error = agreed(versions(5, 5), versions(3, 4)).expect_err("nothing in common").to_string();
-    assert!(error.contains("the peer supports protocol versions 3 to 4, this node version 5: upgrade the peer first"), "{error}");
+    assert!(
+        error.contains(
+            "the peer supports protocol versions 3 to 4, this node version 5: upgrade the peer \
+             first"
+        ),
+        "{error}"
+    );
 }
 
 #[test]
@@ -46,6 +65,9 @@ fn invalid_versions_are_rejected() {
     let other = HandshakeReply { version: Some(8), versions: versions(3, 8) };
     assert!(matches!(other.agreed(versions(3, 4)), Err(WireError::Malformed(_))));
     for (oldest, newest) in [(0, 3), (4, 3)] {
-        assert!(matches!(Handshake::decode(&HANDSHAKE.encode(versions(oldest, newest))), Err(WireError::Malformed(_))));
+        assert!(matches!(
+            Handshake::decode(&HANDSHAKE.encode(versions(oldest, newest))),
+            Err(WireError::Malformed(_))
+        ));
     }
 }

@@ -13,7 +13,8 @@ fn file() -> PathBuf {
 }
 
 fn established(sim: &Sim, cores: usize) -> Result<Identity, StartFailed> {
-    sim.block_on(NODE, move |rt| async move { establish(&rt, &config(), cores, &mut None).await }).expect("the simulation completes")
+    sim.block_on(NODE, move |rt| async move { establish(&rt, &config(), cores, &mut None).await })
+        .expect("the simulation completes")
 }
 
 fn power_cut(sim: &Sim) {
@@ -66,7 +67,8 @@ fn an_identity_is_decided_once() {
     });
 }
 
-/// After a power cut at any point of the first start, the next start finds or creates an identity, which then stays.
+/// After a power cut at any point of the first start, the next start finds or creates an identity,
+/// which then stays.
 #[test]
 fn first_start_survives_a_power_cut() {
     for_seeds(200, |seed| {
@@ -77,12 +79,16 @@ fn first_start_survives_a_power_cut() {
             let core = core(rt).await.expect("a first start");
             slot.set(Some(core.identity));
         });
-        // Some seeds run to completion, so that the reported identity is compared with the recovered one.
+        // Some seeds run to completion, so that the reported identity is compared with the
+        // recovered one.
         let within = std::time::Duration::from_micros(seed * seed * 2);
         let _ = sim.run_for(within);
         power_cut(&sim);
         let found = established(&sim, 1).expect("a second start");
-        assert!(reported.get().is_none_or(|reported| reported == found), "the node serves under an identity that is lost");
+        assert!(
+            reported.get().is_none_or(|reported| reported == found),
+            "the node serves under an identity that is lost"
+        );
         power_cut(&sim);
     });
 }
@@ -103,21 +109,30 @@ fn log_dirs_are_added_but_never_removed() {
 #[test]
 fn records_without_an_identity_are_refused() {
     let sim = Sim::new(1);
-    sim.block_on(NODE, |rt| async move { core(rt).await.map(drop) }).expect("the simulation completes").expect("a first start");
+    sim.block_on(NODE, |rt| async move { core(rt).await.map(drop) })
+        .expect("the simulation completes")
+        .expect("a first start");
     sim.node(NODE).disk().lose_name(&file()).expect("there");
     let failed = established(&sim, 1).expect_err("the identity file is missing");
-    assert_eq!(failed.to_string(), "cannot use /data: it holds records, but the identity file node is missing");
+    assert_eq!(
+        failed.to_string(),
+        "cannot use /data: it holds records, but the identity file node is missing"
+    );
     assert_eq!(failed.advice, "restore the file, or choose another directory with --data");
     assert!(sim.node(NODE).disk().read(&file(), 0, 1).is_err(), "no identity is created");
 }
 
 #[test]
 fn the_records_of_another_node_are_refused() {
-    for (what, foreign) in
-        [("cluster", Identity { cluster_id: 77, node_id: 1, log_dirs: 1 }), ("node", Identity { cluster_id: 0, node_id: 2, log_dirs: 1 })]
-    {
+    for (what, foreign) in [
+        ("cluster", Identity { cluster_id: 77, node_id: 1, log_dirs: 1 }),
+        ("node", Identity { cluster_id: 0, node_id: 2, log_dirs: 1 }),
+    ] {
         let sim = Sim::new(1);
-        let start = || sim.block_on(NODE, |rt| async move { core(rt).await.map(|core| core.identity) }).expect("the simulation completes");
+        let start = || {
+            sim.block_on(NODE, |rt| async move { core(rt).await.map(|core| core.identity) })
+                .expect("the simulation completes")
+        };
         let ours = start().expect("a first start");
         power_cut(&sim);
         let cluster_id = if foreign.cluster_id == 0 { ours.cluster_id } else { foreign.cluster_id };
@@ -128,8 +143,17 @@ fn the_records_of_another_node_are_refused() {
         put(&sim, encode(Identity { cluster_id, ..foreign }));
         let failed = start().expect_err("the records are of another one");
         assert_eq!(failed.doing, "cannot open /data/core-00");
-        assert!(failed.why.ends_with(&format!("has an unexpected owner or format: header has {what} {was}, expected {is}")), "{}", failed.why);
-        assert_eq!(failed.advice, "check that the data directory belongs to this node and this version of millpond");
+        assert!(
+            failed.why.ends_with(&format!(
+                "has an unexpected owner or format: header has {what} {was}, expected {is}"
+            )),
+            "{}",
+            failed.why
+        );
+        assert_eq!(
+            failed.advice,
+            "check that the data directory belongs to this node and this version of millpond"
+        );
         // The node starts again once its own file is restored.
         put(&sim, encode(ours));
         assert_eq!(start().expect("its own"), ours);
@@ -162,7 +186,9 @@ fn corrupt_identity_is_reported_and_not_modified() {
 fn leftover_temp_file_is_ignored() {
     let sim = Sim::new(1);
     let ours = established(&sim, 1).expect("a first start");
-    let half = sim.block_on(NODE, |rt| async move { rt.open(&config().data.join(atomic_file::temp_name(NAME)), Open::Create).await.map(drop) });
+    let half = sim.block_on(NODE, |rt| async move {
+        rt.open(&config().data.join(atomic_file::temp_name(NAME)), Open::Create).await.map(drop)
+    });
     half.expect("the simulation completes").expect("made");
     assert_eq!(established(&sim, 1).expect("a second start"), ours);
     assert_eq!(established(&sim, 2).expect("the file is rewritten").cluster_id, ours.cluster_id);

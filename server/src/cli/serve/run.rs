@@ -17,7 +17,7 @@ use millpond_log::LogConfig;
 use millpond_raft::RaftConfig;
 use millpond_runtime::{
     halt,
-    placement::{Placement, CoreSelection},
+    placement::{CoreSelection, Placement},
     probe::{self, Status},
     sys,
     tls::Tls,
@@ -25,7 +25,9 @@ use millpond_runtime::{
 };
 use std::{fs, io::IsTerminal, net::SocketAddr, os::unix::fs::PermissionsExt, time::Duration};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing_subscriber::{EnvFilter, filter::LevelFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt};
+use tracing_subscriber::{
+    EnvFilter, filter::LevelFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt,
+};
 
 /// Maximum connections per core. An idle connection costs a few KiB.
 const CONNECTIONS_PER_CORE_MAX: usize = 100_000;
@@ -54,14 +56,22 @@ impl Settings {
 
     async fn serve(self, out: &mut Out, log: Flusher) -> Result {
         let config = self.config().await?;
-        // Earlier versions left the data directory world-readable. A new one is created with this mode.
+        // Earlier versions left the data directory world-readable. A new one is created with this
+        // mode.
         let _ = fs::set_permissions(&config.node.data, fs::Permissions::from_mode(0o700));
         let disk = probe::file_system(&config.node.data);
         if disk.status != Status::Ok {
-            tracing::warn!("the data directory is not on a suitable file system: {}; {}", disk.found, disk.advice.unwrap_or_default());
+            tracing::warn!(
+                "the data directory is not on a suitable file system: {}; {}",
+                disk.found,
+                disk.advice.unwrap_or_default()
+            );
         }
         let failed = |e| Fail::io("install signal handlers", &e);
-        let (mut term, mut int) = (signal(SignalKind::terminate()).map_err(failed)?, signal(SignalKind::interrupt()).map_err(failed)?);
+        let (mut term, mut int) = (
+            signal(SignalKind::terminate()).map_err(failed)?,
+            signal(SignalKind::interrupt()).map_err(failed)?,
+        );
         let stop = async move {
             tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
             tracing::info!("stopping: a second signal ends the process at once");
@@ -80,32 +90,49 @@ impl Settings {
         let serving = serve::run(config, stop, |ready| {
             let http = ready.http.map_or_else(String::new, |at| format!(", HTTP on {at}"));
             let cores = ready.cores.len();
-            let text =
-                format!("Millpond serves on {}, {cores} {}{http}, data in {data}", ready.listen, if cores == 1 { "core" } else { "cores" });
+            let text = format!(
+                "Millpond serves on {}, {cores} {}{http}, data in {data}",
+                ready.listen,
+                if cores == 1 { "core" } else { "cores" }
+            );
             // Keep serving even if standard output is closed.
             let _ = out.either(ready, text).and_then(|()| out.flush());
         });
-        serving.await.map_err(|failed| Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice))?;
+        serving.await.map_err(|failed| {
+            Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice)
+        })?;
         tracing::info!("stopped");
         Ok(())
     }
 
     /// Starts the log, whose lines go through a queue: see [`crate::log_queue`].
     fn start_log(&self) -> Result<Flusher> {
-        let advice = "give error, warn, info, debug, trace, off, or a filter such as `millpond=debug`";
-        let filter = EnvFilter::try_new(&self.log).map_err(|e| Fail::usage(format!("invalid log filter `{}`: {e}", self.log), advice))?;
-        // A bare word that is not a level would be parsed as a module name and disable all other logging.
+        let advice =
+            "give error, warn, info, debug, trace, off, or a filter such as `millpond=debug`";
+        let filter = EnvFilter::try_new(&self.log)
+            .map_err(|e| Fail::usage(format!("invalid log filter `{}`: {e}", self.log), advice))?;
+        // A bare word that is not a level would be parsed as a module name and disable all other
+        // logging.
         let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
-        if let Some(word) =
-            self.log.split(',').map(str::trim).find(|word| !word.is_empty() && !word.contains(['=', ':', '[']) && !is_level(word))
+        if let Some(word) = self
+            .log
+            .split(',')
+            .map(str::trim)
+            .find(|word| !word.is_empty() && !word.contains(['=', ':', '[']) && !is_level(word))
         {
             return Err(Fail::usage(format!("`{word}` is not a log level"), advice));
         }
-        let (queue, flusher) = LogQueue::start(std::io::stderr()).map_err(|e| Fail::io("start the thread that writes the log", &e))?;
-        let text = fmt::layer().with_writer(queue).with_target(false).with_ansi(std::io::stderr().is_terminal());
+        let (queue, flusher) = LogQueue::start(std::io::stderr())
+            .map_err(|e| Fail::io("start the thread that writes the log", &e))?;
+        let text = fmt::layer()
+            .with_writer(queue)
+            .with_target(false)
+            .with_ansi(std::io::stderr().is_terminal());
         let started = match self.log_format {
             LogFormat::Text => tracing_subscriber::registry().with(filter).with(text).try_init(),
-            LogFormat::Json => tracing_subscriber::registry().with(filter).with(text.json()).try_init(),
+            LogFormat::Json => {
+                tracing_subscriber::registry().with(filter).with(text.json()).try_init()
+            }
         };
         started.map_err(|e| Fail::new(format!("cannot start the log: {e}"), ""))?;
         Ok(flusher)
@@ -115,7 +142,9 @@ impl Settings {
         let cpus = self.cpus()?;
         let join = self.resolve_join().await?;
         let ip = match (&self.advertise, self.listen.ip()) {
-            (Some(host), ip) if ip.is_unspecified() => resolve(&format!("{host}:0"), "--advertise").await?[0].ip(),
+            (Some(host), ip) if ip.is_unspecified() => {
+                resolve(&format!("{host}:0"), "--advertise").await?[0].ip()
+            }
             (None, ip) if ip.is_unspecified() && !join.is_empty() => {
                 return Err(Fail::usage(
                     format!("other nodes cannot reach this node at {ip}"),
@@ -126,7 +155,10 @@ impl Settings {
         };
         let tls = self.tls.as_ref().map(Tls::read).transpose();
         let tls = tls.map_err(|e| {
-            Fail::usage(format!("cannot load the TLS configuration: {e}"), "check the files of --tls-cert, --tls-key, --tls-node-ca and --tls-client-ca")
+            Fail::usage(
+                format!("cannot load the TLS configuration: {e}"),
+                "check the files of --tls-cert, --tls-key, --tls-node-ca and --tls-client-ca",
+            )
         })?;
         let machine = machine_memory();
         let memory = self.memory.unwrap_or(machine / 4);
@@ -142,10 +174,15 @@ impl Settings {
             data: self.data,
             listen: self.listen,
             log: LogConfig {
-                disk_reserve_bytes: self.disk_reserve.unwrap_or(LogConfig::default().disk_reserve_bytes),
+                disk_reserve_bytes: self
+                    .disk_reserve
+                    .unwrap_or(LogConfig::default().disk_reserve_bytes),
                 ..LogConfig::default()
             },
-            raft: RaftConfig { lease_drift_percent: self.lease_reads.then_some(LEASE_DRIFT_PERCENT), ..RaftConfig::default() },
+            raft: RaftConfig {
+                lease_drift_percent: self.lease_reads.then_some(LEASE_DRIFT_PERCENT),
+                ..RaftConfig::default()
+            },
             ip,
             tls: tls.is_some(),
             authenticate: self.authenticate,
@@ -161,12 +198,20 @@ impl Settings {
             security: self.security,
         };
         let pool_threads = cpus.len().div_ceil(2);
-        Ok(ServeConfig { node, http: self.http, tls, cpus, pool_threads, idle_poll: self.idle_poll })
+        Ok(ServeConfig {
+            node,
+            http: self.http,
+            tls,
+            cpus,
+            pool_threads,
+            idle_poll: self.idle_poll,
+        })
     }
 
     /// Resolves the `--join` addresses.
     ///
-    /// A node that has already joined must start even if none resolves: names of stopped nodes may not resolve, as with containers.
+    /// A node that has already joined must start even if none resolves: names of stopped nodes may
+    /// not resolve, as with containers.
     async fn resolve_join(&self) -> Result<Vec<SocketAddr>> {
         let (mut found, mut failed) = (Vec::new(), None);
         for server in &self.join {
@@ -179,7 +224,9 @@ impl Settings {
             }
         }
         match failed {
-            Some(fail) if found.is_empty() && !boot::identity::path(&self.data).exists() => Err(fail),
+            Some(fail) if found.is_empty() && !boot::identity::path(&self.data).exists() => {
+                Err(fail)
+            }
             _ => Ok(found),
         }
     }
@@ -196,31 +243,46 @@ impl Settings {
     }
 }
 
-/// Reloads the TLS files periodically and on SIGHUP, so that certificates can be renewed without a restart.
+/// Reloads the TLS files periodically and on SIGHUP, so that certificates can be renewed without a
+/// restart.
 async fn reload_tls(tls: Tls, mut hangup: Signal) {
     loop {
         tokio::select! { _ = hangup.recv() => {}, () = tokio::time::sleep(TLS_RELOAD_INTERVAL) => {} }
         match tls.reload() {
             Ok(true) => tracing::info!("TLS files reloaded; new connections use them"),
             Ok(false) => {}
-            Err(error) => tracing::warn!(%error, "reloading the TLS files failed; keeping the previous configuration"),
+            Err(error) => {
+                tracing::warn!(%error, "reloading the TLS files failed; keeping the previous configuration")
+            }
         }
     }
 }
 
 /// Resolves `host:port` to at least one address.
 async fn resolve(server: &str, option: &str) -> Result<Vec<SocketAddr>> {
-    let advice = || format!("give {option} a resolvable host, and with --join its port, such as node1.example.org:7400");
-    let found = tokio::net::lookup_host(server).await.map_err(|e| Fail::new(format!("cannot resolve `{server}`: {e}"), advice()))?;
+    let advice = || {
+        format!(
+            "give {option} a resolvable host, and with --join its port, such as \
+             node1.example.org:7400"
+        )
+    };
+    let found = tokio::net::lookup_host(server)
+        .await
+        .map_err(|e| Fail::new(format!("cannot resolve `{server}`: {e}"), advice()))?;
     let found: Vec<SocketAddr> = found.collect();
-    if found.is_empty() { Err(Fail::usage(format!("`{server}` has no address"), advice())) } else { Ok(found) }
+    if found.is_empty() {
+        Err(Fail::usage(format!("`{server}` has no address"), advice()))
+    } else {
+        Ok(found)
+    }
 }
 
 /// Returns the machine's memory or the cgroup limit, whichever is smaller, in bytes.
 pub(in crate::cli) fn machine_memory() -> u64 {
     let text = |path| fs::read_to_string(path).unwrap_or_default();
-    let kib =
-        text("/proc/meminfo").lines().find_map(|l| l.strip_prefix("MemTotal:")?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
+    let kib = text("/proc/meminfo").lines().find_map(|l| {
+        l.strip_prefix("MemTotal:")?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()
+    });
     let group = text("/sys/fs/cgroup/memory.max").trim().parse::<u64>().ok();
     let all = kib.map(|kib| kib * 1024);
     all.into_iter().chain(group).min().unwrap_or(MEMORY_FALLBACK_BYTES)

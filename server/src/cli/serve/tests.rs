@@ -30,14 +30,19 @@ fn defaults_need_no_options() {
 
 #[test]
 fn command_line_overrides_config_file() {
-    let text = "insecure = true\ndata = '/srv'\nlisten = '0.0.0.0:1'\ncores = 2\nmemory = '1GiB'\nhttp = 'off'\nno-pin = true\nlog-format = 'json'";
+    let text = "insecure = true\ndata = '/srv'\nlisten = '0.0.0.0:1'\ncores = 2\nmemory = \
+             '1GiB'\nhttp = 'off'\nno-pin = true\nlog-format = 'json'";
     let settings = with_file(&["--data", "/mine", "--memory", "2GiB"], text).expect("valid");
     assert_eq!(settings.data, Path::new("/mine"));
     assert_eq!(settings.memory, Some(2 << 30));
     assert_eq!(settings.listen.to_string(), "0.0.0.0:1");
     assert_eq!((settings.cores, settings.pin, settings.http), (CoreChoice::Count(2), false, None));
     assert_eq!(settings.log_format, LogFormat::Json);
-    assert_eq!(settings.idle_poll, Duration::ZERO, "cores that are not pinned take no CPU from others");
+    assert_eq!(
+        settings.idle_poll,
+        Duration::ZERO,
+        "cores that are not pinned take no CPU from others"
+    );
     let settings = with_file(&[], "idle-poll = '50us'\nlease-reads = true").expect("valid");
     assert_eq!((settings.idle_poll, settings.lease_reads), (Duration::from_micros(50), true));
 }
@@ -45,9 +50,13 @@ fn command_line_overrides_config_file() {
 #[test]
 fn offset_and_transactional_id_retention_defaults_to_a_week() {
     const WEEK_MS: i64 = 7 * 24 * 3_600 * 1_000;
-    let Retention { offsets_ms, transactional_ids_ms } = line(&[]).settings().expect("the defaults are fine").retention;
+    let Retention { offsets_ms, transactional_ids_ms } =
+        line(&[]).settings().expect("the defaults are fine").retention;
     assert_eq!((offsets_ms, transactional_ids_ms), (WEEK_MS, WEEK_MS));
-    let settings = with_file(&["--offsets-retention-minutes", "3"], "offsets-retention-minutes = 5\ntransactional-id-expiration-ms = 7");
+    let settings = with_file(
+        &["--offsets-retention-minutes", "3"],
+        "offsets-retention-minutes = 5\ntransactional-id-expiration-ms = 7",
+    );
     let Retention { offsets_ms, transactional_ids_ms } = settings.expect("valid").retention;
     assert_eq!((offsets_ms, transactional_ids_ms), (180_000, 7));
 }
@@ -96,9 +105,16 @@ fn cores_are_a_number_or_a_list() {
 #[test]
 fn authorization_is_opt_in() {
     assert_eq!(line(&[]).settings().expect("fine").security, Security::default());
-    let from_args = line(&["--authorize", "--super-user", "ann", "--super-user", "CN=bob,O=x;eve"]).settings().expect("fine").security;
+    let from_args = line(&["--authorize", "--super-user", "ann", "--super-user", "CN=bob,O=x;eve"])
+        .settings()
+        .expect("fine")
+        .security;
     assert!(from_args.authorize);
     assert_eq!(from_args.super_users, ["User:ann", "User:CN=bob,O=x", "User:eve"]);
-    let from_file = with_file(&[], "authorize = true\nsuper-user = ['ann']").expect("fine").security;
-    assert_eq!(from_file, Security { authorize: true, super_users: vec!["User:ann".into()], ..Security::default() });
+    let from_file =
+        with_file(&[], "authorize = true\nsuper-user = ['ann']").expect("fine").security;
+    assert_eq!(
+        from_file,
+        Security { authorize: true, super_users: vec!["User:ann".into()], ..Security::default() }
+    );
 }

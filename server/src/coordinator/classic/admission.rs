@@ -1,9 +1,9 @@
 //! Admission of members to a classic group, and the decision whether a join triggers a rebalance.
 
 use super::{
-    requests::{Join, Joined, Refused},
-    group::{INITIAL_DELAY_MS, InitialDelay, Group, Phase, unknown},
+    group::{Group, INITIAL_DELAY_MS, InitialDelay, Phase, unknown},
     member::Member,
+    requests::{Join, Joined, Refused},
 };
 
 /// Outcome of admitting a member.
@@ -17,12 +17,19 @@ pub(super) enum Admitted {
 }
 
 impl Group {
-    pub(super) fn admit(&mut self, now_ms: u64, join: &Join, new_id: String) -> Result<Admitted, Refused> {
+    pub(super) fn admit(
+        &mut self,
+        now_ms: u64,
+        join: &Join,
+        new_id: String,
+    ) -> Result<Admitted, Refused> {
         if !self.is_compatible(join) {
             return Err(Refused::Inconsistent { protocol_type: self.protocol_type.clone() });
         }
         if join.member.is_empty() {
-            if let Some(old) = join.instance.as_ref().and_then(|instance| self.instances.get(instance)).cloned() {
+            if let Some(old) =
+                join.instance.as_ref().and_then(|instance| self.instances.get(instance)).cloned()
+            {
                 return Ok(self.replace_static_member(now_ms, &old, new_id, join));
             }
             if join.requires_member_id && join.instance.is_none() {
@@ -45,20 +52,33 @@ impl Group {
             // A retry after a lost response.
             Phase::Completing { .. } if same => return Ok(Admitted::Now(self.joined(&id))),
             // A rejoining leader does trigger a rebalance: it rejoins when topic metadata changes.
-            Phase::Stable if same && id != self.leader => return Ok(Admitted::Now(self.joined(&id))),
+            Phase::Stable if same && id != self.leader => {
+                return Ok(Admitted::Now(self.joined(&id)));
+            }
             Phase::Completing { .. } | Phase::Stable => self.prepare(now_ms),
         }
         self.members.get_mut(&id).expect("it was found above").update(join);
         Ok(Admitted::Waits(id))
     }
 
-    /// Returns whether the joining member shares the protocol type and at least one protocol with all other members.
+    /// Returns whether the joining member shares the protocol type and at least one protocol with
+    /// all other members.
     fn is_compatible(&self, join: &Join) -> bool {
-        let itself = join.instance.as_ref().and_then(|instance| self.instances.get(instance)).unwrap_or(&join.member);
-        let mut others = self.members.iter().filter(|(id, _)| *id != itself).map(|(_, member)| member).peekable();
+        let itself = join
+            .instance
+            .as_ref()
+            .and_then(|instance| self.instances.get(instance))
+            .unwrap_or(&join.member);
+        let mut others = self
+            .members
+            .iter()
+            .filter(|(id, _)| *id != itself)
+            .map(|(_, member)| member)
+            .peekable();
         let kind = others.peek().is_none() || self.protocol_type == join.protocol_type;
         let others: Vec<&Member> = others.collect();
-        let common = join.protocols.iter().any(|p| others.iter().all(|member| member.supports(&p.name)));
+        let common =
+            join.protocols.iter().any(|p| others.iter().all(|member| member.supports(&p.name)));
         kind && common && !join.protocol_type.is_empty()
     }
 
@@ -77,7 +97,8 @@ impl Group {
             Phase::Empty => {
                 let left_ms = u64::from(join.rebalance_timeout_ms).saturating_sub(INITIAL_DELAY_MS);
                 let first = Some(InitialDelay { left_ms, grown: false });
-                self.phase = Phase::Preparing { until_ms: now_ms.saturating_add(INITIAL_DELAY_MS), first };
+                self.phase =
+                    Phase::Preparing { until_ms: now_ms.saturating_add(INITIAL_DELAY_MS), first };
             }
             Phase::Preparing { first, .. } => first.iter_mut().for_each(|first| first.grown = true),
             Phase::Completing { .. } | Phase::Stable => self.prepare(now_ms),
@@ -86,7 +107,13 @@ impl Group {
     }
 
     /// Replaces a static member with a new process that has the same instance id (KIP-345).
-    fn replace_static_member(&mut self, now_ms: u64, old: &str, id: String, join: &Join) -> Admitted {
+    fn replace_static_member(
+        &mut self,
+        now_ms: u64,
+        old: &str,
+        id: String,
+        join: &Join,
+    ) -> Admitted {
         let mut member = self.members.remove(old).expect("instance ids map to existing members");
         let instance = join.instance.clone().unwrap_or_default();
         member.refuse(&Refused::Fenced { instance: instance.clone() });
@@ -106,7 +133,8 @@ impl Group {
                 let mut joined = self.joined(&id);
                 joined.skip_assignment = led && join.may_skip;
                 if led && !join.may_skip {
-                    // Report the old member id as the leader, so that the client does not compute an assignment that would be ignored.
+                    // Report the old member id as the leader, so that the client does not compute
+                    // an assignment that would be ignored.
                     old.clone_into(&mut joined.leader);
                     joined.members.clear();
                 }

@@ -9,12 +9,14 @@
 //!                                    +--------------------- Stable <------------------+
 //! ```
 //!
-//! Two rules keep a partition from having two consumers. A generation starts only when every previous member has rejoined, and thus stopped consuming its revoked partitions, or has been removed. Only members of the current generation can commit offsets.
+//! Two rules keep a partition from having two consumers. A generation starts only when every
+//! previous member has rejoined, and thus stopped consuming its revoked partitions, or has been
+//! removed. Only members of the current generation can commit offsets.
 
 use super::{
     admission::Admitted,
-    requests::{Described, Join, Joined, LeavingMember, Refused, MemberRef, Sync, Synced},
     member::{Member, respond},
+    requests::{Described, Join, Joined, LeavingMember, MemberRef, Refused, Sync, Synced},
     stored::{StoredGroup, StoredMember},
 };
 use crate::kafka::wire::consumer;
@@ -23,7 +25,8 @@ use millpond_wire::messages::MemberInfo;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot::{Receiver, channel};
 
-/// Time that a previously empty group waits for more members before its first generation, in ms. The delay repeats if a member joined during it.
+/// Time that a previously empty group waits for more members before its first generation, in ms.
+/// The delay repeats if a member joined during it.
 pub const INITIAL_DELAY_MS: u64 = 500;
 
 /// Placeholder deadline of a rebalance restored from the log, replaced at the next tick.
@@ -109,7 +112,12 @@ impl Default for Group {
 
 impl Group {
     /// Handles JoinGroup. A new member gets the id `new_id`.
-    pub(super) fn join(&mut self, now_ms: u64, join: &Join, new_id: String) -> PendingResponse<Joined> {
+    pub(super) fn join(
+        &mut self,
+        now_ms: u64,
+        join: &Join,
+        new_id: String,
+    ) -> PendingResponse<Joined> {
         let (sender, receiver) = channel();
         let mut waiting = Some(sender);
         let mut write = None;
@@ -141,7 +149,8 @@ impl Group {
         match self.may_sync(now_ms, sync) {
             Err(refused) => respond(&mut waiting, Err(refused)),
             Ok(()) => {
-                let member = self.members.get_mut(&sync.identity.member).expect("the member was validated");
+                let member =
+                    self.members.get_mut(&sync.identity.member).expect("the member was validated");
                 member.has_synced = true;
                 respond(&mut member.syncing, Err(Refused::Rebalance));
                 if self.phase == Phase::Stable {
@@ -151,12 +160,18 @@ impl Group {
                 }
             }
         }
-        if self.phase == (Phase::Completing { written: false }) && self.members.get(&self.leader).is_some_and(|m| m.has_synced) {
+        if self.phase == (Phase::Completing { written: false })
+            && self.members.get(&self.leader).is_some_and(|m| m.has_synced)
+        {
             self.phase = Phase::Completing { written: true };
-            let assignments: BTreeMap<&str, &Bytes> = sync.assignments.iter().map(|(id, part)| (id.as_str(), part)).collect();
+            let assignments: BTreeMap<&str, &Bytes> =
+                sync.assignments.iter().map(|(id, part)| (id.as_str(), part)).collect();
             let mut stored = self.stored(|_| Bytes::new());
             for member in &mut stored.members {
-                member.assignment = assignments.get(member.id.as_str()).map(|part| (*part).clone()).unwrap_or_default();
+                member.assignment = assignments
+                    .get(member.id.as_str())
+                    .map(|part| (*part).clone())
+                    .unwrap_or_default();
             }
             write = Some(stored);
             self.set_written();
@@ -186,13 +201,21 @@ impl Group {
             Some(instance) if leaving.member.is_empty() => self.instances.get(instance).cloned(),
             instance => self.resolve_member_id(&leaving.member, instance.as_deref()).map(Some)?,
         };
-        let id = id.filter(|id| self.members.contains_key(id)).ok_or_else(|| unknown(&leaving.member))?;
+        let id = id
+            .filter(|id| self.members.contains_key(id))
+            .ok_or_else(|| unknown(&leaving.member))?;
         self.remove(now_ms, &id);
         Ok(())
     }
 
-    /// Decides whether a client may commit offsets for this group, as Kafka does. A commit that is not part of a transaction also extends the member's session.
-    pub(in super::super) fn may_commit(&mut self, now_ms: u64, identity: &MemberRef, in_transaction: bool) -> Result<(), Refused> {
+    /// Decides whether a client may commit offsets for this group, as Kafka does. A commit that is
+    /// not part of a transaction also extends the member's session.
+    pub(in super::super) fn may_commit(
+        &mut self,
+        now_ms: u64,
+        identity: &MemberRef,
+        in_transaction: bool,
+    ) -> Result<(), Refused> {
         let phase = self.phase;
         if phase == Phase::Empty && identity.generation < 0 {
             return Ok(());
@@ -216,14 +239,19 @@ impl Group {
         self.complete_if_all_joined(now_ms);
     }
 
-    /// Completes the rebalance once its record is persisted, and sends the members their assignments.
+    /// Completes the rebalance once its record is persisted, and sends the members their
+    /// assignments.
     pub(super) fn on_written(&mut self, stored: StoredGroup) {
-        if stored.rebalancing || self.phase != (Phase::Completing { written: true }) || stored.generation != self.generation {
+        if stored.rebalancing
+            || self.phase != (Phase::Completing { written: true })
+            || stored.generation != self.generation
+        {
             // A newer rebalance has started in the meantime.
             return;
         }
         self.phase = Phase::Stable;
-        let mut assignments: BTreeMap<String, Bytes> = stored.members.into_iter().map(|m| (m.id, m.assignment)).collect();
+        let mut assignments: BTreeMap<String, Bytes> =
+            stored.members.into_iter().map(|m| (m.id, m.assignment)).collect();
         let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
             let member = self.members.get_mut(&id).expect("the ids come from the member map");
@@ -242,17 +270,21 @@ impl Group {
         (self.is_written, self.has_departed) = (true, false);
     }
 
-    /// Returns whether persisted members have left since the last call. If so, [`Group::remaining`] must be written.
+    /// Returns whether persisted members have left since the last call. If so, [`Group::remaining`]
+    /// must be written.
     pub(in super::super) fn take_departed(&mut self) -> bool {
         std::mem::take(&mut self.has_departed)
     }
 
     /// Returns a record of the persisted members that remain, or `None` if there are none.
     ///
-    /// The record is marked as rebalancing, so that a new coordinator starts the next generation without waiting for departed members.
+    /// The record is marked as rebalancing, so that a new coordinator starts the next generation
+    /// without waiting for departed members.
     pub(in super::super) fn remaining(&self) -> Option<StoredGroup> {
         let mut stored = self.stored(|member| member.assignment.clone());
-        stored.members.retain(|member| self.members.get(&member.id).is_some_and(|member| member.is_written));
+        stored
+            .members
+            .retain(|member| self.members.get(&member.id).is_some_and(|member| member.is_written));
         stored.rebalancing = true;
         Some(stored).filter(|stored| !stored.members.is_empty())
     }
@@ -262,7 +294,9 @@ impl Group {
         let mut group = Self {
             phase: match stored.members.is_empty() {
                 true => Phase::Empty,
-                false if stored.rebalancing => Phase::Preparing { until_ms: DEADLINE_UNSET, first: None },
+                false if stored.rebalancing => {
+                    Phase::Preparing { until_ms: DEADLINE_UNSET, first: None }
+                }
                 false => Phase::Stable,
             },
             generation: stored.generation,
@@ -288,7 +322,11 @@ impl Group {
 
     /// Processes session, join and sync timeouts. Returns the removed members.
     pub(super) fn tick(&mut self, now_ms: u64) -> Vec<String> {
-        let mut gone: Vec<String> = self.members.iter_mut().filter_map(|(id, m)| m.is_overdue(now_ms).then(|| id.clone())).collect();
+        let mut gone: Vec<String> = self
+            .members
+            .iter_mut()
+            .filter_map(|(id, m)| m.is_overdue(now_ms).then(|| id.clone()))
+            .collect();
         gone.iter().for_each(|id| self.remove(now_ms, id));
         let pending = self.pending_members.len();
         self.pending_members.retain(|_, until_ms| *until_ms > now_ms);
@@ -297,14 +335,25 @@ impl Group {
         }
         match self.phase {
             Phase::Preparing { until_ms: DEADLINE_UNSET, .. } => self.wait_for_all(now_ms),
-            Phase::Preparing { until_ms, first: Some(InitialDelay { left_ms, grown: true }) } if until_ms <= now_ms && left_ms > 0 => {
+            Phase::Preparing { until_ms, first: Some(InitialDelay { left_ms, grown: true }) }
+                if until_ms <= now_ms && left_ms > 0 =>
+            {
                 let more = INITIAL_DELAY_MS.min(left_ms);
                 let first = Some(InitialDelay { left_ms: left_ms - more, grown: false });
                 self.phase = Phase::Preparing { until_ms: now_ms.saturating_add(more), first };
             }
-            Phase::Preparing { until_ms, .. } if until_ms <= now_ms => gone.extend(self.complete(now_ms)),
-            Phase::Completing { .. } | Phase::Stable if self.sync_by_ms.is_some_and(|by| by <= now_ms) => {
-                let late: Vec<String> = self.members.iter().filter(|(_, m)| !m.has_synced).map(|(id, _)| id.clone()).collect();
+            Phase::Preparing { until_ms, .. } if until_ms <= now_ms => {
+                gone.extend(self.complete(now_ms))
+            }
+            Phase::Completing { .. } | Phase::Stable
+                if self.sync_by_ms.is_some_and(|by| by <= now_ms) =>
+            {
+                let late: Vec<String> = self
+                    .members
+                    .iter()
+                    .filter(|(_, m)| !m.has_synced)
+                    .map(|(id, _)| id.clone())
+                    .collect();
                 late.iter().for_each(|id| self.remove(now_ms, id));
                 gone.extend(late);
             }
@@ -365,7 +414,8 @@ impl Group {
         self.protocol_type == CONSUMER
     }
 
-    /// Returns the subscribed topics; `None` if the members are not consumers or their metadata cannot be parsed.
+    /// Returns the subscribed topics; `None` if the members are not consumers or their metadata
+    /// cannot be parsed.
     pub(in super::super) fn subscribed(&self) -> Option<BTreeSet<String>> {
         let mut topics = BTreeSet::new();
         for protocol in self.members.values().flat_map(|m| &m.protocols) {
@@ -378,7 +428,11 @@ impl Group {
     pub(in super::super) fn infos(&self) -> impl Iterator<Item = MemberInfo> {
         self.members.iter().map(|(id, m)| {
             let is_consumer = self.has_consumers();
-            let assignments = if is_consumer { consumer::assigned(&m.assignment).unwrap_or_default() } else { Vec::new() };
+            let assignments = if is_consumer {
+                consumer::assigned(&m.assignment).unwrap_or_default()
+            } else {
+                Vec::new()
+            };
             MemberInfo {
                 member_id: id.clone(),
                 client_id: m.client_id.clone(),
@@ -401,7 +455,11 @@ impl Group {
     }
 
     /// Returns the member id after checking that it matches the group instance id, if one is given.
-    pub(super) fn resolve_member_id(&self, member: &str, instance: Option<&str>) -> Result<String, Refused> {
+    pub(super) fn resolve_member_id(
+        &self,
+        member: &str,
+        instance: Option<&str>,
+    ) -> Result<String, Refused> {
         match instance {
             Some(instance) => match self.instances.get(instance) {
                 None => Err(unknown(member)),
@@ -417,18 +475,25 @@ impl Group {
         let id = self.resolve_member_id(&identity.member, identity.instance.as_deref())?;
         let member = self.members.get_mut(&id).ok_or_else(|| unknown(&identity.member))?;
         if identity.generation != self.generation {
-            return Err(Refused::Generation { current: self.generation, received: identity.generation });
+            return Err(Refused::Generation {
+                current: self.generation,
+                received: identity.generation,
+            });
         }
         Ok(member)
     }
 
     fn may_sync(&mut self, now_ms: u64, sync: &Sync) -> Result<(), Refused> {
         self.validate_member(&sync.identity)?.extend_session(now_ms);
-        let differs = |requested: &Option<String>, actual: &str| requested.as_ref().is_some_and(|requested| requested != actual);
+        let differs = |requested: &Option<String>, actual: &str| {
+            requested.as_ref().is_some_and(|requested| requested != actual)
+        };
         if matches!(self.phase, Phase::Preparing { .. }) {
             return Err(Refused::Rebalance);
         }
-        if differs(&sync.protocol_type, &self.protocol_type) || differs(&sync.protocol, &self.protocol) {
+        if differs(&sync.protocol_type, &self.protocol_type)
+            || differs(&sync.protocol, &self.protocol)
+        {
             return Err(Refused::Inconsistent { protocol_type: self.protocol_type.clone() });
         }
         Ok(())
@@ -450,12 +515,15 @@ impl Group {
             member.extend_session(now_ms);
         }
         self.sync_by_ms = None;
-        self.phase = Phase::Preparing { until_ms: now_ms.saturating_add(u64::from(most_ms)), first: None };
+        self.phase =
+            Phase::Preparing { until_ms: now_ms.saturating_add(u64::from(most_ms)), first: None };
     }
 
     fn complete_if_all_joined(&mut self, now_ms: u64) {
         let Phase::Preparing { first, .. } = self.phase else { return };
-        let all = self.pending_members.is_empty() && first.is_none() && self.members.values().all(|m| m.joining.is_some());
+        let all = self.pending_members.is_empty()
+            && first.is_none()
+            && self.members.values().all(|m| m.joining.is_some());
         if all || self.members.is_empty() {
             let removed = self.complete(now_ms);
             assert!(removed.is_empty(), "no member is removed if all have joined");
@@ -468,10 +536,14 @@ impl Group {
         let gone: Vec<(String, bool)> = late.map(|(id, member)| (id, member.is_written)).collect();
         self.has_departed |= gone.iter().any(|(_, is_written)| *is_written);
         let gone: Vec<String> = gone.into_iter().map(|(id, _)| id).collect();
-        let mut joining = self.members.iter().filter(|(_, m)| m.joining.is_some()).map(|(id, _)| id);
-        if !self.members.is_empty() && self.members.get(&self.leader).is_none_or(|m| m.joining.is_none()) {
+        let mut joining =
+            self.members.iter().filter(|(_, m)| m.joining.is_some()).map(|(id, _)| id);
+        if !self.members.is_empty()
+            && self.members.get(&self.leader).is_none_or(|m| m.joining.is_none())
+        {
             let Some(first) = joining.next() else {
-                // Only static members that have not rejoined remain. Wait until their sessions expire.
+                // Only static members that have not rejoined remain. Wait until their sessions
+                // expire.
                 self.wait_for_all(now_ms);
                 return gone;
             };
@@ -485,7 +557,11 @@ impl Group {
         } else {
             self.protocol = self.select_protocol();
             self.phase = Phase::Completing { written: false };
-            self.sync_by_ms = self.members.values().map(|m| now_ms.saturating_add(u64::from(m.rebalance_timeout_ms))).max();
+            self.sync_by_ms = self
+                .members
+                .values()
+                .map(|m| now_ms.saturating_add(u64::from(m.rebalance_timeout_ms)))
+                .max();
         }
         let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
@@ -503,8 +579,10 @@ impl Group {
 
     /// Sets the join deadline from the longest rebalance timeout of any member.
     fn wait_for_all(&mut self, now_ms: u64) {
-        let most_ms = self.members.values().map(|m| m.rebalance_timeout_ms).max().unwrap_or_default();
-        self.phase = Phase::Preparing { until_ms: now_ms.saturating_add(u64::from(most_ms)), first: None };
+        let most_ms =
+            self.members.values().map(|m| m.rebalance_timeout_ms).max().unwrap_or_default();
+        self.phase =
+            Phase::Preparing { until_ms: now_ms.saturating_add(u64::from(most_ms)), first: None };
     }
 
     fn remove(&mut self, now_ms: u64, id: &str) {
@@ -522,13 +600,20 @@ impl Group {
         self.estimate_memory();
     }
 
-    /// Selects the protocol that all members support and most prefer. The leader's preference breaks ties.
+    /// Selects the protocol that all members support and most prefer. The leader's preference
+    /// breaks ties.
     pub(super) fn select_protocol(&self) -> String {
         let leader = self.members.get(&self.leader).or_else(|| self.members.values().next());
         let common = |name: &str| self.members.values().all(|member| member.supports(name));
-        let common: Vec<&str> =
-            leader.into_iter().flat_map(|m| &m.protocols).map(|p| p.name.as_str()).filter(|name| common(name)).collect();
-        let vote = |member: &Member| member.protocols.iter().find_map(|p| common.iter().position(|name| *name == p.name));
+        let common: Vec<&str> = leader
+            .into_iter()
+            .flat_map(|m| &m.protocols)
+            .map(|p| p.name.as_str())
+            .filter(|name| common(name))
+            .collect();
+        let vote = |member: &Member| {
+            member.protocols.iter().find_map(|p| common.iter().position(|name| *name == p.name))
+        };
         let mut votes = vec![0_usize; common.len()];
         self.members.values().filter_map(vote).for_each(|chosen| votes[chosen] += 1);
         let most = votes.iter().max();
@@ -539,7 +624,12 @@ impl Group {
     /// Builds the JoinGroup response for a member.
     pub(super) fn joined(&self, id: &str) -> Joined {
         let leads = id == self.leader;
-        let members = self.members.iter().filter(|_| leads).map(|(id, m)| m.joined(id, &self.protocol)).collect();
+        let members = self
+            .members
+            .iter()
+            .filter(|_| leads)
+            .map(|(id, m)| m.joined(id, &self.protocol))
+            .collect();
         Joined {
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
@@ -553,7 +643,11 @@ impl Group {
 
     fn synced(&self, id: &str) -> Synced {
         let assignment = self.members.get(id).map(|m| m.assignment.clone()).unwrap_or_default();
-        Synced { protocol_type: self.protocol_type.clone(), protocol: self.protocol.clone(), assignment }
+        Synced {
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            assignment,
+        }
     }
 
     fn stored(&self, assignment: impl Fn(&Member) -> Bytes) -> StoredGroup {
@@ -562,13 +656,18 @@ impl Group {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
-            members: self.members.iter().map(|(id, m)| StoredMember::new(id, m, &self.protocol, assignment(m))).collect(),
+            members: self
+                .members
+                .iter()
+                .map(|(id, m)| StoredMember::new(id, m, &self.protocol, assignment(m)))
+                .collect(),
             rebalancing: false,
         }
     }
 
     fn estimate_memory(&mut self) {
-        self.bytes = self.members.values().map(Member::bytes).sum::<usize>() + self.pending_members.keys().map(|id| 128 + id.len()).sum::<usize>();
+        self.bytes = self.members.values().map(Member::bytes).sum::<usize>()
+            + self.pending_members.keys().map(|id| 128 + id.len()).sum::<usize>();
     }
 
     /// Panics if an invariant is broken.
@@ -578,22 +677,48 @@ impl Group {
             Phase::Empty => assert!(self.members.is_empty(), "an empty group has no members"),
             Phase::Preparing { first, .. } => {
                 assert!(!self.members.is_empty(), "a rebalancing group has members");
-                let all = first.is_none() && self.pending_members.is_empty() && self.members.values().all(waits);
+                let all = first.is_none()
+                    && self.pending_members.is_empty()
+                    && self.members.values().all(waits);
                 assert!(!all, "the join phase ends once all members have joined");
-                assert!(self.members.values().all(|m| m.syncing.is_none()), "no SyncGroup is pending during the join phase");
+                assert!(
+                    self.members.values().all(|m| m.syncing.is_none()),
+                    "no SyncGroup is pending during the join phase"
+                );
             }
             Phase::Completing { .. } | Phase::Stable => {
-                assert!(!self.members.values().any(waits), "no JoinGroup is pending after the join phase");
-                assert!(self.members.values().all(|m| m.supports(&self.protocol)), "all members support the selected protocol");
+                assert!(
+                    !self.members.values().any(waits),
+                    "no JoinGroup is pending after the join phase"
+                );
+                assert!(
+                    self.members.values().all(|m| m.supports(&self.protocol)),
+                    "all members support the selected protocol"
+                );
             }
         }
         if self.phase == Phase::Stable {
-            assert!(self.members.values().all(|m| m.syncing.is_none()), "no SyncGroup is pending in a stable group");
+            assert!(
+                self.members.values().all(|m| m.syncing.is_none()),
+                "no SyncGroup is pending in a stable group"
+            );
         }
-        assert_eq!(self.members.contains_key(&self.leader), !self.members.is_empty(), "the leader is a member");
-        let named = self.members.iter().filter_map(|(id, m)| Some((m.instance.clone()?, id.clone())));
-        assert_eq!(named.collect::<BTreeMap<_, _>>(), self.instances, "instance ids match the static members");
-        assert!(self.pending_members.keys().all(|id| !self.members.contains_key(id)), "a pending member id is not in use");
+        assert_eq!(
+            self.members.contains_key(&self.leader),
+            !self.members.is_empty(),
+            "the leader is a member"
+        );
+        let named =
+            self.members.iter().filter_map(|(id, m)| Some((m.instance.clone()?, id.clone())));
+        assert_eq!(
+            named.collect::<BTreeMap<_, _>>(),
+            self.instances,
+            "instance ids match the static members"
+        );
+        assert!(
+            self.pending_members.keys().all(|id| !self.members.contains_key(id)),
+            "a pending member id is not in use"
+        );
     }
 }
 

@@ -67,7 +67,8 @@ impl Member {
         self.deadline_ms = Some(now_ms.saturating_add(u64::from(self.session_timeout_ms)));
     }
 
-    /// Returns whether the session has expired. A pending request keeps it alive, since a waiting member sends no heartbeats.
+    /// Returns whether the session has expired. A pending request keeps it alive, since a waiting
+    /// member sends no heartbeats.
     pub(super) fn is_overdue(&mut self, now_ms: u64) -> bool {
         if self.joining.is_some() || self.syncing.is_some() {
             self.extend_session(now_ms);
@@ -84,12 +85,20 @@ impl Member {
     }
 
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
-        self.protocols.iter().find(|p| p.name == protocol).map(|p| p.metadata.clone()).unwrap_or_default()
+        self.protocols
+            .iter()
+            .find(|p| p.name == protocol)
+            .map(|p| p.metadata.clone())
+            .unwrap_or_default()
     }
 
     /// Returns the member's entry in the leader's JoinGroup response.
     pub(super) fn joined(&self, id: &str, protocol: &str) -> JoinedMember {
-        JoinedMember { member: id.to_owned(), instance: self.instance.clone(), metadata: self.metadata(protocol) }
+        JoinedMember {
+            member: id.to_owned(),
+            instance: self.instance.clone(),
+            metadata: self.metadata(protocol),
+        }
     }
 
     /// Returns the member's entry in a group description.
@@ -106,7 +115,8 @@ impl Member {
 
     /// Returns the estimated memory use, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let protocols: usize = self.protocols.iter().map(|p| PROTOCOL_BYTES + p.name.len() + p.metadata.len()).sum();
+        let protocols: usize =
+            self.protocols.iter().map(|p| PROTOCOL_BYTES + p.name.len() + p.metadata.len()).sum();
         MEMBER_BYTES + protocols + self.assignment.len()
     }
 
@@ -117,7 +127,8 @@ impl Member {
     }
 }
 
-/// Responds to a pending request, if any. A closed receiver is harmless: the member retries or its session expires.
+/// Responds to a pending request, if any. A closed receiver is harmless: the member retries or its
+/// session expires.
 pub(super) fn respond<T>(waiting: &mut Waiting<T>, with: Result<T, Refused>) {
     if let Some(waiting) = waiting.take() {
         let _receiver_closed = waiting.send(with);

@@ -1,21 +1,31 @@
 //! Kafka's classic group protocol (since 0.9), in which the clients compute the assignment.
 //!
-//! A *generation* starts when all members have joined (JoinGroup). The leader then sends the assignment (SyncGroup), which the coordinator forwards as opaque bytes. Kafka Connect and others assign resources other than partitions in the same way. The rules follow Kafka's `GroupCoordinator`, including static membership (KIP-345) and required member ids (KIP-394). Cooperative rebalancing is handled by the clients.
+//! A *generation* starts when all members have joined (JoinGroup). The leader then sends the
+//! assignment (SyncGroup), which the coordinator forwards as opaque bytes. Kafka Connect and others
+//! assign resources other than partitions in the same way. The rules follow Kafka's
+//! `GroupCoordinator`, including static membership (KIP-345) and required member ids (KIP-394).
+//! Cooperative rebalancing is handled by the clients.
 //!
-//! A generation is persisted before any member receives its assignment, so members survive a coordinator failover without rejoining.
+//! A generation is persisted before any member receives its assignment, so members survive a
+//! coordinator failover without rejoining.
 //!
-//! JoinGroup waits for the other members, and SyncGroup for the leader. Responses arrive through a channel. While awaiting one, the node calls [`Coordinator::tick`] at the time given by [`Coordinator::due_ms`].
+//! JoinGroup waits for the other members, and SyncGroup for the leader. Responses arrive through a
+//! channel. While awaiting one, the node calls [`Coordinator::tick`] at the time given by
+//! [`Coordinator::due_ms`].
 
 mod admission;
-mod requests;
 mod group;
 mod member;
+mod requests;
 mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use requests::{Described, DescribedMember, Join, Joined, JoinedMember, LeavingMember, Protocol, Refused, MemberRef, Sync, Synced};
 pub use group::INITIAL_DELAY_MS;
+pub use requests::{
+    Described, DescribedMember, Join, Joined, JoinedMember, LeavingMember, MemberRef, Protocol,
+    Refused, Sync, Synced,
+};
 
 pub(super) use group::{Group, unknown};
 pub(super) use stored::StoredGroup;
@@ -35,7 +45,8 @@ const REBALANCE_MS: (u32, u32) = (1, SESSION_MS_MAX);
 
 /// A JoinGroup or SyncGroup request in progress.
 ///
-/// The caller must append `records` as one batch before any other coordinator call, and sync and apply them before awaiting the response.
+/// The caller must append `records` as one batch before any other coordinator call, and sync and
+/// apply them before awaiting the response.
 #[must_use = "a generation takes effect only when its records are synced and applied"]
 #[derive(Debug)]
 pub struct PendingResponse<T> {
@@ -47,19 +58,30 @@ pub struct PendingResponse<T> {
 
 impl Coordinator {
     /// Handles JoinGroup. A new member gets `new_id`, which must never have been used.
-    pub fn join(&mut self, now_ms: u64, mut join: Join, new_id: String) -> Result<PendingResponse<Joined>, Refused> {
+    pub fn join(
+        &mut self,
+        now_ms: u64,
+        mut join: Join,
+        new_id: String,
+    ) -> Result<PendingResponse<Joined>, Refused> {
         check_group(&join.group)?;
         if !(SESSION_MS_MIN..=SESSION_MS_MAX).contains(&join.session_timeout_ms) {
             return Err(Refused::SessionTimeout { requested: join.session_timeout_ms });
         }
         at_most("the member id", join.member.len(), NAME_BYTES_MAX)?;
-        at_most("the group instance id", join.instance.as_ref().map_or(0, String::len), NAME_BYTES_MAX)?;
+        at_most(
+            "the group instance id",
+            join.instance.as_ref().map_or(0, String::len),
+            NAME_BYTES_MAX,
+        )?;
         at_most("the client id", join.client_id.len(), NAME_BYTES_MAX)?;
         at_most("the protocol type", join.protocol_type.len(), NAME_BYTES_MAX)?;
         if join.protocols.len() > PROTOCOLS_MAX {
             return Err(Refused::Full { what: "protocols per member", max: PROTOCOLS_MAX });
         }
-        join.protocols.iter().try_for_each(|p| at_most("a protocol name", p.name.len(), NAME_BYTES_MAX))?;
+        join.protocols
+            .iter()
+            .try_for_each(|p| at_most("a protocol name", p.name.len(), NAME_BYTES_MAX))?;
         if self.groups.contains_key(&join.group) || self.consumer.contains_key(&join.group) {
             // The group uses a protocol with server-side assignment.
             return Err(Refused::Inconsistent { protocol_type: String::new() });
@@ -76,20 +98,31 @@ impl Coordinator {
         }
         let (min, max) = REBALANCE_MS;
         join.rebalance_timeout_ms = join.rebalance_timeout_ms.clamp(min, max);
-        let pending = self.classic.entry(join.group.clone()).or_default().join(now_ms, &join, new_id);
+        let pending =
+            self.classic.entry(join.group.clone()).or_default().join(now_ms, &join, new_id);
         self.remove_if_dead(&join.group);
-        Ok(PendingResponse { records: self.record_generation(&join.group, pending.write), response: pending.response })
+        Ok(PendingResponse {
+            records: self.record_generation(&join.group, pending.write),
+            response: pending.response,
+        })
     }
 
     /// Handles SyncGroup. The leader's request carries the assignment.
     pub fn sync(&mut self, now_ms: u64, sync: &Sync) -> Result<PendingResponse<Synced>, Refused> {
         let group = self.classic_group(&sync.identity)?;
         let pending = group.sync(now_ms, sync);
-        if pending.write.as_ref().is_some_and(|group| group.encoded_len() > GROUP_RECORD_BYTES_MAX) {
+        if pending.write.as_ref().is_some_and(|group| group.encoded_len() > GROUP_RECORD_BYTES_MAX)
+        {
             group.on_write_failed(now_ms);
-            return Err(Refused::TooLong { what: "the group assignment", max: GROUP_RECORD_BYTES_MAX });
+            return Err(Refused::TooLong {
+                what: "the group assignment",
+                max: GROUP_RECORD_BYTES_MAX,
+            });
         }
-        Ok(PendingResponse { records: self.record_generation(&sync.identity.group, pending.write), response: pending.response })
+        Ok(PendingResponse {
+            records: self.record_generation(&sync.identity.group, pending.write),
+            response: pending.response,
+        })
     }
 
     /// Handles a heartbeat from a member of a classic group.
@@ -98,7 +131,12 @@ impl Coordinator {
     }
 
     /// Handles LeaveGroup and returns one result per member.
-    pub fn leave_classic(&mut self, now_ms: u64, group: &str, leaving: &[LeavingMember]) -> Result<Vec<Result<(), Refused>>, Refused> {
+    pub fn leave_classic(
+        &mut self,
+        now_ms: u64,
+        group: &str,
+        leaving: &[LeavingMember],
+    ) -> Result<Vec<Result<(), Refused>>, Refused> {
         check_group(group)?;
         if let Some(left) = self.remove_consumers(group, leaving) {
             return Ok(left);
@@ -125,7 +163,8 @@ impl Coordinator {
         gone.into_iter().map(|member| Expired { group: group.to_owned(), member }).collect()
     }
 
-    /// Returns when [`Coordinator::tick`] must next run for the group's pending requests, if at all.
+    /// Returns when [`Coordinator::tick`] must next run for the group's pending requests, if at
+    /// all.
     #[must_use]
     pub fn due_ms(&self, group: &str) -> Option<u64> {
         self.classic.get(group).and_then(Group::due_ms)
@@ -139,20 +178,32 @@ impl Coordinator {
 
     /// Queues groups that have lost persisted members for [`Coordinator::write_changed`].
     ///
-    /// Call this periodically rather than per departure, because each record contains the whole group.
+    /// Call this periodically rather than per departure, because each record contains the whole
+    /// group.
     pub fn note_departures(&mut self) {
-        let departed = self.classic.iter_mut().filter_map(|(name, group)| group.take_departed().then(|| name.clone()));
+        let departed = self
+            .classic
+            .iter_mut()
+            .filter_map(|(name, group)| group.take_departed().then(|| name.clone()));
         self.classic_changed.extend(departed);
     }
 
-    /// Returns one batch of records for the changed groups, in name order, and the number of groups covered.
+    /// Returns one batch of records for the changed groups, in name order, and the number of groups
+    /// covered.
     pub(super) fn classic_to_write(&self) -> (usize, Vec<Record>) {
         let (mut count, mut records, mut bytes) = (0, Vec::new(), 0);
         for name in &self.classic_changed {
-            // If the group is new and not yet persisted, the record of its predecessor with the same name gets a tombstone.
-            let remaining = self.classic.get(name).filter(|group| group.is_written()).and_then(Group::remaining);
-            if remaining.as_ref().is_some_and(|group| group.encoded_len() > GROUP_RECORD_BYTES_MAX) {
-                // Member metadata has outgrown the record limit. Skip the group: its next generation is written or rejected as a whole.
+            // If the group is new and not yet persisted, the record of its predecessor with the
+            // same name gets a tombstone.
+            let remaining = self
+                .classic
+                .get(name)
+                .filter(|group| group.is_written())
+                .and_then(Group::remaining);
+            if remaining.as_ref().is_some_and(|group| group.encoded_len() > GROUP_RECORD_BYTES_MAX)
+            {
+                // Member metadata has outgrown the record limit. Skip the group: its next
+                // generation is written or rejected as a whole.
                 count += 1;
                 continue;
             }

@@ -1,4 +1,5 @@
-//! Requests and responses of the classic group protocol, and the errors that it shares with the consumer protocol (KIP-848).
+//! Requests and responses of the classic group protocol, and the errors that it shares with the
+//! consumer protocol (KIP-848).
 
 use bytes::Bytes;
 
@@ -32,9 +33,11 @@ pub struct Join {
     pub client_id: String,
     /// The client host, for display.
     pub host: String,
-    /// Whether the client supports receiving a member id first and then rejoining with it (KIP-394).
+    /// Whether the client supports receiving a member id first and then rejoining with it
+    /// (KIP-394).
     pub requires_member_id: bool,
-    /// Whether the client, as a returning static leader, supports skipping the assignment (KIP-814).
+    /// Whether the client, as a returning static leader, supports skipping the assignment
+    /// (KIP-814).
     pub may_skip: bool,
 }
 
@@ -81,7 +84,8 @@ pub struct MemberRef {
     pub generation: i32,
 }
 
-/// A SyncGroup request. It fetches the member's assignment; the leader's also carries all assignments.
+/// A SyncGroup request. It fetches the member's assignment; the leader's also carries all
+/// assignments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sync {
     /// The sender.
@@ -165,7 +169,9 @@ pub enum Refused {
         group: String,
     },
     /// The request's generation is not the current one.
-    #[error("illegal generation {received}, the group is in generation {current}: rejoin the group")]
+    #[error(
+        "illegal generation {received}, the group is in generation {current}: rejoin the group"
+    )]
     Generation {
         /// The current generation.
         current: i32,
@@ -182,7 +188,10 @@ pub enum Refused {
         instance: String,
     },
     /// The member's protocol type or protocols are incompatible with the group.
-    #[error("inconsistent group protocol: the member needs protocol type {protocol_type:?} and a protocol that all other members support")]
+    #[error(
+        "inconsistent group protocol: the member needs protocol type {protocol_type:?} and a \
+         protocol that all other members support"
+    )]
     Inconsistent {
         /// The group's protocol type.
         protocol_type: String,
@@ -194,7 +203,11 @@ pub enum Refused {
         member: String,
     },
     /// The session timeout is out of range.
-    #[error("the session timeout must be from {} to {} ms, got {requested}", super::super::SESSION_MS_MIN, super::super::SESSION_MS_MAX)]
+    #[error(
+        "the session timeout must be from {} to {} ms, got {requested}",
+        super::super::SESSION_MS_MIN,
+        super::super::SESSION_MS_MAX
+    )]
     SessionTimeout {
         /// The requested timeout, in ms.
         requested: u32,
@@ -208,7 +221,10 @@ pub enum Refused {
         max: usize,
     },
     /// A KIP-848 heartbeat carries the wrong member epoch.
-    #[error("fenced member epoch {received}, the current epoch is {current}: revoke all partitions and rejoin")]
+    #[error(
+        "fenced member epoch {received}, the current epoch is {current}: revoke all partitions \
+         and rejoin"
+    )]
     FencedEpoch {
         /// The current member epoch.
         current: i32,
@@ -216,7 +232,10 @@ pub enum Refused {
         received: i32,
     },
     /// A KIP-848 member commits or fetches offsets with a past or future epoch.
-    #[error("stale member epoch {received}, the current epoch is {current}: retry after the next heartbeat")]
+    #[error(
+        "stale member epoch {received}, the current epoch is {current}: retry after the next \
+         heartbeat"
+    )]
     StaleEpoch {
         /// The current member epoch.
         current: i32,

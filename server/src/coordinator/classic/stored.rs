@@ -1,6 +1,7 @@
-//! Stored form of a classic group in `__consumer_offsets`, which lets members survive a coordinator failover.
+//! Stored form of a classic group in `__consumer_offsets`, which lets members survive a coordinator
+//! failover.
 
-use super::{requests::Protocol, member::Member};
+use super::{member::Member, requests::Protocol};
 use bytes::Bytes;
 use prost::Message;
 

@@ -56,7 +56,11 @@ impl Harness {
 
     fn join(&mut self, join: &Join) -> Response<Joined> {
         self.names += 1;
-        let PendingResponse { records, response } = self.coordinator.join(self.now_ms, join.clone(), format!("{}-{}", join.client_id, self.names))?;
+        let PendingResponse { records, response } = self.coordinator.join(
+            self.now_ms,
+            join.clone(),
+            format!("{}-{}", join.client_id, self.names),
+        )?;
         self.persist(records);
         Ok(response)
     }
@@ -97,7 +101,12 @@ fn join(client: &str) -> Join {
 }
 
 fn identity(joined: &Joined) -> MemberRef {
-    MemberRef { group: "g".into(), member: joined.member.clone(), instance: None, generation: joined.generation }
+    MemberRef {
+        group: "g".into(),
+        member: joined.member.clone(),
+        instance: None,
+        generation: joined.generation,
+    }
 }
 
 /// Returns a response that must already be available.

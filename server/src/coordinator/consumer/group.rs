@@ -1,14 +1,17 @@
 //! State of one KIP-848 group: members, target assignment and partition ownership.
 //!
-//! Every change of members, subscriptions or topics starts a new *epoch* with a new *target* assignment. Each member converges on its target independently through its heartbeats ([`Member::reconcile`]). Members whose target is unchanged are not interrupted.
+//! Every change of members, subscriptions or topics starts a new *epoch* with a new *target*
+//! assignment. Each member converges on its target independently through its heartbeats
+//! ([`Member::reconcile`]). Members whose target is unchanged are not interrupted.
 //!
-//! A partition never has two consumers: it is assigned to a member only after its previous owner has acknowledged the revocation or been removed. `owners` tracks this.
+//! A partition never has two consumers: it is assigned to a member only after its previous owner
+//! has acknowledged the revocation or been removed. `owners` tracks this.
 
 use super::{
     HEARTBEAT_MS, HEARTBEAT_WAITING_MS, MEMBERS_PER_GROUP_MAX, SESSION_MS,
-    requests::{ConsumerHeartbeat, ConsumerHeartbeatResponse},
-    member::{STATIC_LEAVE, Member, Owners},
     assignors::{self, Assignor},
+    member::{Member, Owners, STATIC_LEAVE},
+    requests::{ConsumerHeartbeat, ConsumerHeartbeatResponse},
     subscription,
 };
 use crate::coordinator::{TopicView, classic::Refused};
@@ -31,7 +34,8 @@ pub(in super::super) struct Group {
     /// Member ids of static members, by group instance id.
     pub(super) instances: BTreeMap<String, Arc<str>>,
     pub(super) owners: Owners,
-    /// Ids of members with unpersisted changes, including removed members. The empty id stands for the group's own record.
+    /// Ids of members with unpersisted changes, including removed members. The empty id stands for
+    /// the group's own record.
     pub(super) changed: BTreeSet<Arc<str>>,
     /// Estimated memory use, in bytes.
     pub(in super::super) bytes: usize,
@@ -39,7 +43,13 @@ pub(in super::super) struct Group {
 
 impl Group {
     /// Handles a heartbeat from a member that is not leaving.
-    pub(super) fn heartbeat(&mut self, now_ms: u64, request: &ConsumerHeartbeat, validated: ValidatedFields, topics: &Topics) -> Result<ConsumerHeartbeatResponse, Refused> {
+    pub(super) fn heartbeat(
+        &mut self,
+        now_ms: u64,
+        request: &ConsumerHeartbeat,
+        validated: ValidatedFields,
+        topics: &Topics,
+    ) -> Result<ConsumerHeartbeatResponse, Refused> {
         let (id, is_new) = self.resolve_member(request)?;
         let before = self.members.get(&id).map(|m| (m.assigned.clone(), m.epoch));
         let ValidatedFields { names, assignor } = validated;
@@ -56,22 +66,42 @@ impl Group {
         let timeout_ms = u64::from(member.rebalance_timeout_ms);
         member.deadline_ms = Some(now_ms.saturating_add(SESSION_MS));
         let is_revoking = !member.revoking.is_empty();
-        member.revoke_by_ms = is_revoking.then(|| member.revoke_by_ms.unwrap_or(now_ms.saturating_add(timeout_ms)));
-        let is_full_request = request.rebalance_timeout_ms.is_some() && (request.names.is_some() || request.regex.is_some()) && request.owned.is_some();
+        member.revoke_by_ms =
+            is_revoking.then(|| member.revoke_by_ms.unwrap_or(now_ms.saturating_add(timeout_ms)));
+        let is_full_request = request.rebalance_timeout_ms.is_some()
+            && (request.names.is_some() || request.regex.is_some())
+            && request.owned.is_some();
         // A member that joins again or sends an old epoch missed the last response.
-        let send_assignment =
-            is_full_request || request.epoch == 0 || before.is_none_or(|(assigned, epoch)| assigned != member.assigned || epoch != request.epoch);
-        let heartbeat_ms = if member.is_reconciled(self.epoch) { HEARTBEAT_MS } else { HEARTBEAT_WAITING_MS };
+        let send_assignment = is_full_request
+            || request.epoch == 0
+            || before.is_none_or(|(assigned, epoch)| {
+                assigned != member.assigned || epoch != request.epoch
+            });
+        let heartbeat_ms =
+            if member.is_reconciled(self.epoch) { HEARTBEAT_MS } else { HEARTBEAT_WAITING_MS };
         let assigned = send_assignment.then(|| member.assigned.clone());
-        let response = ConsumerHeartbeatResponse { member: id.to_string(), epoch: member.epoch, heartbeat_ms, assigned };
+        let response = ConsumerHeartbeatResponse {
+            member: id.to_string(),
+            epoch: member.epoch,
+            heartbeat_ms,
+            assigned,
+        };
         self.estimate_memory();
         Ok(response)
     }
 
     /// Handles a member that leaves permanently, or temporarily if it is static.
-    pub(super) fn leave(&mut self, request: &ConsumerHeartbeat, topics: &Topics) -> Result<(), Refused> {
+    pub(super) fn leave(
+        &mut self,
+        request: &ConsumerHeartbeat,
+        topics: &Topics,
+    ) -> Result<(), Refused> {
         let id = match &request.instance {
-            None => self.members.get_key_value(&*request.member).map(|(id, _)| Arc::clone(id)).ok_or_else(|| unknown(&request.member))?,
+            None => self
+                .members
+                .get_key_value(&*request.member)
+                .map(|(id, _)| Arc::clone(id))
+                .ok_or_else(|| unknown(&request.member))?,
             Some(instance) => self.static_member_id(&request.member, instance)?,
         };
         if request.epoch == LEAVE {
@@ -111,7 +141,8 @@ impl Group {
         for (id, member) in &mut self.members {
             let deadline_ms = *member.deadline_ms.get_or_insert(now_ms.saturating_add(SESSION_MS));
             if member.revoke_by_ms.is_none() && !member.revoking.is_empty() {
-                member.revoke_by_ms = Some(now_ms.saturating_add(u64::from(member.rebalance_timeout_ms)));
+                member.revoke_by_ms =
+                    Some(now_ms.saturating_add(u64::from(member.rebalance_timeout_ms)));
             }
             if deadline_ms <= now_ms || member.revoke_by_ms.is_some_and(|by| by <= now_ms) {
                 overdue.push(Arc::clone(id));
@@ -120,7 +151,8 @@ impl Group {
         overdue
     }
 
-    /// Resolves subscriptions after a topic change or a restore, and reassigns only if the target is no longer valid.
+    /// Resolves subscriptions after a topic change or a restore, and reassigns only if the target
+    /// is no longer valid.
     pub(super) fn topics_changed(&mut self, topics: &Topics) {
         let mut patterns = subscription::Patterns::default();
         for member in self.members.values_mut() {
@@ -133,14 +165,26 @@ impl Group {
     }
 
     /// Validates the member id and epoch of an offset commit or fetch.
-    pub(in super::super) fn validate_member(&self, member: &str, epoch: i32) -> Result<(), Refused> {
+    pub(in super::super) fn validate_member(
+        &self,
+        member: &str,
+        epoch: i32,
+    ) -> Result<(), Refused> {
         let known = self.members.get(member).ok_or_else(|| unknown(member))?;
-        if known.epoch == epoch { Ok(()) } else { Err(Refused::StaleEpoch { current: known.epoch, received: epoch }) }
+        if known.epoch == epoch {
+            Ok(())
+        } else {
+            Err(Refused::StaleEpoch { current: known.epoch, received: epoch })
+        }
     }
 
     /// Returns the name of the group's state.
     pub(in super::super) fn state(&self) -> &'static str {
-        if self.members.values().all(|m| m.is_reconciled(self.epoch)) { "stable" } else { "reconciling" }
+        if self.members.values().all(|m| m.is_reconciled(self.epoch)) {
+            "stable"
+        } else {
+            "reconciling"
+        }
     }
 
     /// Restores a member from its record. `None` is a tombstone.
@@ -163,7 +207,11 @@ impl Group {
 
     /// Finds or creates the sender of a heartbeat. Returns its id and whether it is new.
     fn resolve_member(&mut self, request: &ConsumerHeartbeat) -> Result<(Arc<str>, bool), Refused> {
-        if let Some(instance) = request.instance.as_ref().filter(|instance| request.epoch != 0 || self.instances.contains_key(*instance)) {
+        if let Some(instance) = request
+            .instance
+            .as_ref()
+            .filter(|instance| request.epoch != 0 || self.instances.contains_key(*instance))
+        {
             if request.epoch == 0 {
                 return self.replace_static_member(request, instance).map(|id| (id, false));
             }
@@ -183,19 +231,29 @@ impl Group {
                 if let Some(instance) = &request.instance {
                     self.instances.insert(instance.clone(), Arc::clone(&id));
                 }
-                self.members.insert(Arc::clone(&id), Member { instance: request.instance.clone(), ..Member::default() });
+                self.members.insert(
+                    Arc::clone(&id),
+                    Member { instance: request.instance.clone(), ..Member::default() },
+                );
                 Ok((id, true))
             }
         }
     }
 
-    /// Handles a join with a known instance id. Succeeds if the previous member left temporarily or has the same member id.
-    fn replace_static_member(&mut self, request: &ConsumerHeartbeat, instance: &str) -> Result<Arc<str>, Refused> {
+    /// Handles a join with a known instance id. Succeeds if the previous member left temporarily or
+    /// has the same member id.
+    fn replace_static_member(
+        &mut self,
+        request: &ConsumerHeartbeat,
+        instance: &str,
+    ) -> Result<Arc<str>, Refused> {
         let old = self.instances.get(instance).cloned().ok_or_else(|| unknown(&request.member))?;
         if *old == *request.member {
             return Ok(old);
         }
-        if self.members.get(&old).is_some_and(|m| m.epoch != STATIC_LEAVE) || self.members.contains_key(&*request.member) {
+        if self.members.get(&old).is_some_and(|m| m.epoch != STATIC_LEAVE)
+            || self.members.contains_key(&*request.member)
+        {
             return Err(Refused::Unreleased { instance: instance.to_owned() });
         }
         let mut member = self.members.remove(&old).ok_or_else(|| unknown(&request.member))?;
@@ -216,11 +274,17 @@ impl Group {
         }
     }
 
-    /// Accepts the current member epoch, or, after a lost response, the previous one if the member owns only assigned partitions.
+    /// Accepts the current member epoch, or, after a lost response, the previous one if the member
+    /// owns only assigned partitions.
     fn check_epoch(&self, id: &Arc<str>, request: &ConsumerHeartbeat) -> Result<(), Refused> {
         let member = self.members.get(id).ok_or_else(|| unknown(id))?;
-        let owns_only_assigned = || request.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
-        if request.epoch == member.epoch || (request.epoch == member.epoch_before && request.epoch < member.epoch && owns_only_assigned()) {
+        let owns_only_assigned =
+            || request.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
+        if request.epoch == member.epoch
+            || (request.epoch == member.epoch_before
+                && request.epoch < member.epoch
+                && owns_only_assigned())
+        {
             return Ok(());
         }
         Err(Refused::FencedEpoch { current: member.epoch, received: request.epoch })
@@ -228,7 +292,8 @@ impl Group {
 
     /// Starts a new epoch and computes its target assignment.
     fn assign(&mut self, topics: &Topics) {
-        // Saturation is safe: reconciliation is driven by the target, even if the epoch no longer changes.
+        // Saturation is safe: reconciliation is driven by the target, even if the epoch no longer
+        // changes.
         self.epoch = self.epoch.saturating_add(1);
         self.changed.insert("".into());
         let targets = assignors::assign(topics, &self.members);
@@ -241,15 +306,27 @@ impl Group {
         self.estimate_memory();
     }
 
-    /// Returns whether every subscribed partition is in the target of exactly one of its subscribers.
+    /// Returns whether every subscribed partition is in the target of exactly one of its
+    /// subscribers.
     fn is_target_valid(&self, topics: &Topics) -> bool {
         let mut targeted = BTreeSet::new();
         let wanted: BTreeSet<&Arc<str>> = self.members.values().flat_map(|m| &m.topics).collect();
-        let all: usize = wanted.iter().filter_map(|topic| topics.get(*topic)).map(|view| view.partitions as usize).sum();
+        let all: usize = wanted
+            .iter()
+            .filter_map(|topic| topics.get(*topic))
+            .map(|view| view.partitions as usize)
+            .sum();
         let each = self.members.values().all(|member| {
-            let own: BTreeMap<u64, u32> =
-                member.topics.iter().filter_map(|topic| topics.get(topic)).map(|view| (view.topic_id, view.partitions)).collect();
-            member.target.iter().all(|slot| own.get(&slot.topic_id).is_some_and(|count| slot.partition < *count) && targeted.insert(*slot))
+            let own: BTreeMap<u64, u32> = member
+                .topics
+                .iter()
+                .filter_map(|topic| topics.get(topic))
+                .map(|view| (view.topic_id, view.partitions))
+                .collect();
+            member.target.iter().all(|slot| {
+                own.get(&slot.topic_id).is_some_and(|count| slot.partition < *count)
+                    && targeted.insert(*slot)
+            })
         });
         each && targeted.len() == all
     }
@@ -264,19 +341,30 @@ impl Group {
 
     /// Panics if an invariant is broken.
     pub(in super::super) fn check(&self, topics: &Topics) {
-        assert!(self.is_target_valid(topics), "every subscribed partition is targeted at exactly one subscriber");
+        assert!(
+            self.is_target_valid(topics),
+            "every subscribed partition is targeted at exactly one subscriber"
+        );
         let mut held = 0;
         for (id, member) in &self.members {
             assert!(member.epoch <= self.epoch, "{id} is ahead of its group");
-            assert!(member.assigned.is_disjoint(&member.revoking), "{id} has a partition that is both assigned and being revoked");
+            assert!(
+                member.assigned.is_disjoint(&member.revoking),
+                "{id} has a partition that is both assigned and being revoked"
+            );
             for slot in member.held() {
                 assert_eq!(self.owners.get(slot), Some(id), "{slot:?} has one possible reader");
                 held += 1;
             }
         }
         assert_eq!(held, self.owners.len(), "no partition is owned by a removed member");
-        let named = self.members.iter().filter_map(|(id, m)| Some((m.instance.clone()?, Arc::clone(id))));
-        assert_eq!(named.collect::<BTreeMap<_, _>>(), self.instances, "instance ids match the static members");
+        let named =
+            self.members.iter().filter_map(|(id, m)| Some((m.instance.clone()?, Arc::clone(id))));
+        assert_eq!(
+            named.collect::<BTreeMap<_, _>>(),
+            self.instances,
+            "instance ids match the static members"
+        );
     }
 }
 

@@ -1,8 +1,8 @@
 //! One member of a KIP-848 group, and the reconciliation of its assignment with its target.
 
 use super::{
-    requests::{ConsumerHeartbeat, Slot},
     assignors::Assignor,
+    requests::{ConsumerHeartbeat, Slot},
 };
 use crate::coordinator::SESSION_MS_MAX;
 use std::{
@@ -47,7 +47,9 @@ pub(in super::super) struct Member {
     pub(super) revoking: BTreeSet<Slot>,
     /// Partitions in `assigned` that the member has not acknowledged yet.
     ///
-    /// No further partitions are assigned until it has. Otherwise its report of an earlier assignment could be mistaken for the revocation of partitions that it is still about to acquire.
+    /// No further partitions are assigned until it has. Otherwise its report of an earlier
+    /// assignment could be mistaken for the revocation of partitions that it is still about to
+    /// acquire.
     pub(super) granted: BTreeSet<Slot>,
     /// Session deadline. `None` for a restored member until the next expiry check.
     pub(super) deadline_ms: Option<u64>,
@@ -57,7 +59,12 @@ pub(in super::super) struct Member {
 
 impl Member {
     /// Updates the member from a heartbeat. Returns whether its subscription or assignor changed.
-    pub(super) fn update(&mut self, request: &ConsumerHeartbeat, names: Option<BTreeSet<Arc<str>>>, assignor: Option<Assignor>) -> bool {
+    pub(super) fn update(
+        &mut self,
+        request: &ConsumerHeartbeat,
+        names: Option<BTreeSet<Arc<str>>>,
+        assignor: Option<Assignor>,
+    ) -> bool {
         self.client_id.clone_from(&request.client_id);
         self.host.clone_from(&request.host);
         if request.rack.is_some() {
@@ -81,8 +88,15 @@ impl Member {
 
     /// Moves the member one step towards its target and returns whether anything changed.
     ///
-    /// The member first revokes partitions outside the target, then advances to the group epoch and receives the unowned partitions. `owned` is the set that it reported, if any.
-    pub(super) fn reconcile(&mut self, id: &Arc<str>, epoch: i32, owned: Option<&BTreeSet<Slot>>, owners: &mut Owners) -> bool {
+    /// The member first revokes partitions outside the target, then advances to the group epoch and
+    /// receives the unowned partitions. `owned` is the set that it reported, if any.
+    pub(super) fn reconcile(
+        &mut self,
+        id: &Arc<str>,
+        epoch: i32,
+        owned: Option<&BTreeSet<Slot>>,
+        owners: &mut Owners,
+    ) -> bool {
         // Without a report, assume that the member still owns the partitions.
         let owns = |slots: &BTreeSet<Slot>| owned.is_none_or(|owned| !slots.is_disjoint(owned));
         self.granted.retain(|slot| owned.is_none_or(|owned| !owned.contains(slot)));
@@ -112,7 +126,10 @@ impl Member {
             changed = true;
         }
         let may_have_more = self.granted.is_empty();
-        let free = self.target.difference(&self.assigned).filter(|slot| may_have_more && !owners.contains_key(slot));
+        let free = self
+            .target
+            .difference(&self.assigned)
+            .filter(|slot| may_have_more && !owners.contains_key(slot));
         let free: Vec<Slot> = free.copied().collect();
         changed |= !free.is_empty() || self.epoch != epoch;
         for slot in free {
@@ -134,13 +151,18 @@ impl Member {
 
     /// Returns whether the member has reached its target.
     pub(super) fn is_reconciled(&self, epoch: i32) -> bool {
-        (self.epoch == epoch || self.epoch == STATIC_LEAVE) && self.revoking.is_empty() && self.assigned == self.target
+        (self.epoch == epoch || self.epoch == STATIC_LEAVE)
+            && self.revoking.is_empty()
+            && self.assigned == self.target
     }
 
     /// Returns the estimated memory use, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let topics = self.names.iter().chain(&self.topics).map(|name| TOPIC_BYTES + name.len());
         let slots = self.target.len() + self.assigned.len() + self.revoking.len();
-        MEMBER_BYTES + topics.sum::<usize>() + self.regex.as_ref().map_or(0, String::len) + slots * SLOT_BYTES
+        MEMBER_BYTES
+            + topics.sum::<usize>()
+            + self.regex.as_ref().map_or(0, String::len)
+            + slots * SLOT_BYTES
     }
 }

@@ -1,6 +1,10 @@
-//! Kafka's consumer group protocol (KIP-848): the coordinator computes the assignment, and members reconcile independently.
+//! Kafka's consumer group protocol (KIP-848): the coordinator computes the assignment, and members
+//! reconcile independently.
 //!
-//! Unlike native groups, these groups survive a coordinator failover: members keep their epochs, which are only 32 bits on the wire. All state is therefore persisted before it is sent to a member. Each method queues its changes for [`Coordinator::write_changed`], and the response waits until they are synced.
+//! Unlike native groups, these groups survive a coordinator failover: members keep their epochs,
+//! which are only 32 bits on the wire. All state is therefore persisted before it is sent to a
+//! member. Each method queues its changes for [`Coordinator::write_changed`], and the response
+//! waits until they are synced.
 //!
 //! - [`requests`]: requests and responses
 //! - `group`: the group state machine
@@ -9,29 +13,31 @@
 //! - `subscription`: resolution of subscriptions
 //! - `stored`: the record format
 
-mod requests;
+mod assignors;
 mod group;
 mod member;
-mod assignors;
+mod requests;
 mod stored;
 mod subscription;
 #[cfg(test)]
 mod tests;
 
-pub use requests::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Described, DescribedMember, Parts, Slot, by_topic};
+pub use requests::{
+    ConsumerHeartbeat, ConsumerHeartbeatResponse, Described, DescribedMember, Parts, Slot, by_topic,
+};
 
 pub(super) use group::Group;
 pub(super) use stored::{StoredEpoch, StoredMember};
 
 use super::{
-    Coordinator, Expired, MEMBERS_PER_GROUP_MAX, NAME_BYTES_MAX, SESSION_MS_DEFAULT, TOPICS_PER_MEMBER_MAX, classic::LeavingMember,
-    classic::Refused, pattern, records,
+    Coordinator, Expired, MEMBERS_PER_GROUP_MAX, NAME_BYTES_MAX, SESSION_MS_DEFAULT,
+    TOPICS_PER_MEMBER_MAX, classic::LeavingMember, classic::Refused, pattern, records,
 };
 use crate::keyed::{BadRecord, Record};
+use assignors::Assignor;
 use group::{LEAVE, ValidatedFields, unknown};
 use member::STATIC_LEAVE;
 use millpond_wire::messages::{MemberInfo, TopicPartitions};
-use assignors::Assignor;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -39,7 +45,8 @@ use std::{
 
 /// Session timeout in ms, as Kafka's `group.consumer.session.timeout.ms`.
 pub const SESSION_MS: u64 = SESSION_MS_DEFAULT as u64;
-/// Heartbeat interval of a reconciled member in ms, as Kafka's `group.consumer.heartbeat.interval.ms`.
+/// Heartbeat interval of a reconciled member in ms, as Kafka's
+/// `group.consumer.heartbeat.interval.ms`.
 pub const HEARTBEAT_MS: u32 = 5_000;
 /// Heartbeat interval of a member that is revoking or waiting for partitions, in ms.
 pub const HEARTBEAT_WAITING_MS: u32 = 500;
@@ -53,8 +60,14 @@ const BATCH_BYTES: usize = 256 * 1024;
 pub(super) type Changed = (String, Arc<str>);
 
 impl Coordinator {
-    /// Handles ConsumerGroupHeartbeat, including joins and leaves. A member without an id gets `new_id`.
-    pub fn heartbeat_consumer(&mut self, now_ms: u64, mut request: ConsumerHeartbeat, new_id: String) -> Result<ConsumerHeartbeatResponse, Refused> {
+    /// Handles ConsumerGroupHeartbeat, including joins and leaves. A member without an id gets
+    /// `new_id`.
+    pub fn heartbeat_consumer(
+        &mut self,
+        now_ms: u64,
+        mut request: ConsumerHeartbeat,
+        new_id: String,
+    ) -> Result<ConsumerHeartbeatResponse, Refused> {
         let validated = self.validate_heartbeat(&request)?;
         if request.member.is_empty() {
             request.member = new_id;
@@ -70,7 +83,8 @@ impl Coordinator {
         if is_new && request.epoch == 0 {
             self.check_capacity(known.map(|group| group.members.len()))?;
         }
-        if (is_new || request.names.is_some() || request.regex.is_some()) && self.bytes_left() == 0 {
+        if (is_new || request.names.is_some() || request.regex.is_some()) && self.bytes_left() == 0
+        {
             return Err(self.memory_limit_error().into());
         }
         let group = self.consumer.entry(request.group.clone()).or_default();
@@ -88,8 +102,12 @@ impl Coordinator {
         response
     }
 
-    /// Writes all queued changes of Kafka groups and transactions by passing batches to `put`. A batch that `put` rejects stays queued for the next call.
-    pub fn write_changed<E>(&mut self, mut put: impl FnMut(Vec<Record>) -> Result<(), E>) -> Result<(), E> {
+    /// Writes all queued changes of Kafka groups and transactions by passing batches to `put`. A
+    /// batch that `put` rejects stays queued for the next call.
+    pub fn write_changed<E>(
+        &mut self,
+        mut put: impl FnMut(Vec<Record>) -> Result<(), E>,
+    ) -> Result<(), E> {
         while !self.consumer_changed.is_empty() {
             let (mut records, mut bytes) = (Vec::new(), 0);
             for (name, id) in &self.consumer_changed {
@@ -125,7 +143,8 @@ impl Coordinator {
     #[must_use]
     pub fn described_consumer(&self, group: &str) -> Option<Described> {
         let group = self.consumer.get(group)?;
-        let names: BTreeMap<u64, &Arc<str>> = self.topics.iter().map(|(name, view)| (view.topic_id, name)).collect();
+        let names: BTreeMap<u64, &Arc<str>> =
+            self.topics.iter().map(|(name, view)| (view.topic_id, name)).collect();
         let parts = |slots: &BTreeSet<Slot>| {
             let part = |(topic_id, partitions)| Parts {
                 topic_id,
@@ -147,10 +166,16 @@ impl Coordinator {
             target: parts(&m.target),
         };
         let members = group.members.iter().map(member).collect();
-        Some(Described { state: group.state(), epoch: group.epoch, assignor: group.assignor().name(), members })
+        Some(Described {
+            state: group.state(),
+            epoch: group.epoch,
+            assignor: group.assignor().name(),
+            members,
+        })
     }
 
-    /// Validates the member of an offset fetch for a KIP-848 group. Always succeeds for other group types.
+    /// Validates the member of an offset fetch for a KIP-848 group. Always succeeds for other group
+    /// types.
     pub fn check_member(&self, group: &str, member: &str, epoch: i32) -> Result<(), Refused> {
         match self.consumer.get(group) {
             Some(group) if !member.is_empty() || epoch >= 0 => group.validate_member(member, epoch),
@@ -158,17 +183,26 @@ impl Coordinator {
         }
     }
 
-    /// Removes members at an administrator's request. Returns `None` unless the group is a KIP-848 group.
-    pub(super) fn remove_consumers(&mut self, name: &str, leaving: &[LeavingMember]) -> Option<Vec<Result<(), Refused>>> {
+    /// Removes members at an administrator's request. Returns `None` unless the group is a KIP-848
+    /// group.
+    pub(super) fn remove_consumers(
+        &mut self,
+        name: &str,
+        leaving: &[LeavingMember],
+    ) -> Option<Vec<Result<(), Refused>>> {
         let group = self.consumer.get_mut(name)?;
         let mut gone = Vec::new();
         let mut results = Vec::new();
         for one in leaving {
             let id = match &one.instance {
-                Some(instance) => group.instances.get(instance).filter(|id| one.member.is_empty() || ***id == *one.member),
+                Some(instance) => group
+                    .instances
+                    .get(instance)
+                    .filter(|id| one.member.is_empty() || ***id == *one.member),
                 None => group.members.get_key_value(&*one.member).map(|(id, _)| id),
             };
-            results.push(id.map(|id| gone.push(Arc::clone(id))).ok_or_else(|| unknown(&one.member)));
+            results
+                .push(id.map(|id| gone.push(Arc::clone(id))).ok_or_else(|| unknown(&one.member)));
         }
         group.remove(&gone, &self.topics);
         self.queue_changes(name);
@@ -183,7 +217,9 @@ impl Coordinator {
             let Some(group) = self.consumer.get_mut(&name) else { continue };
             let overdue = group.overdue(now_ms);
             group.remove(&overdue, &self.topics);
-            expired.extend(overdue.iter().map(|id| Expired { group: name.clone(), member: id.to_string() }));
+            expired.extend(
+                overdue.iter().map(|id| Expired { group: name.clone(), member: id.to_string() }),
+            );
             self.queue_changes(&name);
         }
         expired
@@ -200,7 +236,8 @@ impl Coordinator {
         }
     }
 
-    /// Applies a group epoch record during replay. Later records were written here and are already in memory.
+    /// Applies a group epoch record during replay. Later records were written here and are already
+    /// in memory.
     pub(super) fn apply_epoch(&mut self, name: String, stored: Option<StoredEpoch>) {
         if self.is_loaded {
             return;
@@ -211,12 +248,25 @@ impl Coordinator {
         }
     }
 
-    /// Applies a member record during replay. Later records were written here and are already in memory.
-    pub(super) fn apply_member(&mut self, key: &[u8], name: String, id: &str, stored: Option<StoredMember>) -> Result<(), BadRecord> {
+    /// Applies a member record during replay. Later records were written here and are already in
+    /// memory.
+    pub(super) fn apply_member(
+        &mut self,
+        key: &[u8],
+        name: String,
+        id: &str,
+        stored: Option<StoredMember>,
+    ) -> Result<(), BadRecord> {
         if self.is_loaded {
             return Ok(());
         }
-        let corrupt = || BadRecord::new(crate::catalog::OFFSETS, key, "invalid partition list in a member record");
+        let corrupt = || {
+            BadRecord::new(
+                crate::catalog::OFFSETS,
+                key,
+                "invalid partition list in a member record",
+            )
+        };
         let member = stored.map(|stored| stored.restore().ok_or_else(corrupt)).transpose()?;
         if member.is_some() || self.consumer.contains_key(&name) {
             self.consumer.entry(name).or_default().restore_member(id, member);
@@ -244,16 +294,31 @@ impl Coordinator {
             return Err(Refused::GroupName);
         }
         let invalid = |what| Err(Refused::Invalid { what });
-        let texts = [Some(&request.client_id), request.rack.as_ref(), request.instance.as_ref(), Some(&request.member)];
+        let texts = [
+            Some(&request.client_id),
+            request.rack.as_ref(),
+            request.instance.as_ref(),
+            Some(&request.member),
+        ];
         if texts.into_iter().flatten().any(|text| text.len() > NAME_BYTES_MAX) {
             return Err(Refused::TooLong { what: "an id or a name", max: NAME_BYTES_MAX });
         }
         match request.epoch {
-            0 if request.rebalance_timeout_ms.is_none() => return invalid("the rebalance timeout is required when joining"),
-            0 if request.owned.as_ref().is_some_and(|owned| !owned.is_empty()) => return invalid("the owned partitions must be empty when joining"),
-            0 if request.names.is_none() && request.regex.is_none() => return invalid("topic names or a regular expression are required when joining"),
-            STATIC_LEAVE if request.instance.is_none() => return invalid("member epoch -2 requires an instance id"),
-            STATIC_LEAVE | LEAVE | 1.. if request.member.is_empty() => return invalid("the member id is required"),
+            0 if request.rebalance_timeout_ms.is_none() => {
+                return invalid("the rebalance timeout is required when joining");
+            }
+            0 if request.owned.as_ref().is_some_and(|owned| !owned.is_empty()) => {
+                return invalid("the owned partitions must be empty when joining");
+            }
+            0 if request.names.is_none() && request.regex.is_none() => {
+                return invalid("topic names or a regular expression are required when joining");
+            }
+            STATIC_LEAVE if request.instance.is_none() => {
+                return invalid("member epoch -2 requires an instance id");
+            }
+            STATIC_LEAVE | LEAVE | 1.. if request.member.is_empty() => {
+                return invalid("the member id is required");
+            }
             STATIC_LEAVE..=i32::MAX => {}
             _ => return invalid("the member epoch must be an assigned epoch, 0, -1 or -2"),
         }
@@ -261,7 +326,9 @@ impl Coordinator {
             return invalid("the instance id and the rack id must not be empty");
         }
         let names = request.names.as_deref().unwrap_or_default();
-        if names.len() > TOPICS_PER_MEMBER_MAX || names.iter().map(String::len).sum::<usize>() > NAMES_BYTES_MAX {
+        if names.len() > TOPICS_PER_MEMBER_MAX
+            || names.iter().map(String::len).sum::<usize>() > NAMES_BYTES_MAX
+        {
             return Err(Refused::TooLong { what: "the list of topics", max: NAMES_BYTES_MAX });
         }
         if names.iter().any(|name| !is_name(name)) {
@@ -270,16 +337,29 @@ impl Coordinator {
         if let Some(regex) = request.regex.as_deref().filter(|regex| !regex.is_empty()) {
             pattern::compile_anchored(regex)?;
         }
-        let assignor = request.assignor.as_deref().map(|name| Assignor::named(name).ok_or_else(|| Refused::Assignor { requested: name.into() }));
-        let names = request.names.as_ref().map(|names| names.iter().map(|name| self.interned(name)).collect());
+        let assignor = request.assignor.as_deref().map(|name| {
+            Assignor::named(name).ok_or_else(|| Refused::Assignor { requested: name.into() })
+        });
+        let names = request
+            .names
+            .as_ref()
+            .map(|names| names.iter().map(|name| self.interned(name)).collect());
         Ok(ValidatedFields { names, assignor: assignor.transpose()? })
     }
 
     /// Groups partitions by topic name, omitting deleted topics.
     fn with_names(&self, slots: impl Iterator<Item = Slot>) -> Vec<TopicPartitions> {
         let by_topic = by_topic(&slots.collect());
-        let named = self.topics.iter().filter_map(|(name, view)| Some((name, by_topic.get(&view.topic_id)?)));
-        named.map(|(name, partitions)| TopicPartitions { topic: name.to_string(), partitions: partitions.clone() }).collect()
+        let named = self
+            .topics
+            .iter()
+            .filter_map(|(name, view)| Some((name, by_topic.get(&view.topic_id)?)));
+        named
+            .map(|(name, partitions)| TopicPartitions {
+                topic: name.to_string(),
+                partitions: partitions.clone(),
+            })
+            .collect()
     }
 
     /// Describes the members for the native protocol.
@@ -314,7 +394,10 @@ impl Group {
 
 fn to_record(name: &str, id: &str, group: Option<&Group>) -> Record {
     if id.is_empty() {
-        return records::write_epoch(name, group.map(|group| StoredEpoch { epoch: group.epoch }).as_ref());
+        return records::write_epoch(
+            name,
+            group.map(|group| StoredEpoch { epoch: group.epoch }).as_ref(),
+        );
     }
     let member = group.and_then(|group| group.members.get(id)).map(StoredMember::new);
     records::write_member(name, id, member.as_ref())

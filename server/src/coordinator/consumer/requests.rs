@@ -57,7 +57,8 @@ pub struct ConsumerHeartbeatResponse {
     pub epoch: i32,
     /// Time until the next heartbeat, in ms.
     pub heartbeat_ms: u32,
-    /// The assignment, unless the member already knows it. The member must revoke all other partitions.
+    /// The assignment, unless the member already knows it. The member must revoke all other
+    /// partitions.
     pub assigned: Option<BTreeSet<Slot>>,
 }
 

@@ -1,4 +1,5 @@
-//! Stored form of a KIP-848 group in `__consumer_offsets`: its epoch, and each member with its current and target assignment. Members thus keep their epochs across a coordinator failover.
+//! Stored form of a KIP-848 group in `__consumer_offsets`: its epoch, and each member with its
+//! current and target assignment. Members thus keep their epochs across a coordinator failover.
 //!
 //! Partition sets are run-length encoded, with three small numbers per run:
 //!
@@ -6,7 +7,7 @@
 //!   | topic id delta | gap after the previous run in the same topic | partition count |
 //! ```
 
-use super::{requests::Slot, member::Member, assignors::Assignor};
+use super::{assignors::Assignor, member::Member, requests::Slot};
 use prost::Message;
 use std::{collections::BTreeSet, sync::Arc};
 

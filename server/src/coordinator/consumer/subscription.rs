@@ -1,4 +1,5 @@
-//! Resolves a subscription to the topics that it names or whose whole names match its regular expression.
+//! Resolves a subscription to the topics that it names or whose whole names match its regular
+//! expression.
 
 use super::{group::Topics, member::Member};
 use crate::coordinator::pattern;
@@ -17,13 +18,20 @@ pub(super) fn resolve(member: &Member, topics: &Topics) -> BTreeSet<Arc<str>> {
 }
 
 /// Like `resolve`, with a cache shared across members.
-pub(super) fn resolve_with(member: &Member, topics: &Topics, patterns: &mut Patterns) -> BTreeSet<Arc<str>> {
-    let mut wanted: BTreeSet<Arc<str>> = member.names.iter().filter(|name| topics.contains_key(*name)).cloned().collect();
+pub(super) fn resolve_with(
+    member: &Member,
+    topics: &Topics,
+    patterns: &mut Patterns,
+) -> BTreeSet<Arc<str>> {
+    let mut wanted: BTreeSet<Arc<str>> =
+        member.names.iter().filter(|name| topics.contains_key(*name)).cloned().collect();
     if let Some(regex) = &member.regex {
         let Patterns(known) = patterns;
         let matching = || {
             // The pattern was validated on receipt. If it no longer compiles, it matches nothing.
-            pattern::compile_anchored(regex).map(|regex| topics.keys().filter(|name| regex.is_match(name)).cloned().collect()).unwrap_or_default()
+            pattern::compile_anchored(regex)
+                .map(|regex| topics.keys().filter(|name| regex.is_match(name)).cloned().collect())
+                .unwrap_or_default()
         };
         wanted.extend(known.entry(regex.clone()).or_insert_with(matching).iter().cloned());
     }

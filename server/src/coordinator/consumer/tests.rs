@@ -19,15 +19,25 @@ struct Harness {
 
 impl Harness {
     fn new(list: &[(&str, u64, u32)]) -> Self {
-        let mut harness = Self { now_ms: 0, coordinator: Coordinator::new(), log: Vec::new(), topics: BTreeMap::new(), last_id: 0 };
+        let mut harness = Self {
+            now_ms: 0,
+            coordinator: Coordinator::new(),
+            log: Vec::new(),
+            topics: BTreeMap::new(),
+            last_id: 0,
+        };
         harness.set_topics(list);
         harness
     }
 
     /// Sets the topics, given as (name, id, partition count).
     fn set_topics(&mut self, list: &[(&str, u64, u32)]) {
-        self.topics =
-            list.iter().map(|(name, topic_id, n)| (Arc::from(*name), TopicView { topic_id: *topic_id, partitions: *n })).collect();
+        self.topics = list
+            .iter()
+            .map(|(name, topic_id, n)| {
+                (Arc::from(*name), TopicView { topic_id: *topic_id, partitions: *n })
+            })
+            .collect();
         self.coordinator.set_topics(self.topics.clone());
         self.persist();
     }
@@ -44,9 +54,16 @@ impl Harness {
         self.coordinator.check();
     }
 
-    fn heartbeat(&mut self, request: &ConsumerHeartbeat) -> Result<ConsumerHeartbeatResponse, Refused> {
+    fn heartbeat(
+        &mut self,
+        request: &ConsumerHeartbeat,
+    ) -> Result<ConsumerHeartbeatResponse, Refused> {
         self.last_id += 1;
-        let response = self.coordinator.heartbeat_consumer(self.now_ms, request.clone(), format!("born-{}", self.last_id));
+        let response = self.coordinator.heartbeat_consumer(
+            self.now_ms,
+            request.clone(),
+            format!("born-{}", self.last_id),
+        );
         self.persist();
         response
     }

@@ -10,14 +10,21 @@ struct TestMember {
 }
 
 fn run(counts: &BTreeMap<Arc<str>, u32>, consumers: &[TestMember]) -> Vec<BTreeSet<Part>> {
-    let members: Vec<_> = consumers.iter().map(|p| Subscriber { topics: &p.topics, previous: &p.had, holds: &p.had }).collect();
+    let members: Vec<_> = consumers
+        .iter()
+        .map(|p| Subscriber { topics: &p.topics, previous: &p.had, holds: &p.had })
+        .collect();
     let out = assign(counts, &members);
     assert_eq!(out, assign(counts, &members), "the assignor is deterministic");
     out
 }
 
 /// Checks that every subscribed partition is assigned to exactly one of its subscribers.
-fn check_complete(counts: &BTreeMap<Arc<str>, u32>, consumers: &[TestMember], out: &[BTreeSet<Part>]) {
+fn check_complete(
+    counts: &BTreeMap<Arc<str>, u32>,
+    consumers: &[TestMember],
+    out: &[BTreeSet<Part>],
+) {
     let mut seen = BTreeSet::new();
     for (consumer, parts) in consumers.iter().zip(out) {
         for part in parts {
@@ -30,7 +37,8 @@ fn check_complete(counts: &BTreeMap<Arc<str>, u32>, consumers: &[TestMember], ou
     assert_eq!(seen.len(), all as usize);
 }
 
-/// Checks that no member has two more partitions than a member reachable by a chain of moves. Uses brute force over members rather than classes.
+/// Checks that no member has two more partitions than a member reachable by a chain of moves. Uses
+/// brute force over members rather than classes.
 fn check_balanced(consumers: &[TestMember], out: &[BTreeSet<Part>]) {
     for start in 0..consumers.len() {
         let mut reached = BTreeSet::from([start]);
@@ -45,7 +53,12 @@ fn check_balanced(consumers: &[TestMember], out: &[BTreeSet<Part>]) {
             }
         }
         for other in reached {
-            assert!(out[start].len() <= out[other].len() + 1, "{start} has {} and {other} {}", out[start].len(), out[other].len());
+            assert!(
+                out[start].len() <= out[other].len() + 1,
+                "{start} has {} and {other} {}",
+                out[start].len(),
+                out[other].len()
+            );
         }
     }
 }
@@ -57,7 +70,8 @@ fn moved(consumers: &[TestMember], out: &[BTreeSet<Part>]) -> usize {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test measures real time")]
 fn large_groups_are_assigned_quickly() {
-    let counts: BTreeMap<Arc<str>, u32> = (0..100).map(|i| (Arc::from(format!("t{i:03}")), 100)).collect();
+    let counts: BTreeMap<Arc<str>, u32> =
+        (0..100).map(|i| (Arc::from(format!("t{i:03}")), 100)).collect();
     let topics: BTreeSet<Arc<str>> = counts.keys().cloned().collect();
     let consumer = |had| TestMember { topics: topics.clone(), had };
     let mut consumers = vec![consumer(BTreeSet::new())];
@@ -77,7 +91,8 @@ fn large_groups_are_assigned_quickly() {
 }
 
 proptest! {
-    /// With equal subscriptions: loads differ by at most one, and exactly as many partitions move as must.
+    /// With equal subscriptions: loads differ by at most one, and exactly as many partitions move
+    /// as must.
     #[test]
     fn equal_subscriptions(
         sizes in prop::collection::vec(0..30u32, 1..5),

@@ -1,6 +1,9 @@
-//! Randomized test of a native group whose members join, leave, crash and rejoin while heartbeats and responses are lost, duplicated and delayed.
+//! Randomized test of a native group whose members join, leave, crash and rejoin while heartbeats
+//! and responses are lost, duplicated and delayed.
 //!
-//! The checks use what members consume, not the coordinator's state. A member follows the protocol: it obeys only the response to its latest heartbeat, and stops consuming after a session timeout without a response.
+//! The checks use what members consume, not the coordinator's state. A member follows the protocol:
+//! it obeys only the response to its latest heartbeat, and stops consuming after a session timeout
+//! without a response.
 
 use super::*;
 use proptest::prelude::*;
@@ -82,12 +85,26 @@ impl World {
         });
     }
 
-    fn post(&mut self, client: usize, number: u64, what: Result<GroupHeartbeat, Result<GroupHeartbeatReply, Code>>) {
+    fn post(
+        &mut self,
+        client: usize,
+        number: u64,
+        what: Result<GroupHeartbeat, Result<GroupHeartbeatReply, Code>>,
+    ) {
         let bad = self.fault_one_in > 0;
         let copies = if bad && self.rng.one_in(self.fault_one_in) { self.rng.roll(3) } else { 1 };
         for _ in 0..copies {
-            let late = if bad && self.rng.one_in(self.fault_one_in) { self.rng.roll(2 * SESSION_MS) } else { self.rng.roll(30) };
-            self.in_flight.push(Envelope { at_ms: self.now + late, client, number, what: what.clone() });
+            let late = if bad && self.rng.one_in(self.fault_one_in) {
+                self.rng.roll(2 * SESSION_MS)
+            } else {
+                self.rng.roll(30)
+            };
+            self.in_flight.push(Envelope {
+                at_ms: self.now + late,
+                client,
+                number,
+                what: what.clone(),
+            });
         }
     }
 
@@ -129,7 +146,8 @@ impl World {
         for e in due {
             match e.what {
                 Ok(beat) => {
-                    let reply = self.coordinator.heartbeat(self.now, "host", &beat).map_err(|r| r.code());
+                    let reply =
+                        self.coordinator.heartbeat(self.now, "host", &beat).map_err(|r| r.code());
                     self.post(e.client, e.number, Err(reply));
                 }
                 Err(reply) => self.receive(e.client, e.number, reply),
@@ -212,12 +230,16 @@ impl World {
             self.tick();
         }
         let alive: Vec<&Client> = self.clients.iter().filter(|c| c.alive).collect();
-        let state = self.coordinator.list().groups.first().map_or("none".into(), |g| g.state.clone());
+        let state =
+            self.coordinator.list().groups.first().map_or("none".into(), |g| g.state.clone());
         assert_eq!(state, if alive.is_empty() { "none" } else { "stable" });
     }
 
     fn owners(&self) -> BTreeMap<(String, u32), String> {
-        self.clients.iter().flat_map(|c| c.reading.iter().map(|p| (p.clone(), c.id.clone()))).collect()
+        self.clients
+            .iter()
+            .flat_map(|c| c.reading.iter().map(|p| (p.clone(), c.id.clone())))
+            .collect()
     }
 
     fn loads(&self) -> Vec<usize> {
@@ -236,7 +258,8 @@ fn pick(world: &mut World) -> Option<usize> {
     Some(alive[world.rng.roll(alive.len() as u64) as usize])
 }
 
-/// Makes hundreds of changes on a faulty network, then checks that the group converges to a complete, balanced assignment.
+/// Makes hundreds of changes on a faulty network, then checks that the group converges to a
+/// complete, balanced assignment.
 fn chaos(seed: u64, mixed: bool) {
     let mut world = World::new(seed, TOPICS);
     for _ in 0..30 {

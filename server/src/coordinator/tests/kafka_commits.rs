@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::coordinator::{
-    classic::{Join, Joined, Protocol, Refused, MemberRef},
+    classic::{Join, Joined, MemberRef, Protocol, Refused},
     consumer::ConsumerHeartbeat,
 };
 use bytes::Bytes;
@@ -20,9 +20,15 @@ fn position() -> Vec<Position> {
     vec![Position { topic: "t".into(), offset: 5, ..Position::default() }]
 }
 
-/// Returns the number of records that a commit by this member and epoch writes, without and with a transaction.
-fn commit(coordinator: &mut Coordinator, member: &str, generation: i32) -> [Result<usize, &'static str>; 2] {
-    let identity = MemberRef { group: "g".into(), member: member.into(), instance: None, generation };
+/// Returns the number of records that a commit by this member and epoch writes, without and with a
+/// transaction.
+fn commit(
+    coordinator: &mut Coordinator,
+    member: &str,
+    generation: i32,
+) -> [Result<usize, &'static str>; 2] {
+    let identity =
+        MemberRef { group: "g".into(), member: member.into(), instance: None, generation };
     let plain = coordinator.commit_from_kafka(times(0), &identity, position(), None);
     let within = coordinator.commit_in_transaction(times(0), &identity, position(), 7, 1);
     [plain, within].map(|commit| match commit {
@@ -36,7 +42,8 @@ fn commit(coordinator: &mut Coordinator, member: &str, generation: i32) -> [Resu
     })
 }
 
-/// A consumer with manual assignment commits with epoch -1. A KIP-848 client still sends its generated member id.
+/// A consumer with manual assignment commits with epoch -1. A KIP-848 client still sends its
+/// generated member id.
 #[test]
 fn without_members_any_sender_without_an_epoch_may_commit() {
     let mut coordinator = coordinator();
@@ -47,7 +54,10 @@ fn without_members_any_sender_without_an_epoch_may_commit() {
     }
     // The same once the group has committed offsets.
     let identity = MemberRef { group: "g".into(), generation: -1, ..MemberRef::default() };
-    let records = coordinator.commit_from_kafka(times(0), &identity, position(), None).expect("accepted").records;
+    let records = coordinator
+        .commit_from_kafka(times(0), &identity, position(), None)
+        .expect("accepted")
+        .records;
     put(&mut coordinator, &records);
     assert_eq!(commit(&mut coordinator, "chosen-by-the-client", -1), [ACCEPTED, ACCEPTED]);
     assert_eq!(commit(&mut coordinator, "chosen-by-the-client", 3), [UNKNOWN, UNKNOWN]);
@@ -69,7 +79,11 @@ fn members_of_kip_848_commit_by_their_epochs() {
     assert_eq!(commit(&mut coordinator, "m", epoch + 1), [Err("stale epoch"); 2]);
     assert_eq!(commit(&mut coordinator, "m", -1), [Err("stale epoch"); 2]);
     assert_eq!(commit(&mut coordinator, "other", -1), [UNKNOWN, UNKNOWN]);
-    assert_eq!(commit(&mut coordinator, "", -1), [UNKNOWN, ACCEPTED], "a transactional id fences by itself");
+    assert_eq!(
+        commit(&mut coordinator, "", -1),
+        [UNKNOWN, ACCEPTED],
+        "a transactional id fences by itself"
+    );
     assert_eq!(commit(&mut coordinator, "", epoch), [UNKNOWN, UNKNOWN]);
 }
 
@@ -101,19 +115,41 @@ fn classic_commits_need_current_generation_and_only_transactions_commit_during_s
     assert_eq!(commit(&mut coordinator, "", -1), [UNKNOWN, ACCEPTED]);
 }
 
-/// Kafka clients reset a group by committing -1 or -2 and read these values back. Other clients see no committed offset.
+/// Kafka clients reset a group by committing -1 or -2 and read these values back. Other clients see
+/// no committed offset.
 #[test]
 fn negative_offsets_are_visible_only_to_kafka_clients() {
     let mut coordinator = coordinator();
     let identity = MemberRef { group: "g".into(), generation: -1, ..MemberRef::default() };
     for offset in [-1_i64, -2, i64::MIN] {
         let position = Position { topic: "t".into(), offset: offset as u64, ..Position::default() };
-        let records = coordinator.commit_from_kafka(times(0), &identity, vec![position.clone()], None).expect("accepted").records;
+        let records = coordinator
+            .commit_from_kafka(times(0), &identity, vec![position.clone()], None)
+            .expect("accepted")
+            .records;
         put(&mut coordinator, &records);
         assert_eq!(coordinator.fetch_all_offsets("g").offsets, std::slice::from_ref(&position));
-        assert!(coordinator.fetch_offsets(&FetchOffsets { group: "g".into(), partitions: Vec::new() }).offsets.is_empty());
-        assert!(coordinator.describe(&DescribeGroup { group: "g".into() }).expect("known").offsets.is_empty());
-        let native = CommitOffsets { group: "g".into(), offsets: vec![position], ..CommitOffsets::default() };
-        assert_eq!(coordinator.commit(1, &native).expect_err("refused").code(), Code::InvalidArgument);
+        assert!(
+            coordinator
+                .fetch_offsets(&FetchOffsets { group: "g".into(), partitions: Vec::new() })
+                .offsets
+                .is_empty()
+        );
+        assert!(
+            coordinator
+                .describe(&DescribeGroup { group: "g".into() })
+                .expect("known")
+                .offsets
+                .is_empty()
+        );
+        let native = CommitOffsets {
+            group: "g".into(),
+            offsets: vec![position],
+            ..CommitOffsets::default()
+        };
+        assert_eq!(
+            coordinator.commit(1, &native).expect_err("refused").code(),
+            Code::InvalidArgument
+        );
     }
 }

@@ -1,6 +1,7 @@
 use super::*;
 use millpond_wire::messages::{
-    Code, CommitOffsets, DeleteGroup, DescribeGroup, FetchOffsets, GroupHeartbeat, GroupHeartbeatReply, Position,
+    Code, CommitOffsets, DeleteGroup, DescribeGroup, FetchOffsets, GroupHeartbeat,
+    GroupHeartbeatReply, Position,
 };
 
 mod assigning;
@@ -10,7 +11,12 @@ mod kafka_commits;
 mod retention;
 
 fn topics(list: &[(&str, u32)]) -> BTreeMap<Arc<str>, TopicView> {
-    list.iter().enumerate().map(|(i, (name, n))| (Arc::from(*name), TopicView { topic_id: i as u64 + 10, partitions: *n })).collect()
+    list.iter()
+        .enumerate()
+        .map(|(i, (name, n))| {
+            (Arc::from(*name), TopicView { topic_id: i as u64 + 10, partitions: *n })
+        })
+        .collect()
 }
 
 fn flat(wire: &[TopicPartitions]) -> BTreeSet<(String, u32)> {
@@ -18,7 +24,10 @@ fn flat(wire: &[TopicPartitions]) -> BTreeSet<(String, u32)> {
 }
 
 fn unflat(parts: &BTreeSet<(String, u32)>) -> Vec<TopicPartitions> {
-    parts.iter().map(|(topic, p)| TopicPartitions { topic: topic.clone(), partitions: vec![*p] }).collect()
+    parts
+        .iter()
+        .map(|(topic, p)| TopicPartitions { topic: topic.clone(), partitions: vec![*p] })
+        .collect()
 }
 
 /// Builds a new coordinator by replaying the log.

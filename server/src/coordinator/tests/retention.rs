@@ -19,7 +19,8 @@ struct Harness {
 
 impl Harness {
     fn new() -> Self {
-        let mut harness = Self { now_ms: 1_000 * DAY_MS, coordinator: Coordinator::new(), log: Vec::new() };
+        let mut harness =
+            Self { now_ms: 1_000 * DAY_MS, coordinator: Coordinator::new(), log: Vec::new() };
         harness.coordinator.set_topics(topics(&[("a", 4), ("b", 4)]));
         harness
     }
@@ -53,10 +54,22 @@ impl Harness {
         self.log.extend(records);
     }
 
-    fn commit(&mut self, group: &str, (member, generation): (&str, i32), topic: &str, retention_ms: Option<i64>) {
-        let identity = MemberRef { group: group.into(), member: member.into(), instance: None, generation };
+    fn commit(
+        &mut self,
+        group: &str,
+        (member, generation): (&str, i32),
+        topic: &str,
+        retention_ms: Option<i64>,
+    ) {
+        let identity =
+            MemberRef { group: group.into(), member: member.into(), instance: None, generation };
         let position = Position { topic: topic.into(), offset: 5, ..Position::default() };
-        let commit = self.coordinator.commit_from_kafka(times(self.now_ms), &identity, vec![position], retention_ms);
+        let commit = self.coordinator.commit_from_kafka(
+            times(self.now_ms),
+            &identity,
+            vec![position],
+            retention_ms,
+        );
         self.put(commit.expect("accepted").records);
     }
 
@@ -70,14 +83,22 @@ impl Harness {
             owned: (epoch == 0).then(BTreeSet::new),
             ..ConsumerHeartbeat::default()
         };
-        let response = self.coordinator.heartbeat_consumer(self.now_ms, request, String::new()).expect("a member");
+        let response = self
+            .coordinator
+            .heartbeat_consumer(self.now_ms, request, String::new())
+            .expect("a member");
         persist(&mut self.coordinator, &mut self.log);
         response.epoch
     }
 
     /// The topics in which a group has committed offsets.
     fn committed_topics(&self, group: &str) -> Vec<String> {
-        self.coordinator.fetch_all_offsets(group).offsets.into_iter().map(|position| position.topic).collect()
+        self.coordinator
+            .fetch_all_offsets(group)
+            .offsets
+            .into_iter()
+            .map(|position| position.topic)
+            .collect()
     }
 }
 
@@ -101,7 +122,8 @@ fn offsets_of_a_consumer_without_a_group_expire_after_their_commit() {
     assert!(harness.coordinator.list().groups.is_empty());
 }
 
-/// A topic without traffic has no commits either: its consumers must find their offsets all the same.
+/// A topic without traffic has no commits either: its consumers must find their offsets all the
+/// same.
 #[test]
 fn offsets_do_not_expire_while_members_subscribe_to_their_topic() {
     let mut harness = Harness::new();
@@ -131,10 +153,19 @@ fn offsets_do_not_expire_while_members_subscribe_to_their_topic() {
 fn a_group_of_native_members_is_in_use_until_its_coordinator_fails() {
     let mut harness = Harness::new();
     harness.commit("g", NON_MEMBER, "a", None);
-    let mut request = GroupHeartbeat { group: "g".into(), member_id: "m".into(), topics: vec!["a".into()], ..GroupHeartbeat::default() };
+    let mut request = GroupHeartbeat {
+        group: "g".into(),
+        member_id: "m".into(),
+        topics: vec!["a".into()],
+        ..GroupHeartbeat::default()
+    };
     for _ in 0..20 * 24 * 60 * 2 {
         harness.now_ms += MINUTE_MS / 2;
-        request.member_epoch = harness.coordinator.heartbeat(harness.now_ms, "host", &request).expect("a member").member_epoch;
+        request.member_epoch = harness
+            .coordinator
+            .heartbeat(harness.now_ms, "host", &request)
+            .expect("a member")
+            .member_epoch;
         if harness.now_ms.is_multiple_of(10 * MINUTE_MS) {
             harness.tick();
         }
@@ -154,11 +185,23 @@ fn client_retention_overrides_configured_retention() {
     harness.commit("short", NON_MEMBER, "a", Some(MINUTE_MS as i64));
     harness.commit("long", NON_MEMBER, "a", Some(30 * DAY_MS as i64));
     harness.commit("other", NON_MEMBER, "a", None);
-    harness.coordinator.set_retention(Retention { offsets_ms: 2 * MINUTE_MS as i64, ..Retention::default() });
+    harness
+        .coordinator
+        .set_retention(Retention { offsets_ms: 2 * MINUTE_MS as i64, ..Retention::default() });
     harness.wait(MINUTE_MS);
-    assert_eq!([harness.committed_topics("short").len(), harness.committed_topics("other").len(), harness.committed_topics("long").len()], [0, 1, 1]);
+    assert_eq!(
+        [
+            harness.committed_topics("short").len(),
+            harness.committed_topics("other").len(),
+            harness.committed_topics("long").len()
+        ],
+        [0, 1, 1]
+    );
     harness.wait(MINUTE_MS);
-    assert_eq!([harness.committed_topics("other").len(), harness.committed_topics("long").len()], [0, 1]);
+    assert_eq!(
+        [harness.committed_topics("other").len(), harness.committed_topics("long").len()],
+        [0, 1]
+    );
     harness.wait(30 * DAY_MS);
     assert!(harness.committed_topics("long").is_empty());
 }
@@ -169,7 +212,10 @@ fn offset_with_pending_transaction_does_not_expire() {
     harness.commit("g", NON_MEMBER, "a", None);
     let identity = MemberRef { group: "g".into(), generation: -1, ..MemberRef::default() };
     let position = Position { topic: "a".into(), offset: 9, ..Position::default() };
-    let pending = harness.coordinator.commit_in_transaction(times(harness.now_ms), &identity, vec![position], 7, 1).expect("accepted");
+    let pending = harness
+        .coordinator
+        .commit_in_transaction(times(harness.now_ms), &identity, vec![position], 7, 1)
+        .expect("accepted");
     harness.put(pending.records);
     harness.wait(8 * DAY_MS);
     assert_eq!(harness.committed_topics("g"), ["a"]);
@@ -195,19 +241,27 @@ fn offsets_without_timestamp_expire_from_first_scan() {
     assert!(harness.committed_topics("g").is_empty());
 }
 
-/// A batch that is written at once fits into `__consumer_offsets`, however long the metadata of the offsets are.
+/// A batch that is written at once fits into `__consumer_offsets`, however long the metadata of the
+/// offsets are.
 #[test]
 fn offsets_with_long_metadata_are_written_in_several_batches() {
     let mut harness = Harness::new();
     let offsets = |n| {
-        let value = Value { offset: 5, topic_id: 10, metadata: "m".repeat(4_096), ..Value::default() };
-        records::write(&Key { group: format!("g{n}"), topic: "a".into(), partition: 0 }, Some(&value))
+        let value =
+            Value { offset: 5, topic_id: 10, metadata: "m".repeat(4_096), ..Value::default() };
+        records::write(
+            &Key { group: format!("g{n}"), topic: "a".into(), partition: 0 },
+            Some(&value),
+        )
     };
     harness.put((0..500).map(offsets).collect());
     let mut written = 0;
     while written < 500 {
         let some = harness.coordinator.expire_offsets(harness.now_ms as i64);
-        let bytes: usize = some.iter().map(|record| record.key.len() + record.value.as_ref().map_or(0, |value| value.len())).sum();
+        let bytes: usize = some
+            .iter()
+            .map(|record| record.key.len() + record.value.as_ref().map_or(0, |value| value.len()))
+            .sum();
         assert!(!some.is_empty() && bytes <= 1_000_000, "{} records of {bytes} bytes", some.len());
         written += some.len();
         harness.put(some);
@@ -229,11 +283,13 @@ fn unused_groups_do_not_keep_new_ones_from_committing() {
         harness.now_ms += 1_000;
         harness.tick();
     }
-    let left: Vec<String> = harness.coordinator.list().groups.into_iter().map(|group| group.group).collect();
+    let left: Vec<String> =
+        harness.coordinator.list().groups.into_iter().map(|group| group.group).collect();
     assert_eq!(left, ["new"]);
 }
 
-/// A group without members and offsets is remembered for ten minutes, so that former members get an error that makes them rejoin.
+/// A group without members and offsets is remembered for ten minutes, so that former members get an
+/// error that makes them rejoin.
 #[test]
 fn former_members_get_unknown_member_until_group_expires() {
     use crate::coordinator::classic::Refused;
@@ -242,8 +298,14 @@ fn former_members_get_unknown_member_until_group_expires() {
     harness.tick();
     harness.heartbeat(-1);
     harness.tick();
-    let identity = MemberRef { group: "g".into(), member: "m".into(), instance: None, generation: epoch };
-    let refused = |harness: &mut Harness| harness.coordinator.commit_from_kafka(times(harness.now_ms), &identity, Vec::new(), None).map(drop);
+    let identity =
+        MemberRef { group: "g".into(), member: "m".into(), instance: None, generation: epoch };
+    let refused = |harness: &mut Harness| {
+        harness
+            .coordinator
+            .commit_from_kafka(times(harness.now_ms), &identity, Vec::new(), None)
+            .map(drop)
+    };
     assert_eq!(refused(&mut harness), Err(Refused::UnknownMember { member: "m".into() }));
     harness.wait(10 * MINUTE_MS);
     assert_eq!(refused(&mut harness), Err(Refused::UnknownGroup { group: "g".into() }));
@@ -260,7 +322,10 @@ fn a_group_without_its_last_offset_can_be_deleted() {
     assert_eq!((tombstones.len(), stay.len()), (1, 0));
     harness.put(tombstones);
     harness.tick();
-    assert_eq!(harness.coordinator.delete(&DeleteGroup { group: "g".into() }, 100).expect("it is there"), []);
+    assert_eq!(
+        harness.coordinator.delete(&DeleteGroup { group: "g".into() }, 100).expect("it is there"),
+        []
+    );
     assert!(harness.coordinator.list().groups.is_empty());
 }
 
@@ -269,7 +334,10 @@ fn group_deletion_removes_pending_offsets() {
     let mut harness = Harness::new();
     let identity = MemberRef { group: "g".into(), generation: -1, ..MemberRef::default() };
     let position = Position { topic: "a".into(), offset: 9, ..Position::default() };
-    let pending = harness.coordinator.commit_in_transaction(times(harness.now_ms), &identity, vec![position], 7, 1).expect("accepted");
+    let pending = harness
+        .coordinator
+        .commit_in_transaction(times(harness.now_ms), &identity, vec![position], 7, 1)
+        .expect("accepted");
     harness.put(pending.records);
     let delete = DeleteGroup { group: "g".into() };
     let tombstones = harness.coordinator.delete(&delete, 100).expect("it is there");
@@ -286,7 +354,8 @@ fn group_deletion_removes_pending_offsets() {
     assert!(matches!(harness.coordinator.delete(&delete, 100), Err(Refused::UnknownGroup { .. })));
 }
 
-/// Random joins, commits, departures and failovers. No offset expires early, and all expire eventually.
+/// Random joins, commits, departures and failovers. No offset expires early, and all expire
+/// eventually.
 #[test]
 fn offsets_expire_on_time_across_failovers() {
     const GROUPS: [&str; 4] = ["g0", "g1", "g2", "g3"];
@@ -314,11 +383,18 @@ fn offsets_expire_on_time_across_failovers() {
                         ..ConsumerHeartbeat::default()
                     };
                     if epoch == 0 {
-                        let response = harness.coordinator.heartbeat_consumer(harness.now_ms, request, String::new()).expect("joined");
+                        let response = harness
+                            .coordinator
+                            .heartbeat_consumer(harness.now_ms, request, String::new())
+                            .expect("joined");
                         members.insert(group, response.epoch);
                         persist(&mut harness.coordinator, &mut harness.log);
                     } else {
-                        let left = harness.coordinator.leave_classic(harness.now_ms, group, &[LeavingMember { member: "m".into(), instance: None }]);
+                        let left = harness.coordinator.leave_classic(
+                            harness.now_ms,
+                            group,
+                            &[LeavingMember { member: "m".into(), instance: None }],
+                        );
                         assert_eq!(left, Ok(vec![Ok(())]), "seed {seed}");
                         members.remove(group);
                         persist(&mut harness.coordinator, &mut harness.log);
@@ -332,8 +408,16 @@ fn offsets_expire_on_time_across_failovers() {
                     // Members send heartbeats meanwhile.
                     harness.now_ms += rng.roll(DAY_MS);
                     for (group, epoch) in &members {
-                        let request = ConsumerHeartbeat { group: (*group).into(), member: "m".into(), epoch: *epoch, ..ConsumerHeartbeat::default() };
-                        harness.coordinator.heartbeat_consumer(harness.now_ms, request, String::new()).expect("a member");
+                        let request = ConsumerHeartbeat {
+                            group: (*group).into(),
+                            member: "m".into(),
+                            epoch: *epoch,
+                            ..ConsumerHeartbeat::default()
+                        };
+                        harness
+                            .coordinator
+                            .heartbeat_consumer(harness.now_ms, request, String::new())
+                            .expect("a member");
                         if let Some(at) = used.get_mut(group) {
                             *at = harness.now_ms;
                         }
@@ -343,13 +427,21 @@ fn offsets_expire_on_time_across_failovers() {
             }
             for (group, at) in &used {
                 let is_kept = !harness.committed_topics(group).is_empty();
-                assert!(is_kept || harness.now_ms >= at + 7 * DAY_MS, "seed {seed}: {group} has lost its offsets too early");
+                assert!(
+                    is_kept || harness.now_ms >= at + 7 * DAY_MS,
+                    "seed {seed}: {group} has lost its offsets too early"
+                );
             }
-            used.retain(|group, _| !harness.coordinator.fetch_all_offsets(group).offsets.is_empty());
+            used.retain(|group, _| {
+                !harness.coordinator.fetch_all_offsets(group).offsets.is_empty()
+            });
         }
         for group in members.keys() {
             let leaving = [LeavingMember { member: "m".into(), instance: None }];
-            assert_eq!(harness.coordinator.leave_classic(harness.now_ms, group, &leaving), Ok(vec![Ok(())]));
+            assert_eq!(
+                harness.coordinator.leave_classic(harness.now_ms, group, &leaving),
+                Ok(vec![Ok(())])
+            );
         }
         harness.tick();
         harness.wait(7 * DAY_MS + 1);
@@ -388,9 +480,22 @@ fn a_user_takes_no_more_than_a_share_of_the_groups() {
     let mut join = |user: &str, n: usize| {
         let group = format!("{user}-{n}");
         let names = Some(vec!["a".into()]);
-        let request = ConsumerHeartbeat { member: "m".into(), rebalance_timeout_ms: Some(1_000), names, owned: Some(BTreeSet::new()), ..ConsumerHeartbeat::default() };
+        let request = ConsumerHeartbeat {
+            member: "m".into(),
+            rebalance_timeout_ms: Some(1_000),
+            names,
+            owned: Some(BTreeSet::new()),
+            ..ConsumerHeartbeat::default()
+        };
         harness.coordinator.check_share(user, &group).is_ok()
-            && harness.coordinator.heartbeat_consumer(harness.now_ms, ConsumerHeartbeat { group, ..request }, String::new()).is_ok()
+            && harness
+                .coordinator
+                .heartbeat_consumer(
+                    harness.now_ms,
+                    ConsumerHeartbeat { group, ..request },
+                    String::new(),
+                )
+                .is_ok()
     };
     let greedy = (0..10_000).take_while(|n| join("greedy", *n)).count();
     assert!((5_000..5_100).contains(&greedy), "{greedy} groups of one user");

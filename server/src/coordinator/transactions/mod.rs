@@ -1,8 +1,13 @@
-//! The transaction coordinator. Like a group, a transactional id hashes to a partition of `__consumer_offsets`.
+//! The transaction coordinator. Like a group, a transactional id hashes to a partition of
+//! `__consumer_offsets`.
 //!
-//! State is persisted before it is reported: each method queues its changes for [`Coordinator::write_changed`]. A commit or abort is decided once it is persisted. The current coordinator then writes markers to all participants ([`Coordinator::ending`]), retrying until that succeeds.
+//! State is persisted before it is reported: each method queues its changes for
+//! [`Coordinator::write_changed`]. A commit or abort is decided once it is persisted. The current
+//! coordinator then writes markers to all participants ([`Coordinator::ending`]), retrying until
+//! that succeeds.
 //!
-//! Transactional offset commits are persisted as pending offsets with their group until the transaction ends there.
+//! Transactional offset commits are persisted as pending offsets with their group until the
+//! transaction ends there.
 //!
 //! - `transaction`: the state machine of one transactional id
 //! - `stored`: its record format
@@ -12,7 +17,7 @@ mod stored;
 mod tests;
 mod transaction;
 
-pub use transaction::{State, ProducerIdAndEpoch};
+pub use transaction::{ProducerIdAndEpoch, State};
 
 pub(super) use stored::StoredTransaction;
 pub(super) use transaction::Transaction;
@@ -28,7 +33,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum transaction timeout in ms, as Kafka's `transaction.max.timeout.ms`.
 pub const TIMEOUT_MS_MAX: u32 = 900_000;
-/// Maximum size of one transaction's partitions and groups in its record, in bytes. The record must fit into a batch.
+/// Maximum size of one transaction's partitions and groups in its record, in bytes. The record must
+/// fit into a batch.
 const RECORD_BYTES_MAX: usize = 256 * 1024;
 
 /// Outcome of initializing a producer or ending a transaction.
@@ -84,7 +90,8 @@ pub struct Times {
 }
 
 impl Times {
-    /// Returns the timestamp from which retention counts. It is 0 while the wall clock is not trusted; retention then starts once it is.
+    /// Returns the timestamp from which retention counts. It is 0 while the wall clock is not
+    /// trusted; retention then starts once it is.
     #[must_use]
     pub fn retention_start_ms(self) -> i64 {
         if self.is_wall_trusted { self.wall_ms } else { 0 }
@@ -94,7 +101,8 @@ impl Times {
 impl Coordinator {
     /// Handles InitProducerId for a transactional id.
     ///
-    /// `known` is the producer id and epoch that the client sent, if any. `fresh` is an unused producer id, if the caller has one.
+    /// `known` is the producer id and epoch that the client sent, if any. `fresh` is an unused
+    /// producer id, if the caller has one.
     pub fn init_transactions(
         &mut self,
         now: Times,
@@ -116,7 +124,8 @@ impl Coordinator {
             self.note_transaction(id, now, changed);
             return done;
         }
-        // An unknown transactional id gets a new producer id, even if the client sent an old one (KIP-360).
+        // An unknown transactional id gets a new producer id, even if the client sent an old one
+        // (KIP-360).
         if self.bytes_left() == 0 {
             return Err(Refusal::Full);
         }
@@ -126,7 +135,8 @@ impl Coordinator {
         Ok(Step::Done((fresh, 0)))
     }
 
-    /// Adds partitions and groups to a transaction, or only verifies that it contains them if `add` is false. Returns the transaction number.
+    /// Adds partitions and groups to a transaction, or only verifies that it contains them if `add`
+    /// is false. Returns the transaction number.
     pub fn join_transaction(
         &mut self,
         now: Times,
@@ -141,7 +151,9 @@ impl Coordinator {
             if partitions.iter().any(|partition| *partition >= view.partitions) {
                 return Err(Refusal::Unknown);
             }
-            parts.extend(partitions.iter().map(|partition| (Part { topic: name.clone(), partition: *partition }, view.topic_id)));
+            parts.extend(partitions.iter().map(|partition| {
+                (Part { topic: name.clone(), partition: *partition }, view.topic_id)
+            }));
         }
         if groups.iter().any(|group| group.is_empty() || group.len() > NAME_BYTES_MAX) {
             return Err(Refusal::Invalid);
@@ -196,7 +208,11 @@ impl Coordinator {
 
     /// Completes a transaction after all its markers have been written.
     pub fn complete_transaction(&mut self, now: Times, id: &str, ended: &Ending) {
-        let txn = self.transactions.get_mut(id).filter(|txn| txn.state.is_ending() && txn.number == ended.number && txn.marker_producer == ended.producer);
+        let txn = self.transactions.get_mut(id).filter(|txn| {
+            txn.state.is_ending()
+                && txn.number == ended.number
+                && txn.marker_producer == ended.producer
+        });
         if let Some(txn) = txn {
             txn.complete();
             self.note_transaction(id, now, true);
@@ -205,10 +221,12 @@ impl Coordinator {
 
     /// Reserves a unique marker number for aborting a hanging transaction in a partition.
     ///
-    /// `ended` is the number of the producer's last completed transaction in that partition. Returns `None` if this coordinator does not know the producer.
+    /// `ended` is the number of the producer's last completed transaction in that partition.
+    /// Returns `None` if this coordinator does not know the producer.
     ///
     /// # Errors
-    /// [`Refusal::State`] if the partition is in the producer's ongoing transaction; [`Refusal::Concurrent`] while a transaction of the producer is being completed.
+    /// [`Refusal::State`] if the partition is in the producer's ongoing transaction;
+    /// [`Refusal::Concurrent`] while a transaction of the producer is being completed.
     pub fn reserve_abort_marker(
         &mut self,
         now: Times,
@@ -216,19 +234,27 @@ impl Coordinator {
         (topic, partition): (&str, u32),
         ended: u32,
     ) -> Result<Option<u32>, Refusal> {
-        let is_of = |txn: &Transaction| txn.producer.0 == producer_id || (txn.state.is_ending() && txn.marker_producer.0 == producer_id);
-        let Some((id, txn)) = self.transactions.iter_mut().find(|(_, txn)| is_of(txn)) else { return Ok(None) };
+        let is_of = |txn: &Transaction| {
+            txn.producer.0 == producer_id
+                || (txn.state.is_ending() && txn.marker_producer.0 == producer_id)
+        };
+        let Some((id, txn)) = self.transactions.iter_mut().find(|(_, txn)| is_of(txn)) else {
+            return Ok(None);
+        };
         let (id, number) = (id.clone(), txn.reserve_abort_marker(topic, partition, ended)?);
         self.note_transaction(&id, now, true);
         Ok(Some(number))
     }
 
-    /// Aborts timed-out transactions and expires idle transactional ids. Returns all ids whose transactions await completion.
+    /// Aborts timed-out transactions and expires idle transactional ids. Returns all ids whose
+    /// transactions await completion.
     pub fn expire_transactions(&mut self, now: Times) -> Vec<String> {
         let mut changed = Vec::new();
         for (id, txn) in &mut self.transactions {
             if txn.state == State::Ongoing {
-                let deadline_ms = *txn.deadline_ms.get_or_insert(now.mono_ms.saturating_add(txn.timeout_ms.into()));
+                let deadline_ms = *txn
+                    .deadline_ms
+                    .get_or_insert(now.mono_ms.saturating_add(txn.timeout_ms.into()));
                 if deadline_ms <= now.mono_ms {
                     txn.abort();
                     changed.push(id.clone());
@@ -242,7 +268,11 @@ impl Coordinator {
         if now.is_wall_trusted {
             self.expire_ids(now);
         }
-        self.transactions.iter().filter(|(_, txn)| txn.state.is_ending()).map(|(id, _)| id.clone()).collect()
+        self.transactions
+            .iter()
+            .filter(|(_, txn)| txn.state.is_ending())
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     fn expire_ids(&mut self, now: Times) {
@@ -250,8 +280,15 @@ impl Coordinator {
             txn.changed_ms = now.wall_ms;
         }
         let oldest_ms = now.wall_ms.saturating_sub(self.retention.transactional_ids_ms);
-        let over = |txn: &Transaction| !txn.state.is_ending() && txn.state != State::Ongoing && txn.changed_ms <= oldest_ms;
-        let over: Vec<String> = self.transactions.iter().filter(|(_, txn)| over(txn)).map(|(id, _)| id.clone()).collect();
+        let over = |txn: &Transaction| {
+            !txn.state.is_ending() && txn.state != State::Ongoing && txn.changed_ms <= oldest_ms
+        };
+        let over: Vec<String> = self
+            .transactions
+            .iter()
+            .filter(|(_, txn)| over(txn))
+            .map(|(id, _)| id.clone())
+            .collect();
         for id in over {
             self.forget_transaction(&id);
             self.transactions_changed.insert(id);
@@ -270,14 +307,23 @@ impl Coordinator {
         self.transactions.iter().map(|(id, txn)| (id.clone(), described(txn))).collect()
     }
 
-    /// Returns a counter of the transaction markers applied to groups, so that a caller can detect one that arrived since an earlier check.
+    /// Returns a counter of the transaction markers applied to groups, so that a caller can detect
+    /// one that arrived since an earlier check.
     #[must_use]
     pub fn ends(&self) -> u64 {
         self.ends
     }
 
-    /// Commits or aborts a transaction's pending offsets in a group. Returns up to `max` records to write, and none once finished.
-    pub fn end_in_group(&mut self, group: &str, producer_id: u64, number: u32, commit: bool, max: usize) -> Vec<Record> {
+    /// Commits or aborts a transaction's pending offsets in a group. Returns up to `max` records to
+    /// write, and none once finished.
+    pub fn end_in_group(
+        &mut self,
+        group: &str,
+        producer_id: u64,
+        number: u32,
+        commit: bool,
+        max: usize,
+    ) -> Vec<Record> {
         self.ends += 1;
         let mut out = Vec::new();
         for ((part, id), pending) in self.pending.get(group).into_iter().flatten() {
@@ -287,7 +333,12 @@ impl Coordinator {
             if commit {
                 out.push(records::write(&super::key(group, part), Some(&pending.value)));
             }
-            let key = PendingKey { group: group.to_owned(), topic: part.topic.to_string(), partition: part.partition, producer_id };
+            let key = PendingKey {
+                group: group.to_owned(),
+                topic: part.topic.to_string(),
+                partition: part.partition,
+                producer_id,
+            };
             out.push(records::write_pending(&key, None));
         }
         out
@@ -302,7 +353,9 @@ impl Coordinator {
 
     /// Returns whether the group has a pending transactional offset for the partition.
     pub(super) fn is_pending(&self, group: &str, part: &Part) -> bool {
-        self.pending.get(group).is_some_and(|pending| pending.range((part.clone(), 0)..=(part.clone(), u64::MAX)).next().is_some())
+        self.pending.get(group).is_some_and(|pending| {
+            pending.range((part.clone(), 0)..=(part.clone(), u64::MAX)).next().is_some()
+        })
     }
 
     pub(super) fn apply_pending(&mut self, key: PendingKey, value: Option<Pending>) {
@@ -313,20 +366,28 @@ impl Coordinator {
             Some(value) => pending.insert((part, key.producer_id), value),
             None => pending.remove(&(part, key.producer_id)),
         };
-        self.offsets_bytes = self.offsets_bytes + added - replaced.as_ref().map_or(0, |pending| offset_bytes(&pending.value));
+        self.offsets_bytes = self.offsets_bytes + added
+            - replaced.as_ref().map_or(0, |pending| offset_bytes(&pending.value));
         if pending.is_empty() {
             self.pending.remove(&key.group);
         }
     }
 
-    /// Applies a transaction record during replay. Later records were written here and are already in memory.
-    pub(super) fn apply_transaction(&mut self, key: &[u8], id: &str, stored: Option<StoredTransaction>) -> Result<(), BadRecord> {
+    /// Applies a transaction record during replay. Later records were written here and are already
+    /// in memory.
+    pub(super) fn apply_transaction(
+        &mut self,
+        key: &[u8],
+        id: &str,
+        stored: Option<StoredTransaction>,
+    ) -> Result<(), BadRecord> {
         if self.is_loaded {
             return Ok(());
         }
         self.forget_transaction(id);
         if let Some(stored) = stored {
-            let corrupt = || BadRecord::new(crate::catalog::OFFSETS, key, "invalid transaction record");
+            let corrupt =
+                || BadRecord::new(crate::catalog::OFFSETS, key, "invalid transaction record");
             let txn = stored.restore().ok_or_else(corrupt)?;
             self.transactions.insert(id.to_owned(), txn);
             self.update_transaction_bytes(id);
@@ -336,7 +397,12 @@ impl Coordinator {
 
     /// Returns one batch of records for the changed transactional ids.
     pub(super) fn transactions_to_write(&self) -> Vec<Record> {
-        let to_record = |id: &String| records::write_transaction(id, self.transactions.get(id).map(StoredTransaction::new).as_ref());
+        let to_record = |id: &String| {
+            records::write_transaction(
+                id,
+                self.transactions.get(id).map(StoredTransaction::new).as_ref(),
+            )
+        };
         let mut bytes = 0;
         let fits = |record: &Record| {
             let fits = bytes < RECORD_BYTES_MAX;
@@ -378,7 +444,11 @@ fn described(txn: &Transaction) -> DescribedTransaction {
         producer: txn.producer,
         state: txn.state,
         timeout_ms: txn.timeout_ms,
-        began_ms: if txn.state == State::Ongoing || txn.state.is_ending() { txn.began_ms } else { -1 },
+        began_ms: if txn.state == State::Ongoing || txn.state.is_ending() {
+            txn.began_ms
+        } else {
+            -1
+        },
         partitions: to_wire(txn.partitions.keys()),
     }
 }

@@ -52,9 +52,13 @@ struct StoredPart {
 
 impl StoredTransaction {
     pub(super) fn new(txn: &Transaction) -> Self {
-        let producer = |(producer_id, epoch): (u64, i16)| StoredProducer { producer_id, epoch: epoch.into() };
-        let part =
-            |(part, topic_id): (&Part, &u64)| StoredPart { topic: part.topic.to_string(), topic_id: *topic_id, partition: part.partition };
+        let producer =
+            |(producer_id, epoch): (u64, i16)| StoredProducer { producer_id, epoch: epoch.into() };
+        let part = |(part, topic_id): (&Part, &u64)| StoredPart {
+            topic: part.topic.to_string(),
+            topic_id: *topic_id,
+            partition: part.partition,
+        };
         Self {
             producer_id: txn.producer.0,
             epoch: txn.producer.1.into(),
@@ -74,10 +78,14 @@ impl StoredTransaction {
     pub(super) fn restore(self) -> Option<Transaction> {
         let epoch = |epoch: i32| i16::try_from(epoch).ok().filter(|epoch| *epoch >= 0);
         let producer = |producer: Option<StoredProducer>| match producer {
-            Some(producer) => epoch(producer.epoch).map(|epoch| Some((producer.producer_id, epoch))),
+            Some(producer) => {
+                epoch(producer.epoch).map(|epoch| Some((producer.producer_id, epoch)))
+            }
             None => Some(None),
         };
-        let part = |part: StoredPart| (Part { topic: Arc::from(part.topic), partition: part.partition }, part.topic_id);
+        let part = |part: StoredPart| {
+            (Part { topic: Arc::from(part.topic), partition: part.partition }, part.topic_id)
+        };
         let state = State::try_from(self.state).ok()?;
         let ends_as = producer(self.ends_as)?;
         if state.is_ending() && ends_as.is_none() {

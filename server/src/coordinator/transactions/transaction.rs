@@ -1,11 +1,14 @@
-//! State machine of one transactional id: its producer, the participants of the open transaction, and the outcome.
+//! State machine of one transactional id: its producer, the participants of the open transaction,
+//! and the outcome.
 //!
 //! ```text
 //!   Empty ──add──► Ongoing ──end──► PrepareCommit ──all ended──► CompleteCommit ──add──► Ongoing ...
 //!                     └───end, time, a newer producer──► PrepareAbort ──all ended──► CompleteAbort
 //! ```
 //!
-//! The rules follow Kafka (KIP-98, KIP-360, KIP-890). In protocol version 2 every EndTxn bumps the producer epoch, which fences requests of the ended transaction that are still in flight. An EndTxn retried with the previous epoch gets the original response.
+//! The rules follow Kafka (KIP-98, KIP-360, KIP-890). In protocol version 2 every EndTxn bumps the
+//! producer epoch, which fences requests of the ended transaction that are still in flight. An
+//! EndTxn retried with the previous epoch gets the original response.
 
 use super::Step;
 use crate::coordinator::Part;
@@ -76,7 +79,8 @@ pub(in super::super) struct Transaction {
     /// Start time in milliseconds since 1970. `changed_ms` is the time of the last change.
     pub(super) began_ms: i64,
     pub(super) changed_ms: i64,
-    /// Monotonic time at which the transaction is aborted. `None` for a restored transaction until the next expiry check.
+    /// Monotonic time at which the transaction is aborted. `None` for a restored transaction until
+    /// the next expiry check.
     pub(super) deadline_ms: Option<u64>,
     /// Estimated memory use, in bytes.
     pub(super) bytes: usize,
@@ -87,8 +91,14 @@ impl Transaction {
         Self { producer, timeout_ms, ..Self::default() }
     }
 
-    /// Handles InitProducerId. `known` is the producer id and epoch that the client sent, and `fresh` an unused producer id, if available.
-    pub(super) fn init(&mut self, timeout_ms: u32, known: Option<ProducerIdAndEpoch>, fresh: Option<u64>) -> Result<Step, Refusal> {
+    /// Handles InitProducerId. `known` is the producer id and epoch that the client sent, and
+    /// `fresh` an unused producer id, if available.
+    pub(super) fn init(
+        &mut self,
+        timeout_ms: u32,
+        known: Option<ProducerIdAndEpoch>,
+        fresh: Option<u64>,
+    ) -> Result<Step, Refusal> {
         if let Some(known) = known.filter(|known| *known != self.producer) {
             return match self.state {
                 _ if self.previous != Some(known) => Err(Refusal::Fenced),
@@ -112,7 +122,8 @@ impl Transaction {
         Ok(Step::Done(self.producer))
     }
 
-    /// Bumps the epoch, or switches to the id `fresh` if the epochs are exhausted. Returns `false` if `fresh` is needed but missing.
+    /// Bumps the epoch, or switches to the id `fresh` if the epochs are exhausted. Returns `false`
+    /// if `fresh` is needed but missing.
     fn next_epoch(&mut self, before: Option<ProducerIdAndEpoch>, fresh: Option<u64>) -> bool {
         let next = match (self.producer.1 < EPOCH_MAX, fresh) {
             (true, _) => (self.producer.0, self.producer.1 + 1),
@@ -126,7 +137,12 @@ impl Transaction {
         true
     }
 
-    fn end(&mut self, commit: bool, marker_producer: ProducerIdAndEpoch, before: Option<ProducerIdAndEpoch>) {
+    fn end(
+        &mut self,
+        commit: bool,
+        marker_producer: ProducerIdAndEpoch,
+        before: Option<ProducerIdAndEpoch>,
+    ) {
         self.state = if commit { State::PrepareCommit } else { State::PrepareAbort };
         self.marker_producer = marker_producer;
         if marker_producer.1 != self.producer.1 {
@@ -145,8 +161,15 @@ impl Transaction {
         }
     }
 
-    /// Adds partitions and groups, starting a transaction if none is open. Returns whether anything changed.
-    pub(super) fn add(&mut self, producer: ProducerIdAndEpoch, partitions: &BTreeMap<Part, u64>, groups: &[String], now_ms: i64) -> Result<bool, Refusal> {
+    /// Adds partitions and groups, starting a transaction if none is open. Returns whether anything
+    /// changed.
+    pub(super) fn add(
+        &mut self,
+        producer: ProducerIdAndEpoch,
+        partitions: &BTreeMap<Part, u64>,
+        groups: &[String],
+        now_ms: i64,
+    ) -> Result<bool, Refusal> {
         self.check(producer)?;
         if self.state.is_ending() {
             return Err(Refusal::Concurrent);
@@ -167,11 +190,17 @@ impl Transaction {
     }
 
     fn has(&self, partitions: &BTreeMap<Part, u64>, groups: &[String]) -> bool {
-        partitions.keys().all(|part| self.partitions.contains_key(part)) && groups.iter().all(|group| self.groups.contains(group))
+        partitions.keys().all(|part| self.partitions.contains_key(part))
+            && groups.iter().all(|group| self.groups.contains(group))
     }
 
     /// Verifies that the open transaction contains all these partitions and groups.
-    pub(super) fn verify(&self, producer: ProducerIdAndEpoch, partitions: &BTreeMap<Part, u64>, groups: &[String]) -> Result<(), Refusal> {
+    pub(super) fn verify(
+        &self,
+        producer: ProducerIdAndEpoch,
+        partitions: &BTreeMap<Part, u64>,
+        groups: &[String],
+    ) -> Result<(), Refusal> {
         self.check(producer)?;
         match self.state {
             State::Ongoing if self.has(partitions, groups) => Ok(()),
@@ -181,8 +210,18 @@ impl Transaction {
     }
 
     /// Handles EndTxn. `bumps_epoch` is set for protocol version 2.
-    pub(super) fn request_end(&mut self, producer: ProducerIdAndEpoch, commit: bool, bumps_epoch: bool, fresh: Option<u64>) -> Result<Step, Refusal> {
-        if bumps_epoch && self.previous == Some(producer) && self.state != State::Empty && self.state != State::Ongoing {
+    pub(super) fn request_end(
+        &mut self,
+        producer: ProducerIdAndEpoch,
+        commit: bool,
+        bumps_epoch: bool,
+        fresh: Option<u64>,
+    ) -> Result<Step, Refusal> {
+        if bumps_epoch
+            && self.previous == Some(producer)
+            && self.state != State::Empty
+            && self.state != State::Ongoing
+        {
             return self.retry_end(commit);
         }
         self.check(producer)?;
@@ -198,7 +237,9 @@ impl Transaction {
                     self.producer = (fresh, 0);
                 }
             }
-            State::PrepareCommit | State::PrepareAbort if bumps_epoch => return Err(Refusal::Concurrent),
+            State::PrepareCommit | State::PrepareAbort if bumps_epoch => {
+                return Err(Refusal::Concurrent);
+            }
             State::Empty if !bumps_epoch => return Err(Refusal::State),
             _ if !bumps_epoch => return self.retry_end(commit),
             // Aborting an empty transaction only bumps the epoch.
@@ -224,20 +265,33 @@ impl Transaction {
         Ok(if self.state.is_ending() { Step::Wait } else { Step::Done(self.producer) })
     }
 
-    /// Reserves a marker number for aborting a hanging transaction, whose records never become part of the current one. `ended` is the number of the producer's last completed transaction in the partition.
-    pub(super) fn reserve_abort_marker(&mut self, topic: &str, partition: u32, ended: u32) -> Result<u32, Refusal> {
+    /// Reserves a marker number for aborting a hanging transaction, whose records never become part
+    /// of the current one. `ended` is the number of the producer's last completed transaction in
+    /// the partition.
+    pub(super) fn reserve_abort_marker(
+        &mut self,
+        topic: &str,
+        partition: u32,
+        ended: u32,
+    ) -> Result<u32, Refusal> {
         let is_open = self.state == State::Ongoing;
         if self.state.is_ending() {
             return Err(Refusal::Concurrent);
         }
-        if is_open && self.partitions.keys().any(|part| &*part.topic == topic && part.partition == partition) {
+        if is_open
+            && self
+                .partitions
+                .keys()
+                .any(|part| &*part.topic == topic && part.partition == partition)
+        {
             return Err(Refusal::State);
         }
         let number = self.number.max(ended).saturating_add(1);
         if number >= NUMBER_MAX {
             return Err(Refusal::Full);
         }
-        // An ongoing transaction takes the next number, so that its marker follows this one if it adds the partition later.
+        // An ongoing transaction takes the next number, so that its marker follows this one if it
+        // adds the partition later.
         self.number = number + u32::from(is_open);
         Ok(number)
     }
@@ -273,12 +327,17 @@ impl Transaction {
     pub(super) fn estimate_memory(&self) -> usize {
         const TRANSACTION_BYTES: usize = 512;
         const PART_BYTES: usize = 96;
-        TRANSACTION_BYTES + self.partitions.len() * PART_BYTES + self.groups.iter().map(|group| group.len() + PART_BYTES).sum::<usize>()
+        TRANSACTION_BYTES
+            + self.partitions.len() * PART_BYTES
+            + self.groups.iter().map(|group| group.len() + PART_BYTES).sum::<usize>()
     }
 }
 
 /// Returns the estimated record size of the given partitions and groups, in bytes.
-pub(super) fn record_bytes<'a>(parts: impl IntoIterator<Item = &'a Part>, groups: impl IntoIterator<Item = &'a String>) -> usize {
+pub(super) fn record_bytes<'a>(
+    parts: impl IntoIterator<Item = &'a Part>,
+    groups: impl IntoIterator<Item = &'a String>,
+) -> usize {
     const NUMBERS_BYTES: usize = 32;
     let parts: usize = parts.into_iter().map(|part| part.topic.len() + NUMBERS_BYTES).sum();
     parts + groups.into_iter().map(|group| group.len() + NUMBERS_BYTES).sum::<usize>()

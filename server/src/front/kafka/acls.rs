@@ -1,23 +1,27 @@
 //! DescribeAcls, CreateAcls and DeleteAcls (KIP-11, KIP-290).
 //!
-//! ACLs are stored even without `--authorize`, so that they can be set up before enforcement. ACLs that could never match are rejected: principals that are not users and hosts that are not IP addresses.
+//! ACLs are stored even without `--authorize`, so that they can be set up before enforcement. ACLs
+//! that could never match are rejected: principals that are not users and hosts that are not IP
+//! addresses.
 
 use super::{
     super::{Frontend, conn::Conn, requests::refresh_catalog},
-    respond, codes, decoded,
+    codes, decoded,
     groups::text,
     outcome::{Outcome as _, Refused, of_controller, refused},
+    respond,
     topics::{CHANGE_MAX, change},
 };
 use crate::{
     catalog::{ACLS_PER_CHANGE_MAX, acl_entry},
     kafka::wire::{Request, StrBytes, WireError},
     node::meta::Change,
-    security::acl::{Acl, Filter, PatternFilter, Operation, Pattern, Permission, ResourceType},
+    security::acl::{Acl, Filter, Operation, Pattern, PatternFilter, Permission, ResourceType},
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
-    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsRequest, DescribeAclsResponse,
+    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,
+    DescribeAclsRequest, DescribeAclsResponse,
     create_acls_request::AclCreation,
     create_acls_response::AclCreationResult,
     delete_acls_request::DeleteAclsFilter,
@@ -32,7 +36,8 @@ use std::{collections::BTreeSet, rc::Rc};
 const ACL_BYTES: usize = 1536;
 /// Maximum filters per request; each is matched against all ACLs.
 const FILTERS_MAX: usize = 100;
-/// Filter codes: `ANY` matches every value; the pattern type `MATCH` selects all patterns that apply to a name.
+/// Filter codes: `ANY` matches every value; the pattern type `MATCH` selects all patterns that
+/// apply to a name.
 const ANY: i8 = 1;
 const MATCH: i8 = 2;
 
@@ -46,7 +51,11 @@ pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
 }
 
 /// Handles DescribeAcls.
-pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn describe<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeAclsRequest = decoded(request)?;
     let response = DescribeAclsResponse::default();
     let filter = if front.may_cluster(conn, Operation::Describe) {
@@ -67,32 +76,47 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, req
         let (resource, pattern) = (acl.resource.number(), acl.pattern.number());
         // ACLs of the same resource are adjacent.
         let is_last = |last: &DescribeAclsResource| {
-            (last.resource_type, &*last.resource_name, last.pattern_type) == (resource, acl.name.as_str(), pattern)
+            (last.resource_type, &*last.resource_name, last.pattern_type)
+                == (resource, acl.name.as_str(), pattern)
         };
         if !resources.last().is_some_and(is_last) {
-            let next = DescribeAclsResource::default().with_resource_type(resource).with_resource_name(text(&acl.name));
+            let next = DescribeAclsResource::default()
+                .with_resource_type(resource)
+                .with_resource_name(text(&acl.name));
             resources.push(next.with_pattern_type(pattern));
         }
-        let entry = AclDescription::default().with_principal(text(&acl.principal)).with_host(text(&acl.host));
-        let entry = entry.with_operation(acl.operation.number()).with_permission_type(acl.permission.number());
+        let entry = AclDescription::default()
+            .with_principal(text(&acl.principal))
+            .with_host(text(&acl.host));
+        let entry = entry
+            .with_operation(acl.operation.number())
+            .with_permission_type(acl.permission.number());
         resources.last_mut().expect("one was added if there was none").acls.push(entry);
     }
     respond(request, &response.succeeded().with_resources(resources))
 }
 
-/// Builds a filter from the codes of resource type, pattern, operation and permission, and from name, principal and host.
-fn filter((resource, pattern, operation, permission): (i8, i8, i8, i8), texts: [Option<StrBytes>; 3]) -> Result<Filter, Refused> {
+/// Builds a filter from the codes of resource type, pattern, operation and permission, and from
+/// name, principal and host.
+fn filter(
+    (resource, pattern, operation, permission): (i8, i8, i8, i8),
+    texts: [Option<StrBytes>; 3],
+) -> Result<Filter, Refused> {
     fn part<T>(number: i8, of: impl Fn(i8) -> Option<T>) -> Result<Option<T>, Refused> {
         if number == ANY {
             return Ok(None);
         }
-        of(number).map(Some).ok_or_else(|| refused(codes::INVALID_REQUEST, "the filter contains an unknown code"))
+        of(number)
+            .map(Some)
+            .ok_or_else(|| refused(codes::INVALID_REQUEST, "the filter contains an unknown code"))
     }
     let [name, principal, host] = texts.map(|text| text.map(|text| text.to_string()));
     let pattern = match pattern {
         ANY => PatternFilter::Any,
         MATCH => PatternFilter::Match,
-        number => part(number, Pattern::of_number)?.map_or(PatternFilter::Any, PatternFilter::Exact),
+        number => {
+            part(number, Pattern::of_number)?.map_or(PatternFilter::Any, PatternFilter::Exact)
+        }
     };
     Ok(Filter {
         resource: part(resource, ResourceType::of_number)?,
@@ -106,25 +130,43 @@ fn filter((resource, pattern, operation, permission): (i8, i8, i8, i8), texts: [
 }
 
 /// Handles CreateAcls. Valid ACLs are added in chunks, and each gets its own result.
-pub(super) async fn create<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn create<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: CreateAclsRequest = decoded(request)?;
     let allowed = front.may_cluster(conn, Operation::Alter);
-    let mut results: Vec<Result<Acl, Refused>> =
-        req.creations.iter().map(|creation| if allowed { parse_creation(creation) } else { Err(forbidden()) }).collect();
+    let mut results: Vec<Result<Acl, Refused>> = req
+        .creations
+        .iter()
+        .map(|creation| if allowed { parse_creation(creation) } else { Err(forbidden()) })
+        .collect();
     for some in results.chunks_mut(ACLS_PER_CHANGE_MAX) {
         let add: Vec<_> = some.iter().flatten().map(acl_entry).collect();
         if let Err(failure) = alter(front, AlterAcls { add, remove: Vec::new() }).await {
             let why = of_controller(&failure);
-            some.iter_mut().filter(|result| result.is_ok()).for_each(|result| *result = Err(why.clone()));
+            some.iter_mut()
+                .filter(|result| result.is_ok())
+                .for_each(|result| *result = Err(why.clone()));
         }
     }
-    let entry = |result: Result<Acl, Refused>| AclCreationResult::default().with_outcome(result.map(drop));
-    respond(request, &CreateAclsResponse::default().with_results(results.into_iter().map(entry).collect()))
+    let entry =
+        |result: Result<Acl, Refused>| AclCreationResult::default().with_outcome(result.map(drop));
+    respond(
+        request,
+        &CreateAclsResponse::default().with_results(results.into_iter().map(entry).collect()),
+    )
 }
 
 fn parse_creation(creation: &AclCreation) -> Result<Acl, Refused> {
     fn part<T>(one: Option<T>) -> Result<T, Refused> {
-        one.ok_or_else(|| refused(codes::INVALID_REQUEST, "an ACL needs a specific resource type, pattern type, operation and permission"))
+        one.ok_or_else(|| {
+            refused(
+                codes::INVALID_REQUEST,
+                "an ACL needs a specific resource type, pattern type, operation and permission",
+            )
+        })
     }
     let acl = Acl {
         resource: part(ResourceType::of_number(creation.resource_type))?,
@@ -143,12 +185,17 @@ async fn alter<R: Rt>(front: &Rc<Frontend<R>>, wanted: AlterAcls) -> Result<(), 
         return Ok(());
     }
     let alter = (Kind::AlterAcls, |_| wanted.clone());
-    let done: Result<Done, Failure> = change(front, alter, (Change::Acls, |_| Done {}), CHANGE_MAX).await;
+    let done: Result<Done, Failure> =
+        change(front, alter, (Change::Acls, |_| Done {}), CHANGE_MAX).await;
     done.map(drop)
 }
 
 /// Handles DeleteAcls, applying the filters in order.
-pub(super) async fn delete<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn delete<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: DeleteAclsRequest = decoded(request)?;
     let allowed = front.may_cluster(conn, Operation::Alter);
     refresh_catalog(front).await;
@@ -173,14 +220,23 @@ pub(super) async fn delete<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, reque
     respond(request, &DeleteAclsResponse::default().with_filter_results(results))
 }
 
-async fn delete_one<R: Rt>(front: &Rc<Frontend<R>>, req: DeleteAclsFilter, gone: &mut BTreeSet<Acl>) -> Result<Vec<Acl>, Refused> {
+async fn delete_one<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    req: DeleteAclsFilter,
+    gone: &mut BTreeSet<Acl>,
+) -> Result<Vec<Acl>, Refused> {
     let filter = filter(
         (req.resource_type_filter, req.pattern_type_filter, req.operation, req.permission_type),
         [req.resource_name_filter, req.principal_filter, req.host_filter],
     )?;
     let matched: Vec<Acl> = {
         let catalog = front.core.catalog.borrow();
-        catalog.acls().iter().filter(|acl| filter.matches(acl) && !gone.contains(acl)).cloned().collect()
+        catalog
+            .acls()
+            .iter()
+            .filter(|acl| filter.matches(acl) && !gone.contains(acl))
+            .cloned()
+            .collect()
     };
     for some in matched.chunks(ACLS_PER_CHANGE_MAX) {
         let wanted = AlterAcls { add: Vec::new(), remove: some.iter().map(acl_entry).collect() };
@@ -210,15 +266,37 @@ mod tests {
     fn filters_and_acls_are_read_by_their_numbers() {
         let all = filter((1, 1, 1, 1), [None, None, None]).expect("whatever there is");
         assert_eq!(all, Filter::default());
-        let one = filter((2, 3, 4, 2), [Some(text("t")), Some(text("User:a")), None]).expect("a filter");
-        assert_eq!((one.resource, one.pattern), (Some(ResourceType::Topic), PatternFilter::Exact(Pattern::Literal)));
-        assert_eq!((one.operation, one.permission), (Some(Operation::Write), Some(Permission::Deny)));
-        assert_eq!(filter((2, 2, 1, 1), [None, None, None]).expect("a filter").pattern, PatternFilter::Match);
-        for wrong in [(0, 1, 1, 1), (1, 0, 1, 1), (1, 5, 1, 1), (1, 1, 99, 1), (1, 1, 1, 0), (-1, 1, 1, 1)] {
-            assert_eq!(filter(wrong, [None, None, None]).expect_err("refused").0, codes::INVALID_REQUEST);
+        let one =
+            filter((2, 3, 4, 2), [Some(text("t")), Some(text("User:a")), None]).expect("a filter");
+        assert_eq!(
+            (one.resource, one.pattern),
+            (Some(ResourceType::Topic), PatternFilter::Exact(Pattern::Literal))
+        );
+        assert_eq!(
+            (one.operation, one.permission),
+            (Some(Operation::Write), Some(Permission::Deny))
+        );
+        assert_eq!(
+            filter((2, 2, 1, 1), [None, None, None]).expect("a filter").pattern,
+            PatternFilter::Match
+        );
+        for wrong in
+            [(0, 1, 1, 1), (1, 0, 1, 1), (1, 5, 1, 1), (1, 1, 99, 1), (1, 1, 1, 0), (-1, 1, 1, 1)]
+        {
+            assert_eq!(
+                filter(wrong, [None, None, None]).expect_err("refused").0,
+                codes::INVALID_REQUEST
+            );
         }
-        let creation = AclCreation::default().with_resource_type(2).with_resource_name(text("t")).with_resource_pattern_type(3);
-        let creation = creation.with_principal(text("User:a")).with_host(text("*")).with_operation(3).with_permission_type(3);
+        let creation = AclCreation::default()
+            .with_resource_type(2)
+            .with_resource_name(text("t"))
+            .with_resource_pattern_type(3);
+        let creation = creation
+            .with_principal(text("User:a"))
+            .with_host(text("*"))
+            .with_operation(3)
+            .with_permission_type(3);
         assert_eq!(parse_creation(&creation).map(|acl| acl.operation), Ok(Operation::Read));
         for wrong in [
             creation.clone().with_resource_type(1),

@@ -1,4 +1,5 @@
-//! Maps failures to Kafka error codes (`org.apache.kafka.common.protocol.Errors`). A code that current clients retry is used only where a retry is safe.
+//! Maps failures to Kafka error codes (`org.apache.kafka.common.protocol.Errors`). A code that
+//! current clients retry is used only where a retry is safe.
 
 use crate::{
     coordinator::classic::Refused,
@@ -138,8 +139,14 @@ fn of_argument(argument: Argument) -> i16 {
 pub(super) fn of_coordinator(failure: &Failure) -> i16 {
     match failure.code() {
         Code::NotOwner => NOT_COORDINATOR,
-        // The client rediscovers the coordinator and retries. This includes unknown outcomes: Java's KIP-848 consumer treats REQUEST_TIMED_OUT as fatal, and Kafka maps it the same way (CoordinatorOperationExceptionHelper).
-        Code::Unavailable | Code::Overloaded | Code::DiskFull | Code::Outdated | Code::MaybeDone => COORDINATOR_NOT_AVAILABLE,
+        // The client rediscovers the coordinator and retries. This includes unknown outcomes:
+        // Java's KIP-848 consumer treats REQUEST_TIMED_OUT as fatal, and Kafka maps it the same way
+        // (CoordinatorOperationExceptionHelper).
+        Code::Unavailable
+        | Code::Overloaded
+        | Code::DiskFull
+        | Code::Outdated
+        | Code::MaybeDone => COORDINATOR_NOT_AVAILABLE,
         _ => of(failure),
     }
 }
@@ -153,7 +160,8 @@ pub(super) fn of_controller(failure: &Failure) -> i16 {
     }
 }
 
-/// Returns the error code for a transaction error. `knows_fenced` is true if the request version supports `PRODUCER_FENCED`.
+/// Returns the error code for a transaction error. `knows_fenced` is true if the request version
+/// supports `PRODUCER_FENCED`.
 pub(super) fn of_refusal(refusal: Refusal, knows_fenced: bool) -> i16 {
     match refusal {
         Refusal::Fenced if !knows_fenced => INVALID_PRODUCER_EPOCH,
@@ -185,8 +193,10 @@ pub(super) fn of_refused(refused: &Refused) -> i16 {
 
 /// The records for which a batch was refused.
 pub(super) fn record_errors(failure: &Failure) -> Vec<RecordError> {
-    let error =
-        |record: &BadRecord| RecordError { batch_index: record.index as i32, message: Some(StrBytes::from_string(record.message.clone())) };
+    let error = |record: &BadRecord| RecordError {
+        batch_index: record.index as i32,
+        message: Some(StrBytes::from_string(record.message.clone())),
+    };
     failure.bad_records.iter().map(error).collect()
 }
 
@@ -202,10 +212,18 @@ mod tests {
     /// Transient failures map only to codes that no client treats as fatal.
     #[test]
     fn transient_coordinator_failures_are_retriable() {
-        for code in [Code::NotOwner, Code::Unavailable, Code::Overloaded, Code::DiskFull, Code::Outdated, Code::MaybeDone] {
+        for code in [
+            Code::NotOwner,
+            Code::Unavailable,
+            Code::Overloaded,
+            Code::DiskFull,
+            Code::Outdated,
+            Code::MaybeDone,
+        ] {
             let mapped = of_coordinator(&Failure::new(code, "transient", "retry"));
             assert!(
-                [NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS].contains(&mapped),
+                [NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS]
+                    .contains(&mapped),
                 "{code:?} maps to {mapped}"
             );
         }

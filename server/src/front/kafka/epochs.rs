@@ -2,7 +2,7 @@
 
 use super::{
     super::{Frontend, conn::Conn},
-    respond, codes, decoded,
+    codes, decoded, respond,
 };
 use crate::{
     kafka::wire::{Request, WireError},
@@ -31,13 +31,27 @@ pub(super) fn to_wire(epoch: Option<i32>) -> i32 {
 }
 
 /// Handles OffsetForLeaderEpoch.
-pub(super) async fn ends<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn ends<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let mut req: OffsetForLeaderEpochRequest = decoded(request)?;
-    let denied = front.remove_unauthorized(conn, (Operation::Describe, ResourceType::Topic), &mut req.topics, |topic| &topic.topic);
+    let denied = front.remove_unauthorized(
+        conn,
+        (Operation::Describe, ResourceType::Topic),
+        &mut req.topics,
+        |topic| &topic.topic,
+    );
     let mut wanted = Vec::new();
     for topic in &req.topics {
         let one = |p: &OffsetForLeaderPartition| {
-            (topic.topic.as_str(), u32::try_from(p.partition).unwrap_or(u32::MAX), p.leader_epoch, from_wire(p.current_leader_epoch))
+            (
+                topic.topic.as_str(),
+                u32::try_from(p.partition).unwrap_or(u32::MAX),
+                p.leader_epoch,
+                from_wire(p.current_leader_epoch),
+            )
         };
         wanted.extend(topic.partitions.iter().map(one));
     }
@@ -45,7 +59,9 @@ pub(super) async fn ends<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request
     let mut partition = |number: i32| {
         let response = EpochEndOffset::default().with_partition(number);
         match found.next() {
-            Some(Ok(Some(end))) => response.with_leader_epoch(end.epoch).with_end_offset(end.end_offset as i64),
+            Some(Ok(Some(end))) => {
+                response.with_leader_epoch(end.epoch).with_end_offset(end.end_offset as i64)
+            }
             Some(Err(failure)) => response.with_error_code(codes::of(&failure)),
             // The log has no end offset for the requested epoch.
             Some(Ok(None)) | None => response,
@@ -53,14 +69,21 @@ pub(super) async fn ends<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request
     };
     let topics = req.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|p| partition(p.partition)).collect();
-        OffsetForLeaderTopicResult::default().with_topic(topic.topic.clone()).with_partitions(partitions)
+        OffsetForLeaderTopicResult::default()
+            .with_topic(topic.topic.clone())
+            .with_partitions(partitions)
     });
     let denied = denied.into_iter().map(|topic| {
         let refused = |p: &OffsetForLeaderPartition| {
-            EpochEndOffset::default().with_partition(p.partition).with_error_code(codes::TOPIC_AUTHORIZATION_FAILED)
+            EpochEndOffset::default()
+                .with_partition(p.partition)
+                .with_error_code(codes::TOPIC_AUTHORIZATION_FAILED)
         };
         let partitions = topic.partitions.iter().map(refused).collect();
         OffsetForLeaderTopicResult::default().with_topic(topic.topic).with_partitions(partitions)
     });
-    respond(request, &OffsetForLeaderEpochResponse::default().with_topics(topics.chain(denied).collect()))
+    respond(
+        request,
+        &OffsetForLeaderEpochResponse::default().with_topics(topics.chain(denied).collect()),
+    )
 }

@@ -1,19 +1,24 @@
 //! Fetch, either full or incremental within a session ([`super::sessions`]).
 //!
-//! A client that sets `client.rack` reads from a replica in its rack if there is one (KIP-392). The leader returns that replica instead of records, and nodes in the rack serve the fetch even as followers.
+//! A client that sets `client.rack` reads from a replica in its rack if there is one (KIP-392). The
+//! leader returns that replica instead of records, and nodes in the rack serve the fetch even as
+//! followers.
 
 use super::{
     super::{Frontend, conn::Conn, requests},
     Reply, codes, epochs,
     leaders::Leaders,
     metadata::broker_id,
+    sessions::{self, Plan, Seq, Session},
     topic_ref::TopicRef,
-    sessions::{self, Plan, Session, Seq},
 };
 use crate::{
     kafka::wire::{
-        ResponseBody as _, Request, TopicKey, WireError,
-        fetch::{AbortedTransaction, EpochEnd, FetchPartition, FetchRequest, FetchResponse, FetchedPartition, FetchedTopic},
+        Request, ResponseBody as _, TopicKey, WireError,
+        fetch::{
+            AbortedTransaction, EpochEnd, FetchPartition, FetchRequest, FetchResponse,
+            FetchedPartition, FetchedTopic,
+        },
     },
     node::{budget::RequestPermit, read::PARTITION_BYTES},
     security::acl::Operation,
@@ -45,7 +50,11 @@ fn request_targets<R: Rt>(front: &Frontend<R>, req: &FetchRequest) -> Vec<FetchT
     let mut all = Vec::new();
     for topic in req.topics.iter() {
         let named = TopicRef::look_up(front, topic.topic);
-        all.extend(topic.partitions.iter().map(|at| FetchTarget { seq: 0, topic: named.clone(), at }));
+        all.extend(topic.partitions.iter().map(|at| FetchTarget {
+            seq: 0,
+            topic: named.clone(),
+            at,
+        }));
     }
     all
 }
@@ -54,20 +63,32 @@ fn request_targets<R: Rt>(front: &Frontend<R>, req: &FetchRequest) -> Vec<FetchT
 fn session_targets<R: Rt>(front: &Frontend<R>, session: &Session) -> Vec<FetchTarget> {
     let mut all: Vec<FetchTarget> = Vec::with_capacity(session.len());
     for (seq, topic, at) in session.partitions() {
-        let same = all.last().filter(|last| last.topic.key == *topic).map(|last| last.topic.clone());
-        all.push(FetchTarget { seq, topic: same.unwrap_or_else(|| TopicRef::look_up(front, topic.clone())), at });
+        let same =
+            all.last().filter(|last| last.topic.key == *topic).map(|last| last.topic.clone());
+        all.push(FetchTarget {
+            seq,
+            topic: same.unwrap_or_else(|| TopicRef::look_up(front, topic.clone())),
+            at,
+        });
     }
     all
 }
 
-/// Returns the topics whose ids no longer resolve as before. A topic may be recreated while a fetch waits.
+/// Returns the topics whose ids no longer resolve as before. A topic may be recreated while a fetch
+/// waits.
 fn gone<R: Rt>(front: &Frontend<R>, wanted: &[FetchTarget]) -> BTreeSet<TopicKey> {
     let topics = wanted.chunk_by(|a, b| a.topic.key == b.topic.key).map(|same| &same[0].topic);
     topics.filter(|topic| !topic.is_current(front)).map(|topic| topic.key.clone()).collect()
 }
 
 /// Builds the native fetch, omitting partitions that are redirected or rejected.
-fn to_native(req: &FetchRequest, wanted: &[FetchTarget], any_replica: bool, elsewhere: &[Option<NodeId>], denied: &BTreeSet<String>) -> Fetch {
+fn to_native(
+    req: &FetchRequest,
+    wanted: &[FetchTarget],
+    any_replica: bool,
+    elsewhere: &[Option<NodeId>],
+    denied: &BTreeSet<String>,
+) -> Fetch {
     let mut elsewhere = elsewhere.iter();
     let one = |wanted: &FetchTarget| messages::FetchPartition {
         topic: wanted.topic.name().to_owned(),
@@ -77,7 +98,9 @@ fn to_native(req: &FetchRequest, wanted: &[FetchTarget], any_replica: bool, else
         leader_epoch: epochs::from_wire(wanted.at.current_leader_epoch),
         last_epoch: epochs::from_wire(wanted.at.last_fetched_epoch),
     };
-    let mut is_read_here = |wanted: &&FetchTarget| !matches!(elsewhere.next(), Some(Some(_))) && wanted.topic.refusal(denied).is_none();
+    let mut is_read_here = |wanted: &&FetchTarget| {
+        !matches!(elsewhere.next(), Some(Some(_))) && wanted.topic.refusal(denied).is_none()
+    };
     let partitions: Vec<_> = wanted.iter().filter(|wanted| is_read_here(wanted)).map(one).collect();
     let waits = req.min_bytes > 0 && partitions.len() == wanted.len();
     let wait_ms_max = if waits { u32::try_from(req.max_wait_ms).unwrap_or(0) } else { 0 };
@@ -94,9 +117,17 @@ fn to_native(req: &FetchRequest, wanted: &[FetchTarget], any_replica: bool, else
 }
 
 /// Returns the preferred read replica in the client's rack for each partition, in order.
-async fn preferred_replicas<R: Rt>(front: &Rc<Frontend<R>>, rack: &str, wanted: &[FetchTarget]) -> Vec<Option<NodeId>> {
-    let partitions: Vec<_> =
-        wanted.iter().map(|wanted| (wanted.topic.name(), number(wanted.at.partition), Offset(position(&wanted.at)))).collect();
+async fn preferred_replicas<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    rack: &str,
+    wanted: &[FetchTarget],
+) -> Vec<Option<NodeId>> {
+    let partitions: Vec<_> = wanted
+        .iter()
+        .map(|wanted| {
+            (wanted.topic.name(), number(wanted.at.partition), Offset(position(&wanted.at)))
+        })
+        .collect();
     front.core.preferred_read_replicas(rack, &partitions).await
 }
 
@@ -131,22 +162,45 @@ pub(super) async fn execute<R: Rt>(
             return Ok(Reply::small(response.frame(version, correlation_id)));
         }
     };
-    let wanted = session.as_ref().map_or_else(|| request_targets(front, &req), |session| session_targets(front, session));
+    let wanted = session
+        .as_ref()
+        .map_or_else(|| request_targets(front, &req), |session| session_targets(front, session));
     let is_same_rack = !req.rack_id.is_empty() && *req.rack_id == *front.core.config.rack;
-    let elsewhere = if req.rack_id.is_empty() || is_same_rack { Vec::new() } else { preferred_replicas(front, &req.rack_id, &wanted).await };
-    let denied = front.denied(conn, Operation::Read, wanted.iter().filter_map(|wanted| wanted.topic.known()));
-    let fetched = requests::execute_fetch(front, conn, &to_native(&req, &wanted, is_same_rack, &elsewhere, &denied), request_permit).await;
+    let elsewhere = if req.rack_id.is_empty() || is_same_rack {
+        Vec::new()
+    } else {
+        preferred_replicas(front, &req.rack_id, &wanted).await
+    };
+    let denied = front.denied(
+        conn,
+        Operation::Read,
+        wanted.iter().filter_map(|wanted| wanted.topic.known()),
+    );
+    let fetched = requests::execute_fetch(
+        front,
+        conn,
+        &to_native(&req, &wanted, is_same_rack, &elsewhere, &denied),
+        request_permit,
+    )
+    .await;
     let mut counters = front.core.counters.borrow_mut();
-    fetched.reply.partitions.iter().filter_map(|p| p.failure.as_ref()).for_each(|f| counters.count_error(f.code()));
+    fetched
+        .reply
+        .partitions
+        .iter()
+        .filter_map(|p| p.failure.as_ref())
+        .for_each(|f| counters.count_error(f.code()));
     counters.records_out += fetched.records;
     drop(counters);
     let (mut results, mut batches) = (fetched.reply.partitions.iter(), fetched.batches.into_iter());
-    let (mut elsewhere, mut leaders, gone) = (elsewhere.into_iter(), Leaders::new(front), gone(front, &wanted));
+    let (mut elsewhere, mut leaders, gone) =
+        (elsewhere.into_iter(), Leaders::new(front), gone(front, &wanted));
     let mut partition = |wanted: &FetchTarget| {
         let refusal = wanted.topic.refusal(&denied);
         let preferred = elsewhere.next().flatten().filter(|_| refusal.is_none());
         let result = if preferred.is_some() || refusal.is_some() { None } else { results.next() };
-        let mut records = take_batches(&mut batches, result.map_or(0, |result| result.len as usize));
+        let mut records =
+            take_batches(&mut batches, result.map_or(0, |result| result.len as usize));
         let is_gone = gone.contains(&wanted.topic.key);
         let refusal = if is_gone { Some(codes::UNKNOWN_TOPIC_ID) } else { refusal };
         let result = result.filter(|_| !is_gone);
@@ -154,14 +208,20 @@ pub(super) async fn execute<R: Rt>(
             records.clear();
         }
         let failure = result.and_then(|result| result.failure.as_ref());
-        let behind = result.filter(|result| is_same_rack && is_behind(result, &wanted.at)).map(|_| codes::OFFSET_NOT_AVAILABLE);
+        let behind = result
+            .filter(|result| is_same_rack && is_behind(result, &wanted.at))
+            .map(|_| codes::OFFSET_NOT_AVAILABLE);
         let error_code = refusal.or(failure.map(code_of)).or(behind).unwrap_or(codes::NONE);
-        let (start, end) = result.filter(|_| failure.is_none()).map_or((-1, -1), |r| (r.start_offset as i64, r.end_offset as i64));
+        let (start, end) = result
+            .filter(|_| failure.is_none())
+            .map_or((-1, -1), |r| (r.start_offset as i64, r.end_offset as i64));
         FetchedPartition {
             partition_index: wanted.at.partition,
             error_code,
             high_watermark: end,
-            last_stable_offset: result.filter(|_| failure.is_none()).map_or(-1, |r| r.stable_offset as i64),
+            last_stable_offset: result
+                .filter(|_| failure.is_none())
+                .map_or(-1, |r| r.stable_offset as i64),
             log_start_offset: start,
             diverging_epoch: result.and_then(|r| r.diverging).map_or(EpochEnd::UNKNOWN, diverging),
             current_leader: leaders.hint(error_code, wanted.topic.name(), wanted.at.partition),
@@ -187,7 +247,13 @@ pub(super) async fn execute<R: Rt>(
         *conn.session.borrow_mut() = session;
     }
     let throttle_time_ms = fetched.reply.throttle_ms as i32;
-    let response = FetchResponse { throttle_time_ms, error_code: 0, session_id, topics, node_endpoints: leaders.endpoints() };
+    let response = FetchResponse {
+        throttle_time_ms,
+        error_code: 0,
+        session_id,
+        topics,
+        node_endpoints: leaders.endpoints(),
+    };
     Ok(Reply {
         pieces: response.frame(version, correlation_id),
         memory: fetched.memory,
@@ -200,15 +266,16 @@ fn diverging(end: messages::EpochEnd) -> EpochEnd {
     EpochEnd { epoch: end.epoch, end_offset: end.end_offset as i64 }
 }
 
-/// Whether this replica has not reached the reader's position. Its leader knows whether that is out of range or still to come: clients return to it on
-/// OFFSET_NOT_AVAILABLE (KIP-392).
+/// Whether this replica has not reached the reader's position. Its leader knows whether that is out
+/// of range or still to come: clients return to it on OFFSET_NOT_AVAILABLE (KIP-392).
 fn is_behind(result: &messages::FetchedPartition, req: &FetchPartition) -> bool {
     result.failure.is_none() && result.diverging.is_none() && position(req) > result.end_offset
 }
 
 /// Maps a fetch failure to its error code.
 ///
-/// An unknown epoch may belong to a deleted topic of the same name. The Java client would retry it forever, because it refreshes metadata only on a leader change.
+/// An unknown epoch may belong to a deleted topic of the same name. The Java client would retry it
+/// forever, because it refreshes metadata only on a leader change.
 fn code_of(failure: &messages::Failure) -> i16 {
     match failure.code() {
         messages::Code::LeaderUnknown => codes::NOT_LEADER_OR_FOLLOWER,

@@ -1,16 +1,18 @@
 //! DescribeGroups, ListGroups and DeleteGroups.
 //!
-//! Native and KIP-848 groups are described as if they were classic groups with leader-assigned partitions.
+//! Native and KIP-848 groups are described as if they were classic groups with leader-assigned
+//! partitions.
 
 use super::{
     super::{
         Frontend,
         conn::Conn,
-        requests::{GROUP_BYTES, COMMITTED_OFFSET_BYTES},
+        requests::{COMMITTED_OFFSET_BYTES, GROUP_BYTES},
     },
-    respond, codes, decoded,
+    codes, decoded,
     groups::{optional, text},
     limits::ResponseBudget,
+    respond,
 };
 use crate::{
     coordinator::classic::{Described, DescribedMember},
@@ -19,14 +21,16 @@ use crate::{
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
-    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, GroupId, ListGroupsRequest,
-    ListGroupsResponse,
+    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
+    GroupId, ListGroupsRequest, ListGroupsResponse,
     delete_groups_response::DeletableGroupResult,
     describe_groups_response::{DescribedGroup, DescribedGroupMember},
     list_groups_response::ListedGroup,
 };
 use millpond_runtime::Rt;
-use millpond_wire::messages::{Code, DeleteGroup, DescribeGroupReply, Failure, GroupListing, MemberInfo};
+use millpond_wire::messages::{
+    Code, DeleteGroup, DescribeGroupReply, Failure, GroupListing, MemberInfo,
+};
 use std::rc::Rc;
 
 /// Kafka's protocol type of consumer groups.
@@ -43,7 +47,8 @@ pub(super) fn state(ours: &str) -> &'static str {
     }
 }
 
-/// Estimates the memory of a response, in bytes. Any requested group may be the largest, and a listing has all groups.
+/// Estimates the memory of a response, in bytes. Any requested group may be the largest, and a
+/// listing has all groups.
 pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> usize {
     let core = &front.core;
     if request.api.key == versions::LIST_GROUPS.key {
@@ -59,28 +64,47 @@ pub(super) fn estimate_groups_memory<R: Rt>(front: &Frontend<R>, groups: usize) 
 }
 
 /// Handles DescribeGroups.
-pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn describe<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
     let req: DescribeGroupsRequest = decoded(request)?;
     let mut groups = Vec::with_capacity(req.groups.len());
     let mut budget = ResponseBudget::of(front);
     for GroupId(name) in req.groups {
         front.core.rt.yield_if_needed().await;
-        let group = DescribedGroup::default().with_group_id(GroupId(name.clone())).with_authorized_operations(OPERATIONS_UNKNOWN);
-        let group = if version >= 3 { group } else { group.with_authorized_operations(DescribedGroup::default().authorized_operations) };
+        let group = DescribedGroup::default()
+            .with_group_id(GroupId(name.clone()))
+            .with_authorized_operations(OPERATIONS_UNKNOWN);
+        let group = if version >= 3 {
+            group
+        } else {
+            group.with_authorized_operations(DescribedGroup::default().authorized_operations)
+        };
         if !front.may(conn, Operation::Describe, ResourceType::Group, &name) {
             groups.push(group.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
             continue;
         }
-        let operations = req.include_authorized_operations.then(|| front.authorized_operations(conn, ResourceType::Group, &name));
+        let operations = req
+            .include_authorized_operations
+            .then(|| front.authorized_operations(conn, ResourceType::Group, &name));
         let described = match find(front, &name).await {
             Err(failure) if failure.code() == Code::UnknownGroup => {
                 let dead = group.with_group_state(text("Dead"));
-                if version >= 6 { dead.with_error_code(codes::of(&failure)).with_error_message(Some(codes::text(&failure))) } else { dead }
+                if version >= 6 {
+                    dead.with_error_code(codes::of(&failure))
+                        .with_error_message(Some(codes::text(&failure)))
+                } else {
+                    dead
+                }
             }
             Err(failure) => group.with_error_code(codes::of_coordinator(&failure)),
             // Too many large or repeated groups: the client must request fewer.
-            Ok(found) if !budget.take(found.members.iter().map(bytes).sum()) => group.with_error_code(codes::INVALID_REQUEST),
+            Ok(found) if !budget.take(found.members.iter().map(bytes).sum()) => {
+                group.with_error_code(codes::INVALID_REQUEST)
+            }
             Ok(found) => group
                 .with_group_state(text(state(found.state)))
                 .with_protocol_type(text(&found.protocol_type))
@@ -88,7 +112,9 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, req
                 .with_members(found.members.into_iter().map(|m| member(version, m)).collect()),
         };
         groups.push(match operations {
-            Some(operations) if described.error_code == codes::NONE => described.with_authorized_operations(operations),
+            Some(operations) if described.error_code == codes::NONE => {
+                described.with_authorized_operations(operations)
+            }
             _ => described,
         });
     }
@@ -96,10 +122,11 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, req
 }
 
 async fn find<R: Rt>(front: &Rc<Frontend<R>>, name: &str) -> Result<Described, Failure> {
-    let DescribeGroupReply { state, members, .. } = match front.core.described_group(name.to_owned()).await? {
-        Ok(classic) => return Ok(classic),
-        Err(other) => other,
-    };
+    let DescribeGroupReply { state, members, .. } =
+        match front.core.described_group(name.to_owned()).await? {
+            Ok(classic) => return Ok(classic),
+            Err(other) => other,
+        };
     let state = if state == "empty" {
         "empty"
     } else if state == "stable" {
@@ -116,7 +143,13 @@ async fn find<R: Rt>(front: &Rc<Frontend<R>>, name: &str) -> Result<Described, F
         assignment: consumer::assignment(&m.owned),
     };
     let members = members.into_iter().map(member).collect();
-    Ok(Described { state, generation: 0, protocol_type: CONSUMER.into(), protocol: String::new(), members })
+    Ok(Described {
+        state,
+        generation: 0,
+        protocol_type: CONSUMER.into(),
+        protocol: String::new(),
+        members,
+    })
 }
 
 /// Estimates a member's memory in a response, decoded plus encoded, in bytes.
@@ -135,30 +168,57 @@ fn member(version: i16, m: DescribedMember) -> DescribedGroupMember {
 }
 
 /// Handles ListGroups for the groups that this node coordinates; clients query every node.
-pub(super) async fn list<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn list<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
     let req: ListGroupsRequest = decoded(request)?;
     let mut all = match front.core.list_groups(false).await {
         Ok(reply) => reply.groups,
-        Err(failure) => return respond(request, &ListGroupsResponse::default().with_error_code(codes::of_coordinator(&failure))),
+        Err(failure) => {
+            return respond(
+                request,
+                &ListGroupsResponse::default().with_error_code(codes::of_coordinator(&failure)),
+            );
+        }
     };
     if !front.may_cluster(conn, Operation::Describe) {
-        front.remove_unauthorized(conn, (Operation::Describe, ResourceType::Group), &mut all, |group| &group.group);
+        front.remove_unauthorized(
+            conn,
+            (Operation::Describe, ResourceType::Group),
+            &mut all,
+            |group| &group.group,
+        );
     }
-    let is_in = |filter: &[StrBytes], what: &str| filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(what));
-    let sort = |group: &GroupListing| if group.classic.is_empty() && group.state != "empty" { "Consumer" } else { "Classic" };
-    let wanted = all.iter().filter(|group| is_in(&req.states_filter, state(&group.state)) && is_in(&req.types_filter, sort(group)));
+    let is_in = |filter: &[StrBytes], what: &str| {
+        filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(what))
+    };
+    let sort = |group: &GroupListing| {
+        if group.classic.is_empty() && group.state != "empty" { "Consumer" } else { "Classic" }
+    };
+    let wanted = all.iter().filter(|group| {
+        is_in(&req.states_filter, state(&group.state)) && is_in(&req.types_filter, sort(group))
+    });
     let listed = wanted.map(|group| {
         let kind = if group.classic.is_empty() { CONSUMER } else { &group.classic };
-        let listed = ListedGroup::default().with_group_id(GroupId(text(&group.group))).with_protocol_type(text(kind));
-        let listed = if version >= 4 { listed.with_group_state(text(state(&group.state))) } else { listed };
+        let listed = ListedGroup::default()
+            .with_group_id(GroupId(text(&group.group)))
+            .with_protocol_type(text(kind));
+        let listed =
+            if version >= 4 { listed.with_group_state(text(state(&group.state))) } else { listed };
         if version >= 5 { listed.with_group_type(text(sort(group))) } else { listed }
     });
     respond(request, &ListGroupsResponse::default().with_groups(listed.collect()))
 }
 
 /// Handles DeleteGroups: deletes empty groups and their committed offsets.
-pub(super) async fn delete<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn delete<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: DeleteGroupsRequest = decoded(request)?;
     let mut results = Vec::with_capacity(req.groups_names.len());
     for GroupId(name) in req.groups_names {
@@ -169,7 +229,9 @@ pub(super) async fn delete<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, reque
         }
         let deleted = front.core.delete_group(DeleteGroup { group: name.to_string() }).await;
         let code = deleted.err().map_or(codes::NONE, |failure| codes::of_coordinator(&failure));
-        results.push(DeletableGroupResult::default().with_group_id(GroupId(name)).with_error_code(code));
+        results.push(
+            DeletableGroupResult::default().with_group_id(GroupId(name)).with_error_code(code),
+        );
     }
     respond(request, &DeleteGroupsResponse::default().with_results(results))
 }

@@ -1,17 +1,19 @@
 //! Classic consumer groups: FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
 //!
-//! A group's coordinator is the leader of its partition of `__consumer_offsets`. Other nodes return `NOT_COORDINATOR`, and the client rediscovers it.
+//! A group's coordinator is the leader of its partition of `__consumer_offsets`. Other nodes return
+//! `NOT_COORDINATOR`, and the client rediscovers it.
 
 use super::{
     super::{Frontend, conn::Conn},
-    respond, codes, decoded,
+    codes, decoded,
     metadata::{broker_id, brokers},
     outcome::Outcome as _,
+    respond,
 };
 use crate::{
     catalog::OFFSETS,
     coordinator::{
-        classic::{Join, LeavingMember, Protocol, Refused, MemberRef, Sync},
+        classic::{Join, LeavingMember, MemberRef, Protocol, Refused, Sync},
         partition_of,
     },
     kafka::wire::{Request, StrBytes, WireError, metadata::Broker},
@@ -20,8 +22,9 @@ use crate::{
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
-    BrokerId, FindCoordinatorRequest, FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
-    LeaveGroupRequest, LeaveGroupResponse, SyncGroupRequest, SyncGroupResponse, find_coordinator_response::Coordinator,
+    BrokerId, FindCoordinatorRequest, FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse,
+    JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, SyncGroupRequest,
+    SyncGroupResponse, find_coordinator_response::Coordinator,
     join_group_response::JoinGroupResponseMember, leave_group_response::MemberResponse,
 };
 use millpond_runtime::Rt;
@@ -64,29 +67,45 @@ pub(super) fn outcome<T>(result: Result<Result<T, Refused>, Failure>) -> Result<
 }
 
 /// Handles FindCoordinator. Group ids and transactional ids map to coordinators in the same way.
-pub(super) fn find<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) fn find<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: FindCoordinatorRequest = decoded(request)?;
     let find = |key: &StrBytes| {
         let found = match req.key_type {
-            GROUP if !front.may(conn, Operation::Describe, ResourceType::Group, key) => Err(codes::GROUP_AUTHORIZATION_FAILED),
-            TRANSACTION if !front.may(conn, Operation::Describe, ResourceType::TransactionalId, key) => {
+            GROUP if !front.may(conn, Operation::Describe, ResourceType::Group, key) => {
+                Err(codes::GROUP_AUTHORIZATION_FAILED)
+            }
+            TRANSACTION
+                if !front.may(conn, Operation::Describe, ResourceType::TransactionalId, key) =>
+            {
                 Err(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
             }
             GROUP | TRANSACTION => coordinator_of(front, key),
             _ => Err(codes::INVALID_REQUEST),
         };
-        let none = Coordinator::default().with_key(key.clone()).with_node_id(BrokerId(-1)).with_port(-1);
+        let none =
+            Coordinator::default().with_key(key.clone()).with_node_id(BrokerId(-1)).with_port(-1);
         match found {
-            Ok(Broker { node_id, host, port, .. }) => none.succeeded().with_node_id(BrokerId(node_id)).with_host(host).with_port(port),
+            Ok(Broker { node_id, host, port, .. }) => {
+                none.succeeded().with_node_id(BrokerId(node_id)).with_host(host).with_port(port)
+            }
             Err(code) => none.with_error_code(code),
         }
     };
     if request.header.version >= 4 {
         let coordinators = req.coordinator_keys.iter().map(find).collect();
-        return respond(request, &FindCoordinatorResponse::default().succeeded().with_coordinators(coordinators));
+        return respond(
+            request,
+            &FindCoordinatorResponse::default().succeeded().with_coordinators(coordinators),
+        );
     }
     let Coordinator { node_id, host, port, error_code, error_message, .. } = find(&req.key);
-    let response = FindCoordinatorResponse::default().with_error_code(error_code).with_error_message(error_message);
+    let response = FindCoordinatorResponse::default()
+        .with_error_code(error_code)
+        .with_error_message(error_message);
     respond(request, &response.with_node_id(node_id).with_host(host).with_port(port))
 }
 
@@ -94,14 +113,22 @@ fn coordinator_of<R: Rt>(front: &Frontend<R>, group: &str) -> Result<Broker, i16
     let node = {
         let catalog = front.core.catalog.borrow();
         let topic = catalog.topic(OFFSETS).ok_or(codes::COORDINATOR_NOT_AVAILABLE)?;
-        let partition = topic.partitions.get(partition_of(group, topic.partitions.len() as u32) as usize);
+        let partition =
+            topic.partitions.get(partition_of(group, topic.partitions.len() as u32) as usize);
         front.core.leader_or_preferred(partition.ok_or(codes::COORDINATOR_NOT_AVAILABLE)?).0
     };
-    brokers(front).into_iter().find(|broker| broker.node_id == broker_id(node)).ok_or(codes::COORDINATOR_NOT_AVAILABLE)
+    brokers(front)
+        .into_iter()
+        .find(|broker| broker.node_id == broker_id(node))
+        .ok_or(codes::COORDINATOR_NOT_AVAILABLE)
 }
 
 /// Runs [`Frontend::check_share`] and maps its error to a Kafka code.
-pub(super) async fn check_share<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, group: &str) -> Result<(), i16> {
+pub(super) async fn check_share<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    group: &str,
+) -> Result<(), i16> {
     outcome(front.check_share(conn, group).await)
 }
 
@@ -115,7 +142,8 @@ pub(super) async fn join<R: Rt>(
     let version = request.header.version;
     let req: JoinGroupRequest = decoded(request)?;
     let session_timeout_ms = u32::try_from(req.session_timeout_ms).unwrap_or(0);
-    let rebalance_timeout_ms = u32::try_from(req.rebalance_timeout_ms).unwrap_or(session_timeout_ms);
+    let rebalance_timeout_ms =
+        u32::try_from(req.rebalance_timeout_ms).unwrap_or(session_timeout_ms);
     let join = Join {
         group: req.group_id.to_string(),
         member: req.member_id.to_string(),
@@ -124,7 +152,10 @@ pub(super) async fn join<R: Rt>(
         protocols: req
             .protocols
             .iter()
-            .map(|p| Protocol { name: p.name.to_string(), metadata: Bytes::copy_from_slice(&p.metadata) })
+            .map(|p| Protocol {
+                name: p.name.to_string(),
+                metadata: Bytes::copy_from_slice(&p.metadata),
+            })
             .collect(),
         session_timeout_ms,
         rebalance_timeout_ms,
@@ -140,7 +171,9 @@ pub(super) async fn join<R: Rt>(
     } else if front.core.requests.may_wait(request_permit) {
         match front.core.join_group(join).await {
             // A new member receives its id with this error.
-            Ok(Err(Refused::MemberIdRequired { member })) => (Err(codes::MEMBER_ID_REQUIRED), text(&member)),
+            Ok(Err(Refused::MemberIdRequired { member })) => {
+                (Err(codes::MEMBER_ID_REQUIRED), text(&member))
+            }
             other => (outcome(other), req.member_id),
         }
     } else {
@@ -184,10 +217,19 @@ pub(super) async fn sync<R: Rt>(
     let version = request.header.version;
     let req: SyncGroupRequest = decoded(request)?;
     let sync = Sync {
-        identity: member_ref(&req.group_id, &req.member_id, req.group_instance_id.as_ref(), req.generation_id),
+        identity: member_ref(
+            &req.group_id,
+            &req.member_id,
+            req.group_instance_id.as_ref(),
+            req.generation_id,
+        ),
         protocol_type: owned(req.protocol_type.as_ref()),
         protocol: owned(req.protocol_name.as_ref()),
-        assignments: req.assignments.iter().map(|a| (a.member_id.to_string(), Bytes::copy_from_slice(&a.assignment))).collect(),
+        assignments: req
+            .assignments
+            .iter()
+            .map(|a| (a.member_id.to_string(), Bytes::copy_from_slice(&a.assignment)))
+            .collect(),
     };
     let result = if !may_read(front, conn, &req.group_id) {
         Err(codes::GROUP_AUTHORIZATION_FAILED)
@@ -201,16 +243,27 @@ pub(super) async fn sync<R: Rt>(
         Ok(synced) => {
             let named = |name: &str| (version >= 5).then(|| text(name));
             let response = SyncGroupResponse::default().with_assignment(synced.assignment);
-            response.with_protocol_type(named(&synced.protocol_type)).with_protocol_name(named(&synced.protocol))
+            response
+                .with_protocol_type(named(&synced.protocol_type))
+                .with_protocol_name(named(&synced.protocol))
         }
     };
     respond(request, &response)
 }
 
 /// Handles Heartbeat.
-pub(super) async fn heartbeat<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn heartbeat<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: HeartbeatRequest = decoded(request)?;
-    let sender = member_ref(&req.group_id, &req.member_id, req.group_instance_id.as_ref(), req.generation_id);
+    let sender = member_ref(
+        &req.group_id,
+        &req.member_id,
+        req.group_instance_id.as_ref(),
+        req.generation_id,
+    );
     let code = if may_read(front, conn, &req.group_id) {
         outcome(front.core.classic_heartbeat(sender).await).err().unwrap_or(codes::NONE)
     } else {
@@ -220,14 +273,19 @@ pub(super) async fn heartbeat<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, re
 }
 
 /// Handles LeaveGroup for the sender or, from version 3, for the listed members.
-pub(super) async fn leave<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn leave<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
     let req: LeaveGroupRequest = decoded(request)?;
     let leaving: Vec<LeavingMember> = if version >= 3 {
-        let leaver = |m: &kafka_protocol::messages::leave_group_request::MemberIdentity| LeavingMember {
-            member: m.member_id.to_string(),
-            instance: owned(m.group_instance_id.as_ref()),
-        };
+        let leaver =
+            |m: &kafka_protocol::messages::leave_group_request::MemberIdentity| LeavingMember {
+                member: m.member_id.to_string(),
+                instance: owned(m.group_instance_id.as_ref()),
+            };
         req.members.iter().map(leaver).collect()
     } else {
         vec![LeavingMember { member: req.member_id.to_string(), instance: None }]
@@ -236,27 +294,42 @@ pub(super) async fn leave<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, reques
     if !may_read(front, conn, &req.group_id) {
         return respond(request, &response.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
     }
-    let response = match outcome(front.core.leave_group(req.group_id.to_string(), leaving.clone()).await) {
-        Err(code) => response.with_error_code(code),
-        Ok(left) => {
-            let code = |left: &Result<(), Refused>| left.as_ref().err().map_or(codes::NONE, codes::of_refused);
-            if version >= 3 {
-                let member = |(leaving, left): (&LeavingMember, &Result<(), Refused>)| {
-                    let response = MemberResponse::default().with_member_id(text(&leaving.member)).with_error_code(code(left));
-                    response.with_group_instance_id(optional(leaving.instance.as_ref()))
+    let response =
+        match outcome(front.core.leave_group(req.group_id.to_string(), leaving.clone()).await) {
+            Err(code) => response.with_error_code(code),
+            Ok(left) => {
+                let code = |left: &Result<(), Refused>| {
+                    left.as_ref().err().map_or(codes::NONE, codes::of_refused)
                 };
-                response.with_members(leaving.iter().zip(&left).map(member).collect())
-            } else {
-                response.with_error_code(left.first().map_or(codes::NONE, code))
+                if version >= 3 {
+                    let member = |(leaving, left): (&LeavingMember, &Result<(), Refused>)| {
+                        let response = MemberResponse::default()
+                            .with_member_id(text(&leaving.member))
+                            .with_error_code(code(left));
+                        response.with_group_instance_id(optional(leaving.instance.as_ref()))
+                    };
+                    response.with_members(leaving.iter().zip(&left).map(member).collect())
+                } else {
+                    response.with_error_code(left.first().map_or(codes::NONE, code))
+                }
             }
-        }
-    };
+        };
     respond(request, &response)
 }
 
 /// Builds the member identity of a request.
-pub(super) fn member_ref(group: &str, member: &str, instance: Option<&StrBytes>, generation: i32) -> MemberRef {
-    MemberRef { group: group.to_owned(), member: member.to_owned(), instance: owned(instance), generation }
+pub(super) fn member_ref(
+    group: &str,
+    member: &str,
+    instance: Option<&StrBytes>,
+    generation: i32,
+) -> MemberRef {
+    MemberRef {
+        group: group.to_owned(),
+        member: member.to_owned(),
+        instance: owned(instance),
+        generation,
+    }
 }
 
 /// Where a client connects from, as Kafka's tools show it.

@@ -27,10 +27,12 @@ impl<'a, R: Rt> Leaders<'a, R> {
             return CurrentLeader::UNKNOWN;
         }
         let catalog = self.front.core.catalog.borrow();
-        let found = usize::try_from(partition).ok().and_then(|n| catalog.topic(topic)?.partitions.get(n));
+        let found =
+            usize::try_from(partition).ok().and_then(|n| catalog.topic(topic)?.partitions.get(n));
         match found.map(|partition| self.front.core.leader_and_term(partition)) {
             Some((node, Some(term))) => {
-                let now = CurrentLeader { leader_id: broker_id(node.0), leader_epoch: epoch_of(term) };
+                let now =
+                    CurrentLeader { leader_id: broker_id(node.0), leader_epoch: epoch_of(term) };
                 self.named.insert(now.leader_id);
                 now
             }
@@ -43,7 +45,15 @@ impl<'a, R: Rt> Leaders<'a, R> {
         if self.named.is_empty() {
             return Vec::new();
         }
-        let named = brokers(self.front).into_iter().filter(|broker| self.named.contains(&broker.node_id));
-        named.map(|broker| NodeEndpoint { node_id: broker.node_id, host: broker.host, port: broker.port, rack: broker.rack }).collect()
+        let named =
+            brokers(self.front).into_iter().filter(|broker| self.named.contains(&broker.node_id));
+        named
+            .map(|broker| NodeEndpoint {
+                node_id: broker.node_id,
+                host: broker.host,
+                port: broker.port,
+                rack: broker.rack,
+            })
+            .collect()
     }
 }

@@ -1,6 +1,8 @@
 //! Per-request limits on decoded elements and response size.
 //!
-//! The frame size bounds neither: decoded elements are much larger than their encoding, and a few bytes can request the same large item repeatedly. Both are bounded by the core's request memory instead.
+//! The frame size bounds neither: decoded elements are much larger than their encoding, and a few
+//! bytes can request the same large item repeatedly. Both are bounded by the core's request memory
+//! instead.
 
 use super::super::{
     Frontend,
@@ -11,7 +13,8 @@ use millpond_runtime::Rt;
 
 /// Memory to decode and process one element, in bytes, excluding the data it requests.
 const ELEMENT_BYTES: usize = 512;
-/// Elements allowed per KiB of the core's request memory. One request may thus use twice that memory while others wait.
+/// Elements allowed per KiB of the core's request memory. One request may thus use twice that
+/// memory while others wait.
 const ELEMENTS_PER_KIB: usize = 4;
 
 /// The most elements that a request to this core may have.
@@ -23,12 +26,18 @@ fn elements_max<R: Rt>(front: &Frontend<R>) -> usize {
 pub(super) fn check<R: Rt>(front: &Frontend<R>, request: &Request) -> Result<(), WireError> {
     let limit = elements_max(front);
     let elements = guard::check(request.api.key, request.header.version, &request.body)?;
-    if elements > limit { Err(WireError::Elements { what: request.api.name, limit }) } else { Ok(()) }
+    if elements > limit {
+        Err(WireError::Elements { what: request.api.name, limit })
+    } else {
+        Ok(())
+    }
 }
 
-/// Estimates the memory to execute a request, in bytes, excluding the data it requests. Malformed requests are rejected elsewhere.
+/// Estimates the memory to execute a request, in bytes, excluding the data it requests. Malformed
+/// requests are rejected elsewhere.
 pub(super) fn estimate_memory(request: &Request) -> usize {
-    let elements = guard::check(request.api.key, request.header.version, &request.body).unwrap_or(0);
+    let elements =
+        guard::check(request.api.key, request.header.version, &request.body).unwrap_or(0);
     REQUEST_BYTES + (request.body.len() * DECODE_FACTOR).max(elements * ELEMENT_BYTES)
 }
 
@@ -49,7 +58,8 @@ impl ResponseBudget {
         Self { left: bytes, first: true }
     }
 
-    /// Charges an item of `bytes` bytes and returns whether it fits. The first item always fits; otherwise it could never be retrieved.
+    /// Charges an item of `bytes` bytes and returns whether it fits. The first item always fits;
+    /// otherwise it could never be retrieved.
     #[must_use]
     pub(super) fn take(&mut self, bytes: usize) -> bool {
         let fits = bytes <= self.left || std::mem::take(&mut self.first);

@@ -1,6 +1,8 @@
-//! Metadata. Each node is one broker at its shared port. Missing topics are created on request unless `--auto-create-topics-enable` is false.
+//! Metadata. Each node is one broker at its shared port. Missing topics are created on request
+//! unless `--auto-create-topics-enable` is false.
 //!
-//! A leader's epoch is its Raft term, or -1 if unknown, which clients treat as a broker without epoch support.
+//! A leader's epoch is its Raft term, or -1 if unknown, which clients treat as a broker without
+//! epoch support.
 
 use super::{
     super::{Frontend, conn::Conn, requests::refresh_catalog},
@@ -9,8 +11,10 @@ use super::{
 use crate::{
     catalog::{META_GROUP, Partition as Ours, Topic as OurTopic, names},
     kafka::wire::{
-        ResponseBody as _, Request, StrBytes, TopicId, WireError,
-        metadata::{Broker, MetadataRequest, MetadataResponse, OPERATIONS_UNKNOWN, Partition, Topic},
+        Request, ResponseBody as _, StrBytes, TopicId, WireError,
+        metadata::{
+            Broker, MetadataRequest, MetadataResponse, OPERATIONS_UNKNOWN, Partition, Topic,
+        },
     },
     security::acl::{CLUSTER, Operation, ResourceType},
 };
@@ -31,10 +35,14 @@ const PARTITION_BYTES: usize = 320;
 /// Estimates the memory of a response from the requested topics, in bytes.
 pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> usize {
     let catalog = front.core.catalog.borrow();
-    let req = MetadataRequest::read(request.body.clone(), request.header.version).ok().and_then(|req| req.topics);
+    let req = MetadataRequest::read(request.body.clone(), request.header.version)
+        .ok()
+        .and_then(|req| req.topics);
     let (topics, partitions) = match req {
         Some(names) => {
-            let known = names.iter().filter_map(|topic| topic.name.and_then(|name| catalog.topic(&name).map(|t| t.partitions.len())));
+            let known = names.iter().filter_map(|topic| {
+                topic.name.and_then(|name| catalog.topic(&name).map(|t| t.partitions.len()))
+            });
             (names.len(), known.sum::<usize>())
         }
         None => (catalog.topics().count(), catalog.partitions()),
@@ -43,7 +51,11 @@ pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> 
 }
 
 /// Handles Metadata.
-pub(super) async fn execute<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn execute<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let (version, correlation_id) = (request.header.version, request.header.correlation_id);
     let req = MetadataRequest::read(request.body.clone(), version)?;
     let may = |name: &str| front.may(conn, Operation::Describe, ResourceType::Topic, name);
@@ -51,18 +63,27 @@ pub(super) async fn execute<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, requ
     let topics = match &req.topics {
         Some(wanted) => {
             let is_unknown = |name: &StrBytes| front.core.catalog.borrow().topic(name).is_none();
-            // Wait only for authorized topics, so that the response time reveals nothing about others.
-            if wanted.iter().any(|one| one.name.as_ref().is_some_and(|name| may(name) && is_unknown(name))) {
+            // Wait only for authorized topics, so that the response time reveals nothing about
+            // others.
+            if wanted
+                .iter()
+                .any(|one| one.name.as_ref().is_some_and(|name| may(name) && is_unknown(name)))
+            {
                 refresh_catalog(front).await;
             }
-            let names = wanted.iter().filter_map(|one| one.name.or_else(|| by_id(front, one.topic_id).name)).map(|name| name.to_string());
+            let names = wanted
+                .iter()
+                .filter_map(|one| one.name.or_else(|| by_id(front, one.topic_id).name))
+                .map(|name| name.to_string());
             refresh_leaders(front, names.filter(|name| may(name))).await;
             let mut topics = Vec::with_capacity(wanted.len());
             for one in wanted.iter() {
                 front.core.rt.yield_if_needed().await;
                 topics.push(match one.name {
                     Some(name) if !may(&name) => missing(&name, codes::TOPIC_AUTHORIZATION_FAILED),
-                    Some(name) if auto_create && is_unknown(&name) && !front.may_create(conn, &name) => {
+                    Some(name)
+                        if auto_create && is_unknown(&name) && !front.may_create(conn, &name) =>
+                    {
                         missing(&name, codes::TOPIC_AUTHORIZATION_FAILED)
                     }
                     Some(name) => by_name(front, &name, auto_create).await,
@@ -74,9 +95,23 @@ pub(super) async fn execute<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, requ
             topics
         }
         None => {
-            let all: Vec<String> = front.core.catalog.borrow().topics().map(|topic| topic.name.clone()).filter(|name| may(name)).collect();
+            let all: Vec<String> = front
+                .core
+                .catalog
+                .borrow()
+                .topics()
+                .map(|topic| topic.name.clone())
+                .filter(|name| may(name))
+                .collect();
             refresh_leaders(front, all).await;
-            front.core.catalog.borrow().topics().filter(|topic| may(&topic.name)).map(|topic| describe(front, topic)).collect()
+            front
+                .core
+                .catalog
+                .borrow()
+                .topics()
+                .filter(|topic| may(&topic.name))
+                .map(|topic| describe(front, topic))
+                .collect()
         }
     };
     let topics = with_operations(front, conn, topics, req.include_topic_authorized_operations);
@@ -86,23 +121,38 @@ pub(super) async fn execute<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, requ
         cluster_id: Some(StrBytes::from_string(front.core.identity.cluster())),
         controller_id: controller(front),
         topics,
-        cluster_authorized_operations: cluster_operations(front, conn, req.include_cluster_authorized_operations),
+        cluster_authorized_operations: cluster_operations(
+            front,
+            conn,
+            req.include_cluster_authorized_operations,
+        ),
     };
     Ok(response.frame(version, correlation_id))
 }
 
 /// Adds the operations that the client may perform on each topic, if the request includes them.
-fn with_operations<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, mut topics: Vec<Topic>, included: bool) -> Vec<Topic> {
+fn with_operations<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    mut topics: Vec<Topic>,
+    included: bool,
+) -> Vec<Topic> {
     for topic in topics.iter_mut().filter(|_| included) {
         if let Some(name) = topic.name.as_deref() {
-            topic.topic_authorized_operations = front.authorized_operations(conn, ResourceType::Topic, name);
+            topic.topic_authorized_operations =
+                front.authorized_operations(conn, ResourceType::Topic, name);
         }
     }
     topics
 }
 
-/// The operations that the client may perform on the cluster, if the request includes them: none if it may not describe the cluster.
-pub(super) fn cluster_operations<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, included: bool) -> i32 {
+/// The operations that the client may perform on the cluster, if the request includes them: none if
+/// it may not describe the cluster.
+pub(super) fn cluster_operations<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    included: bool,
+) -> i32 {
     if !included {
         OPERATIONS_UNKNOWN
     } else if front.may_cluster(conn, Operation::Describe) {
@@ -113,12 +163,21 @@ pub(super) fn cluster_operations<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, inc
 }
 
 /// Refreshes possibly stale leaders of the topics' partitions.
-pub(super) async fn refresh_leaders<R: Rt>(front: &Frontend<R>, topics: impl IntoIterator<Item = impl AsRef<str>>) {
+pub(super) async fn refresh_leaders<R: Rt>(
+    front: &Frontend<R>,
+    topics: impl IntoIterator<Item = impl AsRef<str>>,
+) {
     let replicated = |p: &Ours| p.replicas.is_some().then(|| (p.group, p.nodes()));
     let mut groups = BTreeMap::new();
     for name in topics {
         let catalog = front.core.catalog.borrow();
-        groups.extend(catalog.topic(name.as_ref()).iter().flat_map(|topic| &topic.partitions).filter_map(replicated));
+        groups.extend(
+            catalog
+                .topic(name.as_ref())
+                .iter()
+                .flat_map(|topic| &topic.partitions)
+                .filter_map(replicated),
+        );
     }
     front.core.refresh_leaders(groups).await;
 }
@@ -147,7 +206,10 @@ pub(super) fn brokers<R: Rt>(front: &Frontend<R>) -> Vec<Broker> {
         port: i32::from(port),
         rack: (!rack.is_empty()).then(|| StrBytes::from_string(rack.to_owned())),
     };
-    let mut all: BTreeMap<u64, Broker> = catalog.nodes().map(|(id, node)| (id, broker(id, &node.host, node.port, &node.rack))).collect();
+    let mut all: BTreeMap<u64, Broker> = catalog
+        .nodes()
+        .map(|(id, node)| (id, broker(id, &node.host, node.port, &node.rack)))
+        .collect();
     let me = core.identity.node_id;
     all.insert(me, broker(me, &core.config.advertise, front.port, &core.config.rack));
     all.into_values().collect()
@@ -165,13 +227,17 @@ pub(super) async fn by_name<R: Rt>(front: &Rc<Frontend<R>>, name: &str, create: 
         Ok(()) => None,
     };
     refresh_leaders(front, [name]).await;
-    known().unwrap_or_else(|| missing(name, failure.as_ref().map_or(codes::UNKNOWN_TOPIC_OR_PARTITION, codes::of)))
+    known().unwrap_or_else(|| {
+        missing(name, failure.as_ref().map_or(codes::UNKNOWN_TOPIC_OR_PARTITION, codes::of))
+    })
 }
 
 async fn create_named<R: Rt>(front: &Rc<Frontend<R>>, name: &str) -> Result<(), Failure> {
-    let request = CreateTopic { name: name.to_owned(), if_not_exists: true, ..CreateTopic::default() };
+    let request =
+        CreateTopic { name: name.to_owned(), if_not_exists: true, ..CreateTopic::default() };
     topics::create_topic(front, request, AUTO_CREATE_TIMEOUT).await?;
-    // Another node may have created the topic. If the local catalog does not catch up in time, the client retries.
+    // Another node may have created the topic. If the local catalog does not catch up in time, the
+    // client retries.
     refresh_catalog(front).await;
     Ok(())
 }
@@ -197,7 +263,8 @@ pub(super) fn missing(name: &str, error_code: i16) -> Topic {
     }
 }
 
-/// Builds a Kafka topic id from the cluster id and the catalog's topic number, which is never 0 or reused.
+/// Builds a Kafka topic id from the cluster id and the catalog's topic number, which is never 0 or
+/// reused.
 ///
 /// A recreated topic therefore gets a new id, and ids differ between clusters.
 pub(super) fn topic_id<R: Rt>(front: &Frontend<R>, number: u64) -> TopicId {

@@ -1,8 +1,13 @@
-//! The Kafka protocol frontend: turns frames into appends and deferred requests, and executes those requests.
+//! The Kafka protocol frontend: turns frames into appends and deferred requests, and executes those
+//! requests.
 //!
-//! It uses the same partitions, calls and limits as the native protocol, so each reads what the other wrote. A node is one broker regardless of the core a client connects to; requests for other cores are forwarded.
+//! It uses the same partitions, calls and limits as the native protocol, so each reads what the
+//! other wrote. A node is one broker regardless of the core a client connects to; requests for
+//! other cores are forwarded.
 //!
-//! Responses are sent in request order. A produce with `acks=0` has no response, and its failure closes the connection. So does a malformed request or an unadvertised API version, except that ApiVersions responds with the supported versions (KIP-511).
+//! Responses are sent in request order. A produce with `acks=0` has no response, and its failure
+//! closes the connection. So does a malformed request or an unadvertised API version, except that
+//! ApiVersions responds with the supported versions (KIP-511).
 //!
 //! - [`codes`]: error codes
 //! - [`topic_ref`]: topics referenced by name or id
@@ -16,40 +21,40 @@
 
 mod acls;
 pub(super) mod codes;
+mod committed_offsets;
 mod consumer_groups;
 mod epochs;
 mod fetch;
 mod group_admin;
 mod groups;
 mod leaders;
+mod limits;
 mod metadata;
-mod topic_ref;
 mod node_settings;
 mod offsets;
 mod outcome;
 mod partitions;
-mod committed_offsets;
 pub(super) mod produce;
 mod quotas;
 mod replicas;
-mod limits;
 mod sasl;
 pub(super) mod sessions;
 mod settings;
 mod telemetry;
+mod topic_ref;
 mod topics;
 mod transactions;
 mod users;
 
 use super::{
     Frontend,
-    conn::{PendingResponse, DeferredRequest, Conn, LONG_BYTES},
+    conn::{Conn, DeferredRequest, LONG_BYTES, PendingResponse},
     dispatch::CLIENT_ID_BYTES_MAX,
     receive_buffer::ReceiveBuffer,
 };
 use crate::{
     kafka::wire::{
-        ResponseBody as _, Api, Request, WireError,
+        Api, Request, ResponseBody as _, WireError,
         api_versions::{ApiVersionsRequest, ApiVersionsResponse},
         frame, guard, versions,
     },
@@ -170,7 +175,13 @@ pub(super) fn is_known(key: u8) -> bool {
 
 /// Whether a request can wait long and is safe to cancel.
 pub(super) fn waits(request: &Request) -> bool {
-    [versions::FETCH.key, versions::JOIN_GROUP.key, versions::SYNC_GROUP.key, versions::SASL_AUTHENTICATE.key].contains(&request.api.key)
+    [
+        versions::FETCH.key,
+        versions::JOIN_GROUP.key,
+        versions::SYNC_GROUP.key,
+        versions::SASL_AUTHENTICATE.key,
+    ]
+    .contains(&request.api.key)
 }
 
 /// Decodes the body of a request.
@@ -184,8 +195,15 @@ fn respond(request: &Request, body: &impl Encodable) -> Result<Vec<Bytes>, WireE
 }
 
 /// Handles the first frame in the buffer. Returns false if it is incomplete.
-pub(super) async fn dispatch_frame<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, receive: &mut ReceiveBuffer, now: Nanos) -> Result<bool, Closed> {
-    let Some(frame) = frame::take(&mut receive.buf, front.frame_bytes_max_of(conn))? else { return Ok(false) };
+pub(super) async fn dispatch_frame<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    receive: &mut ReceiveBuffer,
+    now: Nanos,
+) -> Result<bool, Closed> {
+    let Some(frame) = frame::take(&mut receive.buf, front.frame_bytes_max_of(conn))? else {
+        return Ok(false);
+    };
     let request = Request::read(frame)?;
     conn.handshake_done.set(true);
     set_client_id(conn, request.header.client_id.as_deref().unwrap_or_default());
@@ -200,7 +218,8 @@ pub(super) async fn dispatch_frame<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Con
             let req = ApiVersionsRequest::read(request.body, version)?;
             let (name, of) = (&*req.client_software_name, &*req.client_software_version);
             tracing::debug!(peer = %conn.peer, client = &*conn.client(), software = name, version = of, "Kafka client connected");
-            transactions::with_features(ApiVersionsResponse::new(APIS), name, of).frame(version, correlation_id)
+            transactions::with_features(ApiVersionsResponse::new(APIS), name, of)
+                .frame(version, correlation_id)
         };
         queue_response(conn, request.api, now, &response);
         return Ok(true);
@@ -223,7 +242,11 @@ pub(super) async fn dispatch_frame<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Con
     // Copy, to avoid pinning the receive buffer.
     let header = crate::kafka::wire::RequestHeader { client_id: None, ..request.header };
     let request = Request { body: Bytes::copy_from_slice(&request.body), header, ..request };
-    conn.push(PendingResponse::Deferred { request: DeferredRequest::Kafka(Box::new(request)), began: now, permit });
+    conn.push(PendingResponse::Deferred {
+        request: DeferredRequest::Kafka(Box::new(request)),
+        began: now,
+        permit,
+    });
     Ok(true)
 }
 
@@ -231,7 +254,11 @@ pub(super) async fn dispatch_frame<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Con
 fn queue_response<R: Rt>(conn: &Conn<R>, api: &'static Api, began: Nanos, pieces: &[Bytes]) {
     let mut frame = BytesMut::new();
     pieces.iter().for_each(|piece| frame.extend_from_slice(piece));
-    conn.push(PendingResponse::Ready { kind: RequestKind::Kafka(api), began, frame: frame.freeze() });
+    conn.push(PendingResponse::Ready {
+        kind: RequestKind::Kafka(api),
+        began,
+        frame: frame.freeze(),
+    });
 }
 
 /// Stores the client id, which every request carries, for quotas and metrics.
@@ -243,21 +270,39 @@ fn set_client_id<R: Rt>(conn: &Conn<R>, name: &str) {
 }
 
 /// Estimates the memory needed to execute a request and build its response, in bytes.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, request: &Request) -> usize {
+pub(super) fn estimate_memory<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> usize {
     let more = match request.api.key {
         key if key == versions::FETCH.key => fetch::estimate_memory(conn, request),
         key if key == versions::METADATA.key => metadata::estimate_memory(front, request),
-        key if key == versions::OFFSET_FETCH.key => committed_offsets::estimate_memory(front, request),
-        key if key == versions::DESCRIBE_GROUPS.key || key == versions::LIST_GROUPS.key => group_admin::estimate_memory(front, request),
-        key if key == versions::CONSUMER_GROUP_HEARTBEAT.key || key == versions::CONSUMER_GROUP_DESCRIBE.key => {
+        key if key == versions::OFFSET_FETCH.key => {
+            committed_offsets::estimate_memory(front, request)
+        }
+        key if key == versions::DESCRIBE_GROUPS.key || key == versions::LIST_GROUPS.key => {
+            group_admin::estimate_memory(front, request)
+        }
+        key if key == versions::CONSUMER_GROUP_HEARTBEAT.key
+            || key == versions::CONSUMER_GROUP_DESCRIBE.key =>
+        {
             consumer_groups::estimate_memory(front, request)
         }
         key if key == versions::DESCRIBE_CONFIGS.key => settings::estimate_memory(request),
         key if key == versions::CREATE_TOPICS.key => topics::estimate_memory(request),
         key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => quotas::estimate_memory(front),
-        key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => users::estimate_memory(front),
-        key if key == versions::DESCRIBE_ACLS.key || key == versions::DELETE_ACLS.key => acls::estimate_memory(front),
-        key if key == versions::DESCRIBE_PRODUCERS.key || key == versions::LIST_TRANSACTIONS.key => transactions::estimate_memory(front, request),
+        key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => {
+            users::estimate_memory(front)
+        }
+        key if key == versions::DESCRIBE_ACLS.key || key == versions::DELETE_ACLS.key => {
+            acls::estimate_memory(front)
+        }
+        key if key == versions::DESCRIBE_PRODUCERS.key
+            || key == versions::LIST_TRANSACTIONS.key =>
+        {
+            transactions::estimate_memory(front, request)
+        }
         key if [
             versions::DESCRIBE_LOG_DIRS.key,
             versions::ELECT_LEADERS.key,
@@ -275,7 +320,12 @@ pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, reques
 }
 
 /// Executes a request. Returns `None` if the connection must be closed.
-pub(super) async fn execute<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: Request, request_permit: &mut RequestPermit) -> Option<Reply> {
+pub(super) async fn execute<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: Request,
+    request_permit: &mut RequestPermit,
+) -> Option<Reply> {
     if front.core.cluster.catching_up.get() {
         // Closing makes the client try another node, which may have current metadata.
         tracing::debug!(peer = %conn.peer, "closing connection: this node is catching up on cluster metadata");
@@ -306,50 +356,118 @@ async fn execute_small<R: Rt>(
     match request.api.key {
         key if key == versions::METADATA.key => metadata::execute(front, conn, request).await,
         key if key == versions::SASL_HANDSHAKE.key => sasl::handshake(conn, request),
-        key if key == versions::SASL_AUTHENTICATE.key => sasl::authenticate(front, conn, request).await,
+        key if key == versions::SASL_AUTHENTICATE.key => {
+            sasl::authenticate(front, conn, request).await
+        }
         key if key == versions::LIST_OFFSETS.key => offsets::list(front, conn, request).await,
-        key if key == versions::OFFSET_FOR_LEADER_EPOCH.key => epochs::ends(front, conn, request).await,
+        key if key == versions::OFFSET_FOR_LEADER_EPOCH.key => {
+            epochs::ends(front, conn, request).await
+        }
         key if key == versions::FIND_COORDINATOR.key => groups::find(front, conn, request),
-        key if key == versions::JOIN_GROUP.key => groups::join(front, conn, request, request_permit).await,
-        key if key == versions::SYNC_GROUP.key => groups::sync(front, conn, request, request_permit).await,
+        key if key == versions::JOIN_GROUP.key => {
+            groups::join(front, conn, request, request_permit).await
+        }
+        key if key == versions::SYNC_GROUP.key => {
+            groups::sync(front, conn, request, request_permit).await
+        }
         key if key == versions::HEARTBEAT.key => groups::heartbeat(front, conn, request).await,
         key if key == versions::LEAVE_GROUP.key => groups::leave(front, conn, request).await,
-        key if key == versions::CONSUMER_GROUP_HEARTBEAT.key => consumer_groups::heartbeat(front, conn, request).await,
-        key if key == versions::CONSUMER_GROUP_DESCRIBE.key => consumer_groups::describe(front, conn, request).await,
-        key if key == versions::OFFSET_COMMIT.key => committed_offsets::commit(front, conn, request).await,
-        key if key == versions::OFFSET_FETCH.key => committed_offsets::fetch(front, conn, request).await,
-        key if key == versions::OFFSET_DELETE.key => committed_offsets::delete(front, conn, request).await,
-        key if key == versions::DESCRIBE_GROUPS.key => group_admin::describe(front, conn, request).await,
+        key if key == versions::CONSUMER_GROUP_HEARTBEAT.key => {
+            consumer_groups::heartbeat(front, conn, request).await
+        }
+        key if key == versions::CONSUMER_GROUP_DESCRIBE.key => {
+            consumer_groups::describe(front, conn, request).await
+        }
+        key if key == versions::OFFSET_COMMIT.key => {
+            committed_offsets::commit(front, conn, request).await
+        }
+        key if key == versions::OFFSET_FETCH.key => {
+            committed_offsets::fetch(front, conn, request).await
+        }
+        key if key == versions::OFFSET_DELETE.key => {
+            committed_offsets::delete(front, conn, request).await
+        }
+        key if key == versions::DESCRIBE_GROUPS.key => {
+            group_admin::describe(front, conn, request).await
+        }
         key if key == versions::LIST_GROUPS.key => group_admin::list(front, conn, request).await,
-        key if key == versions::DELETE_GROUPS.key => group_admin::delete(front, conn, request).await,
-        key if key == versions::INIT_PRODUCER_ID.key => transactions::init(front, conn, request).await,
-        key if key == versions::ADD_PARTITIONS_TO_TXN.key => transactions::add_partitions(front, conn, request).await,
-        key if key == versions::ADD_OFFSETS_TO_TXN.key => transactions::add_offsets(front, conn, request).await,
+        key if key == versions::DELETE_GROUPS.key => {
+            group_admin::delete(front, conn, request).await
+        }
+        key if key == versions::INIT_PRODUCER_ID.key => {
+            transactions::init(front, conn, request).await
+        }
+        key if key == versions::ADD_PARTITIONS_TO_TXN.key => {
+            transactions::add_partitions(front, conn, request).await
+        }
+        key if key == versions::ADD_OFFSETS_TO_TXN.key => {
+            transactions::add_offsets(front, conn, request).await
+        }
         key if key == versions::END_TXN.key => transactions::end(front, conn, request).await,
-        key if key == versions::WRITE_TXN_MARKERS.key => transactions::write_markers(front, conn, request).await,
-        key if key == versions::TXN_OFFSET_COMMIT.key => transactions::commit_offsets(front, conn, request).await,
-        key if key == versions::DESCRIBE_PRODUCERS.key => transactions::describe_producers(front, conn, request).await,
-        key if key == versions::DESCRIBE_TRANSACTIONS.key => transactions::describe(front, conn, request).await,
-        key if key == versions::LIST_TRANSACTIONS.key => transactions::list(front, conn, request).await,
+        key if key == versions::WRITE_TXN_MARKERS.key => {
+            transactions::write_markers(front, conn, request).await
+        }
+        key if key == versions::TXN_OFFSET_COMMIT.key => {
+            transactions::commit_offsets(front, conn, request).await
+        }
+        key if key == versions::DESCRIBE_PRODUCERS.key => {
+            transactions::describe_producers(front, conn, request).await
+        }
+        key if key == versions::DESCRIBE_TRANSACTIONS.key => {
+            transactions::describe(front, conn, request).await
+        }
+        key if key == versions::LIST_TRANSACTIONS.key => {
+            transactions::list(front, conn, request).await
+        }
         key if key == versions::CREATE_TOPICS.key => topics::create(front, conn, request).await,
-        key if key == versions::DESCRIBE_CONFIGS.key => settings::describe(front, conn, request).await,
-        key if key == versions::INCREMENTAL_ALTER_CONFIGS.key => settings::alter(front, conn, request).await,
-        key if key == versions::ALTER_CONFIGS.key => settings::alter_all(front, conn, request).await,
-        key if key == versions::CREATE_PARTITIONS.key => partitions::create(front, conn, request).await,
-        key if key == versions::DELETE_RECORDS.key => settings::delete_records(front, conn, request).await,
+        key if key == versions::DESCRIBE_CONFIGS.key => {
+            settings::describe(front, conn, request).await
+        }
+        key if key == versions::INCREMENTAL_ALTER_CONFIGS.key => {
+            settings::alter(front, conn, request).await
+        }
+        key if key == versions::ALTER_CONFIGS.key => {
+            settings::alter_all(front, conn, request).await
+        }
+        key if key == versions::CREATE_PARTITIONS.key => {
+            partitions::create(front, conn, request).await
+        }
+        key if key == versions::DELETE_RECORDS.key => {
+            settings::delete_records(front, conn, request).await
+        }
         key if key == versions::DESCRIBE_CLUSTER.key => settings::cluster(front, conn, request),
         key if key == versions::DELETE_TOPICS.key => topics::delete(front, conn, request).await,
-        key if key == versions::GET_TELEMETRY_SUBSCRIPTIONS.key => telemetry::subscriptions(front, request),
-        key if key == versions::LIST_CONFIG_RESOURCES.key => settings::list(front, conn, request).await,
-        key if key == versions::DESCRIBE_TOPIC_PARTITIONS.key => replicas::describe(front, conn, request).await,
-        key if key == versions::ALTER_PARTITION_REASSIGNMENTS.key => replicas::reassign(front, conn, request).await,
-        key if key == versions::LIST_PARTITION_REASSIGNMENTS.key => replicas::reassignments(front, conn, request).await,
+        key if key == versions::GET_TELEMETRY_SUBSCRIPTIONS.key => {
+            telemetry::subscriptions(front, request)
+        }
+        key if key == versions::LIST_CONFIG_RESOURCES.key => {
+            settings::list(front, conn, request).await
+        }
+        key if key == versions::DESCRIBE_TOPIC_PARTITIONS.key => {
+            replicas::describe(front, conn, request).await
+        }
+        key if key == versions::ALTER_PARTITION_REASSIGNMENTS.key => {
+            replicas::reassign(front, conn, request).await
+        }
+        key if key == versions::LIST_PARTITION_REASSIGNMENTS.key => {
+            replicas::reassignments(front, conn, request).await
+        }
         key if key == versions::ELECT_LEADERS.key => replicas::elect(front, conn, request).await,
-        key if key == versions::DESCRIBE_LOG_DIRS.key => replicas::log_dirs(front, conn, request).await,
-        key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => quotas::describe(front, conn, request).await,
-        key if key == versions::ALTER_CLIENT_QUOTAS.key => quotas::alter(front, conn, request).await,
-        key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => users::describe(front, conn, request).await,
-        key if key == versions::ALTER_USER_SCRAM_CREDENTIALS.key => users::alter(front, conn, request).await,
+        key if key == versions::DESCRIBE_LOG_DIRS.key => {
+            replicas::log_dirs(front, conn, request).await
+        }
+        key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => {
+            quotas::describe(front, conn, request).await
+        }
+        key if key == versions::ALTER_CLIENT_QUOTAS.key => {
+            quotas::alter(front, conn, request).await
+        }
+        key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => {
+            users::describe(front, conn, request).await
+        }
+        key if key == versions::ALTER_USER_SCRAM_CREDENTIALS.key => {
+            users::alter(front, conn, request).await
+        }
         key if key == versions::DESCRIBE_ACLS.key => acls::describe(front, conn, request).await,
         key if key == versions::CREATE_ACLS.key => acls::create(front, conn, request).await,
         key if key == versions::DELETE_ACLS.key => acls::delete(front, conn, request).await,

@@ -1,4 +1,5 @@
-//! Node settings under Kafka's broker config names: startup options and fixed values, all read-only.
+//! Node settings under Kafka's broker config names: startup options and fixed values, all
+//! read-only.
 //!
 //! Kafka settings without an equivalent are omitted.
 
@@ -13,7 +14,8 @@ use crate::{
 };
 use millpond_runtime::Rt;
 
-/// Returns the name of the broker setting that holds a topic setting's default, or the same name if there is none.
+/// Returns the name of the broker setting that holds a topic setting's default, or the same name if
+/// there is none.
 pub(super) fn default_of(setting: &'static str) -> &'static str {
     match setting {
         "cleanup.policy" => "log.cleanup.policy",
@@ -55,9 +57,11 @@ const OF_TOPICS: [&str; 5] = [
 pub(super) fn all<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
     let of_topics = SPECS.iter().filter(|spec| !OF_TOPICS.contains(&spec.name)).map(|spec| {
         let default = Some(spec.default.to_owned());
-        Described::of_node(default_of(spec.name), type_of(spec), default.clone(), default).documented(spec.help)
+        Described::of_node(default_of(spec.name), type_of(spec), default.clone(), default)
+            .documented(spec.help)
     });
-    let mut all: Vec<Described> = of_topics.chain(started_with(front, conn)).chain(fixed(front)).collect();
+    let mut all: Vec<Described> =
+        of_topics.chain(started_with(front, conn)).chain(fixed(front)).collect();
     all.sort_by_key(|setting| setting.name);
     all
 }
@@ -72,16 +76,32 @@ fn started_with<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
         (true, true) => "SASL_SSL",
     };
     let listener = |host: &str| format!("{protocol}://{host}:{}", front.port);
-    let mechanisms: Vec<&str> = if config.authenticate { SaslMechanism::all(conn).map(SaslMechanism::name).collect() } else { Vec::new() };
+    let mechanisms: Vec<&str> = if config.authenticate {
+        SaslMechanism::all(conn).map(SaslMechanism::name).collect()
+    } else {
+        Vec::new()
+    };
     let data = config.data.display().to_string();
     let set = |name, kind, value: String| Described::of_node(name, kind, Some(value), None);
-    let or_default = |name, kind, value: String, default: &str| Described::of_node(name, kind, Some(value), Some(default.to_owned()));
+    let or_default = |name, kind, value: String, default: &str| {
+        Described::of_node(name, kind, Some(value), Some(default.to_owned()))
+    };
     let replication = front.core.catalog.borrow().replication_default();
     vec![
         set("advertised.listeners", Type::String, listener(&config.advertise)),
-        or_default("auto.create.topics.enable", Type::Boolean, config.topics.auto_create.to_string(), "true"),
+        or_default(
+            "auto.create.topics.enable",
+            Type::Boolean,
+            config.topics.auto_create.to_string(),
+            "true",
+        ),
         set("broker.id", Type::Int, me.clone()),
-        Described::of_node("broker.rack", Type::String, Some(config.rack.clone()).filter(|rack| !rack.is_empty()), None),
+        Described::of_node(
+            "broker.rack",
+            Type::String,
+            Some(config.rack.clone()).filter(|rack| !rack.is_empty()),
+            None,
+        ),
         or_default(
             "default.replication.factor",
             Type::Int,
@@ -92,25 +112,35 @@ fn started_with<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
         set("log.dir", Type::String, data.clone()),
         set("log.dirs", Type::String, data),
         set("node.id", Type::Int, me),
-        or_default("num.partitions", Type::Int, config.topics.partitions.to_string(), &PARTITIONS_DEFAULT.to_string()),
+        or_default(
+            "num.partitions",
+            Type::Int,
+            config.topics.partitions.to_string(),
+            &PARTITIONS_DEFAULT.to_string(),
+        ),
         or_default("sasl.enabled.mechanisms", Type::List, mechanisms.join(","), ""),
     ]
 }
 
 /// Returns the settings that are not configurable.
 fn fixed<R: Rt>(front: &Frontend<R>) -> Vec<Described> {
-    let offsets = front
-        .core
-        .catalog
-        .borrow()
-        .topic(OFFSETS)
-        .map_or((0, 0), |topic| (topic.partitions.len(), topic.partitions.first().map_or(0, |partition| partition.nodes().len())));
+    let offsets = front.core.catalog.borrow().topic(OFFSETS).map_or((0, 0), |topic| {
+        (
+            topic.partitions.len(),
+            topic.partitions.first().map_or(0, |partition| partition.nodes().len()),
+        )
+    });
     let number = |name, kind, value: u64| {
         let value = Some(value.to_string());
         Described::of_node(name, kind, value.clone(), value)
     };
     vec![
-        Described::of_node("delete.topic.enable", Type::Boolean, Some("true".into()), Some("true".into())),
+        Described::of_node(
+            "delete.topic.enable",
+            Type::Boolean,
+            Some("true".into()),
+            Some("true".into()),
+        ),
         number("fetch.max.bytes", Type::Int, FETCH_BYTES_MAX as u64),
         number("group.consumer.heartbeat.interval.ms", Type::Int, consumer::HEARTBEAT_MS.into()),
         number("group.consumer.session.timeout.ms", Type::Int, consumer::SESSION_MS),

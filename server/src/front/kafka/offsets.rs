@@ -2,7 +2,7 @@
 
 use super::{
     super::{Frontend, conn::Conn},
-    respond, codes, decoded, epochs,
+    codes, decoded, epochs, respond,
 };
 use crate::{
     kafka::wire::{Request, WireError},
@@ -18,7 +18,8 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{ListOffset, ListOffsets};
 use std::rc::Rc;
 
-/// The earliest local offset (KIP-405); equal to the earliest offset, since there is no tiered storage.
+/// The earliest local offset (KIP-405); equal to the earliest offset, since there is no tiered
+/// storage.
 const EARLIEST_LOCAL: i64 = -4;
 /// The last record in remote storage: there is none.
 const LATEST_TIERED: i64 = -5;
@@ -29,9 +30,18 @@ const LATEST: i64 = -1;
 const EPOCHS_SINCE: i16 = 4;
 
 /// Handles ListOffsets. Any node serves all partitions, forwarding where needed.
-pub(super) async fn list<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn list<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let mut req: ListOffsetsRequest = decoded(request)?;
-    let denied = front.remove_unauthorized(conn, (Operation::Describe, ResourceType::Topic), &mut req.topics, |topic| &topic.name);
+    let denied = front.remove_unauthorized(
+        conn,
+        (Operation::Describe, ResourceType::Topic),
+        &mut req.topics,
+        |topic| &topic.name,
+    );
     let mut partitions = Vec::new();
     for topic in &req.topics {
         partitions.extend(topic.partitions.iter().map(|p| ListOffset {
@@ -59,21 +69,36 @@ pub(super) async fn list<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request
         // Like Kafka, return no offset if the lookup needs a record and none was found.
         let needs_record = timestamp >= 0 || matches!(timestamp, NEWEST | LATEST_TIERED);
         let found = result.filter(|r| failed == codes::NONE && (!needs_record || r.time_ms >= 0));
-        let entry = ListOffsetsPartitionResponse::default().with_partition_index(index).with_error_code(failed);
-        let epoch = found.as_ref().and_then(|r| r.leader_epoch).filter(|_| request.header.version >= EPOCHS_SINCE);
+        let entry = ListOffsetsPartitionResponse::default()
+            .with_partition_index(index)
+            .with_error_code(failed);
+        let epoch = found
+            .as_ref()
+            .and_then(|r| r.leader_epoch)
+            .filter(|_| request.header.version >= EPOCHS_SINCE);
         let entry = entry.with_leader_epoch(epochs::to_wire(epoch));
-        entry.with_timestamp(found.as_ref().map_or(-1, |r| r.time_ms)).with_offset(found.map_or(-1, |r| r.offset as i64))
+        entry
+            .with_timestamp(found.as_ref().map_or(-1, |r| r.time_ms))
+            .with_offset(found.map_or(-1, |r| r.offset as i64))
     };
     let topics = req.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|p| partition(p.partition_index, p.timestamp)).collect();
+        let partitions =
+            topic.partitions.iter().map(|p| partition(p.partition_index, p.timestamp)).collect();
         ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions)
     });
     let denied = denied.into_iter().map(|topic| {
         let partition = |p: &ListOffsetsPartition| {
-            let refused = ListOffsetsPartitionResponse::default().with_partition_index(p.partition_index).with_leader_epoch(-1);
-            refused.with_error_code(codes::TOPIC_AUTHORIZATION_FAILED).with_timestamp(-1).with_offset(-1)
+            let refused = ListOffsetsPartitionResponse::default()
+                .with_partition_index(p.partition_index)
+                .with_leader_epoch(-1);
+            refused
+                .with_error_code(codes::TOPIC_AUTHORIZATION_FAILED)
+                .with_timestamp(-1)
+                .with_offset(-1)
         };
-        ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(topic.partitions.iter().map(partition).collect())
+        ListOffsetsTopicResponse::default()
+            .with_name(topic.name)
+            .with_partitions(topic.partitions.iter().map(partition).collect())
     });
     let response = ListOffsetsResponse::default().with_topics(topics.chain(denied).collect());
     respond(request, &response)

@@ -1,16 +1,19 @@
 //! Error code and message of a response, or of one of its parts.
 //!
-//! No message goes with `NONE`: it is null, as Kafka's brokers send it. The defaults of the generated messages would send an empty one.
+//! No message goes with `NONE`: it is null, as Kafka's brokers send it. The defaults of the
+//! generated messages would send an empty one.
 
 use super::{codes, groups::text};
 use crate::kafka::wire::StrBytes;
 use kafka_protocol::messages::{
-    AlterPartitionReassignmentsResponse, DescribeAclsResponse, DescribeClientQuotasResponse, DescribeClusterResponse,
-    DescribeUserScramCredentialsResponse, FindCoordinatorResponse, ListPartitionReassignmentsResponse, SaslAuthenticateResponse,
-    alter_client_quotas_response, alter_configs_response, alter_partition_reassignments_response, alter_user_scram_credentials_response,
-    create_acls_response, create_partitions_response, create_topics_response, delete_acls_response, delete_topics_response,
-    describe_configs_response, describe_user_scram_credentials_response, elect_leaders_response, find_coordinator_response,
-    incremental_alter_configs_response,
+    AlterPartitionReassignmentsResponse, DescribeAclsResponse, DescribeClientQuotasResponse,
+    DescribeClusterResponse, DescribeUserScramCredentialsResponse, FindCoordinatorResponse,
+    ListPartitionReassignmentsResponse, SaslAuthenticateResponse, alter_client_quotas_response,
+    alter_configs_response, alter_partition_reassignments_response,
+    alter_user_scram_credentials_response, create_acls_response, create_partitions_response,
+    create_topics_response, delete_acls_response, delete_topics_response,
+    describe_configs_response, describe_user_scram_credentials_response, elect_leaders_response,
+    find_coordinator_response, incremental_alter_configs_response,
 };
 use millpond_wire::messages::Failure;
 

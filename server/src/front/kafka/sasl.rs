@@ -6,12 +6,15 @@ use super::{
         conn::Conn,
         login::{self, LoginError, SaslMechanism},
     },
-    respond, codes, decoded,
+    codes, decoded,
     outcome::Outcome as _,
+    respond,
 };
 use crate::kafka::wire::{Request, StrBytes, WireError, versions};
 use bytes::Bytes;
-use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse};
+use kafka_protocol::messages::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
 use millpond_runtime::Rt;
 use std::rc::Rc;
 
@@ -23,13 +26,24 @@ pub(super) fn is_login(request: &Request) -> bool {
 /// Handles SaslHandshake, which selects the mechanism.
 pub(super) fn handshake<R: Rt>(conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let req: SaslHandshakeRequest = decoded(request)?;
-    let error_code = if login::choose(conn, &req.mechanism) { codes::NONE } else { codes::UNSUPPORTED_SASL_MECHANISM };
+    let error_code = if login::choose(conn, &req.mechanism) {
+        codes::NONE
+    } else {
+        codes::UNSUPPORTED_SASL_MECHANISM
+    };
     let names = SaslMechanism::all(conn).map(|way| StrBytes::from_static_str(way.name())).collect();
-    respond(request, &SaslHandshakeResponse::default().with_error_code(error_code).with_mechanisms(names))
+    respond(
+        request,
+        &SaslHandshakeResponse::default().with_error_code(error_code).with_mechanisms(names),
+    )
 }
 
 /// Handles SaslAuthenticate, one step of the exchange.
-pub(super) async fn authenticate<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn authenticate<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: SaslAuthenticateRequest = decoded(request)?;
     let response = SaslAuthenticateResponse::default();
     let response = match login::advance(front, conn, &req.auth_bytes).await {
@@ -40,7 +54,9 @@ pub(super) async fn authenticate<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>,
         }
         Err(LoginError::Refused(refused)) => {
             let why = StrBytes::from_string(format!("authentication failed: {refused}"));
-            response.with_error_code(codes::SASL_AUTHENTICATION_FAILED).with_error_message(Some(why))
+            response
+                .with_error_code(codes::SASL_AUTHENTICATION_FAILED)
+                .with_error_message(Some(why))
         }
     };
     respond(request, &response)

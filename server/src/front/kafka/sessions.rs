@@ -1,6 +1,10 @@
-//! Fetch sessions (KIP-227): the server caches a client's partitions, so that requests and responses carry only changes.
+//! Fetch sessions (KIP-227): the server caches a client's partitions, so that requests and
+//! responses carry only changes.
 //!
-//! A connection has at most one session, which ends with it. Sessions are charged to the core's session pool. If that is exhausted, the client gets session id 0 and sends full requests. Partitions that returned records move to the end of the read order, as a sessionless client would order them.
+//! A connection has at most one session, which ends with it. Sessions are charged to the core's
+//! session pool. If that is exhausted, the client gets session id 0 and sends full requests.
+//! Partitions that returned records move to the end of the read order, as a sessionless client
+//! would order them.
 
 use super::codes;
 use crate::{
@@ -29,7 +33,8 @@ pub(super) type Seq = u64;
 struct Part {
     topic: Rc<TopicKey>,
     req: FetchPartition,
-    /// The last reported high watermark, last stable offset and log start offset; `None` forces the next report.
+    /// The last reported high watermark, last stable offset and log start offset; `None` forces the
+    /// next report.
     reported: Option<(i64, i64, i64)>,
 }
 
@@ -59,8 +64,14 @@ pub(super) enum Plan {
 
 /// Applies a request to the connection's session. `id` is used for a new session.
 ///
-/// A session that the request uses moves into the returned plan. On error, returns the Kafka code; the session stays in `kept` unless it outgrew its limits.
-pub(super) fn plan(kept: &mut Option<Session>, pool: &Pool, id: i32, req: &FetchRequest) -> Result<Plan, i16> {
+/// A session that the request uses moves into the returned plan. On error, returns the Kafka code;
+/// the session stays in `kept` unless it outgrew its limits.
+pub(super) fn plan(
+    kept: &mut Option<Session>,
+    pool: &Pool,
+    id: i32,
+    req: &FetchRequest,
+) -> Result<Plan, i16> {
     if req.session_epoch == INITIAL {
         *kept = None;
         return Ok(Session::begin(id, pool, req).map_or(Plan::Sessionless, Plan::New));
@@ -72,7 +83,9 @@ pub(super) fn plan(kept: &mut Option<Session>, pool: &Pool, id: i32, req: &Fetch
         }
         return Ok(Plan::Sessionless);
     }
-    let Some(mut session) = kept.take_if(|_| is_kept) else { return Err(codes::FETCH_SESSION_ID_NOT_FOUND) };
+    let Some(mut session) = kept.take_if(|_| is_kept) else {
+        return Err(codes::FETCH_SESSION_ID_NOT_FOUND);
+    };
     if session.epoch != req.session_epoch {
         *kept = Some(session);
         return Err(codes::INVALID_FETCH_SESSION_EPOCH);
@@ -88,7 +101,15 @@ pub(super) fn plan(kept: &mut Option<Session>, pool: &Pool, id: i32, req: &Fetch
 impl Session {
     fn begin(id: i32, pool: &Pool, req: &FetchRequest) -> Option<Self> {
         let permit = pool.try_take(TOPIC_BYTES)?;
-        let mut this = Self { id, epoch: 1, order: BTreeMap::new(), seqs: BTreeMap::new(), next: 0, bytes: 0, permit };
+        let mut this = Self {
+            id,
+            epoch: 1,
+            order: BTreeMap::new(),
+            seqs: BTreeMap::new(),
+            next: 0,
+            bytes: 0,
+            permit,
+        };
         (this.change(pool, req) && !this.order.is_empty()).then_some(this)
     }
 
@@ -127,7 +148,8 @@ impl Session {
             part.req = req;
             return true;
         }
-        let more = PARTITION_BYTES + if self.seqs.contains_key(topic) { 0 } else { TOPIC_BYTES + topic.len() };
+        let more = PARTITION_BYTES
+            + if self.seqs.contains_key(topic) { 0 } else { TOPIC_BYTES + topic.len() };
         if self.order.len() >= PARTITIONS_MAX || !self.charge(pool, more) {
             return false;
         }
@@ -165,7 +187,8 @@ impl Session {
         self.order.iter().map(|(seq, part)| (*seq, &*part.topic, part.req))
     }
 
-    /// Records a partition's result and returns whether the response must include it. A partition with records moves to the end of the read order.
+    /// Records a partition's result and returns whether the response must include it. A partition
+    /// with records moves to the end of the read order.
     pub(super) fn record_result(&mut self, seq: Seq, read: &FetchedPartition) -> bool {
         let Some(part) = self.order.get_mut(&seq) else { return true };
         let has_records = read.records.iter().any(|records| !records.is_empty());

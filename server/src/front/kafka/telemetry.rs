@@ -1,9 +1,12 @@
-//! GetTelemetrySubscriptions (KIP-714): assigns the client instance id (`clientInstanceId()`) and subscribes to no metrics, so clients never push any.
+//! GetTelemetrySubscriptions (KIP-714): assigns the client instance id (`clientInstanceId()`) and
+//! subscribes to no metrics, so clients never push any.
 
-use super::{super::Frontend, respond, decoded};
+use super::{super::Frontend, decoded, respond};
 use crate::kafka::wire::{Request, WireError};
 use bytes::Bytes;
-use kafka_protocol::messages::{GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse};
+use kafka_protocol::messages::{
+    GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
+};
 use millpond_runtime::Rt;
 use uuid::{Builder, Uuid};
 
@@ -13,11 +16,20 @@ const PUSH_INTERVAL_MS: i32 = 5 * 60 * 1000;
 const BYTES_MAX: i32 = 1024 * 1024;
 
 /// Handles GetTelemetrySubscriptions with an empty subscription.
-pub(super) fn subscriptions<R: Rt>(front: &Frontend<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) fn subscriptions<R: Rt>(
+    front: &Frontend<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: GetTelemetrySubscriptionsRequest = decoded(request)?;
     // A nil id requests a new one.
-    let id = if req.client_instance_id == Uuid::nil() { new_id(&front.core.rt) } else { req.client_instance_id };
-    let response = GetTelemetrySubscriptionsResponse::default().with_client_instance_id(id).with_push_interval_ms(PUSH_INTERVAL_MS);
+    let id = if req.client_instance_id == Uuid::nil() {
+        new_id(&front.core.rt)
+    } else {
+        req.client_instance_id
+    };
+    let response = GetTelemetrySubscriptionsResponse::default()
+        .with_client_instance_id(id)
+        .with_push_interval_ms(PUSH_INTERVAL_MS);
     respond(request, &response.with_telemetry_max_bytes(BYTES_MAX).with_delta_temporality(true))
 }
 

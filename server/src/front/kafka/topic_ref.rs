@@ -43,18 +43,24 @@ impl TopicRef {
     pub(super) fn is_current<R: Rt>(&self, front: &Frontend<R>) -> bool {
         match &self.key {
             TopicKey::Name(_) => true,
-            TopicKey::Id(id) => name_now(front, *id, |name| self.known() == Some(name)).unwrap_or(self.name.is_none()),
+            TopicKey::Id(id) => name_now(front, *id, |name| self.known() == Some(name))
+                .unwrap_or(self.name.is_none()),
         }
     }
 
     /// Returns a copy that does not pin the request buffer.
     pub(super) fn detached(&self) -> Self {
-        Self { key: self.key.detached(), name: self.known().map(|name| StrBytes::from_string(name.to_owned())) }
+        Self {
+            key: self.key.detached(),
+            name: self.known().map(|name| StrBytes::from_string(name.to_owned())),
+        }
     }
 }
 
 /// Applies `with` to the current name of the topic with this id.
 fn name_now<R: Rt, T>(front: &Frontend<R>, id: TopicId, with: impl FnOnce(&str) -> T) -> Option<T> {
     let catalog = front.core.catalog.borrow();
-    topic_number(front, id).and_then(|number| catalog.topic_by_id(number)).map(|topic| with(&topic.name))
+    topic_number(front, id)
+        .and_then(|number| catalog.topic_by_id(number))
+        .map(|topic| with(&topic.name))
 }

@@ -1,26 +1,33 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554).
 //!
-//! As in Kafka, the changes to one user are atomic and get one result. Clients send only the salted password, and only the keys derived from it are stored.
+//! As in Kafka, the changes to one user are atomic and get one result. Clients send only the salted
+//! password, and only the keys derived from it are stored.
 
 use super::{
     super::{Frontend, conn::Conn, requests::refresh_catalog},
-    respond, codes, decoded,
+    codes, decoded,
     groups::text,
     outcome::{Outcome as _, of_controller, refused},
+    respond,
     topics::{CHANGE_MAX, change},
 };
 use crate::{
     kafka::wire::{Request, StrBytes, WireError},
     node::meta::Change,
-    security::{Credential, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, SALT_BYTES_MAX, USER_BYTES_MAX, acl::Operation},
+    security::{
+        Credential, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, SALT_BYTES_MAX, USER_BYTES_MAX,
+        acl::Operation,
+    },
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
-    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeUserScramCredentialsRequest,
-    DescribeUserScramCredentialsResponse,
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
+    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
     alter_user_scram_credentials_request::ScramCredentialUpsertion,
     alter_user_scram_credentials_response::AlterUserScramCredentialsResult,
-    describe_user_scram_credentials_response::{CredentialInfo, DescribeUserScramCredentialsResult},
+    describe_user_scram_credentials_response::{
+        CredentialInfo, DescribeUserScramCredentialsResult,
+    },
 };
 use millpond_runtime::Rt;
 use millpond_wire::messages::{AlterUser, Done, Failure, Kind, UserCredential};
@@ -37,11 +44,21 @@ pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
 }
 
 /// Handles DescribeUserScramCredentials: users and their mechanisms.
-pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn describe<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeUserScramCredentialsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Describe) {
-        let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to describe users");
-        return respond(request, &DescribeUserScramCredentialsResponse::default().with_outcome(Err(why)));
+        let why = refused(
+            codes::CLUSTER_AUTHORIZATION_FAILED,
+            "this client is not authorized to describe users",
+        );
+        return respond(
+            request,
+            &DescribeUserScramCredentialsResponse::default().with_outcome(Err(why)),
+        );
     }
     refresh_catalog(front).await;
     let catalog = front.core.catalog.borrow();
@@ -50,10 +67,13 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, req
         *times.entry(user.name).or_default() += 1;
     }
     let info = |(mechanism, kept): (&Mechanism, &Credential)| {
-        CredentialInfo::default().with_mechanism(mechanism.number()).with_iterations(kept.iterations as i32)
+        CredentialInfo::default()
+            .with_mechanism(mechanism.number())
+            .with_iterations(kept.iterations as i32)
     };
     let describe_user = |name: &str, kept: &BTreeMap<Mechanism, Credential>| {
-        let result = DescribeUserScramCredentialsResult::default().with_user(text(name)).succeeded();
+        let result =
+            DescribeUserScramCredentialsResult::default().with_user(text(name)).succeeded();
         result.with_credential_infos(kept.iter().map(info).collect())
     };
     let results = if times.is_empty() {
@@ -65,21 +85,30 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, req
                 result.with_outcome(Err(refused(code, why)))
             };
             match catalog.user(&name) {
-                _ if times > 1 => failed(codes::DUPLICATE_RESOURCE, "the request names this user more than once"),
+                _ if times > 1 => {
+                    failed(codes::DUPLICATE_RESOURCE, "the request names this user more than once")
+                }
                 Some(kept) => describe_user(&name, kept),
                 None => failed(codes::RESOURCE_NOT_FOUND, "there is no such user"),
             }
         };
         times.into_iter().map(one).collect()
     };
-    respond(request, &DescribeUserScramCredentialsResponse::default().succeeded().with_results(results))
+    respond(
+        request,
+        &DescribeUserScramCredentialsResponse::default().succeeded().with_results(results),
+    )
 }
 
 /// The credential changes for one user, or the first error.
 type UserChange = Result<AlterUser, (i16, &'static str)>;
 
 /// Handles AlterUserScramCredentials, one user at a time.
-pub(super) async fn alter<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn alter<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
     let req: AlterUserScramCredentialsRequest = decoded(request)?;
     let may = front.may_cluster(conn, Operation::Alter);
     refresh_catalog(front).await;
@@ -88,21 +117,34 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, reques
         let (is_there, mechanism) = {
             let catalog = front.core.catalog.borrow();
             let mechanism = Mechanism::of_number(deletion.mechanism);
-            (mechanism.is_some_and(|mechanism| catalog.credential(&deletion.name, mechanism).is_some()), mechanism)
+            (
+                mechanism.is_some_and(|mechanism| {
+                    catalog.credential(&deletion.name, mechanism).is_some()
+                }),
+                mechanism,
+            )
         };
-        add_change(&mut users, &deletion.name, mechanism, |_| if is_there { Ok(None) } else { Err(NOT_THERE) });
+        add_change(&mut users, &deletion.name, mechanism, |_| {
+            if is_there { Ok(None) } else { Err(NOT_THERE) }
+        });
     }
     for upsertion in req.upsertions {
         let mechanism = Mechanism::of_number(upsertion.mechanism);
-        add_change(&mut users, &upsertion.name, mechanism, |mechanism| derived(mechanism, &upsertion).map(Some));
+        add_change(&mut users, &upsertion.name, mechanism, |mechanism| {
+            derived(mechanism, &upsertion).map(Some)
+        });
     }
     let mut results = Vec::with_capacity(users.len());
     for (name, wanted) in users {
         let done = match wanted {
-            _ if !may => Err(refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to alter users")),
+            _ if !may => Err(refused(
+                codes::CLUSTER_AUTHORIZATION_FAILED,
+                "this client is not authorized to alter users",
+            )),
             Ok(wanted) => {
                 let alter = (Kind::AlterUser, |again| AlterUser { again, ..wanted.clone() });
-                let done: Result<Done, Failure> = change(front, alter, (Change::User, |_| Done {}), CHANGE_MAX).await;
+                let done: Result<Done, Failure> =
+                    change(front, alter, (Change::User, |_| Done {}), CHANGE_MAX).await;
                 done.map(drop).map_err(|failure| of_controller(&failure))
             }
             Err((code, why)) => Err(refused(code, why)),
@@ -112,7 +154,10 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, reques
     respond(request, &AlterUserScramCredentialsResponse::default().with_results(results))
 }
 
-const NOT_THERE: (i16, &str) = (codes::RESOURCE_NOT_FOUND, "there is no such user, or the user has no password for this mechanism");
+const NOT_THERE: (i16, &str) = (
+    codes::RESOURCE_NOT_FOUND,
+    "there is no such user, or the user has no password for this mechanism",
+);
 
 /// Adds an upsert or a deletion to a user's changes. The first error for a user is final.
 fn add_change(
@@ -124,12 +169,18 @@ fn add_change(
     let empty = || Ok(AlterUser { name: name.to_string(), ..AlterUser::default() });
     let wanted = users.entry(name.clone()).or_insert_with(empty);
     let Ok(user) = wanted else { return };
-    let refused = if name.is_empty() || name.len() > USER_BYTES_MAX || name.chars().any(char::is_control) {
+    let refused = if name.is_empty()
+        || name.len() > USER_BYTES_MAX
+        || name.chars().any(char::is_control)
+    {
         (codes::UNACCEPTABLE_CREDENTIAL, "a name has 1 to 255 bytes, and no control characters")
     } else if let Some(mechanism) = mechanism {
         let number = mechanism.number() as u32;
         if user.forget.contains(&number) || user.keep.iter().any(|kept| kept.mechanism == number) {
-            (codes::DUPLICATE_RESOURCE, "a user's password for one mechanism cannot be changed twice in one request")
+            (
+                codes::DUPLICATE_RESOURCE,
+                "a user's password for one mechanism cannot be changed twice in one request",
+            )
         } else {
             match what(mechanism) {
                 Ok(Some(kept)) => return user.keep.push(kept),
@@ -138,15 +189,24 @@ fn add_change(
             }
         }
     } else {
-        (codes::UNSUPPORTED_SASL_MECHANISM, "the mechanisms are SCRAM-SHA-256 (1) and SCRAM-SHA-512 (2)")
+        (
+            codes::UNSUPPORTED_SASL_MECHANISM,
+            "the mechanisms are SCRAM-SHA-256 (1) and SCRAM-SHA-512 (2)",
+        )
     };
     *wanted = Err(refused);
 }
 
 /// Derives the stored credential from a salted password.
-fn derived(mechanism: Mechanism, req: &ScramCredentialUpsertion) -> Result<UserCredential, (i16, &'static str)> {
+fn derived(
+    mechanism: Mechanism,
+    req: &ScramCredentialUpsertion,
+) -> Result<UserCredential, (i16, &'static str)> {
     let refuse = |why| Err((codes::UNACCEPTABLE_CREDENTIAL, why));
-    let Some(iterations) = u32::try_from(req.iterations).ok().filter(|n| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(n)) else {
+    let Some(iterations) = u32::try_from(req.iterations)
+        .ok()
+        .filter(|n| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(n))
+    else {
         return refuse("iterations must be from 4096 to 16384");
     };
     if req.salt.is_empty() || req.salt.len() > SALT_BYTES_MAX {
@@ -157,14 +217,24 @@ fn derived(mechanism: Mechanism, req: &ScramCredentialUpsertion) -> Result<UserC
     }
     let Credential { salt, iterations, stored_key, server_key } =
         Credential::of_salted(mechanism, &req.salted_password, req.salt.to_vec(), iterations);
-    Ok(UserCredential { mechanism: mechanism.number() as u32, iterations, salt, stored_key, server_key })
+    Ok(UserCredential {
+        mechanism: mechanism.number() as u32,
+        iterations,
+        salt,
+        stored_key,
+        server_key,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn upsertion(iterations: i32, salt: &'static [u8], salted: &'static [u8]) -> ScramCredentialUpsertion {
+    fn upsertion(
+        iterations: i32,
+        salt: &'static [u8],
+        salted: &'static [u8],
+    ) -> ScramCredentialUpsertion {
         let req = ScramCredentialUpsertion::default().with_iterations(iterations);
         req.with_salt(Bytes::from_static(salt)).with_salted_password(Bytes::from_static(salted))
     }
@@ -172,9 +242,13 @@ mod tests {
     #[test]
     fn keys_are_derived_from_salted_password() {
         let mechanism = Mechanism::ScramSha256;
-        let kept = derived(mechanism, &upsertion(4_096, b"salt", &[7; 32])).expect("it may be kept");
+        let kept =
+            derived(mechanism, &upsertion(4_096, b"salt", &[7; 32])).expect("it may be kept");
         let own = Credential::of_salted(mechanism, &[7; 32], b"salt".to_vec(), 4_096);
-        assert_eq!((kept.mechanism, kept.stored_key, kept.server_key), (1, own.stored_key, own.server_key));
+        assert_eq!(
+            (kept.mechanism, kept.stored_key, kept.server_key),
+            (1, own.stored_key, own.server_key)
+        );
         for wrong in [
             upsertion(4_095, b"salt", &[7; 32]),
             upsertion(16_385, b"salt", &[7; 32]),
@@ -184,14 +258,21 @@ mod tests {
             upsertion(4_096, b"salt", b""),
             upsertion(4_096, b"salt", &[7; 129]),
         ] {
-            assert_eq!(derived(mechanism, &wrong).expect_err("refused").0, codes::UNACCEPTABLE_CREDENTIAL);
+            assert_eq!(
+                derived(mechanism, &wrong).expect_err("refused").0,
+                codes::UNACCEPTABLE_CREDENTIAL
+            );
         }
     }
 
     #[test]
     fn one_error_rejects_all_changes_of_a_user() {
-        let keep = |mechanism: Mechanism| derived(mechanism, &upsertion(4_096, b"salt", &[7; 32])).map(Some);
-        let refused = |users: &BTreeMap<StrBytes, UserChange>| users[&text("u")].as_ref().map_err(|(code, _)| *code).cloned();
+        let keep = |mechanism: Mechanism| {
+            derived(mechanism, &upsertion(4_096, b"salt", &[7; 32])).map(Some)
+        };
+        let refused = |users: &BTreeMap<StrBytes, UserChange>| {
+            users[&text("u")].as_ref().map_err(|(code, _)| *code).cloned()
+        };
         let mut users = BTreeMap::new();
         add_change(&mut users, &text("u"), Some(Mechanism::ScramSha256), keep);
         add_change(&mut users, &text("u"), Some(Mechanism::ScramSha512), |_| Ok(None));
@@ -207,6 +288,9 @@ mod tests {
         add_change(&mut users, &text("u"), None, keep);
         assert_eq!(refused(&users), Err(codes::UNSUPPORTED_SASL_MECHANISM));
         add_change(&mut users, &text(""), Some(Mechanism::ScramSha256), keep);
-        assert_eq!(users[&text("")].as_ref().expect_err("no name").0, codes::UNACCEPTABLE_CREDENTIAL);
+        assert_eq!(
+            users[&text("")].as_ref().expect_err("no name").0,
+            codes::UNACCEPTABLE_CREDENTIAL
+        );
     }
 }

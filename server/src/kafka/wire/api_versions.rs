@@ -1,4 +1,5 @@
-//! ApiVersions, versions 0 to 4: the APIs and versions a server supports. Clients send this request first.
+//! ApiVersions, versions 0 to 4: the APIs and versions a server supports. Clients send this request
+//! first.
 //!
 //! ```text
 //!   request, 0 to 2:  nothing
@@ -10,7 +11,8 @@
 //!                     2 finalized features, array of | name | max i16 | min i16 | tags |
 //! ```
 //!
-//! Flexible from version 3, except for the response header. Version 4 also reports features whose minimum version is 0 (KAFKA-17011). Kafka's schemas: ApiVersionsRequest, ApiVersionsResponse.
+//! Flexible from version 3, except for the response header. Version 4 also reports features whose
+//! minimum version is 0 (KAFKA-17011). Kafka's schemas: ApiVersionsRequest, ApiVersionsResponse.
 
 use super::{
     Api, Reader, StrBytes, WireError, Writer,
@@ -27,7 +29,8 @@ pub const EPOCH_UNKNOWN: i64 = -1;
 /// Body of an ApiVersions request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApiVersionsRequest {
-    /// Name of the client library, empty below version 3. Kafka allows only letters, digits, dots and dashes (KIP-511); that is not checked here.
+    /// Name of the client library, empty below version 3. Kafka allows only letters, digits, dots
+    /// and dashes (KIP-511); that is not checked here.
     pub client_software_name: StrBytes,
     /// Version of the client library, empty below version 3.
     pub client_software_version: StrBytes,
@@ -90,7 +93,8 @@ impl<'a> ApiVersionsResponse<'a> {
         }
     }
 
-    /// Encodes the response to an unsupported request version: version 0, which every client can read, with the supported range (KIP-511).
+    /// Encodes the response to an unsupported request version: version 0, which every client can
+    /// read, with the supported range (KIP-511).
     #[must_use]
     pub fn unsupported(correlation_id: i32) -> Vec<Bytes> {
         let this = Self { error_code: UNSUPPORTED_VERSION, ..Self::new(&[versions::API_VERSIONS]) };
@@ -98,7 +102,11 @@ impl<'a> ApiVersionsResponse<'a> {
     }
 }
 
-fn write_features(w: &mut Writer, features: &[&Feature<'_>], ends: impl Fn(&Feature<'_>) -> [i16; 2]) {
+fn write_features(
+    w: &mut Writer,
+    features: &[&Feature<'_>],
+    ends: impl Fn(&Feature<'_>) -> [i16; 2],
+) {
     w.array(features, |w, feature| {
         w.string(feature.name);
         ends(feature).into_iter().for_each(|n| w.i16(n));
@@ -120,12 +128,20 @@ impl ResponseBody for ApiVersionsResponse<'_> {
         if version >= 1 {
             w.i32(self.throttle_time_ms);
         }
-        let supported: Vec<_> = self.supported_features.iter().filter(|feature| version >= 4 || feature.min > 0).collect();
+        let supported: Vec<_> = self
+            .supported_features
+            .iter()
+            .filter(|feature| version >= 4 || feature.min > 0)
+            .collect();
         let finalized: Vec<_> = self.finalized_features.iter().collect();
         w.tags(|tags| {
-            tags.put(0, supported, Vec::new(), |w, features| write_features(w, &features, |f| [f.min, f.max]));
+            tags.put(0, supported, Vec::new(), |w, features| {
+                write_features(w, &features, |f| [f.min, f.max])
+            });
             tags.put(1, self.finalized_features_epoch, EPOCH_UNKNOWN, Writer::i64);
-            tags.put(2, finalized, Vec::new(), |w, features| write_features(w, &features, |f| [f.max, f.min]));
+            tags.put(2, finalized, Vec::new(), |w, features| {
+                write_features(w, &features, |f| [f.max, f.min])
+            });
         });
     }
 }

@@ -1,4 +1,6 @@
-//! The embedded consumer protocol: subscriptions and assignments (`ConsumerProtocolSubscription`, `ConsumerProtocolAssignment`). The coordinator forwards them as opaque bytes; this module is for code that inspects them.
+//! The embedded consumer protocol: subscriptions and assignments (`ConsumerProtocolSubscription`,
+//! `ConsumerProtocolAssignment`). The coordinator forwards them as opaque bytes; this module is for
+//! code that inspects them.
 //!
 //! ```text
 //!   | version i16 | topics: [string]                   | more ... |   a subscription
@@ -12,7 +14,8 @@ use millpond_wire::messages::TopicPartitions;
 const PARTITIONS: &str = "assigned partitions";
 const TOPICS: &str = "topics of a subscription";
 
-/// Decodes the partitions of an assignment, ignoring later fields. Empty input is an empty assignment.
+/// Decodes the partitions of an assignment, ignoring later fields. Empty input is an empty
+/// assignment.
 pub fn assigned(bytes: &Bytes) -> Result<Vec<TopicPartitions>, WireError> {
     if bytes.is_empty() {
         return Ok(Vec::new());

@@ -2,7 +2,8 @@
 
 /// Error decoding a request or encoding a response.
 ///
-/// Only [`WireError::Encode`] is the server's fault. After a decoding error the connection cannot be read further, except after [`WireError::Version`], whose frame was intact.
+/// Only [`WireError::Encode`] is the server's fault. After a decoding error the connection cannot
+/// be read further, except after [`WireError::Version`], whose frame was intact.
 ///
 /// `what` is the field name in Kafka's message schemas, and `at` is a byte offset into the input.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -12,7 +13,9 @@ pub enum WireError {
     #[error("invalid frame length {0}; is the peer using another protocol?")]
     FrameLength(i32),
     /// A frame longer than this side accepts.
-    #[error("frame of {claimed} bytes exceeds the limit of {limit}; is the peer using another protocol?")]
+    #[error(
+        "frame of {claimed} bytes exceeds the limit of {limit}; is the peer using another protocol?"
+    )]
     FrameTooLarge {
         /// The declared length, in bytes.
         claimed: usize,
@@ -42,7 +45,10 @@ pub enum WireError {
         length: i32,
     },
     /// More elements than the bytes that are left can hold.
-    #[error("{what}: {count} elements of at least {least} bytes declared before byte {at}, but only {left} bytes remain")]
+    #[error(
+        "{what}: {count} elements of at least {least} bytes declared before byte {at}, but only \
+         {left} bytes remain"
+    )]
     Count {
         /// The array.
         what: &'static str,

@@ -16,11 +16,13 @@
 //!               | tags from 12: 0 | diverging epoch i32 | its end i64 | tags |, 1 | leader i32 | its epoch i32 | tags | |
 //! ```
 //!
-//! Flexible from version 12. The tagged partition fields of versions 17 and 18 are sent only by replicas and are ignored. Records are separate buffers of the response, copied only if small. Kafka's schemas: FetchRequest, FetchResponse.
+//! Flexible from version 12. The tagged partition fields of versions 17 and 18 are sent only by
+//! replicas and are ignored. Records are separate buffers of the response, copied only if small.
+//! Kafka's schemas: FetchRequest, FetchResponse.
 
 use super::{
-    Api, CurrentLeader, Element, NodeEndpoint, Reader, StrBytes, Table, TopicKey, WireError, Writer, header::ResponseBody, table::least_bytes,
-    versions::FETCH,
+    Api, CurrentLeader, Element, NodeEndpoint, Reader, StrBytes, Table, TopicKey, WireError,
+    Writer, header::ResponseBody, table::least_bytes, versions::FETCH,
 };
 use bytes::Bytes;
 
@@ -34,7 +36,8 @@ const REPLICAS_TAGGED_SINCE: i16 = 15;
 /// First version whose response includes the leaders' endpoints.
 const ENDPOINTS_SINCE: i16 = 16;
 
-/// First version in which a replica sends its directory id. `WATERMARKS_SINCE` adds its high watermark. Consumers send neither.
+/// First version in which a replica sends its directory id. `WATERMARKS_SINCE` adds its high
+/// watermark. Consumers send neither.
 const DIRECTORIES_SINCE: i16 = 17;
 const WATERMARKS_SINCE: i16 = 18;
 
@@ -116,7 +119,11 @@ impl FetchRequest {
             session_id: if in_session { r.i32("SessionId")? } else { 0 },
             session_epoch: if in_session { r.i32("SessionEpoch")? } else { UNKNOWN },
             topics: Table::read(r, version, "Topics")?,
-            forgotten: if in_session { Table::read(r, version, "ForgottenTopicsData")? } else { Table::empty() },
+            forgotten: if in_session {
+                Table::read(r, version, "ForgottenTopicsData")?
+            } else {
+                Table::empty()
+            },
             rack_id: if version >= 11 { r.string("RackId")? } else { StrBytes::new() },
         };
         r.tags("FetchRequest", |tag, r| {
@@ -141,7 +148,10 @@ impl Element for FetchTopic {
     }
 
     fn read(r: &mut Reader, version: i16) -> Result<Self, WireError> {
-        let this = Self { topic: TopicKey::read(r, version >= IDS_SINCE)?, partitions: Table::read(r, version, "Partitions")? };
+        let this = Self {
+            topic: TopicKey::read(r, version >= IDS_SINCE)?,
+            partitions: Table::read(r, version, "Partitions")?,
+        };
         r.skip_tags("FetchTopic")?;
         Ok(this)
     }
@@ -150,8 +160,17 @@ impl Element for FetchTopic {
 impl Element for FetchPartition {
     fn least_bytes(version: i16) -> usize {
         let later = [(5, size_of::<i64>()), (9, size_of::<i32>()), (12, size_of::<i32>())];
-        let later = later.iter().filter(|(from, _)| version >= *from).map(|(_, bytes)| bytes).sum::<usize>();
-        least_bytes(FETCH.is_flexible(version), 2 * size_of::<i32>() + size_of::<i64>() + later, 0, 0)
+        let later = later
+            .iter()
+            .filter(|(from, _)| version >= *from)
+            .map(|(_, bytes)| bytes)
+            .sum::<usize>();
+        least_bytes(
+            FETCH.is_flexible(version),
+            2 * size_of::<i32>() + size_of::<i64>() + later,
+            0,
+            0,
+        )
     }
 
     fn read(r: &mut Reader, version: i16) -> Result<Self, WireError> {
@@ -160,7 +179,11 @@ impl Element for FetchPartition {
             current_leader_epoch: if version >= 9 { r.i32("CurrentLeaderEpoch")? } else { UNKNOWN },
             fetch_offset: r.i64("FetchOffset")?,
             last_fetched_epoch: if version >= 12 { r.i32("LastFetchedEpoch")? } else { UNKNOWN },
-            log_start_offset: if version >= 5 { r.i64("LogStartOffset")? } else { i64::from(UNKNOWN) },
+            log_start_offset: if version >= 5 {
+                r.i64("LogStartOffset")?
+            } else {
+                i64::from(UNKNOWN)
+            },
             partition_max_bytes: r.i32("PartitionMaxBytes")?,
         };
         r.tags("FetchPartition", |tag, r| match tag {
@@ -178,7 +201,10 @@ impl Element for ForgottenTopic {
     }
 
     fn read(r: &mut Reader, version: i16) -> Result<Self, WireError> {
-        let this = Self { topic: TopicKey::read(r, version >= IDS_SINCE)?, partitions: Table::read(r, version, "Partitions")? };
+        let this = Self {
+            topic: TopicKey::read(r, version >= IDS_SINCE)?,
+            partitions: Table::read(r, version, "Partitions")?,
+        };
         r.skip_tags("ForgottenTopic")?;
         Ok(this)
     }
@@ -195,7 +221,8 @@ pub struct FetchResponse {
     pub session_id: i32,
     /// Results per topic.
     pub topics: Vec<FetchedTopic>,
-    /// Endpoints of the current leaders of partitions requested from the wrong broker, from version 16.
+    /// Endpoints of the current leaders of partitions requested from the wrong broker, from
+    /// version 16.
     pub node_endpoints: Vec<NodeEndpoint>,
 }
 
@@ -221,15 +248,18 @@ pub struct FetchedPartition {
     pub last_stable_offset: i64,
     /// Log start offset, -1 if unknown; from version 5.
     pub log_start_offset: i64,
-    /// End of the client's last fetched epoch if its log has diverged (KIP-595), or [`EpochEnd::UNKNOWN`]; from version 12.
+    /// End of the client's last fetched epoch if its log has diverged (KIP-595), or
+    /// [`EpochEnd::UNKNOWN`]; from version 12.
     pub diverging_epoch: EpochEnd,
-    /// The current leader if the client's metadata is stale, or [`CurrentLeader::UNKNOWN`]; from version 12.
+    /// The current leader if the client's metadata is stale, or [`CurrentLeader::UNKNOWN`]; from
+    /// version 12.
     pub current_leader: CurrentLeader,
     /// Aborted transactions among the records; `None` for `read_uncommitted`.
     pub aborted_transactions: Option<Vec<AbortedTransaction>>,
     /// The replica the client should fetch from (KIP-392), -1 for none; from version 11.
     pub preferred_read_replica: i32,
-    /// Complete, consecutive record batches in any number of slices. The first may start before the requested offset.
+    /// Complete, consecutive record batches in any number of slices. The first may start before the
+    /// requested offset.
     pub records: Vec<Bytes>,
 }
 

@@ -8,7 +8,9 @@
 //!                        version 0 ends here      version 1
 //! ```
 //!
-//! The client id is never compact (KIP-482): a server must be able to read it from an ApiVersions request of any version, even an unknown one. [`Api::request_header`] and [`Api::response_header`] map API versions to header versions.
+//! The client id is never compact (KIP-482): a server must be able to read it from an ApiVersions
+//! request of any version, even an unknown one. [`Api::request_header`] and
+//! [`Api::response_header`] map API versions to header versions.
 
 use super::{
     Reader, WireError, Writer,
@@ -31,12 +33,14 @@ pub struct RequestHeader {
 }
 
 impl RequestHeader {
-    /// Reads a header of version 0 to 2 and returns it with the remaining bytes. Version 0 has no client id; only one API used it, which Kafka has removed.
+    /// Reads a header of version 0 to 2 and returns it with the remaining bytes. Version 0 has no
+    /// client id; only one API used it, which Kafka has removed.
     pub fn read(frame: Bytes, header_version: i16) -> Result<(Self, Bytes), WireError> {
         let mut r = Reader::new(frame, header_version >= 2);
         let (key, version) = (r.i16("RequestApiKey")?, r.i16("RequestApiVersion")?);
         let correlation_id = r.i32("CorrelationId")?;
-        let client_id = if header_version >= 1 { r.legacy_nullable_string("ClientId")? } else { None };
+        let client_id =
+            if header_version >= 1 { r.legacy_nullable_string("ClientId")? } else { None };
         r.skip_tags("RequestHeader")?;
         Ok((Self { key, version, correlation_id, client_id }, r.rest()))
     }
@@ -54,7 +58,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Reads the header of a frame. The API version only selects the header format and may be unsupported ([`Api::check`]). An unknown API key is an error.
+    /// Reads the header of a frame. The API version only selects the header format and may be
+    /// unsupported ([`Api::check`]). An unknown API key is an error.
     pub fn read(frame: Bytes) -> Result<Self, WireError> {
         let mut peek = Reader::new(frame.clone(), false);
         let (key, version) = (peek.i16("RequestApiKey")?, peek.i16("RequestApiVersion")?);

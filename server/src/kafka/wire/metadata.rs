@@ -13,7 +13,10 @@
 //!
 //! Flexible from 9 on. Kafka's schemas: MetadataRequest, MetadataResponse.
 
-use super::{Api, Element, Reader, StrBytes, Table, TopicId, WireError, Writer, header::ResponseBody, table::least_bytes, versions::METADATA};
+use super::{
+    Api, Element, Reader, StrBytes, Table, TopicId, WireError, Writer, header::ResponseBody,
+    table::least_bytes, versions::METADATA,
+};
 use bytes::Bytes;
 
 /// Sentinel for authorized operations that were not requested.
@@ -22,7 +25,8 @@ pub const OPERATIONS_UNKNOWN: i32 = i32::MIN;
 /// Body of a Metadata request.
 #[derive(Clone, Debug)]
 pub struct MetadataRequest {
-    /// The requested topics: `None` for all, an empty table for none. Version 0 has no null; its empty array means all and decodes as `None`.
+    /// The requested topics: `None` for all, an empty table for none. Version 0 has no null; its
+    /// empty array means all and decodes as `None`.
     pub topics: Option<Table<MetadataRequestTopic>>,
     /// Whether to create missing topics if auto-creation is enabled. True below version 4.
     pub allow_auto_topic_creation: bool,
@@ -43,7 +47,12 @@ pub struct MetadataRequestTopic {
 
 impl Element for MetadataRequestTopic {
     fn least_bytes(version: i16) -> usize {
-        least_bytes(METADATA.is_flexible(version), if version >= 10 { size_of::<TopicId>() } else { 0 }, 1, 0)
+        least_bytes(
+            METADATA.is_flexible(version),
+            if version >= 10 { size_of::<TopicId>() } else { 0 },
+            1,
+            0,
+        )
     }
 
     fn read(r: &mut Reader, version: i16) -> Result<Self, WireError> {
@@ -64,10 +73,17 @@ impl MetadataRequest {
             _ => Table::read_nullable(r, version, "Topics")?,
         };
         let allow_auto_topic_creation = version < 4 || r.bool("AllowAutoTopicCreation")?;
-        let include_cluster_authorized_operations = (8..=10).contains(&version) && r.bool("IncludeClusterAuthorizedOperations")?;
-        let include_topic_authorized_operations = version >= 8 && r.bool("IncludeTopicAuthorizedOperations")?;
+        let include_cluster_authorized_operations =
+            (8..=10).contains(&version) && r.bool("IncludeClusterAuthorizedOperations")?;
+        let include_topic_authorized_operations =
+            version >= 8 && r.bool("IncludeTopicAuthorizedOperations")?;
         r.skip_tags("MetadataRequest")?;
-        Ok(Self { topics, allow_auto_topic_creation, include_cluster_authorized_operations, include_topic_authorized_operations })
+        Ok(Self {
+            topics,
+            allow_auto_topic_creation,
+            include_cluster_authorized_operations,
+            include_topic_authorized_operations,
+        })
     }
 }
 

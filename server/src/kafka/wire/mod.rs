@@ -4,11 +4,16 @@
 //!   | len i32 | request header | request body |          | len i32 | response header | response body |
 //! ```
 //!
-//! This module is pure: it has no access to sockets, topics or groups. Client input never causes a panic, and no declared length is allocated before its bytes arrive. Record batches pass through as slices in both directions, neither copied nor parsed; `millpond-batch` parses them.
+//! This module is pure: it has no access to sockets, topics or groups. Client input never causes a
+//! panic, and no declared length is allocated before its bytes arrive. Record batches pass through
+//! as slices in both directions, neither copied nor parsed; `millpond-batch` parses them.
 //!
-//! The hot-path and bootstrap messages have handwritten codecs: [`produce`], [`fetch`], [`metadata`], [`api_versions`]. All other requests are decoded by the `kafka-protocol` crate, which trusts lengths, so [`guard`] validates them first.
+//! The hot-path and bootstrap messages have handwritten codecs: [`produce`], [`fetch`],
+//! [`metadata`], [`api_versions`]. All other requests are decoded by the `kafka-protocol` crate,
+//! which trusts lengths, so [`guard`] validates them first.
 //!
-//! Bytes after the last field of a body are ignored, as in Kafka. librdkafka (up to at least 2.16) sends three extra bytes in a Metadata request for all topics, which pattern subscriptions use.
+//! Bytes after the last field of a body are ignored, as in Kafka. librdkafka (up to at least 2.16)
+//! sends three extra bytes in a Metadata request for all topics, which pattern subscriptions use.
 //!
 //! Modules, in reading order:
 //! - [`frame`]: the length prefix
@@ -40,7 +45,7 @@ pub mod versions;
 pub mod write;
 
 pub use error::WireError;
-pub use header::{ResponseBody, Request, RequestHeader, response};
+pub use header::{Request, RequestHeader, ResponseBody, response};
 pub use read::{Reader, StrBytes, TopicId};
 pub use table::{Element, Table};
 pub use topic::{CurrentLeader, NodeEndpoint, TopicKey};

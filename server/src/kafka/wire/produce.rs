@@ -12,13 +12,17 @@
 //!               | tags from 9: 0 | leader i32 | its epoch i32 | tags |, from 10 |
 //! ```
 //!
-//! Flexible from version 9. From version 10, a request to the wrong broker returns the current leader (KIP-951). From version 12, a transactional batch implicitly adds its partition to the transaction (KIP-890). Records are an unparsed slice of the request. Kafka's schemas: ProduceRequest, ProduceResponse.
+//! Flexible from version 9. From version 10, a request to the wrong broker returns the current
+//! leader (KIP-951). From version 12, a transactional batch implicitly adds its partition to the
+//! transaction (KIP-890). Records are an unparsed slice of the request. Kafka's schemas:
+//! ProduceRequest, ProduceResponse.
 //!
-//! Versions below 3 carried older message sets. They are advertised and refused, see [`Api::advertised_min`].
+//! Versions below 3 carried older message sets. They are advertised and refused, see
+//! [`Api::advertised_min`].
 
 use super::{
-    Api, CurrentLeader, Element, NodeEndpoint, Reader, StrBytes, Table, TopicKey, WireError, Writer, header::ResponseBody, table::least_bytes,
-    versions::PRODUCE,
+    Api, CurrentLeader, Element, NodeEndpoint, Reader, StrBytes, Table, TopicKey, WireError,
+    Writer, header::ResponseBody, table::least_bytes, versions::PRODUCE,
 };
 use bytes::Bytes;
 
@@ -32,7 +36,8 @@ const LEADERS_SINCE: i16 = 10;
 pub struct ProduceRequest {
     /// The producer's transactional id, if any.
     pub transactional_id: Option<StrBytes>,
-    /// Acknowledgement mode: 1 or -1 (all) responds once the batches are durable; 0 sends no response, even on errors.
+    /// Acknowledgement mode: 1 or -1 (all) responds once the batches are durable; 0 sends no
+    /// response, even on errors.
     pub acks: i16,
     /// How long the client waits, in milliseconds.
     pub timeout_ms: i32,
@@ -80,7 +85,10 @@ impl Element for ProduceTopic {
     }
 
     fn read(r: &mut Reader, version: i16) -> Result<Self, WireError> {
-        let this = Self { topic: TopicKey::read(r, version >= IDS_SINCE)?, partitions: Table::read(r, version, "PartitionData")? };
+        let this = Self {
+            topic: TopicKey::read(r, version >= IDS_SINCE)?,
+            partitions: Table::read(r, version, "PartitionData")?,
+        };
         r.skip_tags("TopicProduceData")?;
         Ok(this)
     }
@@ -135,7 +143,8 @@ pub struct ProducePartitionResponse {
     pub record_errors: Vec<RecordError>,
     /// Human-readable error message, from version 8.
     pub error_message: Option<StrBytes>,
-    /// The current leader if the client's metadata is stale, or [`CurrentLeader::UNKNOWN`]; from version 10.
+    /// The current leader if the client's metadata is stale, or [`CurrentLeader::UNKNOWN`]; from
+    /// version 10.
     pub current_leader: CurrentLeader,
 }
 

@@ -8,7 +8,9 @@
 //!   tags, only in flexible versions, at the end of every structure: | n uvarint | n × | tag uvarint | len uvarint | len bytes | |
 //! ```
 //!
-//! A [`Reader`] is configured for one of the two encodings. Strings and bytes are slices of the input, never copies. No length or count causes an allocation before its bytes are known to be present.
+//! A [`Reader`] is configured for one of the two encodings. Strings and bytes are slices of the
+//! input, never copies. No length or count causes an allocation before its bytes are known to be
+//! present.
 
 use super::WireError;
 use bytes::Bytes;
@@ -140,7 +142,12 @@ impl Reader {
         self.array(what).map(TopicId)
     }
 
-    fn seven_bits(&mut self, bytes_max: usize, last_max: u8, what: &'static str) -> Result<u64, WireError> {
+    fn seven_bits(
+        &mut self,
+        bytes_max: usize,
+        last_max: u8,
+        what: &'static str,
+    ) -> Result<u64, WireError> {
         let (from, mut n) = (self.at, 0_u64);
         for place in 0..bytes_max {
             let [byte] = self.array(what)?;
@@ -184,7 +191,11 @@ impl Reader {
         }
         match legacy(self, what)? {
             -1 => Ok(None),
-            n => usize::try_from(n).map(Some).map_err(|_| WireError::Length { what, at: self.at, length: n }),
+            n => usize::try_from(n).map(Some).map_err(|_| WireError::Length {
+                what,
+                at: self.at,
+                length: n,
+            }),
         }
     }
 
@@ -192,21 +203,29 @@ impl Reader {
         self.i16(what).map(i32::from)
     }
 
-    /// Reads the length of a nullable string and checks that its bytes are present, without consuming them.
+    /// Reads the length of a nullable string and checks that its bytes are present, without
+    /// consuming them.
     pub fn string_length(&mut self, what: &'static str) -> Result<Option<usize>, WireError> {
         let length = self.length(Self::narrow, what)?;
         self.within(length, what)
     }
 
-    /// Reads the length of nullable bytes or records and checks that they are present, without consuming them.
+    /// Reads the length of nullable bytes or records and checks that they are present, without
+    /// consuming them.
     pub fn bytes_length(&mut self, what: &'static str) -> Result<Option<usize>, WireError> {
         let length = self.length(Self::i32, what)?;
         self.within(length, what)
     }
 
-    fn within(&self, length: Option<usize>, what: &'static str) -> Result<Option<usize>, WireError> {
+    fn within(
+        &self,
+        length: Option<usize>,
+        what: &'static str,
+    ) -> Result<Option<usize>, WireError> {
         match length {
-            Some(wanted) if wanted > self.left() => Err(WireError::Short { what, at: self.at, wanted, left: self.left() }),
+            Some(wanted) if wanted > self.left() => {
+                Err(WireError::Short { what, at: self.at, wanted, left: self.left() })
+            }
             length => Ok(length),
         }
     }
@@ -227,8 +246,12 @@ impl Reader {
         length.map(|n| self.text(n, what)).transpose()
     }
 
-    /// Reads a nullable string in the legacy encoding even in a flexible message, as the header's client id requires.
-    pub fn legacy_nullable_string(&mut self, what: &'static str) -> Result<Option<StrBytes>, WireError> {
+    /// Reads a nullable string in the legacy encoding even in a flexible message, as the header's
+    /// client id requires.
+    pub fn legacy_nullable_string(
+        &mut self,
+        what: &'static str,
+    ) -> Result<Option<StrBytes>, WireError> {
         let flexible = std::mem::replace(&mut self.flexible, false);
         let string = self.nullable_string(what);
         self.flexible = flexible;
@@ -246,25 +269,40 @@ impl Reader {
         length.map(|n| self.slice(n, what)).transpose()
     }
 
-    /// Reads an array length and checks that the remaining input can hold that many elements of `least_bytes` each.
+    /// Reads an array length and checks that the remaining input can hold that many elements of
+    /// `least_bytes` each.
     pub fn count(&mut self, least_bytes: usize, what: &'static str) -> Result<usize, WireError> {
         self.nullable_count(least_bytes, what)?.ok_or(WireError::Null { what })
     }
 
     /// [`Reader::count`], or null.
-    pub fn nullable_count(&mut self, least_bytes: usize, what: &'static str) -> Result<Option<usize>, WireError> {
+    pub fn nullable_count(
+        &mut self,
+        least_bytes: usize,
+        what: &'static str,
+    ) -> Result<Option<usize>, WireError> {
         let Some(count) = self.length(Self::i32, what)? else { return Ok(None) };
         self.fits(count, least_bytes, what).map(Some)
     }
 
-    fn fits(&self, count: usize, least_bytes: usize, what: &'static str) -> Result<usize, WireError> {
+    fn fits(
+        &self,
+        count: usize,
+        least_bytes: usize,
+        what: &'static str,
+    ) -> Result<usize, WireError> {
         let (least, left) = (least_bytes.max(1), self.left());
-        if count > left / least { Err(WireError::Count { what, at: self.at, count, least, left }) } else { Ok(count) }
+        if count > left / least {
+            Err(WireError::Count { what, at: self.at, count, least, left })
+        } else {
+            Ok(count)
+        }
     }
 
     /// Reads the tagged fields that end a structure in flexible versions, and returns their number.
     ///
-    /// For a tag it recognizes, `known` must consume the whole value and return true. Other fields are skipped.
+    /// For a tag it recognizes, `known` must consume the whole value and return true. Other fields
+    /// are skipped.
     pub fn tags(
         &mut self,
         what: &'static str,

@@ -1,6 +1,7 @@
 //! Request schemas, detailed enough to validate a body without decoding it.
 //!
-//! The table is generated from Kafka's own schemas. It covers every version in Kafka 4.1, including some newer than those in [`versions`](super::versions).
+//! The table is generated from Kafka's own schemas. It covers every version in Kafka 4.1, including
+//! some newer than those in [`versions`](super::versions).
 
 mod table;
 
@@ -57,7 +58,14 @@ pub(super) enum Kind {
 /// Sentinel above every Kafka version.
 const NO_VERSION: i16 = i16::MAX;
 
-const fn schema(key: i16, name: &'static str, min: i16, max: i16, flexible: i16, fields: &'static [Field]) -> Schema {
+const fn schema(
+    key: i16,
+    name: &'static str,
+    min: i16,
+    max: i16,
+    flexible: i16,
+    fields: &'static [Field],
+) -> Schema {
     Schema { key, name, min, max, flexible, fields }
 }
 
@@ -142,7 +150,8 @@ impl Kind {
             Self::Bytes | Self::Array(_) => size_of::<i32>(),
             Self::Struct(fields) => {
                 let own = fields.iter().filter(|field| field.is_in(version) && field.tag.is_none());
-                own.map(|field| field.least_bytes(version, flexible)).sum::<usize>() + usize::from(flexible)
+                own.map(|field| field.least_bytes(version, flexible)).sum::<usize>()
+                    + usize::from(flexible)
             }
         }
     }
@@ -151,7 +160,8 @@ impl Kind {
 impl Schema {
     /// The schema of a request, and whether this version of it is flexible.
     pub(super) fn of(key: i16, version: i16) -> Result<(&'static Self, bool), WireError> {
-        let this = table::SCHEMAS.iter().find(|schema| schema.key == key).ok_or(WireError::Api { key })?;
+        let this =
+            table::SCHEMAS.iter().find(|schema| schema.key == key).ok_or(WireError::Api { key })?;
         let Self { name, min, max, flexible, .. } = *this;
         if !(min..=max).contains(&version) {
             return Err(WireError::Version { name, version, min, max });

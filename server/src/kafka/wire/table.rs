@@ -12,7 +12,8 @@ pub trait Element: Sized {
     fn read(r: &mut Reader, version: i16) -> Result<Self, WireError>;
 }
 
-/// Returns the minimum size of a structure with `fixed` bytes of fixed-size fields, `strings` strings, and `arrays` fields of bytes, records or arrays.
+/// Returns the minimum size of a structure with `fixed` bytes of fixed-size fields, `strings`
+/// strings, and `arrays` fields of bytes, records or arrays.
 #[must_use]
 pub fn least_bytes(flexible: bool, fixed: usize, strings: usize, arrays: usize) -> usize {
     // The last byte counts the tagged fields.
@@ -47,7 +48,11 @@ impl<T: Element> Table<T> {
     }
 
     /// [`Table::read`], or null.
-    pub fn read_nullable(r: &mut Reader, version: i16, what: &'static str) -> Result<Option<Self>, WireError> {
+    pub fn read_nullable(
+        r: &mut Reader,
+        version: i16,
+        what: &'static str,
+    ) -> Result<Option<Self>, WireError> {
         let Some(count) = r.nullable_count(T::least_bytes(version), what)? else { return Ok(None) };
         let at = r.clone();
         for _ in 0..count {
@@ -79,7 +84,9 @@ impl<T: Element> Table<T> {
         let (mut at, version) = (self.at.clone(), self.version);
         (0..self.count).map(move |_| {
             let element = at.as_mut().map(|r| T::read(r, version));
-            element.and_then(Result::ok).expect("the elements were validated when the table was read")
+            element
+                .and_then(Result::ok)
+                .expect("the elements were validated when the table was read")
         })
     }
 }

@@ -1,6 +1,8 @@
 //! Shared test helpers. The `kafka-protocol` crate is the reference implementation.
 
-use super::{ResponseBody, CurrentLeader, NodeEndpoint, StrBytes, TopicId, TopicKey, WireError, Writer};
+use super::{
+    CurrentLeader, NodeEndpoint, ResponseBody, StrBytes, TopicId, TopicKey, WireError, Writer,
+};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
     messages::{ResponseHeader, TopicName},
@@ -15,11 +17,13 @@ pub(crate) fn reference_encode(message: &impl Encodable, version: i16) -> Bytes 
     out.freeze()
 }
 
-/// Encodes a response and decodes all of it with `kafka-protocol`, checking the frame length and correlation id.
+/// Encodes a response and decodes all of it with `kafka-protocol`, checking the frame length and
+/// correlation id.
 pub(crate) fn reference_decode<A: ResponseBody, T: Decodable>(response: &A, version: i16) -> T {
     let frame = Bytes::from(response.frame(version, 4711).concat());
     let mut rest = strip_length(frame);
-    let header = ResponseHeader::decode(&mut rest, A::API.response_header(version)).expect("a header");
+    let header =
+        ResponseHeader::decode(&mut rest, A::API.response_header(version)).expect("a header");
     assert_eq!(header.correlation_id, 4711);
     let message = T::decode(&mut rest, version).expect("a body of this version");
     assert!(rest.is_empty(), "{} bytes follow", rest.len());
@@ -53,7 +57,9 @@ pub(crate) fn key(name: &StrBytes, by_id: bool) -> TopicKey {
 }
 
 /// Splits a topic key into the name and id fields of `kafka-protocol`, only one of which is set.
-pub(crate) fn named<T: TryFrom<Vec<u8>, Error: std::fmt::Debug>>(topic: &TopicKey) -> (TopicName, T) {
+pub(crate) fn named<T: TryFrom<Vec<u8>, Error: std::fmt::Debug>>(
+    topic: &TopicKey,
+) -> (TopicName, T) {
     match topic {
         TopicKey::Name(name) => (TopicName(name.clone()), uuid(TopicId::ZERO)),
         TopicKey::Id(id) => (TopicName::default(), uuid(*id)),
@@ -62,13 +68,17 @@ pub(crate) fn named<T: TryFrom<Vec<u8>, Error: std::fmt::Debug>>(topic: &TopicKe
 
 /// Generates a known or unknown current leader.
 pub(crate) fn leader() -> impl Strategy<Value = CurrentLeader> {
-    (-1..3_i32, -1..3_i32).prop_map(|(leader_id, leader_epoch)| CurrentLeader { leader_id, leader_epoch })
+    (-1..3_i32, -1..3_i32)
+        .prop_map(|(leader_id, leader_epoch)| CurrentLeader { leader_id, leader_epoch })
 }
 
 /// Generates broker endpoints.
 pub(crate) fn endpoints() -> impl Strategy<Value = Vec<NodeEndpoint>> {
     let one = (any::<i32>(), text(), any::<i32>(), proptest::option::of(text()));
-    proptest::collection::vec(one.prop_map(|(node_id, host, port, rack)| NodeEndpoint { node_id, host, port, rack }), 0..3)
+    proptest::collection::vec(
+        one.prop_map(|(node_id, host, port, rack)| NodeEndpoint { node_id, host, port, rack }),
+        0..3,
+    )
 }
 
 /// Generates an arbitrary short string.
@@ -84,7 +94,8 @@ pub(crate) fn records() -> impl Strategy<Value = Bytes> {
     ]
 }
 
-/// Calls `read` with mutations of the valid `body`. Truncations must be rejected, and no mutation may panic.
+/// Calls `read` with mutations of the valid `body`. Truncations must be rejected, and no mutation
+/// may panic.
 pub(crate) fn check_mutations<T>(body: &Bytes, read: impl Fn(Bytes) -> Result<T, WireError>) {
     assert!(read(body.clone()).is_ok(), "the original body is invalid");
     for n in 0..body.len() {
@@ -102,7 +113,8 @@ pub(crate) fn check_mutations<T>(body: &Bytes, read: impl Fn(Bytes) -> Result<T,
         for byte in [0, 1, 2, 0x7f, 0x80, 0xff, body[at] ^ 1, body[at].wrapping_add(1)] {
             over(at, &[byte]);
         }
-        // A length may begin anywhere: legacy ones of four bytes and of two, and a compact one that takes the place of one byte.
+        // A length may begin anywhere: legacy ones of four bytes and of two, and a compact one that
+        // takes the place of one byte.
         for length in [i32::MAX, i32::MIN, -2, -1, 0x00ff_ffff] {
             over(at, &length.to_be_bytes());
         }

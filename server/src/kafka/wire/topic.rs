@@ -2,7 +2,8 @@
 
 use super::{Reader, StrBytes, TopicId, WireError, Writer, table::least_bytes, write::Tags};
 
-/// A topic name or id, as used in a request and its response. The id (KIP-516) distinguishes a recreated topic from its predecessor.
+/// A topic name or id, as used in a request and its response. The id (KIP-516) distinguishes a
+/// recreated topic from its predecessor.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicKey {
     /// Its name.
@@ -14,7 +15,11 @@ pub enum TopicKey {
 impl TopicKey {
     /// Returns the minimum size of a structure that holds a topic key and an array.
     pub(super) fn least_bytes_with_array(flexible: bool, by_id: bool) -> usize {
-        if by_id { least_bytes(flexible, size_of::<TopicId>(), 0, 1) } else { least_bytes(flexible, 0, 1, 1) }
+        if by_id {
+            least_bytes(flexible, size_of::<TopicId>(), 0, 1)
+        } else {
+            least_bytes(flexible, 0, 1, 1)
+        }
     }
 
     pub(super) fn read(r: &mut Reader, by_id: bool) -> Result<Self, WireError> {

@@ -1,6 +1,9 @@
 //! The known APIs and their supported versions.
 //!
-//! The ranges follow Kafka 4.1's message schemas. The maximum is lower where newer versions identify topics only by id, which is not yet supported there. An entry means that the codec supports the API. The frontend advertises only those it has a handler for ([`ApiVersionsResponse`](super::api_versions::ApiVersionsResponse)).
+//! The ranges follow Kafka 4.1's message schemas. The maximum is lower where newer versions
+//! identify topics only by id, which is not yet supported there. An entry means that the codec
+//! supports the API. The frontend advertises only those it has a handler for
+//! ([`ApiVersionsResponse`](super::api_versions::ApiVersionsResponse)).
 
 use super::WireError;
 
@@ -18,7 +21,8 @@ pub struct Api {
     pub min: i16,
     /// The newest supported version.
     pub max: i16,
-    /// The first version with compact lengths and tagged fields (KIP-482), [`NEVER`] if none has them.
+    /// The first version with compact lengths and tagged fields (KIP-482), [`NEVER`] if none has
+    /// them.
     pub flexible: i16,
 }
 
@@ -37,12 +41,18 @@ impl Api {
     /// Rejects unsupported versions.
     pub fn check(&self, version: i16) -> Result<(), WireError> {
         let Self { name, min, max, .. } = *self;
-        if (min..=max).contains(&version) { Ok(()) } else { Err(WireError::Version { name, version, min, max }) }
+        if (min..=max).contains(&version) {
+            Ok(())
+        } else {
+            Err(WireError::Version { name, version, min, max })
+        }
     }
 
     /// Returns the oldest advertised version.
     ///
-    /// For Produce this is 0, although 0 to 2 are rejected: otherwise librdkafka before 2.8 disables compression or falls back to older message formats (KAFKA-18659). The same holds for SaslHandshake: without version 0, librdkafka assumes a broker older than Kafka 0.10.
+    /// For Produce this is 0, although 0 to 2 are rejected: otherwise librdkafka before 2.8
+    /// disables compression or falls back to older message formats (KAFKA-18659). The same holds
+    /// for SaslHandshake: without version 0, librdkafka assumes a broker older than Kafka 0.10.
     #[must_use]
     pub const fn advertised_min(&self) -> i16 {
         if self.key == PRODUCE.key || self.key == SASL_HANDSHAKE.key { 0 } else { self.min }
@@ -54,7 +64,9 @@ impl Api {
         if self.is_flexible(version) { 2 } else { 1 }
     }
 
-    /// Returns the response header version: 1, with tagged fields, for flexible versions, otherwise 0. ApiVersions always uses 0, because the client does not yet know what the server supports (KIP-511).
+    /// Returns the response header version: 1, with tagged fields, for flexible versions,
+    /// otherwise 0. ApiVersions always uses 0, because the client does not yet know what the server
+    /// supports (KIP-511).
     #[must_use]
     pub const fn response_header(&self, version: i16) -> i16 {
         if self.is_flexible(version) && self.key != API_VERSIONS.key { 1 } else { 0 }
@@ -144,7 +156,8 @@ pub const DESCRIBE_CLIENT_QUOTAS: Api = Api::new(48, "DescribeClientQuotas", 0, 
 /// Alters client quotas.
 pub const ALTER_CLIENT_QUOTAS: Api = Api::new(49, "AlterClientQuotas", 0, 1, 1);
 /// Lists users and their SCRAM mechanisms.
-pub const DESCRIBE_USER_SCRAM_CREDENTIALS: Api = Api::new(50, "DescribeUserScramCredentials", 0, 0, 0);
+pub const DESCRIBE_USER_SCRAM_CREDENTIALS: Api =
+    Api::new(50, "DescribeUserScramCredentials", 0, 0, 0);
 /// Alters users' SCRAM credentials.
 pub const ALTER_USER_SCRAM_CREDENTIALS: Api = Api::new(51, "AlterUserScramCredentials", 0, 0, 0);
 /// Returns the client metrics that the broker subscribes to.

@@ -1,11 +1,14 @@
-//! Encoder for the primitive types of the Kafka protocol, whose layout is described in [`read`](super::read).
+//! Encoder for the primitive types of the Kafka protocol, whose layout is described in
+//! [`read`](super::read).
 //!
-//! The output is a list of chunks to send in order. Record batches are passed through without copying unless they are small.
+//! The output is a list of chunks to send in order. Record batches are passed through without
+//! copying unless they are small.
 
 use super::TopicId;
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Record slices below this size are copied into the preceding chunk, which is cheaper than a separate chunk.
+/// Record slices below this size are copied into the preceding chunk, which is cheaper than a
+/// separate chunk.
 const COPIED_BYTES_MAX: usize = 1024;
 /// Size of a frame's length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
@@ -15,7 +18,8 @@ pub const LEGACY_STRING_BYTES_MAX: usize = i16::MAX as usize;
 /// Encoder for one response.
 #[derive(Debug)]
 pub struct Writer {
-    /// The first chunk, once a second exists. Kept mutable so that the frame length can be filled in.
+    /// The first chunk, once a second exists. Kept mutable so that the frame length can be filled
+    /// in.
     first: Option<BytesMut>,
     /// The chunks between the first and the last.
     done: Vec<Bytes>,
@@ -31,7 +35,8 @@ impl Writer {
         Self { first: None, done: Vec::new(), open: BytesMut::new(), flexible }
     }
 
-    /// Starts a frame and reserves space for its length prefix; [`Writer::finish_frame`] completes it.
+    /// Starts a frame and reserves space for its length prefix; [`Writer::finish_frame`] completes
+    /// it.
     #[must_use]
     pub fn frame(flexible: bool) -> Self {
         let mut this = Self::new(flexible);
@@ -39,7 +44,8 @@ impl Writer {
         this
     }
 
-    /// Completes a frame started by [`Writer::frame`]: fills in the length prefix and returns the chunks.
+    /// Completes a frame started by [`Writer::frame`]: fills in the length prefix and returns the
+    /// chunks.
     #[must_use]
     pub fn finish_frame(self) -> Vec<Bytes> {
         let bytes = self.len() - LENGTH_BYTES;
@@ -66,7 +72,9 @@ impl Writer {
     /// Bytes written.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.first.as_ref().map_or(0, BytesMut::len) + self.done.iter().map(Bytes::len).sum::<usize>() + self.open.len()
+        self.first.as_ref().map_or(0, BytesMut::len)
+            + self.done.iter().map(Bytes::len).sum::<usize>()
+            + self.open.len()
     }
 
     /// Whether nothing was written.
@@ -163,13 +171,15 @@ impl Writer {
         if self.flexible {
             return self.compact(length);
         }
-        let n = length.map_or(-1, |n| i32::try_from(n).expect("callers bound responses far below 2 GiB"));
+        let n = length
+            .map_or(-1, |n| i32::try_from(n).expect("callers bound responses far below 2 GiB"));
         self.i32(n);
     }
 
     /// Writes a string.
     ///
-    /// A string too long for the legacy encoding is truncated at a character boundary. Names are far shorter; only human-readable messages can approach the limit.
+    /// A string too long for the legacy encoding is truncated at a character boundary. Names are
+    /// far shorter; only human-readable messages can approach the limit.
     pub fn string(&mut self, text: &str) {
         self.nullable_string(Some(text));
     }
@@ -197,7 +207,8 @@ impl Writer {
         self.open.put_slice(bytes.unwrap_or_default());
     }
 
-    /// Writes consecutive record batches, given as any number of slices, or null. Large slices become chunks of the response without being copied.
+    /// Writes consecutive record batches, given as any number of slices, or null. Large slices
+    /// become chunks of the response without being copied.
     pub fn records(&mut self, records: Option<&[Bytes]>) {
         self.length(records.map(|slices| slices.iter().map(Bytes::len).sum()));
         for slice in records.unwrap_or_default() {
@@ -231,7 +242,8 @@ impl Writer {
         items.iter().for_each(|item| one(self, item));
     }
 
-    /// Ends a structure with the tagged fields that `fill` adds. Does nothing in non-flexible versions.
+    /// Ends a structure with the tagged fields that `fill` adds. Does nothing in non-flexible
+    /// versions.
     pub fn tags(&mut self, fill: impl FnOnce(&mut Tags)) {
         if !self.flexible {
             return;
@@ -262,16 +274,28 @@ impl Tags {
     /// Adds the next field unless it has its default value.
     ///
     /// Old clients mishandle unknown tagged fields: librdkafka before 2.2.0 skips one byte too few.
-    pub fn put<T: PartialEq>(&mut self, tag: u32, value: T, default: T, write: impl FnOnce(&mut Writer, T)) {
+    pub fn put<T: PartialEq>(
+        &mut self,
+        tag: u32,
+        value: T,
+        default: T,
+        write: impl FnOnce(&mut Writer, T),
+    ) {
         if value == default {
             return;
         }
-        assert!(self.last.is_none_or(|last| last < tag), "tagged field {tag} written after {:?}: tags must be ascending", self.last);
+        assert!(
+            self.last.is_none_or(|last| last < tag),
+            "tagged field {tag} written after {:?}: tags must be ascending",
+            self.last
+        );
         let mut field = Writer::new(true);
         write(&mut field, value);
         (self.count, self.last) = (self.count + 1, Some(tag));
         self.fields.uvarint(tag);
-        self.fields.uvarint(u32::try_from(field.open.len()).expect("callers bound responses far below 4 GiB"));
+        self.fields.uvarint(
+            u32::try_from(field.open.len()).expect("callers bound responses far below 4 GiB"),
+        );
         self.fields.open.put_slice(&field.open);
     }
 }

@@ -30,12 +30,21 @@ fn memory_plan_leaves_a_reserve() {
             let plan = config(memory).memory_plan(cores, log_dirs);
             let memory = memory.max(MEMORY_PER_CORE_MIN * cores);
             let all = plan.tail * log_dirs + plan.total(0) * cores;
-            assert!(all <= memory / 32 * 28 && all >= memory / 32 * 26, "{all} of {memory} for {cores} cores: {plan:?}");
-            assert!(plan.receiving - plan.frame_bytes_max() >= plan.frame_bytes_max(), "a frame fits in both the pool and the overflow reserve");
+            assert!(
+                all <= memory / 32 * 28 && all >= memory / 32 * 26,
+                "{all} of {memory} for {cores} cores: {plan:?}"
+            );
+            assert!(
+                plan.receiving - plan.frame_bytes_max() >= plan.frame_bytes_max(),
+                "a frame fits in both the pool and the overflow reserve"
+            );
             assert!(plan.frame_bytes_max() > 2 * millpond_runtime::limits::BATCH_BYTES_MAX);
             assert!(plan.fetch_bytes_max() * 8 <= plan.fetch_responses);
             for log_dir in 0..log_dirs as u16 {
-                config(memory).log_config(log_dir, cores, log_dirs).check().expect("the log config is valid");
+                config(memory)
+                    .log_config(log_dir, cores, log_dirs)
+                    .check()
+                    .expect("the log config is valid");
             }
         }
     }

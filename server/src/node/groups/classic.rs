@@ -1,15 +1,21 @@
-//! Requests of Kafka's classic group protocol, run on the coordinator's core. JoinGroup and SyncGroup wait here, bounded by the group's timeouts.
+//! Requests of Kafka's classic group protocol, run on the coordinator's core. JoinGroup and
+//! SyncGroup wait here, bounded by the group's timeouts.
 
-use super::{Core, CoordinatorRef, CAPACITY_WAIT, await_capacity, not_owner};
+use super::{CAPACITY_WAIT, CoordinatorRef, Core, await_capacity, not_owner};
 use crate::{
     coordinator::{
         Coordinator,
-        classic::{PendingResponse, Described, Join, Joined, LeavingMember, Refused, MemberRef, Sync, Synced},
+        classic::{
+            Described, Join, Joined, LeavingMember, MemberRef, PendingResponse, Refused, Sync,
+            Synced,
+        },
     },
     node::partition::Partition,
 };
 use millpond_runtime::Rt;
-use millpond_wire::messages::{CommitOffsetsReply, DescribeGroup, DescribeGroupReply, Failure, Position, TopicPartitions};
+use millpond_wire::messages::{
+    CommitOffsetsReply, DescribeGroup, DescribeGroupReply, Failure, Position, TopicPartitions,
+};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 /// Interval between leadership and shutdown checks while waiting.
@@ -31,16 +37,26 @@ impl<R: Rt> Core<R> {
     }
 
     /// See [`Coordinator::check_share`].
-    pub async fn check_group_share(self: &Rc<Self>, user: String, group: String) -> GroupResult<()> {
+    pub async fn check_group_share(
+        self: &Rc<Self>,
+        user: String,
+        group: String,
+    ) -> GroupResult<()> {
         let name = group.clone();
-        self.with_group(&name, move |_, handle, _| async move { Ok(handle.coordinator.borrow_mut().check_share(&user, &group)) }).await
+        self.with_group(&name, move |_, handle, _| async move {
+            Ok(handle.coordinator.borrow_mut().check_share(&user, &group))
+        })
+        .await
     }
 
     /// Returns a member's assignment once the group leader has sent it and it is durable.
     pub async fn sync_group(self: &Rc<Self>, sync: Sync) -> GroupResult<Synced> {
         let group = sync.identity.group.clone();
         self.with_group(&group, move |core, handle, partition| async move {
-            core.run_group_operation(&handle, partition, &sync.identity.group, |c, now_ms| c.sync(now_ms, &sync)).await
+            core.run_group_operation(&handle, partition, &sync.identity.group, |c, now_ms| {
+                c.sync(now_ms, &sync)
+            })
+            .await
         })
         .await
     }
@@ -48,15 +64,22 @@ impl<R: Rt> Core<R> {
     /// Handles a member's heartbeat.
     pub async fn classic_heartbeat(self: &Rc<Self>, member: MemberRef) -> GroupResult<()> {
         let group = member.group.clone();
-        self.with_group(&group, move |core, handle, _| async move { Ok(handle.coordinator.borrow_mut().heartbeat_classic(core.now_ms(), &member)) })
-            .await
+        self.with_group(&group, move |core, handle, _| async move {
+            Ok(handle.coordinator.borrow_mut().heartbeat_classic(core.now_ms(), &member))
+        })
+        .await
     }
 
     /// Removes members from a group, with one result per member.
-    pub async fn leave_group(self: &Rc<Self>, group: String, members: Vec<LeavingMember>) -> GroupResult<Vec<Result<(), Refused>>> {
+    pub async fn leave_group(
+        self: &Rc<Self>,
+        group: String,
+        members: Vec<LeavingMember>,
+    ) -> GroupResult<Vec<Result<(), Refused>>> {
         let name = group.clone();
         self.with_group(&name, move |core, handle, partition| async move {
-            let left = handle.coordinator.borrow_mut().leave_classic(core.now_ms(), &group, &members);
+            let left =
+                handle.coordinator.borrow_mut().leave_classic(core.now_ms(), &group, &members);
             let here = core.offsets(partition)?;
             core.persist_changes(&here, &handle).await?;
             Ok(left)
@@ -77,7 +100,12 @@ impl<R: Rt> Core<R> {
         self.with_group(&group, move |core, handle, partition| async move {
             let here = core.offsets(partition)?;
             await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
-            let commit = handle.coordinator.borrow_mut().commit_from_kafka(core.times(), &member, offsets, retention_ms);
+            let commit = handle.coordinator.borrow_mut().commit_from_kafka(
+                core.times(),
+                &member,
+                offsets,
+                retention_ms,
+            );
             match commit {
                 Ok(commit) => core.write_offset_commit(&here, &handle, commit).await.map(Ok),
                 Err(refused) => Ok(Err(refused)),
@@ -86,14 +114,23 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Deletes committed offsets of a group. Returns the topics that were skipped because a member subscribes to them.
-    pub async fn delete_offsets(self: &Rc<Self>, group: String, parts: Vec<TopicPartitions>) -> Result<BTreeSet<String>, Failure> {
+    /// Deletes committed offsets of a group. Returns the topics that were skipped because a member
+    /// subscribes to them.
+    pub async fn delete_offsets(
+        self: &Rc<Self>,
+        group: String,
+        parts: Vec<TopicPartitions>,
+    ) -> Result<BTreeSet<String>, Failure> {
         let name = group.clone();
         self.with_group(&name, move |core, handle, partition| async move {
             let here = core.offsets(partition)?;
             await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
             core.wait_applied(&here, &handle).await?;
-            let (tombstones, stay) = handle.coordinator.borrow_mut().delete_offsets(&group, &parts).map_err(|e| e.failure())?;
+            let (tombstones, stay) = handle
+                .coordinator
+                .borrow_mut()
+                .delete_offsets(&group, &parts)
+                .map_err(|e| e.failure())?;
             for some in tombstones.chunks(super::RECORDS_PER_BATCH) {
                 core.append_group_records(&here, &handle, some.to_vec())?;
             }
@@ -103,8 +140,12 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Describes a classic group with members. Any other group yields its generic description, without start and end offsets, as the inner `Err`.
-    pub async fn described_group(self: &Rc<Self>, group: String) -> Result<Result<Described, DescribeGroupReply>, Failure> {
+    /// Describes a classic group with members. Any other group yields its generic description,
+    /// without start and end offsets, as the inner `Err`.
+    pub async fn described_group(
+        self: &Rc<Self>,
+        group: String,
+    ) -> Result<Result<Described, DescribeGroupReply>, Failure> {
         let name = group.clone();
         self.with_group(&name, move |_, handle, _| async move {
             let coordinator = handle.coordinator.borrow();
@@ -151,7 +192,11 @@ impl<R: Rt> Core<R> {
         let mut response = std::pin::pin!(response);
         loop {
             let now_ms = self.now_ms();
-            let due_ms = handle.coordinator.borrow().due_ms(group).map_or(u64::MAX, |due| due.saturating_sub(now_ms));
+            let due_ms = handle
+                .coordinator
+                .borrow()
+                .due_ms(group)
+                .map_or(u64::MAX, |due| due.saturating_sub(now_ms));
             let delay = POLL_INTERVAL.min(Duration::from_millis(due_ms));
             let received = async { Some(response.as_mut().await) };
             let woke = async {
@@ -170,7 +215,11 @@ impl<R: Rt> Core<R> {
             // The request that wrote the assignment may have been cancelled before applying it.
             self.apply_until(handle, here.state()?.high_watermark);
             for gone in handle.coordinator.borrow_mut().tick(self.now_ms(), group) {
-                tracing::info!(consumer_group = gone.group, member = gone.member, "removed group member: rebalance timed out");
+                tracing::info!(
+                    consumer_group = gone.group,
+                    member = gone.member,
+                    "removed group member: rebalance timed out"
+                );
             }
         }
     }

@@ -1,8 +1,12 @@
 //! Decides which coordinator responses need a leadership check before they are returned.
 //!
-//! A stalled or partitioned leader may not know that it was deposed. Its writes fail and the client sees that, but responses served from memory may be stale. A stale error can stop a consumer or producer permanently, and a stale success reports something that never happened. So a response that involved no write is returned only after a quorum confirms leadership.
+//! A stalled or partitioned leader may not know that it was deposed. Its writes fail and the client
+//! sees that, but responses served from memory may be stale. A stale error can stop a consumer or
+//! producer permanently, and a stale success reports something that never happened. So a response
+//! that involved no write is returned only after a quorum confirms leadership.
 //!
-//! Heartbeats that succeed or make the member retry are exempt: they are frequent, and the next one reveals the new coordinator.
+//! Heartbeats that succeed or make the member retry are exempt: they are frequent, and the next one
+//! reveals the new coordinator.
 
 use crate::{
     coordinator::{
@@ -14,7 +18,8 @@ use crate::{
     node::is_final,
 };
 use millpond_wire::messages::{
-    CommitOffsetsReply, DescribeGroupReply, Done, Failure, FetchOffsetsReply, GroupHeartbeatReply, JoinTransactionReply, TransactionRefusal,
+    CommitOffsetsReply, DescribeGroupReply, Done, Failure, FetchOffsetsReply, GroupHeartbeatReply,
+    JoinTransactionReply, TransactionRefusal,
 };
 use std::collections::BTreeSet;
 
@@ -42,7 +47,8 @@ answers!(CommitOffsetsReply => |reply| !reply.failures.is_empty());
 answers!(BTreeSet<String> => |_| true);
 answers!(FetchOffsetsReply, (FetchOffsetsReply, BTreeSet<(String, u32)>) => |_| true);
 answers!(DescribeGroupReply, classic::Described, consumer::Described, DescribedTransaction => |_| true);
-// A repeated end request or an already added partition writes nothing; the transaction number comes from memory.
+// A repeated end request or an already added partition writes nothing; the transaction number comes
+// from memory.
 answers!(Step, JoinTransactionReply, u32 => |_| true);
 answers!(Failure => is_final);
 answers!(coordinator::Refused, TransactionRefusal => |_| true);
@@ -53,7 +59,8 @@ answers!(classic::Refused => |refused| {
 
 impl<T: CoordinatorResponse, E: CoordinatorResponse> CoordinatorResponse for Result<T, E> {
     fn is_from_memory(&self) -> bool {
-        self.as_ref().map_or_else(CoordinatorResponse::is_from_memory, CoordinatorResponse::is_from_memory)
+        self.as_ref()
+            .map_or_else(CoordinatorResponse::is_from_memory, CoordinatorResponse::is_from_memory)
     }
 }
 
@@ -76,7 +83,8 @@ mod tests {
     use crate::{coordinator::transactions::ProducerIdAndEpoch, node::not_owner};
     use millpond_wire::messages::{Code, CommitFailure};
 
-    /// Fatal errors and previously decided outcomes need a leadership check; frequent retriable errors do not.
+    /// Fatal errors and previously decided outcomes need a leadership check; frequent retriable
+    /// errors do not.
     #[test]
     fn final_responses_need_a_leadership_check() {
         type Refused<T> = Result<Result<T, classic::Refused>, Failure>;
@@ -84,20 +92,31 @@ mod tests {
         assert!(Refused::<()>::Ok(Err(fenced())).is_from_memory());
         assert!(!Refused::<()>::Ok(Err(classic::Refused::Rebalance)).is_from_memory());
         assert!(!Refused::<()>::Ok(Ok(())).is_from_memory());
-        assert!(Refused::Ok(Ok(vec![Ok(()), Err(fenced())])).is_from_memory(), "one of the leaving members is fenced");
-        let within: Refused<Result<CommitOffsetsReply, TransactionRefusal>> = Ok(Ok(Err(TransactionRefusal::Fenced)));
+        assert!(
+            Refused::Ok(Ok(vec![Ok(()), Err(fenced())])).is_from_memory(),
+            "one of the leaving members is fenced"
+        );
+        let within: Refused<Result<CommitOffsetsReply, TransactionRefusal>> =
+            Ok(Ok(Err(TransactionRefusal::Fenced)));
         assert!(within.is_from_memory());
         let who: ProducerIdAndEpoch = (1, 0);
         assert!(
-            Result::<_, Failure>::Ok(Result::<_, TransactionRefusal>::Ok(Step::Done(who))).is_from_memory(),
+            Result::<_, Failure>::Ok(Result::<_, TransactionRefusal>::Ok(Step::Done(who)))
+                .is_from_memory(),
             "a repeated end request"
         );
-        assert!(Result::<_, Failure>::Ok(BTreeSet::<String>::new()).is_from_memory(), "deleting unknown offsets writes nothing");
+        assert!(
+            Result::<_, Failure>::Ok(BTreeSet::<String>::new()).is_from_memory(),
+            "deleting unknown offsets writes nothing"
+        );
         let kept = CommitOffsetsReply::default();
         let refused = CommitOffsetsReply { failures: vec![CommitFailure::default()] };
         assert_eq!([kept.is_from_memory(), refused.is_from_memory()], [false, true]);
         assert!(Result::<Done, _>::Err(Failure::new(Code::UnknownGroup, "", "")).is_from_memory());
-        assert!(!Result::<Done, _>::Err(not_owner(None)).is_from_memory(), "NotOwner needs no leadership check");
+        assert!(
+            !Result::<Done, _>::Err(not_owner(None)).is_from_memory(),
+            "NotOwner needs no leadership check"
+        );
         assert!(Result::<_, Failure>::Ok(Option::<DescribedTransaction>::None).is_from_memory());
     }
 }

@@ -9,7 +9,8 @@ use millpond_raft::Membership;
 use millpond_runtime::{NodeId, sim::Sim};
 use std::collections::BTreeMap;
 
-/// The writer takes ready results without waiting. A proposal with an unknown outcome is ready, but must not be reported as a success.
+/// The writer takes ready results without waiting. A proposal with an unknown outcome is ready, but
+/// must not be reported as a success.
 #[test]
 fn a_batch_whose_leader_is_gone_is_not_acknowledged() {
     let sim = Sim::new(1);
@@ -20,7 +21,8 @@ fn a_batch_whose_leader_is_gone_is_not_acknowledged() {
         let members = Membership::first(7, BTreeMap::from([(7, NodeId(1))]));
         driver.create(group, GroupConfig::default(), &members).expect("created");
         driver.campaign(group);
-        let partition = Partition::new(group, log.clone(), driver.clone(), &TopicSettings::default());
+        let partition =
+            Partition::new(group, log.clone(), driver.clone(), &TopicSettings::default());
         while partition.serves().is_err() {
             core.rt.sleep(Duration::from_millis(1)).await;
         }

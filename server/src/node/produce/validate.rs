@@ -1,10 +1,16 @@
 //! Validation of produced batches, done first and on the receiving core.
 //!
-//! Most batches take one step. A large one takes several and yields in between; later batches of its producer wait, which preserves order. Decompressors hold memory between steps, so only one batch per core may be partly decompressed. That takes at most 16 MiB from the reserve in [`MemoryPlan`](crate::node::config::MemoryPlan).
+//! Most batches take one step. A large one takes several and yields in between; later batches of
+//! its producer wait, which preserves order. Decompressors hold memory between steps, so only one
+//! batch per core may be partly decompressed. That takes at most 16 MiB from the reserve in
+//! [`MemoryPlan`](crate::node::config::MemoryPlan).
 
 use crate::{catalog::TopicSettings, node::Core};
 use bytes::BytesMut;
-use millpond_batch::{BatchError, DecompressLimits, Header, RecordError, RecordFault, Rules, Scratch, Validated, Validation};
+use millpond_batch::{
+    BatchError, DecompressLimits, Header, RecordError, RecordFault, Rules, Scratch, Validated,
+    Validation,
+};
 use millpond_runtime::Rt;
 use millpond_wire::messages::{BadRecord, Code, Failure};
 use std::cell::RefCell;
@@ -15,7 +21,8 @@ pub struct ProduceRules {
     /// The longest batch, in bytes (`max.message.bytes`).
     batch_bytes_max: usize,
     needs_keys: bool,
-    /// How far timestamps may lie before and after the server's clock, in milliseconds; `None` where the server sets them.
+    /// How far timestamps may lie before and after the server's clock, in milliseconds; `None`
+    /// where the server sets them.
     timestamps: Option<(i64, i64)>,
 }
 
@@ -36,7 +43,12 @@ impl ProduceRules {
             Some((before, after)) => (now_ms.saturating_sub(before), now_ms.saturating_add(after)),
             None => (i64::MIN, i64::MAX),
         };
-        Rules { needs_keys: self.needs_keys, append_time: self.timestamps.is_none(), timestamp_min, timestamp_max }
+        Rules {
+            needs_keys: self.needs_keys,
+            append_time: self.timestamps.is_none(),
+            timestamp_min,
+            timestamp_max,
+        }
     }
 }
 
@@ -51,8 +63,13 @@ pub(in crate::node) struct Validator {
 
 impl<R: Rt> Core<R> {
     /// Validates a received batch and corrects its header.
-    pub(super) async fn validate(&self, accepts: ProduceRules, batch: &mut BytesMut) -> Result<Header, Failure> {
-        // First, as in Kafka: producers split a batch that is too long, whatever else is wrong with it.
+    pub(super) async fn validate(
+        &self,
+        accepts: ProduceRules,
+        batch: &mut BytesMut,
+    ) -> Result<Header, Failure> {
+        // First, as in Kafka: producers split a batch that is too long, whatever else is wrong with
+        // it.
         check_length(batch.len(), accepts.batch_bytes_max)?;
         let rules = accepts.rules(self.record_ms());
         let mut scratch = self.validator.scratch.take();
@@ -68,7 +85,12 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    async fn validate_in_steps(&self, rules: Rules, batch: &[u8], scratch: &mut Scratch) -> Result<Validated, BatchError> {
+    async fn validate_in_steps(
+        &self,
+        rules: Rules,
+        batch: &[u8],
+        scratch: &mut Scratch,
+    ) -> Result<Validated, BatchError> {
         let limits = DecompressLimits::default();
         let mut validation = Validation::begin(batch, rules, limits, scratch)?;
         let mut guard = None;
@@ -105,18 +127,25 @@ fn refusal(error: &BatchError) -> Failure {
     let is_untimely = |record: &RecordError| matches!(record.fault, RecordFault::Timestamp { .. });
     let (code, advice) = match error {
         BatchError::Crc { .. } => (Code::DamagedBatch, "send it again"),
-        BatchError::AppendTime => (Code::BadTimestamp, "correct the producer: this batch will be refused again"),
+        BatchError::AppendTime => {
+            (Code::BadTimestamp, "correct the producer: this batch will be refused again")
+        }
         BatchError::Records { first, .. } if first.iter().any(is_untimely) => {
-            let advice = "correct the records' timestamps or the clocks, or change message.timestamp.before.max.ms or message.timestamp.after.max.ms of the topic";
+            let advice = "correct the records' timestamps or the clocks, or change \
+                     message.timestamp.before.max.ms or message.timestamp.after.max.ms of the \
+                     topic";
             (Code::BadTimestamp, advice)
         }
-        BatchError::Records { .. } => (Code::BadBatch, "give every record a key, or change cleanup.policy of the topic"),
+        BatchError::Records { .. } => {
+            (Code::BadBatch, "give every record a key, or change cleanup.policy of the topic")
+        }
         _ => (Code::BadBatch, "correct the producer: this batch will be refused again"),
     };
     let bad_records = match error {
-        BatchError::Records { first, .. } => {
-            first.iter().map(|record| BadRecord { index: record.index, message: record.fault.to_string() }).collect()
-        }
+        BatchError::Records { first, .. } => first
+            .iter()
+            .map(|record| BadRecord { index: record.index, message: record.fault.to_string() })
+            .collect(),
         _ => Vec::new(),
     };
     Failure { bad_records, ..Failure::new(code, error.to_string(), advice) }

@@ -27,17 +27,25 @@ fn partition(core: &Node) -> Rc<Partition<SimRt>> {
     core.partition(core.route("t").expect("known").partitions[0].group).expect("here")
 }
 
-/// Appends one batch of `records` records, transactional if `producer_id` is set, and waits for the sync.
+/// Appends one batch of `records` records, transactional if `producer_id` is set, and waits for the
+/// sync.
 async fn append(core: &Node, records: usize, producer_id: Option<i64>) {
     let mut builder = Builder::new(Compression::None, 100);
     if producer_id.is_some() {
         builder.set_transactional();
     }
     (0..records).for_each(|_| builder.append(core.rt.wall_ms(), None, Some(b"value"), NO_HEADERS));
-    let batch = builder.build(producer_id.map(|id| Producer { id, epoch: 0, base_sequence: 0 })).expect("built");
+    let batch = builder
+        .build(producer_id.map(|id| Producer { id, epoch: 0, base_sequence: 0 }))
+        .expect("built");
     let header = millpond_batch::check(&batch).expect("just built");
     let partition = partition(core);
-    partition.append(batch, header, core.rt.wall_ms()).expect("taken").wait_durable(&partition.log).await.expect("synced");
+    partition
+        .append(batch, header, core.rt.wall_ms())
+        .expect("taken")
+        .wait_durable(&partition.log)
+        .await
+        .expect("synced");
 }
 
 /// A batch of one record.
@@ -49,7 +57,8 @@ fn batch(core: &Node) -> bytes::BytesMut {
 
 /// Result of a fetch from a position that does not wait: the number of bytes, or the error.
 async fn fetch(core: &Node, offset: u64, committed: bool) -> Result<u32, Code> {
-    let part = FetchPartition { topic: "t".into(), offset, bytes_max: 1, ..FetchPartition::default() };
+    let part =
+        FetchPartition { topic: "t".into(), offset, bytes_max: 1, ..FetchPartition::default() };
     let request = Fetch { partitions: vec![part], committed, ..Fetch::default() };
     let mut working = core.requests.take(1000).await;
     let fetched = core.fetch(&request, 1000, &mut working).await;
@@ -66,34 +75,56 @@ fn positions_outside_the_log_are_out_of_range_at_both_isolation_levels() {
         append(&core, 1, None).await;
         partition(&core).delete_before(Offset(2)).await.expect("deleted");
         let state = partition(&core).state().expect("there");
-        assert_eq!((state.start_offset, state.stable_offset, state.high_watermark), (Offset(2), Offset(5), Offset(10)));
+        assert_eq!(
+            (state.start_offset, state.stable_offset, state.high_watermark),
+            (Offset(2), Offset(5), Offset(10))
+        );
         for committed in [false, true] {
             let readable = if committed { 2..5 } else { 2..10 };
             for offset in (0..13).chain([100, u64::MAX]) {
                 let fetched = fetch(&core, offset, committed).await;
                 match offset {
-                    offset if readable.contains(&offset) => assert!(fetched.is_ok_and(|len| len > 0), "{offset}, committed {committed}"),
+                    offset if readable.contains(&offset) => {
+                        assert!(fetched.is_ok_and(|len| len > 0), "{offset}, committed {committed}")
+                    }
                     2..=10 => assert_eq!(fetched, Ok(0), "{offset}, committed {committed}"),
-                    _ => assert_eq!(fetched, Err(Code::OffsetOutOfRange), "{offset}, committed {committed}"),
+                    _ => assert_eq!(
+                        fetched,
+                        Err(Code::OffsetOutOfRange),
+                        "{offset}, committed {committed}"
+                    ),
                 }
             }
         }
     });
 }
 
-/// With `acks=1` the ack precedes the sync. A following end offset lookup or zero-wait fetch finds the record, but it is never visible before the sync.
+/// With `acks=1` the ack precedes the sync. A following end offset lookup or zero-wait fetch finds
+/// the record, but it is never visible before the sync.
 #[test]
 fn acks_1_records_are_visible_to_the_next_read() {
     run(|core| async move {
         for offset in 0..3 {
             let acked = core.produce("t", 0, batch(&core), false, None).await;
             assert!(acked.is_ready() && acked.into_result().failure.is_none());
-            assert_eq!(partition(&core).state().expect("there").high_watermark, Offset(offset), "it is not synced");
+            assert_eq!(
+                partition(&core).state().expect("there").high_watermark,
+                Offset(offset),
+                "it is not synced"
+            );
             if offset == 1 {
                 assert!(fetch(&core, offset, true).await.is_ok_and(|len| len > 0));
             }
-            let asked = ListOffset { topic: "t".into(), partition: 0, time_ms: -1, ..ListOffset::default() };
-            let listed = core.list_offsets(ListOffsets { partitions: vec![asked] }, true).await.expect("listed");
+            let asked = ListOffset {
+                topic: "t".into(),
+                partition: 0,
+                time_ms: -1,
+                ..ListOffset::default()
+            };
+            let listed = core
+                .list_offsets(ListOffsets { partitions: vec![asked] }, true)
+                .await
+                .expect("listed");
             assert_eq!(listed.results[0].offset, offset + 1);
             assert_eq!(partition(&core).state().expect("there").high_watermark, Offset(offset + 1));
         }

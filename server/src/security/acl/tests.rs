@@ -1,8 +1,23 @@
 use super::*;
 use proptest::{collection::vec, prelude::*, sample::select};
 
-fn acl(resource: ResourceType, name: &str, pattern: Pattern, principal: &str, operation: Operation, permission: Permission) -> Acl {
-    Acl { resource, name: name.into(), pattern, principal: principal.into(), host: ANY.into(), operation, permission }
+fn acl(
+    resource: ResourceType,
+    name: &str,
+    pattern: Pattern,
+    principal: &str,
+    operation: Operation,
+    permission: Permission,
+) -> Acl {
+    Acl {
+        resource,
+        name: name.into(),
+        pattern,
+        principal: principal.into(),
+        host: ANY.into(),
+        operation,
+        permission,
+    }
 }
 
 fn of(acls: impl IntoIterator<Item = Acl>) -> Acls {
@@ -25,13 +40,30 @@ fn default_is_deny_and_deny_overrides_allow() {
         acl(Topic, "orders-secret", Literal, "User:*", Read, Deny),
         acl(Group, "*", Literal, "User:*", Read, Allow),
     ]);
-    let may = |user: &str, operation, resource, name: &str| acls.allows(&format!("User:{user}"), "10.0.0.1", operation, resource, name);
-    assert!(may("ann", Read, Topic, "orders") && may("ann", Describe, Topic, "orders"), "Read implies Describe");
-    assert!(!may("ann", Write, Topic, "orders") && !may("ann", Read, Topic, "orders2") && !may("ann", DescribeConfigs, Topic, "orders"));
-    assert!(may("bob", Write, Topic, "orders") && may("bob", Delete, Topic, "order") && !may("bob", Write, Topic, "orde"));
+    let may = |user: &str, operation, resource, name: &str| {
+        acls.allows(&format!("User:{user}"), "10.0.0.1", operation, resource, name)
+    };
+    assert!(
+        may("ann", Read, Topic, "orders") && may("ann", Describe, Topic, "orders"),
+        "Read implies Describe"
+    );
+    assert!(
+        !may("ann", Write, Topic, "orders")
+            && !may("ann", Read, Topic, "orders2")
+            && !may("ann", DescribeConfigs, Topic, "orders")
+    );
+    assert!(
+        may("bob", Write, Topic, "orders")
+            && may("bob", Delete, Topic, "order")
+            && !may("bob", Write, Topic, "orde")
+    );
     assert!(!may("bob", Read, Topic, "orders-secret") && may("bob", Write, Topic, "orders-secret"));
     assert!(may("bob", Describe, Topic, "orders-secret"), "denying Read does not deny Describe");
-    assert!(may("eve", Read, Group, "any") && !may("eve", Delete, Group, "any") && !may("eve", Read, Topic, "any"));
+    assert!(
+        may("eve", Read, Group, "any")
+            && !may("eve", Delete, Group, "any")
+            && !may("eve", Read, Topic, "any")
+    );
     assert!(!Acls::default().allows("User:ann", "10.0.0.1", Read, Topic, "t"));
 }
 
@@ -39,35 +71,59 @@ fn default_is_deny_and_deny_overrides_allow() {
 fn hosts_and_implied_operations() {
     let mut one = acl(Topic, "t", Literal, "User:ann", AlterConfigs, Allow);
     one.host = "::ffff:10.0.0.1".into();
-    let acls = of([one, acl(Topic, "t", Literal, "User:bob", Alter, Allow), acl(Topic, "t", Literal, "User:eve", Describe, Deny)]);
+    let acls = of([
+        one,
+        acl(Topic, "t", Literal, "User:bob", Alter, Allow),
+        acl(Topic, "t", Literal, "User:eve", Describe, Deny),
+    ]);
     assert!(
         acls.allows("User:ann", "10.0.0.1", DescribeConfigs, Topic, "t")
             && !acls.allows("User:ann", "10.0.0.2", DescribeConfigs, Topic, "t")
     );
     assert!(!acls.allows("User:ann", "10.0.0.1", Describe, Topic, "t"));
-    assert!(acls.allows("User:bob", "::1", Describe, Topic, "t") && !acls.allows("User:bob", "::1", Read, Topic, "t"));
+    assert!(
+        acls.allows("User:bob", "::1", Describe, Topic, "t")
+            && !acls.allows("User:bob", "::1", Read, Topic, "t")
+    );
     let mut acls = acls;
     acls.insert(acl(Topic, "t", Literal, "User:eve", Read, Allow));
-    assert!(acls.allows("User:eve", "::1", Read, Topic, "t") && !acls.allows("User:eve", "::1", Describe, Topic, "t"));
+    assert!(
+        acls.allows("User:eve", "::1", Read, Topic, "t")
+            && !acls.allows("User:eve", "::1", Describe, Topic, "t")
+    );
 }
 
 #[test]
 fn allows_some_accounts_for_deny_rules() {
-    let some = |acls: &[&Acl]| of(acls.iter().map(|acl| (*acl).clone())).allows_some("User:ann", "::1", Write, Topic);
+    let some = |acls: &[&Acl]| {
+        of(acls.iter().map(|acl| (*acl).clone())).allows_some("User:ann", "::1", Write, Topic)
+    };
     let allow_literal = acl(Topic, "ab", Literal, "User:ann", Write, Allow);
     let allow_prefix = acl(Topic, "ab", Prefixed, "User:*", All, Allow);
     let deny = |name: &str, pattern| acl(Topic, name, pattern, "User:ann", Write, Deny);
     assert!(!some(&[]) && some(&[&allow_literal]) && some(&[&allow_prefix]));
     assert!(
-        !some(&[&acl(Topic, "ab", Literal, "User:ann", Read, Allow)]) && !some(&[&acl(Group, "ab", Literal, "User:ann", Write, Allow)])
+        !some(&[&acl(Topic, "ab", Literal, "User:ann", Read, Allow)])
+            && !some(&[&acl(Group, "ab", Literal, "User:ann", Write, Allow)])
     );
     assert!(
-        !some(&[&allow_literal, &deny("ab", Literal)]) && !some(&[&allow_literal, &deny("a", Prefixed)]) && !some(&[&allow_literal, &deny("*", Literal)])
+        !some(&[&allow_literal, &deny("ab", Literal)])
+            && !some(&[&allow_literal, &deny("a", Prefixed)])
+            && !some(&[&allow_literal, &deny("*", Literal)])
     );
-    assert!(some(&[&allow_literal, &deny("abc", Prefixed)]) && some(&[&allow_literal, &deny("b", Literal)]));
+    assert!(
+        some(&[&allow_literal, &deny("abc", Prefixed)])
+            && some(&[&allow_literal, &deny("b", Literal)])
+    );
     assert!(some(&[&allow_prefix, &deny("ab", Literal)]), "abc is still allowed");
-    assert!(!some(&[&allow_prefix, &deny("ab", Prefixed)]) && !some(&[&allow_prefix, &deny("*", Literal)]));
-    assert!(some(&[&acl(Topic, "*", Literal, "User:ann", Write, Allow), &deny("*", Prefixed)]), "a is still allowed");
+    assert!(
+        !some(&[&allow_prefix, &deny("ab", Prefixed)])
+            && !some(&[&allow_prefix, &deny("*", Literal)])
+    );
+    assert!(
+        some(&[&acl(Topic, "*", Literal, "User:ann", Write, Allow), &deny("*", Prefixed)]),
+        "a is still allowed"
+    );
 }
 
 #[test]
@@ -115,14 +171,24 @@ fn filters_match_as_in_kafka() {
         filter.matches(&literal)
     };
     assert!(filter(&|f| f.resource = Some(Topic)) && !filter(&|f| f.resource = Some(Group)));
-    assert!(filter(&|f| f.principal = Some("User:ann".into())) && !filter(&|f| f.principal = Some("User:*".into())));
+    assert!(
+        filter(&|f| f.principal = Some("User:ann".into()))
+            && !filter(&|f| f.principal = Some("User:*".into()))
+    );
     assert!(filter(&|f| f.host = Some(ANY.into())) && !filter(&|f| f.host = Some("::1".into())));
     assert!(filter(&|f| f.operation = Some(Read)) && !filter(&|f| f.operation = Some(All)));
     assert!(filter(&|f| f.permission = Some(Allow)) && !filter(&|f| f.permission = Some(Deny)));
 }
 
 /// Reference implementation that scans all ACLs.
-fn naive(acls: &[Acl], principal: &str, host: &str, operation: Operation, resource: ResourceType, name: &str) -> bool {
+fn naive(
+    acls: &[Acl],
+    principal: &str,
+    host: &str,
+    operation: Operation,
+    resource: ResourceType,
+    name: &str,
+) -> bool {
     let about = |acl: &&Acl| {
         let named = match acl.pattern {
             Literal => acl.name == name || acl.name == "*",
@@ -133,14 +199,19 @@ fn naive(acls: &[Acl], principal: &str, host: &str, operation: Operation, resour
             && (acl.principal == principal || acl.principal == "User:*")
             && (acl.host == host || acl.host == "*")
     };
-    let denies = |acl: &Acl| acl.permission == Deny && (acl.operation == All || acl.operation == operation);
+    let denies =
+        |acl: &Acl| acl.permission == Deny && (acl.operation == All || acl.operation == operation);
     let implied: &[Operation] = match operation {
         Describe => &[Read, Write, Delete, Alter],
         DescribeConfigs => &[AlterConfigs],
         _ => &[],
     };
-    let allows =
-        |acl: &Acl| acl.permission == Allow && (acl.operation == All || acl.operation == operation || implied.contains(&acl.operation));
+    let allows = |acl: &Acl| {
+        acl.permission == Allow
+            && (acl.operation == All
+                || acl.operation == operation
+                || implied.contains(&acl.operation))
+    };
     acls.iter().filter(about).any(allows) && !acls.iter().filter(about).any(denies)
 }
 
@@ -153,15 +224,17 @@ fn acls() -> impl Strategy<Value = Acl> {
     let who = (select(vec!["User:a", "User:b", "User:*"]), select(vec!["*", "10.0.0.1"]));
     let what = (select(vec![Topic, Group]), names(), select(Pattern::ALL.to_vec()));
     let how = (select(Operation::ALL[..10].to_vec()), select(vec![Allow, Allow, Deny]));
-    (who, what, how).prop_map(|((principal, host), (resource, name, pattern), (operation, permission))| Acl {
-        resource,
-        name,
-        pattern,
-        principal: principal.into(),
-        host: host.into(),
-        operation,
-        permission,
-    })
+    (who, what, how).prop_map(
+        |((principal, host), (resource, name, pattern), (operation, permission))| Acl {
+            resource,
+            name,
+            pattern,
+            principal: principal.into(),
+            host: host.into(),
+            operation,
+            permission,
+        },
+    )
 }
 
 proptest! {

@@ -37,7 +37,8 @@ impl Raw {
         let _ = self.0.write_all(bytes);
     }
 
-    /// Sends with a write timeout, because the server eventually stops reading from a client that reads no responses.
+    /// Sends with a write timeout, because the server eventually stops reading from a client that
+    /// reads no responses.
     pub(crate) fn send_within(&mut self, bytes: &[u8], wait: Duration) {
         self.0.set_write_timeout(Some(wait)).expect("a socket");
         let _ = self.0.write_all(bytes);
@@ -52,7 +53,9 @@ impl Raw {
     pub(crate) fn read_response(&mut self) -> Option<Vec<u8>> {
         let mut len = [0; 4];
         match self.0.read_exact(&mut len) {
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => panic!("timed out waiting for a response or a close"),
+            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+                panic!("timed out waiting for a response or a close")
+            }
             Err(_) => return None,
             Ok(()) => {}
         }
@@ -67,7 +70,8 @@ impl Raw {
     /// Reads responses until the connection closes or `wait` elapses.
     pub(crate) fn drain(&mut self, wait: Duration) -> Received {
         let until = Instant::now() + wait;
-        let (mut received, mut buf, mut piece) = (Received { responses: 0, closed: false }, Vec::new(), vec![0; 64 << 10]);
+        let (mut received, mut buf, mut piece) =
+            (Received { responses: 0, closed: false }, Vec::new(), vec![0; 64 << 10]);
         loop {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -76,7 +80,14 @@ impl Raw {
             self.0.set_read_timeout(Some(left)).expect("a socket");
             match self.0.read(&mut piece) {
                 Ok(n) if n > 0 => buf.extend_from_slice(&piece[..n]),
-                Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) => continue,
+                Err(e)
+                    if matches!(
+                        e.kind(),
+                        ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted
+                    ) =>
+                {
+                    continue;
+                }
                 _ => {
                     received.closed = true;
                     return received;
@@ -106,7 +117,9 @@ pub(crate) fn advertised(node: &Node) -> Vec<ValidRequest> {
     let mut raw = Raw::connect(&node.address());
     raw.send(&frame(18, 0, false, &[]));
     let response = raw.read_response().expect("the versions");
-    let rows = response[6..].chunks_exact(6).map(|row| [0, 2, 4].map(|at| i16::from_be_bytes([row[at], row[at + 1]])));
+    let rows = response[6..]
+        .chunks_exact(6)
+        .map(|row| [0, 2, 4].map(|at| i16::from_be_bytes([row[at], row[at + 1]])));
     let all: Vec<ValidRequest> = rows.flat_map(|[key, min, max]| of(key, (min, max))).collect();
     assert!(all.len() > 100, "{} requests", all.len());
     all

@@ -1,7 +1,8 @@
-//! Malformed requests for every API and version: truncation, wrong lengths and counts, and inserted garbage.
+//! Malformed requests for every API and version: truncation, wrong lengths and counts, and inserted
+//! garbage.
 
 use super::{
-    client::{Received, Raw, advertised},
+    client::{Raw, Received, advertised},
     requests::{ValidRequest, frame},
 };
 use crate::{
@@ -46,13 +47,16 @@ fn broken(valid: &ValidRequest) -> Vec<Vec<u8>> {
         }
         all.push(valid.with(&[&body[..at], &HUGE, &body[at + 1..]].concat()));
     }
-    for len in LENGTHS.into_iter().chain([0, 1, 7, frame.len() as i32 - 3, frame.len() as i32 - 5]) {
+    for len in LENGTHS.into_iter().chain([0, 1, 7, frame.len() as i32 - 3, frame.len() as i32 - 5])
+    {
         all.push([&len.to_be_bytes()[..], &frame[4..], &frame].concat());
     }
     if valid.flexible && !body.is_empty() {
         let before = &body[..body.len() - 1];
-        // Invalid tagged fields: a count that exceeds the bytes, a huge size, and a size that is too small.
-        for tags in [&HUGE[..], &[&[1, 0][..], &HUGE].concat(), &[1, 0, 1, 0, 0], &[2, 0, 0, 0, 0]] {
+        // Invalid tagged fields: a count that exceeds the bytes, a huge size, and a size that is
+        // too small.
+        for tags in [&HUGE[..], &[&[1, 0][..], &HUGE].concat(), &[1, 0, 1, 0, 0], &[2, 0, 0, 0, 0]]
+        {
             all.push(valid.with(&[before, tags].concat()));
         }
     }
@@ -61,7 +65,8 @@ fn broken(valid: &ValidRequest) -> Vec<Vec<u8>> {
     all
 }
 
-/// Sends each input on its own connection after an ApiVersions request that selects the protocol, then half-closes and reads to the end.
+/// Sends each input on its own connection after an ApiVersions request that selects the protocol,
+/// then half-closes and reads to the end.
 fn send_each(node: &Node, key: i16, all: &[Vec<u8>]) {
     for some in all.chunks(AT_ONCE) {
         let mut open: Vec<Raw> = some
@@ -76,7 +81,8 @@ fn send_each(node: &Node, key: i16, all: &[Vec<u8>]) {
             .collect();
         for (raw, bytes) in open.iter_mut().zip(some) {
             let may_wait = BLOCKING_APIS.contains(&key);
-            let Received { responses, closed } = raw.drain(if may_wait { BLOCKING_TIMEOUT } else { TIMEOUT });
+            let Received { responses, closed } =
+                raw.drain(if may_wait { BLOCKING_TIMEOUT } else { TIMEOUT });
             assert!(closed || may_wait, "API {key} neither answered nor closed: {bytes:02x?}");
             assert!(responses <= 3, "{responses} answers to API {key}: {bytes:02x?}");
         }
@@ -104,12 +110,14 @@ fn malformed_requests_do_not_affect_other_clients() {
     node.check_memory();
 }
 
-/// Valid requests get a response whether sent whole or byte by byte. Trailing garbage closes the connection.
+/// Valid requests get a response whether sent whole or byte by byte. Trailing garbage closes the
+/// connection.
 #[test]
 fn valid_requests_are_served_however_they_are_fragmented() {
     let node = Node::start();
     crate::wire::Client::connect(&node.address()).create("t", 2);
-    // The server drains a connection for a second before closing it, so wait for all of them at the end.
+    // The server drains a connection for a second before closing it, so wait for all of them at the
+    // end.
     let mut refused = Vec::new();
     for valid in advertised(&node) {
         let what = (valid.key, valid.version);

@@ -1,4 +1,5 @@
-//! Valid requests with as many elements as fit in a frame: small on the wire, but expensive to decode and respond to.
+//! Valid requests with as many elements as fit in a frame: small on the wire, but expensive to
+//! decode and respond to.
 
 use super::{client::Raw, requests::frame};
 use crate::{
@@ -52,23 +53,44 @@ const fn many(
     Many { what, key, version, flexible: true, before, element, behind }
 }
 
-const fn legacy(what: &'static str, api: (i16, i16), before: &'static [u8], element: &'static [u8], behind: &'static [u8]) -> Many {
+const fn legacy(
+    what: &'static str,
+    api: (i16, i16),
+    before: &'static [u8],
+    element: &'static [u8],
+    behind: &'static [u8],
+) -> Many {
     Many { flexible: false, ..many(what, api, before, element, behind) }
 }
 
 /// Test requests. Each element is a one-byte name with its required fields.
 const ALL: &[Many] = &[
-    many("topics without partitions to produce to", (0, 9), &[0, 0xff, 0xff, 0, 0, 0, 9], &[2, b'n', 1, 0], &[0]),
+    many(
+        "topics without partitions to produce to",
+        (0, 9),
+        &[0, 0xff, 0xff, 0, 0, 0, 9],
+        &[2, b'n', 1, 0],
+        &[0],
+    ),
     many("topics without partitions to fetch", (1, 12), &[0; 25], &[2, b'n', 1, 0], &[1, 1, 0]),
     many("topics without partitions to list offsets of", (2, 6), &[0; 5], &[2, b'n', 1, 0], &[0]),
     legacy("topics to describe", (3, 1), &[], &[0, 1, b'n'], &[]),
-    many("topics without partitions to commit for", (8, 8), &[2, b'g', 0xff, 0xff, 0xff, 0xff, 1, 0], &[2, b'n', 1, 0], &[0]),
+    many(
+        "topics without partitions to commit for",
+        (8, 8),
+        &[2, b'g', 0xff, 0xff, 0xff, 0xff, 1, 0],
+        &[2, b'n', 1, 0],
+        &[0],
+    ),
     many("groups to fetch committed offsets of", (9, 8), &[], &[2, b'g', 0, 0], &[0, 0]),
     many("keys of coordinators", (10, 4), &[0], &[2, b'k'], &[0]),
     many(
         "protocols of a member",
         (11, 7),
-        &[2, b'g', 0, 0, 0x27, 0x10, 0, 0, 0x27, 0x10, 1, 0, 9, b'c', b'o', b'n', b's', b'u', b'm', b'e', b'r'],
+        &[
+            2, b'g', 0, 0, 0x27, 0x10, 0, 0, 0x27, 0x10, 1, 0, 9, b'c', b'o', b'n', b's', b'u',
+            b'm', b'e', b'r',
+        ],
         &[2, b'p', 1, 0],
         &[0],
     ),
@@ -78,8 +100,20 @@ const ALL: &[Many] = &[
     many("states of groups", (16, 4), &[], &[2, b's'], &[0]),
     many("topics to create", (19, 5), &[], &[1, 0, 0, 0, 1, 0, 1, 1, 1, 0], &[0, 0, 0, 0, 0, 0]),
     many("topics to delete", (20, 4), &[], &[2, b'n'], &[0, 0, 0, 0, 0]),
-    many("topics without partitions to delete records of", (21, 2), &[], &[2, b'n', 1, 0], &[0, 0, 0, 0, 0]),
-    many("topics for a transaction", (24, 3), &[2, b't', 0, 0, 0, 0, 0, 0, 0, 1, 0, 0], &[2, b'n', 1, 0], &[0]),
+    many(
+        "topics without partitions to delete records of",
+        (21, 2),
+        &[],
+        &[2, b'n', 1, 0],
+        &[0, 0, 0, 0, 0],
+    ),
+    many(
+        "topics for a transaction",
+        (24, 3),
+        &[2, b't', 0, 0, 0, 0, 0, 0, 0, 1, 0, 0],
+        &[2, b'n', 1, 0],
+        &[0],
+    ),
     many(
         "topics to commit for in a transaction",
         (28, 4),
@@ -87,22 +121,65 @@ const ALL: &[Many] = &[
         &[2, b'n', 1, 0],
         &[0],
     ),
-    many("producers to write markers of", (27, 1), &[], &[0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0], &[0]),
-    many("topics to write markers to", (27, 1), &[2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0], &[2, b't', 2, 0, 0, 0, 0, 0], &[0, 0, 0, 0, 0, 0]),
-    many("topics without partitions to describe producers of", (61, 0), &[], &[2, b'n', 1, 0], &[0]),
+    many(
+        "producers to write markers of",
+        (27, 1),
+        &[],
+        &[0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0],
+        &[0],
+    ),
+    many(
+        "topics to write markers to",
+        (27, 1),
+        &[2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0],
+        &[2, b't', 2, 0, 0, 0, 0, 0],
+        &[0, 0, 0, 0, 0, 0],
+    ),
+    many(
+        "topics without partitions to describe producers of",
+        (61, 0),
+        &[],
+        &[2, b'n', 1, 0],
+        &[0],
+    ),
     many("transactions to describe", (65, 0), &[], &[2, b't'], &[0]),
-    many("states of transactions", (66, 2), &[], &[2, b's'], &[1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0]),
+    many(
+        "states of transactions",
+        (66, 2),
+        &[],
+        &[2, b's'],
+        &[1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0],
+    ),
     many("topics to describe the settings of", (32, 4), &[], &[2, 2, b't', 0, 0], &[1, 1, 0]),
     many("topics to alter the settings of", (33, 2), &[], &[2, 2, b'n', 1, 0], &[0, 0]),
-    many("topics to give more partitions", (37, 2), &[], &[2, b'n', 0, 0, 0, 9, 0, 0], &[0, 0, 0, 0, 0, 0]),
+    many(
+        "topics to give more partitions",
+        (37, 2),
+        &[],
+        &[2, b'n', 0, 0, 0, 9, 0, 0],
+        &[0, 0, 0, 0, 0, 0],
+    ),
     many("groups to delete", (42, 2), &[], &[2, b'g'], &[0]),
-    many("topics to alter the settings of incrementally", (44, 1), &[], &[2, 2, b'n', 1, 0], &[0, 0]),
-    legacy("topics without partitions to delete offsets of", (47, 0), &[0, 1, b'g'], &[0, 1, b'n', 0, 0, 0, 0], &[]),
+    many(
+        "topics to alter the settings of incrementally",
+        (44, 1),
+        &[],
+        &[2, 2, b'n', 1, 0],
+        &[0, 0],
+    ),
+    legacy(
+        "topics without partitions to delete offsets of",
+        (47, 0),
+        &[0, 1, b'g'],
+        &[0, 1, b'n', 0, 0, 0, 0],
+        &[],
+    ),
 ];
 
 impl Many {
     fn frame(&self, count_max: usize) -> Vec<u8> {
-        let body = [self.before, &array(self.flexible, self.element, count_max), self.behind].concat();
+        let body =
+            [self.before, &array(self.flexible, self.element, count_max), self.behind].concat();
         frame(self.key, self.version, self.flexible, &body)
     }
 }
@@ -117,7 +194,8 @@ fn requests_with_many_elements_stay_within_the_memory_budget() {
     for many in ALL {
         for count_max in [usize::MAX, 256 * 1024 - 8, 16_000] {
             let bytes = many.frame(count_max);
-            let mut open: Vec<Raw> = (0..AT_ONCE).map(|n| Raw::connect(&node.core((n % 2) as u16))).collect();
+            let mut open: Vec<Raw> =
+                (0..AT_ONCE).map(|n| Raw::connect(&node.core((n % 2) as u16))).collect();
             for raw in &mut open {
                 raw.send(&bytes);
                 raw.end();
@@ -143,8 +221,11 @@ fn pending_requests_count_against_the_memory_budget() {
     // A thousand names of a thousand bytes, each with no partition at all.
     let name = [&varint(1_001)[..], &[b'n'; 1_000], &[1, 0]].concat();
     let names = [&varint(1_001)[..], &name.repeat(1_000)].concat();
-    let few = [&varint(5)[..], &[&varint(30_001)[..], &[b'n'; 30_000], &[1, 0]].concat().repeat(4)].concat();
-    for topics in [array(true, &[2, b'n', 1, 0], 200_000), array(true, &[2, b'n', 1, 0], 1_000), names, few] {
+    let few = [&varint(5)[..], &[&varint(30_001)[..], &[b'n'; 30_000], &[1, 0]].concat().repeat(4)]
+        .concat();
+    for topics in
+        [array(true, &[2, b'n', 1, 0], 200_000), array(true, &[2, b'n', 1, 0], 1_000), names, few]
+    {
         let body = [&[0_u8, 0xff, 0xff, 0, 0, 0, 9][..], &topics, &[0]].concat();
         let bytes = frame(0, 9, true, &body);
         let times = (64 << 20) / bytes.len();
@@ -158,7 +239,8 @@ fn pending_requests_count_against_the_memory_budget() {
                 })
             })
             .collect();
-        let open: Vec<Raw> = floods.into_iter().map(|flood| flood.join().expect("it sends")).collect();
+        let open: Vec<Raw> =
+            floods.into_iter().map(|flood| flood.join().expect("it sends")).collect();
         honest.round(&node);
         println!("requests of {} bytes: {} at the most so far", bytes.len(), node.peak());
         drop(open);

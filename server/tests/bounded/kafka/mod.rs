@@ -7,8 +7,8 @@
 //! - [`stalled`]: connections that stall mid-request
 
 mod client;
-mod stalled;
 mod frames;
 mod many;
 mod requests;
 mod seeds;
+mod stalled;

@@ -15,13 +15,19 @@ fn step(valid: &ValidRequest) -> Vec<u8> {
     [&head[..], &len.to_le_bytes(), &valid.body, &ADVANCE_TIME].concat()
 }
 
-/// Expects one file per advertised API, with a request that creates the topic followed by all versions of the API.
+/// Expects one file per advertised API, with a request that creates the topic followed by all
+/// versions of the API.
 #[test]
 fn frontend_fuzz_seeds_cover_every_request() {
     let node = Node::start();
     let mut files: BTreeMap<i16, Vec<u8>> = BTreeMap::new();
     // Old Metadata versions always auto-create a missing topic.
-    let made = step(&ValidRequest { key: 3, version: 1, flexible: false, body: vec![0, 0, 0, 1, 0, 1, b't'] });
+    let made = step(&ValidRequest {
+        key: 3,
+        version: 1,
+        flexible: false,
+        body: vec![0, 0, 0, 1, 0, 1, b't'],
+    });
     for valid in advertised(&node) {
         files.entry(valid.key).or_insert_with(|| made.clone()).extend(step(&valid));
     }
@@ -32,6 +38,10 @@ fn frontend_fuzz_seeds_cover_every_request() {
             fs::create_dir_all(&dir).expect("a directory");
             fs::write(&path, &bytes).expect("written");
         }
-        assert!(fs::read(&path).is_ok_and(|is| is == bytes), "{} is not up to date: run this test with UPDATE=1", path.display());
+        assert!(
+            fs::read(&path).is_ok_and(|is| is == bytes),
+            "{} is not up to date: run this test with UPDATE=1",
+            path.display()
+        );
     }
 }

@@ -13,7 +13,8 @@ const CONNECTIONS: usize = 5_000;
 /// Memory budget that is sufficient for `CONNECTIONS` connections.
 const MEMORY: Memory = Memory::mib(384);
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Deadline for the close: the ten-second timeout for the first frame (checked once a second), plus slack for a busy machine.
+/// Deadline for the close: the ten-second timeout for the first frame (checked once a second), plus
+/// slack for a busy machine.
 const CLOSED_WITHIN: Duration = Duration::from_secs(25);
 
 #[test]
@@ -29,10 +30,18 @@ fn five_thousand_connections_that_send_one_byte_do_no_harm() {
     let before = Instant::now();
     honest.round(&node);
     assert!(before.elapsed() < SERVED_WITHIN, "other clients are still served");
-    println!("{} with {CONNECTIONS} connections of one byte, {} before serving", node.resident(), node.base());
+    println!(
+        "{} with {CONNECTIONS} connections of one byte, {} before serving",
+        node.resident(),
+        node.base()
+    );
     // Connections without a complete request time out.
     swarm.wait_until_closed();
-    assert!(began.elapsed() < CLOSED_WITHIN + SEND_TIMEOUT, "they were closed after {:?} only", began.elapsed());
+    assert!(
+        began.elapsed() < CLOSED_WITHIN + SEND_TIMEOUT,
+        "they were closed after {:?} only",
+        began.elapsed()
+    );
     honest.round(&node);
     node.check_memory();
 }
@@ -48,7 +57,8 @@ fn connections_with_partial_requests_time_out() {
     swarm.push(SEND_TIMEOUT);
     let mut large = Swarm::connect_raw(&node, 300);
     // Declare 4 MiB but send only a small part.
-    let beginning = [&(4_u32 << 20).to_be_bytes()[..], &[0, 0, 0, 3, 0, 0, 0, 1], &[0; 60_000]].concat();
+    let beginning =
+        [&(4_u32 << 20).to_be_bytes()[..], &[0, 0, 0, 3, 0, 0, 0, 1], &[0; 60_000]].concat();
     large.set_output(|_| Bytes::from(beginning.clone()));
     large.push(SEND_TIMEOUT);
     let mut second = Swarm::connect_raw(&node, 300);

@@ -18,7 +18,8 @@ fn mount(kind: &str, options: &[&str]) -> Mount {
 
 #[test]
 fn the_innermost_mount_holds_a_path() {
-    let at = |path: &str| Mount::of(MOUNTS, Path::new(path)).map(|mount| (mount.kind, mount.device));
+    let at =
+        |path: &str| Mount::of(MOUNTS, Path::new(path)).map(|mount| (mount.kind, mount.device));
     let is = |kind: &str, device: &str| Some((kind.to_owned(), device.to_owned()));
     assert_eq!(at("/var/lib"), is("ext4", "254:0"));
     assert_eq!(at("/mnt/with space/x"), is("btrfs", "0:40"));
@@ -30,7 +31,9 @@ fn the_innermost_mount_holds_a_path() {
 
 #[test]
 fn file_systems_are_judged() {
-    let judge = |kind: &str, options: &[&str]| disk::file_system(Some(&mount(kind, options)), Path::new("/"));
+    let judge = |kind: &str, options: &[&str]| {
+        disk::file_system(Some(&mount(kind, options)), Path::new("/"))
+    };
     assert_eq!(judge("ext4", &["rw"]), Check::ok("file system", "ext4 on /srv"));
     assert_eq!(judge("xfs", &["rw"]).status, Status::Ok);
     for kind in ["btrfs", "overlay", "tmpfs", "nfs4", "fuse.sshfs"] {
@@ -56,26 +59,52 @@ fn a_disk_and_its_partition_are_read_from_sys() {
         ("/sys/dev/block/9:0/size", "1\n"),
     ]);
     let found = disk::device(&root, "8:0").expect("a disk");
-    assert_eq!(disk::blocks(&found), Check::ok("disk", "8:0: blocks of 512 B, 4096 B physical, rotating or virtual, write back cache"));
+    assert_eq!(
+        disk::blocks(&found),
+        Check::ok(
+            "disk",
+            "8:0: blocks of 512 B, 4096 B physical, rotating or virtual, write back cache"
+        )
+    );
     assert_eq!(disk::device(&root, "8:0/8:1").expect("its partition").physical, 4096);
     assert_eq!(disk::device(&root, "9:0"), None);
     assert_eq!(disk::device(&root, "0:40"), None);
-    let sized =
-        |logical, physical| disk::blocks(&Device { name: "x".into(), logical, physical, rotates: false, cache: String::new() }).status;
-    assert_eq!((sized(4096, 4096), sized(4096, 16384), sized(16384, 16384)), (Status::Ok, Status::Warn, Status::Fail));
+    let sized = |logical, physical| {
+        disk::blocks(&Device {
+            name: "x".into(),
+            logical,
+            physical,
+            rotates: false,
+            cache: String::new(),
+        })
+        .status
+    };
+    assert_eq!(
+        (sized(4096, 4096), sized(4096, 16384), sized(16384, 16384)),
+        (Status::Ok, Status::Warn, Status::Fail)
+    );
 }
 
 #[test]
 fn free_space_is_classified() {
     let judge = |free| disk::free_space(Ok(Space { free, total: 1 << 40 })).status;
-    assert_eq!((judge(1 << 20), judge(1 << 30), judge(1 << 39)), (Status::Fail, Status::Warn, Status::Ok));
-    assert_eq!(disk::free_space(Err(io::Error::from_raw_os_error(libc::EACCES))).status, Status::Warn);
+    assert_eq!(
+        (judge(1 << 20), judge(1 << 30), judge(1 << 39)),
+        (Status::Fail, Status::Warn, Status::Ok)
+    );
+    assert_eq!(
+        disk::free_space(Err(io::Error::from_raw_os_error(libc::EACCES))).status,
+        Status::Warn
+    );
 }
 
 #[test]
 fn io_failure_advice_matches_the_error() {
     let refused = |doing, errno| {
-        let checks = disk::syncs(Err(StepError { doing, error: io::Error::from_raw_os_error(errno) }), Path::new("/srv"));
+        let checks = disk::syncs(
+            Err(StepError { doing, error: io::Error::from_raw_os_error(errno) }),
+            Path::new("/srv"),
+        );
         assert_eq!((checks.len(), checks[0].status), (1, Status::Fail));
         advice(&checks[0]).to_owned()
     };
@@ -94,7 +123,10 @@ fn syncs_are_judged_by_their_median_and_their_worst() {
     let mut took = vec![ms(1); 63];
     took.push(ms(20));
     let fine = judge(took.clone());
-    assert_eq!((fine.status, fine.found.as_str()), (Status::Ok, "4 KiB written and synced: median 1.00 ms, p99 20.00 ms of 64"));
+    assert_eq!(
+        (fine.status, fine.found.as_str()),
+        (Status::Ok, "4 KiB written and synced: median 1.00 ms, p99 20.00 ms of 64")
+    );
     took.push(ms(200));
     assert!(advice(&judge(took)).contains("stalls"));
     assert!(advice(&judge(vec![ms(9); 64])).contains("every acknowledgement"));

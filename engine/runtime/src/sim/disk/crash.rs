@@ -8,7 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Outcome of an unsynced write in a crash. Often all or nothing, because independent choices per sector would almost never keep a whole write.
+/// Outcome of an unsynced write in a crash. Often all or nothing, because independent choices per
+/// sector would almost never keep a whole write.
 #[derive(Clone, Copy)]
 enum WriteOutcome {
     Kept,
@@ -33,7 +34,8 @@ impl WriteOutcome {
 }
 
 impl Disk {
-    /// Simulates a power failure: unsynced changes are kept, lost or torn per sector, then the plan's corruption is injected.
+    /// Simulates a power failure: unsynced changes are kept, lost or torn per sector, then the
+    /// plan's corruption is injected.
     pub(in crate::sim) fn crash(&mut self, rng: &mut SimRng) {
         self.remount(rng);
         self.inject_corruption(rng);
@@ -67,7 +69,8 @@ impl Disk {
         self.forget_unreachable();
     }
 
-    /// Simulates a process exit: written data stays visible and unsynced. A read-only file system is remounted.
+    /// Simulates a process exit: written data stays visible and unsynced. A read-only file system
+    /// is remounted.
     pub(in crate::sim) fn exit(&mut self, rng: &mut SimRng) {
         if self.read_only {
             return self.remount(rng);
@@ -89,10 +92,12 @@ impl Disk {
         }
     }
 
-    /// Simulates a failed sync: the covered changes are lost half of the time, and otherwise treated as in a power failure.
+    /// Simulates a failed sync: the covered changes are lost half of the time, and otherwise
+    /// treated as in a power failure.
     pub(super) fn drop_dirty(&mut self, ino: Ino, mark: u64, rng: &mut SimRng) -> io::Result<()> {
         let file = self.file_mut(ino)?;
-        let (covered, later) = mem::take(&mut file.dirty).into_iter().partition(|dirty| dirty.seq < mark);
+        let (covered, later) =
+            mem::take(&mut file.dirty).into_iter().partition(|dirty| dirty.seq < mark);
         if rng.coin() {
             resolve_unsynced(file, covered, rng);
         }
@@ -105,12 +110,18 @@ impl Disk {
         let mut kept: BTreeSet<u64> = BTreeSet::new();
         let changes = mem::take(&mut self.names);
         for change in &changes {
-            let possible = change.only_after.is_none_or(|link| kept.contains(&link) || !pending(&changes, link));
+            let possible = change
+                .only_after
+                .is_none_or(|link| kept.contains(&link) || !pending(&changes, link));
             if possible && rng.coin() {
                 kept.insert(change.seq);
                 self.apply_stable(change);
             } else {
-                rng.count(if change.only_after.is_some() && possible { "both_names_kept" } else { "name_change_lost" });
+                rng.count(if change.only_after.is_some() && possible {
+                    "both_names_kept"
+                } else {
+                    "name_change_lost"
+                });
             }
         }
         for inode in self.inodes.values_mut() {
@@ -164,13 +175,19 @@ impl Disk {
         Ok(())
     }
 
-    /// Replaces all files with the given synced contents, to simulate a wiped disk, a swapped disk or an old image.
-    pub(in crate::sim) fn restore(&mut self, files: &BTreeMap<PathBuf, super::image::Image>, rng: &mut SimRng) {
+    /// Replaces all files with the given synced contents, to simulate a wiped disk, a swapped disk
+    /// or an old image.
+    pub(in crate::sim) fn restore(
+        &mut self,
+        files: &BTreeMap<PathBuf, super::image::Image>,
+        rng: &mut SimRng,
+    ) {
         let (quota, slowness) = (self.quota, self.slowness);
         *self = Self { quota: None, slowness, ..Self::new() };
         for (path, image) in files {
             if let Some(dir) = path.parent() {
-                self.create_dir_all(dir, rng).expect("paths of a snapshot are files below directories");
+                self.create_dir_all(dir, rng)
+                    .expect("paths of a snapshot are files below directories");
             }
             let ino = self.create(path, rng).expect("there is no quota");
             let file = self.file_mut(ino).expect("a file that was just created");
@@ -203,7 +220,12 @@ fn resolve_unsynced(file: &mut FileNode, mut dirty: Vec<Dirty>, rng: &mut SimRng
     file.stable.clip();
 }
 
-fn resolve_unsynced_write(file: &mut FileNode, position: u64, data: &bytes::Bytes, rng: &mut SimRng) {
+fn resolve_unsynced_write(
+    file: &mut FileNode,
+    position: u64,
+    data: &bytes::Bytes,
+    rng: &mut SimRng,
+) {
     let end = position + data.len() as u64;
     let outcome = WriteOutcome::draw(data.len() as u64 / SECTOR, rng);
     let grows = match outcome {

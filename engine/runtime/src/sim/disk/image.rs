@@ -1,7 +1,8 @@
 //! The bytes of one file: a length and those pages that were ever written.
 //!
-//! A page is a slice of what was written, shared between the stable image, the visible one and snapshots; where only a part of it is written, it
-//! is copied. What was never written reads as zeros. A page of nothing but zeros takes no memory, but counts as space.
+//! A page is a slice of what was written, shared between the stable image, the visible one and
+//! snapshots; where only a part of it is written, it is copied. What was never written reads as
+//! zeros. A page of nothing but zeros takes no memory, but counts as space.
 
 use crate::limits::BLOCK_BYTES;
 use bytes::{Bytes, BytesMut};
@@ -9,7 +10,8 @@ use std::collections::BTreeMap;
 
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
-/// Sparse file contents. Between operations, no page lies entirely past `len`, and bytes past `len` are zero.
+/// Sparse file contents. Between operations, no page lies entirely past `len`, and bytes past `len`
+/// are zero.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
     len: u64,
@@ -29,7 +31,8 @@ impl Image {
 
     /// Bytes of disk that a write would add.
     pub(crate) fn would_allocate(&self, position: u64, len: usize) -> u64 {
-        pages_of(position, len).filter(|page| !self.pages.contains_key(page)).count() as u64 * BLOCK_BYTES as u64
+        pages_of(position, len).filter(|page| !self.pages.contains_key(page)).count() as u64
+            * BLOCK_BYTES as u64
     }
 
     /// Up to `len` bytes from `position`, fewer at the end of the file.
@@ -50,7 +53,8 @@ impl Image {
         self.len = self.len.max(position + data.len() as u64);
     }
 
-    /// Writes without extending the file. Bytes past the end stay pending until [`Image::set_len`] or [`Image::clip`].
+    /// Writes without extending the file. Bytes past the end stay pending until [`Image::set_len`]
+    /// or [`Image::clip`].
     pub(crate) fn put(&mut self, position: u64, data: &Bytes) {
         for number in pages_of(position, data.len()) {
             let (in_data, in_page, n) = overlap(number, position, data.len());

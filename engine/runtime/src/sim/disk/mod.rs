@@ -1,22 +1,32 @@
 //! The simulated disk of one node: a model without time, driven by `file` through the executor.
 //!
-//! Each file is an inode with two images. The running node reads `visible`; `stable` is guaranteed to survive a power failure. `dirty` lists the changes between them in completion order, so `visible` = `stable` + `dirty`. A sync applies to `stable` the changes that completed before it was called. Directories also have `visible` and `stable` entries, and `names` lists the changes between them.
+//! Each file is an inode with two images. The running node reads `visible`; `stable` is guaranteed
+//! to survive a power failure. `dirty` lists the changes between them in completion order, so
+//! `visible` = `stable` + `dirty`. A sync applies to `stable` the changes that completed before it
+//! was called. Directories also have `visible` and `stable` entries, and `names` lists the changes
+//! between them.
 //!
-//! A power failure ([`crash`]) keeps, drops or tears each 512-byte sector of each dirty or in-flight write, and keeps or drops each length and directory change. Directories give only POSIX guarantees, which are weaker than those of ext4's journal:
+//! A power failure ([`crash`]) keeps, drops or tears each 512-byte sector of each dirty or
+//! in-flight write, and keeps or drops each length and directory change. Directories give only
+//! POSIX guarantees, which are weaker than those of ext4's journal:
 //! - A synced file may be lost if its directory was not synced.
 //! - A directory made by `create_dir_all` is durable only after its *parent* is synced.
-//! - A renamed file may have the old name, the new name or both. It has neither only if the old name was not synced.
+//! - A renamed file may have the old name, the new name or both. It has neither only if the old
+//!   name was not synced.
 //! - A name replaced by a rename never disappears.
 //!
-//! A failed directory sync has one of two outcomes, as in ext4, XFS and Btrfs (Rebello et al., Can Applications Recover from fsync Failures?, ATC 2020). Either the changes remain and a later sync covers them, or the file system aborts its journal and becomes read-only. In that case a restart remounts it, as after a power failure.
+//! A failed directory sync has one of two outcomes, as in ext4, XFS and Btrfs (Rebello et al., Can
+//! Applications Recover from fsync Failures?, ATC 2020). Either the changes remain and a later sync
+//! covers them, or the file system aborts its journal and becomes read-only. In that case a restart
+//! remounts it, as after a power failure.
 
 mod crash;
 pub(super) mod image;
 mod names;
 
 use super::{
-    rng::SimRng,
     faults::{DiskFault, DiskOp},
+    rng::SimRng,
 };
 use crate::limits::BLOCK_BYTES;
 use bytes::Bytes;
@@ -47,7 +57,8 @@ pub(super) struct Disk {
     next_ino: Ino,
     /// Changes of entries that no `sync_dir` has covered, in order.
     names: Vec<NameChange>,
-    /// Next sequence number for data and name changes. A sync covers the changes numbered before it began.
+    /// Next sequence number for data and name changes. A sync covers the changes numbered before it
+    /// began.
     next_seq: u64,
     /// Writes submitted and not yet completed.
     unfinished: BTreeMap<u64, Unfinished>,
@@ -205,13 +216,22 @@ impl Disk {
     }
 
     /// Completes a read and returns its data.
-    pub(super) fn read(&mut self, path: &Path, ino: Ino, position: u64, len: usize, rng: &mut SimRng) -> io::Result<Vec<u8>> {
+    pub(super) fn read(
+        &mut self,
+        path: &Path,
+        ino: Ino,
+        position: u64,
+        len: usize,
+        rng: &mut SimRng,
+    ) -> io::Result<Vec<u8>> {
         let mut out = self.file(ino)?.visible.read(position, len);
         self.read_bytes += out.len() as u64;
         if out.is_empty() {
             return Ok(out);
         }
-        let injected = self.take_injected(path, DiskOp::Read, |fault| matches!(fault, DiskFault::ReadError)).is_some();
+        let injected = self
+            .take_injected(path, DiskOp::Read, |fault| matches!(fault, DiskFault::ReadError))
+            .is_some();
         if injected || rng.chance(rng.plan.read_error) {
             rng.count("read_error");
             let sector = position / SECTOR + rng.below((out.len() as u64).div_ceil(SECTOR));
@@ -242,12 +262,18 @@ impl Disk {
     }
 
     /// Completes a write, possibly with a fault.
-    pub(super) fn finish_write(&mut self, path: &Path, id: u64, rng: &mut SimRng) -> io::Result<()> {
+    pub(super) fn finish_write(
+        &mut self,
+        path: &Path,
+        id: u64,
+        rng: &mut SimRng,
+    ) -> io::Result<()> {
         let Some(Unfinished { ino, mut position, data }) = self.unfinished.remove(&id) else {
             return Err(io::ErrorKind::NotFound.into());
         };
         self.refuse_if_read_only()?;
-        let injected = self.take_injected(path, DiskOp::Write, |fault| !matches!(fault, DiskFault::Stall(_)));
+        let injected =
+            self.take_injected(path, DiskOp::Write, |fault| !matches!(fault, DiskFault::Stall(_)));
         let needed = self.file(ino)?.visible.would_allocate(position, data.len());
         if injected == Some(DiskFault::NoSpace) || needed > self.free() {
             rng.count("no_space");
@@ -277,10 +303,18 @@ impl Disk {
     }
 
     /// A full disk may take the first blocks of a write before it refuses.
-    fn write_what_fits(&mut self, ino: Ino, position: u64, data: &Bytes, rng: &mut SimRng) -> io::Result<()> {
+    fn write_what_fits(
+        &mut self,
+        ino: Ino,
+        position: u64,
+        data: &Bytes,
+        rng: &mut SimRng,
+    ) -> io::Result<()> {
         let (visible, free) = (&self.file(ino)?.visible, self.free());
-        let fits = |blocks: &u64| visible.would_allocate(position, *blocks as usize * BLOCK_BYTES) <= free;
-        let most = (0..data.len().div_ceil(BLOCK_BYTES) as u64).take_while(fits).last().unwrap_or(0);
+        let fits =
+            |blocks: &u64| visible.would_allocate(position, *blocks as usize * BLOCK_BYTES) <= free;
+        let most =
+            (0..data.len().div_ceil(BLOCK_BYTES) as u64).take_while(fits).last().unwrap_or(0);
         let len = rng.within(0..=most) as usize * BLOCK_BYTES;
         if len > 0 { self.write(ino, position, data.slice(..len)) } else { Ok(()) }
     }
@@ -308,9 +342,17 @@ impl Disk {
     }
 
     /// Ends a sync that began at `mark`.
-    pub(super) fn sync(&mut self, path: &Path, ino: Ino, mark: u64, rng: &mut SimRng) -> io::Result<()> {
+    pub(super) fn sync(
+        &mut self,
+        path: &Path,
+        ino: Ino,
+        mark: u64,
+        rng: &mut SimRng,
+    ) -> io::Result<()> {
         self.refuse_if_read_only()?;
-        let injected = self.take_injected(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::SyncError)).is_some();
+        let injected = self
+            .take_injected(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::SyncError))
+            .is_some();
         if injected || rng.chance(rng.plan.sync_error) {
             rng.count("sync_error");
             self.drop_dirty(ino, mark, rng)?;
@@ -320,8 +362,15 @@ impl Disk {
         Ok(())
     }
 
-    /// Completes a synced write that began before `mark`. As on ext4 before Linux 6.7, a new file length is not yet durable.
-    pub(super) fn sync_write(&mut self, path: &Path, ino: Ino, mark: u64, rng: &mut SimRng) -> io::Result<()> {
+    /// Completes a synced write that began before `mark`. As on ext4 before Linux 6.7, a new file
+    /// length is not yet durable.
+    pub(super) fn sync_write(
+        &mut self,
+        path: &Path,
+        ino: Ino,
+        mark: u64,
+        rng: &mut SimRng,
+    ) -> io::Result<()> {
         let (from, growths) = (self.file(ino)?.stable.len(), self.file(ino)?.growths.clone());
         self.sync(path, ino, mark, rng)?;
         let seq = self.seq();
@@ -339,7 +388,9 @@ impl Disk {
 
     /// Returns the extra latency of an operation due to an injected or planned stall.
     pub(super) fn stall(&mut self, path: &Path, op: DiskOp, rng: &mut SimRng) -> Duration {
-        if let Some(DiskFault::Stall(by)) = self.take_injected(path, op, |fault| matches!(fault, DiskFault::Stall(_))) {
+        if let Some(DiskFault::Stall(by)) =
+            self.take_injected(path, op, |fault| matches!(fault, DiskFault::Stall(_)))
+        {
             rng.count("disk_stall");
             return by;
         }
@@ -359,12 +410,20 @@ impl Disk {
         self.slowness = 1;
     }
 
-    fn take_injected(&mut self, path: &Path, op: DiskOp, kind: impl Fn(&DiskFault) -> bool) -> Option<DiskFault> {
+    fn take_injected(
+        &mut self,
+        path: &Path,
+        op: DiskOp,
+        kind: impl Fn(&DiskFault) -> bool,
+    ) -> Option<DiskFault> {
         if self.injected.is_empty() {
             return None;
         }
         let path = path.to_string_lossy();
-        let found = self.injected.iter().position(|(piece, fault)| path.contains(piece) && fault.fits(op) && kind(fault))?;
+        let found = self
+            .injected
+            .iter()
+            .position(|(piece, fault)| path.contains(piece) && fault.fits(op) && kind(fault))?;
         Some(self.injected.remove(found).1)
     }
 
@@ -376,12 +435,15 @@ impl Disk {
         self.quota.unwrap_or(UNLIMITED)
     }
 
-    /// Bytes that can still be written to new places. Removed files count until their last handle closes.
+    /// Bytes that can still be written to new places. Removed files count until their last handle
+    /// closes.
     pub(super) fn free(&self) -> u64 {
         let Some(quota) = self.quota else { return UNLIMITED / 2 };
         let linked = self.linked();
         let used = self.inodes.iter().filter_map(|(ino, inode)| match inode {
-            Inode::File(file) if file.handles > 0 || linked.contains(ino) => Some(file.visible.allocated()),
+            Inode::File(file) if file.handles > 0 || linked.contains(ino) => {
+                Some(file.visible.allocated())
+            }
             _ => None,
         });
         quota.saturating_sub(used.sum())
@@ -389,7 +451,10 @@ impl Disk {
 
     /// Inodes that a visible name leads to.
     fn linked(&self) -> BTreeSet<Ino> {
-        let dirs = self.inodes.values().filter_map(|inode| if let Inode::Dir(dir) = inode { Some(dir) } else { None });
+        let dirs = self
+            .inodes
+            .values()
+            .filter_map(|inode| if let Inode::Dir(dir) = inode { Some(dir) } else { None });
         dirs.flat_map(|dir| dir.visible.values().copied()).collect()
     }
 
@@ -442,7 +507,8 @@ impl Disk {
     /// Whether everything visible would survive a power cut.
     pub(super) fn is_clean(&self) -> bool {
         let clean = |inode: &Inode| {
-            matches!(inode, Inode::Dir(_)) || matches!(inode, Inode::File(file) if file.dirty.is_empty() && file.growths.is_empty())
+            matches!(inode, Inode::Dir(_))
+                || matches!(inode, Inode::File(file) if file.dirty.is_empty() && file.growths.is_empty())
         };
         self.names.is_empty() && self.unfinished.is_empty() && self.inodes.values().all(clean)
     }
@@ -467,7 +533,9 @@ pub(super) fn eio() -> io::Error {
 /// The 512-byte pieces of a write, each with its position.
 fn pieces(position: u64, data: &Bytes) -> impl Iterator<Item = (u64, Bytes)> {
     let sector = SECTOR as usize;
-    (0..data.len()).step_by(sector).map(move |at| (position + at as u64, data.slice(at..data.len().min(at + sector))))
+    (0..data.len())
+        .step_by(sector)
+        .map(move |at| (position + at as u64, data.slice(at..data.len().min(at + sector))))
 }
 
 /// Copies random sectors of an in-flight write into a read's result.

@@ -4,8 +4,8 @@ use super::{Dir, Disk, FileNode, Ino, Inode, NameChange, ROOT, eio};
 use crate::{
     limits::BLOCK_BYTES,
     sim::{
-        rng::SimRng,
         faults::{DiskFault, DiskOp},
+        rng::SimRng,
     },
 };
 use std::{
@@ -53,7 +53,13 @@ impl Disk {
     }
 
     /// Changes a directory entry. The change is durable only after the directory is synced.
-    fn change(&mut self, dir: Ino, name: &str, to: Option<Ino>, only_after: Option<u64>) -> io::Result<u64> {
+    fn change(
+        &mut self,
+        dir: Ino,
+        name: &str,
+        to: Option<Ino>,
+        only_after: Option<u64>,
+    ) -> io::Result<u64> {
         self.refuse_if_read_only()?;
         let seq = self.seq();
         let entries = &mut self.dir_mut(dir)?.visible;
@@ -61,7 +67,14 @@ impl Disk {
             Some(ino) => drop(entries.insert(name.to_owned(), ino)),
             None => drop(entries.remove(name)),
         }
-        self.names.push(NameChange { seq, dir, name: name.to_owned(), to, only_after, dropped: false });
+        self.names.push(NameChange {
+            seq,
+            dir,
+            name: name.to_owned(),
+            to,
+            only_after,
+            dropped: false,
+        });
         Ok(seq)
     }
 
@@ -94,7 +107,8 @@ impl Disk {
         Err(io::ErrorKind::StorageFull.into())
     }
 
-    /// Renames a file, replacing any target. As in POSIX, does nothing if both names link to the same file.
+    /// Renames a file, replacing any target. As in POSIX, does nothing if both names link to the
+    /// same file.
     pub(in crate::sim) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let (from_dir, from_name) = self.entry(from)?;
         let (to_dir, to_name) = self.entry(to)?;
@@ -122,11 +136,18 @@ impl Disk {
     pub(in crate::sim) fn links(&self, path: &Path) -> io::Result<u64> {
         let (dir, name) = self.entry(path)?;
         let ino = *self.dir(dir)?.visible.get(name).ok_or(io::ErrorKind::NotFound)?;
-        let dirs = self.inodes.values().filter_map(|inode| if let Inode::Dir(dir) = inode { Some(dir) } else { None });
+        let dirs = self
+            .inodes
+            .values()
+            .filter_map(|inode| if let Inode::Dir(dir) = inode { Some(dir) } else { None });
         Ok(dirs.map(|dir| dir.visible.values().filter(|named| **named == ino).count() as u64).sum())
     }
 
-    pub(in crate::sim) fn create_dir_all(&mut self, path: &Path, rng: &mut SimRng) -> io::Result<()> {
+    pub(in crate::sim) fn create_dir_all(
+        &mut self,
+        path: &Path,
+        rng: &mut SimRng,
+    ) -> io::Result<()> {
         let mut at = ROOT;
         for part in parts(path)? {
             at = match self.dir(at)?.visible.get(part).copied() {
@@ -158,17 +179,30 @@ impl Disk {
     }
 
     /// Ends a sync of a directory that began at `mark`.
-    pub(in crate::sim) fn sync_dir(&mut self, path: &Path, mark: u64, rng: &mut SimRng) -> io::Result<()> {
+    pub(in crate::sim) fn sync_dir(
+        &mut self,
+        path: &Path,
+        mark: u64,
+        rng: &mut SimRng,
+    ) -> io::Result<()> {
         let ino = self.resolve(path)?;
         self.dir(ino)?;
         self.refuse_if_read_only()?;
-        if self.take_injected(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::DirChangesDropped)).is_some() {
+        if self
+            .take_injected(path, DiskOp::Sync, |fault| {
+                matches!(fault, DiskFault::DirChangesDropped)
+            })
+            .is_some()
+        {
             rng.count("sync_error");
-            let lost = self.names.iter_mut().filter(|change| change.dir == ino && change.seq < mark);
+            let lost =
+                self.names.iter_mut().filter(|change| change.dir == ino && change.seq < mark);
             lost.for_each(|change| change.dropped = true);
             return Err(eio());
         }
-        let injected = self.take_injected(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::SyncError)).is_some();
+        let injected = self
+            .take_injected(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::SyncError))
+            .is_some();
         if injected || rng.chance(rng.plan.sync_error) {
             rng.count("sync_error");
             if rng.coin() {
@@ -181,10 +215,19 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the chosen changes durable. Persisting the removal half of a rename also persists the new name. Dropped changes are skipped, and discarded once a later change of the same name is durable.
+    /// Makes the chosen changes durable. Persisting the removal half of a rename also persists the
+    /// new name. Dropped changes are skipped, and discarded once a later change of the same name is
+    /// durable.
     fn stabilise_names(&mut self, chosen: impl Fn(&NameChange) -> bool) {
-        let chosen: Vec<bool> = self.names.iter().map(|change| chosen(change) && !change.dropped).collect();
-        let links: Vec<u64> = self.names.iter().zip(&chosen).filter(|(_, yes)| **yes).filter_map(|(change, _)| change.only_after).collect();
+        let chosen: Vec<bool> =
+            self.names.iter().map(|change| chosen(change) && !change.dropped).collect();
+        let links: Vec<u64> = self
+            .names
+            .iter()
+            .zip(&chosen)
+            .filter(|(_, yes)| **yes)
+            .filter_map(|(change, _)| change.only_after)
+            .collect();
         let mut last: Vec<NameChange> = Vec::new();
         for (change, yes) in self.names.iter().zip(chosen) {
             if yes || links.contains(&change.seq) {
@@ -193,7 +236,9 @@ impl Disk {
         }
         for change in last {
             self.apply_stable(&change);
-            self.names.retain(|older| older.seq > change.seq || older.dir != change.dir || older.name != change.name);
+            self.names.retain(|older| {
+                older.seq > change.seq || older.dir != change.dir || older.name != change.name
+            });
         }
         self.forget_removed();
     }
@@ -241,8 +286,12 @@ fn parts(path: &Path) -> io::Result<Vec<&str>> {
     for component in path.components() {
         match component {
             Component::RootDir | Component::CurDir => {}
-            Component::Normal(name) => parts.push(name.to_str().ok_or(io::ErrorKind::InvalidInput)?),
-            Component::ParentDir | Component::Prefix(_) => return Err(io::ErrorKind::InvalidInput.into()),
+            Component::Normal(name) => {
+                parts.push(name.to_str().ok_or(io::ErrorKind::InvalidInput)?)
+            }
+            Component::ParentDir | Component::Prefix(_) => {
+                return Err(io::ErrorKind::InvalidInput.into());
+            }
         }
     }
     Ok(parts)

@@ -1,8 +1,14 @@
 //! The simulated network: addresses, links and byte streams, without futures (those are in `conn`).
 //!
-//! Node N has the address 10.x.y.z formed from its id (node 1: 10.0.0.1) and also reaches itself at 127.0.0.1. Sent data is queued on the sending end's `wire` in chunks of random size. The chunks arrive in order, after random delays, in the other end's `inbox`. Wire and inbox together hold at most `window` bytes, so a receiver that does not read blocks the sender.
+//! Node N has the address 10.x.y.z formed from its id (node 1: 10.0.0.1) and also reaches itself at
+//! 127.0.0.1. Sent data is queued on the sending end's `wire` in chunks of random size. The chunks
+//! arrive in order, after random delays, in the other end's `inbox`. Wire and inbox together hold
+//! at most `window` bytes, so a receiver that does not read blocks the sender.
 //!
-//! Links are directed. A cut or clogged link delivers nothing but loses nothing, because TCP retransmits. A stream that cannot deliver for 15 minutes fails with `TimedOut`. A powered-off node does not respond, so its peers' connections stay half-open until they send to it after its restart and get a reset.
+//! Links are directed. A cut or clogged link delivers nothing but loses nothing, because TCP
+//! retransmits. A stream that cannot deliver for 15 minutes fails with `TimedOut`. A powered-off
+//! node does not respond, so its peers' connections stay half-open until they send to it after its
+//! restart and get a reset.
 
 mod stream;
 
@@ -157,7 +163,9 @@ impl Net {
     pub(super) fn node_at(from: NodeId, ip: IpAddr) -> Option<NodeId> {
         match ip {
             IpAddr::V4(ip) if ip.is_loopback() => Some(from),
-            IpAddr::V4(ip) if ip.octets()[0] == 10 => Some(NodeId(u64::from(u32::from(ip) & 0x00ff_ffff))),
+            IpAddr::V4(ip) if ip.octets()[0] == 10 => {
+                Some(NodeId(u64::from(u32::from(ip) & 0x00ff_ffff)))
+            }
             _ => None,
         }
     }
@@ -170,15 +178,28 @@ impl Net {
 
     // Listening.
 
-    pub(super) fn listen(&mut self, id: u64, (node, core, incarnation): (NodeId, CoreId, u64), mut at: SocketAddr) -> io::Result<SocketAddr> {
-        let ours = at.ip().is_unspecified() || at.ip().is_loopback() || at.ip() == IpAddr::V4(ip_of(node));
+    pub(super) fn listen(
+        &mut self,
+        id: u64,
+        (node, core, incarnation): (NodeId, CoreId, u64),
+        mut at: SocketAddr,
+    ) -> io::Result<SocketAddr> {
+        let ours =
+            at.ip().is_unspecified() || at.ip().is_loopback() || at.ip() == IpAddr::V4(ip_of(node));
         if !ours || at.is_ipv6() {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
         if at.port() == 0 {
             at.set_port(self.port(node));
         }
-        let state = ListenState { node, incarnation, core, addr: at, backlog: VecDeque::new(), acceptors: Vec::new() };
+        let state = ListenState {
+            node,
+            incarnation,
+            core,
+            addr: at,
+            backlog: VecDeque::new(),
+            acceptors: Vec::new(),
+        };
         self.listeners.insert(id, state);
         Ok(at)
     }
@@ -192,18 +213,30 @@ impl Net {
     }
 
     /// The next connection of a listener, with both addresses: its own and the peer's.
-    pub(super) fn accept(&mut self, id: u64, waker: &Waker) -> Option<(u64, SocketAddr, SocketAddr)> {
+    pub(super) fn accept(
+        &mut self,
+        id: u64,
+        waker: &Waker,
+    ) -> Option<(u64, SocketAddr, SocketAddr)> {
         let listener = self.listeners.get_mut(&id)?;
         let Some(conn) = listener.backlog.pop_front() else {
             listener.acceptors.push(waker.clone());
             return None;
         };
-        let ends = self.conns.get(&conn).expect("a connection in a backlog exists: its accepted end is open");
+        let ends = self
+            .conns
+            .get(&conn)
+            .expect("a connection in a backlog exists: its accepted end is open");
         Some((conn, ends[1].addr, ends[0].addr))
     }
 
     /// A request to connect arrives.
-    pub(super) fn syn(&mut self, world: &World, (node, incarnation): (NodeId, u64), to: SocketAddr) -> Syn {
+    pub(super) fn syn(
+        &mut self,
+        world: &World,
+        (node, incarnation): (NodeId, u64),
+        to: SocketAddr,
+    ) -> Syn {
         let Some(target) = Self::node_at(node, to.ip()) else { return Syn::Lost };
         if self.is_blocked(world, node, target) || self.is_blocked(world, target, node) {
             return Syn::Lost;
@@ -216,10 +249,12 @@ impl Net {
             return Syn::Lost;
         }
         let fits = |listener: &&mut ListenState| {
-            let ours = (listener.node, listener.incarnation, listener.addr.port()) == (target, target_incarnation, to.port());
+            let ours = (listener.node, listener.incarnation, listener.addr.port())
+                == (target, target_incarnation, to.port());
             ours && (listener.addr.ip().is_unspecified() || listener.addr.ip() == to.ip())
         };
-        let mut listening: Vec<&mut ListenState> = self.listeners.values_mut().filter(fits).collect();
+        let mut listening: Vec<&mut ListenState> =
+            self.listeners.values_mut().filter(fits).collect();
         // The kernel prefers listeners bound to the exact address.
         if listening.iter().any(|listener| !listener.addr.ip().is_unspecified()) {
             listening.retain(|listener| !listener.addr.ip().is_unspecified());
@@ -240,7 +275,10 @@ impl Net {
         let core = listener.core;
         let ip = if to.ip().is_loopback() { to.ip() } else { IpAddr::V4(ip_of(node)) };
         let from = SocketAddr::new(ip, self.port(node));
-        let ends = [End::new(node, incarnation, from, &mut rng), End::new(target, target_incarnation, to, &mut rng)];
+        let ends = [
+            End::new(node, incarnation, from, &mut rng),
+            End::new(target, target_incarnation, to, &mut rng),
+        ];
         drop(rng);
         self.conns.insert(id, ends);
         world.trace(b'n', [node.0, target.0, u64::from(core.0)]);
@@ -254,7 +292,9 @@ impl Net {
     // Links.
 
     pub(super) fn is_blocked(&self, world: &World, from: NodeId, to: NodeId) -> bool {
-        self.links.get(&(from, to)).is_some_and(|link| link.cut || link.clogged_until > world.now.get())
+        self.links
+            .get(&(from, to))
+            .is_some_and(|link| link.cut || link.clogged_until > world.now.get())
     }
 
     pub(super) fn cut(&mut self, from: NodeId, to: NodeId) {
@@ -296,7 +336,8 @@ impl Net {
 
     // Nodes.
 
-    /// Handles a power failure: a suffix of the node's in-flight data may be lost, and no FIN or RST is sent.
+    /// Handles a power failure: a suffix of the node's in-flight data may be lost, and no FIN or
+    /// RST is sent.
     pub(super) fn node_lost_power(&mut self, node: NodeId, rng: &mut SimRng) {
         self.listeners.retain(|_, listener| listener.node != node);
         for end in self.conns.values_mut().flatten().filter(|end| end.node == node) {
@@ -309,14 +350,20 @@ impl Net {
 
     /// Handles a process exit: the OS closes its sockets.
     pub(super) fn node_exited(&mut self, world: &World, node: NodeId) {
-        let listeners: Vec<u64> = self.listeners.iter().filter(|(_, listener)| listener.node == node).map(|(id, _)| *id).collect();
+        let listeners: Vec<u64> = self
+            .listeners
+            .iter()
+            .filter(|(_, listener)| listener.node == node)
+            .map(|(id, _)| *id)
+            .collect();
         for id in listeners {
             self.unlisten(world, id);
         }
         let incarnation = world.nodes.borrow().get(&node).map_or(0, |node| node.incarnation);
         let mut ours: Vec<(u64, Side)> = Vec::new();
         for (conn, ends) in &self.conns {
-            let of_it = |side: &Side| (ends[*side].node, ends[*side].incarnation) == (node, incarnation);
+            let of_it =
+                |side: &Side| (ends[*side].node, ends[*side].incarnation) == (node, incarnation);
             ours.extend([0, 1].into_iter().filter(of_it).map(|side| (*conn, side)));
         }
         for (conn, side) in ours {

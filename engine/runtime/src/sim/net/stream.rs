@@ -25,8 +25,17 @@ pub(in crate::sim) fn latency(from: NodeId, to: NodeId, rng: &mut SimRng) -> Nan
 
 impl Net {
     /// Moves as much of `bytes` to the wire as the window allows.
-    pub(in crate::sim) fn send(&mut self, world: &World, conn: u64, side: Side, bytes: &mut Bytes, waker: &Waker) -> Io {
-        let Some(ends) = self.conns.get_mut(&conn) else { return Io::Broken(io::ErrorKind::BrokenPipe) };
+    pub(in crate::sim) fn send(
+        &mut self,
+        world: &World,
+        conn: u64,
+        side: Side,
+        bytes: &mut Bytes,
+        waker: &Waker,
+    ) -> Io {
+        let Some(ends) = self.conns.get_mut(&conn) else {
+            return Io::Broken(io::ErrorKind::BrokenPipe);
+        };
         let (node, peer) = (ends[side].node, ends[1 - side].node);
         let slowness = self.links.get(&(node, peer)).map_or(1, |link| link.slowness.max(1));
         let end = &mut ends[side];
@@ -69,7 +78,14 @@ impl Net {
     }
 
     /// Appends at most the spare capacity of `into`; `Done(0)` is the end.
-    pub(in crate::sim) fn recv(&mut self, world: &World, conn: u64, side: Side, into: &mut BytesMut, waker: &Waker) -> Io {
+    pub(in crate::sim) fn recv(
+        &mut self,
+        world: &World,
+        conn: u64,
+        side: Side,
+        into: &mut BytesMut,
+        waker: &Waker,
+    ) -> Io {
         let Some(ends) = self.conns.get_mut(&conn) else { return Io::Done(0) };
         let end = &mut ends[side];
         let mut n = 0;
@@ -147,7 +163,9 @@ impl Net {
 
     /// The connections between two nodes, in either direction.
     pub(in crate::sim) fn between(&self, a: NodeId, b: NodeId) -> Vec<u64> {
-        let fits = |ends: &[End; 2]| BTreeSet::from([ends[0].node, ends[1].node]) == BTreeSet::from([a, b]);
+        let fits = |ends: &[End; 2]| {
+            BTreeSet::from([ends[0].node, ends[1].node]) == BTreeSet::from([a, b])
+        };
         self.conns.iter().filter(|(_, ends)| fits(ends)).map(|(conn, _)| *conn).collect()
     }
 
@@ -171,7 +189,8 @@ impl Net {
         self.forget_if_over(world, conn);
     }
 
-    /// Starts the 15-minute timeout of a blocked stream. Healing the link or restarting the node resumes delivery.
+    /// Starts the 15-minute timeout of a blocked stream. Healing the link or restarting the node
+    /// resumes delivery.
     fn wait_or_break(&mut self, world: &World, conn: u64, side: Side) {
         let Some(ends) = self.conns.get_mut(&conn) else { return };
         let end = &mut ends[side];
@@ -194,7 +213,9 @@ impl Net {
     fn forget_if_over(&mut self, world: &World, conn: u64) {
         let Some(ends) = self.conns.get(&conn) else { return };
         let nodes = world.nodes.borrow();
-        let gone = |end: &End| !end.open || nodes.get(&end.node).is_none_or(|node| node.incarnation != end.incarnation);
+        let gone = |end: &End| {
+            !end.open || nodes.get(&end.node).is_none_or(|node| node.incarnation != end.incarnation)
+        };
         if ends.iter().all(|end| gone(end) && end.wire.is_empty()) {
             self.conns.remove(&conn);
         }
@@ -221,7 +242,12 @@ impl End {
 /// Delivers an item sent from `side` to the other end.
 fn arrive(world: &World, ends: &mut [End; 2], side: Side, item: Item) {
     let to = &mut ends[1 - side];
-    let known = to.open && world.nodes.borrow().get(&to.node).is_some_and(|node| node.incarnation == to.incarnation);
+    let known = to.open
+        && world
+            .nodes
+            .borrow()
+            .get(&to.node)
+            .is_some_and(|node| node.incarnation == to.incarnation);
     match item {
         Item::Data(_) if !known => {
             world.rng.borrow_mut().count("reset_by_absent_peer");
@@ -270,7 +296,11 @@ pub(super) fn schedule(world: &World, conn: u64, side: Side, end: &mut End) {
 fn cut(mut bytes: Bytes, piece_max: usize, rng: &mut SimRng) -> VecDeque<Bytes> {
     let mut pieces = VecDeque::new();
     while !bytes.is_empty() {
-        let n = if pieces.len() < PIECES_MAX { rng.within(1..=piece_max as u64) as usize } else { bytes.len() };
+        let n = if pieces.len() < PIECES_MAX {
+            rng.within(1..=piece_max as u64) as usize
+        } else {
+            bytes.len()
+        };
         let mut piece = bytes.split_to(n.min(bytes.len()));
         let p = rng.plan.stream_bit_flip;
         if rng.fault("stream_bit_flip", p) {

@@ -32,7 +32,9 @@ pub(super) async fn make(rt: &SimRt, at: &str, blocks: usize, byte: u8) -> SimFi
 }
 
 /// Returns the distinct contents of `F` after `program` and a power failure, over many seeds.
-pub(super) fn outcomes<F2: Future<Output = ()> + 'static>(program: fn(SimRt) -> F2) -> BTreeSet<Option<Vec<u8>>> {
+pub(super) fn outcomes<F2: Future<Output = ()> + 'static>(
+    program: fn(SimRt) -> F2,
+) -> BTreeSet<Option<Vec<u8>>> {
     let mut left = BTreeSet::new();
     for seed in 0..300 {
         let sim = Sim::new(seed);
@@ -79,7 +81,11 @@ fn unsynced_writes_survive_in_any_combination() {
         file.write_at(0, filled(&file, 1, 1)).await.expect("enough space");
         file.write_at(0, filled(&file, 1, 2)).await.expect("enough space");
     });
-    assert_eq!(left, BTreeSet::from([0, 1, 2].map(|block| Some(vec![block]))), "the earlier may land last");
+    assert_eq!(
+        left,
+        BTreeSet::from([0, 1, 2].map(|block| Some(vec![block]))),
+        "the earlier may land last"
+    );
 }
 
 #[test]
@@ -89,7 +95,11 @@ fn length_is_not_durable_until_synced() {
         file.write_at(8192, filled(&file, 1, 2)).await.expect("enough space");
     });
     let all = [vec![1], vec![1, 0, 0], vec![1, 0, 2]].map(Some);
-    assert_eq!(left, BTreeSet::from(all), "longer without the bytes, but never bytes without the length");
+    assert_eq!(
+        left,
+        BTreeSet::from(all),
+        "longer without the bytes, but never bytes without the length"
+    );
 
     let left = outcomes(|rt| async move {
         let file = make(&rt, F, 2, 1).await;
@@ -145,7 +155,10 @@ fn sync_does_not_cover_in_flight_writes() {
             left.insert(sim.node(N1).disk().read(path(F), 0, 4096).expect("it is there"));
         }
     }
-    assert!(left.contains(&vec![1; 4096]), "a write that ended during the sync, and before its end, may be lost");
+    assert!(
+        left.contains(&vec![1; 4096]),
+        "a write that ended during the sync, and before its end, may be lost"
+    );
     assert!(left.contains(&vec![2; 4096]), "or not");
 }
 
@@ -208,10 +221,15 @@ fn renamed_file_has_one_name_or_both() {
         run.expect("done");
         sim.crash(N1);
         let files = sim.node(N1).disk().files();
-        left.insert(files.into_iter().map(|(path, _)| path.display().to_string()).collect::<Vec<_>>());
+        left.insert(
+            files.into_iter().map(|(path, _)| path.display().to_string()).collect::<Vec<_>>(),
+        );
     }
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-    assert_eq!(left, BTreeSet::from([names(&["/old"]), names(&["/new"]), names(&["/new", "/old"])]));
+    assert_eq!(
+        left,
+        BTreeSet::from([names(&["/old"]), names(&["/new"]), names(&["/new", "/old"])])
+    );
 }
 
 #[test]
@@ -233,12 +251,26 @@ fn moved_file_is_in_one_directory_or_both() {
             run.expect("done");
             sim.crash(N1);
             let disk = sim.node(N1).disk();
-            left.insert((synced, [path("/a/f"), path("/b/f")].map(|name| disk.read(name, 0, 1).is_ok())));
+            left.insert((
+                synced,
+                [path("/a/f"), path("/b/f")].map(|name| disk.read(name, 0, 1).is_ok()),
+            ));
         }
     }
     let (old, new, both) = ([true, false], [false, true], [true, true]);
-    let allowed = [("/a", new), ("/b", new), ("/b", both), ("neither", old), ("neither", new), ("neither", both)];
-    assert_eq!(left, BTreeSet::from(allowed), "a synced removal of the old name brings the new one with it");
+    let allowed = [
+        ("/a", new),
+        ("/b", new),
+        ("/b", both),
+        ("neither", old),
+        ("neither", new),
+        ("neither", both),
+    ];
+    assert_eq!(
+        left,
+        BTreeSet::from(allowed),
+        "a synced removal of the old name brings the new one with it"
+    );
 }
 
 /// Replaces a file atomically: write a temporary file, sync, rename, sync the directory.
@@ -277,7 +309,10 @@ fn replacing_a_file_is_atomic_at_every_await() {
     }
     let outcomes: BTreeSet<(bool, bool)> = seen.iter().map(|(_, new, tmp)| (*new, *tmp)).collect();
     assert_eq!(outcomes.len(), 4, "old and new, with and without the other name: {seen:?}");
-    assert!(seen.iter().any(|(at, new, _)| *at == 5 && *new), "a rename may be durable before the directory is synced");
+    assert!(
+        seen.iter().any(|(at, new, _)| *at == 5 && *new),
+        "a rename may be durable before the directory is synced"
+    );
 }
 
 #[test]
@@ -289,7 +324,10 @@ fn replacing_without_sync_is_not_atomic() {
         rt.rename(path("/tmp"), path(F)).await.expect("it is there");
         rt.sync_dir(path("/")).await.expect("no faults");
     });
-    assert!(left.contains(&Some(vec![])) && left.contains(&Some(vec![2; 4])) && left.len() > 4, "{left:?}");
+    assert!(
+        left.contains(&Some(vec![])) && left.contains(&Some(vec![2; 4])) && left.len() > 4,
+        "{left:?}"
+    );
 }
 
 /// One step of a random program over eight blocks.
@@ -330,9 +368,12 @@ impl Allowed {
         of_block.push((byte, true));
     }
 
-    /// Returns each block's last completed write. A sync started now rules out all earlier completed ones.
+    /// Returns each block's last completed write. A sync started now rules out all earlier
+    /// completed ones.
     fn completed(&self) -> [Option<u8>; 8] {
-        let last = |of_block: &Vec<(u8, bool)>| of_block.iter().rev().find(|(_, done)| *done).map(|(byte, _)| *byte);
+        let last = |of_block: &Vec<(u8, bool)>| {
+            of_block.iter().rev().find(|(_, done)| *done).map(|(byte, _)| *byte)
+        };
         [0, 1, 2, 3, 4, 5, 6, 7].map(|block| last(&self.blocks[block]))
     }
 
@@ -357,14 +398,18 @@ async fn random_program(rt: SimRt, steps: Vec<Step>, allowed: Rc<RefCell<Allowed
         match step {
             Step::Write { block, blocks } => {
                 (0..u64::from(blocks)).for_each(|i| allowed.borrow_mut().begin(block + i, byte));
-                file.write_at(block * 4096, filled(&file, blocks.into(), byte)).await.expect("enough space");
+                file.write_at(block * 4096, filled(&file, blocks.into(), byte))
+                    .await
+                    .expect("enough space");
                 (0..u64::from(blocks)).for_each(|i| allowed.borrow_mut().complete(block + i, byte));
             }
             Step::Begin { block } => {
                 let (file, allowed) = (file.clone(), allowed.clone());
                 rt.spawn("write", SchedulingClass::Serve, async move {
                     allowed.borrow_mut().begin(block, byte);
-                    file.write_at(block * 4096, filled(&file, 1, byte)).await.expect("enough space");
+                    file.write_at(block * 4096, filled(&file, 1, byte))
+                        .await
+                        .expect("enough space");
                     allowed.borrow_mut().complete(block, byte);
                 });
             }
@@ -381,7 +426,8 @@ async fn random_program(rt: SimRt, steps: Vec<Step>, allowed: Rc<RefCell<Allowed
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// After a crash at any poll each byte is of the last synced write or of a later one, and nothing else.
+    /// After a crash at any poll each byte is of the last synced write or of a later one, and
+    /// nothing else.
     #[test]
     fn crash_keeps_synced_bytes_and_invents_none(seed: u64, crash_at in 0..120_u64, steps in steps()) {
         let sim = Sim::new(seed);
@@ -421,7 +467,13 @@ fn crash_tears_sectors_and_writes() {
         sim.coverage().into_iter().for_each(|(name, n)| *seen.entry(name).or_insert(0) += n);
     }
     assert!(mixed_write && torn_sector);
-    for name in ["unsynced_write_kept", "unsynced_write_lost", "unsynced_write_cut", "unsynced_write_mixed", "sector_torn"] {
+    for name in [
+        "unsynced_write_kept",
+        "unsynced_write_lost",
+        "unsynced_write_cut",
+        "unsynced_write_mixed",
+        "sector_torn",
+    ] {
         assert!(seen.contains_key(name), "{name} never happened: {seen:?}");
     }
 }
@@ -438,7 +490,11 @@ fn killed_process_leaves_its_writes_unsynced() {
         run.expect("done");
         sim.kill(N1);
         let disk = sim.node(N1).disk();
-        assert_eq!(disk.read(path(F), 0, 1).expect("it is there"), [2], "what was written is read again");
+        assert_eq!(
+            disk.read(path(F), 0, 1).expect("it is there"),
+            [2],
+            "what was written is read again"
+        );
         assert!(!disk.is_clean());
         sim.restart(N1);
         sim.crash(N1);
@@ -478,7 +534,10 @@ fn unaligned_access_is_refused_as_in_production() {
         odd.put(b"odd");
         assert!(matches!(file.write_at(0, odd).await, Err(IoError::Unaligned { len: 3, .. })));
         let whole = filled(&file, 1, 1);
-        assert!(matches!(file.write_at(512, whole).await, Err(IoError::Unaligned { position: 512, .. })));
+        assert!(matches!(
+            file.write_at(512, whole).await,
+            Err(IoError::Unaligned { position: 512, .. })
+        ));
         assert!(matches!(file.read_at(0, 100).await, Err(IoError::Unaligned { .. })));
         assert!(matches!(file.read_at(1, 4096).await, Err(IoError::Unaligned { .. })));
         file.write_at(16_384, filled(&file, 1, 3)).await.expect("enough space");
@@ -487,8 +546,13 @@ fn unaligned_access_is_refused_as_in_production() {
         assert_eq!(file.read_at(16_384, 1 << 16).await.expect("no faults").len(), 4096, "the end");
         assert!(file.read_at(1 << 20, 4096).await.expect("no faults").is_empty());
         let reader = rt.open(path(F), Open::Read).await.expect("it is there");
-        assert_eq!(raw(reader.write_at(0, filled(&file, 1, 9)).await).raw_os_error(), Some(libc::EBADF));
-        assert!(rt.open(path("/g"), Open::ReadWrite).await.is_err_and(|error| error.is_not_found()));
+        assert_eq!(
+            raw(reader.write_at(0, filled(&file, 1, 9)).await).raw_os_error(),
+            Some(libc::EBADF)
+        );
+        assert!(
+            rt.open(path("/g"), Open::ReadWrite).await.is_err_and(|error| error.is_not_found())
+        );
     });
     run.expect("done");
 }
@@ -528,7 +592,8 @@ fn dropped_write_happens_or_not() {
         let sim = Sim::new(seed);
         let run = sim.block_on(N1, |rt| async move {
             let file = make(&rt, F, 1, 1).await;
-            let _ = timeout(&rt, Duration::from_micros(5), file.write_at(0, filled(&file, 1, 2))).await;
+            let _ =
+                timeout(&rt, Duration::from_micros(5), file.write_at(0, filled(&file, 1, 2))).await;
             rt.sleep(SECOND).await;
             file.read_at(0, 4096).await.expect("no faults")
         });
@@ -570,8 +635,13 @@ fn names_are_checked() {
         assert_eq!(raw(rt.remove_dir(path("/d")).await).kind(), io::ErrorKind::DirectoryNotEmpty);
         assert_eq!(raw(rt.remove(path("/d")).await).kind(), io::ErrorKind::IsADirectory);
         assert_eq!(raw(rt.open(path("/d"), Open::Read).await).kind(), io::ErrorKind::IsADirectory);
-        assert_eq!(raw(rt.open(path("/g/f"), Open::Create).await).kind(), io::ErrorKind::NotADirectory);
-        assert!(rt.open(path("/no/f"), Open::Create).await.is_err_and(|error| error.is_not_found()));
+        assert_eq!(
+            raw(rt.open(path("/g/f"), Open::Create).await).kind(),
+            io::ErrorKind::NotADirectory
+        );
+        assert!(
+            rt.open(path("/no/f"), Open::Create).await.is_err_and(|error| error.is_not_found())
+        );
         assert!(rt.list(path("/no")).await.is_err_and(|error| error.is_not_found()));
         rt.rename(path("/g"), path("/d/f")).await.expect("over an existing file");
         assert_eq!(rt.list(path("/d")).await.expect("it is there"), ["f"]);
@@ -580,7 +650,10 @@ fn names_are_checked() {
         assert!(rt.list(path("/")).await.expect("the root").is_empty());
         let emptied = make(&rt, F, 1, 1).await;
         let again = rt.open(path(F), Open::Create).await.expect("it is there");
-        assert_eq!(again.len().await.expect("no faults") + emptied.len().await.expect("no faults"), 0);
+        assert_eq!(
+            again.len().await.expect("no faults") + emptied.len().await.expect("no faults"),
+            0
+        );
     });
     run.expect("done");
 }

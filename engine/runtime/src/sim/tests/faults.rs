@@ -71,7 +71,10 @@ fn failed_directory_sync_is_retryable_or_makes_the_disk_read_only() {
         run.expect("the disk is writable after a restart");
         seen.insert((is_writable, left));
     }
-    assert_eq!(seen, BTreeSet::from([(true, Some(vec![1])), (false, Some(vec![1])), (false, None)]));
+    assert_eq!(
+        seen,
+        BTreeSet::from([(true, Some(vec![1])), (false, Some(vec![1])), (false, None)])
+    );
 }
 
 #[test]
@@ -86,10 +89,22 @@ fn injected_faults_happen_once_and_where_asked() {
         disk.inject(F, DiskFault::Misdirected { blocks: 2 });
         other.write_at(0, filled(&file, 1, 9)).await.expect("not meant for this file");
         assert!(is_eio(file.write_at(0, filled(&file, 1, 2)).await));
-        assert!(file.write_at(0, filled(&file, 1, 2)).await.is_err_and(|error| error.is_disk_full()));
-        file.write_at(4096, filled(&file, 1, 3)).await.expect("a misdirected write reports success");
-        assert_eq!(file.read_at(4096, 4096).await.expect("no faults")[0], 1, "the old bytes are still there");
-        assert_eq!(file.read_at(3 * 4096, 4096).await.expect("no faults")[0], 3, "and the new ones elsewhere");
+        assert!(
+            file.write_at(0, filled(&file, 1, 2)).await.is_err_and(|error| error.is_disk_full())
+        );
+        file.write_at(4096, filled(&file, 1, 3))
+            .await
+            .expect("a misdirected write reports success");
+        assert_eq!(
+            file.read_at(4096, 4096).await.expect("no faults")[0],
+            1,
+            "the old bytes are still there"
+        );
+        assert_eq!(
+            file.read_at(3 * 4096, 4096).await.expect("no faults")[0],
+            3,
+            "and the new ones elsewhere"
+        );
         file.write_at(0, filled(&file, 1, 4)).await.expect("each happens once");
 
         disk.inject(F, DiskFault::ReadError);
@@ -110,7 +125,9 @@ fn injected_faults_happen_once_and_where_asked() {
         assert_eq!(file.read_at(4096 * 7, 4096).await.expect("corruption is silent")[5], 0x81);
     });
     run.expect("done");
-    for name in ["write_error", "no_space", "misdirected_write", "read_error", "disk_stall", "bit_rot"] {
+    for name in
+        ["write_error", "no_space", "misdirected_write", "read_error", "disk_stall", "bit_rot"]
+    {
         assert_eq!(sim.coverage().get(name), Some(&1), "{name}");
     }
 }
@@ -145,9 +162,16 @@ fn planned_faults_happen() {
         sim.crash(N1);
         sim.coverage().into_iter().for_each(|(name, n)| *seen.entry(name).or_insert(0) += n);
     }
-    for name in
-        ["read_error", "write_error", "sync_error", "file_system_read_only", "misdirected_write", "disk_stall", "bit_rot", "lost_name"]
-    {
+    for name in [
+        "read_error",
+        "write_error",
+        "sync_error",
+        "file_system_read_only",
+        "misdirected_write",
+        "disk_stall",
+        "bit_rot",
+        "lost_name",
+    ] {
         assert!(seen.contains_key(name), "{name} never happened: {seen:?}");
     }
 }
@@ -159,13 +183,24 @@ fn quota_refuses_new_blocks_only() {
     let run = sim.block_on(N1, move |rt| async move {
         let file = make(&rt, F, 4, 1).await;
         disk.set_quota(Some(6 * 4096));
-        assert_eq!(rt.space(path("/")).await.expect("no faults"), crate::Space { free: 2 * 4096, total: 6 * 4096 });
+        assert_eq!(
+            rt.space(path("/")).await.expect("no faults"),
+            crate::Space { free: 2 * 4096, total: 6 * 4096 }
+        );
         file.write_at(5 * 4096, filled(&file, 2, 2)).await.expect("just fits");
-        assert!(file.write_at(4 * 4096, filled(&file, 1, 3)).await.is_err_and(|error| error.is_disk_full()));
+        assert!(
+            file.write_at(4 * 4096, filled(&file, 1, 3))
+                .await
+                .is_err_and(|error| error.is_disk_full())
+        );
         assert!(rt.open(path("/g"), Open::Create).await.is_err_and(|error| error.is_disk_full()));
         file.write_at(0, filled(&file, 4, 4)).await.expect("old blocks are ours");
         rt.remove(path(F)).await.expect("it is there");
-        assert_eq!(rt.space(path("/")).await.expect("no faults").free, 0, "an open file keeps its blocks");
+        assert_eq!(
+            rt.space(path("/")).await.expect("no faults").free,
+            0,
+            "an open file keeps its blocks"
+        );
         drop(file);
         assert_eq!(rt.space(path("/")).await.expect("no faults").free, 6 * 4096);
     });
@@ -194,7 +229,11 @@ fn full_disk_may_write_a_prefix() {
         let run = sim.block_on(N1, move |rt| async move {
             let file = make(&rt, F, 1, 1).await;
             disk.set_quota(Some(3 * 4096));
-            assert!(file.write_at(0, filled(&file, 8, 2)).await.is_err_and(|error| error.is_disk_full()));
+            assert!(
+                file.write_at(0, filled(&file, 8, 2))
+                    .await
+                    .is_err_and(|error| error.is_disk_full())
+            );
             let left = file.read_at(0, 8 * 4096).await.expect("no faults");
             left.chunks(4096).map(|block| block[0]).collect::<Vec<_>>()
         });

@@ -27,7 +27,8 @@ fn connect(sim: &Sim, from: NodeId, to: NodeId) -> (SimConn, SimConn) {
     sim.node(from).start(C0, |rt| async move {
         *d.borrow_mut() = Some(rt.dial(at).await.expect("someone listens"));
     });
-    sim.run_until(|| dialled.borrow().is_some() && accepted.borrow().is_some(), HOUR).expect("they connect");
+    sim.run_until(|| dialled.borrow().is_some() && accepted.borrow().is_some(), HOUR)
+        .expect("they connect");
     let ends = (dialled.take(), accepted.take());
     (ends.0.expect("waited for"), ends.1.expect("waited for"))
 }
@@ -99,7 +100,11 @@ fn stalled_receiver_blocks_the_sender() {
             }
         });
         sim.run_for(SECOND).expect("nothing fails");
-        assert!((0..=262_144).contains(&sent.get()), "seed {seed}: {} bytes are under way", sent.get());
+        assert!(
+            (0..=262_144).contains(&sent.get()),
+            "seed {seed}: {} bytes are under way",
+            sent.get()
+        );
         let all = sim.block_on(N2, |_| async move { drain(&mut reader).await.0.len() });
         assert_eq!(all.expect("done"), 1000 * 1024);
     }
@@ -131,8 +136,9 @@ fn cut_link_holds_back_one_direction() {
     });
     sim.run_for(60 * SECOND).expect("nothing fails");
     assert_eq!((got1.get(), got2.get()), (4, 0));
-    let refused =
-        sim.block_on(N1, |rt| async move { timeout(&rt, 10 * SECOND, rt.dial("10.0.0.2:9000".parse().expect("an address"))).await });
+    let refused = sim.block_on(N1, |rt| async move {
+        timeout(&rt, 10 * SECOND, rt.dial("10.0.0.2:9000".parse().expect("an address"))).await
+    });
     assert!(refused.expect("done").is_err(), "connecting over a cut link times out");
     sim.heal(N1, N2);
     sim.run_for(SECOND).expect("nothing fails");
@@ -171,7 +177,9 @@ fn slow_link_is_slow_until_it_is_healed() {
         }
         let began = sim.elapsed();
         writer = sim
-            .block_on(N1, |_| async move { writer.send(&[Bytes::from_static(text)]).await.map(|()| writer) })
+            .block_on(N1, |_| async move {
+                writer.send(&[Bytes::from_static(text)]).await.map(|()| writer)
+            })
             .expect("done")
             .expect("enough space");
         let received = sim.block_on(N2, |_| async move {
@@ -211,10 +219,18 @@ fn dial_without_a_listener_fails() {
     assert_eq!(dial("127.0.0.1:1"), io::ErrorKind::ConnectionRefused);
     assert!(sim.elapsed() < SECOND);
     sim.kill(N2);
-    assert_eq!(dial("10.0.0.2:1"), io::ErrorKind::ConnectionRefused, "the machine answers for a dead process");
+    assert_eq!(
+        dial("10.0.0.2:1"),
+        io::ErrorKind::ConnectionRefused,
+        "the machine answers for a dead process"
+    );
     sim.crash(N2);
     let before = sim.elapsed();
-    assert_eq!(dial("10.0.0.2:1"), io::ErrorKind::TimedOut, "a powered-off machine does not respond");
+    assert_eq!(
+        dial("10.0.0.2:1"),
+        io::ErrorKind::TimedOut,
+        "a powered-off machine does not respond"
+    );
     assert!(sim.elapsed() - before > 100 * SECOND);
     assert_eq!(dial("10.0.0.99:1"), io::ErrorKind::TimedOut);
 }
@@ -225,8 +241,10 @@ fn listening_is_for_own_addresses() {
     let (foreign, first, second) = sim
         .block_on(N1, |rt| async move {
             let foreign = rt.listen("10.0.0.2:80".parse().expect("an address")).await;
-            let own = rt.listen("10.0.0.1:0".parse().expect("an address")).await.expect("own address");
-            let other = rt.listen("127.0.0.1:0".parse().expect("an address")).await.expect("own address");
+            let own =
+                rt.listen("10.0.0.1:0".parse().expect("an address")).await.expect("own address");
+            let other =
+                rt.listen("127.0.0.1:0".parse().expect("an address")).await.expect("own address");
             (foreign.map(|listener| listener.local()), own.local(), other.local())
         })
         .expect("done");
@@ -325,7 +343,8 @@ fn killed_process_closes_its_connections() {
         });
         sim.run_for(Duration::from_micros(10)).expect("nothing fails");
         sim.kill(N2);
-        let (bytes, end) = sim.block_on(N1, |_| async move { drain(&mut dialled.split().0).await }).expect("done");
+        let (bytes, end) =
+            sim.block_on(N1, |_| async move { drain(&mut dialled.split().0).await }).expect("done");
         end.expect("FIN instead of RST, because nothing was unread");
         assert!(bytes.is_empty() || bytes == b"last words", "seed {seed}");
     }
@@ -346,7 +365,10 @@ fn shutdown_ends_both_readers() {
         rt.sleep(SECOND).await;
         writer.send(&[Bytes::from_static(b"all of it")]).await.expect("enough space");
         writer.shutdown();
-        assert_eq!(kind(writer.send(&[Bytes::from_static(b"more")]).await), io::ErrorKind::BrokenPipe);
+        assert_eq!(
+            kind(writer.send(&[Bytes::from_static(b"more")]).await),
+            io::ErrorKind::BrokenPipe
+        );
     });
     sim.node(N2).start(C0, |_| async move {
         *out.borrow_mut() = Some(drain(&mut accepted.split().0).await.0);
@@ -409,7 +431,8 @@ fn dropped_recv_loses_nothing() {
 
 #[test]
 fn faults_of_the_net_happen() {
-    let faults = FaultPlan { conn_reset: 0.05, link_clog: 0.05, stream_bit_flip: 0.05, ..FaultPlan::none() };
+    let faults =
+        FaultPlan { conn_reset: 0.05, link_clog: 0.05, stream_bit_flip: 0.05, ..FaultPlan::none() };
     let mut seen: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in 0..50 {
         let (.., coverage, _) = busy_run(seed, faults.clone());
@@ -417,7 +440,14 @@ fn faults_of_the_net_happen() {
             *seen.entry(name).or_default() += n;
         }
     }
-    for name in ["conn_reset", "link_clog", "stream_bit_flip", "dial_unanswered", "reset_by_absent_peer", "crash_at_poll"] {
+    for name in [
+        "conn_reset",
+        "link_clog",
+        "stream_bit_flip",
+        "dial_unanswered",
+        "reset_by_absent_peer",
+        "crash_at_poll",
+    ] {
         assert!(seen.contains_key(name), "{name} never happened: {seen:?}");
     }
 }

@@ -1,6 +1,9 @@
-//! Randomized test of a classic group with crashes, stalls, departures, restarts, lost responses and coordinator failovers.
+//! Randomized test of a classic group with crashes, stalls, departures, restarts, lost responses
+//! and coordinator failovers.
 //!
-//! The checks use the members' view. A member consumes its assignment until it must rejoin or has had no response for a session timeout. No partition has two consumers, and only a partition's consumer commits its offset.
+//! The checks use the members' view. A member consumes its assignment until it must rejoin or has
+//! had no response for a session timeout. No partition has two consumers, and only a partition's
+//! consumer commits its offset.
 
 use super::*;
 use crate::coordinator::tests::{TestRng, times};
@@ -42,11 +45,21 @@ impl Client {
     }
 
     fn identity(&self) -> MemberRef {
-        MemberRef { group: "g".into(), member: self.member.clone(), instance: self.instance.clone(), generation: self.generation }
+        MemberRef {
+            group: "g".into(),
+            member: self.member.clone(),
+            instance: self.instance.clone(),
+            generation: self.generation,
+        }
     }
 
     fn joins(&self) -> Join {
-        Join { member: self.member.clone(), instance: self.instance.clone(), requires_member_id: true, ..super::join(&self.name) }
+        Join {
+            member: self.member.clone(),
+            instance: self.instance.clone(),
+            requires_member_id: true,
+            ..super::join(&self.name)
+        }
     }
 
     fn refused(&mut self, refused: &Refused) {
@@ -77,7 +90,12 @@ impl World {
     fn spawn(&mut self) -> Client {
         self.spawned += 1;
         let instance = (self.rng.roll(3) == 0).then(|| format!("static-{}", self.spawned));
-        Client { name: format!("c{}", self.spawned), instance, last_response_ms: self.harness.now_ms, ..Client::default() }
+        Client {
+            name: format!("c{}", self.spawned),
+            instance,
+            last_response_ms: self.harness.now_ms,
+            ..Client::default()
+        }
     }
 
     /// Injects a random fault.
@@ -93,10 +111,15 @@ impl World {
                 }
                 self.clients[n] = next;
             }
-            1 => self.clients[n].stuck_until_ms = self.harness.now_ms + self.rng.roll(3 * SESSION_MS),
+            1 => {
+                self.clients[n].stuck_until_ms = self.harness.now_ms + self.rng.roll(3 * SESSION_MS)
+            }
             2 => {
                 let client = &mut self.clients[n];
-                let who = [LeavingMember { member: client.member.clone(), instance: client.instance.clone() }];
+                let who = [LeavingMember {
+                    member: client.member.clone(),
+                    instance: client.instance.clone(),
+                }];
                 client.forget();
                 let _ = self.harness.coordinator.leave_classic(self.harness.now_ms, "g", &who);
             }
@@ -110,7 +133,9 @@ impl World {
                 }
             }
             // A response is lost.
-            4 if !matches!(self.clients[n].activity, Activity::Consuming) => self.clients[n].activity = Activity::Idle,
+            4 if !matches!(self.clients[n].activity, Activity::Consuming) => {
+                self.clients[n].activity = Activity::Idle
+            }
             _ => {
                 let more = self.spawn();
                 if self.clients.len() < 6 {
@@ -127,9 +152,14 @@ impl World {
             return;
         }
         let acted_ms = std::mem::replace(&mut client.acted_ms, now_ms);
-        let last_response_ms = if matches!(client.activity, Activity::Consuming) { client.last_response_ms } else { acted_ms };
+        let last_response_ms = if matches!(client.activity, Activity::Consuming) {
+            client.last_response_ms
+        } else {
+            acted_ms
+        };
         if now_ms >= last_response_ms + SESSION_MS {
-            // The session may have expired and the partitions been reassigned, so ignore any response.
+            // The session may have expired and the partitions been reassigned, so ignore any
+            // response.
             client.activity = Activity::Idle;
         }
         match std::mem::take(&mut client.activity) {
@@ -143,18 +173,23 @@ impl World {
                 }
             }
             Activity::Joining(mut response) => match response.try_recv() {
-                Err(tokio::sync::oneshot::error::TryRecvError::Empty) => client.activity = Activity::Joining(response),
+                Err(tokio::sync::oneshot::error::TryRecvError::Empty) => {
+                    client.activity = Activity::Joining(response)
+                }
                 Err(_) => {}
                 Ok(Err(refused)) => client.refused(&refused),
                 Ok(Ok(joined)) => self.joined(n, &joined),
             },
             Activity::Syncing(mut response) => match response.try_recv() {
-                Err(tokio::sync::oneshot::error::TryRecvError::Empty) => client.activity = Activity::Syncing(response),
+                Err(tokio::sync::oneshot::error::TryRecvError::Empty) => {
+                    client.activity = Activity::Syncing(response)
+                }
                 Err(_) => {}
                 Ok(Err(refused)) => client.refused(&refused),
                 Ok(Ok(synced)) => {
                     client.reads = synced.assignment.iter().map(|p| u32::from(*p)).collect();
-                    // The session was extended when the response was sent, which may be as early as the previous poll.
+                    // The session was extended when the response was sent, which may be as early as
+                    // the previous poll.
                     client.last_response_ms = acted_ms;
                     client.activity = Activity::Consuming;
                 }
@@ -183,7 +218,8 @@ impl World {
             }
         }
         let assignments = parts.into_iter().map(|(member, part)| (member, part.into())).collect();
-        let sync = Sync { identity: client.identity(), protocol_type: None, protocol: None, assignments };
+        let sync =
+            Sync { identity: client.identity(), protocol_type: None, protocol: None, assignments };
         match self.harness.sync(&sync) {
             Ok(response) => self.clients[n].activity = Activity::Syncing(response),
             Err(refused) => self.clients[n].refused(&refused),
@@ -193,12 +229,30 @@ impl World {
     /// Commits an offset, possibly after a long delay.
     fn commit(&mut self, n: usize, identity: MemberRef) {
         let Some(partition) = self.clients[n].reads.first().copied() else { return };
-        let position = Position { topic: "t".into(), partition, offset: self.harness.now_ms, metadata: String::new(), leader_epoch: None };
-        if self.harness.coordinator.commit_from_kafka(times(self.harness.now_ms), &identity, vec![position], None).is_ok() {
+        let position = Position {
+            topic: "t".into(),
+            partition,
+            offset: self.harness.now_ms,
+            metadata: String::new(),
+            leader_epoch: None,
+        };
+        if self
+            .harness
+            .coordinator
+            .commit_from_kafka(times(self.harness.now_ms), &identity, vec![position], None)
+            .is_ok()
+        {
             let now_ms = self.harness.now_ms;
-            let others = self.clients.iter().enumerate().filter(|(other, c)| *other != n && now_ms < c.last_response_ms + SESSION_MS);
+            let others = self
+                .clients
+                .iter()
+                .enumerate()
+                .filter(|(other, c)| *other != n && now_ms < c.last_response_ms + SESSION_MS);
             for (other, client) in others {
-                assert!(!client.reads.contains(&partition), "{n} committed an offset of partition {partition}, which {other} consumes");
+                assert!(
+                    !client.reads.contains(&partition),
+                    "{n} committed an offset of partition {partition}, which {other} consumes"
+                );
             }
         }
     }
@@ -216,16 +270,32 @@ impl World {
         let mut readers: BTreeMap<u32, usize> = BTreeMap::new();
         let now_ms = self.harness.now_ms;
         // A stalled client with an expired session still consumes. It only must not commit.
-        for (n, client) in self.clients.iter().enumerate().filter(|(_, c)| now_ms < c.last_response_ms + SESSION_MS) {
+        for (n, client) in self
+            .clients
+            .iter()
+            .enumerate()
+            .filter(|(_, c)| now_ms < c.last_response_ms + SESSION_MS)
+        {
             for partition in &client.reads {
-                assert_eq!(readers.insert(*partition, n), None, "partition {partition} has two readers");
+                assert_eq!(
+                    readers.insert(*partition, n),
+                    None,
+                    "partition {partition} has two readers"
+                );
             }
         }
     }
 }
 
 fn world(seed: u64, fault_one_in: u64) -> World {
-    let mut world = World { rng: TestRng(seed | 1), harness: Harness::new(), clients: Vec::new(), spawned: 0, fault_one_in, generations: BTreeSet::new() };
+    let mut world = World {
+        rng: TestRng(seed | 1),
+        harness: Harness::new(),
+        clients: Vec::new(),
+        spawned: 0,
+        fault_one_in,
+        generations: BTreeSet::new(),
+    };
     for _ in 0..3 {
         let client = world.spawn();
         world.clients.push(client);
@@ -247,8 +317,16 @@ fn run(seed: u64, fault_one_in: u64) -> Result<(), TestCaseError> {
         world.step();
     }
     let all: BTreeSet<u32> = world.clients.iter().flat_map(|c| &c.reads).copied().collect();
-    prop_assert_eq!(all, (0..PARTITIONS).collect::<BTreeSet<u32>>(), "after {:?}", world.generations);
-    prop_assert!(world.clients.iter().all(|c| matches!(c.activity, Activity::Consuming)), "all clients are in the group");
+    prop_assert_eq!(
+        all,
+        (0..PARTITIONS).collect::<BTreeSet<u32>>(),
+        "after {:?}",
+        world.generations
+    );
+    prop_assert!(
+        world.clients.iter().all(|c| matches!(c.activity, Activity::Consuming)),
+        "all clients are in the group"
+    );
     prop_assert!(world.generations.len() > 1, "at least one rebalance happened");
     Ok(())
 }

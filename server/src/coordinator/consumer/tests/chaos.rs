@@ -1,9 +1,12 @@
-//! Randomized test of a KIP-848 group with crashes, stalls, departures, restarts, lost responses, topic growth and coordinator failovers.
+//! Randomized test of a KIP-848 group with crashes, stalls, departures, restarts, lost responses,
+//! topic growth and coordinator failovers.
 //!
-//! The checks use what members consume, not the coordinator's state. Members behave like Kafka's Java client:
+//! The checks use what members consume, not the coordinator's state. Members behave like Kafka's
+//! Java client:
 //!
 //! - One heartbeat is in flight at a time.
-//! - Owned partitions are reported after every reconciliation, even if unchanged (the client's local epoch).
+//! - Owned partitions are reported after every reconciliation, even if unchanged (the client's
+//!   local epoch).
 //! - Reconciliation takes time.
 //! - A lost response is followed by a full heartbeat.
 
@@ -23,7 +26,8 @@ struct Client {
     reads: BTreeSet<Slot>,
     /// The assignment being reconciled.
     to: Option<BTreeSet<Slot>>,
-    /// Number of reconciliations completed. The next two fields count those reported and those covered by the heartbeat in flight.
+    /// Number of reconciliations completed. The next two fields count those reported and those
+    /// covered by the heartbeat in flight.
     reconciled: u64,
     reported: u64,
     reporting: Option<u64>,
@@ -86,7 +90,13 @@ impl World {
         self.spawned += 1;
         let instance = self.rng.one_in(3).then(|| format!("static-{}", self.spawned));
         let member = format!("m{}", self.spawned);
-        self.clients.push(Client { member, instance, range: self.range, send_full: true, ..Client::default() });
+        self.clients.push(Client {
+            member,
+            instance,
+            range: self.range,
+            send_full: true,
+            ..Client::default()
+        });
     }
 
     /// Injects a random fault.
@@ -95,13 +105,18 @@ impl World {
         match self.rng.roll(7) {
             // The client crashes.
             0 if self.clients.len() > 1 => drop(self.clients.remove(n)),
-            1 => self.clients[n].stuck_until_ms = self.harness.now_ms + self.rng.roll(2 * SESSION_MS),
+            1 => {
+                self.clients[n].stuck_until_ms = self.harness.now_ms + self.rng.roll(2 * SESSION_MS)
+            }
             // The client leaves. A static member may rejoin.
             2 if self.clients.len() > 1 => {
                 let mut gone = self.clients.remove(n);
                 let back = gone.instance.is_some() && self.rng.one_in(2);
                 let epoch = if back { STATIC_LEAVE } else { LEAVE };
-                let left = self.harness.heartbeat(&ConsumerHeartbeat { epoch, owned: None, ..gone.heartbeat() }).is_ok();
+                let left = self
+                    .harness
+                    .heartbeat(&ConsumerHeartbeat { epoch, owned: None, ..gone.heartbeat() })
+                    .is_ok();
                 if back && left {
                     self.spawned += 1;
                     gone.forget();
@@ -135,11 +150,20 @@ impl World {
         match client.response.take() {
             Some((at_ms, response)) if at_ms > now_ms => client.response = Some((at_ms, response)),
             Some((_, Ok(reply))) => {
-                assert!(reply.epoch >= client.epoch, "{} goes back from {} to {}", client.member, client.epoch, reply.epoch);
+                assert!(
+                    reply.epoch >= client.epoch,
+                    "{} goes back from {} to {}",
+                    client.member,
+                    client.epoch,
+                    reply.epoch
+                );
                 (client.epoch, client.send_full) = (reply.epoch, false);
                 client.reported = client.reporting.take().unwrap_or(client.reported);
                 client.next_ms = now_ms + u64::from(reply.heartbeat_ms);
-                if let Some(assigned) = reply.assigned.filter(|assigned| assigned != client.to.as_ref().unwrap_or(&client.reads)) {
+                if let Some(assigned) = reply
+                    .assigned
+                    .filter(|assigned| assigned != client.to.as_ref().unwrap_or(&client.reads))
+                {
                     client.to = Some(assigned);
                 }
             }
@@ -169,7 +193,8 @@ impl World {
         let client = &mut self.clients[n];
         if let Ok(reply) = &response {
             client.last_accepted_ms = now_ms;
-            let may_stay = reply.assigned.as_ref().is_none_or(|assigned| client.reads.is_subset(assigned));
+            let may_stay =
+                reply.assigned.as_ref().is_none_or(|assigned| client.reads.is_subset(assigned));
             client.behind_ms = match client.behind_ms {
                 _ if may_stay && request.owned.is_some() => None,
                 before if may_stay => before,
@@ -185,27 +210,41 @@ impl World {
         let now_ms = self.harness.now_ms;
         let mut readers: BTreeMap<Slot, &str> = BTreeMap::new();
         let group = self.harness.coordinator.described_consumer("g");
-        let members: BTreeSet<&str> = group.iter().flat_map(|g| &g.members).map(|m| m.member.as_str()).collect();
-        // A stalled client does not notice its removal. No member may be removed long before its timeout.
+        let members: BTreeSet<&str> =
+            group.iter().flat_map(|g| &g.members).map(|m| m.member.as_str()).collect();
+        // A stalled client does not notice its removal. No member may be removed long before its
+        // timeout.
         for client in &self.clients {
             if !members.contains(&*client.member) {
-                let lingers = client.behind_ms.is_some_and(|since_ms| now_ms >= since_ms + REBALANCE_MS);
-                let ill = now_ms >= client.last_accepted_ms + REBALANCE_MS / 2 || client.reads.is_empty() || lingers;
+                let lingers =
+                    client.behind_ms.is_some_and(|since_ms| now_ms >= since_ms + REBALANCE_MS);
+                let ill = now_ms >= client.last_accepted_ms + REBALANCE_MS / 2
+                    || client.reads.is_empty()
+                    || lingers;
                 assert!(ill, "{} is removed too early", client.member);
                 continue;
             }
             for slot in &client.reads {
                 let other = readers.insert(*slot, &client.member);
-                assert_eq!(other, None, "{slot:?} is read by {}, too, at {now_ms} ms", client.member);
+                assert_eq!(
+                    other, None,
+                    "{slot:?} is read by {}, too, at {now_ms} ms",
+                    client.member
+                );
             }
         }
         let epoch = group.as_ref().map_or(0, |group| group.epoch);
-        assert!(epoch == 0 || epoch >= self.epoch, "the group goes back from {} to {epoch}", self.epoch);
+        assert!(
+            epoch == 0 || epoch >= self.epoch,
+            "the group goes back from {} to {epoch}",
+            self.epoch
+        );
         self.epoch = epoch;
     }
 
     fn step(&mut self) {
-        // Check after each action, to observe a group that one action removes and the next recreates.
+        // Check after each action, to observe a group that one action removes and the next
+        // recreates.
         self.harness.wait(TICK_MS);
         self.check_invariants();
         if self.is_fault_due() {
@@ -232,14 +271,26 @@ impl World {
         assert_eq!(read, (12 + self.grown + 3) as usize, "everything is read");
         let loads = self.clients.iter().map(|c| c.reads.len());
         if !self.range {
-            assert!(loads.clone().max() <= loads.min().map(|least| least + 1), "the assignment is balanced");
+            assert!(
+                loads.clone().max() <= loads.min().map(|least| least + 1),
+                "the assignment is balanced"
+            );
         }
     }
 }
 
 fn world(seed: u64, fault_one_in: u64, range: bool) -> World {
     let harness = Harness::new(&[("t", 7, 12), ("u", 8, 3)]);
-    let mut world = World { rng: TestRng(seed | 1), harness, clients: Vec::new(), spawned: 0, fault_one_in, grown: 0, epoch: 0, range };
+    let mut world = World {
+        rng: TestRng(seed | 1),
+        harness,
+        clients: Vec::new(),
+        spawned: 0,
+        fault_one_in,
+        grown: 0,
+        epoch: 0,
+        range,
+    };
     (0..3).for_each(|_| world.spawn());
     world
 }
@@ -261,13 +312,15 @@ fn walk(seed: u64, fault_one_in: u64, range: bool) {
     world.converge();
 }
 
-/// All members are removed and another joins in the same step, which creates a new group with fresh epochs.
+/// All members are removed and another joins in the same step, which creates a new group with fresh
+/// epochs.
 #[test]
 fn recreated_group_restarts_its_epochs() {
     walk(9_816_994_930_298_548_254, 10, false);
 }
 
-/// A member must revoke a partition that it has not acquired yet. It has nothing to do but still acknowledges.
+/// A member must revoke a partition that it has not acquired yet. It has nothing to do but still
+/// acknowledges.
 #[test]
 fn partition_revoked_right_after_assignment_is_released() {
     walk(3_181_277_902_979_574_218, 56, true);
@@ -280,13 +333,18 @@ fn member_that_misses_revocation_deadline_is_removed() {
     walk(8_563_808_629_506_164_012, 29, true);
 }
 
-/// Adds or removes one member at a time. Partitions that stay are never revoked, and the number of moves is minimal.
+/// Adds or removes one member at a time. Partitions that stay are never revoked, and the number of
+/// moves is minimal.
 #[test]
 fn unmoved_partitions_are_never_revoked() {
     let mut world = world(7, 0, false);
     world.converge();
     for round in 0..20 {
-        let before: BTreeMap<Slot, String> = world.clients.iter().flat_map(|c| c.reads.iter().map(|s| (*s, c.member.clone()))).collect();
+        let before: BTreeMap<Slot, String> = world
+            .clients
+            .iter()
+            .flat_map(|c| c.reads.iter().map(|s| (*s, c.member.clone())))
+            .collect();
         let lost = if round % 2 == 0 || world.clients.len() < 3 {
             world.spawn();
             0
@@ -298,7 +356,12 @@ fn unmoved_partitions_are_never_revoked() {
         let stays = |world: &World, revoked: &mut BTreeSet<Slot>| {
             for client in &world.clients {
                 revoked.extend(
-                    before.iter().filter(|(slot, owner)| **owner == client.member && !client.reads.contains(slot)).map(|(slot, _)| *slot),
+                    before
+                        .iter()
+                        .filter(|(slot, owner)| {
+                            **owner == client.member && !client.reads.contains(slot)
+                        })
+                        .map(|(slot, _)| *slot),
                 );
             }
         };
@@ -308,8 +371,16 @@ fn unmoved_partitions_are_never_revoked() {
             stays(&world, &mut given_up);
         }
         world.converge();
-        let after: BTreeMap<Slot, String> = world.clients.iter().flat_map(|c| c.reads.iter().map(|s| (*s, c.member.clone()))).collect();
-        let moved: BTreeSet<Slot> = before.iter().filter(|(slot, owner)| after[slot] != **owner).map(|(slot, _)| *slot).collect();
+        let after: BTreeMap<Slot, String> = world
+            .clients
+            .iter()
+            .flat_map(|c| c.reads.iter().map(|s| (*s, c.member.clone())))
+            .collect();
+        let moved: BTreeSet<Slot> = before
+            .iter()
+            .filter(|(slot, owner)| after[slot] != **owner)
+            .map(|(slot, _)| *slot)
+            .collect();
         assert_eq!(moved.len(), must, "round {round}");
         assert!(given_up.is_subset(&moved), "round {round}: {given_up:?} of which {moved:?} moved");
     }

@@ -1,5 +1,7 @@
 use super::*;
-use crate::kafka::wire::testing::{reference_decode, check_mutations, text, reference_encode, strip_length, with_a_tag};
+use crate::kafka::wire::testing::{
+    check_mutations, reference_decode, reference_encode, strip_length, text, with_a_tag,
+};
 use kafka_protocol::messages;
 use proptest::prelude::*;
 
@@ -67,23 +69,38 @@ fn version_3_response_omits_default_tagged_fields() {
     assert_eq!(response.frame(3, 5).concat(), golden.concat());
     assert_eq!(response.frame(4, 5).concat(), golden.concat());
     // A feature that version 3 omits produces no tagged field either.
-    let omitted = ApiVersionsResponse { supported_features: &[Feature { name: "kraft.version", min: 0, max: 1 }], ..response };
+    let omitted = ApiVersionsResponse {
+        supported_features: &[Feature { name: "kraft.version", min: 0, max: 1 }],
+        ..response
+    };
     assert_eq!(omitted.frame(3, 5).concat(), golden.concat());
 }
 
 #[test]
 fn features_are_tagged_fields() {
     let finalized = [Feature { name: "f", min: 1, max: 2 }];
-    let response = ApiVersionsResponse { finalized_features_epoch: 7, finalized_features: &finalized, ..ApiVersionsResponse::new(&[]) };
+    let response = ApiVersionsResponse {
+        finalized_features_epoch: 7,
+        finalized_features: &finalized,
+        ..ApiVersionsResponse::new(&[])
+    };
     let body = strip_length(Bytes::from(response.frame(4, 0).concat())).slice(4..);
-    let golden = [&[0, 0, 1, 0, 0, 0, 0][..], &[2], &[1, 8, 0, 0, 0, 0, 0, 0, 0, 7], &[2, 8, 2, 2, b'f', 0, 2, 0, 1, 0]];
+    let golden = [
+        &[0, 0, 1, 0, 0, 0, 0][..],
+        &[2],
+        &[1, 8, 0, 0, 0, 0, 0, 0, 0, 7],
+        &[2, 8, 2, 2, b'f', 0, 2, 0, 1, 0],
+    ];
     assert_eq!(body, golden.concat());
 }
 
 #[test]
 fn unsupported_version_returns_supported_range() {
     let refused = ApiVersionsRequest::read(Bytes::new(), 5);
-    assert_eq!(refused, Err(WireError::Version { name: "ApiVersions", version: 5, min: 0, max: 4 }));
+    assert_eq!(
+        refused,
+        Err(WireError::Version { name: "ApiVersions", version: 5, min: 0, max: 4 })
+    );
     let golden = [&[0, 0, 0, 16][..], &[0, 0, 0, 9], &[0, 35], &[0, 0, 0, 1], &[0, 18, 0, 0, 0, 4]];
     assert_eq!(ApiVersionsResponse::unsupported(9).concat(), golden.concat());
 }

@@ -1,7 +1,10 @@
 use super::*;
 use bytes::BytesMut;
 use kafka_protocol::{
-    messages::{ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicName, consumer_protocol_assignment::TopicPartition},
+    messages::{
+        ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicName,
+        consumer_protocol_assignment::TopicPartition,
+    },
     protocol::{Encodable, StrBytes},
 };
 
@@ -17,7 +20,9 @@ fn name(name: &'static str) -> TopicName {
 
 #[test]
 fn decodes_reference_encoding_in_every_version() {
-    let part = |topic, partitions| TopicPartition::default().with_topic(name(topic)).with_partitions(partitions);
+    let part = |topic, partitions| {
+        TopicPartition::default().with_topic(name(topic)).with_partitions(partitions)
+    };
     let written = ConsumerProtocolAssignment::default()
         .with_assigned_partitions(vec![part("a", vec![0, 2]), part("b", vec![])])
         .with_user_data(Some(Bytes::from_static(b"more")));
@@ -25,8 +30,14 @@ fn decodes_reference_encoding_in_every_version() {
         .with_topics(vec![StrBytes::from_static_str("a"), StrBytes::from_static_str("b")])
         .with_user_data(Some(Bytes::from_static(b"more")));
     for version in 0..=3 {
-        let parts = |topic: &str, partitions: &[u32]| TopicPartitions { topic: topic.into(), partitions: partitions.into() };
-        assert_eq!(assigned(&encoded(version, &written)), Ok(vec![parts("a", &[0, 2]), parts("b", &[])]));
+        let parts = |topic: &str, partitions: &[u32]| TopicPartitions {
+            topic: topic.into(),
+            partitions: partitions.into(),
+        };
+        assert_eq!(
+            assigned(&encoded(version, &written)),
+            Ok(vec![parts("a", &[0, 2]), parts("b", &[])])
+        );
         assert_eq!(subscribed(&encoded(version, &subscription)), Ok(vec!["a".into(), "b".into()]));
     }
     assert_eq!(assigned(&Bytes::new()), Ok(Vec::new()));
@@ -37,7 +48,12 @@ fn decodes_reference_encoding_in_every_version() {
 #[test]
 fn truncated_input_and_oversized_counts_are_rejected() {
     let part = TopicPartition::default().with_topic(name("topic")).with_partitions(vec![1]);
-    let whole = encoded(0, &ConsumerProtocolAssignment::default().with_assigned_partitions(vec![part]).with_user_data(None));
+    let whole = encoded(
+        0,
+        &ConsumerProtocolAssignment::default()
+            .with_assigned_partitions(vec![part])
+            .with_user_data(None),
+    );
     let body = whole.len() - size_of::<i32>();
     for len in 1..body {
         assert!(assigned(&whole.slice(..len)).is_err(), "{len} bytes of it");

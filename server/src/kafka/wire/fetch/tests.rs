@@ -1,5 +1,8 @@
 use super::*;
-use crate::kafka::wire::testing::{reference_decode, endpoints, key, leader, named, check_mutations, encode_body, records, text, reference_encode, with_a_tag};
+use crate::kafka::wire::testing::{
+    check_mutations, encode_body, endpoints, key, leader, named, records, reference_decode,
+    reference_encode, text, with_a_tag,
+};
 use kafka_protocol::messages::{self, BrokerId, ProducerId, fetch_request, fetch_response};
 use proptest::{collection::vec, option, prelude::*};
 
@@ -10,7 +13,14 @@ type Forgotten = Vec<(StrBytes, Vec<i32>)>;
 
 fn partition() -> impl Strategy<Value = FetchPartition> {
     (any::<i32>(), any::<i32>(), any::<i64>(), any::<i32>(), any::<i64>(), any::<i32>()).prop_map(
-        |(partition, current_leader_epoch, fetch_offset, last_fetched_epoch, log_start_offset, partition_max_bytes)| FetchPartition {
+        |(
+            partition,
+            current_leader_epoch,
+            fetch_offset,
+            last_fetched_epoch,
+            log_start_offset,
+            partition_max_bytes,
+        )| FetchPartition {
             partition,
             current_leader_epoch,
             fetch_offset,
@@ -29,7 +39,8 @@ fn forgotten() -> impl Strategy<Value = Forgotten> {
     vec((text(), vec(any::<i32>(), 0..4)), 0..3)
 }
 
-/// Builds a `kafka-protocol` request from replica id, max wait, min bytes, max bytes, session id and session epoch.
+/// Builds a `kafka-protocol` request from replica id, max wait, min bytes, max bytes, session id
+/// and session epoch.
 fn request(
     version: i16,
     [replica, wait, least, most, session, epoch]: [i32; 6],
@@ -48,14 +59,24 @@ fn request(
     let topics = topics.iter().map(|(name, partitions)| {
         let partitions = partitions.iter().map(partition).collect();
         let (name, id) = named(&key(name, version >= IDS_SINCE));
-        fetch_request::FetchTopic::default().with_topic(name).with_topic_id(id).with_partitions(partitions)
+        fetch_request::FetchTopic::default()
+            .with_topic(name)
+            .with_topic_id(id)
+            .with_partitions(partitions)
     });
     let forgotten = forgotten.iter().filter(|_| version >= 7).map(|(name, partitions)| {
         let (name, id) = named(&key(name, version >= IDS_SINCE));
-        fetch_request::ForgottenTopic::default().with_topic(name).with_topic_id(id).with_partitions(partitions.clone())
+        fetch_request::ForgottenTopic::default()
+            .with_topic(name)
+            .with_topic_id(id)
+            .with_partitions(partitions.clone())
     });
     let is_tagged = version >= REPLICAS_TAGGED_SINCE;
-    let state = fetch_request::ReplicaState::default().with_replica_id(BrokerId(if is_tagged { replica } else { -1 }));
+    let state = fetch_request::ReplicaState::default().with_replica_id(BrokerId(if is_tagged {
+        replica
+    } else {
+        -1
+    }));
     messages::FetchRequest::default()
         .with_replica_id(BrokerId(if is_tagged { -1 } else { replica }))
         .with_replica_state(state)
@@ -93,11 +114,20 @@ fn as_decoded(version: i16, p: &FetchPartition) -> FetchPartition {
 }
 
 fn fetched() -> impl Strategy<Value = FetchedPartition> {
-    let aborted = (any::<i64>(), any::<i64>()).prop_map(|(producer_id, first_offset)| AbortedTransaction { producer_id, first_offset });
-    let epoch_end = (-1..3_i32, -1..3_i64).prop_map(|(epoch, end_offset)| EpochEnd { epoch, end_offset });
-    let numbers = (any::<i32>(), any::<i16>(), any::<i64>(), any::<i64>(), any::<i64>(), any::<i32>());
+    let aborted = (any::<i64>(), any::<i64>())
+        .prop_map(|(producer_id, first_offset)| AbortedTransaction { producer_id, first_offset });
+    let epoch_end =
+        (-1..3_i32, -1..3_i64).prop_map(|(epoch, end_offset)| EpochEnd { epoch, end_offset });
+    let numbers =
+        (any::<i32>(), any::<i16>(), any::<i64>(), any::<i64>(), any::<i64>(), any::<i32>());
     (numbers, epoch_end, leader(), option::of(vec(aborted, 0..3)), vec(records(), 0..4)).prop_map(
-        |((index, error_code, high_watermark, stable, start, replica), diverging_epoch, current_leader, aborted_transactions, records)| {
+        |(
+            (index, error_code, high_watermark, stable, start, replica),
+            diverging_epoch,
+            current_leader,
+            aborted_transactions,
+            records,
+        )| {
             FetchedPartition {
                 partition_index: index,
                 error_code,
@@ -115,7 +145,8 @@ fn fetched() -> impl Strategy<Value = FetchedPartition> {
 }
 
 fn any_response() -> impl Strategy<Value = FetchResponse> {
-    let topic = (text(), vec(fetched(), 0..4)).prop_map(|(name, partitions)| FetchedTopic { topic: TopicKey::Name(name), partitions });
+    let topic = (text(), vec(fetched(), 0..4))
+        .prop_map(|(name, partitions)| FetchedTopic { topic: TopicKey::Name(name), partitions });
     (any::<i32>(), any::<i16>(), any::<i32>(), vec(topic, 0..4), endpoints()).prop_map(
         |(throttle_time_ms, error_code, session_id, topics, node_endpoints)| FetchResponse {
             throttle_time_ms,
@@ -145,17 +176,29 @@ fn partition_expected(p: &FetchedPartition, version: i16) -> fetch_response::Par
     };
     let end = if version >= 12 { p.diverging_epoch } else { EpochEnd::UNKNOWN };
     let now = if version >= 12 { p.current_leader } else { CurrentLeader::UNKNOWN };
-    let leader = fetch_response::LeaderIdAndEpoch::default().with_leader_id(BrokerId(now.leader_id)).with_leader_epoch(now.leader_epoch);
+    let leader = fetch_response::LeaderIdAndEpoch::default()
+        .with_leader_id(BrokerId(now.leader_id))
+        .with_leader_epoch(now.leader_epoch);
     fetch_response::PartitionData::default()
         .with_partition_index(p.partition_index)
         .with_error_code(p.error_code)
         .with_high_watermark(p.high_watermark)
         .with_last_stable_offset(p.last_stable_offset)
         .with_log_start_offset(if version >= 5 { p.log_start_offset } else { -1 })
-        .with_diverging_epoch(fetch_response::EpochEndOffset::default().with_epoch(end.epoch).with_end_offset(end.end_offset))
+        .with_diverging_epoch(
+            fetch_response::EpochEndOffset::default()
+                .with_epoch(end.epoch)
+                .with_end_offset(end.end_offset),
+        )
         .with_current_leader(leader)
-        .with_aborted_transactions(p.aborted_transactions.as_ref().map(|all| all.iter().map(aborted).collect()))
-        .with_preferred_read_replica(BrokerId(if version >= 11 { p.preferred_read_replica } else { -1 }))
+        .with_aborted_transactions(
+            p.aborted_transactions.as_ref().map(|all| all.iter().map(aborted).collect()),
+        )
+        .with_preferred_read_replica(BrokerId(if version >= 11 {
+            p.preferred_read_replica
+        } else {
+            -1
+        }))
         .with_records(Some(Bytes::from(p.records.concat())))
 }
 
@@ -163,13 +206,23 @@ fn expected(response: &FetchResponse, version: i16) -> messages::FetchResponse {
     let topics = response.topics.iter().map(|t| {
         let partitions = t.partitions.iter().map(|p| partition_expected(p, version)).collect();
         let (name, id) = named(&t.topic);
-        fetch_response::FetchableTopicResponse::default().with_topic(name).with_topic_id(id).with_partitions(partitions)
+        fetch_response::FetchableTopicResponse::default()
+            .with_topic(name)
+            .with_topic_id(id)
+            .with_partitions(partitions)
     });
     let endpoint = |e: &NodeEndpoint| {
-        let of = fetch_response::NodeEndpoint::default().with_node_id(BrokerId(e.node_id)).with_host(e.host.clone());
+        let of = fetch_response::NodeEndpoint::default()
+            .with_node_id(BrokerId(e.node_id))
+            .with_host(e.host.clone());
         of.with_port(e.port).with_rack(e.rack.clone())
     };
-    let endpoints = response.node_endpoints.iter().filter(|_| version >= ENDPOINTS_SINCE).map(endpoint).collect();
+    let endpoints = response
+        .node_endpoints
+        .iter()
+        .filter(|_| version >= ENDPOINTS_SINCE)
+        .map(endpoint)
+        .collect();
     messages::FetchResponse::default()
         .with_throttle_time_ms(response.throttle_time_ms)
         .with_error_code(if version >= 7 { response.error_code } else { 0 })
@@ -241,7 +294,10 @@ fn mutated_requests_are_rejected_or_decoded() {
             let read = FetchRequest::read(body, version)?;
             let partitions = topics_of(&read).iter().map(|(_, all)| all.len()).sum::<usize>();
             let forgotten = forgotten_of(&read).iter().map(|(_, all)| all.len()).sum::<usize>();
-            assert!(16 * partitions + 4 * forgotten <= bytes, "{partitions} and {forgotten} elements of {bytes} bytes");
+            assert!(
+                16 * partitions + 4 * forgotten <= bytes,
+                "{partitions} and {forgotten} elements of {bytes} bytes"
+            );
             Ok(())
         });
     }
@@ -249,7 +305,8 @@ fn mutated_requests_are_rejected_or_decoded() {
 
 #[test]
 fn a_version_without_sessions_has_none() {
-    let body = reference_encode(&request(4, [-1, 0, 0, 0, 9, 9], &Topics::new(), &Forgotten::new()), 4);
+    let body =
+        reference_encode(&request(4, [-1, 0, 0, 0, 9, 9], &Topics::new(), &Forgotten::new()), 4);
     let read = FetchRequest::read(body, 4).expect("sound");
     assert_eq!((read.session_id, read.session_epoch, read.forgotten.len()), (0, -1, 0));
     assert!(FetchRequest::read(Bytes::new(), FETCH.max + 1).is_err());

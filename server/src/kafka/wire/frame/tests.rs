@@ -38,13 +38,19 @@ fn invalid_lengths_are_rejected() {
     }
     assert_eq!(length(1_i32.to_be_bytes(), MAX), Ok(1));
     assert_eq!(length((MAX as i32).to_be_bytes(), MAX), Ok(MAX));
-    assert_eq!(length((MAX as i32 + 1).to_be_bytes(), MAX), Err(WireError::FrameTooLarge { claimed: MAX + 1, limit: MAX }));
+    assert_eq!(
+        length((MAX as i32 + 1).to_be_bytes(), MAX),
+        Err(WireError::FrameTooLarge { claimed: MAX + 1, limit: MAX })
+    );
     assert_eq!(
         length(i32::MAX.to_be_bytes(), usize::MAX),
         Err(WireError::FrameTooLarge { claimed: i32::MAX as usize, limit: FRAME_BYTES_MAX })
     );
     for other in [*b"GET ", *b"POST", [0x16, 3, 1, 0], *b"MPRG"] {
-        assert!(matches!(length(other, usize::MAX), Err(WireError::FrameTooLarge { .. })), "{other:?}");
+        assert!(
+            matches!(length(other, usize::MAX), Err(WireError::FrameTooLarge { .. })),
+            "{other:?}"
+        );
     }
 }
 

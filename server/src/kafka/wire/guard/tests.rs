@@ -33,7 +33,10 @@ fn case<T: Request + Default>() -> Case {
             let mut out = BytesMut::new();
             T::default().encode(&mut out, version).ok().map(|()| out.freeze())
         },
-        reencode: |version, mut body| decode_guarded::<T>(T::KEY, version, &mut body).map(|request| reference_encode(&request, version)),
+        reencode: |version, mut body| {
+            decode_guarded::<T>(T::KEY, version, &mut body)
+                .map(|request| reference_encode(&request, version))
+        },
     }
 }
 
@@ -86,7 +89,12 @@ enum Fill {
 impl Filler {
     fn body(schema: &Schema, version: i16, seed: u64) -> (Bytes, usize) {
         let fill = if seed == 0 { Fill::Full } else { Fill::Some };
-        let mut this = Self { version, seed: seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15), fill, elements: 0 };
+        let mut this = Self {
+            version,
+            seed: seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            fill,
+            elements: 0,
+        };
         let mut w = Writer::new(version >= schema.flexible);
         this.fields(&mut w, schema.fields);
         (Bytes::from(w.finish().concat()), this.elements)
@@ -114,12 +122,17 @@ impl Filler {
 
     fn fields(&mut self, w: &mut Writer, fields: &[Field]) {
         let (version, flexible) = (self.version, w.is_flexible());
-        fields.iter().filter(|f| f.is_in(version) && f.tag.is_none()).for_each(|field| self.field(w, field));
-        let mut known: Vec<_> = fields.iter().filter_map(|f| Some((f.tag.filter(|_| f.is_in(version))?, f))).collect();
+        fields
+            .iter()
+            .filter(|f| f.is_in(version) && f.tag.is_none())
+            .for_each(|field| self.field(w, field));
+        let mut known: Vec<_> =
+            fields.iter().filter_map(|f| Some((f.tag.filter(|_| f.is_in(version))?, f))).collect();
         known.sort_by_key(|(tag, _)| *tag);
         w.tags(|tags| {
             for (tag, field) in known {
-                // Only the full body sets known tagged fields. They are non-null, because null is the default.
+                // Only the full body sets known tagged fields. They are non-null, because null is
+                // the default.
                 if self.fill == Fill::Full {
                     self.elements += 1;
                     tags.put(tag, true, false, |w, _| self.value(w, &field.kind, false));
@@ -130,7 +143,10 @@ impl Filler {
                 tags.put(1000, true, false, |w, _| w.raw().extend_from_slice(b"unknown"));
             }
         });
-        assert!(flexible || fields.iter().all(|f| f.tag.is_none() || !f.is_in(version)), "tagged fields in a version without them");
+        assert!(
+            flexible || fields.iter().all(|f| f.tag.is_none() || !f.is_in(version)),
+            "tagged fields in a version without them"
+        );
     }
 
     fn field(&mut self, w: &mut Writer, field: &Field) {
@@ -180,7 +196,12 @@ fn schema_versions_match_generated_decoders() {
     assert_eq!(SCHEMAS.len(), cases().len());
     for (case, schema, version) in all() {
         assert_eq!((schema.min, schema.max), case.versions, "{}", schema.name);
-        assert_eq!(if version >= schema.flexible { 2 } else { 1 }, (case.header)(version), "{} {version}", schema.name);
+        assert_eq!(
+            if version >= schema.flexible { 2 } else { 1 },
+            (case.header)(version),
+            "{} {version}",
+            schema.name
+        );
     }
     for api in versions::ALL {
         let (schema, _) = Schema::of(api.key, api.max).expect("a schema for each row");
@@ -196,10 +217,16 @@ fn minimum_element_sizes_are_exact_and_nesting_is_bounded() {
         match kind {
             Kind::Fixed(_) | Kind::Text | Kind::Bytes => 0,
             Kind::Struct(fields) => {
-                1 + fields.iter().filter(|f| f.is_in(version)).map(|f| depth(&f.kind, version, flexible)).max().unwrap_or(0)
+                1 + fields
+                    .iter()
+                    .filter(|f| f.is_in(version))
+                    .map(|f| depth(&f.kind, version, flexible))
+                    .max()
+                    .unwrap_or(0)
             }
             Kind::Array(of) => {
-                // A lower bound would accept impossible counts, and a higher one would reject valid counts.
+                // A lower bound would accept impossible counts, and a higher one would reject valid
+                // counts.
                 assert_eq!(of.least_bytes(version, flexible), Filler::least(of, version, flexible));
                 assert!(of.least_bytes(version, flexible) > 0);
                 1 + depth(of, version, flexible)
@@ -207,7 +234,12 @@ fn minimum_element_sizes_are_exact_and_nesting_is_bounded() {
         }
     }
     for (_, schema, version) in all() {
-        let deepest = schema.fields.iter().filter(|f| f.is_in(version)).map(|f| depth(&f.kind, version, version >= schema.flexible)).max();
+        let deepest = schema
+            .fields
+            .iter()
+            .filter(|f| f.is_in(version))
+            .map(|f| depth(&f.kind, version, version >= schema.flexible))
+            .max();
         assert!(deepest.unwrap_or(0) <= 6, "{} {version}: {deepest:?}", schema.name);
     }
 }
@@ -228,7 +260,12 @@ fn handwritten_minimum_sizes_match_schema() {
     }
     fn same<T: Element>(api: Api, of: &Kind) {
         for version in api.min..=api.max {
-            assert_eq!(T::least_bytes(version), of.least_bytes(version, api.is_flexible(version)), "{} {version}: {of:?}", api.name);
+            assert_eq!(
+                T::least_bytes(version),
+                of.least_bytes(version, api.is_flexible(version)),
+                "{} {version}: {of:?}",
+                api.name
+            );
         }
     }
     let fields = |api: Api| Schema::of(api.key, api.max).expect("a schema").0.fields;
@@ -238,7 +275,10 @@ fn handwritten_minimum_sizes_match_schema() {
     let topics = array_of(fields(versions::FETCH), "Topics");
     same::<fetch::FetchTopic>(versions::FETCH, topics);
     same::<fetch::FetchPartition>(versions::FETCH, within(topics, "Partitions"));
-    same::<metadata::MetadataRequestTopic>(versions::METADATA, array_of(fields(versions::METADATA), "Topics"));
+    same::<metadata::MetadataRequestTopic>(
+        versions::METADATA,
+        array_of(fields(versions::METADATA), "Topics"),
+    );
     let sessions = Api { min: 7, ..versions::FETCH };
     same::<fetch::ForgottenTopic>(sessions, array_of(fields(sessions), "ForgottenTopicsData"));
 }
@@ -251,10 +291,21 @@ fn default_requests_pass_and_truncations_fail() {
             unencodable.push((schema.name, version));
             continue;
         };
-        check(schema.key, version, &body).unwrap_or_else(|e| panic!("{} {version}: {e}", schema.name));
-        assert_eq!((case.reencode)(version, body.clone()).as_ref(), Ok(&body), "{} {version}", schema.name);
+        check(schema.key, version, &body)
+            .unwrap_or_else(|e| panic!("{} {version}: {e}", schema.name));
+        assert_eq!(
+            (case.reencode)(version, body.clone()).as_ref(),
+            Ok(&body),
+            "{} {version}",
+            schema.name
+        );
         for n in 0..body.len() {
-            assert!(check(schema.key, version, &body.slice(..n)).is_err(), "{} {version}: {n} of {} bytes", schema.name, body.len());
+            assert!(
+                check(schema.key, version, &body.slice(..n)).is_err(),
+                "{} {version}: {n} of {} bytes",
+                schema.name,
+                body.len()
+            );
         }
     }
     assert_eq!(unencodable, [], "versions that cannot encode the default request");
@@ -265,12 +316,19 @@ fn generated_requests_pass_and_round_trip() {
     for (case, schema, version) in all() {
         for seed in 0..40 {
             let (body, elements) = Filler::body(schema, version, seed);
-            let found = check(schema.key, version, &body).unwrap_or_else(|e| panic!("{} {version}, seed {seed}: {e}", schema.name));
+            let found = check(schema.key, version, &body)
+                .unwrap_or_else(|e| panic!("{} {version}, seed {seed}: {e}", schema.name));
             assert_eq!(found, elements, "{} {version}, seed {seed}", schema.name);
-            let again = (case.reencode)(version, body.clone()).unwrap_or_else(|e| panic!("{} {version}, seed {seed}: {e}", schema.name));
+            let again = (case.reencode)(version, body.clone())
+                .unwrap_or_else(|e| panic!("{} {version}, seed {seed}: {e}", schema.name));
             assert_eq!(again, body, "{} {version}, seed {seed}", schema.name);
             for n in 0..body.len() {
-                assert!(check(schema.key, version, &body.slice(..n)).is_err(), "{} {version}: {n} of {} bytes", schema.name, body.len());
+                assert!(
+                    check(schema.key, version, &body.slice(..n)).is_err(),
+                    "{} {version}: {n} of {} bytes",
+                    schema.name,
+                    body.len()
+                );
             }
         }
     }
@@ -288,7 +346,8 @@ fn by_hand(key: i16, version: i16, body: Bytes) -> Option<Result<(), WireError>>
     }
 }
 
-/// A body that passes validation decodes, apart from checks that only the decoder makes. So both parse alike, and the decoder never sees an unchecked count.
+/// A body that passes validation decodes, apart from checks that only the decoder makes. So both
+/// parse alike, and the decoder never sees an unchecked count.
 #[test]
 fn mutated_requests_are_rejected_before_decoding() {
     for (case, schema, version) in all() {
@@ -296,17 +355,33 @@ fn mutated_requests_are_rejected_before_decoding() {
         check_mutations(&body, |body| {
             let by_hand = by_hand(schema.key, version, body.clone());
             let elements = check(schema.key, version, &body);
-            assert!(elements.clone().unwrap_or(0) <= body.len(), "{elements:?} elements of {} bytes", body.len());
+            assert!(
+                elements.clone().unwrap_or(0) <= body.len(),
+                "{elements:?} elements of {} bytes",
+                body.len()
+            );
             let again = (case.reencode)(version, body);
             match &again {
                 Ok(_) => assert!(elements.is_ok()),
                 // The decoder refuses tagged fields that only a newer version has.
-                Err(WireError::Decode { why, .. }) if why.starts_with("Tag ") => return elements.map(drop),
+                Err(WireError::Decode { why, .. }) if why.starts_with("Tag ") => {
+                    return elements.map(drop);
+                }
                 Err(WireError::Decode { why, .. }) if why.contains("utf-8") => {}
-                Err(other) => assert_eq!(elements.as_ref(), Err(other), "{} {version}: passed, and was refused then", schema.name),
+                Err(other) => assert_eq!(
+                    elements.as_ref(),
+                    Err(other),
+                    "{} {version}: passed, and was refused then",
+                    schema.name
+                ),
             }
             if let Some(by_hand) = by_hand {
-                assert_eq!(by_hand.is_ok(), again.is_ok(), "{} {version}: {by_hand:?}, {again:?}", schema.name);
+                assert_eq!(
+                    by_hand.is_ok(),
+                    again.is_ok(),
+                    "{} {version}: {by_hand:?}, {again:?}",
+                    schema.name
+                );
             }
             elements.map(drop)
         });
@@ -329,8 +404,12 @@ proptest! {
 #[test]
 fn huge_array_count_is_rejected() {
     let mut huge = Bytes::from_static(&[0x7f, 0xff, 0xff, 0xff]);
-    let refused = decode_guarded::<messages::MetadataRequest>(3, 4, &mut huge).expect_err("the topics are not there");
-    assert!(matches!(refused, WireError::Count { what: "Topics", count: 0x7fff_ffff, .. }), "{refused}");
+    let refused = decode_guarded::<messages::MetadataRequest>(3, 4, &mut huge)
+        .expect_err("the topics are not there");
+    assert!(
+        matches!(refused, WireError::Count { what: "Topics", count: 0x7fff_ffff, .. }),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -340,7 +419,10 @@ fn elements_are_bounded_in_all_arrays_together() {
         reference_encode(&messages::DeleteGroupsRequest::default().with_groups_names(names), 2)
     };
     assert_eq!(check(42, 2, &groups(ELEMENTS_MAX)), Ok(ELEMENTS_MAX));
-    assert_eq!(check(42, 2, &groups(ELEMENTS_MAX + 1)), Err(WireError::Elements { what: "GroupsNames", limit: ELEMENTS_MAX }));
+    assert_eq!(
+        check(42, 2, &groups(ELEMENTS_MAX + 1)),
+        Err(WireError::Elements { what: "GroupsNames", limit: ELEMENTS_MAX })
+    );
     // The decoder stores unknown tagged fields, so they count too.
     let mut w = Writer::new(true);
     w.uvarint(1);
@@ -350,7 +432,10 @@ fn elements_are_bounded_in_all_arrays_together() {
         w.uvarint(0);
     });
     let tags = Bytes::from(w.finish().concat());
-    assert_eq!(check(42, 2, &tags), Err(WireError::Elements { what: "DeleteGroups", limit: ELEMENTS_MAX }));
+    assert_eq!(
+        check(42, 2, &tags),
+        Err(WireError::Elements { what: "DeleteGroups", limit: ELEMENTS_MAX })
+    );
 }
 
 #[test]
@@ -360,8 +445,14 @@ fn only_nullable_fields_may_be_null() {
     assert_eq!(cursor(0xff), Ok(0));
     assert_eq!(cursor(0), Err(WireError::Presence { what: "Cursor", at: 5, found: 0 }));
     assert_eq!(cursor(1), Err(WireError::Null { what: "TopicName" }));
-    assert_eq!(check(3, 0, &Bytes::from_static(&[0xff; 4])), Err(WireError::Null { what: "Topics" }));
-    assert_eq!(check(42, 2, &Bytes::from_static(&[2, 0, 0])), Err(WireError::Null { what: "GroupsNames" }));
+    assert_eq!(
+        check(3, 0, &Bytes::from_static(&[0xff; 4])),
+        Err(WireError::Null { what: "Topics" })
+    );
+    assert_eq!(
+        check(42, 2, &Bytes::from_static(&[2, 0, 0])),
+        Err(WireError::Null { what: "GroupsNames" })
+    );
 }
 
 #[test]
@@ -371,7 +462,10 @@ fn known_tagged_field_must_match_declared_size() {
     assert!(check(1, 12, &head).is_ok());
     let mut body = vec![0; 4 * 6 + 1];
     body.extend_from_slice(&[1, 1, 1, 1, 0, 3, 2, b'c', 0]);
-    assert_eq!(check(1, 12, &Bytes::from(body.clone())), Err(WireError::Tag { what: "Fetch", tag: 0, left: 1 }));
+    assert_eq!(
+        check(1, 12, &Bytes::from(body.clone())),
+        Err(WireError::Tag { what: "Fetch", tag: 0, left: 1 })
+    );
     let at = body.len() - 4;
     body[at] = 2;
     body.pop();
@@ -390,13 +484,17 @@ fn unknown_api_and_version_are_reported() {
 fn generated_responses_are_framed() {
     let heartbeat = messages::HeartbeatResponse::default().with_error_code(27);
     for version in versions::HEARTBEAT.min..=versions::HEARTBEAT.max {
-        let pieces = encode_response(&versions::HEARTBEAT, version, 9, &heartbeat).expect("a version of it");
+        let pieces =
+            encode_response(&versions::HEARTBEAT, version, 9, &heartbeat).expect("a version of it");
         let frame = strip_length(Bytes::from(pieces.concat()));
         let header = versions::HEARTBEAT.response_header(version) as usize;
         assert_eq!(frame[..4], 9_i32.to_be_bytes());
         assert_eq!(frame.slice(4 + header..), reference_encode(&heartbeat, version));
     }
-    assert!(matches!(encode_response(&versions::HEARTBEAT, 5, 9, &heartbeat), Err(WireError::Encode { name: "Heartbeat", version: 5, .. })));
+    assert!(matches!(
+        encode_response(&versions::HEARTBEAT, 5, 9, &heartbeat),
+        Err(WireError::Encode { name: "Heartbeat", version: 5, .. })
+    ));
 }
 
 /// Checks the element size that [`ELEMENTS_MAX`] assumes.

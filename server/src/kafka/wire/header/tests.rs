@@ -6,7 +6,13 @@ use kafka_protocol::{
 };
 use proptest::prelude::*;
 
-fn reference_header(header_version: i16, key: i16, version: i16, correlation_id: i32, client_id: Option<&str>) -> Bytes {
+fn reference_header(
+    header_version: i16,
+    key: i16,
+    version: i16,
+    correlation_id: i32,
+    client_id: Option<&str>,
+) -> Bytes {
     let header = messages::RequestHeader::default()
         .with_request_api_key(key)
         .with_request_api_version(version)
@@ -57,7 +63,8 @@ proptest! {
 
 #[test]
 fn header_version_0_has_no_client_id() {
-    let (header, body) = RequestHeader::read(Bytes::from_static(&[0, 7, 0, 0, 0, 0, 0, 9, 42]), 0).expect("sound");
+    let (header, body) =
+        RequestHeader::read(Bytes::from_static(&[0, 7, 0, 0, 0, 0, 0, 9, 42]), 0).expect("sound");
     assert_eq!(header, RequestHeader { key: 7, version: 0, correlation_id: 9, client_id: None });
     assert_eq!(body, [42][..]);
 }
@@ -71,8 +78,15 @@ fn tagged_fields_of_headers_are_skipped() {
 
 #[test]
 fn newer_api_versions_header_decodes_and_unknown_api_fails() {
-    let request = Request::read(reference_header(2, 18, 99, 7, Some("new"))).expect("its header has the form of version 2");
-    assert_eq!(request.api.check(99), Err(WireError::Version { name: "ApiVersions", version: 99, min: 0, max: 4 }));
+    let request = Request::read(reference_header(2, 18, 99, 7, Some("new")))
+        .expect("its header has the form of version 2");
+    assert_eq!(
+        request.api.check(99),
+        Err(WireError::Version { name: "ApiVersions", version: 99, min: 0, max: 4 })
+    );
     assert_eq!(request.header.correlation_id, 7);
-    assert_eq!(Request::read(reference_header(2, 7777, 0, 1, None)).expect_err("unknown"), WireError::Api { key: 7777 });
+    assert_eq!(
+        Request::read(reference_header(2, 7777, 0, 1, None)).expect_err("unknown"),
+        WireError::Api { key: 7777 }
+    );
 }

@@ -1,5 +1,7 @@
 use super::*;
-use crate::kafka::wire::testing::{reference_decode, check_mutations, encode_body, text, reference_encode, uuid, with_a_tag};
+use crate::kafka::wire::testing::{
+    check_mutations, encode_body, reference_decode, reference_encode, text, uuid, with_a_tag,
+};
 use kafka_protocol::messages::{self, BrokerId, TopicName};
 use proptest::{collection::vec, option, prelude::*};
 
@@ -8,7 +10,15 @@ const VERSIONS: std::ops::RangeInclusive<i16> = METADATA.min..=METADATA.max;
 fn partition() -> impl Strategy<Value = Partition> {
     let nodes = || vec(any::<i32>(), 0..4);
     (any::<i16>(), any::<i32>(), any::<i32>(), any::<i32>(), nodes(), nodes(), nodes()).prop_map(
-        |(error_code, partition_index, leader_id, leader_epoch, replica_nodes, isr_nodes, offline_replicas)| Partition {
+        |(
+            error_code,
+            partition_index,
+            leader_id,
+            leader_epoch,
+            replica_nodes,
+            isr_nodes,
+            offline_replicas,
+        )| Partition {
             error_code,
             partition_index,
             leader_id,
@@ -21,16 +31,24 @@ fn partition() -> impl Strategy<Value = Partition> {
 }
 
 fn topic() -> impl Strategy<Value = Topic> {
-    (any::<i16>(), option::of(text()), any::<[u8; 16]>(), any::<bool>(), vec(partition(), 0..4), any::<i32>()).prop_map(
-        |(error_code, name, id, is_internal, partitions, topic_authorized_operations)| Topic {
-            error_code,
-            name,
-            topic_id: TopicId(id),
-            is_internal,
-            partitions,
-            topic_authorized_operations,
-        },
+    (
+        any::<i16>(),
+        option::of(text()),
+        any::<[u8; 16]>(),
+        any::<bool>(),
+        vec(partition(), 0..4),
+        any::<i32>(),
     )
+        .prop_map(
+            |(error_code, name, id, is_internal, partitions, topic_authorized_operations)| Topic {
+                error_code,
+                name,
+                topic_id: TopicId(id),
+                is_internal,
+                partitions,
+                topic_authorized_operations,
+            },
+        )
 }
 
 fn broker() -> impl Strategy<Value = Broker> {
@@ -39,16 +57,31 @@ fn broker() -> impl Strategy<Value = Broker> {
 }
 
 fn any_response() -> impl Strategy<Value = MetadataResponse> {
-    (any::<i32>(), vec(broker(), 0..4), option::of(text()), any::<i32>(), vec(topic(), 0..4), any::<i32>()).prop_map(
-        |(throttle_time_ms, brokers, cluster_id, controller_id, topics, cluster_authorized_operations)| MetadataResponse {
-            throttle_time_ms,
-            brokers,
-            cluster_id,
-            controller_id,
-            topics,
-            cluster_authorized_operations,
-        },
+    (
+        any::<i32>(),
+        vec(broker(), 0..4),
+        option::of(text()),
+        any::<i32>(),
+        vec(topic(), 0..4),
+        any::<i32>(),
     )
+        .prop_map(
+            |(
+                throttle_time_ms,
+                brokers,
+                cluster_id,
+                controller_id,
+                topics,
+                cluster_authorized_operations,
+            )| MetadataResponse {
+                throttle_time_ms,
+                brokers,
+                cluster_id,
+                controller_id,
+                topics,
+                cluster_authorized_operations,
+            },
+        )
 }
 
 /// Returns the response as `kafka-protocol` should decode it in `version`.
@@ -57,7 +90,10 @@ fn expected(response: &MetadataResponse, version: i16) -> messages::MetadataResp
     let brokers = response.brokers.iter().map(|b| {
         let of = messages::metadata_response::MetadataResponseBroker::default();
         let rack = b.rack.clone().filter(|_| version >= 1);
-        of.with_node_id(BrokerId(b.node_id)).with_host(b.host.clone()).with_port(b.port).with_rack(rack)
+        of.with_node_id(BrokerId(b.node_id))
+            .with_host(b.host.clone())
+            .with_port(b.port)
+            .with_rack(rack)
     });
     let partitions = |p: &Partition| {
         messages::metadata_response::MetadataResponsePartition::default()
@@ -67,19 +103,32 @@ fn expected(response: &MetadataResponse, version: i16) -> messages::MetadataResp
             .with_leader_epoch(if version >= 7 { p.leader_epoch } else { -1 })
             .with_replica_nodes(nodes(&p.replica_nodes))
             .with_isr_nodes(nodes(&p.isr_nodes))
-            .with_offline_replicas(if version >= 5 { nodes(&p.offline_replicas) } else { Vec::new() })
+            .with_offline_replicas(if version >= 5 {
+                nodes(&p.offline_replicas)
+            } else {
+                Vec::new()
+            })
     };
     let topics = response.topics.iter().map(|t| {
-        let name = if version >= 12 { t.name.clone() } else { Some(t.name.clone().unwrap_or_default()) };
+        let name =
+            if version >= 12 { t.name.clone() } else { Some(t.name.clone().unwrap_or_default()) };
         messages::metadata_response::MetadataResponseTopic::default()
             .with_error_code(t.error_code)
             .with_name(name.map(TopicName))
             .with_topic_id(uuid(if version >= 10 { t.topic_id } else { TopicId::ZERO }))
             .with_is_internal(version >= 1 && t.is_internal)
             .with_partitions(t.partitions.iter().map(partitions).collect())
-            .with_topic_authorized_operations(if version >= 8 { t.topic_authorized_operations } else { OPERATIONS_UNKNOWN })
+            .with_topic_authorized_operations(if version >= 8 {
+                t.topic_authorized_operations
+            } else {
+                OPERATIONS_UNKNOWN
+            })
     });
-    let operations = if (8..=10).contains(&version) { response.cluster_authorized_operations } else { OPERATIONS_UNKNOWN };
+    let operations = if (8..=10).contains(&version) {
+        response.cluster_authorized_operations
+    } else {
+        OPERATIONS_UNKNOWN
+    };
     messages::MetadataResponse::default()
         .with_throttle_time_ms(if version >= 3 { response.throttle_time_ms } else { 0 })
         .with_brokers(brokers.collect())
@@ -144,17 +193,24 @@ fn walked(request: MetadataRequest) -> Result<(), WireError> {
 fn huge_topic_count_is_rejected() {
     let huge = Bytes::from_static(&[0x7f, 0xff, 0xff, 0xff]);
     let refused = MetadataRequest::read(huge, 4).expect_err("the topics are not there");
-    assert_eq!(refused, WireError::Count { what: "Topics", at: 4, count: i32::MAX as usize, least: 2, left: 0 });
+    assert_eq!(
+        refused,
+        WireError::Count { what: "Topics", at: 4, count: i32::MAX as usize, least: 2, left: 0 }
+    );
 }
 
 #[test]
 fn all_topics_differs_from_no_topics() {
     let topics = |bytes: &'static [u8], version| {
-        MetadataRequest::read(Bytes::from_static(bytes), version).expect("sound").topics.map(|topics| topics.len())
+        MetadataRequest::read(Bytes::from_static(bytes), version)
+            .expect("sound")
+            .topics
+            .map(|topics| topics.len())
     };
     assert_eq!(topics(&[0, 0, 0, 0], 0), None);
     assert_eq!(topics(&[0, 0, 0, 0], 1), Some(0));
     assert_eq!(topics(&[0xff, 0xff, 0xff, 0xff], 1), None);
-    let null = MetadataRequest::read(Bytes::from_static(&[0xff; 4]), 0).expect_err("version 0 has no null");
+    let null = MetadataRequest::read(Bytes::from_static(&[0xff; 4]), 0)
+        .expect_err("version 0 has no null");
     assert_eq!(null, WireError::Null { what: "Topics" });
 }

@@ -1,9 +1,14 @@
 use super::*;
-use crate::kafka::wire::testing::{reference_decode, endpoints, key, leader, named, check_mutations, encode_body, records, text, reference_encode, with_a_tag};
+use crate::kafka::wire::testing::{
+    check_mutations, encode_body, endpoints, key, leader, named, records, reference_decode,
+    reference_encode, text, with_a_tag,
+};
 use kafka_protocol::messages::{
     self, BrokerId, TransactionalId,
     produce_request::{PartitionProduceData, TopicProduceData},
-    produce_response::{BatchIndexAndErrorMessage, LeaderIdAndEpoch, PartitionProduceResponse, TopicProduceResponse},
+    produce_response::{
+        BatchIndexAndErrorMessage, LeaderIdAndEpoch, PartitionProduceResponse, TopicProduceResponse,
+    },
 };
 use proptest::{collection::vec, option, prelude::*};
 
@@ -17,17 +22,28 @@ fn parts() -> impl Strategy<Value = Parts> {
 }
 
 fn keyed(version: i16, parts: &Parts) -> KeyedParts {
-    parts.iter().map(|(name, partitions)| (key(name, version >= IDS_SINCE), partitions.clone())).collect()
+    parts
+        .iter()
+        .map(|(name, partitions)| (key(name, version >= IDS_SINCE), partitions.clone()))
+        .collect()
 }
 
-fn request(transactional_id: Option<StrBytes>, acks: i16, timeout_ms: i32, parts: &KeyedParts) -> messages::ProduceRequest {
+fn request(
+    transactional_id: Option<StrBytes>,
+    acks: i16,
+    timeout_ms: i32,
+    parts: &KeyedParts,
+) -> messages::ProduceRequest {
     let topics = parts.iter().map(|(topic, partitions)| {
         let (name, id) = named(topic);
         let partitions = partitions.iter().map(|(index, records)| {
             let of = PartitionProduceData::default();
             of.with_index(*index).with_records(records.clone())
         });
-        TopicProduceData::default().with_name(name).with_topic_id(id).with_partition_data(partitions.collect())
+        TopicProduceData::default()
+            .with_name(name)
+            .with_topic_id(id)
+            .with_partition_data(partitions.collect())
     });
     messages::ProduceRequest::default()
         .with_transactional_id(transactional_id.map(TransactionalId))
@@ -37,15 +53,25 @@ fn request(transactional_id: Option<StrBytes>, acks: i16, timeout_ms: i32, parts
 }
 
 fn parts_of(request: &ProduceRequest) -> KeyedParts {
-    let partitions = |topic: &ProduceTopic| topic.partitions.iter().map(|p| (p.index, p.records)).collect();
+    let partitions =
+        |topic: &ProduceTopic| topic.partitions.iter().map(|p| (p.index, p.records)).collect();
     request.topics.iter().map(|topic| (topic.topic.clone(), partitions(&topic))).collect()
 }
 
 fn any_response() -> impl Strategy<Value = ProduceResponse> {
-    let errors = vec((any::<i32>(), option::of(text())).prop_map(|(batch_index, message)| RecordError { batch_index, message }), 0..3);
+    let errors = vec(
+        (any::<i32>(), option::of(text()))
+            .prop_map(|(batch_index, message)| RecordError { batch_index, message }),
+        0..3,
+    );
     let numbers = (any::<i32>(), any::<i16>(), any::<i64>(), any::<i64>(), any::<i64>());
     let partition = (numbers, errors, option::of(text()), leader()).prop_map(
-        |((index, error_code, base_offset, log_append_time_ms, log_start_offset), record_errors, error_message, current_leader)| {
+        |(
+            (index, error_code, base_offset, log_append_time_ms, log_start_offset),
+            record_errors,
+            error_message,
+            current_leader,
+        )| {
             ProducePartitionResponse {
                 index,
                 error_code,
@@ -58,10 +84,15 @@ fn any_response() -> impl Strategy<Value = ProduceResponse> {
             }
         },
     );
-    let topic =
-        (text(), vec(partition, 0..4)).prop_map(|(name, partitions)| ProduceTopicResponse { topic: TopicKey::Name(name), partitions });
+    let topic = (text(), vec(partition, 0..4)).prop_map(|(name, partitions)| {
+        ProduceTopicResponse { topic: TopicKey::Name(name), partitions }
+    });
     let reply = (vec(topic, 0..4), any::<i32>(), endpoints());
-    reply.prop_map(|(topics, throttle_time_ms, node_endpoints)| ProduceResponse { topics, throttle_time_ms, node_endpoints })
+    reply.prop_map(|(topics, throttle_time_ms, node_endpoints)| ProduceResponse {
+        topics,
+        throttle_time_ms,
+        node_endpoints,
+    })
 }
 
 /// Keys the response's topics by name or id, as `version` requires.
@@ -85,7 +116,9 @@ fn expected(reply: &ProduceResponse, version: i16) -> messages::ProduceResponse 
     };
     let partition = |p: &ProducePartitionResponse| {
         let now = if version >= 10 { p.current_leader } else { CurrentLeader::UNKNOWN };
-        let leader = LeaderIdAndEpoch::default().with_leader_id(BrokerId(now.leader_id)).with_leader_epoch(now.leader_epoch);
+        let leader = LeaderIdAndEpoch::default()
+            .with_leader_id(BrokerId(now.leader_id))
+            .with_leader_epoch(now.leader_epoch);
         PartitionProduceResponse::default()
             .with_current_leader(leader)
             .with_index(p.index)
@@ -99,14 +132,21 @@ fn expected(reply: &ProduceResponse, version: i16) -> messages::ProduceResponse 
     let topics = reply.topics.iter().map(|t| {
         let partitions = t.partitions.iter().map(partition).collect();
         let (name, id) = named(&t.topic);
-        TopicProduceResponse::default().with_name(name).with_topic_id(id).with_partition_responses(partitions)
+        TopicProduceResponse::default()
+            .with_name(name)
+            .with_topic_id(id)
+            .with_partition_responses(partitions)
     });
     let endpoint = |e: &NodeEndpoint| {
-        let of = messages::produce_response::NodeEndpoint::default().with_node_id(BrokerId(e.node_id)).with_host(e.host.clone());
+        let of = messages::produce_response::NodeEndpoint::default()
+            .with_node_id(BrokerId(e.node_id))
+            .with_host(e.host.clone());
         of.with_port(e.port).with_rack(e.rack.clone())
     };
     let endpoints = reply.node_endpoints.iter().filter(|_| version >= 10).map(endpoint).collect();
-    let response = messages::ProduceResponse::default().with_responses(topics.collect()).with_throttle_time_ms(reply.throttle_time_ms);
+    let response = messages::ProduceResponse::default()
+        .with_responses(topics.collect())
+        .with_throttle_time_ms(reply.throttle_time_ms);
     response.with_node_endpoints(endpoints)
 }
 
@@ -149,12 +189,16 @@ fn mutated_requests_are_rejected_or_decoded() {
         (StrBytes::from_static_str(""), vec![(7, some("x"))]),
     ];
     for version in VERSIONS {
-        let body = reference_encode(&request(Some(StrBytes::from_static_str("id")), -1, 1000, &keyed(version, &parts)), version);
+        let body = reference_encode(
+            &request(Some(StrBytes::from_static_str("id")), -1, 1000, &keyed(version, &parts)),
+            version,
+        );
         check_mutations(&body, |body| {
             let bytes = body.len();
             let parts = parts_of(&ProduceRequest::read(body, version)?);
             // The input size bounds the element count: each takes at least three bytes.
-            let elements = parts.len() + parts.iter().map(|(_, partitions)| partitions.len()).sum::<usize>();
+            let elements =
+                parts.len() + parts.iter().map(|(_, partitions)| partitions.len()).sum::<usize>();
             assert!(3 * elements <= bytes, "{elements} elements of {bytes} bytes");
             Ok(())
         });

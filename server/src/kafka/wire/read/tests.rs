@@ -94,7 +94,10 @@ fn varints_of_too_many_bytes_are_refused() {
     assert_eq!(reader(&ten, true).varlong("n"), Err(WireError::Varint { what: "n", at: 0 }));
     ten[9] = 1;
     assert_eq!(reader(&ten, true).varlong("n"), Ok(i64::MIN));
-    assert_eq!(reader(&[0x80], true).uvarint("n"), Err(WireError::Short { what: "n", at: 1, wanted: 1, left: 0 }));
+    assert_eq!(
+        reader(&[0x80], true).uvarint("n"),
+        Err(WireError::Short { what: "n", at: 1, wanted: 1, left: 0 })
+    );
 }
 
 #[test]
@@ -104,16 +107,28 @@ fn invalid_lengths_are_rejected() {
         assert_eq!(reader(&n.to_be_bytes(), false).nullable_bytes("x"), Err(bad(n)));
         assert_eq!(reader(&n.to_be_bytes(), false).count(1, "x"), Err(bad(n)));
     }
-    assert_eq!(reader(&(-2_i16).to_be_bytes(), false).nullable_string("x"), Err(WireError::Length { what: "x", at: 2, length: -2 }));
+    assert_eq!(
+        reader(&(-2_i16).to_be_bytes(), false).nullable_string("x"),
+        Err(WireError::Length { what: "x", at: 2, length: -2 })
+    );
     assert_eq!(reader(&[0xff; 4], false).bytes("x"), Err(WireError::Null { what: "x" }));
     assert_eq!(reader(&[0], true).string("x"), Err(WireError::Null { what: "x" }));
     assert_eq!(reader(&[0], true).count(1, "x"), Err(WireError::Null { what: "x" }));
     let huge = [0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0];
-    assert_eq!(reader(&huge, false).bytes("x"), Err(WireError::Short { what: "x", at: 4, wanted: i32::MAX as usize, left: 4 }));
-    assert_eq!(reader(&huge, false).count(2, "x"), Err(WireError::Count { what: "x", at: 4, count: i32::MAX as usize, least: 2, left: 4 }));
+    assert_eq!(
+        reader(&huge, false).bytes("x"),
+        Err(WireError::Short { what: "x", at: 4, wanted: i32::MAX as usize, left: 4 })
+    );
+    assert_eq!(
+        reader(&huge, false).count(2, "x"),
+        Err(WireError::Count { what: "x", at: 4, count: i32::MAX as usize, least: 2, left: 4 })
+    );
     // Zero-sized elements would allow an unbounded count.
     assert!(matches!(reader(&huge, false).count(0, "x"), Err(WireError::Count { least: 1, .. })));
-    assert!(matches!(reader(&[0xff, 0xff, 0xff, 0xff, 0x0f], true).skip_tags("x"), Err(WireError::Count { .. })));
+    assert!(matches!(
+        reader(&[0xff, 0xff, 0xff, 0xff, 0x0f], true).skip_tags("x"),
+        Err(WireError::Count { .. })
+    ));
 }
 
 #[test]
@@ -142,5 +157,8 @@ fn tagged_fields_are_read_to_their_last_byte_or_skipped() {
     let long = reader(&bytes, true).tags("x", |_, r| r.i32("four").map(|_| true));
     assert_eq!(long, Err(WireError::Short { what: "four", at: 3, wanted: 4, left: 2 }));
     assert_eq!(reader(&bytes, false).tags("x", |_, _| Ok(false)), Ok(0));
-    assert_eq!(reader(&[1, 0, 3, 0], true).skip_tags("x"), Err(WireError::Short { what: "x", at: 3, wanted: 3, left: 1 }));
+    assert_eq!(
+        reader(&[1, 0, 3, 0], true).skip_tags("x"),
+        Err(WireError::Short { what: "x", at: 3, wanted: 3, left: 1 })
+    );
 }

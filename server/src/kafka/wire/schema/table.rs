@@ -1,4 +1,5 @@
-//! What requests are made of. Written by `tools/kafka-schemas` from the schemas of Kafka 4.1's messages; not edited by hand.
+//! What requests are made of. Written by `tools/kafka-schemas` from the schemas of Kafka 4.1's
+//! messages; not edited by hand.
 
 use super::{
     Field,
@@ -72,14 +73,18 @@ const PRODUCE: &[Field] = &[
     named("TopicData").array(&Struct(&[
         named("Name").text().until(12),
         named("TopicId").fixed(16).since(13),
-        named("PartitionData").array(&Struct(&[named("Index").fixed(4), named("Records").bytes().null_since(0)])),
+        named("PartitionData")
+            .array(&Struct(&[named("Index").fixed(4), named("Records").bytes().null_since(0)])),
     ])),
 ];
 
 const FETCH: &[Field] = &[
     named("ClusterId").text().since(12).null_since(12).tag(0),
     named("ReplicaId").fixed(4).until(14),
-    named("ReplicaState").fields(&[named("ReplicaId").fixed(4).since(15), named("ReplicaEpoch").fixed(8).since(15)]).since(15).tag(1),
+    named("ReplicaState")
+        .fields(&[named("ReplicaId").fixed(4).since(15), named("ReplicaEpoch").fixed(8).since(15)])
+        .since(15)
+        .tag(1),
     named("MaxWaitMs").fixed(4),
     named("MinBytes").fixed(4),
     named("MaxBytes").fixed(4),
@@ -125,7 +130,12 @@ const LIST_OFFSETS: &[Field] = &[
 ];
 
 const METADATA: &[Field] = &[
-    named("Topics").array(&Struct(&[named("TopicId").fixed(16).since(10), named("Name").text().null_since(10)])).null_since(1),
+    named("Topics")
+        .array(&Struct(&[
+            named("TopicId").fixed(16).since(10),
+            named("Name").text().null_since(10),
+        ]))
+        .null_since(1),
     named("AllowAutoTopicCreation").fixed(1).since(4),
     named("IncludeClusterAuthorizedOperations").fixed(1).since(8).until(10),
     named("IncludeTopicAuthorizedOperations").fixed(1).since(8),
@@ -151,7 +161,10 @@ const OFFSET_COMMIT: &[Field] = &[
 const OFFSET_FETCH: &[Field] = &[
     named("GroupId").text().until(7),
     named("Topics")
-        .array(&Struct(&[named("Name").text().until(7), named("PartitionIndexes").array(&Fixed(4)).until(7)]))
+        .array(&Struct(&[
+            named("Name").text().until(7),
+            named("PartitionIndexes").array(&Fixed(4)).until(7),
+        ]))
         .until(7)
         .null_since(2),
     named("Groups")
@@ -160,7 +173,10 @@ const OFFSET_FETCH: &[Field] = &[
             named("MemberId").text().since(9).null_since(9),
             named("MemberEpoch").fixed(4).since(9),
             named("Topics")
-                .array(&Struct(&[named("Name").text().since(8), named("PartitionIndexes").array(&Fixed(4)).since(8)]))
+                .array(&Struct(&[
+                    named("Name").text().since(8),
+                    named("PartitionIndexes").array(&Fixed(4)).since(8),
+                ]))
                 .since(8)
                 .null_since(8),
         ]))
@@ -168,8 +184,11 @@ const OFFSET_FETCH: &[Field] = &[
     named("RequireStable").fixed(1).since(7),
 ];
 
-const FIND_COORDINATOR: &[Field] =
-    &[named("Key").text().until(3), named("KeyType").fixed(1).since(1), named("CoordinatorKeys").array(&Text).since(4)];
+const FIND_COORDINATOR: &[Field] = &[
+    named("Key").text().until(3),
+    named("KeyType").fixed(1).since(1),
+    named("CoordinatorKeys").array(&Text).since(4),
+];
 
 const JOIN_GROUP: &[Field] = &[
     named("GroupId").text(),
@@ -211,28 +230,40 @@ const SYNC_GROUP: &[Field] = &[
     named("Assignments").array(&Struct(&[named("MemberId").text(), named("Assignment").bytes()])),
 ];
 
-const DESCRIBE_GROUPS: &[Field] = &[named("Groups").array(&Text), named("IncludeAuthorizedOperations").fixed(1).since(3)];
+const DESCRIBE_GROUPS: &[Field] =
+    &[named("Groups").array(&Text), named("IncludeAuthorizedOperations").fixed(1).since(3)];
 
-const LIST_GROUPS: &[Field] = &[named("StatesFilter").array(&Text).since(4), named("TypesFilter").array(&Text).since(5)];
+const LIST_GROUPS: &[Field] =
+    &[named("StatesFilter").array(&Text).since(4), named("TypesFilter").array(&Text).since(5)];
 
 const SASL_HANDSHAKE: &[Field] = &[named("Mechanism").text()];
 
-const API_VERSIONS: &[Field] = &[named("ClientSoftwareName").text().since(3), named("ClientSoftwareVersion").text().since(3)];
+const API_VERSIONS: &[Field] =
+    &[named("ClientSoftwareName").text().since(3), named("ClientSoftwareVersion").text().since(3)];
 
 const CREATE_TOPICS: &[Field] = &[
     named("Topics").array(&Struct(&[
         named("Name").text(),
         named("NumPartitions").fixed(4),
         named("ReplicationFactor").fixed(2),
-        named("Assignments").array(&Struct(&[named("PartitionIndex").fixed(4), named("BrokerIds").array(&Fixed(4))])),
-        named("Configs").array(&Struct(&[named("Name").text(), named("Value").text().null_since(0)])),
+        named("Assignments").array(&Struct(&[
+            named("PartitionIndex").fixed(4),
+            named("BrokerIds").array(&Fixed(4)),
+        ])),
+        named("Configs")
+            .array(&Struct(&[named("Name").text(), named("Value").text().null_since(0)])),
     ])),
     named("timeoutMs").fixed(4),
     named("validateOnly").fixed(1),
 ];
 
 const DELETE_TOPICS: &[Field] = &[
-    named("Topics").array(&Struct(&[named("Name").text().since(6).null_since(6), named("TopicId").fixed(16).since(6)])).since(6),
+    named("Topics")
+        .array(&Struct(&[
+            named("Name").text().since(6).null_since(6),
+            named("TopicId").fixed(16).since(6),
+        ]))
+        .since(6),
     named("TopicNames").array(&Text).until(5),
     named("TimeoutMs").fixed(4),
 ];
@@ -240,7 +271,8 @@ const DELETE_TOPICS: &[Field] = &[
 const DELETE_RECORDS: &[Field] = &[
     named("Topics").array(&Struct(&[
         named("Name").text(),
-        named("Partitions").array(&Struct(&[named("PartitionIndex").fixed(4), named("Offset").fixed(8)])),
+        named("Partitions")
+            .array(&Struct(&[named("PartitionIndex").fixed(4), named("Offset").fixed(8)])),
     ])),
     named("TimeoutMs").fixed(4),
 ];
@@ -271,26 +303,39 @@ const ADD_PARTITIONS_TO_TXN: &[Field] = &[
             named("ProducerId").fixed(8).since(4),
             named("ProducerEpoch").fixed(2).since(4),
             named("VerifyOnly").fixed(1).since(4),
-            named("Topics").array(&Struct(&[named("Name").text(), named("Partitions").array(&Fixed(4))])).since(4),
+            named("Topics")
+                .array(&Struct(&[named("Name").text(), named("Partitions").array(&Fixed(4))]))
+                .since(4),
         ]))
         .since(4),
     named("V3AndBelowTransactionalId").text().until(3),
     named("V3AndBelowProducerId").fixed(8).until(3),
     named("V3AndBelowProducerEpoch").fixed(2).until(3),
-    named("V3AndBelowTopics").array(&Struct(&[named("Name").text(), named("Partitions").array(&Fixed(4))])).until(3),
+    named("V3AndBelowTopics")
+        .array(&Struct(&[named("Name").text(), named("Partitions").array(&Fixed(4))]))
+        .until(3),
 ];
 
-const ADD_OFFSETS_TO_TXN: &[Field] =
-    &[named("TransactionalId").text(), named("ProducerId").fixed(8), named("ProducerEpoch").fixed(2), named("GroupId").text()];
+const ADD_OFFSETS_TO_TXN: &[Field] = &[
+    named("TransactionalId").text(),
+    named("ProducerId").fixed(8),
+    named("ProducerEpoch").fixed(2),
+    named("GroupId").text(),
+];
 
-const END_TXN: &[Field] =
-    &[named("TransactionalId").text(), named("ProducerId").fixed(8), named("ProducerEpoch").fixed(2), named("Committed").fixed(1)];
+const END_TXN: &[Field] = &[
+    named("TransactionalId").text(),
+    named("ProducerId").fixed(8),
+    named("ProducerEpoch").fixed(2),
+    named("Committed").fixed(1),
+];
 
 const WRITE_TXN_MARKERS: &[Field] = &[named("Markers").array(&Struct(&[
     named("ProducerId").fixed(8),
     named("ProducerEpoch").fixed(2),
     named("TransactionResult").fixed(1),
-    named("Topics").array(&Struct(&[named("Name").text(), named("PartitionIndexes").array(&Fixed(4))])),
+    named("Topics")
+        .array(&Struct(&[named("Name").text(), named("PartitionIndexes").array(&Fixed(4))])),
     named("CoordinatorEpoch").fixed(4),
 ]))];
 
@@ -357,7 +402,8 @@ const ALTER_CONFIGS: &[Field] = &[
     named("Resources").array(&Struct(&[
         named("ResourceType").fixed(1),
         named("ResourceName").text(),
-        named("Configs").array(&Struct(&[named("Name").text(), named("Value").text().null_since(0)])),
+        named("Configs")
+            .array(&Struct(&[named("Name").text(), named("Value").text().null_since(0)])),
     ])),
     named("ValidateOnly").fixed(1),
 ];
@@ -367,8 +413,9 @@ const ALTER_REPLICA_LOG_DIRS: &[Field] = &[named("Dirs").array(&Struct(&[
     named("Topics").array(&Struct(&[named("Name").text(), named("Partitions").array(&Fixed(4))])),
 ]))];
 
-const DESCRIBE_LOG_DIRS: &[Field] =
-    &[named("Topics").array(&Struct(&[named("Topic").text(), named("Partitions").array(&Fixed(4))])).null_since(0)];
+const DESCRIBE_LOG_DIRS: &[Field] = &[named("Topics")
+    .array(&Struct(&[named("Topic").text(), named("Partitions").array(&Fixed(4))]))
+    .null_since(0)];
 
 const SASL_AUTHENTICATE: &[Field] = &[named("AuthBytes").bytes()];
 
@@ -386,7 +433,9 @@ const DELETE_GROUPS: &[Field] = &[named("GroupsNames").array(&Text)];
 
 const ELECT_LEADERS: &[Field] = &[
     named("ElectionType").fixed(1).since(1),
-    named("TopicPartitions").array(&Struct(&[named("Topic").text(), named("Partitions").array(&Fixed(4))])).null_since(0),
+    named("TopicPartitions")
+        .array(&Struct(&[named("Topic").text(), named("Partitions").array(&Fixed(4))]))
+        .null_since(0),
     named("TimeoutMs").fixed(4),
 ];
 
@@ -394,7 +443,11 @@ const INCREMENTAL_ALTER_CONFIGS: &[Field] = &[
     named("Resources").array(&Struct(&[
         named("ResourceType").fixed(1),
         named("ResourceName").text(),
-        named("Configs").array(&Struct(&[named("Name").text(), named("ConfigOperation").fixed(1), named("Value").text().null_since(0)])),
+        named("Configs").array(&Struct(&[
+            named("Name").text(),
+            named("ConfigOperation").fixed(1),
+            named("Value").text().null_since(0),
+        ])),
     ])),
     named("ValidateOnly").fixed(1),
 ];
@@ -404,34 +457,54 @@ const ALTER_PARTITION_REASSIGNMENTS: &[Field] = &[
     named("AllowReplicationFactorChange").fixed(1).since(1),
     named("Topics").array(&Struct(&[
         named("Name").text(),
-        named("Partitions").array(&Struct(&[named("PartitionIndex").fixed(4), named("Replicas").array(&Fixed(4)).null_since(0)])),
+        named("Partitions").array(&Struct(&[
+            named("PartitionIndex").fixed(4),
+            named("Replicas").array(&Fixed(4)).null_since(0),
+        ])),
     ])),
 ];
 
 const LIST_PARTITION_REASSIGNMENTS: &[Field] = &[
     named("TimeoutMs").fixed(4),
-    named("Topics").array(&Struct(&[named("Name").text(), named("PartitionIndexes").array(&Fixed(4))])).null_since(0),
+    named("Topics")
+        .array(&Struct(&[named("Name").text(), named("PartitionIndexes").array(&Fixed(4))]))
+        .null_since(0),
 ];
 
 const OFFSET_DELETE: &[Field] = &[
     named("GroupId").text(),
-    named("Topics").array(&Struct(&[named("Name").text(), named("Partitions").array(&Struct(&[named("PartitionIndex").fixed(4)]))])),
+    named("Topics").array(&Struct(&[
+        named("Name").text(),
+        named("Partitions").array(&Struct(&[named("PartitionIndex").fixed(4)])),
+    ])),
 ];
 
 const DESCRIBE_CLIENT_QUOTAS: &[Field] = &[
-    named("Components").array(&Struct(&[named("EntityType").text(), named("MatchType").fixed(1), named("Match").text().null_since(0)])),
+    named("Components").array(&Struct(&[
+        named("EntityType").text(),
+        named("MatchType").fixed(1),
+        named("Match").text().null_since(0),
+    ])),
     named("Strict").fixed(1),
 ];
 
 const ALTER_CLIENT_QUOTAS: &[Field] = &[
     named("Entries").array(&Struct(&[
-        named("Entity").array(&Struct(&[named("EntityType").text(), named("EntityName").text().null_since(0)])),
-        named("Ops").array(&Struct(&[named("Key").text(), named("Value").fixed(8), named("Remove").fixed(1)])),
+        named("Entity").array(&Struct(&[
+            named("EntityType").text(),
+            named("EntityName").text().null_since(0),
+        ])),
+        named("Ops").array(&Struct(&[
+            named("Key").text(),
+            named("Value").fixed(8),
+            named("Remove").fixed(1),
+        ])),
     ])),
     named("ValidateOnly").fixed(1),
 ];
 
-const DESCRIBE_USER_SCRAM_CREDENTIALS: &[Field] = &[named("Users").array(&Struct(&[named("Name").text()])).null_since(0)];
+const DESCRIBE_USER_SCRAM_CREDENTIALS: &[Field] =
+    &[named("Users").array(&Struct(&[named("Name").text()])).null_since(0)];
 
 const ALTER_USER_SCRAM_CREDENTIALS: &[Field] = &[
     named("Deletions").array(&Struct(&[named("Name").text(), named("Mechanism").fixed(1)])),
@@ -461,7 +534,8 @@ const DESCRIBE_CLUSTER: &[Field] = &[
     named("IncludeFencedBrokers").fixed(1).since(2),
 ];
 
-const DESCRIBE_PRODUCERS: &[Field] = &[named("Topics").array(&Struct(&[named("Name").text(), named("PartitionIndexes").array(&Fixed(4))]))];
+const DESCRIBE_PRODUCERS: &[Field] = &[named("Topics")
+    .array(&Struct(&[named("Name").text(), named("PartitionIndexes").array(&Fixed(4))]))];
 
 const DESCRIBE_TRANSACTIONS: &[Field] = &[named("TransactionalIds").array(&Text)];
 
@@ -482,10 +556,13 @@ const CONSUMER_GROUP_HEARTBEAT: &[Field] = &[
     named("SubscribedTopicNames").array(&Text).null_since(0),
     named("SubscribedTopicRegex").text().since(1).null_since(1),
     named("ServerAssignor").text().null_since(0),
-    named("TopicPartitions").array(&Struct(&[named("TopicId").fixed(16), named("Partitions").array(&Fixed(4))])).null_since(0),
+    named("TopicPartitions")
+        .array(&Struct(&[named("TopicId").fixed(16), named("Partitions").array(&Fixed(4))]))
+        .null_since(0),
 ];
 
-const CONSUMER_GROUP_DESCRIBE: &[Field] = &[named("GroupIds").array(&Text), named("IncludeAuthorizedOperations").fixed(1)];
+const CONSUMER_GROUP_DESCRIBE: &[Field] =
+    &[named("GroupIds").array(&Text), named("IncludeAuthorizedOperations").fixed(1)];
 
 const GET_TELEMETRY_SUBSCRIPTIONS: &[Field] = &[named("ClientInstanceId").fixed(16)];
 
@@ -494,5 +571,7 @@ const LIST_CONFIG_RESOURCES: &[Field] = &[named("ResourceTypes").array(&Fixed(1)
 const DESCRIBE_TOPIC_PARTITIONS: &[Field] = &[
     named("Topics").array(&Struct(&[named("Name").text()])),
     named("ResponsePartitionLimit").fixed(4),
-    named("Cursor").fields(&[named("TopicName").text(), named("PartitionIndex").fixed(4)]).null_since(0),
+    named("Cursor")
+        .fields(&[named("TopicName").text(), named("PartitionIndex").fixed(4)])
+        .null_since(0),
 ];

@@ -9,11 +9,27 @@ fn api_table_is_sorted_by_key_and_matches_kafka() {
         let range = theirs.valid_versions();
         // SaslHandshake v0 is followed by raw SASL bytes without a request header.
         let oldest = if *row == SASL_HANDSHAKE { 1 } else { range.min };
-        assert!(oldest == row.min && row.max <= range.max, "{}: {} to {}, Kafka has {range}", row.name, row.min, row.max);
+        assert!(
+            oldest == row.min && row.max <= range.max,
+            "{}: {} to {}, Kafka has {range}",
+            row.name,
+            row.min,
+            row.max
+        );
         assert_eq!(format!("{theirs:?}"), row.name);
         for version in row.min..=row.max {
-            assert_eq!(row.request_header(version), theirs.request_header_version(version), "{} {version}", row.name);
-            assert_eq!(row.response_header(version), theirs.response_header_version(version), "{} {version}", row.name);
+            assert_eq!(
+                row.request_header(version),
+                theirs.request_header_version(version),
+                "{} {version}",
+                row.name
+            );
+            assert_eq!(
+                row.response_header(version),
+                theirs.response_header_version(version),
+                "{} {version}",
+                row.name
+            );
         }
         assert_eq!(api(row.key), Ok(row));
         assert!(row.check(row.min).is_ok() && row.check(row.max).is_ok());

@@ -34,13 +34,19 @@ fn large_records_are_not_copied() {
     w.records(Some(&[]));
     let bytes = w.len();
     let pieces = w.finish_frame();
-    assert_eq!(pieces.iter().map(Bytes::len).collect::<Vec<_>>(), [4 + 2 + 100, 5000, 5000, 100 + 2]);
+    assert_eq!(
+        pieces.iter().map(Bytes::len).collect::<Vec<_>>(),
+        [4 + 2 + 100, 5000, 5000, 100 + 2]
+    );
     assert_eq!(pieces[1].as_ptr(), large.as_ptr(), "the large slice was copied");
     let all = Bytes::from(pieces.concat());
     assert_eq!(all.len(), bytes);
     assert_eq!(all[..4], (bytes as i32 - 4).to_be_bytes());
     let mut r = Reader::new(all.slice(4..), true);
-    assert_eq!(r.nullable_bytes("records").expect("valid encoding"), Some(Bytes::from([&small[..], &large, &large, &small].concat())));
+    assert_eq!(
+        r.nullable_bytes("records").expect("valid encoding"),
+        Some(Bytes::from([&small[..], &large, &large, &small].concat()))
+    );
     assert_eq!(r.nullable_bytes("records").expect("valid encoding"), None);
     assert_eq!(r.nullable_bytes("records").expect("valid encoding"), Some(Bytes::new()));
     assert_eq!(r.left(), 0, "all was read");
