@@ -9,9 +9,8 @@ use millpond_log::segment::{
     file::unpack_checked,
     format::{
         BLOCK_HEADER_BYTES, BlockHeader, BlockIndex, HEADER_BYTES, SegmentHeader, TAIL_BYTES,
-        decode_footer, decode_tail,
+        check_block, decode_footer, decode_tail, encode_footer,
     },
-    format::{check_block, encode_footer},
     inspect,
     list::{LIST_TAIL_BYTES, decode_list, decode_list_tail},
 };

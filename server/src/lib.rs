@@ -1,30 +1,18 @@
-//! The server node and the `millpond` command.
+//! The `millpond` program: its commands, and the process around the cores of a node.
 //!
-//! Modules in reading order:
+//! - [`cli`]: the commands.
+//! - [`serve`]: the control thread, which starts the cores and waits for them.
+//! - [`boot`]: the startup and shutdown sequence of one core.
+//! - [`http`] and [`prometheus`]: health endpoints and metrics.
+//! - [`log_queue`]: the bounded queue between the cores and standard error.
 //!
-//! - [`keyed`]: state persisted as records
-//! - [`security`]: authentication and authorization
-//! - [`catalog`]: topics and their placement
-//! - [`coordinator`]: consumer groups
-//! - [`quota`]: client quotas
-//! - [`metrics`]: per-core metrics
-//! - [`http`]: metrics and health endpoints
-//! - [`kafka`]: the Kafka wire protocol
-//! - [`frontend`]: client connections
+//! [`millpond_frontend`] handles requests, and [`millpond_node`] executes them.
 
 pub mod boot;
-pub mod catalog;
 pub mod cli;
-pub mod coordinator;
-pub mod front;
 pub mod http;
-pub mod kafka;
-pub mod keyed;
 pub mod log_queue;
-pub mod metrics;
-pub mod node;
-pub mod quota;
+pub mod prometheus;
 mod resolve;
-pub mod security;
 pub mod serve;
 pub mod text;

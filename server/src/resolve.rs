@@ -1,8 +1,8 @@
 //! Resolves the host names of peers on the control thread while this node is catching up on
-//! metadata. See [`crate::node::addresses`].
+//! metadata. See [`millpond_node::addresses`].
 #![expect(clippy::disallowed_methods, reason = "the control thread runs tokio")]
 
-use crate::node::Shared;
+use millpond_node::Shared;
 use std::{sync::Arc, time::Duration};
 use tokio::{net::lookup_host, time};
 

@@ -10,15 +10,16 @@
 )]
 
 use crate::{
-    boot::{self, Start, recover::SurvivingReplica},
+    boot::{self, Start},
     http::{self, About, HttpSecurity, NodeView},
-    metrics::CoreSnapshot,
-    node::{
-        NodeConfig, Shared, Stage,
-        mesh::{self, Call},
-        shared::StartFailed,
-    },
     resolve,
+};
+use millpond_node::{
+    NodeConfig, Shared, Stage,
+    mesh::{self, Call},
+    metrics::CoreSnapshot,
+    shared::StartFailed,
+    startup::recover::SurvivingReplica,
 };
 /// Runtime backend of the cores.
 #[cfg(feature = "glommio")]
@@ -217,7 +218,7 @@ fn lock(data: &Path) -> Result<File, StartFailed> {
 }
 
 /// Inspects the replicas of a stopped node and makes each one selected by `chosen` (topic,
-/// partition) the only member of its Raft group. See [`boot::recover`].
+/// partition) the only member of its Raft group. See [`millpond_node::startup::recover`].
 pub fn recover(
     node: NodeConfig,
     chosen: impl Fn(&str, u32) -> bool + Send + Sync + 'static,
@@ -236,7 +237,10 @@ pub fn recover(
         let (node, chosen) = (Arc::clone(&node), Arc::clone(&chosen));
         let rt = Secure::new(rt, None);
         async move {
-            boot::recover::recover(&rt, &node, |topic, partition| chosen(topic, partition)).await
+            millpond_node::startup::recover::recover(&rt, &node, |topic, partition| {
+                chosen(topic, partition)
+            })
+            .await
         }
     };
     let failed = |e| {

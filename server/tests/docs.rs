@@ -2,8 +2,8 @@
 //! exist.
 #![expect(clippy::disallowed_methods, reason = "it reads the documents")]
 
-use millpond::metrics::{
-    self, CoreSnapshot, LagSnapshot, LedSnapshot, PeerSnapshot, QueueSnapshot, TopicSnapshot,
+use millpond_node::metrics::{
+    CoreSnapshot, LagSnapshot, LedSnapshot, PeerSnapshot, QueueSnapshot, TopicSnapshot,
 };
 use millpond_wire::messages::{Code, Kind};
 use std::{
@@ -110,7 +110,7 @@ fn rendered() -> (BTreeSet<String>, BTreeSet<String>) {
     core.lags.push(LagSnapshot::default());
     core.cluster.peers.push(PeerSnapshot::default());
     core.cluster.topics.push(LedSnapshot::default());
-    let text = metrics::render("1", true, vec![core]);
+    let text = millpond::prometheus::render("1", true, vec![core]);
     let lines = || text.lines().filter(|line| !line.starts_with('#'));
     let names =
         lines().filter_map(|line| line.split([' ', '{']).next()).map(str::to_owned).collect();

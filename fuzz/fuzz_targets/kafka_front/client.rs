@@ -2,7 +2,7 @@
 
 use super::steps::{Action, Step, frame};
 use bytes::{Buf, Bytes, BytesMut};
-use millpond::kafka::wire::versions::{
+use millpond_kafka::versions::{
     self, API_VERSIONS, FETCH, JOIN_GROUP, METADATA, PRODUCE, SYNC_GROUP,
 };
 use millpond_runtime::{Conn, ConnRead, ConnWrite, Rt, SchedulingClass, rt::timeout, sim::SimRt};

@@ -1,14 +1,12 @@
 //! A simulated single-core node with the production startup path, and its invariants.
 
-use millpond::{
-    boot::{self, Start, Started},
-    node::{
-        NodeConfig, Shared,
-        config::{Security, TopicDefaults},
-        mesh,
-    },
-};
+use millpond::boot::{self, Start, Started};
 use millpond_log::LogConfig;
+use millpond_node::{
+    NodeConfig, Shared,
+    config::{Security, TopicDefaults},
+    mesh,
+};
 use millpond_runtime::{
     CoreId, NodeId,
     mailbox::mailbox,
@@ -50,13 +48,13 @@ fn config() -> NodeConfig {
         ip: IpAddr::from([10, 0, 0, 1]),
         tls: false,
         authenticate: false,
-        fake_credentials: millpond::security::FakeCredentials::new(&[0; 32]),
+        fake_credentials: millpond_metadata::security::FakeCredentials::new(&[0; 32]),
         rack: String::new(),
         join: Vec::new(),
         replace: None,
         new_cluster: false,
         memory_bytes: MEMORY_BYTES,
-        retention: millpond::coordinator::Retention::default(),
+        retention: millpond_coordinator::Retention::default(),
         topics: TopicDefaults::default(),
         connections_max: 10,
         security: Security::default(),

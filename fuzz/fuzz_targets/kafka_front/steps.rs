@@ -1,6 +1,6 @@
 //! Decoding of a fuzz input into steps.
 
-use millpond::kafka::wire::versions;
+use millpond_kafka::versions;
 
 /// Byte offset of a batch's checksum. It covers the bytes from `CRC_FROM`.
 const CRC_AT: usize = 17;

@@ -4,8 +4,8 @@ use super::{
     fail::{Fail, Result},
     out::Out,
 };
-use crate::boot::{disk_generation, identity};
 use clap::Args;
+use millpond_node::startup::{disk_generation, identity};
 use serde_json::json;
 use std::{
     fs,

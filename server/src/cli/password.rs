@@ -1,7 +1,7 @@
 //! Reads passwords from a file, standard input, or a terminal with echo disabled.
 
 use super::fail::{Fail, Result};
-use crate::security::PASSWORD_BYTES_MAX;
+use millpond_metadata::security::PASSWORD_BYTES_MAX;
 use std::{
     fs::File,
     io::{self, BufRead, BufReader, IsTerminal},

@@ -7,8 +7,8 @@ use super::{
     remote::Remote,
     units::Size,
 };
-use crate::catalog::QuotaEntity;
 use clap::{Args, Subcommand};
+use millpond_metadata::catalog::QuotaEntity;
 use millpond_wire::messages::AlterQuota;
 use serde_json::json;
 

@@ -6,16 +6,14 @@ use super::{
     out::Out,
     serve::run::machine_memory,
 };
-use crate::{
-    boot::recover::SurvivingReplica,
-    node::{
-        NodeConfig,
-        config::{Security, TopicDefaults},
-    },
-    serve,
-};
+use crate::serve;
 use clap::Args;
 use millpond_log::LogConfig;
+use millpond_node::{
+    NodeConfig,
+    config::{Security, TopicDefaults},
+    startup::recover::SurvivingReplica,
+};
 use millpond_raft::RaftConfig;
 use serde_json::json;
 use std::{
@@ -111,14 +109,14 @@ fn config(data: PathBuf) -> NodeConfig {
         ip: nowhere.ip(),
         tls: false,
         authenticate: false,
-        fake_credentials: crate::security::FakeCredentials::new(&[0; 32]),
+        fake_credentials: millpond_metadata::security::FakeCredentials::new(&[0; 32]),
         rack: String::new(),
         join: Vec::new(),
         replace: None,
         new_cluster: false,
         // Use the node's default memory size, because uncommitted entries are kept in memory.
         memory_bytes: usize::try_from(machine_memory() / 4).unwrap_or(usize::MAX),
-        retention: crate::coordinator::Retention::default(),
+        retention: millpond_coordinator::Retention::default(),
         topics: TopicDefaults::default(),
         connections_max: 1,
         security: Security::default(),

@@ -7,13 +7,13 @@ use super::{
     fail::{Fail, Result},
     units::Size,
 };
-use crate::{
+use clap::{Args, ValueEnum};
+use millpond_coordinator::Retention;
+use millpond_metadata::{
     catalog::{PARTITIONS_PER_TOPIC_MAX, cluster::REPLICATION_MAX},
-    coordinator::Retention,
-    node::config::{Security, TopicDefaults},
     security::{PrincipalRules, Rule},
 };
-use clap::{Args, ValueEnum};
+use millpond_node::config::{Security, TopicDefaults};
 use millpond_runtime::tls::TlsFiles;
 use serde::Deserialize;
 use std::{

@@ -8,9 +8,9 @@ use super::{
     remote::Remote,
     units::{POSITIONS, Point, Size},
 };
-use crate::catalog::settings::{SPECS, Values};
 use clap::{Args, Subcommand};
 use millpond_client::Code;
+use millpond_metadata::catalog::settings::{SPECS, Values};
 use millpond_wire::messages::{
     AlterTopic, CreateTopic, Endpoint, PartitionInfo, Setting, TopicInfo,
 };

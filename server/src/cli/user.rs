@@ -8,8 +8,10 @@ use super::{
     password,
     remote::Remote,
 };
-use crate::security::{Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism};
 use clap::{Args, Subcommand, ValueEnum};
+use millpond_metadata::security::{
+    Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism,
+};
 use millpond_wire::messages::{AlterUser, UserCredential, UserInfo};
 use serde_json::json;
 use std::{num::NonZeroU32, path::PathBuf};

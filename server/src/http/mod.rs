@@ -17,10 +17,7 @@ mod listener;
 #[cfg(test)]
 mod tests;
 
-use crate::{
-    metrics::{self, CoreSnapshot},
-    security::PrincipalRules,
-};
+use crate::prometheus;
 use axum::{
     Json, Router,
     extract::{ConnectInfo, FromRequestParts, State, connect_info::IntoMakeServiceWithConnectInfo},
@@ -29,6 +26,8 @@ use axum::{
     routing::get,
 };
 use listener::{BoundedListener, Peer};
+use millpond_metadata::security::PrincipalRules;
+use millpond_node::metrics::CoreSnapshot;
 use millpond_runtime::tls::Tls;
 use serde::Serialize;
 use serde_json::json;
@@ -137,8 +136,8 @@ impl<S: Sync> FromRequestParts<S> for Authenticated {
 type Node = State<Arc<dyn NodeView>>;
 
 async fn metrics(_: Authenticated, State(node): Node) -> Response {
-    let text = metrics::render(&node.about().version, node.unready().is_empty(), node.cores());
-    ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
+    let text = prometheus::render(&node.about().version, node.unready().is_empty(), node.cores());
+    ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
 }
 
 async fn livez(State(node): Node) -> Response {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::metrics::CoreSnapshot;
+use millpond_node::metrics::CoreSnapshot;
 use millpond_runtime::tls::TlsFiles;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair,
@@ -86,7 +86,7 @@ async fn each_endpoint_responds() {
 
     let (status, head, body) = send_request(at, "GET /metrics").await;
     assert_eq!(status, 200);
-    assert!(head.contains(metrics::CONTENT_TYPE), "{head}");
+    assert!(head.contains(prometheus::CONTENT_TYPE), "{head}");
     assert!(
         body.contains("millpond_received_bytes_total{core=\"3\"} 7") && body.ends_with("# EOF\n")
     );

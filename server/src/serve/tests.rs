@@ -1,5 +1,5 @@
 use super::*;
-use crate::node::shared::Identity;
+use millpond_node::shared::Identity;
 
 #[test]
 fn node_reports_its_identity_from_recovery_through_shutdown() {

@@ -6,17 +6,15 @@ use crate::{
     rpc::call,
     schedule::{Fault, Schedule},
 };
-use millpond::{
-    boot::{self, Start},
-    coordinator::Retention,
-    node::{
-        NodeConfig, Shared,
-        config::{Security, TopicDefaults},
-        mesh,
-    },
-    security::FakeCredentials,
-};
+use millpond::boot::{self, Start};
+use millpond_coordinator::Retention;
 use millpond_log::LogConfig;
+use millpond_metadata::security::FakeCredentials;
+use millpond_node::{
+    NodeConfig, Shared,
+    config::{Security, TopicDefaults},
+    mesh,
+};
 use millpond_raft::RaftConfig;
 use millpond_runtime::{
     CoreId, NodeId, Rt,

@@ -1,7 +1,7 @@
 //! Native protocol requests over a persistent or one-off connection.
 
 use bytes::{Bytes, BytesMut};
-use millpond::node::remote::{handshake, hello, read_frame};
+use millpond_node::remote::{handshake, hello, read_frame};
 use millpond_runtime::{Conn, ConnWrite, Rt, rt::timeout, sim::SimRt};
 use millpond_wire::{
     frame::{Flags, encode},

@@ -2,18 +2,17 @@
 
 use super::{CoreChoice, LogFormat, Settings};
 use crate::{
-    boot,
     cli::{
         fail::{Fail, Result},
         out::Out,
         units::Size,
     },
     log_queue::{Flusher, LogQueue},
-    node::NodeConfig,
-    security::{self, FakeCredentials},
     serve::{self, ServeConfig},
 };
 use millpond_log::LogConfig;
+use millpond_metadata::security::{self, FakeCredentials};
+use millpond_node::NodeConfig;
 use millpond_raft::RaftConfig;
 use millpond_runtime::{
     halt,
@@ -224,7 +223,10 @@ impl Settings {
             }
         }
         match failed {
-            Some(fail) if found.is_empty() && !boot::identity::path(&self.data).exists() => {
+            Some(fail)
+                if found.is_empty()
+                    && !millpond_node::startup::identity::path(&self.data).exists() =>
+            {
                 Err(fail)
             }
             _ => Ok(found),

@@ -1,0 +1,197 @@
+//! Administrative operations on consumer groups: list, describe, delete, and delete offsets.
+
+use crate::{
+    Coordinator, Part, Refused, classic, consumer,
+    group::Member,
+    key,
+    records::{self, PendingKey},
+    to_wire,
+};
+use millpond_metadata::keyed::Record;
+use millpond_wire::messages::{
+    DeleteGroup, DescribeGroup, DescribeGroupReply, GroupListing, GroupPosition, ListGroupsReply,
+    MemberInfo, Position, TopicPartitions,
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+impl Coordinator {
+    /// Lists all groups by name, including those that have only committed offsets.
+    #[must_use]
+    pub fn list(&self) -> ListGroupsReply {
+        let from_kafka = self.classic.keys().chain(self.consumer.keys());
+        let names: BTreeSet<&String> =
+            self.groups.keys().chain(from_kafka).chain(self.offsets.keys()).collect();
+        let listing = |name: &String| {
+            let (group, classic) = (self.groups.get(name), self.classic.get(name));
+            let consumer = self.consumer.get(name).map_or(0, |g| g.members.len());
+            let members = classic.map_or(0, |g| g.members.len())
+                + group.map_or(0, |g| g.members.len())
+                + consumer;
+            let classic = classic.map(classic::Group::protocol_type).unwrap_or_default().to_owned();
+            GroupListing {
+                group: name.clone(),
+                state: self.state(name).into(),
+                members: members as u32,
+                classic,
+                sort: self.group_type(name).into(),
+            }
+        };
+        ListGroupsReply { groups: names.into_iter().map(listing).collect() }
+    }
+
+    /// Describes one group. Log start and end offsets are left at 0 for the node to fill in.
+    pub fn describe(&self, request: &DescribeGroup) -> Result<DescribeGroupReply, Refused> {
+        let group = self.groups.get(&request.group);
+        let classic = self.classic.get(&request.group);
+        let consumer = self.consumer.get(&request.group);
+        if group.is_none()
+            && classic.is_none()
+            && consumer.is_none()
+            && !self.offsets.contains_key(&request.group)
+        {
+            return Err(Refused::UnknownGroup { group: request.group.clone() });
+        }
+        let info = |(id, m): (&Arc<str>, &Member)| MemberInfo {
+            member_id: id.to_string(),
+            client_id: m.client_id.clone(),
+            host: m.host.clone(),
+            epoch: m.epoch,
+            owned: to_wire(&m.may_own),
+            assigned: to_wire(&m.assigned),
+        };
+        let position =
+            |p: Position| GroupPosition { position: Some(p), start_offset: 0, end_offset: 0 };
+        let from_kafka = classic
+            .iter()
+            .flat_map(|g| g.infos())
+            .chain(consumer.iter().flat_map(|g| self.consumer_infos(g)));
+        let members = group.iter().flat_map(|g| &g.members).map(info).chain(from_kafka);
+        Ok(DescribeGroupReply {
+            group: request.group.clone(),
+            state: self.state(&request.group).into(),
+            epoch: group
+                .map(|g| g.epoch)
+                .or_else(|| classic.map(classic::Group::generation))
+                .or_else(|| consumer.map(|g| g.epoch()))
+                .unwrap_or(0),
+            members: members.collect(),
+            classic: classic.map(classic::Group::protocol_type).unwrap_or_default().to_owned(),
+            offsets: self.readable_offsets(&request.group).map(position).collect(),
+            sort: self.group_type(&request.group).into(),
+        })
+    }
+
+    /// Deletes an empty group by returning tombstones for up to `max` of its committed offsets.
+    ///
+    /// The caller applies them and repeats the call until the group is unknown. A member may join
+    /// between calls.
+    pub fn delete(&mut self, request: &DeleteGroup, max: usize) -> Result<Vec<Record>, Refused> {
+        let DeleteGroup { group } = request;
+        let classic = self.classic.get(group).map(classic::Group::member_count);
+        let members = classic.or_else(|| self.groups.get(group).map(|group| group.members.len()));
+        if let Some(members) =
+            members.or_else(|| self.consumer.get(group).map(|group| group.members.len()))
+        {
+            return Err(Refused::NotEmpty { group: group.clone(), members });
+        }
+        let offsets = self.offsets.get(group).into_iter().flat_map(|offsets| offsets.keys());
+        let tombstones = offsets
+            .map(|part| records::write(&key(group, part), None))
+            .chain(self.pending_tombstones(group, None));
+        let tombstones: Vec<Record> = tombstones.take(max).collect();
+        if tombstones.is_empty() && !self.forget_group(group) {
+            return Err(Refused::UnknownGroup { group: group.clone() });
+        }
+        Ok(tombstones)
+    }
+
+    /// Deletes some committed offsets of a group.
+    ///
+    /// Returns the tombstones, and the topics that were skipped because a member subscribes to
+    /// them. Fails if the group has members that are not consumers.
+    pub fn delete_offsets(
+        &mut self,
+        group: &str,
+        parts: &[TopicPartitions],
+    ) -> Result<(Vec<Record>, BTreeSet<String>), Refused> {
+        if !self.knows_group(group) {
+            return Err(Refused::UnknownGroup { group: group.to_owned() });
+        }
+        if let Some(classic) = self
+            .classic
+            .get(group)
+            .filter(|classic| !classic.members.is_empty() && !classic.has_consumers())
+        {
+            return Err(Refused::NotEmpty {
+                group: group.to_owned(),
+                members: classic.member_count(),
+            });
+        }
+        let subscribed = self.subscribed(group);
+        let offsets = self.offsets.get(group);
+        let (mut records, mut stay) = (Vec::new(), BTreeSet::new());
+        for TopicPartitions { topic, partitions } in parts {
+            // If the subscriptions cannot be parsed, treat every topic as subscribed.
+            if subscribed.as_ref().is_none_or(|topics| topics.contains(topic)) {
+                stay.insert(topic.clone());
+                continue;
+            }
+            for partition in partitions {
+                let part = Part { topic: self.interned(topic), partition: *partition };
+                if offsets.is_some_and(|offsets| offsets.contains_key(&part)) {
+                    records.push(records::write(&key(group, &part), None));
+                }
+                records.extend(self.pending_tombstones(group, Some(&part)));
+            }
+        }
+        if !records.is_empty() && !self.has_members(group) {
+            // Remember the group for a while after its last offset, so that deleting the offsets
+            // and then the group succeeds.
+            self.note_emptied(group);
+        }
+        Ok((records, stay))
+    }
+
+    /// Returns tombstones for a group's pending transactional offsets, for one partition or for
+    /// all.
+    fn pending_tombstones<'a>(
+        &'a self,
+        group: &'a str,
+        wanted: Option<&'a Part>,
+    ) -> impl Iterator<Item = Record> + 'a {
+        let pending = self.pending.get(group).into_iter().flat_map(|pending| pending.keys());
+        pending.filter(move |(part, _)| wanted.is_none_or(|wanted| wanted == part)).map(
+            move |(part, producer_id)| {
+                let (topic, partition) = (part.topic.to_string(), part.partition);
+                records::write_pending(
+                    &PendingKey {
+                        group: group.to_owned(),
+                        topic,
+                        partition,
+                        producer_id: *producer_id,
+                    },
+                    None,
+                )
+            },
+        )
+    }
+
+    /// Returns the name of the group's state.
+    fn state(&self, group: &str) -> &'static str {
+        match (self.groups.get(group), self.classic.get(group)) {
+            (Some(group), _) => group.state(),
+            (_, Some(classic)) => classic.state(),
+            (None, None) => self.consumer.get(group).map_or("empty", consumer::Group::state),
+        }
+    }
+
+    /// Returns the name of the group's type.
+    fn group_type(&self, group: &str) -> &'static str {
+        match group {
+            _ if self.groups.contains_key(group) => "native",
+            _ if self.consumer.contains_key(group) => "consumer",
+            _ if self.classic.contains_key(group) => "classic",
+            _ => "",
+        }
+    }
+}

@@ -1,0 +1,447 @@
+//! The group and transaction coordinator. Native groups are modelled on KIP-848: members send
+//! heartbeats and the coordinator assigns partitions.
+//!
+//! The coordinator is a pure state machine; time is an argument (`now_ms`, monotonic). One instance
+//! serves the groups of one `__consumer_offsets` partition ([`partition_of`]) and runs on the core
+//! that owns it. The node must:
+//!
+//! - pass heartbeats to [`Coordinator::heartbeat`] and respond with the result;
+//! - call [`Coordinator::expire`] about every second, and [`Coordinator::set_topics`] after every
+//!   catalog change;
+//! - for commits and deletions, append the returned records as one batch before any other call,
+//!   wait for the sync, pass each to [`Coordinator::apply`], and only then respond;
+//! - wait until all earlier appends are applied before serving [`Coordinator::fetch_offsets`];
+//! - replay the partition through `apply` at startup.
+//!
+//! Native members are not persisted: after a restart their next heartbeat fails and they rejoin.
+//! Epochs start from a different base each time ([`Coordinator::with_epochs_after`]), so that
+//! requests from an earlier membership are fenced. Committed offsets refer to their topic by id.
+//!
+//! - `offsets`: committed offsets
+//! - `heartbeats`: native membership
+//! - `group`: exclusive partition ownership in native groups
+//! - `assignor`: the target assignment
+//! - [`classic`]: Kafka's classic groups, with client-side assignment
+//! - [`consumer`]: KIP-848 groups, which are persisted
+//! - [`transactions`]: transactional ids
+//!
+//! A group with members has exactly one type; committed offsets are common to all types. The
+//! constants below bound all state. At a limit, requests are rejected and nothing is evicted.
+
+mod admin;
+pub mod assignor;
+pub mod classic;
+pub mod consumer;
+mod error;
+mod group;
+mod heartbeats;
+mod kafka_commits;
+mod offsets;
+pub mod pattern;
+mod records;
+mod retention;
+mod shares;
+#[cfg(test)]
+mod tests;
+pub mod transactions;
+
+pub use error::Refused;
+pub use group::{HEARTBEAT_MS, HEARTBEAT_WAITING_MS, REVOKE_MS_MAX};
+pub use offsets::Commit;
+pub use retention::Retention;
+
+use group::Group;
+use millpond_metadata::keyed::{BadRecord, Record};
+use millpond_wire::messages::TopicPartitions;
+use offsets::{GROUP_BYTES, GroupOffsets, OFFSET_BYTES, key, offset_bytes};
+use records::{Entry, Key};
+use retention::Usage;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
+
+/// Maximum number of groups with members.
+pub const GROUPS_MAX: usize = 10_000;
+/// Maximum number of members in one group.
+pub const MEMBERS_PER_GROUP_MAX: usize = 1_000;
+/// Maximum number of members across all groups.
+pub const MEMBERS_MAX: usize = 20_000;
+/// Maximum number of topics that one member may subscribe to.
+pub const TOPICS_PER_MEMBER_MAX: usize = 1_000;
+/// Maximum number of offsets in one commit, whose records must fit into one batch.
+pub const OFFSETS_PER_COMMIT_MAX: usize = 1_000;
+/// Maximum total metadata size of one commit, in bytes, so that it fits into one batch.
+pub const METADATA_PER_COMMIT_BYTES_MAX: usize = 256 * 1024;
+/// Longest name of a group, a member or a client, in bytes.
+pub const NAME_BYTES_MAX: usize = 255;
+/// Maximum metadata size of one committed offset, in bytes.
+pub const METADATA_BYTES_MAX: usize = 4_096;
+/// Default session timeout, in ms.
+pub const SESSION_MS_DEFAULT: u32 = 45_000;
+/// Shortest session timeout, in ms.
+pub const SESSION_MS_MIN: u32 = 1_000;
+/// Longest session timeout, in ms.
+pub const SESSION_MS_MAX: u32 = 1_800_000;
+
+/// Maximum epoch base. Leaves headroom for all future epochs and keeps them exactly representable
+/// as floats.
+pub const EPOCHS_AFTER_MAX: u64 = (1 << 48) - 1;
+
+/// Member epoch that signals leaving the group.
+const LEAVE: i64 = -1;
+
+/// A partition of a topic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Part {
+    /// Topic.
+    pub topic: Arc<str>,
+    /// Number.
+    pub partition: u32,
+}
+
+impl fmt::Display for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.topic, self.partition)
+    }
+}
+
+/// The topic metadata that the coordinator needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TopicView {
+    /// Distinguishes a recreated topic from its predecessor.
+    pub topic_id: u64,
+    /// Number of partitions.
+    pub partitions: u32,
+}
+
+/// Returns the `__consumer_offsets` partition that holds a group's state. `partitions` is at
+/// least 1.
+#[must_use]
+pub fn partition_of(group: &str, partitions: u32) -> u32 {
+    // FNV-1a. The hash is part of the storage format, since it determines where offsets are found.
+    let hash = group
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
+    (hash % u64::from(partitions.max(1))) as u32
+}
+
+/// A member removed by [`Coordinator::expire`], for logging.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Expired {
+    /// Its group.
+    pub group: String,
+    /// Its id.
+    pub member: String,
+}
+
+/// A limit that has been reached.
+struct Full {
+    what: &'static str,
+    max: usize,
+}
+
+impl From<Full> for Refused {
+    fn from(Full { what, max }: Full) -> Self {
+        Self::Full { what, max }
+    }
+}
+
+impl From<Full> for classic::Refused {
+    fn from(Full { what, max }: Full) -> Self {
+        Self::Full { what, max }
+    }
+}
+
+/// All groups of one partition of `__consumer_offsets`.
+#[derive(Debug, Default)]
+pub struct Coordinator {
+    topics: BTreeMap<Arc<str>, TopicView>,
+    /// Partition count by topic, as input for the assignor.
+    counts: BTreeMap<Arc<str>, u32>,
+    groups: BTreeMap<String, Group>,
+    /// Classic groups.
+    classic: BTreeMap<String, classic::Group>,
+    /// Classic groups whose records list members that have left.
+    classic_changed: BTreeSet<String>,
+    /// KIP-848 groups.
+    consumer: BTreeMap<String, consumer::Group>,
+    /// KIP-848 records that need to be written.
+    consumer_changed: BTreeSet<consumer::Changed>,
+    offsets: BTreeMap<String, GroupOffsets>,
+    /// Pending transactional offsets, by group, partition and producer id.
+    pending: BTreeMap<String, BTreeMap<(Part, u64), records::Pending>>,
+    /// See [`Coordinator::ends`].
+    ends: u64,
+    transactions: BTreeMap<String, transactions::Transaction>,
+    /// Transactional ids with unpersisted changes.
+    transactions_changed: BTreeSet<String>,
+    /// Estimated memory use of `transactions`, in bytes.
+    transactions_bytes: usize,
+    /// Committer and sequence number of non-member commits that are appended but not yet applied.
+    written: BTreeMap<Key, (u64, u64)>,
+    /// Estimated memory use of committed and pending offsets, in bytes.
+    offsets_bytes: usize,
+    /// Memory limit for members and offsets together, in bytes; unlimited by default.
+    bytes_max: Option<usize>,
+    last_epoch: i64,
+    is_loaded: bool,
+    retention: Retention,
+    usage: Usage,
+    /// Per-user accounting of groups.
+    shares: shares::Shares,
+}
+
+impl Coordinator {
+    /// Creates an empty coordinator whose epochs start at 1.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Creates an empty coordinator whose epochs start after `base`.
+    ///
+    /// After a failover `base` is random and thus far from the previous coordinator's epochs. A
+    /// request with an old epoch may still arrive after the member has rejoined.
+    #[must_use]
+    pub fn with_epochs_after(base: u64) -> Self {
+        let last_epoch = i64::try_from(base.min(EPOCHS_AFTER_MAX)).expect("the constant fits");
+        Self { last_epoch, ..Self::default() }
+    }
+
+    /// Sets the approximate memory limit for members and offsets. Above it, requests that would add
+    /// state are rejected.
+    pub fn bound_bytes(&mut self, bytes_max: usize) {
+        self.bytes_max = Some(bytes_max);
+    }
+
+    /// Returns the estimated memory use of members, offsets and transactions, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let classic: usize = self.classic.values().map(|group| group.bytes).sum();
+        let consumer: usize = self.consumer.values().map(|group| group.bytes).sum();
+        let native: usize = self.groups.values().map(|group| group.bytes).sum();
+        let offsets = self.offsets_bytes + self.offsets.len() * GROUP_BYTES + self.usage.bytes();
+        offsets + self.transactions_bytes + classic + consumer + native
+    }
+
+    /// Returns the number of groups with members plus the number of groups with committed offsets.
+    #[must_use]
+    pub fn groups(&self) -> usize {
+        self.groups.len() + self.classic.len() + self.consumer.len() + self.offsets.len()
+    }
+
+    /// Returns an upper bound on the members, owned partitions and offsets of any one group.
+    /// Classic member metadata counts as the number of offsets of equal size.
+    #[must_use]
+    pub fn largest(&self) -> usize {
+        let offsets = self.offsets.values().map(BTreeMap::len).max().unwrap_or(0);
+        let classic = self
+            .classic
+            .values()
+            .map(|group| group.member_count() + group.bytes / OFFSET_BYTES)
+            .max()
+            .unwrap_or(0);
+        let consumer = self.consumer.values().map(consumer::Group::entry_count).max().unwrap_or(0);
+        offsets
+            + self
+                .groups
+                .values()
+                .map(Group::entry_count)
+                .max()
+                .unwrap_or(0)
+                .max(classic)
+                .max(consumer)
+    }
+
+    fn bytes_left(&self) -> usize {
+        self.bytes_max.map_or(usize::MAX, |max| max.saturating_sub(self.bytes()))
+    }
+
+    fn memory_limit_error(&self) -> Full {
+        Full {
+            what: "bytes for members and committed offsets",
+            max: self.bytes_max.unwrap_or(usize::MAX),
+        }
+    }
+
+    /// Sets the current topics, excluding internal ones, and returns tombstones for the offsets of
+    /// deleted topics.
+    ///
+    /// Such offsets are hidden immediately, so the tombstones may be written later and in several
+    /// batches. Each batch must pass through [`Coordinator::still_stale`] right before it is
+    /// appended.
+    ///
+    /// The first call scans all offsets and must follow the replay. Later calls consider only
+    /// changed topics.
+    pub fn set_topics(&mut self, topics: BTreeMap<Arc<str>, TopicView>) -> Vec<Record> {
+        let names: BTreeSet<Arc<str>> = self.topics.keys().chain(topics.keys()).cloned().collect();
+        let changed: BTreeSet<Arc<str>> =
+            names.into_iter().filter(|name| self.topics.get(name) != topics.get(name)).collect();
+        let was_loaded = std::mem::replace(&mut self.is_loaded, true);
+        self.counts =
+            topics.iter().map(|(name, view)| (Arc::clone(name), view.partitions)).collect();
+        let before = std::mem::replace(&mut self.topics, topics);
+        for group in self.groups.values_mut().filter(|g| g.subscribes_to_any(&changed)) {
+            group.assign(&self.counts);
+        }
+        if !was_loaded || !changed.is_empty() {
+            self.consumer_topics_changed();
+        }
+        let id = |topics: &BTreeMap<Arc<str>, TopicView>, name| {
+            topics.get(name).map(|view| view.topic_id)
+        };
+        let gone = changed
+            .iter()
+            .filter(|name| id(&before, *name).is_some_and(|i| id(&self.topics, *name) != Some(i)));
+        let gone: Vec<&Arc<str>> = gone.collect();
+        if was_loaded && gone.is_empty() {
+            return Vec::new();
+        }
+        let hit = |part: &Part| !was_loaded || gone.contains(&&part.topic);
+        let mut tombstones = Vec::new();
+        for (group, offsets) in &self.offsets {
+            let stale =
+                offsets.iter().filter(|(part, value)| hit(part) && !self.is_current(part, value));
+            tombstones.extend(stale.map(|(part, _)| records::write(&key(group, part), None)));
+        }
+        tombstones
+    }
+
+    /// Removes members whose session has expired.
+    pub fn expire(&mut self, now_ms: u64) -> Vec<Expired> {
+        let mut expired = Vec::new();
+        for (name, group) in &mut self.groups {
+            for member in group.overdue(now_ms) {
+                group.remove(&member, &self.counts);
+                expired.push(Expired { group: name.clone(), member: member.to_string() });
+            }
+        }
+        let left: Vec<String> = self
+            .groups
+            .extract_if(.., |_, group| group.members.is_empty())
+            .map(|(name, _)| name)
+            .collect();
+        left.iter().for_each(|name| self.note_emptied(name));
+        expired.extend(self.expire_classic(now_ms));
+        expired.extend(self.expire_consumers(now_ms));
+        self.review_shares(now_ms);
+        expired
+    }
+
+    /// Applies one record of `__consumer_offsets`. A `None` value is a tombstone.
+    pub fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), BadRecord> {
+        match records::read(key, value)? {
+            Entry::Offset(key, value) => self.apply_offset(key, value),
+            Entry::Group(name, stored) => self.apply_group(name, stored),
+            Entry::Epoch(name, stored) => self.apply_epoch(name, stored),
+            Entry::Member(name, id, stored) => return self.apply_member(key, name, &id, stored),
+            Entry::Transaction(id, stored) => return self.apply_transaction(key, &id, stored),
+            Entry::Pending(key, value) => self.apply_pending(key, value),
+            Entry::Usage(name, stored) => self.apply_usage(&name, stored),
+        }
+        Ok(())
+    }
+
+    /// Panics if an invariant is broken; run after every step in tests and simulation.
+    pub fn check(&self) {
+        for (name, group) in &self.groups {
+            assert!(!group.members.is_empty(), "empty group {name} was not removed");
+            group.check(&self.counts);
+            assert!(
+                group.members.values().all(|m| m.epoch <= self.last_epoch),
+                "{name}: a member has an epoch that was never issued"
+            );
+        }
+        for (name, group) in &self.classic {
+            assert!(!group.is_dead(), "empty group {name} was not removed");
+            assert!(!self.groups.contains_key(name), "{name} has more than one group type");
+            group.check();
+        }
+        for (name, group) in &self.consumer {
+            assert!(!group.members.is_empty(), "empty group {name} was not removed");
+            assert!(
+                !self.groups.contains_key(name) && !self.classic.contains_key(name),
+                "{name} has more than one group type"
+            );
+            group.check(&self.topics);
+        }
+        let offsets =
+            self.offsets.values().flat_map(BTreeMap::values).map(|value| offset_bytes(value));
+        let pending = self
+            .pending
+            .values()
+            .flat_map(BTreeMap::values)
+            .map(|pending| offset_bytes(&pending.value));
+        assert_eq!(
+            offsets.chain(pending).sum::<usize>(),
+            self.offsets_bytes,
+            "the memory accounting of offsets is exact"
+        );
+        assert!(self.offsets.values().all(|p| !p.is_empty()), "empty offset maps are removed");
+    }
+
+    /// Checks that a member can be added to a group of size `members`, or to a new group if `None`.
+    fn check_capacity(&self, members: Option<usize>) -> Result<(), Full> {
+        let full = |what, max| Err(Full { what, max });
+        match members {
+            None if self.groups_with_members() >= GROUPS_MAX => full("groups", GROUPS_MAX),
+            Some(members) if members >= MEMBERS_PER_GROUP_MAX => {
+                full("members of a group", MEMBERS_PER_GROUP_MAX)
+            }
+            _ if self.members() >= MEMBERS_MAX => full("members", MEMBERS_MAX),
+            _ => Ok(()),
+        }
+    }
+
+    fn groups_with_members(&self) -> usize {
+        self.groups.len() + self.classic.len() + self.consumer.len()
+    }
+
+    /// Returns the number of members across all groups.
+    fn members(&self) -> usize {
+        let classic: usize = self.classic.values().map(classic::Group::member_count).sum();
+        let consumer: usize = self.consumer.values().map(|g| g.members.len()).sum();
+        classic + consumer + self.groups.values().map(|g| g.members.len()).sum::<usize>()
+    }
+
+    /// Returns the topic name, sharing the allocation in `topics` if the topic exists.
+    fn interned(&self, topic: &str) -> Arc<str> {
+        self.topics.get_key_value(topic).map_or_else(|| topic.into(), |(name, _)| Arc::clone(name))
+    }
+}
+
+fn check_name(what: &'static str, name: &str) -> Result<(), Refused> {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX {
+        let must = format!("1 to {NAME_BYTES_MAX} bytes long");
+        return Err(Refused::Invalid { what, must, actual: format!("{} bytes", name.len()) });
+    }
+    Ok(())
+}
+
+fn at_most(what: &'static str, is: usize, max: usize) -> Result<(), Refused> {
+    if is > max {
+        return Err(Refused::Invalid {
+            what,
+            must: format!("at most {max}"),
+            actual: is.to_string(),
+        });
+    }
+    Ok(())
+}
+
+/// Groups sorted partitions by topic.
+pub fn to_wire<'a>(parts: impl IntoIterator<Item = &'a Part>) -> Vec<TopicPartitions> {
+    let mut topics: Vec<TopicPartitions> = Vec::new();
+    for part in parts {
+        match topics.last_mut() {
+            Some(t) if t.topic == *part.topic => t.partitions.push(part.partition),
+            _ => topics.push(TopicPartitions {
+                topic: part.topic.to_string(),
+                partitions: vec![part.partition],
+            }),
+        }
+    }
+    topics
+}

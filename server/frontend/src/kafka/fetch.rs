@@ -1,0 +1,303 @@
+//! Fetch, either full or incremental within a session ([`super::sessions`]).
+//!
+//! A client that sets `client.rack` reads from a replica in its rack if there is one (KIP-392). The
+//! leader returns that replica instead of records, and nodes in the rack serve the fetch even as
+//! followers.
+
+use super::{
+    super::{Frontend, conn::Conn, requests},
+    Reply, codes, epochs,
+    leaders::Leaders,
+    metadata::broker_id,
+    sessions::{self, Plan, Seq, Session},
+    topic_ref::TopicRef,
+};
+use bytes::Bytes;
+use millpond_kafka::{
+    Request, ResponseBody as _, TopicKey, WireError,
+    fetch::{
+        AbortedTransaction, EpochEnd, FetchPartition, FetchRequest, FetchResponse,
+        FetchedPartition, FetchedTopic,
+    },
+};
+use millpond_metadata::security::acl::Operation;
+use millpond_node::{budget::RequestPermit, read::PARTITION_BYTES};
+use millpond_runtime::{NodeId, Offset, Rt};
+use millpond_wire::messages::{self, Fetch};
+use std::{collections::BTreeSet, rc::Rc};
+
+/// Minimum encoded size of a partition in a request, in bytes.
+const ENCODED_PARTITION_BYTES_MIN: usize = 16;
+
+/// Estimates the memory of a request's partitions, including those of its session, in bytes.
+pub(super) fn estimate_memory<R: Rt>(conn: &Conn<R>, request: &Request) -> usize {
+    let kept = conn.session.borrow().as_ref().map_or(0, Session::len);
+    (request.body.len() / ENCODED_PARTITION_BYTES_MIN + kept) * PARTITION_BYTES
+}
+
+/// A partition that is to be read.
+struct FetchTarget {
+    /// Position in the session's read order, if there is a session.
+    seq: Seq,
+    topic: TopicRef,
+    at: FetchPartition,
+}
+
+/// Returns the partitions listed in a request.
+fn request_targets<R: Rt>(front: &Frontend<R>, req: &FetchRequest) -> Vec<FetchTarget> {
+    let mut all = Vec::new();
+    for topic in req.topics.iter() {
+        let named = TopicRef::look_up(front, topic.topic);
+        all.extend(topic.partitions.iter().map(|at| FetchTarget {
+            seq: 0,
+            topic: named.clone(),
+            at,
+        }));
+    }
+    all
+}
+
+/// Returns the partitions of a session.
+fn session_targets<R: Rt>(front: &Frontend<R>, session: &Session) -> Vec<FetchTarget> {
+    let mut all: Vec<FetchTarget> = Vec::with_capacity(session.len());
+    for (seq, topic, at) in session.partitions() {
+        let same =
+            all.last().filter(|last| last.topic.key == *topic).map(|last| last.topic.clone());
+        all.push(FetchTarget {
+            seq,
+            topic: same.unwrap_or_else(|| TopicRef::look_up(front, topic.clone())),
+            at,
+        });
+    }
+    all
+}
+
+/// Returns the topics whose ids no longer resolve as before. A topic may be recreated while a fetch
+/// waits.
+fn gone<R: Rt>(front: &Frontend<R>, wanted: &[FetchTarget]) -> BTreeSet<TopicKey> {
+    let topics = wanted.chunk_by(|a, b| a.topic.key == b.topic.key).map(|same| &same[0].topic);
+    topics.filter(|topic| !topic.is_current(front)).map(|topic| topic.key.clone()).collect()
+}
+
+/// Builds the native fetch, omitting partitions that are redirected or rejected.
+fn to_native(
+    req: &FetchRequest,
+    wanted: &[FetchTarget],
+    any_replica: bool,
+    elsewhere: &[Option<NodeId>],
+    denied: &BTreeSet<String>,
+) -> Fetch {
+    let mut elsewhere = elsewhere.iter();
+    let one = |wanted: &FetchTarget| messages::FetchPartition {
+        topic: wanted.topic.name().to_owned(),
+        partition: number(wanted.at.partition),
+        offset: position(&wanted.at),
+        bytes_max: u32::try_from(wanted.at.partition_max_bytes).unwrap_or(1).max(1),
+        leader_epoch: epochs::from_wire(wanted.at.current_leader_epoch),
+        last_epoch: epochs::from_wire(wanted.at.last_fetched_epoch),
+    };
+    let mut is_read_here = |wanted: &&FetchTarget| {
+        !matches!(elsewhere.next(), Some(Some(_))) && wanted.topic.refusal(denied).is_none()
+    };
+    let partitions: Vec<_> = wanted.iter().filter(|wanted| is_read_here(wanted)).map(one).collect();
+    let waits = req.min_bytes > 0 && partitions.len() == wanted.len();
+    let wait_ms_max = if waits { u32::try_from(req.max_wait_ms).unwrap_or(0) } else { 0 };
+    Fetch {
+        partitions,
+        bytes_min: u32::try_from(req.min_bytes).unwrap_or(0).max(1),
+        bytes_max: u32::try_from(req.max_bytes).unwrap_or(1).max(1),
+        wait_ms_max,
+        records_max: 0,
+        replay: false,
+        any_replica,
+        committed: req.isolation_level != 0,
+    }
+}
+
+/// Returns the preferred read replica in the client's rack for each partition, in order.
+async fn preferred_replicas<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    rack: &str,
+    wanted: &[FetchTarget],
+) -> Vec<Option<NodeId>> {
+    let partitions: Vec<_> = wanted
+        .iter()
+        .map(|wanted| {
+            (wanted.topic.name(), number(wanted.at.partition), Offset(position(&wanted.at)))
+        })
+        .collect();
+    front.core.preferred_read_replicas(rack, &partitions).await
+}
+
+/// The position to read from; a negative one is out of range, as one beyond the end is.
+fn position(req: &FetchPartition) -> u64 {
+    u64::try_from(req.fetch_offset).unwrap_or(u64::MAX)
+}
+
+/// Converts a partition index; a negative one maps to an unknown partition.
+fn number(partition: i32) -> u32 {
+    u32::try_from(partition).unwrap_or(u32::MAX)
+}
+
+/// Handles Fetch.
+pub(super) async fn execute<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: Request,
+    request_permit: &mut RequestPermit,
+) -> Result<Reply, WireError> {
+    let (version, correlation_id) = (request.header.version, request.header.correlation_id);
+    let req = FetchRequest::read(request.body, version)?;
+    // Session ids are positive and random, so collisions are unlikely.
+    let id = ((front.core.rt.rand() >> 33) as i32).max(1);
+    let plan = sessions::plan(&mut conn.session.borrow_mut(), &front.sessions, id, &req);
+    let (mut session, is_full_fetch) = match plan {
+        Ok(Plan::Sessionless) => (None, true),
+        Ok(Plan::New(session)) => (Some(session), true),
+        Ok(Plan::Incremental(session)) => (Some(session), false),
+        Err(error_code) => {
+            let response = FetchResponse { error_code, ..FetchResponse::default() };
+            return Ok(Reply::small(response.frame(version, correlation_id)));
+        }
+    };
+    let wanted = session
+        .as_ref()
+        .map_or_else(|| request_targets(front, &req), |session| session_targets(front, session));
+    let is_same_rack = !req.rack_id.is_empty() && *req.rack_id == *front.core.config.rack;
+    let elsewhere = if req.rack_id.is_empty() || is_same_rack {
+        Vec::new()
+    } else {
+        preferred_replicas(front, &req.rack_id, &wanted).await
+    };
+    let denied = front.denied(
+        conn,
+        Operation::Read,
+        wanted.iter().filter_map(|wanted| wanted.topic.known()),
+    );
+    let fetched = requests::execute_fetch(
+        front,
+        conn,
+        &to_native(&req, &wanted, is_same_rack, &elsewhere, &denied),
+        request_permit,
+    )
+    .await;
+    let mut counters = front.core.counters.borrow_mut();
+    fetched
+        .reply
+        .partitions
+        .iter()
+        .filter_map(|p| p.failure.as_ref())
+        .for_each(|f| counters.count_error(f.code()));
+    counters.records_out += fetched.records;
+    drop(counters);
+    let (mut results, mut batches) = (fetched.reply.partitions.iter(), fetched.batches.into_iter());
+    let (mut elsewhere, mut leaders, gone) =
+        (elsewhere.into_iter(), Leaders::new(front), gone(front, &wanted));
+    let mut partition = |wanted: &FetchTarget| {
+        let refusal = wanted.topic.refusal(&denied);
+        let preferred = elsewhere.next().flatten().filter(|_| refusal.is_none());
+        let result = if preferred.is_some() || refusal.is_some() { None } else { results.next() };
+        let mut records =
+            take_batches(&mut batches, result.map_or(0, |result| result.len as usize));
+        let is_gone = gone.contains(&wanted.topic.key);
+        let refusal = if is_gone { Some(codes::UNKNOWN_TOPIC_ID) } else { refusal };
+        let result = result.filter(|_| !is_gone);
+        if is_gone {
+            records.clear();
+        }
+        let failure = result.and_then(|result| result.failure.as_ref());
+        let behind = result
+            .filter(|result| is_same_rack && is_behind(result, &wanted.at))
+            .map(|_| codes::OFFSET_NOT_AVAILABLE);
+        let error_code = refusal.or(failure.map(code_of)).or(behind).unwrap_or(codes::NONE);
+        let (start, end) = result
+            .filter(|_| failure.is_none())
+            .map_or((-1, -1), |r| (r.start_offset as i64, r.end_offset as i64));
+        FetchedPartition {
+            partition_index: wanted.at.partition,
+            error_code,
+            high_watermark: end,
+            last_stable_offset: result
+                .filter(|_| failure.is_none())
+                .map_or(-1, |r| r.stable_offset as i64),
+            log_start_offset: start,
+            diverging_epoch: result.and_then(|r| r.diverging).map_or(EpochEnd::UNKNOWN, diverging),
+            current_leader: leaders.hint(error_code, wanted.topic.name(), wanted.at.partition),
+            aborted_transactions: (req.isolation_level != 0).then(|| aborted(result)),
+            preferred_read_replica: preferred.map_or(-1, |node| broker_id(node.0)),
+            records,
+        }
+    };
+    let mut topics: Vec<FetchedTopic> = Vec::new();
+    for one in wanted {
+        let read = partition(&one);
+        let is_new = session.as_mut().is_none_or(|session| session.record_result(one.seq, &read));
+        if !is_new && !is_full_fetch {
+            continue;
+        }
+        match topics.last_mut().filter(|last| last.topic == one.topic.key) {
+            Some(last) => last.partitions.push(read),
+            None => topics.push(FetchedTopic { topic: one.topic.key, partitions: vec![read] }),
+        }
+    }
+    let session_id = session.as_ref().map_or(0, Session::id);
+    if session.is_some() {
+        *conn.session.borrow_mut() = session;
+    }
+    let throttle_time_ms = fetched.reply.throttle_ms as i32;
+    let response = FetchResponse {
+        throttle_time_ms,
+        error_code: 0,
+        session_id,
+        topics,
+        node_endpoints: leaders.endpoints(),
+    };
+    Ok(Reply {
+        pieces: response.frame(version, correlation_id),
+        memory: fetched.memory,
+        record_bytes: fetched.bytes,
+        returned_early: fetched.returned_early,
+    })
+}
+
+fn diverging(end: messages::EpochEnd) -> EpochEnd {
+    EpochEnd { epoch: end.epoch, end_offset: end.end_offset as i64 }
+}
+
+/// Whether this replica has not reached the reader's position. Its leader knows whether that is out
+/// of range or still to come: clients return to it on OFFSET_NOT_AVAILABLE (KIP-392).
+fn is_behind(result: &messages::FetchedPartition, req: &FetchPartition) -> bool {
+    result.failure.is_none() && result.diverging.is_none() && position(req) > result.end_offset
+}
+
+/// Maps a fetch failure to its error code.
+///
+/// An unknown epoch may belong to a deleted topic of the same name. The Java client would retry it
+/// forever, because it refreshes metadata only on a leader change.
+fn code_of(failure: &messages::Failure) -> i16 {
+    match failure.code() {
+        messages::Code::LeaderUnknown => codes::NOT_LEADER_OR_FOLLOWER,
+        _ => codes::of(failure),
+    }
+}
+
+/// Returns the aborted transactions that the client must skip.
+fn aborted(result: Option<&messages::FetchedPartition>) -> Vec<AbortedTransaction> {
+    let convert = |aborted: &messages::AbortedTransaction| AbortedTransaction {
+        producer_id: aborted.producer_id as i64,
+        first_offset: aborted.first_offset as i64,
+    };
+    result.map_or_else(Vec::new, |result| result.aborted.iter().map(convert).collect())
+}
+
+/// Takes the next batches, `bytes` bytes in total.
+fn take_batches(batches: &mut impl Iterator<Item = Bytes>, bytes: usize) -> Vec<Bytes> {
+    let (mut taken, mut left) = (Vec::new(), bytes);
+    while left > 0
+        && let Some(batch) = batches.next()
+    {
+        left = left.saturating_sub(batch.len());
+        taken.push(batch);
+    }
+    taken
+}

@@ -1,0 +1,308 @@
+//! Metadata. Each node is one broker at its shared port. Missing topics are created on request
+//! unless `--auto-create-topics-enable` is false.
+//!
+//! A leader's epoch is its Raft term, or -1 if unknown, which clients treat as a broker without
+//! epoch support.
+
+use super::{
+    super::{Frontend, conn::Conn, requests::refresh_catalog},
+    codes, epochs, topics,
+};
+use bytes::Bytes;
+use kafka_protocol::messages::BrokerId;
+use millpond_kafka::{
+    Request, ResponseBody as _, StrBytes, TopicId, WireError,
+    metadata::{Broker, MetadataRequest, MetadataResponse, OPERATIONS_UNKNOWN, Partition, Topic},
+};
+use millpond_log::epoch_of;
+use millpond_metadata::{
+    catalog::{META_GROUP, Partition as Ours, Topic as OurTopic, names},
+    security::acl::{CLUSTER, Operation, ResourceType},
+};
+use millpond_runtime::Rt;
+use millpond_wire::messages::{CreateTopic, Failure};
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
+use uuid::Uuid;
+
+/// Timeout for auto-creating a topic.
+const AUTO_CREATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Estimated response memory per topic and per partition, decoded plus encoded, in bytes.
+const TOPIC_BYTES: usize = 1024;
+const PARTITION_BYTES: usize = 320;
+
+/// Estimates the memory of a response from the requested topics, in bytes.
+pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> usize {
+    let catalog = front.core.catalog.borrow();
+    let req = MetadataRequest::read(request.body.clone(), request.header.version)
+        .ok()
+        .and_then(|req| req.topics);
+    let (topics, partitions) = match req {
+        Some(names) => {
+            let known = names.iter().filter_map(|topic| {
+                topic.name.and_then(|name| catalog.topic(&name).map(|t| t.partitions.len()))
+            });
+            (names.len(), known.sum::<usize>())
+        }
+        None => (catalog.topics().count(), catalog.partitions()),
+    };
+    topics * TOPIC_BYTES + partitions * PARTITION_BYTES
+}
+
+/// Handles Metadata.
+pub(super) async fn execute<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
+    let (version, correlation_id) = (request.header.version, request.header.correlation_id);
+    let req = MetadataRequest::read(request.body.clone(), version)?;
+    let may = |name: &str| front.may(conn, Operation::Describe, ResourceType::Topic, name);
+    let auto_create = req.allow_auto_topic_creation && front.core.config.topics.auto_create;
+    let topics = match &req.topics {
+        Some(wanted) => {
+            let is_unknown = |name: &StrBytes| front.core.catalog.borrow().topic(name).is_none();
+            // Wait only for authorized topics, so that the response time reveals nothing about
+            // others.
+            if wanted
+                .iter()
+                .any(|one| one.name.as_ref().is_some_and(|name| may(name) && is_unknown(name)))
+            {
+                refresh_catalog(front).await;
+            }
+            let names = wanted
+                .iter()
+                .filter_map(|one| one.name.or_else(|| by_id(front, one.topic_id).name))
+                .map(|name| name.to_string());
+            refresh_leaders(front, names.filter(|name| may(name))).await;
+            let mut topics = Vec::with_capacity(wanted.len());
+            for one in wanted.iter() {
+                front.core.rt.yield_if_needed().await;
+                topics.push(match one.name {
+                    Some(name) if !may(&name) => missing(&name, codes::TOPIC_AUTHORIZATION_FAILED),
+                    Some(name)
+                        if auto_create && is_unknown(&name) && !front.may_create(conn, &name) =>
+                    {
+                        missing(&name, codes::TOPIC_AUTHORIZATION_FAILED)
+                    }
+                    Some(name) => by_name(front, &name, auto_create).await,
+                    None => Some(by_id(front, one.topic_id))
+                        .filter(|topic| topic.name.as_deref().is_none_or(may))
+                        .unwrap_or_else(|| unknown_id(one.topic_id)),
+                });
+            }
+            topics
+        }
+        None => {
+            let all: Vec<String> = front
+                .core
+                .catalog
+                .borrow()
+                .topics()
+                .map(|topic| topic.name.clone())
+                .filter(|name| may(name))
+                .collect();
+            refresh_leaders(front, all).await;
+            front
+                .core
+                .catalog
+                .borrow()
+                .topics()
+                .filter(|topic| may(&topic.name))
+                .map(|topic| describe(front, topic))
+                .collect()
+        }
+    };
+    let topics = with_operations(front, conn, topics, req.include_topic_authorized_operations);
+    let response = MetadataResponse {
+        throttle_time_ms: 0,
+        brokers: brokers(front),
+        cluster_id: Some(StrBytes::from_string(front.core.identity.cluster())),
+        controller_id: controller(front),
+        topics,
+        cluster_authorized_operations: cluster_operations(
+            front,
+            conn,
+            req.include_cluster_authorized_operations,
+        ),
+    };
+    Ok(response.frame(version, correlation_id))
+}
+
+/// Adds the operations that the client may perform on each topic, if the request includes them.
+fn with_operations<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    mut topics: Vec<Topic>,
+    included: bool,
+) -> Vec<Topic> {
+    for topic in topics.iter_mut().filter(|_| included) {
+        if let Some(name) = topic.name.as_deref() {
+            topic.topic_authorized_operations =
+                front.authorized_operations(conn, ResourceType::Topic, name);
+        }
+    }
+    topics
+}
+
+/// The operations that the client may perform on the cluster, if the request includes them: none if
+/// it may not describe the cluster.
+pub(super) fn cluster_operations<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    included: bool,
+) -> i32 {
+    if !included {
+        OPERATIONS_UNKNOWN
+    } else if front.may_cluster(conn, Operation::Describe) {
+        front.authorized_operations(conn, ResourceType::Cluster, CLUSTER)
+    } else {
+        0
+    }
+}
+
+/// Refreshes possibly stale leaders of the topics' partitions.
+pub(super) async fn refresh_leaders<R: Rt>(
+    front: &Frontend<R>,
+    topics: impl IntoIterator<Item = impl AsRef<str>>,
+) {
+    let replicated = |p: &Ours| p.replicas.is_some().then(|| (p.group, p.nodes()));
+    let mut groups = BTreeMap::new();
+    for name in topics {
+        let catalog = front.core.catalog.borrow();
+        groups.extend(
+            catalog
+                .topic(name.as_ref())
+                .iter()
+                .flat_map(|topic| &topic.partitions)
+                .filter_map(replicated),
+        );
+    }
+    front.core.refresh_leaders(groups).await;
+}
+
+/// Converts a node id to a broker id. Node ids are sequential, so they fit.
+pub(super) fn broker_id(node: u64) -> i32 {
+    i32::try_from(node).unwrap_or(i32::MAX)
+}
+
+/// Converts broker ids to node ids. A negative id becomes 0, which no node has.
+pub(super) fn nodes(brokers: &[BrokerId]) -> Vec<u64> {
+    brokers.iter().map(|broker| u64::try_from(broker.0).unwrap_or(0)).collect()
+}
+
+/// The node that leads the catalog, as far as that is known here.
+pub(super) fn controller<R: Rt>(front: &Frontend<R>) -> i32 {
+    broker_id(front.core.leader_of(META_GROUP).map_or(front.core.identity.node_id, |node| node.0))
+}
+
+pub(super) fn brokers<R: Rt>(front: &Frontend<R>) -> Vec<Broker> {
+    let core = &front.core;
+    let catalog = core.catalog.borrow();
+    let broker = |id: u64, host: &str, port: u16, rack: &str| Broker {
+        node_id: broker_id(id),
+        host: StrBytes::from_string(host.to_owned()),
+        port: i32::from(port),
+        rack: (!rack.is_empty()).then(|| StrBytes::from_string(rack.to_owned())),
+    };
+    let mut all: BTreeMap<u64, Broker> = catalog
+        .nodes()
+        .map(|(id, node)| (id, broker(id, &node.host, node.port, &node.rack)))
+        .collect();
+    let me = core.identity.node_id;
+    all.insert(me, broker(me, &core.config.advertise, front.port, &core.config.rack));
+    all.into_values().collect()
+}
+
+pub(super) async fn by_name<R: Rt>(front: &Rc<Frontend<R>>, name: &str, create: bool) -> Topic {
+    let core = &front.core;
+    let known = || core.catalog.borrow().topic(name).map(|topic| describe(front, topic));
+    if let Some(topic) = known() {
+        return topic;
+    }
+    let failure = match names::check(name) {
+        Err(error) => Some(error.failure()),
+        Ok(()) if create => create_named(front, name).await.err(),
+        Ok(()) => None,
+    };
+    refresh_leaders(front, [name]).await;
+    known().unwrap_or_else(|| {
+        missing(name, failure.as_ref().map_or(codes::UNKNOWN_TOPIC_OR_PARTITION, codes::of))
+    })
+}
+
+async fn create_named<R: Rt>(front: &Rc<Frontend<R>>, name: &str) -> Result<(), Failure> {
+    let request =
+        CreateTopic { name: name.to_owned(), if_not_exists: true, ..CreateTopic::default() };
+    topics::create_topic(front, request, AUTO_CREATE_TIMEOUT).await?;
+    // Another node may have created the topic. If the local catalog does not catch up in time, the
+    // client retries.
+    refresh_catalog(front).await;
+    Ok(())
+}
+
+fn by_id<R: Rt>(front: &Frontend<R>, id: TopicId) -> Topic {
+    let catalog = front.core.catalog.borrow();
+    let found = topic_number(front, id).and_then(|number| catalog.topic_by_id(number));
+    found.map_or_else(|| unknown_id(id), |topic| describe(front, topic))
+}
+
+fn unknown_id(id: TopicId) -> Topic {
+    Topic { name: None, topic_id: id, ..missing("", codes::UNKNOWN_TOPIC_ID) }
+}
+
+pub(super) fn missing(name: &str, error_code: i16) -> Topic {
+    Topic {
+        error_code,
+        name: Some(StrBytes::from_string(name.to_owned())),
+        topic_id: TopicId::ZERO,
+        is_internal: false,
+        partitions: Vec::new(),
+        topic_authorized_operations: OPERATIONS_UNKNOWN,
+    }
+}
+
+/// Builds a Kafka topic id from the cluster id and the catalog's topic number, which is never 0 or
+/// reused.
+///
+/// A recreated topic therefore gets a new id, and ids differ between clusters.
+pub(super) fn topic_id<R: Rt>(front: &Frontend<R>, number: u64) -> TopicId {
+    let mut id = [0; 16];
+    id[..8].copy_from_slice(&front.core.identity.cluster_id.to_be_bytes());
+    id[8..].copy_from_slice(&number.to_be_bytes());
+    TopicId(id)
+}
+
+/// Converts a topic id to the type that `kafka_protocol` uses.
+pub(super) fn uuid(id: TopicId) -> Uuid {
+    Uuid::from_bytes(id.0)
+}
+
+/// Returns the catalog's number for a topic id; `None` if the id is from another cluster.
+pub(super) fn topic_number<R: Rt>(front: &Frontend<R>, id: TopicId) -> Option<u64> {
+    let number = u64::from_be_bytes(id.0[8..].try_into().expect("eight bytes"));
+    Some(number).filter(|number| topic_id(front, *number) == id)
+}
+
+fn describe<R: Rt>(front: &Frontend<R>, topic: &OurTopic) -> Topic {
+    let partition = |(n, p): (usize, &Ours)| {
+        let nodes: Vec<i32> = p.nodes().into_iter().map(broker_id).collect();
+        let (leader, term) = front.core.leader_and_term(p);
+        Partition {
+            error_code: codes::NONE,
+            partition_index: n as i32,
+            leader_id: broker_id(leader.0),
+            leader_epoch: epochs::to_wire(term.map(epoch_of)),
+            replica_nodes: nodes.clone(),
+            isr_nodes: nodes,
+            offline_replicas: Vec::new(),
+        }
+    };
+    Topic {
+        error_code: codes::NONE,
+        name: Some(StrBytes::from_string(topic.name.clone())),
+        topic_id: topic_id(front, topic.topic_id),
+        is_internal: topic.internal,
+        partitions: topic.partitions.iter().enumerate().map(partition).collect(),
+        topic_authorized_operations: OPERATIONS_UNKNOWN,
+    }
+}

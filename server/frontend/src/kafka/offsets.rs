@@ -1,0 +1,103 @@
+//! ListOffsets.
+
+use super::{
+    super::{Frontend, conn::Conn},
+    codes, decoded, epochs, respond,
+};
+use bytes::Bytes;
+use kafka_protocol::messages::{
+    ListOffsetsRequest, ListOffsetsResponse,
+    list_offsets_request::ListOffsetsPartition,
+    list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse},
+};
+use millpond_kafka::{Request, WireError};
+use millpond_metadata::security::acl::{Operation, ResourceType};
+use millpond_runtime::Rt;
+use millpond_wire::messages::{ListOffset, ListOffsets};
+use std::rc::Rc;
+
+/// The earliest local offset (KIP-405); equal to the earliest offset, since there is no tiered
+/// storage.
+const EARLIEST_LOCAL: i64 = -4;
+/// The last record in remote storage: there is none.
+const LATEST_TIERED: i64 = -5;
+const NEWEST: i64 = -3;
+const EARLIEST: i64 = -2;
+const LATEST: i64 = -1;
+/// First version whose response includes leader epochs.
+const EPOCHS_SINCE: i16 = 4;
+
+/// Handles ListOffsets. Any node serves all partitions, forwarding where needed.
+pub(super) async fn list<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
+    let mut req: ListOffsetsRequest = decoded(request)?;
+    let denied = front.remove_unauthorized(
+        conn,
+        (Operation::Describe, ResourceType::Topic),
+        &mut req.topics,
+        |topic| &topic.name,
+    );
+    let mut partitions = Vec::new();
+    for topic in &req.topics {
+        partitions.extend(topic.partitions.iter().map(|p| ListOffset {
+            topic: topic.name.to_string(),
+            partition: u32::try_from(p.partition_index).unwrap_or(u32::MAX),
+            time_ms: match p.timestamp {
+                EARLIEST_LOCAL => EARLIEST,
+                // Look up the end only to check the partition; no offset is returned below.
+                LATEST_TIERED => LATEST,
+                time_ms => time_ms,
+            },
+            committed: req.isolation_level != 0,
+            leader_epoch: epochs::from_wire(p.current_leader_epoch),
+        }));
+    }
+    let reply = front.core.list_offsets(ListOffsets { partitions }, true).await;
+    let (results, failure) = match reply {
+        Ok(reply) => (reply.results, codes::NONE),
+        Err(failure) => (Vec::new(), codes::of(&failure)),
+    };
+    let mut results = results.into_iter();
+    let mut partition = |index: i32, timestamp: i64| {
+        let result = results.next();
+        let failed = result.as_ref().and_then(|r| r.failure.as_ref()).map_or(failure, codes::of);
+        // Like Kafka, return no offset if the lookup needs a record and none was found.
+        let needs_record = timestamp >= 0 || matches!(timestamp, NEWEST | LATEST_TIERED);
+        let found = result.filter(|r| failed == codes::NONE && (!needs_record || r.time_ms >= 0));
+        let entry = ListOffsetsPartitionResponse::default()
+            .with_partition_index(index)
+            .with_error_code(failed);
+        let epoch = found
+            .as_ref()
+            .and_then(|r| r.leader_epoch)
+            .filter(|_| request.header.version >= EPOCHS_SINCE);
+        let entry = entry.with_leader_epoch(epochs::to_wire(epoch));
+        entry
+            .with_timestamp(found.as_ref().map_or(-1, |r| r.time_ms))
+            .with_offset(found.map_or(-1, |r| r.offset as i64))
+    };
+    let topics = req.topics.into_iter().map(|topic| {
+        let partitions =
+            topic.partitions.iter().map(|p| partition(p.partition_index, p.timestamp)).collect();
+        ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions)
+    });
+    let denied = denied.into_iter().map(|topic| {
+        let partition = |p: &ListOffsetsPartition| {
+            let refused = ListOffsetsPartitionResponse::default()
+                .with_partition_index(p.partition_index)
+                .with_leader_epoch(-1);
+            refused
+                .with_error_code(codes::TOPIC_AUTHORIZATION_FAILED)
+                .with_timestamp(-1)
+                .with_offset(-1)
+        };
+        ListOffsetsTopicResponse::default()
+            .with_name(topic.name)
+            .with_partitions(topic.partitions.iter().map(partition).collect())
+    });
+    let response = ListOffsetsResponse::default().with_topics(topics.chain(denied).collect());
+    respond(request, &response)
+}

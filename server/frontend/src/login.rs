@@ -1,0 +1,204 @@
+//! SASL authentication for both protocols: SCRAM, or PLAIN on encrypted Kafka connections.
+//!
+//! ```text
+//!   Initial ──choose──▶ Chosen ──advance──▶ Challenged ──advance──▶ Done     Refused is final
+//! ```
+//!
+//! With `--authenticate`, no other request is served before authentication completes.
+
+use crate::{Frontend, conn::Conn};
+use millpond_metadata::security::{
+    self, Credential, FakeCredentials, Mechanism, Scram, ScramError,
+};
+use millpond_runtime::{Rt, TransportSecurity};
+use std::collections::BTreeMap;
+
+/// SASL name of the PLAIN mechanism.
+pub(crate) const PLAIN: &str = "PLAIN";
+
+/// Authentication state of a connection.
+#[derive(Debug, Default)]
+pub(crate) enum Login {
+    /// Authentication has not started.
+    #[default]
+    Initial,
+    /// The client has chosen a mechanism.
+    Chosen(SaslMechanism),
+    /// A SCRAM challenge has been sent.
+    Challenged(Box<Scram>),
+    /// Authentication failed.
+    Refused,
+    /// Authentication succeeded.
+    Done,
+}
+
+/// A SASL mechanism.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SaslMechanism {
+    /// PLAIN: the client sends its password.
+    Plain,
+    /// SCRAM: the client proves that it knows the password.
+    Scram(Mechanism),
+}
+
+impl SaslMechanism {
+    /// Returns the SASL name.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Plain => PLAIN,
+            Self::Scram(mechanism) => mechanism.name(),
+        }
+    }
+
+    /// Returns the mechanisms available on a connection. PLAIN requires TLS.
+    pub(crate) fn all<R: Rt>(conn: &Conn<R>) -> impl Iterator<Item = Self> + use<R> {
+        let plain =
+            (conn.transport_security.get() != TransportSecurity::Plain).then_some(Self::Plain);
+        Mechanism::ALL.into_iter().map(Self::Scram).chain(plain)
+    }
+}
+
+/// Error of an authentication step.
+#[derive(Debug)]
+pub(crate) enum LoginError {
+    /// No mechanism was chosen, or the exchange has already ended.
+    IllegalState,
+    /// The credentials are wrong or the message is malformed.
+    Refused(ScramError),
+}
+
+impl From<ScramError> for LoginError {
+    fn from(refused: ScramError) -> Self {
+        Self::Refused(refused)
+    }
+}
+
+/// Selects the mechanism. Returns false if it is not available.
+pub(crate) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
+    let chosen = SaslMechanism::all(conn).find(|way| way.name() == name);
+    if let Some(way) = chosen
+        && !matches!(&*conn.login.borrow(), Login::Refused)
+    {
+        conn.login.replace(Login::Chosen(way));
+    }
+    chosen.is_some()
+}
+
+/// Processes one authentication message and returns the server's response.
+pub(crate) async fn advance<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    message: &[u8],
+) -> Result<Vec<u8>, LoginError> {
+    let step = match conn.login.replace(Login::Refused) {
+        Login::Chosen(SaslMechanism::Scram(mechanism)) => begin(front, mechanism, message),
+        Login::Challenged(scram) => {
+            scram.finish(message).map(|(user, response)| Step::Authenticated(user, response))
+        }
+        Login::Chosen(SaslMechanism::Plain) => {
+            plain(front, message).await.map(|user| Step::Authenticated(user, Vec::new()))
+        }
+        Login::Initial | Login::Refused | Login::Done => return Err(LoginError::IllegalState),
+    };
+    match step {
+        Ok(Step::Challenge(scram, response)) => {
+            conn.login.replace(Login::Challenged(scram));
+            Ok(response)
+        }
+        Ok(Step::Authenticated(user, response)) => {
+            tracing::debug!(peer = %conn.peer, user, "client authenticated");
+            conn.set_user(&user);
+            Ok(response)
+        }
+        Err(refused) => {
+            front.core.counters.borrow_mut().logins_refused += 1;
+            tracing::info!(peer = %conn.peer, client = &*conn.client(), %refused, "client authentication failed");
+            Err(refused.into())
+        }
+    }
+}
+
+/// Result of one successful step.
+enum Step {
+    /// The exchange continues with this challenge.
+    Challenge(Box<Scram>, Vec<u8>),
+    /// The user is authenticated; holds the user name and the server's final message.
+    Authenticated(String, Vec<u8>),
+}
+
+fn begin<R: Rt>(
+    front: &Frontend<R>,
+    mechanism: Mechanism,
+    message: &[u8],
+) -> Result<Step, ScramError> {
+    let catalog = front.core.catalog.borrow();
+    let find = |user: &str| catalog.credential(user, mechanism).cloned();
+    let (scram, response) = Scram::begin(
+        mechanism,
+        message,
+        &security::nonce(),
+        &fake_credentials(front, mechanism),
+        find,
+    )?;
+    Ok(Step::Challenge(Box::new(scram), response))
+}
+
+/// Returns the source of fake credentials for unknown users, with iteration counts taken from real
+/// ones.
+fn fake_credentials<R: Rt>(front: &Frontend<R>, mechanism: Mechanism) -> FakeCredentials {
+    let catalog = front.core.catalog.borrow();
+    front.core.config.fake_credentials.with_iterations(
+        catalog
+            .users()
+            .filter_map(|(_, kept)| kept.get(&mechanism))
+            .map(|credential| credential.iterations),
+    )
+}
+
+/// Checks a PLAIN password (RFC 4616), taking equally long for unknown users.
+async fn plain<R: Rt>(front: &Frontend<R>, message: &[u8]) -> Result<String, ScramError> {
+    let text =
+        std::str::from_utf8(message).map_err(|_| ScramError::Malformed("it is not UTF-8"))?;
+    let mut parts = text.split('\0');
+    let (Some(acts_for), Some(user), Some(password), None) =
+        (parts.next(), parts.next(), parts.next(), parts.next())
+    else {
+        return Err(ScramError::Malformed("expected three fields separated by zero bytes"));
+    };
+    if !acts_for.is_empty() && acts_for != user {
+        return Err(ScramError::OtherUser);
+    }
+    if user.is_empty()
+        || user.len() > security::USER_BYTES_MAX
+        || password.len() > security::PASSWORD_BYTES_MAX
+    {
+        return Err(ScramError::InvalidCredentials);
+    }
+    let (mechanism, credential, known) = credential_or_fake(front, user);
+    let password = password.to_owned();
+    let check = move || security::check_password(&credential, mechanism, password.as_bytes());
+    // Treat a panic in the job as a wrong password.
+    let right = front.core.rt.offload("check a password", check).await.unwrap_or(false);
+    if right && known { Ok(user.to_owned()) } else { Err(ScramError::InvalidCredentials) }
+}
+
+/// Returns a user's mechanism and credential, or fake ones, and whether the user exists.
+fn credential_or_fake<R: Rt>(front: &Frontend<R>, user: &str) -> (Mechanism, Credential, bool) {
+    let catalog = front.core.catalog.borrow();
+    let found = Mechanism::ALL.into_iter().find_map(|mechanism| {
+        Some((mechanism, catalog.credential(user, mechanism)?.clone(), true))
+    });
+    found.unwrap_or_else(|| {
+        // Use the mechanism of a real user, so that timing does not reveal whether this one exists.
+        let preferred = |kept: &BTreeMap<Mechanism, Credential>| {
+            Mechanism::ALL.into_iter().find(|mechanism| kept.contains_key(mechanism))
+        };
+        let mechanisms: Vec<Mechanism> =
+            catalog.users().filter_map(|(_, kept)| preferred(kept)).collect();
+        let pick = front.core.config.fake_credentials.keyed_hash(&format!("mechanism {user}"))
+            as usize
+            % mechanisms.len().max(1);
+        let mechanism = mechanisms.get(pick).copied().unwrap_or(Mechanism::ScramSha512);
+        (mechanism, fake_credentials(front, mechanism).credential(mechanism, user), false)
+    })
+}

@@ -1,0 +1,321 @@
+//! The reading half of a connection: bytes to frames, frames to [`dispatch`].
+
+use crate::{
+    Frontend, LEN_BYTES,
+    conn::{Conn, PendingResponse, Protocol},
+    dispatch::{Flow, dispatch, may_be_node, refusal},
+    kafka,
+    receive_buffer::ReceiveBuffer,
+};
+use bytes::BytesMut;
+use millpond_metadata::catalog::{DiskGeneration, LogDirId};
+use millpond_node::shared::ForeignContact;
+use millpond_raft::{LinkError, wire::Handshake};
+use millpond_runtime::{ConnRead, Rt};
+use millpond_wire::{
+    frame::{Decoder, HEAD_BYTES},
+    messages::Kind,
+};
+use std::{rc::Rc, time::Duration};
+
+/// Maximum time to discard input after the last response. Closing a socket with unread bytes sends
+/// a reset, which can overtake the response.
+const LINGER: Duration = Duration::from_secs(1);
+/// Bytes thrown away at a time.
+const LINGER_BYTES: usize = 16 * 1024;
+
+/// How reading ended.
+enum End {
+    /// The client closed its side.
+    Eof,
+    /// The connection broke, or was killed.
+    Broken,
+    /// Stop reading and send a final error response.
+    Refused(Box<FinalResponse>),
+    /// Stop reading; queued responses are still sent.
+    Ended,
+    /// The node stops.
+    Stopping,
+    /// The connection is a Raft link from a peer; holds the bytes received so far.
+    Peer(BytesMut),
+}
+
+/// The final response: its kind and frame.
+type FinalResponse = (Kind, bytes::Bytes);
+
+/// Reads until the client or the node ends it.
+pub(crate) async fn run<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    mut socket: <R::Conn as millpond_runtime::Conn>::Read,
+) {
+    let end = read(front, conn, &mut socket).await;
+    conn.partial.set((0, 0));
+    conn.receiving.set(0);
+    match end {
+        End::Eof => {}
+        End::Peer(buf) => serve_raft_link(front, conn, &mut socket, buf).await,
+        End::Broken => conn.kill(),
+        End::Ended => {
+            front.core.counters.borrow_mut().connections_refused += 1;
+            conn.lingering.set(true);
+        }
+        End::Stopping => conn.lingering.set(true),
+        End::Refused(last) => {
+            front.core.counters.borrow_mut().connections_refused += 1;
+            conn.lingering.set(true);
+            conn.push(PendingResponse::Ready {
+                kind: last.0.into(),
+                began: front.core.rt.mono(),
+                frame: last.1,
+            });
+        }
+    }
+    conn.ended.set(true);
+    conn.work.set();
+    if conn.lingering.get() {
+        linger(front, conn, &mut socket).await;
+        conn.lingering.set(false);
+        conn.lingered.set();
+    }
+}
+
+async fn read<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    socket: &mut impl ConnRead,
+) -> End {
+    let core = &front.core;
+    let mut receive = ReceiveBuffer::new();
+    loop {
+        if let Err(end) = dispatch_frames(front, conn, &mut receive).await {
+            return end;
+        }
+        if core.stopping.get() {
+            return End::Stopping;
+        }
+        let now = core.rt.mono();
+        let throttled_until = conn.throttled_until.get();
+        if throttled_until > now {
+            core.rt.sleep(Duration::from_nanos(throttled_until - now)).await;
+        }
+        conn.charged.set(receive.is_charged());
+        reserve_buffer(front, conn, &mut receive).await;
+        if conn.dead.get() {
+            return End::Broken;
+        }
+        conn.has_large_buffer.set(receive.is_large());
+        conn.charged.set(receive.is_charged());
+        if let (began @ 1.., len) = conn.partial.get() {
+            // Time spent not reading does not count against the frame's deadline.
+            conn.partial.set((began + (core.rt.mono() - now), len));
+        }
+        conn.receiving.set(core.rt.mono().max(1));
+        let spare = receive.buf.capacity() - receive.buf.len();
+        let received = async { Some(socket.recv(&mut receive.buf).await) };
+        let woken = async {
+            conn.wake_reader.wait().await;
+            None
+        };
+        let received = futures_lite::future::or(received, woken).await;
+        conn.receiving.set(0);
+        match received {
+            _ if conn.dead.get() => return End::Broken,
+            Some(Ok(0)) => return End::Eof,
+            Some(Ok(n)) => {
+                core.counters.borrow_mut().bytes_in += n as u64;
+                receive.adapt(n, spare);
+            }
+            Some(Err(error)) => {
+                tracing::debug!(peer = %conn.peer, %error, "a connection broke");
+                return End::Broken;
+            }
+            None => receive.shrink(),
+        }
+    }
+}
+
+/// Reserves buffer capacity for the next read, waiting until memory is available or the connection
+/// is dead.
+async fn reserve_buffer<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    receive: &mut ReceiveBuffer,
+) {
+    loop {
+        let made = async {
+            receive.reserve(front).await;
+            true
+        };
+        let woken = async {
+            conn.wake_reader.wait().await;
+            false
+        };
+        if futures_lite::future::or(made, woken).await || conn.dead.get() {
+            return;
+        }
+    }
+}
+
+/// Dispatches all complete frames.
+async fn dispatch_frames<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    receive: &mut ReceiveBuffer,
+) -> Result<(), End> {
+    let now = front.core.rt.mono();
+    let mut took = false;
+    loop {
+        let decoder = Decoder { frame_bytes_max: front.frame_bytes_max_of(conn) };
+        if !conn.handshake_done.get() && receive.buf.starts_with(&millpond_raft::wire::MAGIC) {
+            if may_be_node(front, conn) {
+                return Err(End::Peer(receive.buf.split()));
+            }
+            tracing::warn!(peer = %conn.peer, "closing connection: Raft link without a node certificate");
+            return Err(End::Ended);
+        }
+        if receive.protocol.is_none() {
+            receive.protocol = detect_protocol(&receive.buf);
+        }
+        let len = receive.partial();
+        // A frame that is still arriving is not given to the decoder, which would reserve memory
+        // for it uncharged.
+        let arriving = len > receive.buf.len() && len <= LEN_BYTES + decoder.frame_bytes_max;
+        if arriving || receive.buf.len() < HEAD_BYTES.min(len) {
+            let (began, _) = conn.partial.get();
+            let is_new = took || began == 0;
+            let began = if is_new { now.max(1) } else { began };
+            if is_new {
+                receive.began = began;
+            }
+            conn.partial.set(if receive.buf.is_empty() { (0, 0) } else { (began, len) });
+            return Ok(());
+        }
+        if receive.protocol == Some(Protocol::Kafka) {
+            match kafka::dispatch_frame(front, conn, receive, now).await {
+                Ok(true) => took = true,
+                Ok(false) => {
+                    conn.partial.set((0, 0));
+                    return Ok(());
+                }
+                Err(error) => {
+                    tracing::info!(peer = %conn.peer, client = &*conn.client(), %error, "closing connection: invalid Kafka request");
+                    return Err(End::Ended);
+                }
+            }
+            conn.wait_for_capacity(now, |conn| !conn.is_full()).await;
+            if conn.dead.get() {
+                return Err(End::Broken);
+            }
+            continue;
+        }
+        match decoder.decode(&mut receive.buf) {
+            Ok(None) => {
+                conn.partial.set((0, 0));
+                return Ok(());
+            }
+            Ok(Some(frame)) => {
+                took = true;
+                if let Flow::Refuse(kind, last) =
+                    dispatch(front, conn, frame, now, receive.size()).await
+                {
+                    return Err(End::Refused(Box::new((kind, last))));
+                }
+            }
+            Err(error) => {
+                tracing::info!(peer = %conn.peer, client = &*conn.client(), %error, "closing connection: invalid native protocol frame");
+                return Err(End::Refused(Box::new((Kind::Unknown, refusal(&receive.buf, &error)))));
+            }
+        }
+        conn.wait_for_capacity(now, |conn| !conn.is_full()).await;
+        if conn.dead.get() {
+            return Err(End::Broken);
+        }
+    }
+}
+
+/// Detects the protocol from a connection's first bytes.
+///
+/// A native connection starts with a Hello, whose kind is 1, little-endian. A Kafka request has a
+/// big-endian length below 16 MiB and, in place of the kind, a big-endian API key below 256.
+/// Anything else is treated as native.
+fn detect_protocol(buf: &BytesMut) -> Option<Protocol> {
+    let [len @ .., high, low] = *buf.first_chunk::<{ LEN_BYTES + 2 }>()?;
+    let len = u32::from_be_bytes(len);
+    let is_kafka =
+        (kafka::REQUEST_BYTES_MIN..1 << 24).contains(&len) && high == 0 && kafka::is_known(low);
+    Some(if is_kafka { Protocol::Kafka } else { Protocol::Native })
+}
+
+/// Receives Raft messages from a peer until the link closes.
+async fn serve_raft_link<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    socket: &mut impl ConnRead,
+    buf: BytesMut,
+) {
+    let core = &front.core;
+    conn.handshake_done.set(true);
+    conn.partial.set((0, 0));
+    let driver = |handshake: &Handshake| {
+        if handshake.cluster != core.identity.cluster_id {
+            let (from, to) = (handshake.from.0, handshake.to.0);
+            core.shared.record_foreign_contact(ForeignContact {
+                cluster: handshake.cluster,
+                from,
+                to,
+                peer: conn.peer.ip().to_string(),
+            });
+        }
+        let generation =
+            DiskGeneration { count: handshake.disk_generation, start: handshake.start };
+        let log_dir = LogDirId(u16::try_from(handshake.log_dir).ok()?);
+        core.check_disk_generation(handshake.from, generation)
+            .then(|| core.drivers.get(&log_dir).cloned())
+            .flatten()
+    };
+    let me = millpond_runtime::NodeId(core.identity.node_id);
+    let welcome = async |frame| {
+        conn.push(PendingResponse::Ready {
+            kind: Kind::Hello.into(),
+            began: core.rt.mono(),
+            frame,
+        });
+        Ok(())
+    };
+    let served = async {
+        millpond_raft::accept(socket, welcome, buf, (core.identity.cluster_id, me), driver).await
+    };
+    let ended = async {
+        while !core.stopping.get() && !conn.dead.get() {
+            conn.wake_reader.wait().await;
+        }
+        Ok(())
+    };
+    match futures_lite::future::or(served, ended).await {
+        Ok(()) => conn.kill(),
+        Err(error) => {
+            tracing::debug!(peer = %conn.peer, %error, "a connection of another node ended");
+            // Linger so that the peer receives the error, if one was sent.
+            if matches!(error, LinkError::Wire(_)) { conn.lingering.set(true) } else { conn.kill() }
+        }
+    }
+}
+
+/// Discards input until the client closes or [`LINGER`] expires.
+async fn linger<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, socket: &mut impl ConnRead) {
+    let rt = &front.core.rt;
+    let mut thrown = BytesMut::with_capacity(LINGER_BYTES);
+    let throw = async {
+        while !conn.dead.get() {
+            thrown.clear();
+            thrown.reserve(LINGER_BYTES);
+            match socket.recv(&mut thrown).await {
+                Ok(n) if n > 0 => {}
+                _ => return,
+            }
+        }
+    };
+    // Timing out is the usual outcome.
+    let _ = millpond_runtime::rt::timeout(rt, LINGER, throw).await;
+}

@@ -1,0 +1,405 @@
+//! The writing half of a connection: sends responses in request order, batching those that are
+//! ready.
+//!
+//! Closing the connection interrupts any wait of the writer, except for requests that change state.
+//! Those run to completion so that their memory stays accounted for.
+//!
+//! Replay responses are sent in the background scheduling class. The writer moves to a new task in
+//! that class, and back for other responses.
+
+use crate::{
+    Frontend,
+    conn::{Conn, DeferredRequest, Outcomes, PendingResponse, ProduceContext},
+    kafka,
+    requests::{Reply, estimate_memory, execute},
+};
+use bytes::{Bytes, BytesMut};
+use millpond_kafka::versions;
+use millpond_node::{budget::MemoryPermit, metrics::RequestKind};
+use millpond_runtime::{ConnWrite, IoError, Nanos, Rt, SchedulingClass};
+use millpond_wire::{
+    frame::{Flags, encode_as_is, encode_into},
+    messages::{Code, Kind, ProduceReply},
+};
+use std::{future::Future, rc::Rc, time::Duration};
+
+/// Maximum size of a batch of small responses, in bytes.
+const COALESCE_BYTES: usize = 64 * 1024;
+/// Maximum bytes per send call. A client that reads one chunk within the deadline is not stalled;
+/// slow clients get smaller chunks.
+const CHUNK_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES_MIN: usize = 16 * 1024;
+/// Delay before the next request after a fetch returned early for lack of memory.
+const EARLY_RETURN_BACKOFF: Duration = Duration::from_millis(250);
+/// An idle connection keeps no larger buffer than this, in bytes.
+const KEPT_BYTES: usize = 1024;
+
+/// Maximum capacity retained for the list of completed requests.
+const COMPLETED_KEPT: usize = 16;
+
+/// Responses collected for the next send.
+#[derive(Default)]
+struct Outbox {
+    /// Concatenated small responses, sent after `pieces`.
+    small: BytesMut,
+    pieces: Vec<Bytes>,
+    /// Kind and start time of the requests that this send completes.
+    completed: Vec<(RequestKind, Nanos)>,
+    /// Whether it includes a fetch that returned early for lack of memory.
+    returned_early: bool,
+    /// Whether it includes a replay response.
+    replay: bool,
+    /// Memory of the pieces.
+    memory: Vec<MemoryPermit>,
+}
+
+/// Writer state, passed to a new task when the scheduling class changes.
+pub(crate) struct Writer<W> {
+    socket: W,
+    out: Outbox,
+    class: SchedulingClass,
+}
+
+impl<W> Writer<W> {
+    /// Creates a writer in the foreground scheduling class.
+    pub(crate) fn new(socket: W) -> Self {
+        Self { socket, out: Outbox::default(), class: SchedulingClass::Serve }
+    }
+
+    /// The scheduling class to run in.
+    pub(crate) fn class(&self) -> SchedulingClass {
+        self.class
+    }
+}
+
+/// Writes until the last response is sent. Returns the writer if it must continue in another
+/// scheduling class.
+pub(crate) async fn run<R: Rt, W: ConnWrite>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    mut writer: Writer<W>,
+) -> Option<Writer<W>> {
+    match write(front, conn, &mut writer).await {
+        Ok(Done::SwitchClass) => return Some(writer),
+        Ok(Done::AllSent) => {
+            conn.sending.set(0);
+            if conn.lingering.get() {
+                // Stop lingering if the connection is killed.
+                let _ = unless_killed(conn, conn.lingered.wait()).await;
+            }
+        }
+        Err(Ended::Killed) => {}
+        Err(Ended::Broken(error)) => {
+            tracing::debug!(peer = %conn.peer, %error, "a connection broke")
+        }
+    }
+    conn.sending.set(0);
+    writer.socket.shutdown();
+    conn.dead.set(true);
+    conn.wake_reader.set();
+    // Appended batches stay appended; only their responses are dropped.
+    let unsent = std::mem::take(&mut *conn.responses.borrow_mut());
+    drop(unsent);
+    None
+}
+
+/// Reason for a writer task to end normally.
+enum Done {
+    /// The queue is empty and the reader has ended.
+    AllSent,
+    /// The next send belongs to another scheduling class.
+    SwitchClass,
+}
+
+/// Reason for a writer to end abnormally.
+enum Ended {
+    /// Closed by a timeout, the reader or shutdown.
+    Killed,
+    /// A network error.
+    Broken(IoError),
+}
+
+/// Runs `work`, cancelling it if the connection is killed.
+async fn unless_killed<R: Rt, T>(
+    conn: &Conn<R>,
+    work: impl Future<Output = T>,
+) -> Result<T, Ended> {
+    let killed = async {
+        conn.killed.wait().await;
+        Err(Ended::Killed)
+    };
+    if conn.dead.get() {
+        Err(Ended::Killed)
+    } else {
+        futures_lite::future::or(async { Ok(work.await) }, killed).await
+    }
+}
+
+async fn write<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    writer: &mut Writer<impl ConnWrite>,
+) -> Result<Done, Ended> {
+    let Writer { socket, out, class } = writer;
+    loop {
+        while out.small.len() < COALESCE_BYTES
+            && let Some(response) = next_ready(conn)
+        {
+            put_ready(front, response, out);
+        }
+        if !out.is_empty() {
+            let wanted =
+                if out.replay { SchedulingClass::Background } else { SchedulingClass::Serve };
+            if std::mem::replace(class, wanted) != wanted {
+                return Ok(Done::SwitchClass);
+            }
+            let back_off = std::mem::take(&mut out.returned_early);
+            out.replay = false;
+            unless_killed(conn, send(front, conn, socket, out)).await?.map_err(Ended::Broken)?;
+            if back_off && !front.core.stopping.get() {
+                unless_killed(conn, front.core.rt.sleep(EARLY_RETURN_BACKOFF)).await?;
+            }
+            continue;
+        }
+        match conn.pop() {
+            None if conn.ended.get() => return Ok(Done::AllSent),
+            None => unless_killed(conn, conn.work.wait()).await?,
+            Some(PendingResponse::Produced { context, began, mut outcomes, permit }) => {
+                for outcome in outcomes.each() {
+                    unless_killed(conn, outcome.wait()).await?;
+                }
+                put_ready(
+                    front,
+                    PendingResponse::Produced { context, began, outcomes, permit },
+                    out,
+                );
+            }
+            Some(PendingResponse::Deferred { request: deferred, began, permit }) => {
+                execute_deferred(front, conn, (deferred, permit), began, out).await?
+            }
+            Some(ready @ PendingResponse::Ready { .. }) => put_ready(front, ready, out),
+        }
+    }
+}
+
+/// Executes a deferred request and adds its response to the outbox.
+async fn execute_deferred<R: Rt>(
+    front: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    (deferred, permit): (DeferredRequest, Option<MemoryPermit>),
+    began: Nanos,
+    out: &mut Outbox,
+) -> Result<(), Ended> {
+    match deferred {
+        DeferredRequest::Native { correlation, kind, meta } => {
+            let estimate = estimate_memory(front, kind, &meta);
+            let mut request_permit =
+                unless_killed(conn, front.core.requests.take(estimate)).await?;
+            let work = Box::pin(execute(front, conn, kind, (meta, permit), &mut request_permit));
+            // These can wait long and change no state, so they are safe to cancel.
+            let reply = if matches!(kind, Kind::Fetch | Kind::Login) {
+                unless_killed(conn, work).await?
+            } else {
+                work.await
+            };
+            conn.finish_deferred();
+            put_reply(front, (kind, correlation, began), reply, out);
+            out.memory
+                .push(front.core.requests.shrink_to_response(request_permit, out.small.len()));
+        }
+        DeferredRequest::Kafka(request) => {
+            let (kind, estimate, waits) = (
+                RequestKind::Kafka(request.api),
+                kafka::estimate_memory(front, conn, &request),
+                kafka::waits(&request),
+            );
+            let mut request_permit =
+                unless_killed(conn, front.core.requests.take(estimate)).await?;
+            let work = Box::pin(kafka::execute(front, conn, *request, &mut request_permit));
+            let reply = if waits { unless_killed(conn, work).await? } else { work.await };
+            drop(permit);
+            conn.finish_deferred();
+            out.completed.push((kind, began));
+            let Some(reply) = reply else { return Err(Ended::Killed) };
+            let bytes = reply.pieces.iter().map(Bytes::len).sum::<usize>();
+            out.close_small();
+            out.pieces.extend(reply.pieces);
+            out.memory.extend(reply.memory);
+            out.returned_early |= reply.returned_early;
+            out.memory.push(
+                front
+                    .core
+                    .requests
+                    .shrink_to_response(request_permit, bytes.saturating_sub(reply.record_bytes)),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Dequeues the next response if it is ready.
+fn next_ready<R: Rt>(conn: &Conn<R>) -> Option<PendingResponse<R>> {
+    let ready = match conn.responses.borrow().front()? {
+        PendingResponse::Ready { .. } => true,
+        PendingResponse::Produced { outcomes, .. } => outcomes.is_ready(),
+        PendingResponse::Deferred { .. } => false,
+    };
+    if ready { conn.pop() } else { None }
+}
+
+fn put_ready<R: Rt>(front: &Frontend<R>, response: PendingResponse<R>, out: &mut Outbox) {
+    match response {
+        PendingResponse::Ready { kind, began, frame } => {
+            out.small.extend_from_slice(&frame);
+            out.completed.push((kind, began));
+        }
+        PendingResponse::Produced { context, began, outcomes, permit } => {
+            let results = match outcomes {
+                Outcomes::One(one) => vec![one.into_result()],
+                Outcomes::Many(many) => many.into_iter().map(|one| one.into_result()).collect(),
+            };
+            let failures = results.iter().filter_map(|r| r.failure.as_ref());
+            failures.for_each(|f| front.core.counters.borrow_mut().count_error(f.code()));
+            let kind = match context {
+                ProduceContext::Native { correlation, throttle_ms } => {
+                    let reply = ProduceReply { results, throttle_ms };
+                    encode_into(
+                        &mut out.small,
+                        Kind::Produce,
+                        Flags::REPLY,
+                        correlation,
+                        &reply,
+                        0,
+                    );
+                    Kind::Produce.into()
+                }
+                ProduceContext::Kafka(context) => {
+                    context
+                        .encode(front, &results)
+                        .iter()
+                        .for_each(|piece| out.small.extend_from_slice(piece));
+                    RequestKind::Kafka(&versions::PRODUCE)
+                }
+            };
+            out.memory.extend(permit);
+            out.completed.push((kind, began));
+        }
+        PendingResponse::Deferred { .. } => {
+            unreachable!("a deferred request is executed before its response is encoded")
+        }
+    }
+}
+
+fn put_reply<R: Rt>(
+    front: &Frontend<R>,
+    (kind, correlation, began): (Kind, u64, Nanos),
+    reply: Reply,
+    out: &mut Outbox,
+) {
+    out.completed.push((kind.into(), began));
+    match reply {
+        Reply::Message(encode) => encode(&mut out.small, correlation),
+        Reply::Failure(failure) => {
+            front.core.counters.borrow_mut().count_error(failure.code());
+            if failure.code() == Code::Internal {
+                tracing::error!(?kind, failure.message, "request failed with an internal error");
+            }
+            encode_into(&mut out.small, kind, Flags::FAILURE, correlation, &failure, 0);
+        }
+        Reply::Forwarded(frame) => {
+            encode_as_is(&mut out.small, kind, frame.flags, correlation, &frame.meta);
+        }
+        Reply::Fetched(fetched) => {
+            let failures = fetched.reply.partitions.iter().filter_map(|p| p.failure.as_ref());
+            failures.for_each(|f| front.core.counters.borrow_mut().count_error(f.code()));
+            front.core.counters.borrow_mut().records_out += fetched.records;
+            encode_into(
+                &mut out.small,
+                kind,
+                Flags::REPLY,
+                correlation,
+                &fetched.reply,
+                fetched.bytes,
+            );
+            out.close_small();
+            out.pieces.extend(fetched.batches);
+            out.memory.extend(fetched.memory);
+            out.returned_early = fetched.returned_early;
+            out.replay = fetched.replay;
+        }
+    }
+}
+
+impl Outbox {
+    fn is_empty(&self) -> bool {
+        self.small.is_empty() && self.pieces.is_empty()
+    }
+
+    fn close_small(&mut self) {
+        if !self.small.is_empty() {
+            self.pieces.push(self.small.split().freeze());
+        }
+    }
+}
+
+async fn send<R: Rt>(
+    front: &Frontend<R>,
+    conn: &Conn<R>,
+    socket: &mut impl ConnWrite,
+    out: &mut Outbox,
+) -> Result<(), IoError> {
+    out.close_small();
+    let rt = &front.core.rt;
+    let bytes: usize = out.pieces.iter().map(Bytes::len).sum();
+    let began = rt.mono().max(1);
+    conn.sending.set(began);
+    let chunk = (conn.fetch_bytes() / 4).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES);
+    if bytes <= chunk {
+        socket.send(&out.pieces).await?;
+    } else {
+        for chunk in chunks(std::mem::take(&mut out.pieces), chunk) {
+            conn.sending.set(rt.mono().max(1));
+            socket.send(&chunk).await?;
+            // Sends to a fast reader never block, so yield to other tasks.
+            rt.yield_now().await;
+        }
+    }
+    let now = rt.mono();
+    conn.sending.set(0);
+    conn.record_send(bytes, now.saturating_sub(began));
+    out.pieces.clear();
+    out.memory.clear();
+    conn.sent();
+    if out.small.capacity() > KEPT_BYTES {
+        out.small = BytesMut::new();
+    }
+    let mut counters = front.core.counters.borrow_mut();
+    counters.bytes_out += bytes as u64;
+    for (kind, began) in out.completed.drain(..) {
+        counters.count_request(kind, now.saturating_sub(began));
+    }
+    if out.completed.capacity() > COMPLETED_KEPT {
+        out.completed = Vec::new();
+    }
+    Ok(())
+}
+
+/// Groups pieces into chunks of at most `most` bytes, splitting where necessary.
+fn chunks(pieces: Vec<Bytes>, most: usize) -> impl Iterator<Item = Vec<Bytes>> {
+    let mut pieces = pieces.into_iter();
+    let mut rest: Option<Bytes> = None;
+    std::iter::from_fn(move || {
+        let mut chunk = Vec::new();
+        let mut left = most;
+        while left > 0
+            && let Some(mut piece) = rest.take().or_else(|| pieces.next())
+        {
+            if piece.len() > left {
+                rest = Some(piece.split_off(left));
+            }
+            left -= piece.len();
+            chunk.push(piece);
+        }
+        (!chunk.is_empty()).then_some(chunk)
+    })
+}

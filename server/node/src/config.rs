@@ -1,0 +1,253 @@
+//! Node configuration and the memory plan derived from it, identical on all cores.
+
+use millpond_coordinator::Retention;
+use millpond_log::LogConfig;
+use millpond_metadata::{
+    catalog::PARTITIONS_DEFAULT,
+    security::{FakeCredentials, PrincipalRules},
+};
+use millpond_raft::RaftConfig;
+use millpond_runtime::{limits::FRAME_BYTES_MAX, sys, tls::SESSION_BYTES};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
+
+/// Minimum memory per core, in bytes.
+pub const MEMORY_PER_CORE_MIN: usize = 64 << 20;
+/// Default size limit of a fetch, in bytes.
+pub const FETCH_BYTES_DEFAULT: usize = 1 << 20;
+/// Maximum size of a fetch, in bytes; a single batch may exceed it.
+pub const FETCH_BYTES_MAX: usize = 8 << 20;
+/// Divisor of the process's open file limit that gives the budget for open segments of all log
+/// directories.
+const OPEN_SEGMENTS_PART: u64 = 4;
+/// Maximum open segments per log directory. Large enough that a thousand active partitions need no
+/// reopen per write.
+const OPEN_SEGMENTS_MAX: u64 = 4096;
+/// Open files per log directory besides cached segments: journal files and segments being written,
+/// compacted or deleted.
+const OTHER_FILES_PER_LOG_DIR: usize = 64;
+/// File descriptors outside log directories: rings, HTTP, connections between nodes.
+const OTHER_FILES: usize = 256;
+/// Connections allowed per core however low the open file limit is.
+const CONNECTIONS_MIN: usize = 16;
+/// Longest wait of a fetch, in ms.
+pub const FETCH_WAIT_MS_MAX: u32 = 60_000;
+
+/// Startup configuration of a node, shared by all its cores.
+#[derive(Clone, Debug)]
+pub struct NodeConfig {
+    /// The data directory.
+    pub data: PathBuf,
+    /// Listen address shared by all cores. Core N also listens on this port + 1 + N; with port 0
+    /// the system picks all ports.
+    pub listen: SocketAddr,
+    /// Host name advertised to clients.
+    pub advertise: String,
+    /// Settings template for each log directory; ids, the directory's number and its memory and
+    /// open file limits are filled in.
+    pub log: LogConfig,
+    /// Raft settings.
+    pub raft: RaftConfig,
+    /// IP address at which peers reach this node.
+    pub ip: IpAddr,
+    /// Whether connections use TLS. Peers must then present a certificate signed by the node CA.
+    pub tls: bool,
+    /// Whether authentication is required: SASL for clients, certificates for nodes.
+    pub authenticate: bool,
+    /// Source of fake credentials for logins with unknown user names.
+    pub fake_credentials: FakeCredentials,
+    /// Rack of this node, or empty. Replicas of a partition are spread over racks.
+    pub rack: String,
+    /// Seed nodes of the cluster to join. Empty if the node bootstraps a cluster or is already a
+    /// member.
+    pub join: Vec<SocketAddr>,
+    /// Id of the node that this one replaces when it joins.
+    pub replace: Option<u64>,
+    /// Whether to bootstrap a new cluster even if another cluster expects a member at this address.
+    pub new_cluster: bool,
+    /// Memory of the node for tails, caches and in-flight requests, in bytes.
+    pub memory_bytes: usize,
+    /// Retention of unused committed offsets and transactional ids.
+    pub retention: Retention,
+    /// Defaults for new topics.
+    pub topics: TopicDefaults,
+    /// Maximum connections per core.
+    pub connections_max: usize,
+    /// Authorization settings.
+    pub security: Security,
+}
+
+/// Defaults for values omitted when a topic is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TopicDefaults {
+    /// Partitions (Kafka: `num.partitions`).
+    pub partitions: u32,
+    /// Replicas of each partition (Kafka: `default.replication.factor`); without it three, or as
+    /// many as there are nodes.
+    pub replication: Option<u32>,
+    /// Clients of Kafka create topics by using them (Kafka: `auto.create.topics.enable`).
+    pub auto_create: bool,
+}
+
+impl Default for TopicDefaults {
+    fn default() -> Self {
+        Self { partitions: PARTITIONS_DEFAULT, replication: None, auto_create: true }
+    }
+}
+
+/// Authorization settings. By default every operation is allowed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Security {
+    /// Whether ACLs are enforced; anything they do not allow is denied.
+    pub authorize: bool,
+    /// Principals that bypass ACLs, each as `User:` followed by a name.
+    pub super_users: Vec<String>,
+    /// Rules that map client certificates to users.
+    pub principals: PrincipalRules,
+}
+
+/// Division of a core's memory, in bytes. All budgets are per core except the tail, which is per
+/// log directory.
+///
+/// Each budget has an owner that tracks usage and defines the behaviour at the limit. The
+/// remainder, 9/64, is a reserve for untracked memory: journal commits, segment reads and
+/// compaction, the one batch being decompressed for validation, tables, and allocator overhead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryPlan {
+    /// Tail of each log directory. At the limit, producers wait.
+    pub tail: usize,
+    /// Connections, [`NodeConfig::connection_bytes`] each. At the limit, new ones are refused.
+    pub connections: usize,
+    /// Receive buffers, excluding the first bytes of each. At the limit, a frame waits.
+    pub receiving: usize,
+    /// Batches being forwarded to another core. At the limit, producers wait.
+    pub forwarding: usize,
+    /// Unsent fetch responses. At the limit, fetches wait.
+    pub fetch_responses: usize,
+    /// Executing requests and their unsent responses. At the limit, requests queue.
+    pub requests: usize,
+    /// Fetches that wait for records. At the limit, a fetch polls instead.
+    pub waits: usize,
+    /// Requests queued behind others on their connection. At the limit, reading from the connection
+    /// pauses.
+    pub queued: usize,
+    /// Members and committed offsets of consumer groups. At the limit, new ones are refused.
+    pub groups: usize,
+    /// Kafka fetch sessions. At the limit, clients fall back to full fetch requests.
+    pub sessions: usize,
+}
+
+/// Memory of an idle connection, in bytes: its two tasks, its socket and the uncharged part of its
+/// receive buffer.
+pub const CONNECTION_BYTES: usize = 8 * 1024;
+
+impl MemoryPlan {
+    /// Sum of all budgets, including the tails of `log_dirs` log directories.
+    #[must_use]
+    pub fn total(&self, log_dirs: usize) -> usize {
+        let Self {
+            tail,
+            connections,
+            receiving,
+            forwarding,
+            fetch_responses,
+            requests,
+            waits,
+            queued,
+            groups,
+            sessions,
+        } = *self;
+        tail * log_dirs
+            + connections
+            + receiving
+            + forwarding
+            + fetch_responses
+            + requests
+            + waits
+            + queued
+            + groups
+            + sessions
+    }
+
+    /// Maximum frame size, excluding the length prefix. Half of the receive budget is reserved for
+    /// one frame that overflows the other half.
+    #[must_use]
+    pub fn frame_bytes_max(&self) -> usize {
+        FRAME_BYTES_MAX.min(self.receiving / 2)
+    }
+
+    /// Maximum size of a fetch response, chosen so that several fit in the budget. A single batch
+    /// may exceed it.
+    #[must_use]
+    pub fn fetch_bytes_max(&self) -> usize {
+        FETCH_BYTES_MAX.min(self.fetch_responses / 8)
+    }
+}
+
+impl NodeConfig {
+    /// Divides the memory over `cores` cores with `log_dirs` log directories in total.
+    #[must_use]
+    pub fn memory_plan(&self, cores: usize, log_dirs: usize) -> MemoryPlan {
+        let (cores, log_dirs) = (cores.max(1), log_dirs.max(1));
+        let memory = self.memory_bytes.max(MEMORY_PER_CORE_MIN * cores);
+        let core = memory / cores;
+        MemoryPlan {
+            tail: memory / 4 / log_dirs,
+            connections: core / 8,
+            receiving: core / 8,
+            fetch_responses: core / 8,
+            forwarding: core / 16,
+            requests: core / 16,
+            waits: core / 32,
+            queued: core / 32,
+            groups: core / 32,
+            sessions: core / 64,
+        }
+    }
+
+    /// Maximum open segments for each of `log_dirs` log directories.
+    fn open_segments_max(&self, log_dirs: usize) -> usize {
+        let open = (sys::open_files().soft / OPEN_SEGMENTS_PART / log_dirs.max(1) as u64)
+            .min(OPEN_SEGMENTS_MAX);
+        self.log.open_segments_max.max(open as usize)
+    }
+
+    /// Maximum client connections per core, bounded by memory and the open file limit. Descriptors
+    /// for storage and peer links are reserved first.
+    #[must_use]
+    pub fn connections_per_core(&self, cores: usize, log_dirs: usize) -> usize {
+        let other_files =
+            log_dirs * (self.open_segments_max(log_dirs) + OTHER_FILES_PER_LOG_DIR) + OTHER_FILES;
+        let by_files = (sys::open_files().soft as usize).saturating_sub(other_files) / cores.max(1);
+        let by_memory = self.memory_plan(cores, log_dirs).connections / self.connection_bytes();
+        self.connections_max.min(by_memory).min(by_files.max(CONNECTIONS_MIN))
+    }
+
+    /// Memory charged per connection, in bytes.
+    #[must_use]
+    pub fn connection_bytes(&self) -> usize {
+        CONNECTION_BYTES + if self.tls { SESSION_BYTES } else { 0 }
+    }
+
+    /// Settings of one log directory.
+    #[must_use]
+    pub fn log_config(&self, log_dir: u16, cores: usize, log_dirs: usize) -> LogConfig {
+        let tail = self.memory_plan(cores, log_dirs).tail;
+        // Unsynced bytes are held twice: in the tail and in the journal commit that writes them.
+        let unsynced = self.log.unsynced_bytes_max.min(tail / 8);
+        LogConfig {
+            log_dir,
+            tail_bytes_max: tail,
+            unsynced_bytes_max: unsynced,
+            commit_bytes_max: self.log.commit_bytes_max.min(unsynced),
+            flush_threshold_bytes: self.log.flush_threshold_bytes.min(tail / 4),
+            open_segments_max: self.open_segments_max(log_dirs),
+            ..self.log.clone()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

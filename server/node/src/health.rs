@@ -1,0 +1,254 @@
+//! Cluster health: per-node replica reports and their aggregation.
+
+use crate::{Core, disk::fuller, startup::join::to_wire};
+use millpond_metadata::catalog::{META, META_GROUP, Partition};
+use millpond_runtime::{GroupId, NodeId, Rt, rt::timeout};
+use millpond_wire::messages::{
+    DescribeClusterReply, Failure, Kind, Leads, NodeHealth, NodeInfo, NodeReport, NodeReportReply,
+    TopicPartitions,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
+
+/// A node that does not respond within this time is considered down.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum partitions listed per category.
+const LISTED_MAX: usize = 1_000;
+/// Maximum lag, in entries, of a replica that counts as in sync.
+pub(crate) const LAG_ENTRIES_MAX: u64 = 1_000;
+
+/// Health of a partition's target replicas, as seen by its leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplicaHealth {
+    /// Whether a replica is missing, unresponsive or lagging.
+    pub(crate) under_replicated: bool,
+    /// Lag of the slowest replica, in entries.
+    pub(crate) lag_entries: u64,
+}
+
+impl<R: Rt> Core<R> {
+    /// Reports the partitions that this node leads and the health of their replicas.
+    pub async fn report_node(self: &Rc<Self>) -> Result<NodeReportReply, Failure> {
+        let mut all = NodeReportReply::default();
+        for core in self.core_ids() {
+            let here = self.at(core, |core| async move { core.report_core().await }).await?;
+            all.leads.extend(here.leads);
+            all.behind.extend(here.behind);
+            all.broken.extend(here.broken);
+            all.leads_with_others += here.leads_with_others;
+            all.live_peers.extend(here.live_peers);
+            all.disk = fuller(all.disk, here.disk);
+        }
+        Ok(all)
+    }
+
+    async fn report_core(&self) -> NodeReportReply {
+        // Cores without a log directory have no disk.
+        let disk = if self.logs.is_empty() { None } else { Some(self.disk_space().await) };
+        let mut report = NodeReportReply {
+            leads_with_others: self.leads_with_others(),
+            disk,
+            ..NodeReportReply::default()
+        };
+        let here: Vec<GroupId> = self.partitions.borrow().keys().copied().collect();
+        for group in here {
+            let Some(partition) = self.partition(group) else { continue };
+            if partition.serves().is_ok() {
+                report.leads.push(group.0);
+                let catalog = self.catalog.borrow();
+                let found = catalog
+                    .partition_of(group)
+                    .and_then(|(topic, n)| topic.partitions.get(n as usize));
+                if found
+                    .and_then(|partition| self.replica_health(partition))
+                    .is_some_and(|copies| copies.under_replicated)
+                {
+                    report.behind.push(group.0);
+                }
+            }
+        }
+        report.live_peers = self
+            .cluster
+            .others()
+            .into_iter()
+            .filter(|node| self.drivers.values().any(|driver| driver.is_peer_alive(*node)))
+            .map(|node| node.0)
+            .collect();
+        report.broken = self
+            .drivers
+            .values()
+            .flat_map(millpond_raft::Driver::all_broken)
+            .map(|group| group.0)
+            .collect();
+        report
+    }
+
+    /// Returns the health of the target replicas of a partition led by this core; `None` if it is
+    /// unreplicated.
+    pub(crate) fn replica_health(&self, partition: &Partition) -> Option<ReplicaHealth> {
+        let (driver, wanted) =
+            (self.drivers.get(&partition.log_dir)?, &partition.replicas.as_ref()?.wanted);
+        let matched = |id| driver.matched_by(partition.group, id).map(|index| index.0);
+        let Some(last) = driver.status(partition.group).and_then(|status| matched(status.me))
+        else {
+            return Some(ReplicaHealth { under_replicated: true, lag_entries: 0 });
+        };
+        let mut copies = ReplicaHealth::default();
+        for replica in wanted {
+            let lag = last.saturating_sub(matched(replica.id).unwrap_or(0));
+            let there =
+                replica.node == self.identity.node_id || driver.is_peer_alive(NodeId(replica.node));
+            copies.under_replicated |=
+                !there || matched(replica.id).is_none() || lag > LAG_ENTRIES_MAX;
+            copies.lag_entries = copies.lag_entries.max(lag);
+        }
+        Some(copies)
+    }
+
+    /// Returns the groups led by nodes that this node cannot reach but a responding peer can,
+    /// meaning that only the link is down.
+    async fn leads_of_unreachable(
+        self: &Rc<Self>,
+        nodes: &[(u64, NodeInfo)],
+        reports: &BTreeMap<u64, NodeReportReply>,
+    ) -> BTreeMap<u64, Vec<u64>> {
+        let mut relayed = BTreeMap::new();
+        for (id, _) in nodes.iter().filter(|(id, _)| !reports.contains_key(id)) {
+            let Some((relay, _)) =
+                reports.iter().find(|(_, report)| report.live_peers.contains(id))
+            else {
+                continue;
+            };
+            let groups = {
+                let catalog = self.catalog.borrow();
+                let there = catalog
+                    .topics()
+                    .flat_map(|topic| &topic.partitions)
+                    .filter(|p| p.nodes().contains(id));
+                there.map(|partition| partition.group.0).collect()
+            };
+            let request = Leads { groups, ..Leads::default() };
+            let response = if *relay == self.identity.node_id {
+                Ok(Ok(self.cached_leaders(request)))
+            } else {
+                timeout(
+                    &self.rt,
+                    REPORT_TIMEOUT,
+                    self.call_node::<Leads>(NodeId(*relay), Kind::WhoLeads, &request),
+                )
+                .await
+            };
+            let Ok(Ok(response)) = response else { continue };
+            relayed.insert(
+                *id,
+                response
+                    .groups
+                    .iter()
+                    .zip(&response.nodes)
+                    .filter(|(_, node)| *node == id)
+                    .map(|(group, _)| *group)
+                    .collect(),
+            );
+        }
+        relayed
+    }
+
+    /// Aggregates cluster health from the reports of all nodes.
+    pub async fn describe_cluster(self: &Rc<Self>) -> Result<DescribeClusterReply, Failure> {
+        let me = self.identity.node_id;
+        let nodes: Vec<_> =
+            self.catalog.borrow().nodes().map(|(id, node)| (id, to_wire(id, node))).collect();
+        let mut reports: BTreeMap<u64, NodeReportReply> = BTreeMap::new();
+        for (id, _) in &nodes {
+            let report = if *id == me {
+                Some(self.report_node().await?)
+            } else {
+                timeout(
+                    &self.rt,
+                    REPORT_TIMEOUT,
+                    self.call_node(NodeId(*id), Kind::NodeReport, &NodeReport {}),
+                )
+                .await
+                .ok()
+                .and_then(Result::ok)
+            };
+            if let Some(report) = report {
+                reports.insert(*id, report);
+            }
+        }
+        let relayed = self.leads_of_unreachable(&nodes, &reports).await;
+        let is_up = |id: &u64| reports.contains_key(id) || relayed.contains_key(id);
+        let catalog = self.catalog.borrow();
+        let health = |(id, node): &(u64, _)| NodeHealth {
+            node: Some(Clone::clone(node)),
+            up: is_up(id),
+            replicas: catalog
+                .topics()
+                .filter(|t| t.name != META)
+                .flat_map(|t| &t.partitions)
+                .filter(|p| p.hosting_on(*id) != millpond_metadata::catalog::Hosting::Elsewhere)
+                .count() as u64,
+            leads: reports.get(id).map_or(0, |report| {
+                report.leads.iter().filter(|group| **group != META_GROUP.0).count() as u64
+            }),
+            leads_with_others: reports.get(id).map_or(0, |report| report.leads_with_others),
+            disk: reports.get(id).and_then(|report| report.disk),
+        };
+        let led: BTreeSet<u64> = reports
+            .values()
+            .flat_map(|report| &report.leads)
+            .chain(relayed.values().flatten())
+            .copied()
+            .collect();
+        let behind: BTreeSet<u64> =
+            reports.values().flat_map(|report| &report.behind).copied().collect();
+        let broken: BTreeSet<u64> =
+            reports.values().flat_map(|report| &report.broken).copied().collect();
+        let named = |which: &dyn Fn(&Partition) -> bool| {
+            let mut left = LISTED_MAX;
+            let mut all = Vec::new();
+            for topic in catalog.topics() {
+                let some = topic
+                    .partitions
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, p)| which(p))
+                    .map(|(n, _)| n as u32);
+                let partitions: Vec<u32> = some.take(left).collect();
+                left -= partitions.len();
+                if !partitions.is_empty() {
+                    all.push(TopicPartitions { topic: topic.name.clone(), partitions });
+                }
+            }
+            all
+        };
+        let reduced: BTreeSet<u64> = catalog
+            .topics()
+            .filter(|t| t.reduced_from > 0)
+            .flat_map(|t| &t.partitions)
+            .map(|partition| partition.group.0)
+            .collect();
+        let down = |p: &Partition| p.nodes().iter().any(|node| !is_up(node));
+        Ok(DescribeClusterReply {
+            cluster_id: self.identity.cluster(),
+            meta_leader: self.leader_of(META_GROUP).map_or(me, |node| node.0),
+            nodes: nodes.iter().map(health).collect(),
+            partitions: catalog
+                .topics()
+                .filter(|t| t.name != META)
+                .map(|t| t.partitions.len() as u64)
+                .sum(),
+            leaderless: named(&|p| !led.contains(&p.group.0)),
+            under_replicated: named(&|p| {
+                reduced.contains(&p.group.0)
+                    || behind.contains(&p.group.0)
+                    || broken.contains(&p.group.0)
+                    || down(p)
+                    || p.replicas.as_ref().is_some_and(|r| !r.is_converged())
+            }),
+        })
+    }
+}

@@ -1,0 +1,354 @@
+//! The produce path: appends a batch to a partition on any core.
+//!
+//! The owning core appends directly. Other cores forward the batch as an owned message; it is
+//! appended in arrival order and acknowledged after the sync. If the log has no capacity, the
+//! request and all later ones on its connection wait, which provides backpressure. It fails only if
+//! the log has admitted no producer for [`CAPACITY_WAIT`] or the disk is full.
+//!
+//! Errors based on producer state are final, and a deposed leader may have stale state. With
+//! `acks=all` they are returned only after a quorum confirms leadership. Later batches fail
+//! likewise or are appended by a leader that has seen all earlier ones, so order is preserved
+//! either way.
+
+use crate::{
+    budget::MemoryPermit,
+    catching_up,
+    core::Core,
+    failure_of,
+    mesh::{Call, CoreStopped},
+    not_owner,
+    partition::{Partition, Pending},
+    unknown_partition,
+};
+use bytes::BytesMut;
+use millpond_batch::Header;
+use millpond_log::{Log, LogError};
+use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, Term};
+use millpond_wire::messages::{Argument, Code, Failure, ProduceResult};
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    rc::Rc,
+    time::Duration,
+};
+use tokio::sync::oneshot;
+pub use validate::ProduceRules;
+pub(crate) use validate::Validator;
+pub(crate) use validate::check_length;
+
+/// How long producers wait for capacity in a log that makes no progress.
+pub const CAPACITY_WAIT: Duration = Duration::from_secs(10);
+/// Memory overhead of a forwarded batch, in bytes.
+const FORWARD_OVERHEAD_BYTES: usize = 512;
+
+/// Result of an append on the owning core.
+type Appended = Result<Pending, Failure>;
+
+/// Progress of one produced batch.
+pub enum Outcome<R: Rt> {
+    /// The result is final.
+    Done(Result<ProduceResult, Failure>),
+    /// Appended on this core and waiting to become durable.
+    Local(Log<R>, Pending),
+    /// Forwarded to the owning core, which responds when the result can be returned.
+    Forwarded(oneshot::Receiver<Appended>),
+}
+
+impl<R: Rt> Outcome<R> {
+    /// Whether the result is available without waiting.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        match self {
+            Self::Done(_) => true,
+            Self::Local(log, pending) => pending.is_ready(log),
+            Self::Forwarded(_) => false,
+        }
+    }
+
+    /// Waits for the result and becomes [`Outcome::Done`]. Cancel safe.
+    pub async fn wait(&mut self) {
+        let result = match self {
+            Self::Done(_) => return,
+            Self::Local(log, pending) => pending.wait_durable(log).await.map(|()| pending.result()),
+            Self::Forwarded(reply) => reply
+                .await
+                .unwrap_or_else(|_| Err(CoreStopped.into()))
+                .map(|pending| pending.result()),
+        };
+        *self = Self::Done(result);
+    }
+
+    /// Converts a ready outcome into the produce result.
+    #[must_use]
+    pub fn into_result(self) -> ProduceResult {
+        let result = match self {
+            Self::Done(result) => result,
+            Self::Local(_, pending) => pending.outcome(),
+            Self::Forwarded(_) => Err(CoreStopped.into()),
+        };
+        result.unwrap_or_else(|failure| ProduceResult {
+            append_time_ms: -1,
+            failure: Some(failure),
+            ..ProduceResult::default()
+        })
+    }
+}
+
+/// Metadata of a validated batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Checked {
+    header: Header,
+    /// For a verified transactional batch: the producer's last transaction that had ended in the
+    /// partition before verification.
+    ended: Option<i32>,
+}
+
+/// A batch forwarded over the mesh.
+pub struct ForwardedAppend {
+    pub(crate) group: GroupId,
+    batch: BytesMut,
+    checked: Checked,
+    /// Whether the response waits for the sync.
+    synced: bool,
+    reply: oneshot::Sender<Appended>,
+    /// The sending core's memory, released once the batch is in the tail.
+    _charge: MemoryPermit,
+}
+
+/// Forwarded batches that wait for log capacity, in arrival order.
+#[derive(Default)]
+pub(crate) struct ForwardedQueue {
+    queue: RefCell<VecDeque<ForwardedAppend>>,
+    draining: Cell<bool>,
+}
+
+impl<R: Rt> Core<R> {
+    /// Appends one client batch.
+    ///
+    /// Completes immediately unless the log has no capacity or the batch is large. If a caller
+    /// awaits each call, its batches to a partition are appended in call order. `ended` applies to
+    /// transactional batches; see [`Partition::check_transaction`].
+    pub async fn produce(
+        self: &Rc<Self>,
+        topic: &str,
+        partition: u32,
+        mut batch: BytesMut,
+        synced: bool,
+        ended: Option<i32>,
+    ) -> Outcome<R> {
+        if self.cluster.catching_up.get() && !self.leads(topic, partition) {
+            return Outcome::Done(Err(catching_up()));
+        }
+        let Some(route) = self.route(topic) else {
+            return Outcome::Done(Err(unknown_partition(topic, partition)));
+        };
+        let Some(place) = route.partitions.get(partition as usize) else {
+            return Outcome::Done(Err(unknown_partition(topic, partition)));
+        };
+        if route.internal {
+            let failure = Failure::new(
+                Code::InvalidArgument,
+                format!("{topic} is an internal topic"),
+                "write to another topic",
+            );
+            return Outcome::Done(Err(failure.about(Argument::Topic)));
+        }
+        if !place.is_local {
+            return Outcome::Done(Err(
+                self.with_leader_address(not_owner(self.remote_leader(place.group)), place.group)
+            ));
+        }
+        if synced && place.lacks_replicas {
+            let failure = Failure::new(
+                Code::NotEnoughReplicas,
+                format!("{topic}-{partition} has fewer replicas than min.insync.replicas requires"),
+                "give the topic more replicas, or lower min.insync.replicas",
+            );
+            return Outcome::Done(Err(failure));
+        }
+        let checked = match self.validate(route.accepts, &mut batch).await {
+            Ok(header) => Checked { header, ended },
+            Err(failure) => return Outcome::Done(Err(failure)),
+        };
+        let Some(here) = &place.here else {
+            return self.forward_append(place.group, place.core, batch, checked, synced).await;
+        };
+        if !here.log.admits() {
+            Box::pin(here.log.wait_turn(CAPACITY_WAIT)).await;
+        }
+        if self.must_queue(here) {
+            return self.queue_local_append(here, batch, checked, synced).await;
+        }
+        match self.append(here, batch, checked, synced) {
+            Err(failure) => match here.term_to_confirm(&failure).filter(|_| synced) {
+                None => Outcome::Done(Err(failure)),
+                Some(term) => {
+                    let (reply, reply_rx) = oneshot::channel();
+                    self.confirm_and_reject(Rc::clone(here), failure, term, reply);
+                    Outcome::Forwarded(reply_rx)
+                }
+            },
+            Ok(pending) if !synced => Outcome::Done(Ok(pending.result())),
+            Ok(pending) => Outcome::Local(here.log.clone(), pending),
+        }
+    }
+
+    /// Whether this node leads a partition. A leader with a quorum has current state for it, even
+    /// while catching up on metadata.
+    fn leads(&self, topic: &str, partition: u32) -> bool {
+        let Some(route) = self.route(topic) else { return false };
+        let Some(place) = route.partitions.get(partition as usize) else { return false };
+        match &place.here {
+            Some(here) => here.is_replica() && here.serves().is_ok(),
+            None => {
+                place.is_local && self.leader_of(place.group) == Some(NodeId(self.identity.node_id))
+            }
+        }
+    }
+
+    fn append(
+        &self,
+        partition: &Partition<R>,
+        batch: BytesMut,
+        Checked { header, ended }: Checked,
+        synced: bool,
+    ) -> Result<Pending, Failure> {
+        let allowed = if header.is_transactional() {
+            partition.check_transaction(&header, ended)
+        } else {
+            Ok(())
+        };
+        let appended = allowed.and_then(|()| partition.append(batch, header, self.record_ms()));
+        let pending =
+            appended.map_err(|failure| self.with_leader_address(failure, partition.group))?;
+        if !pending.duplicate {
+            let mut counters = self.counters.borrow_mut();
+            counters.batches_in += 1;
+            counters.records_in += u64::from(header.count);
+        }
+        if !synced {
+            partition.note_acknowledged();
+        }
+        Ok(pending)
+    }
+
+    /// Rejects a batch after confirming that this node still leads in `term`.
+    fn confirm_and_reject(
+        self: &Rc<Self>,
+        partition: Rc<Partition<R>>,
+        failure: Failure,
+        term: Term,
+        reply: oneshot::Sender<Appended>,
+    ) {
+        let core = Rc::clone(self);
+        self.rt.spawn("confirm a refusal", SchedulingClass::Serve, async move {
+            let confirmed = partition.confirm_in(term).await.err().unwrap_or(failure);
+            // The caller may have dropped the receiver.
+            let _ = reply.send(Err(core.with_leader_address(confirmed, partition.group)));
+        });
+    }
+
+    async fn forward_append(
+        &self,
+        group: GroupId,
+        core: millpond_runtime::CoreId,
+        batch: BytesMut,
+        checked: Checked,
+        synced: bool,
+    ) -> Outcome<R> {
+        let (forwarded, reply_rx) = self.prepare_forward(group, batch, checked, synced).await;
+        match self.mesh[usize::from(core.0)].send(Call::Append(forwarded)).await {
+            Ok(()) => Outcome::Forwarded(reply_rx),
+            Err(_) => Outcome::Done(Err(CoreStopped.into())),
+        }
+    }
+
+    /// Acquires forwarding memory and wraps a batch in a message. Also returns the receiver for the
+    /// result.
+    pub(crate) async fn prepare_forward(
+        &self,
+        group: GroupId,
+        batch: BytesMut,
+        checked: Checked,
+        synced: bool,
+    ) -> (ForwardedAppend, oneshot::Receiver<Appended>) {
+        let (reply, reply_rx) = oneshot::channel();
+        let charge = self.forwarding.take(batch.len() + FORWARD_OVERHEAD_BYTES).await;
+        (ForwardedAppend { group, batch, checked, synced, reply, _charge: charge }, reply_rx)
+    }
+
+    /// Accepts a forwarded batch. It is appended immediately if the log has capacity, and always in
+    /// arrival order.
+    pub(crate) fn accept_forwarded(self: &Rc<Self>, forwarded: ForwardedAppend) {
+        let has_capacity = self.partition(forwarded.group).is_none_or(|p| p.log.admits());
+        if !self.forwarded.draining.get() && has_capacity {
+            return self.append_forwarded(forwarded);
+        }
+        self.forwarded.queue.borrow_mut().push_back(forwarded);
+        if !self.forwarded.draining.replace(true) {
+            let core = Rc::clone(self);
+            self.rt.spawn("forwarded appends", SchedulingClass::Serve, async move {
+                core.drain_forwarded().await
+            });
+        }
+    }
+
+    async fn drain_forwarded(self: &Rc<Self>) {
+        loop {
+            let next = self.forwarded.queue.borrow_mut().pop_front();
+            let Some(forwarded) = next else { break };
+            if let Some(partition) = self.partition(forwarded.group) {
+                partition.log.wait_turn(CAPACITY_WAIT).await;
+            }
+            self.append_forwarded(forwarded);
+        }
+        self.forwarded.draining.set(false);
+    }
+
+    fn append_forwarded(self: &Rc<Self>, forwarded: ForwardedAppend) {
+        match self.partition(forwarded.group) {
+            Some(partition) if self.must_queue(&partition) => {
+                self.queue_append(partition, forwarded)
+            }
+            partition => self.append_now(partition, forwarded),
+        }
+    }
+
+    /// Appends a forwarded or queued batch and sends the result to its caller.
+    pub(crate) fn append_now(
+        self: &Rc<Self>,
+        partition: Option<Rc<Partition<R>>>,
+        forwarded: ForwardedAppend,
+    ) {
+        let Some(partition) = partition else {
+            let _ = forwarded
+                .reply
+                .send(Err(failure_of(&LogError::UnknownGroup { group: forwarded.group })));
+            return;
+        };
+        match self.append(&partition, forwarded.batch, forwarded.checked, forwarded.synced) {
+            Ok(mut pending) if forwarded.synced => {
+                let log = partition.log.clone();
+                self.rt.spawn("ack over mesh", SchedulingClass::Serve, async move {
+                    let synced = pending.wait_durable(&log).await.map(|()| pending);
+                    // The caller may have dropped the receiver.
+                    let _ = forwarded.reply.send(synced);
+                });
+            }
+            Err(failure)
+                if forwarded.synced
+                    && let Some(term) = partition.term_to_confirm(&failure) =>
+            {
+                self.confirm_and_reject(partition, failure, term, forwarded.reply)
+            }
+            appended => {
+                let _ = forwarded.reply.send(appended);
+            }
+        }
+    }
+}
+
+mod validate;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,153 @@
+//! Validation of produced batches, done first and on the receiving core.
+//!
+//! Most batches take one step. A large one takes several and yields in between; later batches of
+//! its producer wait, which preserves order. Decompressors hold memory between steps, so only one
+//! batch per core may be partly decompressed. That takes at most 16 MiB from the reserve in
+//! [`MemoryPlan`](crate::config::MemoryPlan).
+
+use crate::Core;
+use bytes::BytesMut;
+use millpond_batch::{
+    BatchError, DecompressLimits, Header, RecordError, RecordFault, Rules, Scratch, Validated,
+    Validation,
+};
+use millpond_metadata::catalog::TopicSettings;
+use millpond_runtime::Rt;
+use millpond_wire::messages::{BadRecord, Code, Failure};
+use std::cell::RefCell;
+
+/// A topic's validation rules for produced batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProduceRules {
+    /// The longest batch, in bytes (`max.message.bytes`).
+    batch_bytes_max: usize,
+    needs_keys: bool,
+    /// How far timestamps may lie before and after the server's clock, in milliseconds; `None`
+    /// where the server sets them.
+    timestamps: Option<(i64, i64)>,
+}
+
+impl From<&TopicSettings> for ProduceRules {
+    fn from(settings: &TopicSettings) -> Self {
+        let range = (settings.timestamp_before_max_ms, settings.timestamp_after_max_ms);
+        Self {
+            batch_bytes_max: settings.message_bytes_max,
+            needs_keys: settings.compact,
+            timestamps: (!settings.append_time).then_some(range),
+        }
+    }
+}
+
+impl ProduceRules {
+    fn rules(self, now_ms: i64) -> Rules {
+        let (timestamp_min, timestamp_max) = match self.timestamps {
+            Some((before, after)) => (now_ms.saturating_sub(before), now_ms.saturating_add(after)),
+            None => (i64::MIN, i64::MAX),
+        };
+        Rules {
+            needs_keys: self.needs_keys,
+            append_time: self.timestamps.is_none(),
+            timestamp_min,
+            timestamp_max,
+        }
+    }
+}
+
+/// Per-core state for batch validation.
+#[derive(Debug, Default)]
+pub(crate) struct Validator {
+    /// Kept for the next batch; empty while one is validated.
+    scratch: RefCell<Scratch>,
+    /// Held by the one batch that keeps a decompressor between its steps.
+    decompress_lock: tokio::sync::Mutex<()>,
+}
+
+impl<R: Rt> Core<R> {
+    /// Validates a received batch and corrects its header.
+    pub(super) async fn validate(
+        &self,
+        accepts: ProduceRules,
+        batch: &mut BytesMut,
+    ) -> Result<Header, Failure> {
+        // First, as in Kafka: producers split a batch that is too long, whatever else is wrong with
+        // it.
+        check_length(batch.len(), accepts.batch_bytes_max)?;
+        let rules = accepts.rules(self.record_ms());
+        let mut scratch = self.validator.scratch.take();
+        let validated = self.validate_in_steps(rules, batch, &mut scratch).await;
+        scratch.shrink();
+        self.validator.scratch.replace(scratch);
+        match validated {
+            Ok(validated) => Ok(validated.apply(batch)),
+            Err(error) => {
+                self.counters.borrow_mut().refused.count(&error);
+                Err(refusal(&error))
+            }
+        }
+    }
+
+    async fn validate_in_steps(
+        &self,
+        rules: Rules,
+        batch: &[u8],
+        scratch: &mut Scratch,
+    ) -> Result<Validated, BatchError> {
+        let limits = DecompressLimits::default();
+        let mut validation = Validation::begin(batch, rules, limits, scratch)?;
+        let mut guard = None;
+        loop {
+            if let Some(validated) = validation.step()? {
+                return Ok(validated);
+            }
+            if validation.holds_memory() && guard.is_none() {
+                guard = self.validator.decompress_lock.try_lock().ok();
+                if guard.is_none() {
+                    // Release all memory while waiting for the lock, then restart.
+                    drop(validation);
+                    *scratch = Scratch::default();
+                    guard = Some(self.validator.decompress_lock.lock().await);
+                    validation = Validation::begin(batch, rules, limits, scratch)?;
+                }
+            }
+            self.rt.yield_if_needed().await;
+        }
+    }
+}
+
+/// Refuses a batch that is longer than its topic allows.
+pub(crate) fn check_length(len: usize, max: usize) -> Result<(), Failure> {
+    if len <= max {
+        return Ok(());
+    }
+    let message = format!("a batch of {len} bytes, max.message.bytes of the topic is {max}");
+    Err(Failure::new(Code::TooLarge, message, "send smaller batches, or raise max.message.bytes"))
+}
+
+/// Maps a validation error to the failure returned to the producer.
+fn refusal(error: &BatchError) -> Failure {
+    let is_untimely = |record: &RecordError| matches!(record.fault, RecordFault::Timestamp { .. });
+    let (code, advice) = match error {
+        BatchError::Crc { .. } => (Code::DamagedBatch, "send it again"),
+        BatchError::AppendTime => {
+            (Code::BadTimestamp, "correct the producer: this batch will be refused again")
+        }
+        BatchError::Records { first, .. } if first.iter().any(is_untimely) => {
+            let advice = "correct the records' timestamps or the clocks, or change \
+                     message.timestamp.before.max.ms or message.timestamp.after.max.ms of the \
+                     topic";
+            (Code::BadTimestamp, advice)
+        }
+        BatchError::Records { .. } => {
+            (Code::BadBatch, "give every record a key, or change cleanup.policy of the topic")
+        }
+        _ => (Code::BadBatch, "correct the producer: this batch will be refused again"),
+    };
+    let bad_records = match error {
+        BatchError::Records { first, .. } => first
+            .iter()
+            .map(|record| BadRecord { index: record.index, message: record.fault.to_string() })
+            .collect(),
+        _ => Vec::new(),
+    };
+    Failure { bad_records, ..Failure::new(code, error.to_string(), advice) }
+}

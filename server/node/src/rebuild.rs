@@ -1,0 +1,83 @@
+//! Rebuilds replicas that went offline because their data is corrupt.
+//!
+//! The replica's core reports it to the leader of the meta group, which assigns a replacement with
+//! a new id on the same node. The group's leader adds the replacement as a learner and contacts it.
+//! That proves that a quorum works without the old replica, and only then is its data dropped. The
+//! replacement starts empty, catches up like any new replica and takes over the vote.
+//!
+//! The process is crash safe: each step is derived from the catalog, the log and the leader's
+//! messages.
+
+use crate::{apply_metadata::ApplyError, core::Core, meta::Change};
+use millpond_metadata::catalog::{Effect, LogDirId, META_GROUP, Replica};
+use millpond_runtime::{GroupId, Rt};
+use std::rc::Rc;
+
+impl<R: Rt> Core<R> {
+    /// Reports this core's broken replicas and rebuilds those whose replacement is ready.
+    pub(crate) async fn rebuild_broken_replicas(self: &Rc<Self>) {
+        let mut broken: Vec<(GroupId, Replica)> = Vec::new();
+        for (log_dir, driver) in &self.drivers {
+            for group in driver.all_broken() {
+                let (old, wanted) = (
+                    driver.stored_replica_id(group),
+                    self.replica_assignment(group)
+                        .and_then(|(_, wanted)| wanted.on(self.identity.node_id)),
+                );
+                let (Some(old), Some(new)) = (old, wanted) else { continue };
+                if new.id == old {
+                    broken.push((group, new));
+                } else if driver.is_addressed(group, new.id)
+                    && let Err(error) = self.rebuild_replica(*log_dir, group, new).await
+                {
+                    self.rt.halt(&format!("failed to rebuild a replica of group {group}: {error}"));
+                }
+            }
+        }
+        if let Some((_, what)) =
+            self.logs.get(&LogDirId(0)).and_then(|log| Some((log, log.damaged(META_GROUP)?)))
+        {
+            // Without the catalog, no local state can be checked against the cluster's.
+            self.rt.halt(&format!(
+                "the catalog's log is damaged, and this node needs an empty disk (`millpond \
+                 serve --replace`): {what}"
+            ));
+        }
+        // Replicas that cannot be rebuilt are not reported; they show up in the cluster health.
+        if self.catalog.borrow().plan_rebuild(&broken).changes() {
+            self.report_to_meta_leader(Change::Rebuild(broken), "broken replicas").await;
+        }
+    }
+
+    /// Drops a broken replica's data and creates its empty replacement.
+    async fn rebuild_replica(
+        self: &Rc<Self>,
+        log_dir: LogDirId,
+        group: GroupId,
+        replica: Replica,
+    ) -> Result<(), ApplyError> {
+        let Some(log) = self.logs.get(&log_dir) else { return Ok(()) };
+        let found = self
+            .catalog
+            .borrow()
+            .partition_of(group)
+            .map(|(topic, _)| (topic.name.clone(), topic.settings.clone()));
+        let Some((topic, settings)) = found else { return Ok(()) };
+        tracing::warn!(
+            group = group.0,
+            topic,
+            replica = replica.id,
+            "dropping broken replica and rebuilding it from the other replicas"
+        );
+        if let Some(lsn) = self.apply_effect(log, Effect::Drop(log_dir, group)).await? {
+            log.synced(lsn).await?;
+        }
+        self.apply_effect(log, Effect::Create(log_dir, group, settings)).await?;
+        // Discard the in-memory state of the old replica.
+        if let Some(gone) = self.partitions.borrow_mut().remove(&group) {
+            gone.wake();
+        }
+        self.refresh(&topic);
+        Ok(())
+    }
+}

@@ -1,0 +1,475 @@
+//! Reconciles Raft membership with the catalog: each group's leader changes members step by step
+//! and reports completion.
+//!
+//! A new replica joins as a learner and is promoted once it has nearly caught up. All promotions
+//! and removals happen together through a joint configuration. Leadership then moves to the
+//! preferred leader. A leader transfers leadership before it is removed. The leader of the meta
+//! group keeps the target assignments in the catalog up to date.
+
+use crate::{Core, meta::Change, promotion::PromotionTracker};
+use millpond_metadata::catalog::{
+    FOUNDER, LogDirId, META_GROUP, Node, NodeState, Partition, Replica, Replicas,
+};
+use millpond_raft::{Driver, RaftId, Status, change::Change as Members};
+use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass};
+use millpond_wire::messages::{Done, Kind, Moved, MovedGroup, ReplicaInfo};
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
+
+/// Interval between reconciliation ticks.
+const TICK: Duration = Duration::from_millis(100);
+/// Ticks between checks of the target assignments by the leader of the meta group.
+const HEAL_EVERY: u64 = 10;
+/// Ticks per round. Each group is checked, and moved to its preferred leader, once per round.
+///
+/// Prime, because in a three-node cluster a node leads every third group. With a common factor
+/// those groups would fall on every third tick and exceed the transfer limit.
+const ROUND: u64 = 29;
+/// Maximum voters of the meta group; the other members are learners.
+const META_VOTERS: usize = 5;
+/// Maximum concurrent membership changes per core.
+const CHANGES_MAX: usize = 4;
+/// Interval at which a stopping node checks for remaining leaderships.
+const DRAIN_POLL: Duration = Duration::from_millis(10);
+/// Maximum leadership transfers per tick.
+const TRANSFERS_MAX: usize = 64;
+
+/// Whether a group's periodic check falls on this tick.
+const fn is_due(group: GroupId, tick: u64) -> bool {
+    group.0 % ROUND == tick % ROUND
+}
+
+/// The next reconciliation step for a group.
+enum Step {
+    Nothing,
+    /// Membership changes to propose; empty while waiting for one in progress.
+    Change(Vec<Members>),
+    /// The membership matches the target.
+    Done,
+}
+
+impl<R: Rt> Core<R> {
+    /// Spawns the task that reconciles the groups led by this core until the node stops.
+    pub fn spawn_reconciler(self: &Rc<Self>) {
+        let core = Rc::clone(self);
+        self.rt.spawn("reconcile", SchedulingClass::Serve, async move {
+            for tick in 1_u64.. {
+                core.rt.sleep(TICK).await;
+                if core.stopping.get() {
+                    return;
+                }
+                if core.cluster.others().is_empty() && !core.catalog.borrow().was_ever_multi_node()
+                {
+                    continue;
+                }
+                core.reconcile_groups(tick).await;
+                if tick.is_multiple_of(HEAL_EVERY) {
+                    core.rebuild_broken_replicas().await;
+                }
+                if core.id() == CoreId(0) && tick.is_multiple_of(HEAL_EVERY) {
+                    core.heal().await;
+                }
+            }
+        });
+    }
+
+    /// Repairs the target replica assignments if this node leads the meta group.
+    async fn heal(self: &Rc<Self>) {
+        if self
+            .partition(META_GROUP)
+            .is_none_or(|meta| meta.serves().is_err() || !meta.is_replica())
+        {
+            return;
+        }
+        let (stable, needed) = {
+            let catalog = self.catalog.borrow();
+            let all = |p: &Partition| p.replicas.as_ref().is_none_or(|r| r.is_converged());
+            (
+                catalog.has_invalid_targets()
+                    || catalog.topics().flat_map(|t| &t.partitions).all(all),
+                catalog.plan_heal().changes(),
+            )
+        };
+        if stable
+            && needed
+            && let Err(failure) = self.change(Change::Heal).await
+        {
+            tracing::debug!(failure = failure.message, "replicas cannot be placed for the moment");
+        }
+    }
+
+    async fn reconcile_groups(self: &Rc<Self>, tick: u64) {
+        let (mut moved, mut changing, mut transfers) = (Vec::new(), 0, 0);
+        let groups = self.groups_to_reconcile(tick);
+        self.propagate_start_offsets(&groups);
+        for group in groups {
+            let Some((driver, wanted)) = self.replica_assignment(group) else { continue };
+            let Some(status) = driver.status(group) else { continue };
+            let me = NodeId(self.identity.node_id);
+            if status.leader.is_none()
+                && status.term.0 == 0
+                && wanted.wanted.first().is_some_and(|first| first.node == me.0)
+            {
+                // The group has never had a leader and this node is the preferred one.
+                driver.campaign(group);
+                self.queue_reconcile(group);
+                continue;
+            }
+            if !status.serves {
+                if status.leads {
+                    self.queue_reconcile(group);
+                }
+                continue;
+            }
+            if driver.is_transferring(group)
+                || (self.is_draining()
+                    && transfers < TRANSFERS_MAX
+                    && self.transfer_leadership(&driver, group, &wanted, &status))
+            {
+                transfers += 1;
+                self.queue_reconcile(group);
+                continue;
+            }
+            let leaving = if group == META_GROUP { self.leaving() } else { BTreeSet::new() };
+            let next = step(
+                &driver,
+                group,
+                (&wanted, &leaving),
+                &status,
+                &mut self.cluster.promotion.borrow_mut(),
+            );
+            match next {
+                Step::Change(mut changes) => {
+                    self.queue_reconcile(group);
+                    let me = [Members::Remove(status.me), Members::AddLearner(status.me, me)];
+                    if changes.iter().any(|change| me.contains(change)) {
+                        if self.transfer_leadership(&driver, group, &wanted, &status) {
+                            continue;
+                        }
+                        changes.retain(|change| !me.contains(change));
+                    }
+                    if changing >= CHANGES_MAX {
+                        continue;
+                    }
+                    changing += 1;
+                    if !changes.is_empty() {
+                        tracing::debug!(
+                            group = group.0,
+                            term = status.term.0,
+                            ?changes,
+                            "proposing membership change"
+                        );
+                        // Another change may be under way.
+                        let _ = driver.change(group, &changes);
+                    }
+                }
+                Step::Done if group != META_GROUP && !wanted.is_converged() => {
+                    self.queue_reconcile(group);
+                    moved.push((group, wanted.wanted.clone()));
+                }
+                Step::Done if transfers < TRANSFERS_MAX && is_due(group, tick) => {
+                    transfers +=
+                        usize::from(self.transfer_to_preferred(&driver, group, &wanted, &status));
+                }
+                _ => {}
+            }
+            self.rt.yield_if_needed().await;
+        }
+        self.cluster
+            .promotion
+            .borrow_mut()
+            .retain(|group| self.cluster.to_reconcile.borrow().contains(&group));
+        if !moved.is_empty() {
+            self.report_to_meta_leader(Change::Moved(moved), "replicas that have moved").await;
+        }
+    }
+
+    /// Queues a group for the next tick.
+    pub(crate) fn queue_reconcile(&self, group: GroupId) {
+        self.cluster.to_reconcile.borrow_mut().insert(group);
+    }
+
+    /// Returns the queued groups plus a rotating subset of the others, so that each is checked
+    /// every few seconds.
+    fn groups_to_reconcile(&self, tick: u64) -> Vec<GroupId> {
+        let mut groups = std::mem::take(&mut *self.cluster.to_reconcile.borrow_mut());
+        let draining = self.is_draining();
+        let due = |group: &&GroupId| draining || is_due(**group, tick);
+        groups.extend(self.partitions.borrow().keys().filter(due));
+        groups.into_iter().collect()
+    }
+
+    fn state_of(&self, node: u64) -> Option<NodeState> {
+        self.catalog.borrow().node(node).map(|n| n.state)
+    }
+
+    /// Nodes that are being taken out of the cluster.
+    fn leaving(&self) -> BTreeSet<u64> {
+        self.catalog
+            .borrow()
+            .nodes()
+            .filter(|(_, node)| node.state == NodeState::Leaving)
+            .map(|(id, _)| id)
+            .collect()
+    }
+
+    /// Whether a node votes in the meta group, which must not lose a voter before another majority
+    /// has taken over; on core 0 of its leader.
+    pub(crate) fn votes_on_catalog(&self, node: u64) -> bool {
+        let members = self.drivers.get(&LogDirId(0)).and_then(|driver| driver.members(META_GROUP));
+        members.is_some_and(|members| {
+            let voters = members.conf.voters.iter().chain(&members.conf.voters_outgoing);
+            voters.filter_map(|id| members.nodes.get(id)).any(|at| at.0 == node)
+        })
+    }
+
+    /// Returns the Raft driver and the replica assignment of a replicated group on this core.
+    pub(crate) fn replica_assignment(&self, group: GroupId) -> Option<(Driver<R>, Replicas)> {
+        let catalog = self.catalog.borrow();
+        let (topic, number) = catalog.partition_of(group)?;
+        let partition = &topic.partitions[number as usize];
+        let replicas = partition.replicas.as_deref()?.clone();
+        Some((self.drivers.get(&partition.log_dir)?.clone(), replicas))
+    }
+
+    /// Whether this node should transfer away every leadership it can.
+    fn is_draining(&self) -> bool {
+        self.cluster.draining.get() || self.state_of(self.identity.node_id) != Some(NodeState::In)
+    }
+
+    /// Whether a replica is an eligible target for a leadership transfer.
+    fn may_lead(&self, driver: &Driver<R>, group: GroupId, replica: &Replica) -> bool {
+        replica.node != self.identity.node_id
+            && driver.is_peer_alive(NodeId(replica.node))
+            && self.state_of(replica.node) == Some(NodeState::In)
+            && driver
+                .members(group)
+                .is_some_and(|members| members.conf.voters.contains(&replica.id))
+    }
+
+    /// Starts a leadership transfer to the preferred leader. Returns whether it started.
+    fn transfer_to_preferred(
+        &self,
+        driver: &Driver<R>,
+        group: GroupId,
+        wanted: &Replicas,
+        status: &Status,
+    ) -> bool {
+        let Some(first) = wanted.wanted.first().filter(|first| self.may_lead(driver, group, first))
+        else {
+            return false;
+        };
+        transfer(driver, group, first, status)
+    }
+
+    /// Starts a leadership transfer to the most up-to-date remaining replica, spreading ties.
+    /// Returns whether it started.
+    fn transfer_leadership(
+        &self,
+        driver: &Driver<R>,
+        group: GroupId,
+        wanted: &Replicas,
+        status: &Status,
+    ) -> bool {
+        let Some(matched) = driver.matched(group) else { return false };
+        let mut others: Vec<&Replica> =
+            wanted.wanted.iter().filter(|r| self.may_lead(driver, group, r)).collect();
+        others.sort_by_key(|r| {
+            std::cmp::Reverse((
+                matched.get(&r.id).copied(),
+                (group.0 + r.node) % wanted.wanted.len() as u64,
+            ))
+        });
+        others.into_iter().any(|to| transfer(driver, group, to, status))
+    }
+
+    /// Transfers this core's leaderships at shutdown, for at most `wait`, so that followers need no
+    /// election timeout.
+    pub async fn drain_leaderships(self: &Rc<Self>, wait: Duration) {
+        if self.cluster.others().is_empty() {
+            return;
+        }
+        self.cluster.draining.set(true);
+        let until = self.rt.mono() + wait.as_nanos() as u64;
+        while self.leads_with_others() > 0 && self.rt.mono() < until {
+            self.reconcile_groups(0).await;
+            self.rt.sleep(DRAIN_POLL).await;
+        }
+    }
+
+    /// Reports completed moves or broken replicas to the leader of the meta group. Callers repeat
+    /// the report until the catalog reflects it.
+    pub(crate) async fn report_to_meta_leader(self: &Rc<Self>, change: Change, what: &str) {
+        let (groups, message) = match &change {
+            Change::Moved(groups) => (
+                groups.len(),
+                Moved {
+                    groups: groups.iter().map(|(group, all)| moved_group(*group, all)).collect(),
+                    ..Moved::default()
+                },
+            ),
+            Change::Rebuild(broken) => (
+                broken.len(),
+                Moved {
+                    broken: broken
+                        .iter()
+                        .map(|(group, one)| moved_group(*group, &[*one]))
+                        .collect(),
+                    ..Moved::default()
+                },
+            ),
+            _ => return,
+        };
+        let done = match self.leader_of(META_GROUP) {
+            Some(node) if node.0 != self.identity.node_id => {
+                self.call_node::<Done>(node, Kind::Moved, &message).await.map(drop)
+            }
+            _ => self.change(change).await.map(drop),
+        };
+        match done {
+            Ok(()) => tracing::info!(groups, "reported {what} to the catalog"),
+            Err(failure) => tracing::debug!(
+                groups,
+                failure = failure.message,
+                "failed to report {what} to the catalog"
+            ),
+        }
+    }
+
+    /// Counts the groups that this core leads and that have other replicas; shows the progress of a
+    /// drain.
+    #[must_use]
+    pub fn leads_with_others(&self) -> u64 {
+        let here: Vec<GroupId> = self.partitions.borrow().keys().copied().collect();
+        let leads = |group: &&GroupId| {
+            let Some((driver, wanted)) = self.replica_assignment(**group) else { return false };
+            wanted.now.len() > 1 && driver.status(**group).is_some_and(|status| status.leads)
+        };
+        here.iter().filter(leads).count() as u64
+    }
+
+    /// Builds this node's catalog entry.
+    #[must_use]
+    pub fn own_node(&self, port: u16, ports: &[u16]) -> Node {
+        Node {
+            host: self.config.advertise.clone(),
+            ip: self.config.ip,
+            port,
+            ports: ports.to_vec(),
+            homes: self.identity.log_dirs,
+            rack: self.config.rack.clone(),
+            meta: 0,
+            state: NodeState::In,
+            age: self.shared.disk_generation(),
+            replaced_by: None,
+        }
+    }
+
+    /// Whether this node bootstrapped its cluster.
+    #[must_use]
+    pub fn is_founder(&self) -> bool {
+        self.identity.node_id == FOUNDER
+    }
+}
+
+fn moved_group(group: GroupId, replicas: &[Replica]) -> MovedGroup {
+    MovedGroup {
+        group: group.0,
+        replicas: replicas.iter().map(|r| ReplicaInfo { id: r.id, node_id: r.node }).collect(),
+    }
+}
+
+fn transfer<R: Rt>(driver: &Driver<R>, group: GroupId, to: &Replica, status: &Status) -> bool {
+    let begun = driver.transfer(group, to.id);
+    if begun {
+        tracing::debug!(
+            group = group.0,
+            term = status.term.0,
+            node = to.node,
+            replica = to.id,
+            "transferring leadership"
+        );
+    }
+    begun
+}
+
+/// The next step towards the wanted members. Those on `leaving` nodes do not vote.
+fn step<R: Rt>(
+    driver: &Driver<R>,
+    group: GroupId,
+    (wanted, leaving): (&Replicas, &BTreeSet<u64>),
+    status: &Status,
+    promotion: &mut PromotionTracker,
+) -> Step {
+    let (Some(members), Some(matched)) = (driver.members(group), driver.matched(group)) else {
+        return Step::Nothing;
+    };
+    let (voters, learners) = (&members.conf.voters, &members.conf.learners);
+    if !members.conf.voters_outgoing.is_empty() {
+        return Step::Change(Vec::new());
+    }
+    // Only a forced recovery leaves known replicas that are not members. Log their removal so that
+    // replicas replaying the log see it.
+    let is_member = |id: &RaftId| voters.contains(id) || learners.contains(id);
+    let stale: Vec<Members> =
+        members.nodes.keys().filter(|id| !is_member(id)).map(|id| Members::Remove(*id)).collect();
+    if !stale.is_empty() {
+        return Step::Change(stale);
+    }
+    let voters_max = if group == META_GROUP { META_VOTERS } else { usize::MAX };
+    let voting: BTreeSet<RaftId> = wanted
+        .wanted
+        .iter()
+        .filter(|r| !leaving.contains(&r.node))
+        .take(voters_max)
+        .map(|r| r.id)
+        .collect();
+    let all: BTreeSet<RaftId> = wanted.wanted.iter().map(|r| r.id).collect();
+    let unknown =
+        wanted.wanted.iter().find(|r| !voters.contains(&r.id) && !learners.contains(&r.id));
+    if let Some(new) = unknown {
+        return Step::Change(vec![Members::AddLearner(new.id, NodeId(new.node))]);
+    }
+    let missing: Vec<&Replica> = wanted
+        .wanted
+        .iter()
+        .filter(|r| voting.contains(&r.id) && !voters.contains(&r.id))
+        .collect();
+    if !missing.is_empty() {
+        let enough = promotion.next_target(group, status.applied);
+        if !missing.iter().all(|r| matched.get(&r.id).is_some_and(|has| *has >= enough)) {
+            return Step::Change(Vec::new());
+        }
+    }
+    let gone = voters.iter().chain(learners).filter(|id| !all.contains(id));
+    let come = missing.iter().map(|r| Members::AddVoter(r.id, NodeId(r.node)));
+    let leave = wanted
+        .wanted
+        .iter()
+        .filter(|r| leaving.contains(&r.node) && voters.contains(&r.id) && !voting.is_empty());
+    let leave = leave.map(|r| Members::AddLearner(r.id, NodeId(r.node)));
+    let changes: Vec<Members> =
+        come.chain(leave).chain(gone.map(|id| Members::Remove(*id))).collect();
+    if changes.is_empty() { Step::Done } else { Step::Change(changes) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn led_groups_are_spread_over_all_ticks() {
+        for nodes in 1..=12 {
+            let leads = (0..1_000 * nodes).map(GroupId).filter(|group| group.0 % nodes == 0);
+            let mut turns = [0; ROUND as usize];
+            for group in leads {
+                let its: Vec<u64> = (1..=ROUND).filter(|tick| is_due(group, *tick)).collect();
+                assert_eq!(its.len(), 1, "one check per round");
+                turns[its[0] as usize % turns.len()] += 1;
+            }
+            assert!(
+                turns.iter().all(|n| (30..=40).contains(n) && *n < TRANSFERS_MAX),
+                "{nodes} nodes: {turns:?}"
+            );
+        }
+    }
+}

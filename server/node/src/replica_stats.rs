@@ -1,0 +1,117 @@
+//! Per-core replica and peer statistics for metrics.
+//!
+//! Groups are scanned in small chunks and only every few seconds. Each takes about a microsecond,
+//! which is the only CPU cost of thousands of quiescent groups.
+
+use crate::{
+    core::Core,
+    metrics::{ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot, TOPICS_MAX},
+};
+use millpond_raft::{Counters, Driver, ReplicaCounts};
+use millpond_runtime::{CoreId, NodeId, Rt};
+
+/// Partitions scanned between yields.
+const SCAN_CHUNK: usize = 64;
+
+impl<R: Rt> Core<R> {
+    /// Collects the statistics that require a scan of every replica on this core.
+    pub async fn replica_stats(&self) -> ClusterSnapshot {
+        let mut all =
+            ClusterSnapshot { replica_counts: self.count_replicas(), ..ClusterSnapshot::default() };
+        if self.id() == CoreId(0) {
+            all.known = self.catalog.borrow().partitions() as u64;
+        }
+        let names: Vec<String> = self.routes.borrow().keys().cloned().collect();
+        for name in names {
+            let mut sum = LedSnapshot { topic: name, ..LedSnapshot::default() };
+            let mut from = 0;
+            while self.scan_chunk(&mut sum, from) {
+                from += SCAN_CHUNK;
+                self.rt.yield_if_needed().await;
+            }
+            all.led += sum.led;
+            all.under_replicated += sum.under_replicated;
+            if sum.led > 0 && all.topics.len() < TOPICS_MAX {
+                all.topics.push(sum);
+            }
+        }
+        all
+    }
+
+    /// Adds one chunk of a topic's partitions, starting at `from`, to `sum`. Returns false if none
+    /// were left.
+    fn scan_chunk(&self, sum: &mut LedSnapshot, from: usize) -> bool {
+        let Some(route) = self.route(&sum.topic) else { return false };
+        let catalog = self.catalog.borrow();
+        let Some((topic, places)) = catalog
+            .topic(&sum.topic)
+            .zip(route.partitions.get(from..))
+            .filter(|(_, places)| !places.is_empty())
+        else {
+            return false;
+        };
+        let some = places.iter().zip(topic.partitions.iter().skip(from)).take(SCAN_CHUNK);
+        for (_, partition) in
+            some.filter(|(place, _)| place.here.as_ref().is_some_and(|here| here.serves().is_ok()))
+        {
+            sum.led += 1;
+            if let Some(copies) = self.replica_health(partition) {
+                sum.under_replicated += u64::from(copies.under_replicated);
+                sum.lag_entries_max = sum.lag_entries_max.max(copies.lag_entries);
+            }
+        }
+        true
+    }
+
+    fn count_replicas(&self) -> ReplicaCounts {
+        let mut all = ReplicaCounts::default();
+        for some in self.drivers.values().map(Driver::replica_counts) {
+            all.replicas += some.replicas;
+            all.quiescent += some.quiescent;
+            all.leaderless += some.leaderless;
+            all.broken += some.broken;
+        }
+        all
+    }
+
+    /// Raft counters of this core's replicas since startup.
+    #[must_use]
+    pub fn replica_counters(&self) -> Counters {
+        let mut all = Counters::default();
+        self.drivers.values().for_each(|driver| all.add(&driver.counters()));
+        all
+    }
+
+    /// Returns the state of each peer as seen from this core. Only log directories that exist on
+    /// all nodes count.
+    #[must_use]
+    pub fn peers(&self) -> Vec<PeerSnapshot> {
+        let log_dirs = self.catalog.borrow().log_dirs(self.log_dirs());
+        let drivers: Vec<&Driver<R>> = self
+            .drivers
+            .iter()
+            .filter(|(log_dir, _)| log_dir.0 < log_dirs)
+            .map(|(_, driver)| driver)
+            .collect();
+        if drivers.is_empty() {
+            return Vec::new();
+        }
+        let snapshot_of = |node: NodeId| {
+            let rpc_connections = self.connections_to(node) as u64;
+            let mut sum = PeerSnapshot {
+                node: node.0,
+                reachable: true,
+                connections: rpc_connections,
+                ..PeerSnapshot::default()
+            };
+            for is in drivers.iter().map(|driver| driver.peer(node)) {
+                sum.reachable &= is.alive;
+                sum.connections += u64::from(is.connected);
+                sum.waiting_messages += is.waiting_messages;
+                sum.waiting_bytes += is.waiting_bytes;
+            }
+            sum
+        };
+        self.cluster.others().into_iter().take(PEERS_MAX).map(snapshot_of).collect()
+    }
+}

@@ -1,0 +1,69 @@
+//! Safety check at the first start of a node that bootstraps a cluster.
+//!
+//! An empty data directory may also mean a lost disk. Restarted with its old command line, a
+//! cluster's founder would bootstrap a second cluster at the same address and acknowledge records
+//! that the real cluster never gets.
+//!
+//! The peers of the old cluster reconnect every 100 ms when refused, and every two seconds when
+//! they get no response. So a founder opens its ports, returns retriable errors to clients for
+//! [`WATCH`], and fails to start if a node of another cluster expects a member at its address in
+//! that time. Until the check passes, every start repeats it. A node that returns with a different
+//! address is not detected.
+
+use super::disk_generation;
+use crate::{
+    Core,
+    shared::{ForeignContact, StartFailed},
+};
+use millpond_runtime::Rt;
+use std::{rc::Rc, time::Duration};
+
+/// How long a founder waits for nodes of another cluster on loopback, where a closed port refuses
+/// at once.
+const WATCH_LOOPBACK: Duration = Duration::from_millis(350);
+/// The wait on other interfaces; longer than a peer's connect timeout.
+const WATCH: Duration = Duration::from_millis(2_500);
+
+impl<R: Rt> Core<R> {
+    /// Whether this start must check for an existing cluster. `initialized` is true if the node has
+    /// served before.
+    pub fn needs_bootstrap_check(&self, initialized: bool) -> bool {
+        // The system chooses port 0: no other node can expect a member there.
+        !initialized
+            && self.is_founder()
+            && !self.config.new_cluster
+            && self.config.listen.port() != 0
+    }
+
+    /// Makes all cores return retriable errors to clients, or resume serving them. Core 0 only.
+    pub async fn pause_clients(self: &Rc<Self>, paused: bool) {
+        for core in self.core_ids() {
+            // A core that has stopped serves no clients.
+            let _ = self.at(core, move |core| async move { core.set_catching_up(paused) }).await;
+        }
+    }
+
+    /// Waits for contact from an existing cluster and fails if there is any. Runs on core 0 once
+    /// all ports are open.
+    pub async fn check_bootstrap(self: &Rc<Self>) -> Result<(), StartFailed> {
+        self.rt
+            .sleep(if self.config.listen.ip().is_loopback() { WATCH_LOOPBACK } else { WATCH })
+            .await;
+        if let Some(ForeignContact { cluster, from, to, peer }) = self.shared.foreign_contact() {
+            let data = self.config.data.display();
+            let why = format!(
+                "{data} has no data yet, but node {from} of cluster {cluster:016x} ({peer}) \
+                 expects node {to} at this address"
+            );
+            let advice = format!(
+                "restore the data directory; or remove it and rejoin that cluster: --join \
+                 {peer}:PORT --replace {to}, with the port of node {from}; or start a new \
+                 cluster here anyway with --new-cluster"
+            );
+            return Err(StartFailed::new("cannot start a new cluster", why, advice));
+        }
+        disk_generation::mark_initialized(&self.rt, &self.config.data).await?;
+        self.pause_clients(false).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,201 @@
+//! The steps that start a core: identity, log directories, catalog and cluster membership.
+//!
+//! The `boot` module of the binary calls them in order.
+//!
+//! wait for it.
+//!
+//! - [`atomic_file`]: atomic replacement of small files
+//! - [`identity`]: node identity
+//! - [`disk_generation`]: disk generation
+//! - [`join`]: joining a cluster
+//! - [`rejoin`]: `--join` on a previously used data directory
+//! - [`load`]: loading internal topics
+//! - [`recover`]: offline recovery after quorum loss
+//! - [`report`]: per-core metrics
+
+mod atomic_file;
+pub mod bootstrap;
+pub mod disk_generation;
+pub mod identity;
+pub mod join;
+pub mod load;
+pub mod recover;
+pub mod rejoin;
+pub mod report;
+
+use crate::{
+    Core, NodeConfig,
+    shared::{Identity, StartFailed},
+};
+use millpond_log::{GroupConfig, Log, LogConfig, LogError};
+use millpond_metadata::catalog::{Catalog, CatalogError, LogDirId, META_GROUP};
+use millpond_runtime::Rt;
+use millpond_wire::messages::{Failure, JoinReply};
+use std::{collections::BTreeMap, rc::Rc};
+
+/// Opens this core's log directories sequentially.
+pub async fn open_log_dirs<R: Rt>(
+    rt: &R,
+    config: &NodeConfig,
+    identity: Identity,
+    cores: usize,
+) -> Result<BTreeMap<LogDirId, Log<R>>, StartFailed> {
+    let mut logs = BTreeMap::new();
+    let here = (0..identity.log_dirs)
+        .filter(|log_dir| usize::from(*log_dir) % cores == usize::from(rt.core().0));
+    for log_dir in here {
+        let dir = config.data.join(identity::log_dir_name(log_dir));
+        let settings = LogConfig {
+            cluster_id: identity.cluster_id,
+            node_id: identity.node_id,
+            ..config.log_config(log_dir, cores, usize::from(identity.log_dirs))
+        };
+        let opened = Log::open(rt.clone(), dir.clone(), settings).await;
+        let (log, recovered) = opened.map_err(|e| {
+            StartFailed::new(format!("cannot open {}", dir.display()), &e, e.advice())
+        })?;
+        if let Some(torn) = &recovered.torn {
+            tracing::info!(file = %torn.file.display(), position = torn.position, bytes = torn.len, "truncated a torn write from the previous run; it was never acknowledged");
+        }
+        let ms = recovered.took_us / 1_000;
+        tracing::info!(
+            log_dir,
+            groups = recovered.groups,
+            files = recovered.files,
+            bytes = recovered.bytes,
+            entries = recovered.entries,
+            ms,
+            "journal recovered"
+        );
+        logs.insert(LogDirId(log_dir), log);
+    }
+    Ok(logs)
+}
+
+/// Loads the catalog and installs it on all cores. Core 0 only.
+///
+/// `joined` is the join response, if any. If `initialized` is set, the catalog must already exist.
+pub async fn load_catalog<R: Rt>(
+    core: &Rc<Core<R>>,
+    joined: Option<JoinReply>,
+    initialized: bool,
+) -> Result<(), StartFailed> {
+    let began = core.rt.mono();
+    let log = core.logs.get(&LogDirId(0)).ok_or_else(|| {
+        StartFailed::new(
+            "cannot find the catalog",
+            "log directory 0 is not on this core",
+            "report this as a bug",
+        )
+    })?;
+    if log.state(META_GROUP).is_none() && initialized {
+        // Recreating it would yield a replica that has lost its votes and acknowledged entries, or
+        // a second cluster with the same id.
+        let advice = "put the journals back, or start with an empty data directory and take this \
+                 node out of its cluster (millpond node decommission)";
+        return Err(StartFailed::new(
+            "cannot find the catalog",
+            "this node had it, and its journals are gone",
+            advice,
+        ));
+    }
+    if log.state(META_GROUP).is_none() && core.is_founder() {
+        let make = async {
+            log.synced(log.create_group(META_GROUP, GroupConfig::from(&Catalog::meta_settings()))?)
+                .await
+        };
+        make.await
+            .map_err(|e: LogError| StartFailed::new("cannot create the catalog", &e, e.advice()))?;
+    } else if log.state(META_GROUP).is_none() {
+        // First start, or the previous one ended before the replica was created.
+        let reply = match joined {
+            Some(reply) => reply,
+            None => {
+                join::request_join(&core.rt, &core.config, Some(core.identity), core.cores())
+                    .await?
+            }
+        };
+        core.create_meta_replica(&reply)?;
+        for id in core.core_ids() {
+            let nodes = join::nodes_of(&reply);
+            // A stopped core is detected below.
+            let _ = core.at(id, move |core| async move { core.set_peers(nodes) }).await;
+        }
+    } else if log.is_replica(META_GROUP)
+        && let Some(driver) = core.drivers.get(&LogDirId(0))
+    {
+        driver
+            .open(META_GROUP)
+            .map_err(|e| StartFailed::new("cannot open the catalog", e, "report this as a bug"))?;
+    }
+    let mut catalog = Catalog::new();
+    let end =
+        load::keyed(&core.rt, log, META_GROUP, |key, value| catalog.apply(key, value).map(drop))
+            .await?;
+    check_disk_generation(core, &catalog)?;
+    let lost = |_| {
+        StartFailed::new(
+            "cannot continue startup",
+            "another core did not start",
+            "see that core's error",
+        )
+    };
+    for id in core.core_ids() {
+        let catalog = catalog.clone();
+        let installed = core.at(id, move |core| async move {
+            core.install(catalog).await.map_err(|e| e.to_string())
+        });
+        let failed = |e| {
+            StartFailed::new(
+                format!("core {} failed to apply metadata", id.0),
+                e,
+                "free disk space, or report this as a bug",
+            )
+        };
+        installed.await.map_err(lost)?.map_err(failed)?;
+    }
+    // The metadata applied from here on may still be stale.
+    core.begin_catch_up().await;
+    core.start_meta_apply(end);
+    if !core.is_member() {
+        let failed = |failure: Failure| {
+            StartFailed::new("cannot create the internal topics", failure.message, failure.advice)
+        };
+        let term = core.ensure_meta_leader().await.map_err(failed)?;
+        let plan = core.catalog.borrow().plan_bootstrap(core.log_dirs());
+        core.commit_plan(plan, term).await.map_err(failed)?;
+    }
+    for id in core.core_ids() {
+        core.at(id, |core| async move { load::committed_offsets(&core).await })
+            .await
+            .map_err(lost)??;
+    }
+    let topics = core.catalog.borrow().topics().count();
+    let partitions = core.catalog.borrow().partitions();
+    let epoch = core.catalog.borrow().epoch();
+    tracing::info!(
+        epoch,
+        topics,
+        partitions,
+        ms = (core.rt.mono() - began) / 1_000_000,
+        "catalog loaded"
+    );
+    Ok(())
+}
+
+/// Rejects a disk generation older than the local catalog's: the generation file was rolled back
+/// without the journals.
+fn check_disk_generation<R: Rt>(core: &Core<R>, catalog: &Catalog) -> Result<(), StartFailed> {
+    let (node, generation) = (core.identity.node_id, core.shared.disk_generation());
+    match catalog.node(node).map(|node| node.age).filter(|known| !generation.is_at_least(*known)) {
+        None => Ok(()),
+        Some(known) => {
+            let error =
+                CatalogError::StaleDisk { node, generation: generation.count, known: known.count };
+            Err(StartFailed::new("cannot rejoin the cluster", &error, error.advice()))
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

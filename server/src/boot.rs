@@ -1,0 +1,254 @@
+//! Startup and shutdown sequence of a core.
+//!
+//! ```text
+//!   core 0                                              the others
+//!   identity: read, or written at the first start
+//!                 -- Stage::Recovering(identity) -->    wait for it
+//!   open its own log directories                        the same
+//!   serve mesh calls                                    the same
+//!   __meta -> catalog; install it on every core
+//!   create what is missing; load offsets everywhere
+//!   bind the port of all cores
+//!                 -- its number -->                     bind it too
+//!   bind the core's own port                            the same
+//!                 <-- all ports -->
+//!   serve; register the address;  Stage::Serving        serve
+//!   ... Stage::Stopping: drain requests, wait for all cores, close the log directories
+//! ```
+//!
+//! A failing core requests a shutdown and closes its end of the mesh, which unblocks the cores that
+//! The steps themselves are in [`millpond_node::startup`].
+
+use millpond_frontend::{Frontend, Listeners};
+use millpond_metadata::catalog::DiskGeneration;
+use millpond_node::{
+    Core, NodeConfig, Shared, Stage,
+    mesh::Call,
+    shared::{Identity, StartFailed},
+    startup::{disk_generation, identity, join, load_catalog, open_log_dirs, rejoin, report},
+};
+use millpond_runtime::{
+    CoreId, Nanos, Rt, SchedulingClass,
+    mailbox::{Receiver, Sender},
+    rt::timeout,
+};
+use std::{net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
+
+/// Time allowed for in-flight requests at shutdown.
+const DRAIN_WITHIN: Duration = Duration::from_secs(10);
+
+/// Time allowed for persisting consumer group changes at shutdown.
+const WRITE_WITHIN: Duration = Duration::from_secs(2);
+
+/// Time allowed for leadership transfers at shutdown.
+const LEAVE_WITHIN: Duration = Duration::from_secs(3);
+
+/// Startup arguments of a core.
+pub struct Start<R: Rt> {
+    /// Node configuration.
+    pub config: Arc<NodeConfig>,
+    /// State shared by the cores and the control thread.
+    pub shared: Arc<Shared>,
+    /// Receiver of calls from other cores.
+    pub calls: Receiver<Call<R>>,
+    /// Senders to every core, indexed by core number.
+    pub mesh: Vec<Sender<Call<R>>>,
+    /// Time that this core has been busy, in ns.
+    pub busy: fn(&R) -> Nanos,
+}
+
+/// Runs a core from its start until the node has stopped.
+pub async fn run<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
+    let shared = Arc::clone(&start.shared);
+    let done = lifecycle(rt, start).await;
+    if done.is_err() {
+        shared.stop();
+        shared.core_drained();
+    }
+    done
+}
+
+async fn lifecycle<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
+    let Some(Started { core, front, ports, needs_bootstrap_check }) = begin(rt, start).await?
+    else {
+        return Ok(());
+    };
+    if needs_bootstrap_check {
+        core.check_bootstrap().await?;
+    }
+    if core.id() == CoreId(0) && register(&core, &ports).await? {
+        let identity = core.identity;
+        core.shared.advance(Stage::Serving {
+            identity,
+            port: ports.all,
+            ports: Arc::clone(&ports.own),
+        });
+        core.spawn_generation_updates(ports.all, &ports.own);
+    }
+    core.shared.reached(|stage| *stage == Stage::Stopping).await;
+    // Persist groups before transferring leadership, and again after the last request.
+    core.write_groups(WRITE_WITHIN).await;
+    core.drain_leaderships(LEAVE_WITHIN).await;
+    core.begin_stop();
+    if !front.drain(DRAIN_WITHIN).await {
+        tracing::warn!(
+            core = core.id().0,
+            "some requests were still under way after {DRAIN_WITHIN:?} and were cut off"
+        );
+    }
+    core.write_groups(WRITE_WITHIN).await;
+    close(&core).await
+}
+
+/// A started core whose listeners are open.
+pub struct Started<R: Rt> {
+    /// The core.
+    pub core: Rc<Core<R>>,
+    /// The core's frontend.
+    pub front: Rc<Frontend<R>>,
+    ports: Ports,
+    /// Whether the node bootstraps a cluster and must first check for an existing one.
+    needs_bootstrap_check: bool,
+}
+
+/// Starts a core and opens its listeners: the first part of [`run`], and all that fuzzing the
+/// frontend needs. Returns `None` if shutdown starts first.
+pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Started<R>>, StartFailed> {
+    let Start { config, shared, calls, mesh, busy } = start;
+    let me = rt.core();
+    let (mut joined, mut initialized, mut needs_bootstrap_check) = (None, false, false);
+    if me == CoreId(0) {
+        // Joining a cluster can take a long time.
+        let Some(identity) = shared
+            .unless_stopping(identity::establish(&rt, &config, mesh.len(), &mut joined))
+            .await
+            .transpose()?
+        else {
+            shared.core_drained();
+            return Ok(None);
+        };
+        let counted = disk_generation::increment(&rt, &config.data).await?;
+        shared.set_disk_generation(DiskGeneration { count: counted.count, start: rt.rand() });
+        initialized = counted.initialized;
+        shared.advance(Stage::Recovering(identity));
+    }
+    let Some(identity) = recovering(&shared).await else {
+        shared.core_drained();
+        return Ok(None);
+    };
+    let logs = open_log_dirs(&rt, &config, identity, mesh.len()).await?;
+    let core = Core::new(rt, config, Arc::clone(&shared), identity, logs, mesh);
+    core.serve_calls(calls);
+    if me == CoreId(0) {
+        let was_used = joined.is_none();
+        let ready = async {
+            load_catalog(&core, joined, initialized).await?;
+            if was_used { rejoin::check(&core).await } else { Ok(()) }
+        };
+        let Some(()) = shared.unless_stopping(ready).await.transpose()? else {
+            return close(&core).await.map(|()| None);
+        };
+        needs_bootstrap_check = core.needs_bootstrap_check(initialized);
+        if needs_bootstrap_check {
+            core.pause_clients(true).await;
+        } else if !initialized {
+            disk_generation::mark_initialized(&core.rt, &core.config.data).await?;
+        }
+    }
+    let Some((front, ports)) = open_listeners(&core).await? else {
+        return close(&core).await.map(|()| None);
+    };
+    core.spawn_reconciler();
+    if core.id() == CoreId(0) {
+        core.compare_clocks();
+    }
+    report::start(&core, busy);
+    Ok(Some(Started { core, front, ports, needs_bootstrap_check }))
+}
+
+/// Waits for the node's identity. Returns `None` if shutdown starts first.
+async fn recovering(shared: &Shared) -> Option<Identity> {
+    match shared.reached(|stage| *stage != Stage::Starting).await {
+        Stage::Recovering(identity) | Stage::Serving { identity, .. } => Some(identity),
+        Stage::Starting | Stage::Stopping => None,
+    }
+}
+
+/// Registers the node and waits a bounded time for it to catch up on metadata. Returns false if
+/// shutdown has started. Core 0 only.
+async fn register<R: Rt>(core: &Rc<Core<R>>, ports: &Ports) -> Result<bool, StartFailed> {
+    let (result_tx, result_rx) = tokio::sync::oneshot::channel();
+    let (here, at) = (Rc::clone(core), ports.clone());
+    core.rt.spawn("register", SchedulingClass::Serve, async move {
+        let outcome = here.register(at.all, &at.own).await;
+        if let Err(Err(failed)) = result_tx.send(outcome) {
+            // Startup is no longer waiting for the result.
+            here.rt.halt(&failed.to_string());
+        }
+    });
+    match core.shared.unless_stopping(timeout(&core.rt, join::CATCH_UP_TIMEOUT, result_rx)).await {
+        None => Ok(false),
+        Some(Ok(Ok(outcome))) => outcome.map(|()| true),
+        Some(_) => {
+            tracing::warn!(
+                "this node has not caught up on cluster metadata: is a majority of the nodes \
+                 running? Clients get retriable errors"
+            );
+            Ok(true)
+        }
+    }
+}
+
+/// A node's listener ports: the shared one and each core's dedicated one.
+#[derive(Clone, Debug)]
+pub(crate) struct Ports {
+    all: u16,
+    own: Arc<[u16]>,
+}
+
+/// Binds this core's sockets, waits for all cores to bind, and starts serving. Returns `None` if
+/// shutdown starts first.
+async fn open_listeners<R: Rt>(
+    core: &Rc<Core<R>>,
+) -> Result<Option<(Rc<Frontend<R>>, Ports)>, StartFailed> {
+    let (me, listen) = (core.id().0, core.config.listen);
+    let shared = &core.shared;
+    let all = if me == 0 {
+        Some(listen.port())
+    } else {
+        shared.wait_for_ports(|listeners| listeners.first().copied().flatten().map(|d| d.all)).await
+    };
+    let Some(all) = all else { return Ok(None) };
+    let own =
+        if listen.port() == 0 { 0 } else { listen.port().saturating_add(1).saturating_add(me) };
+    let at = |port| SocketAddr::new(listen.ip(), port);
+    let bound = Listeners::bind(&core.rt, at(all), at(own)).await.map_err(|e| {
+        StartFailed::new(
+            "cannot listen",
+            &e,
+            "stop what listens there (another server?), or choose another address with --listen \
+             ADDR:PORT; core N listens on PORT + 1 + N as well",
+        )
+    })?;
+    let (all, own) = bound.ports();
+    shared.publish_ports(core.cores(), me, all, own);
+    let ports = shared
+        .wait_for_ports(|listeners| {
+            listeners.iter().map(|listener| listener.map(|d| d.own)).collect::<Option<Arc<[u16]>>>()
+        })
+        .await;
+    let Some(own) = ports else { return Ok(None) };
+    Ok(Some((Frontend::serve(core, bound, Arc::clone(&own)), Ports { all, own })))
+}
+
+/// Waits until all cores have drained, then closes this core's log directories.
+async fn close<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFailed> {
+    core.begin_stop();
+    core.shared.core_drained();
+    core.shared.all_drained(core.cores()).await;
+    core.drivers.values().for_each(millpond_raft::Driver::stop);
+    for log in core.logs.values() {
+        log.close().await;
+    }
+    Ok(())
+}
