@@ -1,8 +1,6 @@
 //! Time-driven behaviour of low-traffic logs on a simulated clock: retention, tombstones and small
 //! segments.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, DecompressLimits, Record, records};
 use millpond_log::{Appended, Entry, EntryKind, GroupConfig, Log, LogConfig, LogError, ReadLimits};

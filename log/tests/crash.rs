@@ -4,10 +4,7 @@
 //! One seed: `SEED=123 cargo test -p millpond-log --test crash -- --nocapture`. Many:
 //! `SEEDS=20000`, from `FIRST` on (0).
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
-mod support;
-
+use crate::support::run::run;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -15,7 +12,6 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
 };
-use support::run::run;
 
 const THREADS: usize = 2;
 

@@ -1,8 +1,6 @@
 //! A replica with damaged segments is neither read nor flushed, does not affect other groups, and
 //! can be rebuilt.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, builder::NO_HEADERS};
 use millpond_log::{Entry, EntryKind, GroupConfig, Log, LogConfig, LogError, ReadLimits};

@@ -1,7 +1,5 @@
 //! The same log on a real disk: io_uring, O_DIRECT.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression};
 use millpond_log::{Appended, GroupConfig, Log, LogConfig, LogStats, ReadLimits};

@@ -1,7 +1,5 @@
 //! Group commit and FIFO backpressure with many producers on one journal.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_log::{Appended, GroupConfig, Log, LogConfig, LogStats, Lsn};

@@ -5,11 +5,7 @@
 //! One seed: `SEED=123 cargo test -p millpond-log --test snapshot -- --nocapture`. Many:
 //! `SEEDS=20000`.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
-#[path = "support/transactions.rs"]
-mod transactions;
-
+use crate::transactions;
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, Producer};
 use millpond_log::{

@@ -1,10 +1,7 @@
 //! Lease reads: they need no quorum round trip, and the lease expires before another leader is
 //! elected.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
-mod support;
-
+use crate::support::{NODES, Setup, batch, id};
 use millpond_batch::Header;
 use millpond_raft::{Driver, RaftConfig};
 use millpond_runtime::{
@@ -12,7 +9,6 @@ use millpond_runtime::{
     sim::{FaultPlan, Sim, SimConfig, SimRt},
 };
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
-use support::{NODES, Setup, batch, id};
 
 const GROUP: GroupId = GroupId(1);
 /// Polling interval.

@@ -1,10 +1,7 @@
 //! Snapshot transfers without other faults: resumption and concurrency. `cluster` covers snapshots
 //! under faults.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
-mod support;
-
+use crate::support::{NODES, Setup, batch, id};
 use millpond_batch::Header;
 use millpond_log::{GroupConfig, Log, LogConfig};
 use millpond_raft::{Driver, RaftConfig};
@@ -18,7 +15,6 @@ use std::{
     rc::Rc,
     time::Duration,
 };
-use support::{NODES, Setup, batch, id};
 
 /// The node that falls behind.
 const LAGGING: NodeId = NodeId(3);

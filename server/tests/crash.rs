@@ -2,7 +2,6 @@
 //! (injects faults into three nodes). No acknowledged record may be lost.
 //!
 //! For longer runs, use `make crash-test N=500` and `make chaos-test D=10m`.
-#![expect(clippy::disallowed_methods, reason = "real files of a real process")]
 
 use millpond_bench::{
     BenchArgs, Common,

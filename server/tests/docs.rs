@@ -1,6 +1,5 @@
 //! Checks that the files, links, `make` targets, metrics and alerts named in the documentation
 //! exist.
-#![expect(clippy::disallowed_methods, reason = "it reads the documents")]
 
 use millpond_node::metrics::{
     CoreSnapshot, LagSnapshot, LedSnapshot, PeerSnapshot, QueueSnapshot, TopicSnapshot,

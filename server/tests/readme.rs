@@ -1,13 +1,6 @@
 //! The commands of README.md, one after the other in one shell, as a newcomer pastes them.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "a real shell and real processes"
-)]
 
-#[path = "ports/mod.rs"]
-mod ports;
-
+use crate::ports;
 use std::{
     fs,
     os::unix::fs::{PermissionsExt, symlink},

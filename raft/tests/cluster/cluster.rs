@@ -1,6 +1,6 @@
 //! A cluster in the simulator, and what a step of a schedule does to it.
 
-use crate::{
+use crate::cluster::{
     history::History,
     node::{Endpoint, PORT, run_core},
     schedule::{Fault, Schedule},

@@ -5,7 +5,7 @@
 //! fails to start. A log that starts still has everything it acknowledged and returns only
 //! committed bytes. A node refuses to start on a disk older than its last start.
 
-use crate::{
+use crate::cluster::{
     cluster::Cluster,
     history::LogDir,
     node::open_log,

@@ -1,6 +1,6 @@
 //! History of a run, kept outside the simulated nodes.
 
-use crate::{
+use crate::cluster::{
     schedule::{GROUPS, Schedule},
     settings::Settings,
 };

@@ -1,6 +1,6 @@
 //! Producer and reader tasks, which run on every node until it stops.
 
-use crate::history::{Current, History};
+use crate::cluster::history::{Current, History};
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, Header, Producer};
 use millpond_log::{Log, ReadLimits};

@@ -1,6 +1,6 @@
 //! One incarnation of one core of a node: its log, driver, links and clients.
 
-use crate::{
+use crate::cluster::{
     history::History,
     load::{PLAIN, read_on, resend, send},
 };

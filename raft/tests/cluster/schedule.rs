@@ -1,7 +1,7 @@
 //! Fault schedules. The whole schedule is generated from the seed in advance, so that steps can be
 //! omitted.
 
-use crate::settings::Settings;
+use crate::cluster::settings::Settings;
 use millpond_runtime::{CoreId, GroupId, NodeId, sim::ScheduleRng};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
 //! Leaves out steps of a schedule that fails, as long as it fails in the same way.
 
-use crate::{
+use crate::cluster::{
     many::{Failure, run},
     schedule::Schedule,
 };

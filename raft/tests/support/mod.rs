@@ -1,7 +1,5 @@
 //! Shared fixture: three simulated nodes running production code, with replicas of the same groups.
 //! Tests under all faults are in `cluster`.
-#![allow(dead_code, reason = "each test uses what it needs")]
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression};

@@ -75,10 +75,10 @@ impl Usage {
         self.empty_since.remove(group);
         match stored {
             Some(StoredUsage { empty_since_ms: Some(since_ms) }) => {
-                drop(self.empty_since.insert(group.to_owned(), since_ms))
+                self.empty_since.insert(group.to_owned(), since_ms);
             }
             Some(StoredUsage { empty_since_ms: None }) => {
-                drop(self.in_use.insert(group.to_owned()))
+                self.in_use.insert(group.to_owned());
             }
             None => {}
         }

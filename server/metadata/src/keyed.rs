@@ -37,6 +37,7 @@ impl BadRecord {
          the version that wrote it, or restore a copy"
     }
 
+    /// Creates the error for the record of `topic` that has this key.
     pub fn new(topic: &'static str, key: &[u8], why: impl Into<String>) -> Self {
         Self { topic, key: String::from_utf8_lossy(key).into_owned(), why: why.into() }
     }

@@ -1,6 +1,6 @@
 //! Decompression bombs: small batches that decompress to a huge size.
 
-use crate::{
+use crate::bounded::{
     honest::Honest,
     node::{MEMORY, Node, TIMEOUT},
     wire::{Client, compressed_batch, fill},

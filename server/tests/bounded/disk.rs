@@ -1,7 +1,7 @@
 //! Full-disk behaviour, simulated by setting the server's disk reserve to slightly less than the
 //! free space.
 
-use crate::{
+use crate::bounded::{
     honest::Honest,
     node::{Bytes, Node},
     wire::{Client, batch},

@@ -1,6 +1,6 @@
 //! Malformed input: partial frames, oversized frames, other protocols, and floods of tiny frames.
 
-use crate::{
+use crate::bounded::{
     honest::Honest,
     node::{MEMORY, Node, eventually},
     wire::{Client, Response, Swarm, batch, fill, frame, hello, produce},

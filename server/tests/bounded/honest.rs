@@ -1,7 +1,7 @@
 //! A well-behaved client that must be served under any abuse. It writes a few records and reads
 //! them back.
 
-use crate::{
+use crate::bounded::{
     node::{CORES, Node},
     wire::{Client, Response, batch},
 };

@@ -1,6 +1,6 @@
 //! Idle connections and partitions use little memory and almost no CPU.
 
-use crate::{
+use crate::bounded::{
     honest::Honest,
     node::{Bytes, Node},
     wire::{Client, Swarm, batch, frame, produce},
@@ -24,7 +24,10 @@ fn ten_thousand_connections_and_partitions_take_less_than_a_gibibyte() {
             client.write(&produce(&name, partition, &one));
             if partition % 100 == 99 {
                 (0..100).for_each(|_| {
-                    assert!(matches!(client.read_response(), crate::wire::Response::Reply(_)))
+                    assert!(matches!(
+                        client.read_response(),
+                        crate::bounded::wire::Response::Reply(_)
+                    ))
                 });
             }
         }

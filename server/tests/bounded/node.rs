@@ -1,9 +1,6 @@
 //! A `millpond serve` process with memory and CPU monitoring.
 
-#[path = "../ports/mod.rs"]
-mod ports;
-
-use ports::free_ports;
+use crate::ports::free_ports;
 use std::{
     fmt,
     fs::{self, File},

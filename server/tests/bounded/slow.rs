@@ -1,6 +1,6 @@
 //! Clients that request a lot of data and read it slowly or never.
 
-use crate::{
+use crate::bounded::{
     honest::Honest,
     node::{MEMORY, Node},
     wire::{Client, Swarm, fill, frame},

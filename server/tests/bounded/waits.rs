@@ -1,6 +1,6 @@
 //! Thousands of pending requests, and requests with very many elements.
 
-use crate::{
+use crate::bounded::{
     honest::Honest,
     node::{MEMORY, Node},
     wire::{Client, Swarm, fill, frame},

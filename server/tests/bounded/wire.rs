@@ -1,7 +1,7 @@
 //! Raw clients of the native protocol: a blocking client, and a swarm of connections driven by one
 //! thread.
 
-use crate::node::{Node, TIMEOUT, eventually};
+use crate::bounded::node::{Node, TIMEOUT, eventually};
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_wire::{
@@ -244,9 +244,10 @@ impl Swarm {
     /// Like `connect`, but without handshakes.
     pub(crate) fn connect_raw(node: &Node, count: usize) -> Self {
         let one = |n: usize| {
-            let stream =
-                TcpStream::connect(node.core((n % usize::from(crate::node::CORES)) as u16))
-                    .expect("it listens");
+            let stream = TcpStream::connect(
+                node.core((n % usize::from(crate::bounded::node::CORES)) as u16),
+            )
+            .expect("it listens");
             stream.set_nodelay(true).expect("a socket");
             Member { stream, out: Bytes::new(), closed: false }
         };

@@ -1,9 +1,7 @@
 //! Every command against a real server.
 
-use super::{
-    command::{CommandOutput, millpond, run, run_with},
-    node::Node,
-};
+use super::command::{CommandOutput, millpond, run, run_with};
+use crate::node::Node;
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -194,7 +192,7 @@ fn time_range_selects_records_by_timestamp() {
         days.iter().map(|day| format!("{{\"at\":\"2013-01-{day}T12:00:00Z\"}}")).collect();
     at.run_with(&["produce", "late", "--time-field", "at"], &lines.join("\n")).ok();
     let expected = |from: &str, to: &str| -> String {
-        let in_range = days.iter().zip(&lines).filter(|(day, _)| (from..to).contains(day));
+        let in_range = days.iter().zip(&lines).filter(|(day, _)| (from..to).contains(*day));
         in_range.map(|(_, line)| format!("{line}\n")).collect()
     };
     assert_eq!(

@@ -2,8 +2,11 @@
 //! from the others.
 
 use crate::{
-    assert_each_once, client, cluster, node::Node, numbers, topic, until, wait_fully_replicated,
-    wait_healthy,
+    cluster::{
+        assert_each_once, client, cluster, numbers, topic, until, wait_fully_replicated,
+        wait_healthy,
+    },
+    node::Node,
 };
 use millpond_client::{Client, NewTopic, Producer, ProducerRecord, messages::NodeChange};
 use std::{

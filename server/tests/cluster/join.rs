@@ -1,6 +1,7 @@
 //! `serve --join` on data directories that were used before.
 
-use super::{client, cluster, node::Node, send, until, wait_fully_replicated};
+use super::{client, cluster, send, until, wait_fully_replicated};
+use crate::node::Node;
 use millpond_client::NewTopic;
 use millpond_wire::messages::NodeChange;
 

@@ -1,7 +1,10 @@
 //! ACL enforcement: every advertised API denies by default, allow rules grant access, and deny
 //! rules take precedence.
 
-use crate::{client, ids, node::Node, raw::Raw};
+use crate::{
+    kafka::{client, ids, raw::Raw},
+    node::Node,
+};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{

@@ -4,7 +4,7 @@
 //! Members record their partitions in a shared tracker. A partition with two owners is detected
 //! immediately, and one without an owner at the end.
 
-use crate::{node::Node, raw::Raw};
+use crate::{kafka::raw::Raw, node::Node};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{

@@ -1,7 +1,7 @@
 //! Validation of offset commits by the group coordinator, tested with raw requests. Apache Kafka
 //! 4.1 returns the same codes.
 
-use crate::raw::Raw;
+use crate::kafka::raw::Raw;
 use kafka_protocol::{
     messages::{
         AddOffsetsToTxnRequest, ConsumerGroupHeartbeatRequest, CreateTopicsRequest, GroupId,

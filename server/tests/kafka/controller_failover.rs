@@ -1,6 +1,9 @@
 //! A node forwards a catalog change to the catalog leader, which dies before it responds.
 
-use crate::{epochs::NONE, ids::name, node::Node, raw::Raw};
+use crate::{
+    kafka::{epochs::NONE, ids::name, raw::Raw},
+    node::Node,
+};
 use kafka_protocol::messages::{
     CreateTopicsRequest, DeleteTopicsRequest, MetadataRequest,
     create_topics_request::CreatableTopic, metadata_request::MetadataRequestTopic,

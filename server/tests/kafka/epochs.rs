@@ -1,6 +1,6 @@
 //! Leader epochs (KIP-320), tested with raw requests.
 
-use crate::raw::Raw;
+use crate::kafka::raw::Raw;
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{

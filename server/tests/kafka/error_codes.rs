@@ -3,7 +3,7 @@
 //! To check the tables against Kafka, set `KAFKA_REFERENCE` to the HOST:PORT of a single broker
 //! with ID 1 and default settings.
 
-use crate::{node::Node, raw::Raw};
+use crate::{kafka::raw::Raw, node::Node};
 use kafka_protocol::{
     messages::{
         alter_client_quotas_request as aq, alter_configs_request as ac,

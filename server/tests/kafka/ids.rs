@@ -1,6 +1,6 @@
 //! Topic IDs (KIP-516) and leader hints (KIP-951), tested with raw requests.
 
-use crate::{
+use crate::kafka::{
     epochs::{NOT_LEADER_OR_FOLLOWER, batch},
     raw::Raw,
 };

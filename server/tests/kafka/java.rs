@@ -1,7 +1,7 @@
 //! Runs Apache Kafka's Java client and command line tools, built with Maven. Installs Java and
 //! Maven if they are missing.
 
-use crate::python::{Running, assert_success, run_command_with};
+use crate::kafka::python::{Running, assert_success, run_command_with};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},

@@ -3,7 +3,10 @@
 //! A write that is in flight when a transaction ends must not become part of the next one (Jepsen's
 //! analysis of Bufstream 0.1.0). A fetch reports each aborted transaction once.
 
-use crate::{client, node::Node, raw::Raw};
+use crate::{
+    kafka::{client, raw::Raw},
+    node::Node,
+};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{

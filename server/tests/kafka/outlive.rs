@@ -2,11 +2,13 @@
 //! killed in turn.
 
 use crate::{
-    java,
-    kcat::{self, Kcat},
+    kafka::{
+        java,
+        kcat::{self, Kcat},
+        python::{self, Running},
+        wait_fully_replicated,
+    },
     node::Node,
-    python::{self, Running},
-    wait_fully_replicated,
 };
 use millpond_client::{Client, NewTopic};
 use std::{

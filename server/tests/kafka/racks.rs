@@ -1,6 +1,9 @@
 //! Rack-aware fetching from followers (KIP-392).
 
-use crate::{client, node::Node, python, raw::Raw, wait_fully_replicated};
+use crate::{
+    kafka::{client, python, raw::Raw, wait_fully_replicated},
+    node::Node,
+};
 use kafka_protocol::{
     messages::{
         BrokerId, FetchRequest, TopicName,

@@ -1,6 +1,6 @@
 //! Batch validation matches Apache Kafka 4.1. Every case below was run against both servers.
 
-use crate::{epochs::PartitionClient, raw::Raw};
+use crate::kafka::{epochs::PartitionClient, raw::Raw};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
     messages::{

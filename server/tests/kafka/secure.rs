@@ -1,6 +1,9 @@
 //! TLS and client authentication.
 
-use crate::{java, kcat::Kcat, node::Node, python};
+use crate::{
+    kafka::{java, kcat::Kcat, python},
+    node::Node,
+};
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -1,6 +1,6 @@
 //! Fetch sessions (KIP-227), tested with raw requests.
 
-use crate::{epochs::PartitionClient, ids::Topic, raw::Raw};
+use crate::kafka::{epochs::PartitionClient, ids::Topic, raw::Raw};
 use kafka_protocol::{
     messages::{
         BrokerId, FetchRequest, FetchResponse, TopicName,

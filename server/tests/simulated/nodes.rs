@@ -1,6 +1,6 @@
 //! Simulated nodes, started as `millpond serve` does, and fault injection.
 
-use crate::{
+use crate::simulated::{
     clients,
     history::{History, TOPIC},
     rpc::call,

@@ -1,7 +1,7 @@
 //! Operator and machine failures that the fault schedule does not cover: lost disks and large clock
 //! skew.
 
-use crate::{
+use crate::simulated::{
     clients::{Client, batch},
     deposed::cluster,
     history::TOPIC,

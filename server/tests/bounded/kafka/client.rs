@@ -1,7 +1,7 @@
 //! A raw Kafka client that sends arbitrary bytes and checks the framing of responses.
 
 use super::requests::{CORRELATION_ID, ValidRequest, frame, of};
-use crate::node::{Node, TIMEOUT};
+use crate::bounded::node::{Node, TIMEOUT};
 use std::{
     io::{ErrorKind, Read, Write},
     net::{Shutdown, TcpStream},

@@ -5,7 +5,7 @@ use super::{
     client::{Raw, Received, advertised},
     requests::{ValidRequest, frame},
 };
-use crate::{
+use crate::bounded::{
     honest::Honest,
     node::{Node, TIMEOUT},
 };
@@ -93,7 +93,7 @@ fn send_each(node: &Node, key: i16, all: &[Vec<u8>]) {
 fn malformed_requests_do_not_affect_other_clients() {
     let node = Node::start();
     let mut honest = Honest::new(&node);
-    crate::wire::Client::connect(&node.address()).create("t", 2);
+    crate::bounded::wire::Client::connect(&node.address()).create("t", 2);
     let all = advertised(&node);
     let mut sent = 0;
     let mut last = None;
@@ -115,7 +115,7 @@ fn malformed_requests_do_not_affect_other_clients() {
 #[test]
 fn valid_requests_are_served_however_they_are_fragmented() {
     let node = Node::start();
-    crate::wire::Client::connect(&node.address()).create("t", 2);
+    crate::bounded::wire::Client::connect(&node.address()).create("t", 2);
     // The server drains a connection for a second before closing it, so wait for all of them at the
     // end.
     let mut refused = Vec::new();

@@ -2,7 +2,7 @@
 //! decode and respond to.
 
 use super::{client::Raw, requests::frame};
-use crate::{
+use crate::bounded::{
     honest::Honest,
     node::{MEMORY, Node, TIMEOUT},
     wire::{Client, fill},

@@ -422,7 +422,7 @@ fn of_the_cluster(key: i16, versions: (i16, i16)) -> Vec<ValidRequest> {
 const SOME_ID: Uuid = Uuid::from_u128(7);
 
 fn produce(version: i16) -> ProduceRequest {
-    let batch = crate::wire::batch(b"a record").freeze();
+    let batch = crate::bounded::wire::batch(b"a record").freeze();
     let one = |index| {
         p::PartitionProduceData::default()
             .with_index(index)

@@ -1,7 +1,7 @@
 //! Seed corpus of the `kafka_front` fuzz target: the valid requests, encoded as its steps.
 
 use super::{client::advertised, requests::ValidRequest};
-use crate::node::Node;
+use crate::bounded::node::Node;
 use std::{collections::BTreeMap, env, fs, path::Path};
 
 /// A request on the first connection.

@@ -1,7 +1,7 @@
 //! Many connections that stall after one byte, a partial header or a partial request.
 
 use super::requests::frame;
-use crate::{
+use crate::bounded::{
     honest::{Honest, SERVED_WITHIN},
     node::{Bytes as Memory, Node},
     wire::Swarm,

@@ -1,10 +1,5 @@
 //! Kafka protocol tests against a real server, with raw requests and real clients such as Debian's
 //! kcat (librdkafka 2.0.2, which is strict about protocol errors).
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "real processes, in real time"
-)]
 
 mod authorization;
 mod churn;
@@ -16,11 +11,6 @@ mod ids;
 mod java;
 mod kcat;
 mod late;
-#[path = "../cluster/member.rs"]
-#[expect(dead_code, reason = "these tests use only some of the cluster helpers")]
-mod member;
-#[path = "../native/node.rs"]
-mod node;
 mod outlive;
 mod python;
 mod racks;
@@ -29,6 +19,7 @@ mod records;
 mod secure;
 mod sessions;
 
+use crate::node::Node;
 use churn::GroupProtocol;
 use kafka_protocol::{
     messages::{MetadataRequest, TopicName, metadata_request::MetadataRequestTopic},
@@ -36,7 +27,6 @@ use kafka_protocol::{
 };
 use kcat::{Kcat, listed};
 use millpond_client::{Client, NewTopic, ProducerRecord};
-use node::Node;
 use raw::Raw;
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,6 @@
 //! I/O, threading and randomness libraries directly instead of through the runtime trait.
 //!
 //! A new dependency needs a line here and a decision record in `docs/decisions/`.
-#![expect(clippy::disallowed_methods, reason = "it reads the manifests")]
 
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};

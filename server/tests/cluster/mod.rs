@@ -1,21 +1,13 @@
 //! Cluster tests with real processes and disks: membership changes, node failures and disk loss.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "real processes, in real time"
-)]
 
 mod damage;
 mod join;
-mod member;
-#[path = "../native/node.rs"]
-mod node;
 
+use crate::node::Node;
 use millpond_client::{
     Client, Code, Consumer, NewTopic, OffsetReset, Producer, ProducerRecord,
     messages::{DescribeClusterReply, NodeChange, TopicInfo},
 };
-use node::Node;
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,

@@ -1,9 +1,6 @@
 //! A `millpond serve` process with a data directory of its own.
 
-#[path = "../ports/mod.rs"]
-mod ports;
-
-use ports::free_ports;
+use crate::ports::free_ports;
 use std::{
     io::{BufRead, BufReader},
     path::PathBuf,

@@ -11,11 +11,6 @@
 //! - [`wire`]: raw clients, single and in bulk
 //! - [`honest`]: the client that must be served
 //! - other modules: one per kind of abuse
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "real processes, in real time"
-)]
 
 mod bombs;
 mod disk;

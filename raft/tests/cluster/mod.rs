@@ -30,8 +30,6 @@
 //! - [`marks`]: coverage
 //! - [`shrink`](mod@shrink): minimizing a failing schedule
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
 mod check;
 mod cluster;
 mod disks;

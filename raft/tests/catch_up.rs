@@ -1,10 +1,7 @@
 //! Catch-up of lagging replicas without other faults: the rate limit applies even to entries in
 //! memory. `cluster` covers catch-up under faults.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
-mod support;
-
+use crate::support::{NODES, Setup, batch};
 use millpond_batch::Header;
 use millpond_log::{Log, LogConfig};
 use millpond_raft::{Counters, Driver, RaftConfig};
@@ -13,7 +10,6 @@ use millpond_runtime::{
     sim::{FaultPlan, Sim, SimConfig, SimRt},
 };
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
-use support::{NODES, Setup, batch};
 
 const GROUP: GroupId = GroupId(1);
 const BATCH_BYTES: usize = 64 << 10;

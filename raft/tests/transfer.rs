@@ -1,10 +1,7 @@
 //! Leadership transfer under load: the old leader acknowledges the proposals it accepted, and the
 //! new leader takes over immediately.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
-mod support;
-
+use crate::support::{NODES, Setup, batch, id};
 use millpond_batch::Header;
 use millpond_raft::Driver;
 use millpond_runtime::{
@@ -12,7 +9,6 @@ use millpond_runtime::{
     sim::{FaultPlan, Sim, SimConfig, SimRt},
 };
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
-use support::{NODES, Setup, batch, id};
 
 const GROUP: GroupId = GroupId(1);
 /// Well below the election timeout.

@@ -1,9 +1,6 @@
 //! Tests that a leader without disk space reports the cause.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
-mod support;
-
+use crate::support::{NODES, Setup, batch};
 use millpond_batch::Header;
 use millpond_log::LogConfig;
 use millpond_raft::{Driver, ProposeError};
@@ -12,7 +9,6 @@ use millpond_runtime::{
     sim::{FaultPlan, Sim, SimConfig, SimRt},
 };
 use std::{cell::RefCell, rc::Rc, time::Duration};
-use support::{NODES, Setup, batch};
 
 #[test]
 fn leader_with_full_disk_returns_disk_full() {

@@ -1,17 +1,10 @@
 //! Tests of the client crate against a real server process, including crashes.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "real processes, in real time"
-)]
 
-mod node;
-
+use crate::node::Node;
 use millpond_client::{
     Client, Code, Compression, Consumer, Delivery, Effect, Error, NewTopic, OffsetReset,
     OffsetSpec, Position, ProducerRecord, messages::AlterQuota, setting,
 };
-use node::Node;
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},

@@ -1,7 +1,5 @@
 //! Targeted simulator tests of one log directory, for cases that `crash.rs` reaches only at random.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_log::{

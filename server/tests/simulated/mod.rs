@@ -26,8 +26,6 @@
 //! - [`deposed`]: stale leaders
 //! - [`operators`]: lost disks and clock skew
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
 mod check;
 mod clients;
 mod deposed;

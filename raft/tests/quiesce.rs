@@ -1,9 +1,6 @@
 //! Quiescent groups send no messages but still detect the loss of their leader.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-
-mod support;
-
+use crate::support::{NODES, Setup, batch, id};
 use millpond_batch::Header;
 use millpond_raft::{
     Driver, RaftConfig, Status,
@@ -15,7 +12,6 @@ use millpond_runtime::{
 };
 use raft::eraftpb::{Message, MessageType};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
-use support::{NODES, Setup, batch, id};
 
 const GROUPS: u64 = 3_000;
 
