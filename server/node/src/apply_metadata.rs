@@ -77,8 +77,12 @@ impl<R: Rt> Core<R> {
     /// replicated.
     #[must_use]
     pub fn is_member(&self) -> bool {
-        !self.is_founder()
-            || self.logs.get(&LogDirId(0)).is_some_and(|log| log.is_replica(META_GROUP))
+        // Only core 0 has the log of the catalog.
+        let is_replicated = match self.logs.get(&LogDirId(0)) {
+            Some(log) => log.is_replica(META_GROUP),
+            None => self.catalog.borrow().was_ever_multi_node(),
+        };
+        is_replicated || !self.is_founder()
     }
 
     /// Drops groups that are not assigned to this node. Call only once the catalog has caught up.

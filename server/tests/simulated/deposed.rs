@@ -61,10 +61,14 @@ impl Nodes {
 }
 
 pub(crate) fn cluster(seed: u64) -> Nodes {
+    cluster_with_cores(seed, 1)
+}
+
+pub(crate) fn cluster_with_cores(seed: u64, cores: u16) -> Nodes {
     let nodes = (1..=3).map(NodeId).collect();
     let cluster = Nodes::bootstrap(&Schedule {
         nodes,
-        cores: 1,
+        cores,
         partitions: 1,
         leases: false,
         steps: Vec::new(),

@@ -3,14 +3,15 @@
 
 use crate::simulated::{
     clients::{Client, batch},
-    deposed::cluster,
+    deposed::{cluster, cluster_with_cores},
     history::TOPIC,
     nodes::{CLIENTS, Nodes},
-    rpc::call,
+    rpc::{RequestError, call},
 };
 use millpond_runtime::{NodeId, Rt};
 use millpond_wire::messages::{
-    DescribeCluster, DescribeClusterReply, Kind, ListOffset, ListOffsets, ListOffsetsReply,
+    Code, DescribeCluster, DescribeClusterReply, Kind, ListOffset, ListOffsets, ListOffsetsReply,
+    Metadata, MetadataReply,
 };
 use std::time::Duration;
 
@@ -151,5 +152,26 @@ fn partitions_behind_a_cut_link_are_not_reported_as_leaderless() {
             health.leaderless.is_empty() && health.nodes.iter().all(|node| node.up),
             "seed {seed}: {health:?}"
         );
+    }
+}
+
+/// The catalog on the founder's disk may have users and ACLs that were deleted meanwhile.
+#[test]
+fn restarted_founder_serves_no_stale_metadata_on_any_core() {
+    let nodes = cluster_with_cores(0, 2);
+    nodes.schedule.nodes.iter().for_each(|node| nodes.sim.kill(*node));
+    nodes.run_for(Duration::from_secs(1));
+    nodes.up(NodeId(1));
+    nodes.run_for(Duration::from_secs(60));
+    for core in 0..2 {
+        let mut at = nodes.history.servers[0];
+        at.set_port(at.port() + 1 + core);
+        let response = nodes.sim.block_on(CLIENTS, move |rt| async move {
+            call::<MetadataReply>(&rt, at, Kind::Metadata, &Metadata::default(), &[]).await
+        });
+        let Err(RequestError::Refused(failure)) = response.unwrap() else {
+            panic!("core {core} did not refuse the request");
+        };
+        assert_eq!(failure.code(), Code::Unavailable, "core {core}");
     }
 }

@@ -451,11 +451,7 @@ impl<R: Rt> Core<R> {
     /// Makes all cores return retriable errors to clients until this node has caught up on
     /// metadata.
     pub(super) async fn begin_catch_up(self: &Rc<Self>) {
-        for core in self.core_ids() {
-            // Ignore cores that have stopped.
-            let _ =
-                self.at(core, |core| async move { core.set_catching_up(core.is_member()) }).await;
-        }
+        self.pause_clients(self.is_member()).await;
     }
 
     /// Creates the local replica of the meta group from a join response.
