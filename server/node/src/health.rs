@@ -191,9 +191,13 @@ impl<R: Rt> Core<R> {
                 .flat_map(|t| &t.partitions)
                 .filter(|p| p.hosting_on(*id) != millpond_metadata::catalog::Hosting::Elsewhere)
                 .count() as u64,
-            leads: reports.get(id).map_or(0, |report| {
-                report.leads.iter().filter(|group| **group != META_GROUP.0).count() as u64
-            }),
+            leads: reports
+                .get(id)
+                .map(|report| &report.leads)
+                .or(relayed.get(id))
+                .map_or(0, |leads| {
+                    leads.iter().filter(|group| **group != META_GROUP.0).count() as u64
+                }),
             leads_with_others: reports.get(id).map_or(0, |report| report.leads_with_others),
             disk: reports.get(id).and_then(|report| report.disk),
         };

@@ -46,6 +46,8 @@ pub(super) enum Problem {
     DiskFull { node: u64 },
     /// A node does not respond.
     NodeDown { node: u64 },
+    /// A node responds to other nodes, but not to the queried one. Its disk and lag are unknown.
+    LinkDown { node: u64 },
     /// The cluster has fewer nodes than it should.
     NodesMissing { wanted: usize },
     /// No node leads a partition.
@@ -62,6 +64,8 @@ pub(super) fn problems(cluster: &DescribeClusterReply) -> BTreeSet<Problem> {
     let mut all: BTreeSet<Problem> =
         full.map(|node| Problem::DiskFull { node: id(node) }).collect();
     all.extend(down.map(|node| Problem::NodeDown { node: id(node) }));
+    let without_report = cluster.nodes.iter().filter(|node| node.up && node.disk.is_none());
+    all.extend(without_report.map(|node| Problem::LinkDown { node: id(node) }));
     all.extend(
         each(&cluster.leaderless).map(|(topic, partition)| Problem::NoLeader { topic, partition }),
     );
@@ -90,6 +94,9 @@ pub(super) fn describe(
             Problem::NodeDown { node } => {
                 lines.push(format!("node {node} has not answered{persisted}"))
             }
+            Problem::LinkDown { node } => lines.push(format!(
+                "node {node} is up, but the queried node has not reached it{persisted}"
+            )),
             Problem::NodesMissing { wanted } => lines.push(format!(
                 "the cluster has {} node(s), not {wanted}{persisted}",
                 cluster.nodes.len()
@@ -152,11 +159,14 @@ fn advice(problems: &BTreeSet<Problem>) -> String {
             "restart the unresponsive nodes with their data directories, or repair their network",
         );
     }
+    if has(|p| matches!(p, Problem::LinkDown { .. })) {
+        steps.push("check the network and the firewall between the nodes");
+    }
     if has(|p| matches!(p, Problem::NodesMissing { .. })) {
         steps.push("start the missing nodes with `millpond serve --join HOST:PORT`");
     }
     if has(|p| matches!(p, Problem::UnderReplicated { .. }))
-        && !has(|p| matches!(p, Problem::NodeDown { .. }))
+        && !has(|p| matches!(p, Problem::NodeDown { .. } | Problem::LinkDown { .. }))
     {
         steps.push(
             "lagging replicas catch up automatically; if there are fewer nodes than \
@@ -281,6 +291,18 @@ mod tests {
             ([full].into(), String::new())
         );
         assert_eq!(reported([].into(), [].into(), wait), ([].into(), String::new()));
+    }
+
+    #[test]
+    fn cut_link_is_reported_as_a_network_problem() {
+        let cluster = DescribeClusterReply {
+            nodes: vec![node(1, true, Some(DiskSpace::default())), node(2, true, None)],
+            under_replicated: vec![TopicPartitions { topic: "t".into(), partitions: vec![0] }],
+            ..DescribeClusterReply::default()
+        };
+        let found = problems(&cluster);
+        assert!(found.contains(&Problem::LinkDown { node: 2 }), "{found:?}");
+        assert_eq!(advice(&found), "check the network and the firewall between the nodes");
     }
 
     #[test]
