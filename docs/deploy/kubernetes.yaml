@@ -77,10 +77,14 @@ spec:
                 if [ "$POD" != "millpond-$n" ]; then others=$others,millpond-$n.$DOMAIN:7400; fi
               done
               others=${others#,}
-              # The first pod starts the cluster, unless there is one already: then it lost its disk, and joins as a new node.
-              if [ "$POD" != millpond-0 ] || millpond cluster status --server "$others" > /dev/null 2>&1; then
-                set -- --join "$others"
-              fi
+              # A pod with an empty volume waits for `millpond init`, or for a cluster to join.
+              until [ -e /data/millpond/node ]; do
+                if millpond cluster status --server "$others" > /dev/null 2>&1; then
+                  set -- --join "$others"
+                  break
+                fi
+                sleep 2
+              done
               exec millpond serve --listen "$IP:7400" --http 0.0.0.0:7480 --advertise "$POD.$DOMAIN" \
                 --data /data/millpond --cores 2 --no-pin --insecure "$@"
           env:

@@ -84,6 +84,7 @@ async fn lifecycle<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
             ports: Arc::clone(&ports.own),
         });
         core.spawn_generation_updates(ports.all, &ports.own);
+        core.shared.unless_stopping(core.watch_for_previous_cluster()).await.transpose()?;
     }
     core.shared.reached(|stage| *stage == Stage::Stopping).await;
     // Persist groups before transferring leadership, and again after the last request.

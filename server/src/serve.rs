@@ -191,7 +191,7 @@ async fn supervise(
 }
 
 /// Locks the data directory exclusively. The lock is released when the process exits or crashes.
-fn lock(data: &Path) -> Result<File, StartFailed> {
+pub(crate) fn lock(data: &Path) -> Result<File, StartFailed> {
     let failed = |e: std::io::Error| {
         StartFailed::new(
             format!("cannot use the data directory {}", data.display()),
@@ -316,7 +316,7 @@ fn outcome(cores: Vec<Result<Outcome, millpond_runtime::StartError>>) -> Outcome
 }
 
 /// Returns a random seed.
-fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     std::collections::hash_map::RandomState::new().build_hasher().finish()
 }

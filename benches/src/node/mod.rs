@@ -124,6 +124,9 @@ impl NodeSpec {
         }
         if !self.listen.ip().is_loopback() {
             command.arg("--insecure");
+            if self.join.is_empty() {
+                command.arg("--new-cluster");
+            }
         }
         if !self.join.is_empty() {
             command.arg("--join").arg(self.join.join(","));

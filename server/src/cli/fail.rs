@@ -2,6 +2,7 @@
 
 use crate::text::printable;
 use millpond_client::Code;
+use millpond_node::shared::StartFailed;
 use serde_json::json;
 use std::{
     fmt,
@@ -110,5 +111,11 @@ impl Fail {
                 printable(&self.advice)
             )
         };
+    }
+}
+
+impl From<StartFailed> for Fail {
+    fn from(failed: StartFailed) -> Self {
+        Self::new(format!("{}: {}", failed.doing, failed.why), failed.advice)
     }
 }

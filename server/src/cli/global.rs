@@ -69,6 +69,7 @@ pub(super) struct Global {
 /// their parent's; commands without any row accept all options.
 const TAKES: &[(&str, &[&str])] = &[
     ("serve", &["json"]),
+    ("init", &["json"]),
     ("dev-cluster", &["json"]),
     ("topic settings", &["json"]),
     ("node recover", &["json"]),

@@ -29,6 +29,7 @@ mod fields;
 mod global;
 mod group;
 mod health;
+mod init;
 mod input;
 mod inspect;
 mod node;
@@ -78,6 +79,7 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     Serve(serve::Serve),
+    Init(init::Init),
     #[command(subcommand)]
     Topic(topic::Topic),
     Produce(produce::Produce),
@@ -148,6 +150,7 @@ fn run(cli: Cli) -> Result {
         Command::Produce(args) => block_on(args.run(&global, &mut out))?,
         Command::Consume(args) => block_on(args.run(&global, &mut out))?,
         Command::Replay(args) => block_on(args.run(&global, &mut out))?,
+        Command::Init(args) => args.run(&mut out)?,
         Command::Certificate(args) => args.run(&mut out)?,
         Command::Doctor(args) => args.run(&mut out)?,
         Command::Inspect(args) => args.run(&mut out)?,

@@ -71,7 +71,8 @@ pub(super) struct Serve {
     /// --join
     #[arg(long, env = "MILLPOND_REPLACE", hide_env_values = true, value_name = "NODE")]
     replace: Option<u64>,
-    /// Start a new cluster even if nodes of another one expect a member at this address
+    /// Create a cluster without `millpond init`, even if nodes of another one expect a member at
+    /// this address. Do not leave this in a start script
     #[arg(long, conflicts_with = "join")]
     new_cluster: bool,
     /// Rack of this node; the replicas of a partition are distributed over racks

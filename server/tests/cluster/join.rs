@@ -123,9 +123,9 @@ async fn two_nodes_with_new_addresses_find_each_other_by_the_third() {
 }
 
 /// The first node loses its disk while the others are down, restarts first and bootstraps a new
-/// cluster. The others keep their data and continue to serve.
+/// cluster. It stops when the others return, which keep their data and continue to serve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_keep_serving_when_the_first_node_bootstraps_a_new_cluster() {
+async fn founder_without_its_disk_stops_when_its_peers_return() {
     let mut nodes = cluster(3);
     let client = client(&nodes[1..]).await;
     wait_fully_replicated(&client, 3).await;
@@ -139,6 +139,32 @@ async fn members_keep_serving_when_the_first_node_bootstraps_a_new_cluster() {
     });
     let topics = client.admin().list_topics(false).await.expect("two of three serve");
     assert_eq!(topics.len(), 1);
+    until("the second cluster has stopped", || async {
+        let output = nodes[0].log_output();
+        if output.contains("expects node 1 at this address") { Ok(()) } else { Err(output) }
+    })
+    .await;
+    assert_eq!(nodes[0].child.take().unwrap().wait().unwrap().code(), Some(1));
+    nodes[0].extra_args = vec!["--new-cluster".into()];
+    nodes[0].serve();
+}
+
+#[test]
+fn empty_directory_is_served_beyond_loopback_only_after_init() {
+    let mut node = Node::new(None, None);
+    node.ip = "0.0.0.0";
+    node.extra_args = ["--insecure", "--advertise", "127.0.0.1"].map(String::from).into();
+    assert!(refused(&mut node).contains("millpond init"));
+
+    let mut init = std::process::Command::new(env!("CARGO_BIN_EXE_millpond"));
+    init.args(["init", "--data"]).arg(node.data());
+    assert!(init.output().unwrap().status.success());
+    node.serve();
+    node.stop();
+    assert_eq!(init.output().unwrap().status.code(), Some(1), "the directory is in use");
+
+    std::fs::remove_dir_all(node.data()).unwrap();
+    assert!(refused(&mut node).contains("--replace"));
 }
 
 /// A cluster shrinks to one node other than the bootstrap node, and keeps serving.

@@ -9,6 +9,10 @@
 //! [`WATCH`], and fails to start if a node of another cluster expects a member at its address in
 //! that time. Until the check passes, every start repeats it. A node that returns with a different
 //! address is not detected.
+//!
+//! The check cannot detect peers that are down. Beyond loopback a cluster is therefore created only
+//! on request (`millpond init`). On loopback, where `serve` needs no settings, a single node keeps
+//! watching and stops as soon as such peers return.
 
 use super::disk_generation;
 use crate::{
@@ -23,6 +27,8 @@ use std::{rc::Rc, time::Duration};
 const WATCH_LOOPBACK: Duration = Duration::from_millis(350);
 /// The wait on other interfaces; longer than a peer's connect timeout.
 const WATCH: Duration = Duration::from_millis(2_500);
+/// Interval of the check on a single node that is serving.
+const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 impl<R: Rt> Core<R> {
     /// Whether this start must check for an existing cluster. `initialized` is true if the node has
@@ -49,21 +55,40 @@ impl<R: Rt> Core<R> {
         self.rt
             .sleep(if self.config.listen.ip().is_loopback() { WATCH_LOOPBACK } else { WATCH })
             .await;
-        if let Some(ForeignContact { cluster, from, to, peer }) = self.shared.foreign_contact() {
-            let data = self.config.data.display();
-            let why = format!(
-                "{data} has no data yet, but node {from} of cluster {cluster:016x} ({peer}) \
-                 expects node {to} at this address"
-            );
-            let advice = format!(
-                "restore the data directory; or remove it and rejoin that cluster: --join \
-                 {peer}:PORT --replace {to}, with the port of node {from}; or start a new \
-                 cluster here anyway with --new-cluster"
-            );
-            return Err(StartFailed::new("cannot start a new cluster", why, advice));
-        }
+        self.check_foreign_contact()?;
         disk_generation::mark_initialized(&self.rt, &self.config.data).await?;
         self.pause_clients(false).await;
         Ok(())
+    }
+
+    /// Fails when another cluster expects a member at the loopback address of this single node.
+    /// Returns once that cannot happen. Core 0 only.
+    pub async fn watch_for_previous_cluster(&self) -> Result<(), StartFailed> {
+        let config = &self.config;
+        if config.new_cluster || !config.listen.ip().is_loopback() || config.listen.port() == 0 {
+            return Ok(());
+        }
+        while !self.is_member() {
+            self.check_foreign_contact()?;
+            self.rt.sleep(WATCH_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn check_foreign_contact(&self) -> Result<(), StartFailed> {
+        let Some(ForeignContact { cluster, from, to, peer }) = self.shared.foreign_contact() else {
+            return Ok(());
+        };
+        let why = format!(
+            "node {from} of cluster {cluster:016x} ({peer}) expects node {to} at this address, but \
+             {} does not belong to that cluster",
+            self.config.data.display()
+        );
+        let advice = format!(
+            "restore the data directory; or rejoin that cluster with an empty one: --join \
+             {peer}:PORT --replace {to}, with the port of node {from}; or start a new cluster here \
+             anyway with --new-cluster"
+        );
+        Err(StartFailed::new("cannot start a new cluster", why, advice))
     }
 }

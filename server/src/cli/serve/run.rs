@@ -54,6 +54,7 @@ impl Settings {
     }
 
     async fn serve(self, out: &mut Out, log: Flusher) -> Result {
+        self.refuse_implicit_cluster()?;
         let config = self.config().await?;
         // Earlier versions left the data directory world-readable. A new one is created with this
         // mode.
@@ -97,9 +98,7 @@ impl Settings {
             // Keep serving even if standard output is closed.
             let _ = out.either(ready, text).and_then(|()| out.flush());
         });
-        serving.await.map_err(|failed| {
-            Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice)
-        })?;
+        serving.await?;
         tracing::info!("stopped");
         Ok(())
     }
@@ -207,6 +206,28 @@ impl Settings {
         })
     }
 
+    /// Whether the data directory belongs to a cluster.
+    fn has_identity(&self) -> bool {
+        millpond_node::startup::identity::path(&self.data).exists()
+    }
+
+    /// Fails if this start would create a cluster that other machines can reach, unless the
+    /// operator has requested one. An empty directory may be the replacement of a lost disk.
+    fn refuse_implicit_cluster(&self) -> Result {
+        let creates_cluster = self.join.is_empty() && !self.has_identity();
+        if !creates_cluster || self.new_cluster || self.listen.ip().is_loopback() {
+            return Ok(());
+        }
+        let data = self.data.display();
+        Err(Fail::new(
+            format!("{data} belongs to no cluster"),
+            format!(
+                "to join a cluster, add --join HOST:PORT, and --replace ID if this node has lost \
+                 its disk; to create a new cluster, run `millpond init --data {data}` once"
+            ),
+        ))
+    }
+
     /// Resolves the `--join` addresses.
     ///
     /// A node that has already joined must start even if none resolves: names of stopped nodes may
@@ -223,12 +244,7 @@ impl Settings {
             }
         }
         match failed {
-            Some(fail)
-                if found.is_empty()
-                    && !millpond_node::startup::identity::path(&self.data).exists() =>
-            {
-                Err(fail)
-            }
+            Some(fail) if found.is_empty() && !self.has_identity() => Err(fail),
             _ => Ok(found),
         }
     }
