@@ -9,14 +9,14 @@
 //! request above [`LONG_BYTES`] acquires its own permit. That permit is acquired only once no
 //! deferred request is ahead, so its holder executes soon.
 
-use crate::{kafka, login::Login, signal::Signal};
+use crate::{Frontend, fetch_session::Session, sasl::Login, signal::Signal};
 use bytes::Bytes;
 use millpond_kafka::Request;
 use millpond_node::{
     budget::MemoryPermit, config::FETCH_BYTES_MAX, metrics::RequestKind, produce::Outcome,
 };
 use millpond_runtime::{Nanos, Rt, TransportSecurity};
-use millpond_wire::messages::Kind;
+use millpond_wire::messages::{Kind, ProduceResult};
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
@@ -92,7 +92,7 @@ pub(crate) enum DeferredRequest {
 }
 
 /// Protocol-specific data needed to encode a produce response.
-pub(crate) enum ProduceContext {
+pub(crate) enum ProduceContext<R: Rt> {
     /// The native protocol.
     Native {
         /// Correlation id.
@@ -101,8 +101,11 @@ pub(crate) enum ProduceContext {
         throttle_ms: u32,
     },
     /// The Kafka protocol.
-    Kafka(Box<kafka::produce::ResponseContext>),
+    Kafka(EncodeProduceResponse<R>),
 }
+
+/// Encodes a response frame from the results of the batches, in request order.
+type EncodeProduceResponse<R> = Box<dyn FnOnce(&Frontend<R>, &[ProduceResult]) -> Vec<Bytes>>;
 
 /// An entry of the response queue.
 pub(crate) enum PendingResponse<R: Rt> {
@@ -118,7 +121,7 @@ pub(crate) enum PendingResponse<R: Rt> {
     /// Batches that were appended, or are on their way.
     Produced {
         /// Data for encoding the response.
-        context: ProduceContext,
+        context: ProduceContext<R>,
         /// When the request was fully received.
         began: Nanos,
         /// One per batch; mostly one.
@@ -208,7 +211,7 @@ pub(crate) struct Conn<R: Rt> {
     /// The peer's node id from its `Hello`; 0 for a client.
     pub(crate) from_node: Cell<u64>,
     /// Kafka fetch session, if any. Taken out while a fetch executes.
-    pub(crate) session: RefCell<Option<kafka::sessions::Session>>,
+    pub(crate) session: RefCell<Option<Session>>,
     /// From the `Hello`.
     pub(crate) client_id: RefCell<Rc<str>>,
     pub(crate) responses: RefCell<VecDeque<PendingResponse<R>>>,
@@ -253,7 +256,7 @@ pub(crate) struct Conn<R: Rt> {
     /// The producer that writes transactions on this connection, once its coordinator has confirmed
     /// it.
     pub(crate) transactional: RefCell<Option<TransactionalProducer>>,
-    /// The group for which [`Front::check_share`](super::Front::check_share) succeeded last.
+    /// The group for which [`Frontend::check_share`] succeeded last.
     pub(crate) checked_group: RefCell<Option<Box<str>>>,
     tasks: Cell<u8>,
 }

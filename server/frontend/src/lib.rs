@@ -16,27 +16,27 @@
 //! ([`millpond_node::config`]). The first frame, partial frames and stalled sends have deadlines,
 //! which are shorter under memory pressure ([`timeouts`]).
 //!
-//! - [`signal`]: waking one task
-//! - [`conn`]: state shared by the two tasks
-//! - [`overflow`] and [`receive_buffer`]: receive memory
-//! - [`reader`]: the reader task
-//! - [`dispatch`]: dispatching native frames
-//! - [`requests`]: executing native requests
-//! - [`login`]: authentication
-//! - [`authorization`]: ACL checks
-//! - [`kafka`]: the Kafka protocol
-//! - [`writer`]: the writer task
-//! - [`timeouts`]: connection timeouts
+//! Modules, from the top down; each layer uses only those below it:
+//!
+//! - Tasks: [`reader`], [`writer`], [`timeouts`].
+//! - Protocols, which do not use each other: [`native`], [`kafka`].
+//! - Shared by the protocols: [`login`], [`authorization`], [`fetch`], [`catalog`], [`limits`].
+//! - Connection state: [`receive_buffer`], [`overflow`], [`conn`], [`sasl`], [`fetch_session`],
+//!   [`signal`].
 
 mod authorization;
+mod catalog;
 mod conn;
-mod dispatch;
+mod fetch;
+mod fetch_session;
 mod kafka;
+mod limits;
 mod login;
+mod native;
 mod overflow;
 mod reader;
 mod receive_buffer;
-mod requests;
+mod sasl;
 mod signal;
 mod timeouts;
 mod writer;
@@ -123,7 +123,7 @@ impl<R: Rt> Frontend<R> {
     /// Starts serving on a core's sockets. `ports` lists the dedicated ports of all cores.
     pub fn serve(core: &Rc<Core<R>>, bound: Listeners<R>, ports: Arc<[u16]>) -> Rc<Self> {
         let plan = &core.plan;
-        let front = Rc::new(Self {
+        let frontend = Rc::new(Self {
             core: Rc::clone(core),
             conns: RefCell::default(),
             next_conn: Cell::new(0),
@@ -140,15 +140,15 @@ impl<R: Rt> Frontend<R> {
             queued: Rc::new(Queued::new(plan.queued / 2)),
         });
         for listener in [bound.all, bound.own] {
-            let here = Rc::clone(&front);
+            let here = Rc::clone(&frontend);
             core.rt.spawn(
                 "accept",
                 SchedulingClass::Serve,
                 async move { here.accept(listener).await },
             );
         }
-        timeouts::start(&front);
-        front
+        timeouts::start(&frontend);
+        frontend
     }
 
     async fn accept(self: Rc<Self>, listener: R::Listener) {
@@ -200,20 +200,20 @@ impl<R: Rt> Frontend<R> {
             counters.connections += 1;
             counters.connections_accepted += 1;
         }
-        let (front, shared) = (Rc::clone(self), Rc::clone(&conn));
+        let (frontend, shared) = (Rc::clone(self), Rc::clone(&conn));
         // Boxed, because the future is moved several times and each location reserves its full
         // size.
         let reading = Box::pin(async move {
-            match front.open(&shared, socket).await {
+            match frontend.open(&shared, socket).await {
                 Some(socket) => {
                     let (read, write) = socket.split();
-                    front.spawn_writer(Rc::clone(&shared), Writer::new(write));
-                    reader::run(&front, &shared, read).await;
+                    frontend.spawn_writer(Rc::clone(&shared), Writer::new(write));
+                    reader::run(&frontend, &shared, read).await;
                 }
                 // No writer task was started; count it as ended.
-                None => front.task_ended(&shared),
+                None => frontend.task_ended(&shared),
             }
-            front.task_ended(&shared);
+            frontend.task_ended(&shared);
         });
         self.core.rt.spawn("read", SchedulingClass::Serve, reading);
     }
@@ -272,11 +272,11 @@ impl<R: Rt> Frontend<R> {
         conn: Rc<Conn<R>>,
         writer: Writer<<R::Conn as millpond_runtime::Conn>::Write>,
     ) {
-        let (front, class) = (Rc::clone(self), writer.class());
+        let (frontend, class) = (Rc::clone(self), writer.class());
         let writing = Box::pin(async move {
-            match writer::run(&front, &conn, writer).await {
-                Some(writer) => front.spawn_writer(conn, writer),
-                None => front.task_ended(&conn),
+            match writer::run(&frontend, &conn, writer).await {
+                Some(writer) => frontend.spawn_writer(conn, writer),
+                None => frontend.task_ended(&conn),
             }
         });
         self.core.rt.spawn("write", class, writing);

@@ -6,57 +6,16 @@
 //!
 //! With `--authenticate`, no other request is served before authentication completes.
 
-use crate::{Frontend, conn::Conn};
+use crate::{
+    Frontend,
+    conn::Conn,
+    sasl::{Login, SaslMechanism},
+};
 use millpond_metadata::security::{
     self, Credential, FakeCredentials, Mechanism, Scram, ScramError,
 };
-use millpond_runtime::{Rt, TransportSecurity};
+use millpond_runtime::Rt;
 use std::collections::BTreeMap;
-
-/// SASL name of the PLAIN mechanism.
-pub(crate) const PLAIN: &str = "PLAIN";
-
-/// Authentication state of a connection.
-#[derive(Debug, Default)]
-pub(crate) enum Login {
-    /// Authentication has not started.
-    #[default]
-    Initial,
-    /// The client has chosen a mechanism.
-    Chosen(SaslMechanism),
-    /// A SCRAM challenge has been sent.
-    Challenged(Box<Scram>),
-    /// Authentication failed.
-    Refused,
-    /// Authentication succeeded.
-    Done,
-}
-
-/// A SASL mechanism.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SaslMechanism {
-    /// PLAIN: the client sends its password.
-    Plain,
-    /// SCRAM: the client proves that it knows the password.
-    Scram(Mechanism),
-}
-
-impl SaslMechanism {
-    /// Returns the SASL name.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Plain => PLAIN,
-            Self::Scram(mechanism) => mechanism.name(),
-        }
-    }
-
-    /// Returns the mechanisms available on a connection. PLAIN requires TLS.
-    pub(crate) fn all<R: Rt>(conn: &Conn<R>) -> impl Iterator<Item = Self> + use<R> {
-        let plain =
-            (conn.transport_security.get() != TransportSecurity::Plain).then_some(Self::Plain);
-        Mechanism::ALL.into_iter().map(Self::Scram).chain(plain)
-    }
-}
 
 /// Error of an authentication step.
 #[derive(Debug)]
@@ -75,7 +34,7 @@ impl From<ScramError> for LoginError {
 
 /// Selects the mechanism. Returns false if it is not available.
 pub(crate) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
-    let chosen = SaslMechanism::all(conn).find(|way| way.name() == name);
+    let chosen = SaslMechanism::all(conn.transport_security.get()).find(|way| way.name() == name);
     if let Some(way) = chosen
         && !matches!(&*conn.login.borrow(), Login::Refused)
     {
@@ -86,17 +45,17 @@ pub(crate) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
 
 /// Processes one authentication message and returns the server's response.
 pub(crate) async fn advance<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     message: &[u8],
 ) -> Result<Vec<u8>, LoginError> {
     let step = match conn.login.replace(Login::Refused) {
-        Login::Chosen(SaslMechanism::Scram(mechanism)) => begin(front, mechanism, message),
+        Login::Chosen(SaslMechanism::Scram(mechanism)) => begin(frontend, mechanism, message),
         Login::Challenged(scram) => {
             scram.finish(message).map(|(user, response)| Step::Authenticated(user, response))
         }
         Login::Chosen(SaslMechanism::Plain) => {
-            plain(front, message).await.map(|user| Step::Authenticated(user, Vec::new()))
+            plain(frontend, message).await.map(|user| Step::Authenticated(user, Vec::new()))
         }
         Login::Initial | Login::Refused | Login::Done => return Err(LoginError::IllegalState),
     };
@@ -111,7 +70,7 @@ pub(crate) async fn advance<R: Rt>(
             Ok(response)
         }
         Err(refused) => {
-            front.core.counters.borrow_mut().logins_refused += 1;
+            frontend.core.counters.borrow_mut().logins_refused += 1;
             tracing::info!(peer = %conn.peer, client = &*conn.client(), %refused, "client authentication failed");
             Err(refused.into())
         }
@@ -127,17 +86,17 @@ enum Step {
 }
 
 fn begin<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     mechanism: Mechanism,
     message: &[u8],
 ) -> Result<Step, ScramError> {
-    let catalog = front.core.catalog.borrow();
+    let catalog = frontend.core.catalog.borrow();
     let find = |user: &str| catalog.credential(user, mechanism).cloned();
     let (scram, response) = Scram::begin(
         mechanism,
         message,
         &security::nonce(),
-        &fake_credentials(front, mechanism),
+        &fake_credentials(frontend, mechanism),
         find,
     )?;
     Ok(Step::Challenge(Box::new(scram), response))
@@ -145,9 +104,9 @@ fn begin<R: Rt>(
 
 /// Returns the source of fake credentials for unknown users, with iteration counts taken from real
 /// ones.
-fn fake_credentials<R: Rt>(front: &Frontend<R>, mechanism: Mechanism) -> FakeCredentials {
-    let catalog = front.core.catalog.borrow();
-    front.core.config.fake_credentials.with_iterations(
+fn fake_credentials<R: Rt>(frontend: &Frontend<R>, mechanism: Mechanism) -> FakeCredentials {
+    let catalog = frontend.core.catalog.borrow();
+    frontend.core.config.fake_credentials.with_iterations(
         catalog
             .users()
             .filter_map(|(_, kept)| kept.get(&mechanism))
@@ -156,7 +115,7 @@ fn fake_credentials<R: Rt>(front: &Frontend<R>, mechanism: Mechanism) -> FakeCre
 }
 
 /// Checks a PLAIN password (RFC 4616), taking equally long for unknown users.
-async fn plain<R: Rt>(front: &Frontend<R>, message: &[u8]) -> Result<String, ScramError> {
+async fn plain<R: Rt>(frontend: &Frontend<R>, message: &[u8]) -> Result<String, ScramError> {
     let text =
         std::str::from_utf8(message).map_err(|_| ScramError::Malformed("it is not UTF-8"))?;
     let mut parts = text.split('\0');
@@ -174,17 +133,17 @@ async fn plain<R: Rt>(front: &Frontend<R>, message: &[u8]) -> Result<String, Scr
     {
         return Err(ScramError::InvalidCredentials);
     }
-    let (mechanism, credential, known) = credential_or_fake(front, user);
+    let (mechanism, credential, known) = credential_or_fake(frontend, user);
     let password = password.to_owned();
     let check = move || security::check_password(&credential, mechanism, password.as_bytes());
     // Treat a panic in the job as a wrong password.
-    let right = front.core.rt.offload("check a password", check).await.unwrap_or(false);
+    let right = frontend.core.rt.offload("check a password", check).await.unwrap_or(false);
     if right && known { Ok(user.to_owned()) } else { Err(ScramError::InvalidCredentials) }
 }
 
 /// Returns a user's mechanism and credential, or fake ones, and whether the user exists.
-fn credential_or_fake<R: Rt>(front: &Frontend<R>, user: &str) -> (Mechanism, Credential, bool) {
-    let catalog = front.core.catalog.borrow();
+fn credential_or_fake<R: Rt>(frontend: &Frontend<R>, user: &str) -> (Mechanism, Credential, bool) {
+    let catalog = frontend.core.catalog.borrow();
     let found = Mechanism::ALL.into_iter().find_map(|mechanism| {
         Some((mechanism, catalog.credential(user, mechanism)?.clone(), true))
     });
@@ -195,10 +154,10 @@ fn credential_or_fake<R: Rt>(front: &Frontend<R>, user: &str) -> (Mechanism, Cre
         };
         let mechanisms: Vec<Mechanism> =
             catalog.users().filter_map(|(_, kept)| preferred(kept)).collect();
-        let pick = front.core.config.fake_credentials.keyed_hash(&format!("mechanism {user}"))
+        let pick = frontend.core.config.fake_credentials.keyed_hash(&format!("mechanism {user}"))
             as usize
             % mechanisms.len().max(1);
         let mechanism = mechanisms.get(pick).copied().unwrap_or(Mechanism::ScramSha512);
-        (mechanism, fake_credentials(front, mechanism).credential(mechanism, user), false)
+        (mechanism, fake_credentials(frontend, mechanism).credential(mechanism, user), false)
     })
 }

@@ -2,9 +2,10 @@
 
 use crate::{
     Frontend, LEN_BYTES,
+    authorization::may_be_node,
     conn::{Conn, PendingResponse, Protocol},
-    dispatch::{Flow, dispatch, may_be_node, refusal},
     kafka,
+    native::{Flow, dispatch, refusal},
     receive_buffer::ReceiveBuffer,
 };
 use bytes::BytesMut;
@@ -45,28 +46,28 @@ type FinalResponse = (Kind, bytes::Bytes);
 
 /// Reads until the client or the node ends it.
 pub(crate) async fn run<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     mut socket: <R::Conn as millpond_runtime::Conn>::Read,
 ) {
-    let end = read(front, conn, &mut socket).await;
+    let end = read(frontend, conn, &mut socket).await;
     conn.partial.set((0, 0));
     conn.receiving.set(0);
     match end {
         End::Eof => {}
-        End::Peer(buf) => serve_raft_link(front, conn, &mut socket, buf).await,
+        End::Peer(buf) => serve_raft_link(frontend, conn, &mut socket, buf).await,
         End::Broken => conn.kill(),
         End::Ended => {
-            front.core.counters.borrow_mut().connections_refused += 1;
+            frontend.core.counters.borrow_mut().connections_refused += 1;
             conn.lingering.set(true);
         }
         End::Stopping => conn.lingering.set(true),
         End::Refused(last) => {
-            front.core.counters.borrow_mut().connections_refused += 1;
+            frontend.core.counters.borrow_mut().connections_refused += 1;
             conn.lingering.set(true);
             conn.push(PendingResponse::Ready {
                 kind: last.0.into(),
-                began: front.core.rt.mono(),
+                began: frontend.core.rt.mono(),
                 frame: last.1,
             });
         }
@@ -74,21 +75,21 @@ pub(crate) async fn run<R: Rt>(
     conn.ended.set(true);
     conn.work.set();
     if conn.lingering.get() {
-        linger(front, conn, &mut socket).await;
+        linger(frontend, conn, &mut socket).await;
         conn.lingering.set(false);
         conn.lingered.set();
     }
 }
 
 async fn read<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     socket: &mut impl ConnRead,
 ) -> End {
-    let core = &front.core;
+    let core = &frontend.core;
     let mut receive = ReceiveBuffer::new();
     loop {
-        if let Err(end) = dispatch_frames(front, conn, &mut receive).await {
+        if let Err(end) = dispatch_frames(frontend, conn, &mut receive).await {
             return end;
         }
         if core.stopping.get() {
@@ -100,7 +101,7 @@ async fn read<R: Rt>(
             core.rt.sleep(Duration::from_nanos(throttled_until - now)).await;
         }
         conn.charged.set(receive.is_charged());
-        reserve_buffer(front, conn, &mut receive).await;
+        reserve_buffer(frontend, conn, &mut receive).await;
         if conn.dead.get() {
             return End::Broken;
         }
@@ -138,13 +139,13 @@ async fn read<R: Rt>(
 /// Reserves buffer capacity for the next read, waiting until memory is available or the connection
 /// is dead.
 async fn reserve_buffer<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     receive: &mut ReceiveBuffer,
 ) {
     loop {
         let made = async {
-            receive.reserve(front).await;
+            receive.reserve(frontend).await;
             true
         };
         let woken = async {
@@ -159,16 +160,16 @@ async fn reserve_buffer<R: Rt>(
 
 /// Dispatches all complete frames.
 async fn dispatch_frames<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     receive: &mut ReceiveBuffer,
 ) -> Result<(), End> {
-    let now = front.core.rt.mono();
+    let now = frontend.core.rt.mono();
     let mut took = false;
     loop {
-        let decoder = Decoder { frame_bytes_max: front.frame_bytes_max_of(conn) };
+        let decoder = Decoder { frame_bytes_max: frontend.frame_bytes_max_of(conn) };
         if !conn.handshake_done.get() && receive.buf.starts_with(&millpond_raft::wire::MAGIC) {
-            if may_be_node(front, conn) {
+            if may_be_node(frontend, conn) {
                 return Err(End::Peer(receive.buf.split()));
             }
             tracing::warn!(peer = %conn.peer, "closing connection: Raft link without a node certificate");
@@ -192,7 +193,7 @@ async fn dispatch_frames<R: Rt>(
             return Ok(());
         }
         if receive.protocol == Some(Protocol::Kafka) {
-            match kafka::dispatch_frame(front, conn, receive, now).await {
+            match kafka::dispatch_frame(frontend, conn, receive, now).await {
                 Ok(true) => took = true,
                 Ok(false) => {
                     conn.partial.set((0, 0));
@@ -217,7 +218,7 @@ async fn dispatch_frames<R: Rt>(
             Ok(Some(frame)) => {
                 took = true;
                 if let Flow::Refuse(kind, last) =
-                    dispatch(front, conn, frame, now, receive.size()).await
+                    dispatch(frontend, conn, frame, now, receive.size()).await
                 {
                     return Err(End::Refused(Box::new((kind, last))));
                 }
@@ -249,12 +250,12 @@ fn detect_protocol(buf: &BytesMut) -> Option<Protocol> {
 
 /// Receives Raft messages from a peer until the link closes.
 async fn serve_raft_link<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     socket: &mut impl ConnRead,
     buf: BytesMut,
 ) {
-    let core = &front.core;
+    let core = &frontend.core;
     conn.handshake_done.set(true);
     conn.partial.set((0, 0));
     let driver = |handshake: &Handshake| {
@@ -303,8 +304,8 @@ async fn serve_raft_link<R: Rt>(
 }
 
 /// Discards input until the client closes or [`LINGER`] expires.
-async fn linger<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, socket: &mut impl ConnRead) {
-    let rt = &front.core.rt;
+async fn linger<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, socket: &mut impl ConnRead) {
+    let rt = &frontend.core.rt;
     let mut thrown = BytesMut::with_capacity(LINGER_BYTES);
     let throw = async {
         while !conn.dead.get() {

@@ -99,10 +99,10 @@ impl ReceiveBuffer {
 
     /// Reserves capacity for the next read, waiting for memory if a partial frame needs it. Cancel
     /// safe.
-    pub(crate) async fn reserve<R: Rt>(&mut self, front: &Frontend<R>) {
+    pub(crate) async fn reserve<R: Rt>(&mut self, frontend: &Frontend<R>) {
         let spare = self.buf.capacity() - self.buf.len();
         if self.buf.is_empty() {
-            return self.reserve_empty(front, spare);
+            return self.reserve_empty(frontend, spare);
         }
         let missing = self.partial().saturating_sub(self.buf.len()).max(1);
         if spare >= missing.min(READ_BYTES_MIN) {
@@ -110,11 +110,11 @@ impl ReceiveBuffer {
         }
         let least = self.buf.len() + missing.min(self.buf.len().max(READ_BYTES_MIN));
         let liked = least.max(self.target);
-        let size = if self.overflow.is_none() && self.try_charge(front, liked) {
+        let size = if self.overflow.is_none() && self.try_charge(frontend, liked) {
             liked
         } else {
-            if self.overflow.is_none() && !self.try_charge(front, least) {
-                Box::pin(self.wait_charge(front, least)).await;
+            if self.overflow.is_none() && !self.try_charge(frontend, least) {
+                Box::pin(self.wait_charge(frontend, least)).await;
             }
             least
         };
@@ -123,7 +123,7 @@ impl ReceiveBuffer {
 
     /// Reserves capacity when the buffer is empty. Never waits, because small reads are not
     /// charged.
-    fn reserve_empty<R: Rt>(&mut self, front: &Frontend<R>, spare: usize) {
+    fn reserve_empty<R: Rt>(&mut self, frontend: &Frontend<R>, spare: usize) {
         // Keep using the spare capacity only if it is large enough for a useful read.
         if self.overflow.is_none() && spare > 0 && spare >= self.target / 2 {
             return;
@@ -139,7 +139,7 @@ impl ReceiveBuffer {
         self.buf = BytesMut::new();
         self.charge = None;
         if let Some(bytes) = charged(self.target) {
-            self.charge = front.receiving.try_take(bytes);
+            self.charge = frontend.receiving.try_take(bytes);
             if self.charge.is_none() {
                 self.target = FREE_BYTES;
             }
@@ -167,9 +167,9 @@ impl ReceiveBuffer {
     }
 
     /// Charges a buffer of `size` bytes in all, if that needs no waiting.
-    fn try_charge<R: Rt>(&mut self, front: &Frontend<R>, size: usize) -> bool {
+    fn try_charge<R: Rt>(&mut self, frontend: &Frontend<R>, size: usize) -> bool {
         let Some(missing) = self.missing(size) else { return true };
-        match front.receiving.try_take(missing) {
+        match frontend.receiving.try_take(missing) {
             Some(more) => {
                 self.add_permit(more);
                 true
@@ -191,11 +191,11 @@ impl ReceiveBuffer {
         }
     }
 
-    async fn wait_charge<R: Rt>(&mut self, front: &Frontend<R>, size: usize) {
+    async fn wait_charge<R: Rt>(&mut self, frontend: &Frontend<R>, size: usize) {
         let Some(missing) = self.missing(size) else { return };
-        let memory = async { (Some(front.receiving.take(missing).await), None) };
+        let memory = async { (Some(frontend.receiving.take(missing).await), None) };
         let overflow =
-            async { (None, Some(front.overflow.take(self.began, self.partial()).await)) };
+            async { (None, Some(frontend.overflow.take(self.began, self.partial()).await)) };
         let (memory, overflow) = futures_lite::future::or(memory, overflow).await;
         if let Some(memory) = memory {
             self.add_permit(memory);

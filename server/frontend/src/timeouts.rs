@@ -32,15 +32,15 @@ const PRESSURE_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 
 /// Spawns the timeout task, which runs until the frontend is dropped.
-pub(crate) fn start<R: Rt>(front: &Rc<Frontend<R>>) {
-    let here = Rc::downgrade(front);
-    let rt = front.core.rt.clone();
-    front.core.rt.spawn("connection timeouts", SchedulingClass::Serve, async move {
+pub(crate) fn start<R: Rt>(frontend: &Rc<Frontend<R>>) {
+    let here = Rc::downgrade(frontend);
+    let rt = frontend.core.rt.clone();
+    frontend.core.rt.spawn("connection timeouts", SchedulingClass::Serve, async move {
         loop {
-            let Some(front) = here.upgrade() else { return };
-            let pressure = MemoryPressure::of(&front);
-            check_connections(&front, rt.mono(), pressure);
-            drop(front);
+            let Some(frontend) = here.upgrade() else { return };
+            let pressure = MemoryPressure::of(&frontend);
+            check_connections(&frontend, rt.mono(), pressure);
+            drop(frontend);
             rt.sleep(to_next(&rt, if pressure.is_any() { PRESSURE_INTERVAL } else { INTERVAL }))
                 .await;
         }
@@ -57,13 +57,13 @@ struct MemoryPressure {
 }
 
 impl MemoryPressure {
-    fn of<R: Rt>(front: &Frontend<R>) -> Self {
-        let core = &front.core;
+    fn of<R: Rt>(frontend: &Frontend<R>) -> Self {
+        let core = &frontend.core;
         Self {
-            receiving: front.receiving.has_waiters(),
+            receiving: frontend.receiving.has_waiters(),
             responding: core.fetch_responses.has_waiters()
                 || core.requests.has_waiters()
-                || front.large_requests.has_waiters(),
+                || frontend.large_requests.has_waiters(),
         }
     }
 
@@ -72,16 +72,16 @@ impl MemoryPressure {
     }
 }
 
-fn check_connections<R: Rt>(front: &Frontend<R>, now: Nanos, pressure: MemoryPressure) {
-    let conns = front.conns.borrow();
+fn check_connections<R: Rt>(frontend: &Frontend<R>, now: Nanos, pressure: MemoryPressure) {
+    let conns = frontend.conns.borrow();
     let idle_after = if pressure.receiving { PRESSURE_TIMEOUT } else { IDLE_AFTER };
     // A connection that was closed may still wait for a request.
     for conn in conns.values().filter(|conn| !conn.dead.get()) {
-        if let Some(why) = overdue(conn, now, front.needs_authentication(conn))
+        if let Some(why) = overdue(conn, now, frontend.needs_authentication(conn))
             .or_else(|| overdue_under_pressure(conn, now, pressure))
         {
             tracing::info!(peer = %conn.peer, client = &*conn.client(), why, "closing connection");
-            front.core.counters.borrow_mut().connections_refused += 1;
+            frontend.core.counters.borrow_mut().connections_refused += 1;
             conn.kill();
         } else if conn.has_large_buffer.get() && since(conn.receiving.get(), now) > idle_after {
             conn.wake_reader.set();

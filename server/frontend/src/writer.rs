@@ -11,7 +11,7 @@ use crate::{
     Frontend,
     conn::{Conn, DeferredRequest, Outcomes, PendingResponse, ProduceContext},
     kafka,
-    requests::{Reply, estimate_memory, execute},
+    native::{Reply, estimate_memory, execute},
 };
 use bytes::{Bytes, BytesMut};
 use millpond_kafka::versions;
@@ -75,11 +75,11 @@ impl<W> Writer<W> {
 /// Writes until the last response is sent. Returns the writer if it must continue in another
 /// scheduling class.
 pub(crate) async fn run<R: Rt, W: ConnWrite>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     mut writer: Writer<W>,
 ) -> Option<Writer<W>> {
-    match write(front, conn, &mut writer).await {
+    match write(frontend, conn, &mut writer).await {
         Ok(Done::SwitchClass) => return Some(writer),
         Ok(Done::AllSent) => {
             conn.sending.set(0);
@@ -136,7 +136,7 @@ async fn unless_killed<R: Rt, T>(
 }
 
 async fn write<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     writer: &mut Writer<impl ConnWrite>,
 ) -> Result<Done, Ended> {
@@ -145,7 +145,7 @@ async fn write<R: Rt>(
         while out.small.len() < COALESCE_BYTES
             && let Some(response) = next_ready(conn)
         {
-            put_ready(front, response, out);
+            put_ready(frontend, response, out);
         }
         if !out.is_empty() {
             let wanted =
@@ -155,9 +155,9 @@ async fn write<R: Rt>(
             }
             let back_off = std::mem::take(&mut out.returned_early);
             out.replay = false;
-            unless_killed(conn, send(front, conn, socket, out)).await?.map_err(Ended::Broken)?;
-            if back_off && !front.core.stopping.get() {
-                unless_killed(conn, front.core.rt.sleep(EARLY_RETURN_BACKOFF)).await?;
+            unless_killed(conn, send(frontend, conn, socket, out)).await?.map_err(Ended::Broken)?;
+            if back_off && !frontend.core.stopping.get() {
+                unless_killed(conn, frontend.core.rt.sleep(EARLY_RETURN_BACKOFF)).await?;
             }
             continue;
         }
@@ -169,22 +169,22 @@ async fn write<R: Rt>(
                     unless_killed(conn, outcome.wait()).await?;
                 }
                 put_ready(
-                    front,
+                    frontend,
                     PendingResponse::Produced { context, began, outcomes, permit },
                     out,
                 );
             }
             Some(PendingResponse::Deferred { request: deferred, began, permit }) => {
-                execute_deferred(front, conn, (deferred, permit), began, out).await?
+                execute_deferred(frontend, conn, (deferred, permit), began, out).await?
             }
-            Some(ready @ PendingResponse::Ready { .. }) => put_ready(front, ready, out),
+            Some(ready @ PendingResponse::Ready { .. }) => put_ready(frontend, ready, out),
         }
     }
 }
 
 /// Executes a deferred request and adds its response to the outbox.
 async fn execute_deferred<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     (deferred, permit): (DeferredRequest, Option<MemoryPermit>),
     began: Nanos,
@@ -192,10 +192,10 @@ async fn execute_deferred<R: Rt>(
 ) -> Result<(), Ended> {
     match deferred {
         DeferredRequest::Native { correlation, kind, meta } => {
-            let estimate = estimate_memory(front, kind, &meta);
+            let estimate = estimate_memory(frontend, kind, &meta);
             let mut request_permit =
-                unless_killed(conn, front.core.requests.take(estimate)).await?;
-            let work = Box::pin(execute(front, conn, kind, (meta, permit), &mut request_permit));
+                unless_killed(conn, frontend.core.requests.take(estimate)).await?;
+            let work = Box::pin(execute(frontend, conn, kind, (meta, permit), &mut request_permit));
             // These can wait long and change no state, so they are safe to cancel.
             let reply = if matches!(kind, Kind::Fetch | Kind::Login) {
                 unless_killed(conn, work).await?
@@ -203,19 +203,19 @@ async fn execute_deferred<R: Rt>(
                 work.await
             };
             conn.finish_deferred();
-            put_reply(front, (kind, correlation, began), reply, out);
+            put_reply(frontend, (kind, correlation, began), reply, out);
             out.memory
-                .push(front.core.requests.shrink_to_response(request_permit, out.small.len()));
+                .push(frontend.core.requests.shrink_to_response(request_permit, out.small.len()));
         }
         DeferredRequest::Kafka(request) => {
             let (kind, estimate, waits) = (
                 RequestKind::Kafka(request.api),
-                kafka::estimate_memory(front, conn, &request),
+                kafka::estimate_memory(frontend, conn, &request),
                 kafka::waits(&request),
             );
             let mut request_permit =
-                unless_killed(conn, front.core.requests.take(estimate)).await?;
-            let work = Box::pin(kafka::execute(front, conn, *request, &mut request_permit));
+                unless_killed(conn, frontend.core.requests.take(estimate)).await?;
+            let work = Box::pin(kafka::execute(frontend, conn, *request, &mut request_permit));
             let reply = if waits { unless_killed(conn, work).await? } else { work.await };
             drop(permit);
             conn.finish_deferred();
@@ -227,7 +227,7 @@ async fn execute_deferred<R: Rt>(
             out.memory.extend(reply.memory);
             out.returned_early |= reply.returned_early;
             out.memory.push(
-                front
+                frontend
                     .core
                     .requests
                     .shrink_to_response(request_permit, bytes.saturating_sub(reply.record_bytes)),
@@ -247,7 +247,7 @@ fn next_ready<R: Rt>(conn: &Conn<R>) -> Option<PendingResponse<R>> {
     if ready { conn.pop() } else { None }
 }
 
-fn put_ready<R: Rt>(front: &Frontend<R>, response: PendingResponse<R>, out: &mut Outbox) {
+fn put_ready<R: Rt>(frontend: &Frontend<R>, response: PendingResponse<R>, out: &mut Outbox) {
     match response {
         PendingResponse::Ready { kind, began, frame } => {
             out.small.extend_from_slice(&frame);
@@ -259,7 +259,7 @@ fn put_ready<R: Rt>(front: &Frontend<R>, response: PendingResponse<R>, out: &mut
                 Outcomes::Many(many) => many.into_iter().map(|one| one.into_result()).collect(),
             };
             let failures = results.iter().filter_map(|r| r.failure.as_ref());
-            failures.for_each(|f| front.core.counters.borrow_mut().count_error(f.code()));
+            failures.for_each(|f| frontend.core.counters.borrow_mut().count_error(f.code()));
             let kind = match context {
                 ProduceContext::Native { correlation, throttle_ms } => {
                     let reply = ProduceReply { results, throttle_ms };
@@ -273,9 +273,8 @@ fn put_ready<R: Rt>(front: &Frontend<R>, response: PendingResponse<R>, out: &mut
                     );
                     Kind::Produce.into()
                 }
-                ProduceContext::Kafka(context) => {
-                    context
-                        .encode(front, &results)
+                ProduceContext::Kafka(encode) => {
+                    encode(frontend, &results)
                         .iter()
                         .for_each(|piece| out.small.extend_from_slice(piece));
                     RequestKind::Kafka(&versions::PRODUCE)
@@ -291,7 +290,7 @@ fn put_ready<R: Rt>(front: &Frontend<R>, response: PendingResponse<R>, out: &mut
 }
 
 fn put_reply<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     (kind, correlation, began): (Kind, u64, Nanos),
     reply: Reply,
     out: &mut Outbox,
@@ -300,7 +299,7 @@ fn put_reply<R: Rt>(
     match reply {
         Reply::Message(encode) => encode(&mut out.small, correlation),
         Reply::Failure(failure) => {
-            front.core.counters.borrow_mut().count_error(failure.code());
+            frontend.core.counters.borrow_mut().count_error(failure.code());
             if failure.code() == Code::Internal {
                 tracing::error!(?kind, failure.message, "request failed with an internal error");
             }
@@ -311,8 +310,8 @@ fn put_reply<R: Rt>(
         }
         Reply::Fetched(fetched) => {
             let failures = fetched.reply.partitions.iter().filter_map(|p| p.failure.as_ref());
-            failures.for_each(|f| front.core.counters.borrow_mut().count_error(f.code()));
-            front.core.counters.borrow_mut().records_out += fetched.records;
+            failures.for_each(|f| frontend.core.counters.borrow_mut().count_error(f.code()));
+            frontend.core.counters.borrow_mut().records_out += fetched.records;
             encode_into(
                 &mut out.small,
                 kind,
@@ -343,13 +342,13 @@ impl Outbox {
 }
 
 async fn send<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     socket: &mut impl ConnWrite,
     out: &mut Outbox,
 ) -> Result<(), IoError> {
     out.close_small();
-    let rt = &front.core.rt;
+    let rt = &frontend.core.rt;
     let bytes: usize = out.pieces.iter().map(Bytes::len).sum();
     let began = rt.mono().max(1);
     conn.sending.set(began);
@@ -373,7 +372,7 @@ async fn send<R: Rt>(
     if out.small.capacity() > KEPT_BYTES {
         out.small = BytesMut::new();
     }
-    let mut counters = front.core.counters.borrow_mut();
+    let mut counters = frontend.core.counters.borrow_mut();
     counters.bytes_out += bytes as u64;
     for (kind, began) in out.completed.drain(..) {
         counters.count_request(kind, now.saturating_sub(began));

@@ -5,13 +5,13 @@
 //! addresses.
 
 use super::{
-    super::{Frontend, conn::Conn, requests::refresh_catalog},
-    codes, decoded,
-    groups::text,
+    codes,
+    controller::{CHANGE_MAX, change},
+    decoded,
     outcome::{Outcome as _, Refused, of_controller, refused},
-    respond,
-    topics::{CHANGE_MAX, change},
+    respond, text,
 };
+use crate::{Frontend, catalog::refresh_catalog, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,
@@ -46,19 +46,19 @@ fn forbidden() -> Refused {
 }
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
-    front.core.catalog.borrow().acls().len() * ACL_BYTES
+pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+    frontend.core.catalog.borrow().acls().len() * ACL_BYTES
 }
 
 /// Handles DescribeAcls.
 pub(super) async fn describe<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeAclsRequest = decoded(request)?;
     let response = DescribeAclsResponse::default();
-    let filter = if front.may_cluster(conn, Operation::Describe) {
+    let filter = if frontend.may_cluster(conn, Operation::Describe) {
         filter(
             (req.resource_type_filter, req.pattern_type_filter, req.operation, req.permission_type),
             [req.resource_name_filter, req.principal_filter, req.host_filter],
@@ -70,9 +70,9 @@ pub(super) async fn describe<R: Rt>(
         Ok(filter) => filter,
         Err(refused) => return respond(request, &response.with_outcome(Err(refused))),
     };
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     let mut resources: Vec<DescribeAclsResource> = Vec::new();
-    for acl in front.core.catalog.borrow().acls().iter().filter(|acl| filter.matches(acl)) {
+    for acl in frontend.core.catalog.borrow().acls().iter().filter(|acl| filter.matches(acl)) {
         let (resource, pattern) = (acl.resource.number(), acl.pattern.number());
         // ACLs of the same resource are adjacent.
         let is_last = |last: &DescribeAclsResource| {
@@ -131,12 +131,12 @@ fn filter(
 
 /// Handles CreateAcls. Valid ACLs are added in chunks, and each gets its own result.
 pub(super) async fn create<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: CreateAclsRequest = decoded(request)?;
-    let allowed = front.may_cluster(conn, Operation::Alter);
+    let allowed = frontend.may_cluster(conn, Operation::Alter);
     let mut results: Vec<Result<Acl, Refused>> = req
         .creations
         .iter()
@@ -144,7 +144,7 @@ pub(super) async fn create<R: Rt>(
         .collect();
     for some in results.chunks_mut(ACLS_PER_CHANGE_MAX) {
         let add: Vec<_> = some.iter().flatten().map(acl_entry).collect();
-        if let Err(failure) = alter(front, AlterAcls { add, remove: Vec::new() }).await {
+        if let Err(failure) = alter(frontend, AlterAcls { add, remove: Vec::new() }).await {
             let why = of_controller(&failure);
             some.iter_mut()
                 .filter(|result| result.is_ok())
@@ -180,37 +180,37 @@ fn parse_creation(creation: &AclCreation) -> Result<Acl, Refused> {
     acl.checked().map_err(|why| refused(codes::INVALID_REQUEST, why))
 }
 
-async fn alter<R: Rt>(front: &Rc<Frontend<R>>, wanted: AlterAcls) -> Result<(), Failure> {
+async fn alter<R: Rt>(frontend: &Rc<Frontend<R>>, wanted: AlterAcls) -> Result<(), Failure> {
     if wanted.add.is_empty() && wanted.remove.is_empty() {
         return Ok(());
     }
     let alter = (Kind::AlterAcls, |_| wanted.clone());
     let done: Result<Done, Failure> =
-        change(front, alter, (Change::Acls, |_| Done {}), CHANGE_MAX).await;
+        change(frontend, alter, (Change::Acls, |_| Done {}), CHANGE_MAX).await;
     done.map(drop)
 }
 
 /// Handles DeleteAcls, applying the filters in order.
 pub(super) async fn delete<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DeleteAclsRequest = decoded(request)?;
-    let allowed = front.may_cluster(conn, Operation::Alter);
-    refresh_catalog(front).await;
+    let allowed = frontend.may_cluster(conn, Operation::Alter);
+    refresh_catalog(frontend).await;
     // Each deleted ACL is reported only for the first filter that matches it.
     let mut gone: BTreeSet<Acl> = BTreeSet::new();
     let mut results = Vec::with_capacity(req.filters.len());
     for (number, req) in req.filters.into_iter().enumerate() {
-        front.core.rt.yield_if_needed().await;
+        frontend.core.rt.yield_if_needed().await;
         let result = DeleteAclsFilterResult::default();
         let done = if !allowed {
             Err(forbidden())
         } else if number >= FILTERS_MAX {
             Err(refused(codes::INVALID_REQUEST, "at most 100 filters are allowed at a time"))
         } else {
-            delete_one(front, req, &mut gone).await
+            delete_one(frontend, req, &mut gone).await
         };
         results.push(match done {
             Ok(acls) => result.succeeded().with_matching_acls(acls.iter().map(matching).collect()),
@@ -221,7 +221,7 @@ pub(super) async fn delete<R: Rt>(
 }
 
 async fn delete_one<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     req: DeleteAclsFilter,
     gone: &mut BTreeSet<Acl>,
 ) -> Result<Vec<Acl>, Refused> {
@@ -230,7 +230,7 @@ async fn delete_one<R: Rt>(
         [req.resource_name_filter, req.principal_filter, req.host_filter],
     )?;
     let matched: Vec<Acl> = {
-        let catalog = front.core.catalog.borrow();
+        let catalog = frontend.core.catalog.borrow();
         catalog
             .acls()
             .iter()
@@ -240,7 +240,7 @@ async fn delete_one<R: Rt>(
     };
     for some in matched.chunks(ACLS_PER_CHANGE_MAX) {
         let wanted = AlterAcls { add: Vec::new(), remove: some.iter().map(acl_entry).collect() };
-        alter(front, wanted).await.map_err(|failure| of_controller(&failure))?;
+        alter(frontend, wanted).await.map_err(|failure| of_controller(&failure))?;
         gone.extend(some.iter().cloned());
     }
     Ok(matched)

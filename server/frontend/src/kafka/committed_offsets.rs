@@ -1,11 +1,7 @@
 //! Committed offsets of consumer groups: OffsetCommit, OffsetFetch and OffsetDelete.
 
-use super::{
-    super::{Frontend, conn::Conn, requests::COMMITTED_OFFSET_BYTES},
-    codes, decoded, epochs, groups,
-    limits::ResponseBudget,
-    respond,
-};
+use super::{codes, decoded, epochs, groups, limits::ResponseBudget, respond, text};
+use crate::{Frontend, conn::Conn, limits::COMMITTED_OFFSET_BYTES};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     GroupId, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
@@ -40,7 +36,7 @@ const EPOCHS_SINCE: i16 = 5;
 /// Handles OffsetCommit and responds once the offsets are durable. Large commits are split into
 /// several batches.
 pub(super) async fn commit<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -61,12 +57,12 @@ pub(super) async fn commit<R: Rt>(
     // By topic and partition, in the order of the request.
     let mut codes: Vec<i16> = Vec::new();
     let (mut some, mut metadata) = (Chunk::default(), 0);
-    let refusal = match groups::may_read(front, conn, &req.group_id) {
-        true => groups::check_share(front, conn, &req.group_id).await.err(),
+    let refusal = match groups::may_read(frontend, conn, &req.group_id) {
+        true => groups::check_share(frontend, conn, &req.group_id).await.err(),
         false => Some(codes::GROUP_AUTHORIZATION_FAILED),
     };
     let denied =
-        front.denied(conn, Operation::Read, req.topics.iter().map(|topic| topic.name.as_str()));
+        frontend.denied(conn, Operation::Read, req.topics.iter().map(|topic| topic.name.as_str()));
     for topic in &req.topics {
         for p in &topic.partitions {
             let number = codes.len();
@@ -79,7 +75,7 @@ pub(super) async fn commit<R: Rt>(
                     if some.offsets.len() == OFFSETS_PER_COMMIT_MAX
                         || metadata + position.metadata.len() > METADATA_PER_COMMIT_BYTES_MAX
                     {
-                        std::mem::take(&mut some).commit(front, &options, &mut codes).await;
+                        std::mem::take(&mut some).commit(frontend, &options, &mut codes).await;
                         metadata = 0;
                     }
                     metadata += position.metadata.len();
@@ -90,7 +86,7 @@ pub(super) async fn commit<R: Rt>(
         }
     }
     if refusal.is_none() {
-        some.commit(front, &options, &mut codes).await;
+        some.commit(frontend, &options, &mut codes).await;
     }
     let mut codes = codes.into_iter();
     let mut partition = |p: &OffsetCommitRequestPartition| {
@@ -125,13 +121,13 @@ struct Chunk {
 impl Chunk {
     async fn commit<R: Rt>(
         self,
-        front: &Rc<Frontend<R>>,
+        frontend: &Rc<Frontend<R>>,
         options: &CommitOptions,
         codes: &mut [i16],
     ) {
         // An empty commit is validated too.
         let kept = groups::outcome(
-            front
+            frontend
                 .core
                 .commit_group(options.sender.clone(), self.offsets, options.retention_ms)
                 .await,
@@ -213,9 +209,9 @@ struct FetchedOffset {
 
 /// Estimates the memory of a response, in bytes, from the listed partitions or else the largest
 /// group.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> usize {
+pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
     let Ok(req) = decoded::<OffsetFetchRequest>(request) else { return 0 };
-    let everything = front.core.largest_group_here();
+    let everything = frontend.core.largest_group_here();
     let named = req
         .topics
         .as_ref()
@@ -232,7 +228,7 @@ pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> 
 
 /// Handles OffsetFetch.
 pub(super) async fn fetch<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -243,7 +239,7 @@ pub(super) async fn fetch<R: Rt>(
             .topics
             .map(|topics| topics.into_iter().map(|t| (t.name, t.partition_indexes)).collect());
         let (topics, code) = group_offsets(
-            front,
+            frontend,
             conn,
             groups::member_ref(&req.group_id, "", None, -1),
             wanted,
@@ -273,14 +269,14 @@ pub(super) async fn fetch<R: Rt>(
         );
     }
     let mut groups = Vec::with_capacity(req.groups.len());
-    let mut budget = ResponseBudget::of(front);
+    let mut budget = ResponseBudget::of(frontend);
     for group in req.groups {
         let wanted: RequestedPartitions = group
             .topics
             .map(|topics| topics.into_iter().map(|t| (t.name, t.partition_indexes)).collect());
         let member = group.member_id.as_deref().unwrap_or_default();
         let (topics, code) = group_offsets(
-            front,
+            frontend,
             conn,
             groups::member_ref(&group.group_id, member, None, group.member_epoch),
             wanted,
@@ -320,15 +316,15 @@ pub(super) async fn fetch<R: Rt>(
 /// Fetches one group's offsets and its error code. With `stable`, offsets that a pending
 /// transaction may change are withheld.
 async fn group_offsets<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     sender: MemberRef,
     wanted: RequestedPartitions,
     stable: bool,
 ) -> (Vec<(TopicName, Vec<FetchedOffset>)>, i16) {
-    let may = front.may(conn, Operation::Describe, ResourceType::Group, &sender.group);
+    let may = frontend.may(conn, Operation::Describe, ResourceType::Group, &sender.group);
     let fetched = if may {
-        groups::outcome(front.core.fetch_group(sender).await)
+        groups::outcome(frontend.core.fetch_group(sender).await)
     } else {
         Err(codes::GROUP_AUTHORIZATION_FAILED)
     };
@@ -344,7 +340,7 @@ async fn group_offsets<R: Rt>(
     }
     let named = wanted.iter().flatten().map(|(name, _)| name.as_str());
     let denied =
-        front.denied(conn, Operation::Describe, named.chain(found.keys().map(String::as_str)));
+        frontend.denied(conn, Operation::Describe, named.chain(found.keys().map(String::as_str)));
     let to_entry = |topic: &str, partition: i32, position: Option<&Position>| {
         let is_unstable = u32::try_from(partition)
             .is_ok_and(|partition| unstable.contains(&(topic.to_owned(), partition)));
@@ -354,7 +350,7 @@ async fn group_offsets<R: Rt>(
             partition,
             offset: position.map_or(-1, |p| p.offset as i64),
             epoch: epochs::to_wire(position.and_then(|p| p.leader_epoch)),
-            metadata: position.map(|p| groups::text(&p.metadata)).unwrap_or_default(),
+            metadata: position.map(|p| text(&p.metadata)).unwrap_or_default(),
             code: match may {
                 false => codes::TOPIC_AUTHORIZATION_FAILED,
                 true if is_unstable => codes::UNSTABLE_OFFSET_COMMIT,
@@ -383,7 +379,7 @@ async fn group_offsets<R: Rt>(
             .filter(|(name, _)| !denied.contains(*name))
             .map(|(name, here)| {
                 (
-                    TopicName(groups::text(name)),
+                    TopicName(text(name)),
                     here.values().map(|p| to_entry(name, p.partition as i32, Some(p))).collect(),
                 )
             })
@@ -394,18 +390,18 @@ async fn group_offsets<R: Rt>(
 
 /// Handles OffsetDelete for topics that no member subscribes to.
 pub(super) async fn delete<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let mut req: OffsetDeleteRequest = decoded(request)?;
-    if !front.may(conn, Operation::Delete, ResourceType::Group, &req.group_id) {
+    if !frontend.may(conn, Operation::Delete, ResourceType::Group, &req.group_id) {
         return respond(
             request,
             &OffsetDeleteResponse::default().with_error_code(codes::GROUP_AUTHORIZATION_FAILED),
         );
     }
-    let denied = front.remove_unauthorized(
+    let denied = frontend.remove_unauthorized(
         conn,
         (Operation::Read, ResourceType::Topic),
         &mut req.topics,
@@ -424,7 +420,7 @@ pub(super) async fn delete<R: Rt>(
         };
     let GroupId(group) = &req.group_id;
     let response = OffsetDeleteResponse::default();
-    let subscribed = match front
+    let subscribed = match frontend
         .core
         .delete_offsets(group.to_string(), req.topics.iter().map(parts).collect())
         .await

@@ -3,13 +3,13 @@
 //! Partitions are identified by topic id; ids from other clusters are ignored.
 
 use super::{
-    super::{Frontend, conn::Conn},
     codes, decoded,
     group_admin::{self, state},
-    groups::{self, host, may_read, optional, outcome, owned, text},
+    groups::{self, host, may_read, optional, outcome, owned},
     metadata::{topic_id, topic_number, uuid},
-    respond,
+    respond, text,
 };
+use crate::{Frontend, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
@@ -37,28 +37,28 @@ const SLOT_BYTES: usize = 24;
 
 /// Estimates the memory of a response, in bytes. An assignment may cover all partitions of the
 /// largest group.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> usize {
+pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
     if request.api.key == versions::CONSUMER_GROUP_HEARTBEAT.key {
-        return front.core.largest_group_here().min(front.core.catalog.borrow().partitions())
+        return frontend.core.largest_group_here().min(frontend.core.catalog.borrow().partitions())
             * SLOT_BYTES;
     }
     group_admin::estimate_groups_memory(
-        front,
+        frontend,
         decoded::<ConsumerGroupDescribeRequest>(request).map_or(0, |req| req.group_ids.len()),
     )
 }
 
 /// Handles ConsumerGroupHeartbeat, by which a member joins, stays alive or leaves.
 pub(super) async fn heartbeat<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: ConsumerGroupHeartbeatRequest = decoded(request)?;
     let member = req.member_id.clone();
     let names = req.subscribed_topic_names.iter().flatten().map(|name| name.as_str());
-    let denial = if may_read(front, conn, &req.group_id) {
-        (!front.denied(conn, Operation::Describe, names).is_empty())
+    let denial = if may_read(frontend, conn, &req.group_id) {
+        (!frontend.denied(conn, Operation::Describe, names).is_empty())
             .then_some(codes::TOPIC_AUTHORIZATION_FAILED)
     } else {
         Some(codes::GROUP_AUTHORIZATION_FAILED)
@@ -66,7 +66,7 @@ pub(super) async fn heartbeat<R: Rt>(
     let denial = match denial {
         // Only a join adds significant state to a group.
         None if req.member_epoch == 0 => {
-            groups::check_share(front, conn, &req.group_id).await.err()
+            groups::check_share(frontend, conn, &req.group_id).await.err()
         }
         denial => denial,
     };
@@ -90,11 +90,11 @@ pub(super) async fn heartbeat<R: Rt>(
             .map(|names| names.iter().map(|name| name.to_string()).collect()),
         regex: owned(req.subscribed_topic_regex.as_ref()),
         assignor: owned(req.server_assignor.as_ref()),
-        owned: req.topic_partitions.map(|topics| slots(front, &topics)),
+        owned: req.topic_partitions.map(|topics| slots(frontend, &topics)),
         client_id: conn.client().to_string(),
         host: host(conn),
     };
-    let result = front.core.consumer_heartbeat(heartbeat).await;
+    let result = frontend.core.consumer_heartbeat(heartbeat).await;
     let refused =
         result.as_ref().ok().and_then(|result| result.as_ref().err()).map(ToString::to_string);
     let response = ConsumerGroupHeartbeatResponse::default();
@@ -107,14 +107,14 @@ pub(super) async fn heartbeat<R: Rt>(
             .with_member_id(Some(text(&member)))
             .with_member_epoch(epoch)
             .with_heartbeat_interval_ms(i32::try_from(heartbeat_ms).unwrap_or(i32::MAX))
-            .with_assignment(assigned.map(|assigned| assignment(front, conn, &assigned))),
+            .with_assignment(assigned.map(|assigned| assignment(frontend, conn, &assigned))),
     };
     respond(request, &response)
 }
 
-fn slots<R: Rt>(front: &Frontend<R>, topics: &[Owned]) -> BTreeSet<Slot> {
+fn slots<R: Rt>(frontend: &Frontend<R>, topics: &[Owned]) -> BTreeSet<Slot> {
     let known = topics.iter().filter_map(|topic| {
-        Some((topic_number(front, TopicId(topic.topic_id.into_bytes()))?, &topic.partitions))
+        Some((topic_number(frontend, TopicId(topic.topic_id.into_bytes()))?, &topic.partitions))
     });
     let slots = known.flat_map(|(topic_id, partitions)| {
         partitions.iter().filter_map(move |partition| {
@@ -126,14 +126,19 @@ fn slots<R: Rt>(front: &Frontend<R>, topics: &[Owned]) -> BTreeSet<Slot> {
 
 /// Encodes a member's assignment, omitting topics that matched its pattern but that the client may
 /// not describe.
-fn assignment<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, assigned: &BTreeSet<Slot>) -> Assignment {
+fn assignment<R: Rt>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+    assigned: &BTreeSet<Slot>,
+) -> Assignment {
     let sees = |number: u64| {
-        let name = front.core.catalog.borrow().topic_by_id(number).map(|topic| topic.name.clone());
-        name.is_none_or(|name| front.may(conn, Operation::Describe, ResourceType::Topic, &name))
+        let name =
+            frontend.core.catalog.borrow().topic_by_id(number).map(|topic| topic.name.clone());
+        name.is_none_or(|name| frontend.may(conn, Operation::Describe, ResourceType::Topic, &name))
     };
     let topic = |(number, some): (u64, Vec<u32>)| {
         TopicPartitions::default()
-            .with_topic_id(uuid(topic_id(front, number)))
+            .with_topic_id(uuid(topic_id(frontend, number)))
             .with_partitions(partitions(some))
     };
     Assignment::default().with_topic_partitions(
@@ -147,7 +152,7 @@ fn partitions(ours: Vec<u32>) -> Vec<i32> {
 
 /// Handles ConsumerGroupDescribe: members, epochs, and current and target assignments.
 pub(super) async fn describe<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -157,14 +162,14 @@ pub(super) async fn describe<R: Rt>(
         let group = DescribedGroup::default()
             .with_group_id(GroupId(name.clone()))
             .with_authorized_operations(OPERATIONS_UNKNOWN);
-        if !front.may(conn, Operation::Describe, ResourceType::Group, &name) {
+        if !frontend.may(conn, Operation::Describe, ResourceType::Group, &name) {
             groups.push(group.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
             continue;
         }
         let operations = req
             .include_authorized_operations
-            .then(|| front.authorized_operations(conn, ResourceType::Group, &name));
-        let described = match front.core.described_consumer(name.to_string()).await {
+            .then(|| frontend.authorized_operations(conn, ResourceType::Group, &name));
+        let described = match frontend.core.described_consumer(name.to_string()).await {
             Err(failure) => group
                 .with_error_code(codes::of_coordinator(&failure))
                 .with_error_message(Some(codes::text(&failure))),
@@ -172,7 +177,9 @@ pub(super) async fn describe<R: Rt>(
                 text("the group has no members that use the consumer protocol"),
             )),
             // Reject the group if its members use topics that the client may not describe.
-            Ok(Some(Described { members, .. })) if !may_describe_topics(front, conn, &members) => {
+            Ok(Some(Described { members, .. }))
+                if !may_describe_topics(frontend, conn, &members) =>
+            {
                 group.with_error_code(codes::TOPIC_AUTHORIZATION_FAILED)
             }
             Ok(Some(Described { state: is, epoch, assignor, members })) => group
@@ -181,7 +188,10 @@ pub(super) async fn describe<R: Rt>(
                 .with_assignment_epoch(epoch)
                 .with_assignor_name(text(assignor))
                 .with_members(
-                    members.into_iter().map(|m| member(front, request.header.version, m)).collect(),
+                    members
+                        .into_iter()
+                        .map(|m| member(frontend, request.header.version, m))
+                        .collect(),
                 ),
         };
         groups.push(match operations {
@@ -195,7 +205,7 @@ pub(super) async fn describe<R: Rt>(
 }
 
 fn may_describe_topics<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     members: &[DescribedMember],
 ) -> bool {
@@ -203,14 +213,14 @@ fn may_describe_topics<R: Rt>(
         .iter()
         .flat_map(|m| m.assigned.iter().chain(&m.target).map(|part| part.topic.as_str()));
     let names = members.iter().flat_map(|m| m.names.iter().map(|name| &**name));
-    front.denied(conn, Operation::Describe, parts.chain(names)).is_empty()
+    frontend.denied(conn, Operation::Describe, parts.chain(names)).is_empty()
 }
 
-fn member<R: Rt>(front: &Frontend<R>, version: i16, m: DescribedMember) -> Member {
+fn member<R: Rt>(frontend: &Frontend<R>, version: i16, m: DescribedMember) -> Member {
     let to_assignment = |parts: Vec<Parts>| {
         let topic = |part: Parts| {
-            let topic =
-                DescribedPartitions::default().with_topic_id(uuid(topic_id(front, part.topic_id)));
+            let topic = DescribedPartitions::default()
+                .with_topic_id(uuid(topic_id(frontend, part.topic_id)));
             topic
                 .with_partitions(partitions(part.partitions))
                 .with_topic_name(TopicName(text(&part.topic)))

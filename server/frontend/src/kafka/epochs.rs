@@ -1,9 +1,7 @@
 //! Leader epochs (KIP-320), which are Raft terms, and OffsetForLeaderEpoch.
 
-use super::{
-    super::{Frontend, conn::Conn},
-    codes, decoded, respond,
-};
+use super::{codes, decoded, respond};
+use crate::{Frontend, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
@@ -30,12 +28,12 @@ pub(super) fn to_wire(epoch: Option<i32>) -> i32 {
 
 /// Handles OffsetForLeaderEpoch.
 pub(super) async fn ends<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let mut req: OffsetForLeaderEpochRequest = decoded(request)?;
-    let denied = front.remove_unauthorized(
+    let denied = frontend.remove_unauthorized(
         conn,
         (Operation::Describe, ResourceType::Topic),
         &mut req.topics,
@@ -53,7 +51,7 @@ pub(super) async fn ends<R: Rt>(
         };
         wanted.extend(topic.partitions.iter().map(one));
     }
-    let mut found = front.core.epoch_ends(&wanted).await.into_iter();
+    let mut found = frontend.core.epoch_ends(&wanted).await.into_iter();
     let mut partition = |number: i32| {
         let response = EpochEndOffset::default().with_partition(number);
         match found.next() {

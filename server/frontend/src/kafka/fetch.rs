@@ -1,16 +1,15 @@
-//! Fetch, either full or incremental within a session ([`super::sessions`]).
+//! Fetch, either full or incremental within a session ([`crate::fetch_session`]).
 //!
 //! A client that sets `client.rack` reads from a replica in its rack if there is one (KIP-392). The
 //! leader returns that replica instead of records, and nodes in the rack serve the fetch even as
 //! followers.
 
-use super::{
-    super::{Frontend, conn::Conn, requests},
-    Reply, codes, epochs,
-    leaders::Leaders,
-    metadata::broker_id,
-    sessions::{self, Plan, Seq, Session},
-    topic_ref::TopicRef,
+use super::{Reply, codes, epochs, leaders::Leaders, metadata::broker_id, topic_ref::TopicRef};
+use crate::{
+    Frontend,
+    conn::Conn,
+    fetch::execute_fetch,
+    fetch_session::{self, Plan, Seq, Session},
 };
 use bytes::Bytes;
 use millpond_kafka::{
@@ -44,10 +43,10 @@ struct FetchTarget {
 }
 
 /// Returns the partitions listed in a request.
-fn request_targets<R: Rt>(front: &Frontend<R>, req: &FetchRequest) -> Vec<FetchTarget> {
+fn request_targets<R: Rt>(frontend: &Frontend<R>, req: &FetchRequest) -> Vec<FetchTarget> {
     let mut all = Vec::new();
     for topic in req.topics.iter() {
-        let named = TopicRef::look_up(front, topic.topic);
+        let named = TopicRef::look_up(frontend, topic.topic);
         all.extend(topic.partitions.iter().map(|at| FetchTarget {
             seq: 0,
             topic: named.clone(),
@@ -58,14 +57,14 @@ fn request_targets<R: Rt>(front: &Frontend<R>, req: &FetchRequest) -> Vec<FetchT
 }
 
 /// Returns the partitions of a session.
-fn session_targets<R: Rt>(front: &Frontend<R>, session: &Session) -> Vec<FetchTarget> {
+fn session_targets<R: Rt>(frontend: &Frontend<R>, session: &Session) -> Vec<FetchTarget> {
     let mut all: Vec<FetchTarget> = Vec::with_capacity(session.len());
     for (seq, topic, at) in session.partitions() {
         let same =
             all.last().filter(|last| last.topic.key == *topic).map(|last| last.topic.clone());
         all.push(FetchTarget {
             seq,
-            topic: same.unwrap_or_else(|| TopicRef::look_up(front, topic.clone())),
+            topic: same.unwrap_or_else(|| TopicRef::look_up(frontend, topic.clone())),
             at,
         });
     }
@@ -74,9 +73,9 @@ fn session_targets<R: Rt>(front: &Frontend<R>, session: &Session) -> Vec<FetchTa
 
 /// Returns the topics whose ids no longer resolve as before. A topic may be recreated while a fetch
 /// waits.
-fn gone<R: Rt>(front: &Frontend<R>, wanted: &[FetchTarget]) -> BTreeSet<TopicKey> {
+fn gone<R: Rt>(frontend: &Frontend<R>, wanted: &[FetchTarget]) -> BTreeSet<TopicKey> {
     let topics = wanted.chunk_by(|a, b| a.topic.key == b.topic.key).map(|same| &same[0].topic);
-    topics.filter(|topic| !topic.is_current(front)).map(|topic| topic.key.clone()).collect()
+    topics.filter(|topic| !topic.is_current(frontend)).map(|topic| topic.key.clone()).collect()
 }
 
 /// Builds the native fetch, omitting partitions that are redirected or rejected.
@@ -116,7 +115,7 @@ fn to_native(
 
 /// Returns the preferred read replica in the client's rack for each partition, in order.
 async fn preferred_replicas<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     rack: &str,
     wanted: &[FetchTarget],
 ) -> Vec<Option<NodeId>> {
@@ -126,7 +125,7 @@ async fn preferred_replicas<R: Rt>(
             (wanted.topic.name(), number(wanted.at.partition), Offset(position(&wanted.at)))
         })
         .collect();
-    front.core.preferred_read_replicas(rack, &partitions).await
+    frontend.core.preferred_read_replicas(rack, &partitions).await
 }
 
 /// The position to read from; a negative one is out of range, as one beyond the end is.
@@ -141,7 +140,7 @@ fn number(partition: i32) -> u32 {
 
 /// Handles Fetch.
 pub(super) async fn execute<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: Request,
     request_permit: &mut RequestPermit,
@@ -149,8 +148,8 @@ pub(super) async fn execute<R: Rt>(
     let (version, correlation_id) = (request.header.version, request.header.correlation_id);
     let req = FetchRequest::read(request.body, version)?;
     // Session ids are positive and random, so collisions are unlikely.
-    let id = ((front.core.rt.rand() >> 33) as i32).max(1);
-    let plan = sessions::plan(&mut conn.session.borrow_mut(), &front.sessions, id, &req);
+    let id = ((frontend.core.rt.rand() >> 33) as i32).max(1);
+    let plan = fetch_session::plan(&mut conn.session.borrow_mut(), &frontend.sessions, id, &req);
     let (mut session, is_full_fetch) = match plan {
         Ok(Plan::Sessionless) => (None, true),
         Ok(Plan::New(session)) => (Some(session), true),
@@ -160,28 +159,29 @@ pub(super) async fn execute<R: Rt>(
             return Ok(Reply::small(response.frame(version, correlation_id)));
         }
     };
-    let wanted = session
-        .as_ref()
-        .map_or_else(|| request_targets(front, &req), |session| session_targets(front, session));
-    let is_same_rack = !req.rack_id.is_empty() && *req.rack_id == *front.core.config.rack;
+    let wanted = session.as_ref().map_or_else(
+        || request_targets(frontend, &req),
+        |session| session_targets(frontend, session),
+    );
+    let is_same_rack = !req.rack_id.is_empty() && *req.rack_id == *frontend.core.config.rack;
     let elsewhere = if req.rack_id.is_empty() || is_same_rack {
         Vec::new()
     } else {
-        preferred_replicas(front, &req.rack_id, &wanted).await
+        preferred_replicas(frontend, &req.rack_id, &wanted).await
     };
-    let denied = front.denied(
+    let denied = frontend.denied(
         conn,
         Operation::Read,
         wanted.iter().filter_map(|wanted| wanted.topic.known()),
     );
-    let fetched = requests::execute_fetch(
-        front,
+    let fetched = execute_fetch(
+        frontend,
         conn,
         &to_native(&req, &wanted, is_same_rack, &elsewhere, &denied),
         request_permit,
     )
     .await;
-    let mut counters = front.core.counters.borrow_mut();
+    let mut counters = frontend.core.counters.borrow_mut();
     fetched
         .reply
         .partitions
@@ -192,7 +192,7 @@ pub(super) async fn execute<R: Rt>(
     drop(counters);
     let (mut results, mut batches) = (fetched.reply.partitions.iter(), fetched.batches.into_iter());
     let (mut elsewhere, mut leaders, gone) =
-        (elsewhere.into_iter(), Leaders::new(front), gone(front, &wanted));
+        (elsewhere.into_iter(), Leaders::new(frontend), gone(frontend, &wanted));
     let mut partition = |wanted: &FetchTarget| {
         let refusal = wanted.topic.refusal(&denied);
         let preferred = elsewhere.next().flatten().filter(|_| refusal.is_none());

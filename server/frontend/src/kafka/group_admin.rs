@@ -3,16 +3,11 @@
 //! Native and KIP-848 groups are described as if they were classic groups with leader-assigned
 //! partitions.
 
-use super::{
-    super::{
-        Frontend,
-        conn::Conn,
-        requests::{COMMITTED_OFFSET_BYTES, GROUP_BYTES},
-    },
-    codes, decoded,
-    groups::{optional, text},
-    limits::ResponseBudget,
-    respond,
+use super::{codes, decoded, groups::optional, limits::ResponseBudget, respond, text};
+use crate::{
+    Frontend,
+    conn::Conn,
+    limits::{COMMITTED_OFFSET_BYTES, GROUP_BYTES},
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
@@ -49,32 +44,32 @@ pub(super) fn state(ours: &str) -> &'static str {
 
 /// Estimates the memory of a response, in bytes. Any requested group may be the largest, and a
 /// listing has all groups.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> usize {
-    let core = &front.core;
+pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
+    let core = &frontend.core;
     if request.api.key == versions::LIST_GROUPS.key {
         return core.groups_here() * core.cores() * GROUP_BYTES;
     }
     let req = decoded::<DescribeGroupsRequest>(request).map_or(0, |req| req.groups.len());
-    estimate_groups_memory(front, req)
+    estimate_groups_memory(frontend, req)
 }
 
 /// Estimates the memory for describing `groups` groups with their members, in bytes.
-pub(super) fn estimate_groups_memory<R: Rt>(front: &Frontend<R>, groups: usize) -> usize {
-    groups * (GROUP_BYTES + front.core.largest_group_here() * COMMITTED_OFFSET_BYTES)
+pub(super) fn estimate_groups_memory<R: Rt>(frontend: &Frontend<R>, groups: usize) -> usize {
+    groups * (GROUP_BYTES + frontend.core.largest_group_here() * COMMITTED_OFFSET_BYTES)
 }
 
 /// Handles DescribeGroups.
 pub(super) async fn describe<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
     let req: DescribeGroupsRequest = decoded(request)?;
     let mut groups = Vec::with_capacity(req.groups.len());
-    let mut budget = ResponseBudget::of(front);
+    let mut budget = ResponseBudget::of(frontend);
     for GroupId(name) in req.groups {
-        front.core.rt.yield_if_needed().await;
+        frontend.core.rt.yield_if_needed().await;
         let group = DescribedGroup::default()
             .with_group_id(GroupId(name.clone()))
             .with_authorized_operations(OPERATIONS_UNKNOWN);
@@ -83,14 +78,14 @@ pub(super) async fn describe<R: Rt>(
         } else {
             group.with_authorized_operations(DescribedGroup::default().authorized_operations)
         };
-        if !front.may(conn, Operation::Describe, ResourceType::Group, &name) {
+        if !frontend.may(conn, Operation::Describe, ResourceType::Group, &name) {
             groups.push(group.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
             continue;
         }
         let operations = req
             .include_authorized_operations
-            .then(|| front.authorized_operations(conn, ResourceType::Group, &name));
-        let described = match find(front, &name).await {
+            .then(|| frontend.authorized_operations(conn, ResourceType::Group, &name));
+        let described = match find(frontend, &name).await {
             Err(failure) if failure.code() == Code::UnknownGroup => {
                 let dead = group.with_group_state(text("Dead"));
                 if version >= 6 {
@@ -121,9 +116,9 @@ pub(super) async fn describe<R: Rt>(
     respond(request, &DescribeGroupsResponse::default().with_groups(groups))
 }
 
-async fn find<R: Rt>(front: &Rc<Frontend<R>>, name: &str) -> Result<Described, Failure> {
+async fn find<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str) -> Result<Described, Failure> {
     let DescribeGroupReply { state, members, .. } =
-        match front.core.described_group(name.to_owned()).await? {
+        match frontend.core.described_group(name.to_owned()).await? {
             Ok(classic) => return Ok(classic),
             Err(other) => other,
         };
@@ -169,13 +164,13 @@ fn member(version: i16, m: DescribedMember) -> DescribedGroupMember {
 
 /// Handles ListGroups for the groups that this node coordinates; clients query every node.
 pub(super) async fn list<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
     let req: ListGroupsRequest = decoded(request)?;
-    let mut all = match front.core.list_groups(false).await {
+    let mut all = match frontend.core.list_groups(false).await {
         Ok(reply) => reply.groups,
         Err(failure) => {
             return respond(
@@ -184,8 +179,8 @@ pub(super) async fn list<R: Rt>(
             );
         }
     };
-    if !front.may_cluster(conn, Operation::Describe) {
-        front.remove_unauthorized(
+    if !frontend.may_cluster(conn, Operation::Describe) {
+        frontend.remove_unauthorized(
             conn,
             (Operation::Describe, ResourceType::Group),
             &mut all,
@@ -215,19 +210,19 @@ pub(super) async fn list<R: Rt>(
 
 /// Handles DeleteGroups: deletes empty groups and their committed offsets.
 pub(super) async fn delete<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DeleteGroupsRequest = decoded(request)?;
     let mut results = Vec::with_capacity(req.groups_names.len());
     for GroupId(name) in req.groups_names {
-        if !front.may(conn, Operation::Delete, ResourceType::Group, &name) {
+        if !frontend.may(conn, Operation::Delete, ResourceType::Group, &name) {
             let refused = DeletableGroupResult::default().with_group_id(GroupId(name));
             results.push(refused.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
             continue;
         }
-        let deleted = front.core.delete_group(DeleteGroup { group: name.to_string() }).await;
+        let deleted = frontend.core.delete_group(DeleteGroup { group: name.to_string() }).await;
         let code = deleted.err().map_or(codes::NONE, |failure| codes::of_coordinator(&failure));
         results.push(
             DeletableGroupResult::default().with_group_id(GroupId(name)).with_error_code(code),

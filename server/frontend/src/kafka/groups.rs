@@ -4,12 +4,12 @@
 //! `NOT_COORDINATOR`, and the client rediscovers it.
 
 use super::{
-    super::{Frontend, conn::Conn},
     codes, decoded,
     metadata::{broker_id, brokers},
     outcome::Outcome as _,
-    respond,
+    respond, text,
 };
+use crate::{Frontend, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     BrokerId, FindCoordinatorRequest, FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse,
@@ -40,10 +40,6 @@ const MEMBER_ID_REQUIRED_SINCE: i16 = 4;
 /// First version in which the group leader can skip the assignment (KIP-814).
 const MAY_SKIP_SINCE: i16 = 9;
 
-pub(super) fn text(string: &str) -> StrBytes {
-    StrBytes::from_string(string.to_owned())
-}
-
 pub(super) fn optional(string: Option<&String>) -> Option<StrBytes> {
     string.map(|string| text(string))
 }
@@ -53,8 +49,8 @@ pub(super) fn owned(string: Option<&StrBytes>) -> Option<String> {
 }
 
 /// Whether a client may join a group or commit its offsets.
-pub(super) fn may_read<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, group: &str) -> bool {
-    front.may(conn, Operation::Read, ResourceType::Group, group)
+pub(super) fn may_read<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, group: &str) -> bool {
+    frontend.may(conn, Operation::Read, ResourceType::Group, group)
 }
 
 /// Flattens a coordinator result, mapping both kinds of error to Kafka codes.
@@ -68,22 +64,22 @@ pub(super) fn outcome<T>(result: Result<Result<T, Refused>, Failure>) -> Result<
 
 /// Handles FindCoordinator. Group ids and transactional ids map to coordinators in the same way.
 pub(super) fn find<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: FindCoordinatorRequest = decoded(request)?;
     let find = |key: &StrBytes| {
         let found = match req.key_type {
-            GROUP if !front.may(conn, Operation::Describe, ResourceType::Group, key) => {
+            GROUP if !frontend.may(conn, Operation::Describe, ResourceType::Group, key) => {
                 Err(codes::GROUP_AUTHORIZATION_FAILED)
             }
             TRANSACTION
-                if !front.may(conn, Operation::Describe, ResourceType::TransactionalId, key) =>
+                if !frontend.may(conn, Operation::Describe, ResourceType::TransactionalId, key) =>
             {
                 Err(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
             }
-            GROUP | TRANSACTION => coordinator_of(front, key),
+            GROUP | TRANSACTION => coordinator_of(frontend, key),
             _ => Err(codes::INVALID_REQUEST),
         };
         let none =
@@ -109,15 +105,15 @@ pub(super) fn find<R: Rt>(
     respond(request, &response.with_node_id(node_id).with_host(host).with_port(port))
 }
 
-fn coordinator_of<R: Rt>(front: &Frontend<R>, group: &str) -> Result<Broker, i16> {
+fn coordinator_of<R: Rt>(frontend: &Frontend<R>, group: &str) -> Result<Broker, i16> {
     let node = {
-        let catalog = front.core.catalog.borrow();
+        let catalog = frontend.core.catalog.borrow();
         let topic = catalog.topic(OFFSETS).ok_or(codes::COORDINATOR_NOT_AVAILABLE)?;
         let partition =
             topic.partitions.get(partition_of(group, topic.partitions.len() as u32) as usize);
-        front.core.leader_or_preferred(partition.ok_or(codes::COORDINATOR_NOT_AVAILABLE)?).0
+        frontend.core.leader_or_preferred(partition.ok_or(codes::COORDINATOR_NOT_AVAILABLE)?).0
     };
-    brokers(front)
+    brokers(frontend)
         .into_iter()
         .find(|broker| broker.node_id == broker_id(node))
         .ok_or(codes::COORDINATOR_NOT_AVAILABLE)
@@ -125,16 +121,16 @@ fn coordinator_of<R: Rt>(front: &Frontend<R>, group: &str) -> Result<Broker, i16
 
 /// Runs [`Frontend::check_share`] and maps its error to a Kafka code.
 pub(super) async fn check_share<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     group: &str,
 ) -> Result<(), i16> {
-    outcome(front.check_share(conn, group).await)
+    outcome(frontend.check_share(conn, group).await)
 }
 
 /// Handles JoinGroup.
 pub(super) async fn join<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
     request_permit: &mut RequestPermit,
@@ -164,12 +160,12 @@ pub(super) async fn join<R: Rt>(
         requires_member_id: version >= MEMBER_ID_REQUIRED_SINCE,
         may_skip: version >= MAY_SKIP_SINCE,
     };
-    let (result, member) = if !may_read(front, conn, &req.group_id) {
+    let (result, member) = if !may_read(frontend, conn, &req.group_id) {
         (Err(codes::GROUP_AUTHORIZATION_FAILED), req.member_id)
-    } else if let Err(code) = check_share(front, conn, &req.group_id).await {
+    } else if let Err(code) = check_share(frontend, conn, &req.group_id).await {
         (Err(code), req.member_id)
-    } else if front.core.requests.may_wait(request_permit) {
-        match front.core.join_group(join).await {
+    } else if frontend.core.requests.may_wait(request_permit) {
+        match frontend.core.join_group(join).await {
             // A new member receives its id with this error.
             Ok(Err(Refused::MemberIdRequired { member })) => {
                 (Err(codes::MEMBER_ID_REQUIRED), text(&member))
@@ -209,7 +205,7 @@ pub(super) async fn join<R: Rt>(
 
 /// Handles SyncGroup: the group leader sends the assignments and each member receives its own.
 pub(super) async fn sync<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
     request_permit: &mut RequestPermit,
@@ -231,10 +227,10 @@ pub(super) async fn sync<R: Rt>(
             .map(|a| (a.member_id.to_string(), Bytes::copy_from_slice(&a.assignment)))
             .collect(),
     };
-    let result = if !may_read(front, conn, &req.group_id) {
+    let result = if !may_read(frontend, conn, &req.group_id) {
         Err(codes::GROUP_AUTHORIZATION_FAILED)
-    } else if front.core.requests.may_wait(request_permit) {
-        outcome(front.core.sync_group(sync).await)
+    } else if frontend.core.requests.may_wait(request_permit) {
+        outcome(frontend.core.sync_group(sync).await)
     } else {
         Err(codes::COORDINATOR_NOT_AVAILABLE)
     };
@@ -253,7 +249,7 @@ pub(super) async fn sync<R: Rt>(
 
 /// Handles Heartbeat.
 pub(super) async fn heartbeat<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -264,8 +260,8 @@ pub(super) async fn heartbeat<R: Rt>(
         req.group_instance_id.as_ref(),
         req.generation_id,
     );
-    let code = if may_read(front, conn, &req.group_id) {
-        outcome(front.core.classic_heartbeat(sender).await).err().unwrap_or(codes::NONE)
+    let code = if may_read(frontend, conn, &req.group_id) {
+        outcome(frontend.core.classic_heartbeat(sender).await).err().unwrap_or(codes::NONE)
     } else {
         codes::GROUP_AUTHORIZATION_FAILED
     };
@@ -274,7 +270,7 @@ pub(super) async fn heartbeat<R: Rt>(
 
 /// Handles LeaveGroup for the sender or, from version 3, for the listed members.
 pub(super) async fn leave<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -291,11 +287,11 @@ pub(super) async fn leave<R: Rt>(
         vec![LeavingMember { member: req.member_id.to_string(), instance: None }]
     };
     let response = LeaveGroupResponse::default();
-    if !may_read(front, conn, &req.group_id) {
+    if !may_read(frontend, conn, &req.group_id) {
         return respond(request, &response.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
     }
     let response =
-        match outcome(front.core.leave_group(req.group_id.to_string(), leaving.clone()).await) {
+        match outcome(frontend.core.leave_group(req.group_id.to_string(), leaving.clone()).await) {
             Err(code) => response.with_error_code(code),
             Ok(left) => {
                 let code = |left: &Result<(), Refused>| {

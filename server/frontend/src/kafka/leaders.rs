@@ -1,10 +1,10 @@
 //! Leader hints for clients that contacted the wrong node (KIP-951).
 
 use super::{
-    super::Frontend,
     codes,
     metadata::{broker_id, brokers},
 };
+use crate::Frontend;
 use millpond_kafka::{CurrentLeader, NodeEndpoint};
 use millpond_log::epoch_of;
 use millpond_runtime::Rt;
@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 
 /// Collects the leaders hinted at in one response.
 pub(super) struct Leaders<'a, R: Rt> {
-    front: &'a Frontend<R>,
+    frontend: &'a Frontend<R>,
     named: BTreeSet<i32>,
 }
 
 impl<'a, R: Rt> Leaders<'a, R> {
-    pub(super) fn new(front: &'a Frontend<R>) -> Self {
-        Self { front, named: BTreeSet::new() }
+    pub(super) fn new(frontend: &'a Frontend<R>) -> Self {
+        Self { frontend, named: BTreeSet::new() }
     }
 
     /// Returns a partition's leader and epoch if the error calls for a hint and both are known.
@@ -26,10 +26,10 @@ impl<'a, R: Rt> Leaders<'a, R> {
         if !codes::is_stale_leader(error_code) {
             return CurrentLeader::UNKNOWN;
         }
-        let catalog = self.front.core.catalog.borrow();
+        let catalog = self.frontend.core.catalog.borrow();
         let found =
             usize::try_from(partition).ok().and_then(|n| catalog.topic(topic)?.partitions.get(n));
-        match found.map(|partition| self.front.core.leader_and_term(partition)) {
+        match found.map(|partition| self.frontend.core.leader_and_term(partition)) {
             Some((node, Some(term))) => {
                 let now =
                     CurrentLeader { leader_id: broker_id(node.0), leader_epoch: epoch_of(term) };
@@ -45,8 +45,9 @@ impl<'a, R: Rt> Leaders<'a, R> {
         if self.named.is_empty() {
             return Vec::new();
         }
-        let named =
-            brokers(self.front).into_iter().filter(|broker| self.named.contains(&broker.node_id));
+        let named = brokers(self.frontend)
+            .into_iter()
+            .filter(|broker| self.named.contains(&broker.node_id));
         named
             .map(|broker| NodeEndpoint {
                 node_id: broker.node_id,

@@ -4,9 +4,9 @@
 //! bytes can request the same large item repeatedly. Both are bounded by the core's request memory
 //! instead.
 
-use super::super::{
+use crate::{
     Frontend,
-    requests::{DECODE_FACTOR, REQUEST_BYTES},
+    limits::{DECODE_FACTOR, REQUEST_BYTES},
 };
 use millpond_kafka::{Request, WireError, guard};
 use millpond_runtime::Rt;
@@ -18,13 +18,13 @@ const ELEMENT_BYTES: usize = 512;
 const ELEMENTS_PER_KIB: usize = 4;
 
 /// The most elements that a request to this core may have.
-fn elements_max<R: Rt>(front: &Frontend<R>) -> usize {
-    (front.core.plan.requests / 1024 * ELEMENTS_PER_KIB).min(guard::ELEMENTS_MAX)
+fn elements_max<R: Rt>(frontend: &Frontend<R>) -> usize {
+    (frontend.core.plan.requests / 1024 * ELEMENTS_PER_KIB).min(guard::ELEMENTS_MAX)
 }
 
 /// Rejects a request with invalid lengths or too many elements.
-pub(super) fn check<R: Rt>(front: &Frontend<R>, request: &Request) -> Result<(), WireError> {
-    let limit = elements_max(front);
+pub(super) fn check<R: Rt>(frontend: &Frontend<R>, request: &Request) -> Result<(), WireError> {
+    let limit = elements_max(frontend);
     let elements = guard::check(request.api.key, request.header.version, &request.body)?;
     if elements > limit {
         Err(WireError::Elements { what: request.api.name, limit })
@@ -50,8 +50,8 @@ pub(super) struct ResponseBudget {
 
 impl ResponseBudget {
     /// Creates a budget equal to the core's request memory.
-    pub(super) fn of<R: Rt>(front: &Frontend<R>) -> Self {
-        Self::new(front.core.plan.requests)
+    pub(super) fn of<R: Rt>(frontend: &Frontend<R>) -> Self {
+        Self::new(frontend.core.plan.requests)
     }
 
     fn new(bytes: usize) -> Self {

@@ -4,10 +4,8 @@
 //! A leader's epoch is its Raft term, or -1 if unknown, which clients treat as a broker without
 //! epoch support.
 
-use super::{
-    super::{Frontend, conn::Conn, requests::refresh_catalog},
-    codes, epochs, topics,
-};
+use super::{codes, controller::create_topic, epochs};
+use crate::{Frontend, catalog::refresh_catalog, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::BrokerId;
 use millpond_kafka::{
@@ -31,8 +29,8 @@ const TOPIC_BYTES: usize = 1024;
 const PARTITION_BYTES: usize = 320;
 
 /// Estimates the memory of a response from the requested topics, in bytes.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> usize {
-    let catalog = front.core.catalog.borrow();
+pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
+    let catalog = frontend.core.catalog.borrow();
     let req = MetadataRequest::read(request.body.clone(), request.header.version)
         .ok()
         .and_then(|req| req.topics);
@@ -50,42 +48,44 @@ pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> 
 
 /// Handles Metadata.
 pub(super) async fn execute<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let (version, correlation_id) = (request.header.version, request.header.correlation_id);
     let req = MetadataRequest::read(request.body.clone(), version)?;
-    let may = |name: &str| front.may(conn, Operation::Describe, ResourceType::Topic, name);
-    let auto_create = req.allow_auto_topic_creation && front.core.config.topics.auto_create;
+    let may = |name: &str| frontend.may(conn, Operation::Describe, ResourceType::Topic, name);
+    let auto_create = req.allow_auto_topic_creation && frontend.core.config.topics.auto_create;
     let topics = match &req.topics {
         Some(wanted) => {
-            let is_unknown = |name: &StrBytes| front.core.catalog.borrow().topic(name).is_none();
+            let is_unknown = |name: &StrBytes| frontend.core.catalog.borrow().topic(name).is_none();
             // Wait only for authorized topics, so that the response time reveals nothing about
             // others.
             if wanted
                 .iter()
                 .any(|one| one.name.as_ref().is_some_and(|name| may(name) && is_unknown(name)))
             {
-                refresh_catalog(front).await;
+                refresh_catalog(frontend).await;
             }
             let names = wanted
                 .iter()
-                .filter_map(|one| one.name.or_else(|| by_id(front, one.topic_id).name))
+                .filter_map(|one| one.name.or_else(|| by_id(frontend, one.topic_id).name))
                 .map(|name| name.to_string());
-            refresh_leaders(front, names.filter(|name| may(name))).await;
+            refresh_leaders(frontend, names.filter(|name| may(name))).await;
             let mut topics = Vec::with_capacity(wanted.len());
             for one in wanted.iter() {
-                front.core.rt.yield_if_needed().await;
+                frontend.core.rt.yield_if_needed().await;
                 topics.push(match one.name {
                     Some(name) if !may(&name) => missing(&name, codes::TOPIC_AUTHORIZATION_FAILED),
                     Some(name)
-                        if auto_create && is_unknown(&name) && !front.may_create(conn, &name) =>
+                        if auto_create
+                            && is_unknown(&name)
+                            && !frontend.may_create(conn, &name) =>
                     {
                         missing(&name, codes::TOPIC_AUTHORIZATION_FAILED)
                     }
-                    Some(name) => by_name(front, &name, auto_create).await,
-                    None => Some(by_id(front, one.topic_id))
+                    Some(name) => by_name(frontend, &name, auto_create).await,
+                    None => Some(by_id(frontend, one.topic_id))
                         .filter(|topic| topic.name.as_deref().is_none_or(may))
                         .unwrap_or_else(|| unknown_id(one.topic_id)),
                 });
@@ -93,7 +93,7 @@ pub(super) async fn execute<R: Rt>(
             topics
         }
         None => {
-            let all: Vec<String> = front
+            let all: Vec<String> = frontend
                 .core
                 .catalog
                 .borrow()
@@ -101,26 +101,26 @@ pub(super) async fn execute<R: Rt>(
                 .map(|topic| topic.name.clone())
                 .filter(|name| may(name))
                 .collect();
-            refresh_leaders(front, all).await;
-            front
+            refresh_leaders(frontend, all).await;
+            frontend
                 .core
                 .catalog
                 .borrow()
                 .topics()
                 .filter(|topic| may(&topic.name))
-                .map(|topic| describe(front, topic))
+                .map(|topic| describe(frontend, topic))
                 .collect()
         }
     };
-    let topics = with_operations(front, conn, topics, req.include_topic_authorized_operations);
+    let topics = with_operations(frontend, conn, topics, req.include_topic_authorized_operations);
     let response = MetadataResponse {
         throttle_time_ms: 0,
-        brokers: brokers(front),
-        cluster_id: Some(StrBytes::from_string(front.core.identity.cluster())),
-        controller_id: controller(front),
+        brokers: brokers(frontend),
+        cluster_id: Some(StrBytes::from_string(frontend.core.identity.cluster())),
+        controller_id: controller(frontend),
         topics,
         cluster_authorized_operations: cluster_operations(
-            front,
+            frontend,
             conn,
             req.include_cluster_authorized_operations,
         ),
@@ -130,7 +130,7 @@ pub(super) async fn execute<R: Rt>(
 
 /// Adds the operations that the client may perform on each topic, if the request includes them.
 fn with_operations<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     mut topics: Vec<Topic>,
     included: bool,
@@ -138,7 +138,7 @@ fn with_operations<R: Rt>(
     for topic in topics.iter_mut().filter(|_| included) {
         if let Some(name) = topic.name.as_deref() {
             topic.topic_authorized_operations =
-                front.authorized_operations(conn, ResourceType::Topic, name);
+                frontend.authorized_operations(conn, ResourceType::Topic, name);
         }
     }
     topics
@@ -147,14 +147,14 @@ fn with_operations<R: Rt>(
 /// The operations that the client may perform on the cluster, if the request includes them: none if
 /// it may not describe the cluster.
 pub(super) fn cluster_operations<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     included: bool,
 ) -> i32 {
     if !included {
         OPERATIONS_UNKNOWN
-    } else if front.may_cluster(conn, Operation::Describe) {
-        front.authorized_operations(conn, ResourceType::Cluster, CLUSTER)
+    } else if frontend.may_cluster(conn, Operation::Describe) {
+        frontend.authorized_operations(conn, ResourceType::Cluster, CLUSTER)
     } else {
         0
     }
@@ -162,13 +162,13 @@ pub(super) fn cluster_operations<R: Rt>(
 
 /// Refreshes possibly stale leaders of the topics' partitions.
 pub(super) async fn refresh_leaders<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     topics: impl IntoIterator<Item = impl AsRef<str>>,
 ) {
     let replicated = |p: &Ours| p.replicas.is_some().then(|| (p.group, p.nodes()));
     let mut groups = BTreeMap::new();
     for name in topics {
-        let catalog = front.core.catalog.borrow();
+        let catalog = frontend.core.catalog.borrow();
         groups.extend(
             catalog
                 .topic(name.as_ref())
@@ -177,7 +177,7 @@ pub(super) async fn refresh_leaders<R: Rt>(
                 .filter_map(replicated),
         );
     }
-    front.core.refresh_leaders(groups).await;
+    frontend.core.refresh_leaders(groups).await;
 }
 
 /// Converts a node id to a broker id. Node ids are sequential, so they fit.
@@ -191,12 +191,14 @@ pub(super) fn nodes(brokers: &[BrokerId]) -> Vec<u64> {
 }
 
 /// The node that leads the catalog, as far as that is known here.
-pub(super) fn controller<R: Rt>(front: &Frontend<R>) -> i32 {
-    broker_id(front.core.leader_of(META_GROUP).map_or(front.core.identity.node_id, |node| node.0))
+pub(super) fn controller<R: Rt>(frontend: &Frontend<R>) -> i32 {
+    broker_id(
+        frontend.core.leader_of(META_GROUP).map_or(frontend.core.identity.node_id, |node| node.0),
+    )
 }
 
-pub(super) fn brokers<R: Rt>(front: &Frontend<R>) -> Vec<Broker> {
-    let core = &front.core;
+pub(super) fn brokers<R: Rt>(frontend: &Frontend<R>) -> Vec<Broker> {
+    let core = &frontend.core;
     let catalog = core.catalog.borrow();
     let broker = |id: u64, host: &str, port: u16, rack: &str| Broker {
         node_id: broker_id(id),
@@ -209,41 +211,41 @@ pub(super) fn brokers<R: Rt>(front: &Frontend<R>) -> Vec<Broker> {
         .map(|(id, node)| (id, broker(id, &node.host, node.port, &node.rack)))
         .collect();
     let me = core.identity.node_id;
-    all.insert(me, broker(me, &core.config.advertise, front.port, &core.config.rack));
+    all.insert(me, broker(me, &core.config.advertise, frontend.port, &core.config.rack));
     all.into_values().collect()
 }
 
-pub(super) async fn by_name<R: Rt>(front: &Rc<Frontend<R>>, name: &str, create: bool) -> Topic {
-    let core = &front.core;
-    let known = || core.catalog.borrow().topic(name).map(|topic| describe(front, topic));
+pub(super) async fn by_name<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str, create: bool) -> Topic {
+    let core = &frontend.core;
+    let known = || core.catalog.borrow().topic(name).map(|topic| describe(frontend, topic));
     if let Some(topic) = known() {
         return topic;
     }
     let failure = match names::check(name) {
         Err(error) => Some(error.failure()),
-        Ok(()) if create => create_named(front, name).await.err(),
+        Ok(()) if create => create_named(frontend, name).await.err(),
         Ok(()) => None,
     };
-    refresh_leaders(front, [name]).await;
+    refresh_leaders(frontend, [name]).await;
     known().unwrap_or_else(|| {
         missing(name, failure.as_ref().map_or(codes::UNKNOWN_TOPIC_OR_PARTITION, codes::of))
     })
 }
 
-async fn create_named<R: Rt>(front: &Rc<Frontend<R>>, name: &str) -> Result<(), Failure> {
+async fn create_named<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str) -> Result<(), Failure> {
     let request =
         CreateTopic { name: name.to_owned(), if_not_exists: true, ..CreateTopic::default() };
-    topics::create_topic(front, request, AUTO_CREATE_TIMEOUT).await?;
+    create_topic(frontend, request, AUTO_CREATE_TIMEOUT).await?;
     // Another node may have created the topic. If the local catalog does not catch up in time, the
     // client retries.
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     Ok(())
 }
 
-fn by_id<R: Rt>(front: &Frontend<R>, id: TopicId) -> Topic {
-    let catalog = front.core.catalog.borrow();
-    let found = topic_number(front, id).and_then(|number| catalog.topic_by_id(number));
-    found.map_or_else(|| unknown_id(id), |topic| describe(front, topic))
+fn by_id<R: Rt>(frontend: &Frontend<R>, id: TopicId) -> Topic {
+    let catalog = frontend.core.catalog.borrow();
+    let found = topic_number(frontend, id).and_then(|number| catalog.topic_by_id(number));
+    found.map_or_else(|| unknown_id(id), |topic| describe(frontend, topic))
 }
 
 fn unknown_id(id: TopicId) -> Topic {
@@ -265,9 +267,9 @@ pub(super) fn missing(name: &str, error_code: i16) -> Topic {
 /// reused.
 ///
 /// A recreated topic therefore gets a new id, and ids differ between clusters.
-pub(super) fn topic_id<R: Rt>(front: &Frontend<R>, number: u64) -> TopicId {
+pub(super) fn topic_id<R: Rt>(frontend: &Frontend<R>, number: u64) -> TopicId {
     let mut id = [0; 16];
-    id[..8].copy_from_slice(&front.core.identity.cluster_id.to_be_bytes());
+    id[..8].copy_from_slice(&frontend.core.identity.cluster_id.to_be_bytes());
     id[8..].copy_from_slice(&number.to_be_bytes());
     TopicId(id)
 }
@@ -278,15 +280,15 @@ pub(super) fn uuid(id: TopicId) -> Uuid {
 }
 
 /// Returns the catalog's number for a topic id; `None` if the id is from another cluster.
-pub(super) fn topic_number<R: Rt>(front: &Frontend<R>, id: TopicId) -> Option<u64> {
+pub(super) fn topic_number<R: Rt>(frontend: &Frontend<R>, id: TopicId) -> Option<u64> {
     let number = u64::from_be_bytes(id.0[8..].try_into().expect("eight bytes"));
-    Some(number).filter(|number| topic_id(front, *number) == id)
+    Some(number).filter(|number| topic_id(frontend, *number) == id)
 }
 
-fn describe<R: Rt>(front: &Frontend<R>, topic: &OurTopic) -> Topic {
+fn describe<R: Rt>(frontend: &Frontend<R>, topic: &OurTopic) -> Topic {
     let partition = |(n, p): (usize, &Ours)| {
         let nodes: Vec<i32> = p.nodes().into_iter().map(broker_id).collect();
-        let (leader, term) = front.core.leader_and_term(p);
+        let (leader, term) = frontend.core.leader_and_term(p);
         Partition {
             error_code: codes::NONE,
             partition_index: n as i32,
@@ -300,7 +302,7 @@ fn describe<R: Rt>(front: &Frontend<R>, topic: &OurTopic) -> Topic {
     Topic {
         error_code: codes::NONE,
         name: Some(StrBytes::from_string(topic.name.clone())),
-        topic_id: topic_id(front, topic.topic_id),
+        topic_id: topic_id(frontend, topic.topic_id),
         is_internal: topic.internal,
         partitions: topic.partitions.iter().enumerate().map(partition).collect(),
         topic_authorized_operations: OPERATIONS_UNKNOWN,

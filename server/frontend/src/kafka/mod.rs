@@ -12,17 +12,23 @@
 //! - [`codes`]: error codes
 //! - [`topic_ref`]: topics referenced by name or id
 //! - [`leaders`]: leader hints
-//! - [`produce`], [`fetch`], [`sessions`], [`metadata`]: the data path
+//! - [`produce`], [`fetch`], [`metadata`]: the data path
 //! - [`groups`], [`consumer_groups`], [`committed_offsets`], [`group_admin`]: consumer groups
 //! - [`transactions`]: transactions
 //! - [`offsets`], [`epochs`]: offset lookups
-//! - [`topics`], [`partitions`], [`settings`], [`node_settings`], [`replicas`], [`quotas`], [`users`], [`acls`], [`telemetry`]: administration
+//! - [`topics`], [`partitions`], [`settings`], [`node_settings`], [`replicas`], [`quotas`],
+//!   [`users`], [`acls`], [`telemetry`]: administration
+//! - [`controller`]: catalog changes, forwarded and retried
+//! - [`described`], [`outcome`]: parts of responses
+//! - [`sasl`]: authentication
 //! - [`limits`]: per-request limits
 
 mod acls;
-pub(crate) mod codes;
+mod codes;
 mod committed_offsets;
 mod consumer_groups;
+mod controller;
+mod described;
 mod epochs;
 mod fetch;
 mod group_admin;
@@ -34,11 +40,10 @@ mod node_settings;
 mod offsets;
 mod outcome;
 mod partitions;
-pub(crate) mod produce;
+mod produce;
 mod quotas;
 mod replicas;
 mod sasl;
-pub(crate) mod sessions;
 mod settings;
 mod telemetry;
 mod topic_ref;
@@ -49,13 +54,13 @@ mod users;
 use crate::{
     Frontend,
     conn::{Conn, DeferredRequest, LONG_BYTES, PendingResponse},
-    dispatch::CLIENT_ID_BYTES_MAX,
+    limits::CLIENT_ID_BYTES_MAX,
     receive_buffer::ReceiveBuffer,
 };
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use millpond_kafka::{
-    Api, Request, ResponseBody as _, WireError,
+    Api, Request, ResponseBody as _, StrBytes, WireError,
     api_versions::{ApiVersionsRequest, ApiVersionsResponse},
     frame, guard, versions,
 };
@@ -184,6 +189,11 @@ pub(crate) fn waits(request: &Request) -> bool {
     .contains(&request.api.key)
 }
 
+/// Copies a string into a response.
+fn text(string: &str) -> StrBytes {
+    StrBytes::from_string(string.to_owned())
+}
+
 /// Decodes the body of a request.
 fn decoded<T: Decodable>(request: &Request) -> Result<T, WireError> {
     guard::decode_guarded(request.api.key, request.header.version, &mut request.body.clone())
@@ -196,12 +206,12 @@ fn respond(request: &Request, body: &impl Encodable) -> Result<Vec<Bytes>, WireE
 
 /// Handles the first frame in the buffer. Returns false if it is incomplete.
 pub(crate) async fn dispatch_frame<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     receive: &mut ReceiveBuffer,
     now: Nanos,
 ) -> Result<bool, Closed> {
-    let Some(frame) = frame::take(&mut receive.buf, front.frame_bytes_max_of(conn))? else {
+    let Some(frame) = frame::take(&mut receive.buf, frontend.frame_bytes_max_of(conn))? else {
         return Ok(false);
     };
     let request = Request::read(frame)?;
@@ -225,17 +235,17 @@ pub(crate) async fn dispatch_frame<R: Rt>(
         return Ok(true);
     }
     request.api.check(version)?;
-    if front.needs_authentication(conn) && !sasl::is_login(&request) {
+    if frontend.needs_authentication(conn) && !sasl::is_login(&request) {
         return Err(Closed::Unauthenticated(request.api.name));
     }
     if request.api.key == versions::PRODUCE.key {
-        return produce::handle(front, conn, request, now).await.map(|()| true);
+        return produce::handle(frontend, conn, request, now).await.map(|()| true);
     }
     let named = |error| Closed::Request { name: request.api.name, version, error };
-    limits::check(front, &request).map_err(named)?;
+    limits::check(frontend, &request).map_err(named)?;
     let permit = if request.body.len() > LONG_BYTES {
         conn.wait_for_capacity(now, Conn::has_no_deferred).await;
-        Some(front.large_requests.take(request.body.len()).await)
+        Some(frontend.large_requests.take(request.body.len()).await)
     } else {
         None
     };
@@ -271,37 +281,37 @@ fn set_client_id<R: Rt>(conn: &Conn<R>, name: &str) {
 
 /// Estimates the memory needed to execute a request and build its response, in bytes.
 pub(crate) fn estimate_memory<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     request: &Request,
 ) -> usize {
     let more = match request.api.key {
         key if key == versions::FETCH.key => fetch::estimate_memory(conn, request),
-        key if key == versions::METADATA.key => metadata::estimate_memory(front, request),
+        key if key == versions::METADATA.key => metadata::estimate_memory(frontend, request),
         key if key == versions::OFFSET_FETCH.key => {
-            committed_offsets::estimate_memory(front, request)
+            committed_offsets::estimate_memory(frontend, request)
         }
         key if key == versions::DESCRIBE_GROUPS.key || key == versions::LIST_GROUPS.key => {
-            group_admin::estimate_memory(front, request)
+            group_admin::estimate_memory(frontend, request)
         }
         key if key == versions::CONSUMER_GROUP_HEARTBEAT.key
             || key == versions::CONSUMER_GROUP_DESCRIBE.key =>
         {
-            consumer_groups::estimate_memory(front, request)
+            consumer_groups::estimate_memory(frontend, request)
         }
         key if key == versions::DESCRIBE_CONFIGS.key => settings::estimate_memory(request),
         key if key == versions::CREATE_TOPICS.key => topics::estimate_memory(request),
-        key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => quotas::estimate_memory(front),
+        key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => quotas::estimate_memory(frontend),
         key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => {
-            users::estimate_memory(front)
+            users::estimate_memory(frontend)
         }
         key if key == versions::DESCRIBE_ACLS.key || key == versions::DELETE_ACLS.key => {
-            acls::estimate_memory(front)
+            acls::estimate_memory(frontend)
         }
         key if key == versions::DESCRIBE_PRODUCERS.key
             || key == versions::LIST_TRANSACTIONS.key =>
         {
-            transactions::estimate_memory(front, request)
+            transactions::estimate_memory(frontend, request)
         }
         key if [
             versions::DESCRIBE_LOG_DIRS.key,
@@ -312,7 +322,7 @@ pub(crate) fn estimate_memory<R: Rt>(
         ]
         .contains(&key) =>
         {
-            replicas::estimate_memory(front)
+            replicas::estimate_memory(frontend)
         }
         _ => 0,
     };
@@ -321,21 +331,21 @@ pub(crate) fn estimate_memory<R: Rt>(
 
 /// Executes a request. Returns `None` if the connection must be closed.
 pub(crate) async fn execute<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: Request,
     request_permit: &mut RequestPermit,
 ) -> Option<Reply> {
-    if front.core.cluster.catching_up.get() {
+    if frontend.core.cluster.catching_up.get() {
         // Closing makes the client try another node, which may have current metadata.
         tracing::debug!(peer = %conn.peer, "closing connection: this node is catching up on cluster metadata");
         return None;
     }
     let name = request.api.name;
     let reply = if request.api.key == versions::FETCH.key {
-        fetch::execute(front, conn, request, request_permit).await
+        fetch::execute(frontend, conn, request, request_permit).await
     } else {
-        execute_small(front, conn, &request, request_permit).await.map(Reply::small)
+        execute_small(frontend, conn, &request, request_permit).await.map(Reply::small)
     };
     match reply {
         Ok(reply) => Some(reply),
@@ -348,129 +358,129 @@ pub(crate) async fn execute<R: Rt>(
 
 /// Executes a request whose response has no records and returns the response frame.
 async fn execute_small<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
     request_permit: &mut RequestPermit,
 ) -> Result<Vec<Bytes>, WireError> {
     match request.api.key {
-        key if key == versions::METADATA.key => metadata::execute(front, conn, request).await,
+        key if key == versions::METADATA.key => metadata::execute(frontend, conn, request).await,
         key if key == versions::SASL_HANDSHAKE.key => sasl::handshake(conn, request),
         key if key == versions::SASL_AUTHENTICATE.key => {
-            sasl::authenticate(front, conn, request).await
+            sasl::authenticate(frontend, conn, request).await
         }
-        key if key == versions::LIST_OFFSETS.key => offsets::list(front, conn, request).await,
+        key if key == versions::LIST_OFFSETS.key => offsets::list(frontend, conn, request).await,
         key if key == versions::OFFSET_FOR_LEADER_EPOCH.key => {
-            epochs::ends(front, conn, request).await
+            epochs::ends(frontend, conn, request).await
         }
-        key if key == versions::FIND_COORDINATOR.key => groups::find(front, conn, request),
+        key if key == versions::FIND_COORDINATOR.key => groups::find(frontend, conn, request),
         key if key == versions::JOIN_GROUP.key => {
-            groups::join(front, conn, request, request_permit).await
+            groups::join(frontend, conn, request, request_permit).await
         }
         key if key == versions::SYNC_GROUP.key => {
-            groups::sync(front, conn, request, request_permit).await
+            groups::sync(frontend, conn, request, request_permit).await
         }
-        key if key == versions::HEARTBEAT.key => groups::heartbeat(front, conn, request).await,
-        key if key == versions::LEAVE_GROUP.key => groups::leave(front, conn, request).await,
+        key if key == versions::HEARTBEAT.key => groups::heartbeat(frontend, conn, request).await,
+        key if key == versions::LEAVE_GROUP.key => groups::leave(frontend, conn, request).await,
         key if key == versions::CONSUMER_GROUP_HEARTBEAT.key => {
-            consumer_groups::heartbeat(front, conn, request).await
+            consumer_groups::heartbeat(frontend, conn, request).await
         }
         key if key == versions::CONSUMER_GROUP_DESCRIBE.key => {
-            consumer_groups::describe(front, conn, request).await
+            consumer_groups::describe(frontend, conn, request).await
         }
         key if key == versions::OFFSET_COMMIT.key => {
-            committed_offsets::commit(front, conn, request).await
+            committed_offsets::commit(frontend, conn, request).await
         }
         key if key == versions::OFFSET_FETCH.key => {
-            committed_offsets::fetch(front, conn, request).await
+            committed_offsets::fetch(frontend, conn, request).await
         }
         key if key == versions::OFFSET_DELETE.key => {
-            committed_offsets::delete(front, conn, request).await
+            committed_offsets::delete(frontend, conn, request).await
         }
         key if key == versions::DESCRIBE_GROUPS.key => {
-            group_admin::describe(front, conn, request).await
+            group_admin::describe(frontend, conn, request).await
         }
-        key if key == versions::LIST_GROUPS.key => group_admin::list(front, conn, request).await,
+        key if key == versions::LIST_GROUPS.key => group_admin::list(frontend, conn, request).await,
         key if key == versions::DELETE_GROUPS.key => {
-            group_admin::delete(front, conn, request).await
+            group_admin::delete(frontend, conn, request).await
         }
         key if key == versions::INIT_PRODUCER_ID.key => {
-            transactions::init(front, conn, request).await
+            transactions::init(frontend, conn, request).await
         }
         key if key == versions::ADD_PARTITIONS_TO_TXN.key => {
-            transactions::add_partitions(front, conn, request).await
+            transactions::add_partitions(frontend, conn, request).await
         }
         key if key == versions::ADD_OFFSETS_TO_TXN.key => {
-            transactions::add_offsets(front, conn, request).await
+            transactions::add_offsets(frontend, conn, request).await
         }
-        key if key == versions::END_TXN.key => transactions::end(front, conn, request).await,
+        key if key == versions::END_TXN.key => transactions::end(frontend, conn, request).await,
         key if key == versions::WRITE_TXN_MARKERS.key => {
-            transactions::write_markers(front, conn, request).await
+            transactions::write_markers(frontend, conn, request).await
         }
         key if key == versions::TXN_OFFSET_COMMIT.key => {
-            transactions::commit_offsets(front, conn, request).await
+            transactions::commit_offsets(frontend, conn, request).await
         }
         key if key == versions::DESCRIBE_PRODUCERS.key => {
-            transactions::describe_producers(front, conn, request).await
+            transactions::describe_producers(frontend, conn, request).await
         }
         key if key == versions::DESCRIBE_TRANSACTIONS.key => {
-            transactions::describe(front, conn, request).await
+            transactions::describe(frontend, conn, request).await
         }
         key if key == versions::LIST_TRANSACTIONS.key => {
-            transactions::list(front, conn, request).await
+            transactions::list(frontend, conn, request).await
         }
-        key if key == versions::CREATE_TOPICS.key => topics::create(front, conn, request).await,
+        key if key == versions::CREATE_TOPICS.key => topics::create(frontend, conn, request).await,
         key if key == versions::DESCRIBE_CONFIGS.key => {
-            settings::describe(front, conn, request).await
+            settings::describe(frontend, conn, request).await
         }
         key if key == versions::INCREMENTAL_ALTER_CONFIGS.key => {
-            settings::alter(front, conn, request).await
+            settings::alter(frontend, conn, request).await
         }
         key if key == versions::ALTER_CONFIGS.key => {
-            settings::alter_all(front, conn, request).await
+            settings::alter_all(frontend, conn, request).await
         }
         key if key == versions::CREATE_PARTITIONS.key => {
-            partitions::create(front, conn, request).await
+            partitions::create(frontend, conn, request).await
         }
         key if key == versions::DELETE_RECORDS.key => {
-            settings::delete_records(front, conn, request).await
+            settings::delete_records(frontend, conn, request).await
         }
-        key if key == versions::DESCRIBE_CLUSTER.key => settings::cluster(front, conn, request),
-        key if key == versions::DELETE_TOPICS.key => topics::delete(front, conn, request).await,
+        key if key == versions::DESCRIBE_CLUSTER.key => settings::cluster(frontend, conn, request),
+        key if key == versions::DELETE_TOPICS.key => topics::delete(frontend, conn, request).await,
         key if key == versions::GET_TELEMETRY_SUBSCRIPTIONS.key => {
-            telemetry::subscriptions(front, request)
+            telemetry::subscriptions(frontend, request)
         }
         key if key == versions::LIST_CONFIG_RESOURCES.key => {
-            settings::list(front, conn, request).await
+            settings::list(frontend, conn, request).await
         }
         key if key == versions::DESCRIBE_TOPIC_PARTITIONS.key => {
-            replicas::describe(front, conn, request).await
+            replicas::describe(frontend, conn, request).await
         }
         key if key == versions::ALTER_PARTITION_REASSIGNMENTS.key => {
-            replicas::reassign(front, conn, request).await
+            replicas::reassign(frontend, conn, request).await
         }
         key if key == versions::LIST_PARTITION_REASSIGNMENTS.key => {
-            replicas::reassignments(front, conn, request).await
+            replicas::reassignments(frontend, conn, request).await
         }
-        key if key == versions::ELECT_LEADERS.key => replicas::elect(front, conn, request).await,
+        key if key == versions::ELECT_LEADERS.key => replicas::elect(frontend, conn, request).await,
         key if key == versions::DESCRIBE_LOG_DIRS.key => {
-            replicas::log_dirs(front, conn, request).await
+            replicas::log_dirs(frontend, conn, request).await
         }
         key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => {
-            quotas::describe(front, conn, request).await
+            quotas::describe(frontend, conn, request).await
         }
         key if key == versions::ALTER_CLIENT_QUOTAS.key => {
-            quotas::alter(front, conn, request).await
+            quotas::alter(frontend, conn, request).await
         }
         key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => {
-            users::describe(front, conn, request).await
+            users::describe(frontend, conn, request).await
         }
         key if key == versions::ALTER_USER_SCRAM_CREDENTIALS.key => {
-            users::alter(front, conn, request).await
+            users::alter(frontend, conn, request).await
         }
-        key if key == versions::DESCRIBE_ACLS.key => acls::describe(front, conn, request).await,
-        key if key == versions::CREATE_ACLS.key => acls::create(front, conn, request).await,
-        key if key == versions::DELETE_ACLS.key => acls::delete(front, conn, request).await,
+        key if key == versions::DESCRIBE_ACLS.key => acls::describe(frontend, conn, request).await,
+        key if key == versions::CREATE_ACLS.key => acls::create(frontend, conn, request).await,
+        key if key == versions::DELETE_ACLS.key => acls::delete(frontend, conn, request).await,
         key => Err(WireError::Api { key }),
     }
 }

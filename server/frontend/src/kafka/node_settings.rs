@@ -3,44 +3,12 @@
 //!
 //! Kafka settings without an equivalent are omitted.
 
-use super::{
-    super::{Frontend, conn::Conn, login::SaslMechanism},
-    settings::{Described, Type, type_of},
-};
+use super::described::{Described, Type, default_of, type_of};
+use crate::{Frontend, conn::Conn, sasl::SaslMechanism};
 use millpond_coordinator::{self, consumer, transactions};
 use millpond_metadata::catalog::{OFFSETS, PARTITIONS_DEFAULT, settings::SPECS};
 use millpond_node::config::FETCH_BYTES_MAX;
 use millpond_runtime::Rt;
-
-/// Returns the name of the broker setting that holds a topic setting's default, or the same name if
-/// there is none.
-pub(super) fn default_of(setting: &'static str) -> &'static str {
-    match setting {
-        "cleanup.policy" => "log.cleanup.policy",
-        "delete.retention.ms" => "log.cleaner.delete.retention.ms",
-        "file.delete.delay.ms" => "log.segment.delete.delay.ms",
-        "flush.messages" => "log.flush.interval.messages",
-        "flush.ms" => "log.flush.interval.ms",
-        "index.interval.bytes" => "log.index.interval.bytes",
-        "local.retention.bytes" => "log.local.retention.bytes",
-        "local.retention.ms" => "log.local.retention.ms",
-        "max.compaction.lag.ms" => "log.cleaner.max.compaction.lag.ms",
-        "max.message.bytes" => "message.max.bytes",
-        "message.timestamp.after.max.ms" => "log.message.timestamp.after.max.ms",
-        "message.timestamp.before.max.ms" => "log.message.timestamp.before.max.ms",
-        "message.timestamp.type" => "log.message.timestamp.type",
-        "min.cleanable.dirty.ratio" => "log.cleaner.min.cleanable.ratio",
-        "min.compaction.lag.ms" => "log.cleaner.min.compaction.lag.ms",
-        "preallocate" => "log.preallocate",
-        "retention.bytes" => "log.retention.bytes",
-        "retention.ms" => "log.retention.ms",
-        "segment.bytes" => "log.segment.bytes",
-        "segment.index.bytes" => "log.index.size.max.bytes",
-        "segment.jitter.ms" => "log.roll.jitter.ms",
-        "segment.ms" => "log.roll.ms",
-        same => same,
-    }
-}
 
 /// Topic settings without a broker equivalent.
 const OF_TOPICS: [&str; 5] = [
@@ -52,30 +20,30 @@ const OF_TOPICS: [&str; 5] = [
 ];
 
 /// All settings of this node, by name.
-pub(super) fn all<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
+pub(super) fn all<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
     let of_topics = SPECS.iter().filter(|spec| !OF_TOPICS.contains(&spec.name)).map(|spec| {
         let default = Some(spec.default.to_owned());
         Described::of_node(default_of(spec.name), type_of(spec), default.clone(), default)
             .documented(spec.help)
     });
     let mut all: Vec<Described> =
-        of_topics.chain(started_with(front, conn)).chain(fixed(front)).collect();
+        of_topics.chain(started_with(frontend, conn)).chain(fixed(frontend)).collect();
     all.sort_by_key(|setting| setting.name);
     all
 }
 
 /// Returns the settings that come from `millpond serve` options.
-fn started_with<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
-    let (config, me) = (&front.core.config, front.core.identity.node_id.to_string());
+fn started_with<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
+    let (config, me) = (&frontend.core.config, frontend.core.identity.node_id.to_string());
     let protocol = match (config.tls, config.authenticate) {
         (false, false) => "PLAINTEXT",
         (true, false) => "SSL",
         (false, true) => "SASL_PLAINTEXT",
         (true, true) => "SASL_SSL",
     };
-    let listener = |host: &str| format!("{protocol}://{host}:{}", front.port);
+    let listener = |host: &str| format!("{protocol}://{host}:{}", frontend.port);
     let mechanisms: Vec<&str> = if config.authenticate {
-        SaslMechanism::all(conn).map(SaslMechanism::name).collect()
+        SaslMechanism::all(conn.transport_security.get()).map(SaslMechanism::name).collect()
     } else {
         Vec::new()
     };
@@ -84,7 +52,7 @@ fn started_with<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
     let or_default = |name, kind, value: String, default: &str| {
         Described::of_node(name, kind, Some(value), Some(default.to_owned()))
     };
-    let replication = front.core.catalog.borrow().replication_default();
+    let replication = frontend.core.catalog.borrow().replication_default();
     vec![
         set("advertised.listeners", Type::String, listener(&config.advertise)),
         or_default(
@@ -121,8 +89,8 @@ fn started_with<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
 }
 
 /// Returns the settings that are not configurable.
-fn fixed<R: Rt>(front: &Frontend<R>) -> Vec<Described> {
-    let offsets = front.core.catalog.borrow().topic(OFFSETS).map_or((0, 0), |topic| {
+fn fixed<R: Rt>(frontend: &Frontend<R>) -> Vec<Described> {
+    let offsets = frontend.core.catalog.borrow().topic(OFFSETS).map_or((0, 0), |topic| {
         (
             topic.partitions.len(),
             topic.partitions.first().map_or(0, |partition| partition.nodes().len()),
@@ -155,7 +123,7 @@ fn fixed<R: Rt>(front: &Frontend<R>) -> Vec<Described> {
         ),
         number("offsets.topic.num.partitions", Type::Int, offsets.0 as u64),
         number("offsets.topic.replication.factor", Type::Int, offsets.1 as u64),
-        number("socket.request.max.bytes", Type::Int, front.frame_bytes_max as u64),
+        number("socket.request.max.bytes", Type::Int, frontend.frame_bytes_max as u64),
         number("transaction.max.timeout.ms", Type::Int, transactions::TIMEOUT_MS_MAX.into()),
     ]
 }

@@ -1,9 +1,7 @@
 //! ListOffsets.
 
-use super::{
-    super::{Frontend, conn::Conn},
-    codes, decoded, epochs, respond,
-};
+use super::{codes, decoded, epochs, respond};
+use crate::{Frontend, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     ListOffsetsRequest, ListOffsetsResponse,
@@ -29,12 +27,12 @@ const EPOCHS_SINCE: i16 = 4;
 
 /// Handles ListOffsets. Any node serves all partitions, forwarding where needed.
 pub(super) async fn list<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let mut req: ListOffsetsRequest = decoded(request)?;
-    let denied = front.remove_unauthorized(
+    let denied = frontend.remove_unauthorized(
         conn,
         (Operation::Describe, ResourceType::Topic),
         &mut req.topics,
@@ -55,7 +53,7 @@ pub(super) async fn list<R: Rt>(
             leader_epoch: epochs::from_wire(p.current_leader_epoch),
         }));
     }
-    let reply = front.core.list_offsets(ListOffsets { partitions }, true).await;
+    let reply = frontend.core.list_offsets(ListOffsets { partitions }, true).await;
     let (results, failure) = match reply {
         Ok(reply) => (reply.results, codes::NONE),
         Err(failure) => (Vec::new(), codes::of(&failure)),

@@ -3,7 +3,7 @@
 //! No message goes with `NONE`: it is null, as Kafka's brokers send it. The defaults of the
 //! generated messages would send an empty one.
 
-use super::{codes, groups::text};
+use super::{codes, text};
 use kafka_protocol::messages::{
     AlterPartitionReassignmentsResponse, DescribeAclsResponse, DescribeClientQuotasResponse,
     DescribeClusterResponse, DescribeUserScramCredentialsResponse, FindCoordinatorResponse,

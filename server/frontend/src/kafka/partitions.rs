@@ -1,13 +1,15 @@
 //! CreatePartitions: adds partitions to topics.
 
 use super::{
-    super::{Frontend, conn::Conn, requests::refresh_catalog},
-    codes, decoded,
+    codes,
+    controller::{alter_topic, change_timeout},
+    decoded,
     metadata::nodes,
     outcome::{Outcome as _, Refused, of_controller, refused},
     respond, settings,
-    topics::{alter_topic, change_timeout, named_twice, repeated},
+    topics::{named_twice, repeated},
 };
+use crate::{Frontend, catalog::refresh_catalog, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, TopicName,
@@ -22,29 +24,29 @@ use std::rc::Rc;
 
 /// Handles CreatePartitions, with one result per topic.
 pub(super) async fn create<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: CreatePartitionsRequest = decoded(request)?;
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     let result = |name: &TopicName| CreatePartitionsTopicResult::default().with_name(name.clone());
     let repeated = repeated(req.topics.iter().map(|topic| &topic.name));
     let mut results: Vec<_> =
         repeated.iter().map(|name| result(name).with_outcome(Err(named_twice()))).collect();
     for topic in req.topics.iter().filter(|topic| !repeated.contains(&topic.name)) {
         let done = async {
-            if !front.may(conn, Operation::Alter, ResourceType::Topic, &topic.name) {
+            if !frontend.may(conn, Operation::Alter, ResourceType::Topic, &topic.name) {
                 return Err(refused(
                     codes::TOPIC_AUTHORIZATION_FAILED,
                     "this client is not authorized to alter the topic",
                 ));
             }
-            let change = change(front, topic)?;
+            let change = change(frontend, topic)?;
             if req.validate_only {
-                return settings::check(front, &change);
+                return settings::check(frontend, &change);
             }
-            alter_topic(front, change, change_timeout(req.timeout_ms))
+            alter_topic(frontend, change, change_timeout(req.timeout_ms))
                 .await
                 .map_err(|failure| of_controller(&failure))
         };
@@ -55,10 +57,11 @@ pub(super) async fn create<R: Rt>(
 
 /// Validates one entry of the request and converts it to a topic change.
 fn change<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     topic: &CreatePartitionsTopic,
 ) -> Result<AlterTopic, Refused> {
-    let have = front.core.catalog.borrow().topic(&topic.name).map(|topic| topic.partitions.len());
+    let have =
+        frontend.core.catalog.borrow().topic(&topic.name).map(|topic| topic.partitions.len());
     let have =
         have.ok_or_else(|| refused(codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such topic"))?;
     let more = usize::try_from(topic.count)

@@ -1,18 +1,11 @@
 //! Produce: batches are appended on arrival and acknowledged once durable. Each batch is copied
 //! once, out of its frame.
 
-use super::{
-    super::{
-        Frontend,
-        conn::{
-            Conn, OUTCOME_BYTES, Outcomes, PendingResponse, ProduceContext as ConnProduceContext,
-        },
-        dispatch::{BATCHES_FEW, BATCHES_MAX},
-    },
-    Closed, codes,
-    leaders::Leaders,
-    topic_ref::TopicRef,
-    transactions,
+use super::{Closed, codes, leaders::Leaders, topic_ref::TopicRef, transactions};
+use crate::{
+    Frontend,
+    conn::{Conn, OUTCOME_BYTES, Outcomes, PendingResponse, ProduceContext},
+    limits::{BATCHES_FEW, BATCHES_MAX},
 };
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Compression, Header};
@@ -32,7 +25,7 @@ use std::{collections::BTreeMap, rc::Rc};
 const ZSTD_SINCE: i16 = 7;
 
 /// The data needed to encode the response to an accepted produce request.
-pub(in super::super) struct ResponseContext {
+struct ResponseContext {
     version: i16,
     correlation_id: i32,
     throttle_ms: u32,
@@ -46,12 +39,8 @@ pub(in super::super) struct ResponseContext {
 
 impl ResponseContext {
     /// Encodes the response from the results of the batches, in request order.
-    pub(in super::super) fn encode<R: Rt>(
-        &self,
-        front: &Frontend<R>,
-        results: &[ProduceResult],
-    ) -> Vec<Bytes> {
-        let (mut results, mut leaders) = (results.iter().enumerate(), Leaders::new(front));
+    fn encode<R: Rt>(&self, frontend: &Frontend<R>, results: &[ProduceResult]) -> Vec<Bytes> {
+        let (mut results, mut leaders) = (results.iter().enumerate(), Leaders::new(frontend));
         let mut partition = |topic: &str, index: &i32| {
             let (number, result) = results.next().unzip();
             let failure = result.and_then(|result| result.failure.as_ref());
@@ -107,7 +96,7 @@ fn lacks_transactional_id(req: &ProduceRequest) -> bool {
 
 /// Appends the batches of a request and queues its response.
 pub(super) async fn handle<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     request: Request,
     now: Nanos,
@@ -131,22 +120,25 @@ pub(super) async fn handle<R: Rt>(
     if batches + empty > BATCHES_MAX {
         return Err(WireError::Elements { what: "PartitionData", limit: BATCHES_MAX }.into());
     }
-    let throttle_ms = front.charge(conn, now, Direction::Produce, bytes);
+    let throttle_ms = frontend.charge(conn, now, Direction::Produce, bytes);
     let refused = refused(&req).or_else(|| {
         let may = req
             .transactional_id
             .as_deref()
-            .is_none_or(|id| transactions::may_write(front, conn, id));
+            .is_none_or(|id| transactions::may_write(frontend, conn, id));
         (!may || lacks_transactional_id(&req))
             .then_some(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     });
     let topics: Vec<_> = req
         .topics
         .iter()
-        .map(|topic| (TopicRef::look_up(front, topic.topic), topic.partitions))
+        .map(|topic| (TopicRef::look_up(frontend, topic.topic), topic.partitions))
         .collect();
-    let denied =
-        front.denied(conn, Operation::Write, topics.iter().filter_map(|(topic, _)| topic.known()));
+    let denied = frontend.denied(
+        conn,
+        Operation::Write,
+        topics.iter().filter_map(|(topic, _)| topic.known()),
+    );
     // The per-batch charge covers one topic name of the maximum length.
     let is_usual = batches <= BATCHES_FEW
         && empty == 0
@@ -154,7 +146,7 @@ pub(super) async fn handle<R: Rt>(
         && refused.is_none();
     let permit = if !is_usual {
         conn.wait_for_capacity(now, Conn::has_no_deferred).await;
-        Some(front.large_requests.take((batches + empty) * OUTCOME_BYTES + names).await)
+        Some(frontend.large_requests.take((batches + empty) * OUTCOME_BYTES + names).await)
     } else {
         None
     };
@@ -169,7 +161,7 @@ pub(super) async fn handle<R: Rt>(
     let mut joined = if refused.is_some() {
         Vec::new()
     } else {
-        transactions::verify_produce(front, conn, &req, &topics, version, &denied).await
+        transactions::verify_produce(frontend, conn, &req, &topics, version, &denied).await
     }
     .into_iter();
     let mut outcomes = Vec::with_capacity(batches);
@@ -178,8 +170,8 @@ pub(super) async fn handle<R: Rt>(
         for partition in partitions.iter().filter(|_| context.refused.is_none()) {
             let joined = joined.next().transpose();
             // The topic may have been recreated while earlier batches waited.
-            let refusal =
-                refusal.or_else(|| (!topic.is_current(front)).then_some(codes::UNKNOWN_TOPIC_ID));
+            let refusal = refusal
+                .or_else(|| (!topic.is_current(frontend)).then_some(codes::UNKNOWN_TOPIC_ID));
             let refusal = refusal.or_else(|| {
                 is_too_new(partition.records.as_ref(), version)
                     .then_some(codes::UNSUPPORTED_COMPRESSION_TYPE)
@@ -198,7 +190,7 @@ pub(super) async fn handle<R: Rt>(
             };
             outcomes.push(
                 append(
-                    front,
+                    frontend,
                     topic.name(),
                     partition.index,
                     partition.records,
@@ -224,7 +216,9 @@ pub(super) async fn handle<R: Rt>(
         Outcomes::Many(outcomes)
     };
     conn.push(PendingResponse::Produced {
-        context: ConnProduceContext::Kafka(Box::new(context)),
+        context: ProduceContext::Kafka(Box::new(move |frontend, results| {
+            context.encode(frontend, results)
+        })),
         began: now,
         outcomes,
         permit,
@@ -257,7 +251,7 @@ fn is_too_new(records: Option<&Bytes>, version: i16) -> bool {
 }
 
 async fn append<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     topic: &str,
     partition: i32,
     records: Option<Bytes>,
@@ -276,7 +270,10 @@ async fn append<R: Rt>(
     };
     match records {
         Some(records) if !records.is_empty() => {
-            front.core.produce(topic, partition, BytesMut::from(&records[..]), synced, ended).await
+            frontend
+                .core
+                .produce(topic, partition, BytesMut::from(&records[..]), synced, ended)
+                .await
         }
         _ => bad("a partition without a batch"),
     }

@@ -5,13 +5,13 @@
 //! not supported.
 
 use super::{
-    super::{Frontend, conn::Conn, requests::refresh_catalog},
-    codes, decoded,
-    groups::text,
+    codes,
+    controller::{CHANGE_MAX, change},
+    decoded,
     outcome::{Outcome as _, Refused, of_controller, refused},
-    respond,
-    topics::{CHANGE_MAX, change},
+    respond, text,
 };
+use crate::{Frontend, catalog::refresh_catalog, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
@@ -41,18 +41,18 @@ const FETCH: &str = "consumer_byte_rate";
 const QUOTA_BYTES: usize = 1024;
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
-    front.core.catalog.borrow().quotas().count() * QUOTA_BYTES
+pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+    frontend.core.catalog.borrow().quotas().count() * QUOTA_BYTES
 }
 
 /// Handles DescribeClientQuotas.
 pub(super) async fn describe<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeClientQuotasRequest = decoded(request)?;
-    if !front.may_cluster(conn, Operation::DescribeConfigs) {
+    if !frontend.may_cluster(conn, Operation::DescribeConfigs) {
         let why = refused(
             codes::CLUSTER_AUTHORIZATION_FAILED,
             "this client is not authorized to describe quotas",
@@ -68,8 +68,8 @@ pub(super) async fn describe<R: Rt>(
             &DescribeClientQuotasResponse::default().with_outcome(Err(refused)).with_entries(None),
         );
     }
-    refresh_catalog(front).await;
-    let catalog = front.core.catalog.borrow();
+    refresh_catalog(frontend).await;
+    let catalog = frontend.core.catalog.borrow();
     let found =
         catalog.quotas().filter(|(owner, _)| matches_filter(&req.components, req.strict, owner));
     let entries = found.map(|(owner, quota)| {
@@ -173,17 +173,17 @@ fn values(quota: Quota) -> Vec<ValueData> {
 
 /// Handles AlterClientQuotas, applying entries in order with one result each.
 pub(super) async fn alter<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AlterClientQuotasRequest = decoded(request)?;
-    let may = front.may_cluster(conn, Operation::AlterConfigs);
-    refresh_catalog(front).await;
+    let may = frontend.may_cluster(conn, Operation::AlterConfigs);
+    refresh_catalog(frontend).await;
     let mut entries = Vec::with_capacity(req.entries.len());
     for entry in req.entries {
         let done = if may {
-            alter_one(front, &entry, req.validate_only).await
+            alter_one(frontend, &entry, req.validate_only).await
         } else {
             Err(refused(
                 codes::CLUSTER_AUTHORIZATION_FAILED,
@@ -199,13 +199,13 @@ pub(super) async fn alter<R: Rt>(
 }
 
 async fn alter_one<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     entry: &AlterEntry,
     dry_run: bool,
 ) -> Result<(), Refused> {
     let refuse = |why: &str| refused(codes::INVALID_REQUEST, why);
     let owner = parse_entity(entry).map_err(refuse)?;
-    let there = front.core.catalog.borrow().quota(&owner);
+    let there = frontend.core.catalog.borrow().quota(&owner);
     let quota = entry.ops.iter().try_fold(there, apply_op).map_err(refuse)?;
     if dry_run {
         return Ok(());
@@ -213,7 +213,7 @@ async fn alter_one<R: Rt>(
     let wanted = to_wire(&owner, quota);
     let alter = (Kind::AlterQuota, |_| wanted.clone());
     let done: Result<Done, Failure> =
-        change(front, alter, (Change::Quota, |_| Done {}), CHANGE_MAX).await;
+        change(frontend, alter, (Change::Quota, |_| Done {}), CHANGE_MAX).await;
     done.map(drop).map_err(|failure| of_controller(&failure))
 }
 

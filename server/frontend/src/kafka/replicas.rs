@@ -6,14 +6,14 @@
 //! target. A node's data directory is reported as its only log directory.
 
 use super::{
-    super::{Frontend, conn::Conn, requests::refresh_catalog},
-    codes, decoded,
-    groups::text,
+    codes,
+    controller::{alter_topic, change_timeout},
+    decoded,
     metadata::{self, broker_id},
     outcome::{Outcome as _, of_controller, refused},
-    respond,
-    topics::{alter_topic, change_timeout},
+    respond, text,
 };
+use crate::{Frontend, catalog::refresh_catalog, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, BrokerId,
@@ -58,8 +58,8 @@ const PARTITION_BYTES: usize = 256;
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Estimates the memory of a response that lists all partitions, in bytes.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
-    front.core.catalog.borrow().partitions() * PARTITION_BYTES
+pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+    frontend.core.catalog.borrow().partitions() * PARTITION_BYTES
 }
 
 fn brokers<'a>(replicas: impl IntoIterator<Item = &'a Replica>) -> Vec<BrokerId> {
@@ -68,17 +68,17 @@ fn brokers<'a>(replicas: impl IntoIterator<Item = &'a Replica>) -> Vec<BrokerId>
 
 /// Handles DescribeTopicPartitions: topics in name order, starting at the cursor.
 pub(super) async fn describe<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeTopicPartitionsRequest = decoded(request)?;
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     let mut names: BTreeSet<String> =
         req.topics.iter().map(|topic| topic.name.to_string()).collect();
     let denied = if names.is_empty() {
-        let may = |name: &str| front.may(conn, Operation::Describe, ResourceType::Topic, name);
-        names = front
+        let may = |name: &str| frontend.may(conn, Operation::Describe, ResourceType::Topic, name);
+        names = frontend
             .core
             .catalog
             .borrow()
@@ -88,9 +88,9 @@ pub(super) async fn describe<R: Rt>(
             .collect();
         BTreeSet::new()
     } else {
-        front.denied(conn, Operation::Describe, names.iter().map(String::as_str))
+        frontend.denied(conn, Operation::Describe, names.iter().map(String::as_str))
     };
-    metadata::refresh_leaders(front, names.iter().filter(|name| !denied.contains(*name))).await;
+    metadata::refresh_leaders(frontend, names.iter().filter(|name| !denied.contains(*name))).await;
     let (first, mut skip) = match &req.cursor {
         Some(cursor) => {
             (cursor.topic_name.to_string(), usize::try_from(cursor.partition_index).unwrap_or(0))
@@ -109,11 +109,11 @@ pub(super) async fn describe<R: Rt>(
             response.next_cursor = Some(cursor(0));
             break;
         }
-        front.core.rt.yield_if_needed().await;
+        frontend.core.rt.yield_if_needed().await;
         let topic = if denied.contains(name) {
             metadata::missing(name, codes::TOPIC_AUTHORIZATION_FAILED)
         } else {
-            metadata::by_name(front, name, false).await
+            metadata::by_name(frontend, name, false).await
         };
         let some = topic.partitions.iter().skip(skipped).take(left);
         let ids = |nodes: &[i32]| nodes.iter().copied().map(BrokerId).collect::<Vec<_>>();
@@ -141,7 +141,7 @@ pub(super) async fn describe<R: Rt>(
             .with_name(topic.name.map(TopicName))
             .with_topic_id(metadata::uuid(topic.topic_id))
             .with_partitions(partitions);
-        let operations = front.authorized_operations(conn, ResourceType::Topic, name);
+        let operations = frontend.authorized_operations(conn, ResourceType::Topic, name);
         response.topics.push(described.with_topic_authorized_operations(operations));
         if next < topic.partitions.len() {
             response.next_cursor = Some(cursor(next));
@@ -173,12 +173,12 @@ impl PartitionFilter {
 
 /// Handles AlterPartitionReassignments: starts or cancels reassignments.
 pub(super) async fn reassign<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AlterPartitionReassignmentsRequest = decoded(request)?;
-    if !front.may_cluster(conn, Operation::Alter) {
+    if !frontend.may_cluster(conn, Operation::Alter) {
         let why = refused(
             codes::CLUSTER_AUTHORIZATION_FAILED,
             "this client is not authorized to reassign partitions",
@@ -188,13 +188,13 @@ pub(super) async fn reassign<R: Rt>(
             &AlterPartitionReassignmentsResponse::default().with_outcome(Err(why)),
         );
     }
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     let timeout = change_timeout(req.timeout_ms);
     // Version 0 cannot forbid a change of the replication factor.
     let may_grow = request.header.version < 1 || req.allow_replication_factor_change;
     let mut responses = Vec::with_capacity(req.topics.len());
     for topic in req.topics {
-        responses.push(reassign_topic(front, topic, may_grow, timeout).await);
+        responses.push(reassign_topic(frontend, topic, may_grow, timeout).await);
     }
     let response =
         AlterPartitionReassignmentsResponse::default().succeeded().with_responses(responses);
@@ -203,7 +203,7 @@ pub(super) async fn reassign<R: Rt>(
 
 /// Applies the valid reassignments of a topic as one catalog change.
 async fn reassign_topic<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     topic: ReassignableTopic,
     may_grow: bool,
     timeout: Duration,
@@ -214,7 +214,7 @@ async fn reassign_topic<R: Rt>(
     for p in &topic.partitions {
         let response =
             ReassignablePartitionResponse::default().with_partition_index(p.partition_index);
-        responses.push(match placement(front, &topic.name, p, may_grow) {
+        responses.push(match placement(frontend, &topic.name, p, may_grow) {
             Ok(placement) => {
                 placements.push(placement);
                 response.succeeded()
@@ -225,7 +225,7 @@ async fn reassign_topic<R: Rt>(
     if !placements.is_empty() {
         let change =
             AlterTopic { name: topic.name.to_string(), placements, ..AlterTopic::default() };
-        if let Err(failure) = alter_topic(front, change, timeout).await {
+        if let Err(failure) = alter_topic(frontend, change, timeout).await {
             for response in
                 responses.iter_mut().filter(|response| response.error_code == codes::NONE)
             {
@@ -237,12 +237,12 @@ async fn reassign_topic<R: Rt>(
 }
 
 fn placement<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     topic: &str,
     req: &ReassignablePartition,
     may_grow: bool,
 ) -> Result<Placement, (i16, &'static str)> {
-    let catalog = front.core.catalog.borrow();
+    let catalog = frontend.core.catalog.borrow();
     let partition = u32::try_from(req.partition_index).unwrap_or(u32::MAX);
     let known = catalog.topic(topic).and_then(|topic| topic.partitions.get(partition as usize));
     let known = known.ok_or((codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"))?;
@@ -257,7 +257,7 @@ fn placement<R: Rt>(
     };
     let nodes = metadata::nodes(brokers);
     let is_known =
-        |node: &u64| *node == front.core.identity.node_id || catalog.node(*node).is_some();
+        |node: &u64| *node == frontend.core.identity.node_id || catalog.node(*node).is_some();
     if nodes.is_empty()
         || !nodes.iter().all(is_known)
         || nodes.iter().collect::<BTreeSet<_>>().len() != nodes.len()
@@ -278,12 +278,12 @@ fn placement<R: Rt>(
 
 /// Handles ListPartitionReassignments.
 pub(super) async fn reassignments<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: ListPartitionReassignmentsRequest = decoded(request)?;
-    if !front.may_cluster(conn, Operation::Describe) {
+    if !frontend.may_cluster(conn, Operation::Describe) {
         let why = refused(
             codes::CLUSTER_AUTHORIZATION_FAILED,
             "this client is not authorized to list reassignments",
@@ -293,13 +293,13 @@ pub(super) async fn reassignments<R: Rt>(
             &ListPartitionReassignmentsResponse::default().with_outcome(Err(why)),
         );
     }
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     let wanted = PartitionFilter::of(
         req.topics
             .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes))),
     );
     let mut topics = Vec::new();
-    for topic in front.core.catalog.borrow().topics() {
+    for topic in frontend.core.catalog.borrow().topics() {
         let moving = topic
             .partitions
             .iter()
@@ -334,14 +334,14 @@ fn ongoing(number: i32, replicas: &Replicas) -> OngoingPartitionReassignment {
 
 /// Handles ElectLeaders by waiting for the automatic transfer to the preferred leaders.
 pub(super) async fn elect<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     const PREFERRED: i8 = 0;
     const UNCLEAN: i8 = 1;
     let req: ElectLeadersRequest = decoded(request)?;
-    if !front.may_cluster(conn, Operation::Alter) {
+    if !frontend.may_cluster(conn, Operation::Alter) {
         return respond(
             request,
             &not_elected(request.header.version, req, codes::CLUSTER_AUTHORIZATION_FAILED),
@@ -356,7 +356,7 @@ pub(super) async fn elect<R: Rt>(
             topics.iter().map(|topic| (topic.topic.to_string(), topic.partitions.clone())).collect()
         }
         None => {
-            let catalog = front.core.catalog.borrow();
+            let catalog = frontend.core.catalog.borrow();
             catalog
                 .topics()
                 .map(|topic| (topic.name.clone(), (0..topic.partitions.len() as i32).collect()))
@@ -364,26 +364,26 @@ pub(super) async fn elect<R: Rt>(
         }
     };
     let until =
-        front.core.rt.mono().saturating_add(change_timeout(req.timeout_ms).as_nanos() as u64);
+        frontend.core.rt.mono().saturating_add(change_timeout(req.timeout_ms).as_nanos() as u64);
     let begun: Vec<(&str, i32, LeaderState)> = named
         .iter()
         .flat_map(|(topic, all)| {
-            all.iter().map(|p| (topic.as_str(), *p, leader_state(front, topic, *p)))
+            all.iter().map(|p| (topic.as_str(), *p, leader_state(frontend, topic, *p)))
         })
         .collect();
     let is_late = |(topic, partition, _): &(&str, i32, LeaderState)| {
-        matches!(leader_state(front, topic, *partition), LeaderState::Other)
+        matches!(leader_state(frontend, topic, *partition), LeaderState::Other)
     };
     while !unclean
-        && front.core.rt.mono() < until
-        && !front.core.stopping.get()
+        && frontend.core.rt.mono() < until
+        && !frontend.core.stopping.get()
         && begun.iter().any(is_late)
     {
-        front.core.rt.sleep(ELECTION_POLL).await;
+        frontend.core.rt.sleep(ELECTION_POLL).await;
     }
     let mut results: BTreeMap<&str, Vec<PartitionResult>> = BTreeMap::new();
     for (topic, partition, before) in begun {
-        let (code, why) = elected(&before, &leader_state(front, topic, partition), unclean);
+        let (code, why) = elected(&before, &leader_state(frontend, topic, partition), unclean);
         // A request for all partitions omits those that needed no election.
         if code != codes::ELECTION_NOT_NEEDED || req.topic_partitions.is_some() {
             let done = if code == codes::NONE { Ok(()) } else { Err(refused(code, why)) };
@@ -430,8 +430,8 @@ enum LeaderState {
     Leaderless,
 }
 
-fn leader_state<R: Rt>(front: &Frontend<R>, topic: &str, partition: i32) -> LeaderState {
-    let catalog = front.core.catalog.borrow();
+fn leader_state<R: Rt>(frontend: &Frontend<R>, topic: &str, partition: i32) -> LeaderState {
+    let catalog = frontend.core.catalog.borrow();
     let number = usize::try_from(partition).unwrap_or(usize::MAX);
     let Some(p) = catalog.topic(topic).and_then(|topic| topic.partitions.get(number)) else {
         return LeaderState::Unknown;
@@ -439,7 +439,7 @@ fn leader_state<R: Rt>(front: &Frontend<R>, topic: &str, partition: i32) -> Lead
     if p.replicas.is_none() {
         return LeaderState::Preferred;
     }
-    match front.core.leader_of(p.group) {
+    match frontend.core.leader_of(p.group) {
         Some(leader) if leader.0 == p.preferred() => LeaderState::Preferred,
         Some(_) => LeaderState::Other,
         None => LeaderState::Leaderless,
@@ -471,12 +471,12 @@ fn elected(before: &LeaderState, after: &LeaderState, unclean: bool) -> (i16, &'
 
 /// Handles DescribeLogDirs: local partition sizes and disk space.
 pub(super) async fn log_dirs<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeLogDirsRequest = decoded(request)?;
-    if !front.may_cluster(conn, Operation::Describe) {
+    if !frontend.may_cluster(conn, Operation::Describe) {
         let refused = DescribeLogDirsResponse::default();
         // Before version 3 there is no error code field, so the response is just empty.
         let code = if request.header.version >= 3 {
@@ -486,7 +486,7 @@ pub(super) async fn log_dirs<R: Rt>(
         };
         return respond(request, &refused.with_error_code(code));
     }
-    let core = &front.core;
+    let core = &frontend.core;
     let wanted = PartitionFilter::of(
         req.topics.map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions))),
     );

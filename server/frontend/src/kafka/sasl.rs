@@ -1,14 +1,11 @@
 //! SaslHandshake and SaslAuthenticate (KIP-43, KIP-152): the Kafka interface to [`login`].
 
-use super::{
-    super::{
-        Frontend,
-        conn::Conn,
-        login::{self, LoginError, SaslMechanism},
-    },
-    codes, decoded,
-    outcome::Outcome as _,
-    respond,
+use super::{codes, decoded, outcome::Outcome as _, respond};
+use crate::{
+    Frontend,
+    conn::Conn,
+    login::{self, LoginError},
+    sasl::SaslMechanism,
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
@@ -31,7 +28,9 @@ pub(super) fn handshake<R: Rt>(conn: &Conn<R>, request: &Request) -> Result<Vec<
     } else {
         codes::UNSUPPORTED_SASL_MECHANISM
     };
-    let names = SaslMechanism::all(conn).map(|way| StrBytes::from_static_str(way.name())).collect();
+    let names = SaslMechanism::all(conn.transport_security.get())
+        .map(|way| StrBytes::from_static_str(way.name()))
+        .collect();
     respond(
         request,
         &SaslHandshakeResponse::default().with_error_code(error_code).with_mechanisms(names),
@@ -40,13 +39,13 @@ pub(super) fn handshake<R: Rt>(conn: &Conn<R>, request: &Request) -> Result<Vec<
 
 /// Handles SaslAuthenticate, one step of the exchange.
 pub(super) async fn authenticate<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: SaslAuthenticateRequest = decoded(request)?;
     let response = SaslAuthenticateResponse::default();
-    let response = match login::advance(front, conn, &req.auth_bytes).await {
+    let response = match login::advance(frontend, conn, &req.auth_bytes).await {
         Ok(auth_bytes) => response.succeeded().with_auth_bytes(auth_bytes.into()),
         Err(LoginError::IllegalState) => {
             let why = StrBytes::from_static_str("SaslAuthenticate comes after SaslHandshake, once");

@@ -8,16 +8,17 @@
 //! [`super::node_settings`], which cannot be changed by requests.
 
 use super::{
-    super::{Frontend, conn::Conn, requests::refresh_catalog},
-    codes, decoded,
-    groups::text,
+    codes,
+    controller::alter_topic,
+    decoded,
+    described::{DEFAULT, Described, Type, source_of, type_of},
     limits::ResponseBudget,
     metadata::{brokers, cluster_operations, controller},
     node_settings,
     outcome::{Outcome as _, Refused, of_controller, refused},
-    respond,
-    topics::alter_topic,
+    respond, text,
 };
+use crate::{Frontend, catalog::refresh_catalog, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, BrokerId, DeleteRecordsRequest,
@@ -38,7 +39,7 @@ use millpond_kafka::{Request, StrBytes, WireError};
 use millpond_metadata::{
     catalog::{
         TopicSettings,
-        settings::{SPECS, Spec, Values},
+        settings::{SPECS, Spec},
     },
     security::acl::{Operation, ResourceType},
 };
@@ -49,10 +50,6 @@ use std::{collections::BTreeSet, rc::Rc, time::Duration};
 /// Config resource types.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
-/// Config sources.
-const SET_FOR_TOPIC: i8 = 1;
-const SET_AT_START: i8 = 4;
-const DEFAULT: i8 = 5;
 /// Operations of IncrementalAlterConfigs.
 const SET: i8 = 0;
 const RESET: i8 = 1;
@@ -62,92 +59,10 @@ const SUBTRACT: i8 = 3;
 /// Timeout for changing settings.
 const ALTER_MAX: Duration = Duration::from_secs(2);
 
-/// The type of a setting's value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(i8)]
-pub(super) enum Type {
-    Boolean = 1,
-    String = 2,
-    Int = 3,
-    Long = 5,
-    Double = 6,
-    List = 7,
-}
-
-/// A setting as returned by DescribeConfigs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Described {
-    pub(super) name: &'static str,
-    /// The value; `None` if unset and without a default.
-    pub(super) value: Option<String>,
-    /// Name and value of the default, if there is one.
-    pub(super) default: Option<(&'static str, String)>,
-    pub(super) kind: Type,
-    pub(super) help: &'static str,
-    /// Where its value comes from.
-    source: i8,
-}
-
-impl Described {
-    /// A setting of a node, which is an option of `millpond serve` or fixed.
-    pub(super) fn of_node(
-        name: &'static str,
-        kind: Type,
-        value: Option<String>,
-        default: Option<String>,
-    ) -> Self {
-        let source = if value == default { DEFAULT } else { SET_AT_START };
-        Self {
-            name,
-            value,
-            default: default.map(|default| (name, default)),
-            kind,
-            help: "",
-            source,
-        }
-    }
-
-    pub(super) fn documented(self, help: &'static str) -> Self {
-        Self { help, ..self }
-    }
-
-    fn of_topic(setting: &Setting) -> Option<Self> {
-        let spec = SPECS.iter().find(|spec| spec.name == setting.name)?;
-        let default = (node_settings::default_of(spec.name), spec.default.to_owned());
-        let (value, source) = (Some(setting.value.clone()), source_of(setting));
-        Some(Self {
-            name: spec.name,
-            value,
-            default: Some(default),
-            kind: type_of(spec),
-            help: spec.help,
-            source,
-        })
-    }
-}
-
-/// Where the value of a topic's setting comes from.
-fn source_of(setting: &Setting) -> i8 {
-    if setting.is_default { DEFAULT } else { SET_FOR_TOPIC }
-}
-
-pub(super) fn type_of(spec: &Spec) -> Type {
-    match spec.values {
-        Values::Int { min, max } if min >= i64::from(i32::MIN) && max <= i64::from(i32::MAX) => {
-            Type::Int
-        }
-        Values::Int { .. } => Type::Long,
-        Values::Ratio => Type::Double,
-        Values::Word(["false", "true"]) | Values::False(_) => Type::Boolean,
-        Values::Word(_) => Type::String,
-        Values::Words(_) | Values::Replicas => Type::List,
-    }
-}
-
-fn topic_settings<R: Rt>(front: &Frontend<R>, topic: &str) -> Result<TopicSettings, Refused> {
+fn topic_settings<R: Rt>(frontend: &Frontend<R>, topic: &str) -> Result<TopicSettings, Refused> {
     millpond_metadata::catalog::names::check(topic)
         .map_err(|error| of_controller(&error.failure()))?;
-    let catalog = front.core.catalog.borrow();
+    let catalog = frontend.core.catalog.borrow();
     let found = catalog.topic(topic).map(|topic| topic.settings.clone());
     found.ok_or_else(|| refused(codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such topic"))
 }
@@ -163,23 +78,24 @@ pub(super) fn estimate_memory(request: &Request) -> usize {
 
 /// Handles DescribeConfigs for topics and this node.
 pub(super) async fn describe<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeConfigsRequest = decoded(request)?;
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     let mut results = Vec::with_capacity(req.resources.len());
-    let mut budget = ResponseBudget::of(front);
+    let mut budget = ResponseBudget::of(frontend);
     for resource in req.resources {
-        front.core.rt.yield_if_needed().await;
+        frontend.core.rt.yield_if_needed().await;
         let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let all = match authorization_error(front, conn, Operation::DescribeConfigs, kind, name) {
+        let all = match authorization_error(frontend, conn, Operation::DescribeConfigs, kind, name)
+        {
             Some(code) => Err(refused(
                 code,
                 "this client is not authorized to describe the settings of this resource",
             )),
-            None => settings_of(front, conn, kind, name),
+            None => settings_of(frontend, conn, kind, name),
         };
         let keys = resource.configuration_keys;
         let is_wanted = |setting: &Described| {
@@ -217,13 +133,13 @@ pub(super) async fn describe<R: Rt>(
 }
 
 fn settings_of<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     kind: i8,
     name: &str,
 ) -> Result<Vec<Described>, Refused> {
     match kind {
-        TOPIC => Ok(topic_settings(front, name)?
+        TOPIC => Ok(topic_settings(frontend, name)?
             .to_wire()
             .iter()
             .filter_map(Described::of_topic)
@@ -231,16 +147,16 @@ fn settings_of<R: Rt>(
         // There are no cluster-wide broker defaults.
         BROKER if name.is_empty() => Ok(Vec::new()),
         BROKER => {
-            check_node(front, name)?;
-            Ok(node_settings::all(front, conn))
+            check_node(frontend, name)?;
+            Ok(node_settings::all(frontend, conn))
         }
         _ => Err(refused(codes::INVALID_REQUEST, "only topics and brokers have settings")),
     }
 }
 
 /// Checks that a broker is this node.
-fn check_node<R: Rt>(front: &Frontend<R>, name: &str) -> Result<(), Refused> {
-    let me = front.core.identity.node_id;
+fn check_node<R: Rt>(frontend: &Frontend<R>, name: &str) -> Result<(), Refused> {
+    let me = frontend.core.identity.node_id;
     if name.parse() == Ok(me) {
         return Ok(());
     }
@@ -261,17 +177,17 @@ pub(super) fn of_created(setting: &Setting) -> CreatableTopicConfigs {
 /// Returns the error code if the client is not authorized for an operation on a resource's
 /// settings.
 fn authorization_error<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     operation: Operation,
     kind: i8,
     name: &str,
 ) -> Option<i16> {
     if kind == TOPIC {
-        (!front.may(conn, operation, ResourceType::Topic, name))
+        (!frontend.may(conn, operation, ResourceType::Topic, name))
             .then_some(codes::TOPIC_AUTHORIZATION_FAILED)
     } else {
-        (!front.may_cluster(conn, operation)).then_some(codes::CLUSTER_AUTHORIZATION_FAILED)
+        (!frontend.may_cluster(conn, operation)).then_some(codes::CLUSTER_AUTHORIZATION_FAILED)
     }
 }
 
@@ -315,7 +231,7 @@ fn config_entry(
 
 /// Handles ListConfigResources: topics and brokers.
 pub(super) async fn list<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -323,7 +239,7 @@ pub(super) async fn list<R: Rt>(
     /// groups.
     const KINDS: [i8; 5] = [TOPIC, BROKER, 8, 16, 32];
     let req: ListConfigResourcesRequest = decoded(request)?;
-    if !front.may_cluster(conn, Operation::DescribeConfigs) {
+    if !frontend.may_cluster(conn, Operation::DescribeConfigs) {
         let refused = ListConfigResourcesResponse::default()
             .with_error_code(codes::CLUSTER_AUTHORIZATION_FAILED);
         return respond(request, &refused);
@@ -334,7 +250,7 @@ pub(super) async fn list<R: Rt>(
             &ListConfigResourcesResponse::default().with_error_code(codes::UNSUPPORTED_VERSION),
         );
     }
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     // Version 0 lists only client metrics resources, of which there are none.
     let is_requested = |kind: i8| {
         request.header.version > 0
@@ -345,11 +261,13 @@ pub(super) async fn list<R: Rt>(
     };
     let mut all = Vec::new();
     if is_requested(TOPIC) {
-        all.extend(front.core.catalog.borrow().topics().map(|topic| resource(TOPIC, &topic.name)));
+        all.extend(
+            frontend.core.catalog.borrow().topics().map(|topic| resource(TOPIC, &topic.name)),
+        );
     }
     if is_requested(BROKER) {
         all.extend(
-            brokers(front).iter().map(|broker| resource(BROKER, &broker.node_id.to_string())),
+            brokers(frontend).iter().map(|broker| resource(BROKER, &broker.node_id.to_string())),
         );
     }
     respond(request, &ListConfigResourcesResponse::default().with_config_resources(all))
@@ -379,12 +297,12 @@ fn repeated<'a>(resources: impl Iterator<Item = (i8, &'a StrBytes)>) -> BTreeSet
 
 /// Handles IncrementalAlterConfigs.
 pub(super) async fn alter<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: IncrementalAlterConfigsRequest = decoded(request)?;
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     let repeated = repeated(req.resources.iter().map(|r| (r.resource_type, &r.resource_name)));
     let mut responses = Vec::with_capacity(req.resources.len());
     for resource in req.resources {
@@ -397,7 +315,7 @@ pub(super) async fn alter<R: Rt>(
         let done = if repeated.contains(&id) {
             Err(named_twice())
         } else {
-            alter_one(front, conn, &id, changes, req.validate_only).await
+            alter_one(frontend, conn, &id, changes, req.validate_only).await
         };
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(id.0)
@@ -409,19 +327,19 @@ pub(super) async fn alter<R: Rt>(
 
 /// Handles AlterConfigs: omitted settings revert to their defaults.
 pub(super) async fn alter_all<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AlterConfigsRequest = decoded(request)?;
-    refresh_catalog(front).await;
+    refresh_catalog(frontend).await;
     let repeated = repeated(req.resources.iter().map(|r| (r.resource_type, &r.resource_name)));
     let mut responses = Vec::with_capacity(req.resources.len());
     for resource in req.resources {
         let id = (resource.resource_type, resource.resource_name);
         let mut changes: Vec<_> =
             resource.configs.iter().map(|c| Change::new(&c.name, SET, c.value.as_ref())).collect();
-        if let (TOPIC, Ok(settings)) = (id.0, topic_settings(front, &id.1)) {
+        if let (TOPIC, Ok(settings)) = (id.0, topic_settings(frontend, &id.1)) {
             let others = settings
                 .overrides()
                 .map(|(name, _)| name)
@@ -434,7 +352,7 @@ pub(super) async fn alter_all<R: Rt>(
         let done = if repeated.contains(&id) {
             Err(named_twice())
         } else {
-            alter_one(front, conn, &id, changes, req.validate_only).await
+            alter_one(frontend, conn, &id, changes, req.validate_only).await
         };
         responses.push(
             Altered::default().with_resource_type(id.0).with_resource_name(id.1).with_outcome(done),
@@ -448,13 +366,13 @@ fn named_twice() -> Refused {
 }
 
 async fn alter_one<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     (kind, name): &(i8, StrBytes),
     changes: Vec<Change>,
     dry_run: bool,
 ) -> Result<(), Refused> {
-    if let Some(code) = authorization_error(front, conn, Operation::AlterConfigs, *kind, name) {
+    if let Some(code) = authorization_error(frontend, conn, Operation::AlterConfigs, *kind, name) {
         return Err(refused(
             code,
             "this client is not authorized to alter the settings of this resource",
@@ -479,7 +397,7 @@ async fn alter_one<R: Rt>(
     let changes: Vec<_> = changes.into_iter().filter(|change| !is_noop(change)).collect();
     match *kind {
         TOPIC => {}
-        BROKER => return alter_node(front, name, &changes),
+        BROKER => return alter_node(frontend, name, &changes),
         _ => {
             return Err(refused(
                 codes::INVALID_REQUEST,
@@ -487,21 +405,21 @@ async fn alter_one<R: Rt>(
             ));
         }
     }
-    let now = topic_settings(front, name)?;
+    let now = topic_settings(frontend, name)?;
     let settings =
         changes.into_iter().map(|change| changed(&now, change)).collect::<Result<_, _>>()?;
     let request = AlterTopic { name: name.to_string(), settings, ..AlterTopic::default() };
     if dry_run {
-        return check(front, &request);
+        return check(frontend, &request);
     }
-    alter_topic(front, request, ALTER_MAX).await.map_err(|failure| of_controller(&failure))
+    alter_topic(frontend, request, ALTER_MAX).await.map_err(|failure| of_controller(&failure))
 }
 
 /// Validates a topic change against the local catalog.
-pub(super) fn check<R: Rt>(front: &Frontend<R>, request: &AlterTopic) -> Result<(), Refused> {
-    let catalog = front.core.catalog.borrow();
+pub(super) fn check<R: Rt>(frontend: &Frontend<R>, request: &AlterTopic) -> Result<(), Refused> {
+    let catalog = frontend.core.catalog.borrow();
     catalog
-        .plan_alter(request, catalog.log_dirs(front.core.log_dirs()))
+        .plan_alter(request, catalog.log_dirs(frontend.core.log_dirs()))
         .map(drop)
         .map_err(|error| of_controller(&error.failure()))
 }
@@ -511,9 +429,13 @@ fn find(name: &str) -> Option<&'static Spec> {
 }
 
 /// Rejects any change, because node settings are read-only at runtime.
-fn alter_node<R: Rt>(front: &Frontend<R>, name: &str, changes: &[Change]) -> Result<(), Refused> {
+fn alter_node<R: Rt>(
+    frontend: &Frontend<R>,
+    name: &str,
+    changes: &[Change],
+) -> Result<(), Refused> {
     if !name.is_empty() {
-        check_node(front, name)?;
+        check_node(frontend, name)?;
     }
     let Some(change) = changes.first() else { return Ok(()) };
     let why = format!(
@@ -572,14 +494,14 @@ pub(super) fn setting(name: &str, value: String) -> Result<Setting, Refused> {
 }
 /// Deletes the oldest records of partitions.
 pub(super) async fn delete_records<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DeleteRecordsRequest = decoded(request)?;
     let mut topics = Vec::with_capacity(req.topics.len());
     for topic in req.topics {
-        let may = front.may(conn, Operation::Delete, ResourceType::Topic, &topic.name);
+        let may = frontend.may(conn, Operation::Delete, ResourceType::Topic, &topic.name);
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for p in topic.partitions {
             let result = DeleteRecordsPartitionResult::default()
@@ -590,7 +512,7 @@ pub(super) async fn delete_records<R: Rt>(
                 continue;
             }
             partitions.push(
-                match delete_before(front, &topic.name, p.partition_index, p.offset).await {
+                match delete_before(frontend, &topic.name, p.partition_index, p.offset).await {
                     Ok(start) => result.with_low_watermark(start as i64),
                     Err(code) => result.with_error_code(code),
                 },
@@ -606,20 +528,20 @@ pub(super) async fn delete_records<R: Rt>(
 /// Deletes a partition's records before `offset`, or all of them for -1. Returns the new log start
 /// offset.
 async fn delete_before<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     topic: &str,
     partition: i32,
     offset: i64,
 ) -> Result<u64, i16> {
     let partition = u32::try_from(partition).map_err(|_| codes::UNKNOWN_TOPIC_OR_PARTITION)?;
-    if front.core.catalog.borrow().topic(topic).is_some_and(|topic| !topic.settings.delete) {
+    if frontend.core.catalog.borrow().topic(topic).is_some_and(|topic| !topic.settings.delete) {
         // A compact-only topic must keep the last value of each key.
         return Err(codes::POLICY_VIOLATION);
     }
     let before = match u64::try_from(offset) {
         Ok(before) => before,
         Err(_) if offset == -1 => {
-            let bounds = front.core.bounds_of(&[(topic, partition)]).await.pop();
+            let bounds = frontend.core.bounds_of(&[(topic, partition)]).await.pop();
             bounds
                 .ok_or(codes::UNKNOWN_TOPIC_OR_PARTITION)?
                 .map_err(|failure| codes::of(&failure))?
@@ -628,8 +550,8 @@ async fn delete_before<R: Rt>(
         Err(_) => return Err(codes::OFFSET_OUT_OF_RANGE),
     };
     let request = DeleteRecords { topic: topic.to_owned(), partition, before };
-    let here = front.core.delete_records(request.clone()).await;
-    front
+    let here = frontend.core.delete_records(request.clone()).await;
+    frontend
         .core
         .or_forward(Kind::DeleteRecords, &request, here)
         .await
@@ -639,16 +561,16 @@ async fn delete_before<R: Rt>(
 
 /// Handles DescribeCluster, listing nodes as brokers.
 pub(super) fn cluster<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     const BROKERS: i8 = 1;
     let req: kafka_protocol::messages::DescribeClusterRequest = decoded(request)?;
     let response = DescribeClusterResponse::default()
-        .with_cluster_id(StrBytes::from_string(front.core.identity.cluster()))
+        .with_cluster_id(StrBytes::from_string(frontend.core.identity.cluster()))
         .with_cluster_authorized_operations(cluster_operations(
-            front,
+            frontend,
             conn,
             req.include_cluster_authorized_operations,
         ));
@@ -664,9 +586,9 @@ pub(super) fn cluster<R: Rt>(
             .with_port(b.port)
             .with_rack(b.rack)
     };
-    let all = brokers(front).into_iter().map(broker).collect();
+    let all = brokers(frontend).into_iter().map(broker).collect();
     respond(
         request,
-        &response.succeeded().with_controller_id(BrokerId(controller(front))).with_brokers(all),
+        &response.succeeded().with_controller_id(BrokerId(controller(frontend))).with_brokers(all),
     )
 }

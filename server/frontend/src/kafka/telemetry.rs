@@ -1,7 +1,8 @@
 //! GetTelemetrySubscriptions (KIP-714): assigns the client instance id (`clientInstanceId()`) and
 //! subscribes to no metrics, so clients never push any.
 
-use super::{super::Frontend, decoded, respond};
+use super::{decoded, respond};
+use crate::Frontend;
 use bytes::Bytes;
 use kafka_protocol::messages::{
     GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
@@ -17,13 +18,13 @@ const BYTES_MAX: i32 = 1024 * 1024;
 
 /// Handles GetTelemetrySubscriptions with an empty subscription.
 pub(super) fn subscriptions<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: GetTelemetrySubscriptionsRequest = decoded(request)?;
     // A nil id requests a new one.
     let id = if req.client_instance_id == Uuid::nil() {
-        new_id(&front.core.rt)
+        new_id(&frontend.core.rt)
     } else {
         req.client_instance_id
     };

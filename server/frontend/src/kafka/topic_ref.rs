@@ -1,6 +1,7 @@
 //! Resolves topics that a request references by name or by id (KIP-516).
 
-use super::{super::Frontend, codes, metadata::topic_number};
+use super::{codes, metadata::topic_number};
+use crate::Frontend;
 use millpond_kafka::{StrBytes, TopicId, TopicKey};
 use millpond_runtime::Rt;
 use std::collections::BTreeSet;
@@ -13,10 +14,12 @@ pub(super) struct TopicRef {
 }
 
 impl TopicRef {
-    pub(super) fn look_up<R: Rt>(front: &Frontend<R>, key: TopicKey) -> Self {
+    pub(super) fn look_up<R: Rt>(frontend: &Frontend<R>, key: TopicKey) -> Self {
         let name = match &key {
             TopicKey::Name(name) => Some(StrBytes::clone(name)),
-            TopicKey::Id(id) => name_now(front, *id, |name| StrBytes::from_string(name.to_owned())),
+            TopicKey::Id(id) => {
+                name_now(frontend, *id, |name| StrBytes::from_string(name.to_owned()))
+            }
         };
         Self { key, name }
     }
@@ -40,10 +43,10 @@ impl TopicRef {
     }
 
     /// Whether the reference still resolves as before; the topic may have been recreated since.
-    pub(super) fn is_current<R: Rt>(&self, front: &Frontend<R>) -> bool {
+    pub(super) fn is_current<R: Rt>(&self, frontend: &Frontend<R>) -> bool {
         match &self.key {
             TopicKey::Name(_) => true,
-            TopicKey::Id(id) => name_now(front, *id, |name| self.known() == Some(name))
+            TopicKey::Id(id) => name_now(frontend, *id, |name| self.known() == Some(name))
                 .unwrap_or(self.name.is_none()),
         }
     }
@@ -58,9 +61,13 @@ impl TopicRef {
 }
 
 /// Applies `with` to the current name of the topic with this id.
-fn name_now<R: Rt, T>(front: &Frontend<R>, id: TopicId, with: impl FnOnce(&str) -> T) -> Option<T> {
-    let catalog = front.core.catalog.borrow();
-    topic_number(front, id)
+fn name_now<R: Rt, T>(
+    frontend: &Frontend<R>,
+    id: TopicId,
+    with: impl FnOnce(&str) -> T,
+) -> Option<T> {
+    let catalog = frontend.core.catalog.borrow();
+    topic_number(frontend, id)
         .and_then(|number| catalog.topic_by_id(number))
         .map(|topic| with(&topic.name))
 }

@@ -1,13 +1,15 @@
 //! CreateTopics and DeleteTopics, with one result per topic.
 
 use super::{
-    super::{Frontend, conn::Conn, requests::refresh_catalog},
-    codes, decoded,
+    codes,
+    controller::{change_timeout, create_topic, delete_topic},
+    decoded,
     limits::ResponseBudget,
     metadata,
     outcome::{Outcome as _, Refused, of_controller, refused},
     respond, settings,
 };
+use crate::{Frontend, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
@@ -21,20 +23,10 @@ use millpond_metadata::{
     catalog::settings::SPECS,
     security::acl::{Operation, ResourceType},
 };
-use millpond_node::meta::{Change, Changed};
-use millpond_runtime::{Nanos, Rt};
-use millpond_wire::messages::{
-    AlterTopic, Code, CreateTopic, DeleteTopic, Done, Failure, Kind, PartitionInfo, Placement,
-    ReplicaInfo, Setting, TopicInfo, TopicReply,
-};
-use prost::Message;
+use millpond_runtime::Rt;
+use millpond_wire::messages::{CreateTopic, Placement, Setting, TopicInfo};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 use uuid::Uuid;
-
-/// Maximum time to retry a catalog change, regardless of the client's timeout.
-pub(super) const CHANGE_MAX: Duration = Duration::from_secs(5);
-/// Delay between attempts.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Estimates the memory of a response that includes each topic's settings, in bytes.
 pub(super) fn estimate_memory(request: &Request) -> usize {
@@ -42,154 +34,14 @@ pub(super) fn estimate_memory(request: &Request) -> usize {
     topics * SPECS.len() * settings::SETTING_BYTES
 }
 
-/// Returns the client's timeout, capped at the server's maximum.
-pub(super) fn change_timeout(timeout_ms: i32) -> Duration {
-    Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(CHANGE_MAX)
-}
-
-/// Retry state of a catalog change.
-struct Retry {
-    until: Nanos,
-    /// Whether the outcome of an earlier attempt is unknown.
-    in_doubt: bool,
-}
-
-impl Retry {
-    fn within<R: Rt>(front: &Frontend<R>, timeout: Duration) -> Self {
-        Self {
-            until: front.core.rt.mono().saturating_add(timeout.as_nanos() as u64),
-            in_doubt: false,
-        }
-    }
-
-    /// Decides whether to retry after a failure, and backs off if so.
-    ///
-    /// Retriable failures are a missing leader, an unknown outcome and a stale local catalog, which
-    /// is refreshed first.
-    async fn should_retry<R: Rt>(&mut self, front: &Rc<Frontend<R>>, failure: &Failure) -> bool {
-        let core = &front.core;
-        self.in_doubt |= failure.code() == Code::MaybeDone;
-        let is_retriable = matches!(
-            failure.code(),
-            Code::NotOwner | Code::Unavailable | Code::MaybeDone | Code::Outdated
-        );
-        if !is_retriable || core.rt.mono() >= self.until || core.stopping.get() {
-            return false;
-        }
-        core.rt.sleep(RETRY_DELAY).await;
-        if failure.code() == Code::Outdated {
-            refresh_catalog(front).await;
-        }
-        true
-    }
-}
-
-/// Makes a catalog change, forwarding it to the catalog's leader as Kafka's brokers do.
-///
-/// Retries within `timeout` while there is no leader or no response, so the change must be
-/// idempotent. The argument of `request` is true if an earlier attempt may have succeeded. Returns
-/// the native response.
-pub(super) async fn change<R: Rt, Q: Message + Clone, M: Message + Default>(
-    front: &Rc<Frontend<R>>,
-    (kind, request): (Kind, impl Fn(bool) -> Q),
-    (change, to_reply): (impl Fn(Q) -> Change, impl Fn(Changed) -> M),
-    timeout: Duration,
-) -> Result<M, Failure> {
-    let mut tries = Retry::within(front, timeout);
-    loop {
-        let req = request(tries.in_doubt);
-        let here = front.core.change(change(req.clone())).await.map(&to_reply);
-        match front.core.or_forward(kind, &req, here).await {
-            Err(failure) if tries.should_retry(front, &failure).await => {}
-            done => return done,
-        }
-    }
-}
-
-/// Creates a topic through the catalog's leader. Returns its id, settings, partitions and replicas.
-pub(super) async fn create_topic<R: Rt>(
-    front: &Rc<Frontend<R>>,
-    request: CreateTopic,
-    timeout: Duration,
-) -> Result<TopicInfo, Failure> {
-    let partition = |p: &millpond_metadata::catalog::Partition| PartitionInfo {
-        replicas: p.nodes().into_iter().map(|node_id| ReplicaInfo { id: 0, node_id }).collect(),
-        ..PartitionInfo::default()
-    };
-    let info = |topic: millpond_metadata::catalog::Topic| TopicInfo {
-        topic_id: topic.topic_id,
-        partitions: topic.partitions.iter().map(partition).collect(),
-        settings: topic.settings.to_wire(),
-        ..TopicInfo::default()
-    };
-    let to_reply =
-        |changed: Changed| TopicReply { topic: changed.topic.map(info), changed: changed.changed };
-    // `attempt` distinguishes a topic created by an earlier attempt from an existing one. `as_of`
-    // keeps a delayed request from recreating a deleted topic.
-    let attempt = front.core.rt.rand().max(1);
-    let req =
-        |_| CreateTopic { attempt, as_of: front.core.catalog.borrow().epoch(), ..request.clone() };
-    let made = change(front, (Kind::CreateTopic, req), (Change::Create, to_reply), timeout).await?;
-    Ok(made.topic.unwrap_or_default())
-}
-
-/// Alters a topic through the catalog's leader.
-pub(super) async fn alter_topic<R: Rt>(
-    front: &Rc<Frontend<R>>,
-    request: AlterTopic,
-    timeout: Duration,
-) -> Result<(), Failure> {
-    let alter =
-        (Change::Alter, |changed: Changed| TopicReply { topic: None, changed: changed.changed });
-    change(front, (Kind::AlterTopic, |_| request.clone()), alter, timeout).await.map(drop)
-}
-
-/// Deletes a topic through the catalog's leader. If `number` is given, the topic's id must match.
-async fn delete_topic<R: Rt>(
-    front: &Rc<Frontend<R>>,
-    name: &str,
-    number: Option<u64>,
-    timeout: Duration,
-) -> Result<(), Failure> {
-    let known = || {
-        number.unwrap_or_else(|| {
-            front.core.catalog.borrow().topic(name).map_or(0, |topic| topic.topic_id)
-        })
-    };
-    let (mut tries, mut id) = (Retry::within(front, timeout), known());
-    loop {
-        let request =
-            DeleteTopic { name: name.to_owned(), topic_id: Some(id), ..DeleteTopic::default() };
-        let here = front.core.change(Change::Delete(request.clone())).await.map(|_| Done {});
-        let Err(failure) = front.core.or_forward(Kind::DeleteTopic, &request, here).await else {
-            return Ok(());
-        };
-        if tries.in_doubt
-            && id != 0
-            && matches!(failure.code(), Code::UnknownTopic | Code::Outdated)
-        {
-            // The topic was deleted by an earlier attempt or by another client.
-            return Ok(());
-        }
-        if !tries.should_retry(front, &failure).await {
-            return Err(failure);
-        }
-        // An attempt without a known topic id cannot have deleted anything.
-        tries.in_doubt &= id != 0;
-        if !tries.in_doubt {
-            id = known();
-        }
-    }
-}
-
 /// Creates topics.
 pub(super) async fn create<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: CreateTopicsRequest = decoded(request)?;
-    let mut budget = ResponseBudget::of(front);
+    let mut budget = ResponseBudget::of(frontend);
     let result = |name: &TopicName| {
         CreatableTopicResult::default()
             .with_name(name.clone())
@@ -201,7 +53,7 @@ pub(super) async fn create<R: Rt>(
         repeated.iter().map(|name| result(name).with_outcome(Err(named_twice()))).collect();
     for topic in req.topics.iter().filter(|topic| !repeated.contains(&topic.name)) {
         let result = result(&topic.name);
-        if !front.may_create(conn, &topic.name) {
+        if !frontend.may_create(conn, &topic.name) {
             let why = refused(
                 codes::TOPIC_AUTHORIZATION_FAILED,
                 "this client is not authorized to create the topic",
@@ -209,13 +61,15 @@ pub(super) async fn create<R: Rt>(
             topics.push(result.with_outcome(Err(why)));
             continue;
         }
-        let may_see = front.may(conn, Operation::DescribeConfigs, ResourceType::Topic, &topic.name);
+        let may_see =
+            frontend.may(conn, Operation::DescribeConfigs, ResourceType::Topic, &topic.name);
         topics.push(
-            match create_one(front, topic, req.validate_only, change_timeout(req.timeout_ms)).await
+            match create_one(frontend, topic, req.validate_only, change_timeout(req.timeout_ms))
+                .await
             {
                 Err(refused) => result.with_outcome(Err(refused)),
                 Ok(made) => {
-                    describe_created(front, result.succeeded(), &made, may_see, &mut budget)
+                    describe_created(frontend, result.succeeded(), &made, may_see, &mut budget)
                 }
             },
         );
@@ -234,7 +88,7 @@ pub(super) fn named_twice() -> Refused {
 }
 
 async fn create_one<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     topic: &CreatableTopic,
     dry_run: bool,
     timeout: Duration,
@@ -256,8 +110,9 @@ async fn create_one<R: Rt>(
         },
         ..CreateTopic::default()
     };
-    let made =
-        create_topic(front, request, timeout).await.map_err(|failure| of_controller(&failure))?;
+    let made = create_topic(frontend, request, timeout)
+        .await
+        .map_err(|failure| of_controller(&failure))?;
     numbers?;
     // As in Kafka, a dry run returns no topic id.
     Ok(if dry_run { TopicInfo { topic_id: 0, ..made } } else { made })
@@ -308,7 +163,7 @@ fn placement(assigned: &CreatableReplicaAssignment) -> Placement {
 
 /// The result for a topic that was created: its numbers and settings, if the client may see them.
 fn describe_created<R: Rt>(
-    front: &Frontend<R>,
+    frontend: &Frontend<R>,
     result: CreatableTopicResult,
     made: &TopicInfo,
     may_see: bool,
@@ -317,7 +172,7 @@ fn describe_created<R: Rt>(
     let id = if made.topic_id == 0 {
         Uuid::nil()
     } else {
-        metadata::uuid(metadata::topic_id(front, made.topic_id))
+        metadata::uuid(metadata::topic_id(frontend, made.topic_id))
     };
     let result = result.with_topic_id(id);
     if !may_see {
@@ -351,9 +206,9 @@ impl DeleteTarget {
         Self { name: Some(name), id: Uuid::nil() }
     }
 
-    fn by_id<R: Rt>(front: &Frontend<R>, id: Uuid) -> Self {
-        let catalog = front.core.catalog.borrow();
-        let topic = metadata::topic_number(front, TopicId(id.into_bytes()))
+    fn by_id<R: Rt>(frontend: &Frontend<R>, id: Uuid) -> Self {
+        let catalog = frontend.core.catalog.borrow();
+        let topic = metadata::topic_number(frontend, TopicId(id.into_bytes()))
             .and_then(|number| catalog.topic_by_id(number));
         Self { name: topic.map(|topic| TopicName(StrBytes::from_string(topic.name.clone()))), id }
     }
@@ -361,7 +216,7 @@ impl DeleteTarget {
 
 /// Deletes topics, by their names or ids.
 pub(super) async fn delete<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -372,7 +227,7 @@ pub(super) async fn delete<R: Rt>(
     for topic in req.topics {
         match (topic.name, topic.topic_id) {
             (Some(name), id) if id.is_nil() => targets.push(DeleteTarget::by_name(name)),
-            (None, id) if !id.is_nil() => targets.push(DeleteTarget::by_id(front, id)),
+            (None, id) if !id.is_nil() => targets.push(DeleteTarget::by_id(frontend, id)),
             (name, id) => {
                 let why =
                     refused(codes::INVALID_REQUEST, "give the name or the id of a topic, not both");
@@ -393,9 +248,9 @@ pub(super) async fn delete<R: Rt>(
         if repeated.contains(&name) {
             continue;
         }
-        let done = if front.may(conn, Operation::Delete, ResourceType::Topic, &name) {
-            let number = metadata::topic_number(front, TopicId(id.into_bytes()));
-            delete_topic(front, &name, number, change_timeout(req.timeout_ms))
+        let done = if frontend.may(conn, Operation::Delete, ResourceType::Topic, &name) {
+            let number = metadata::topic_number(frontend, TopicId(id.into_bytes()));
+            delete_topic(frontend, &name, number, change_timeout(req.timeout_ms))
                 .await
                 .map_err(|failure| of_controller(&failure))
         } else {
@@ -406,7 +261,7 @@ pub(super) async fn delete<R: Rt>(
         };
         // A client that gave only the id gets the name only if it may describe the topic.
         let may_see =
-            id.is_nil() || front.may(conn, Operation::Describe, ResourceType::Topic, &name);
+            id.is_nil() || frontend.may(conn, Operation::Describe, ResourceType::Topic, &name);
         responses.push(result(may_see.then_some(name)).with_topic_id(id).with_outcome(done));
     }
     let response = DeleteTopicsResponse::default().with_responses(responses);

@@ -7,14 +7,11 @@
 //! every EndTxn bumps the epoch. In version 1 the client adds them beforehand. That is verified on
 //! the first batch, so that a late write cannot join the next transaction.
 
-use super::{
-    super::{
-        Frontend,
-        conn::{Conn, TransactionalProducer},
-        requests::COMMITTED_OFFSET_BYTES,
-    },
-    codes, committed_offsets, decoded, groups, respond,
-    topic_ref::TopicRef,
+use super::{codes, committed_offsets, decoded, groups, respond, text, topic_ref::TopicRef};
+use crate::{
+    Frontend,
+    conn::{Conn, TransactionalProducer},
+    limits::COMMITTED_OFFSET_BYTES,
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
@@ -100,9 +97,9 @@ pub(super) fn with_features<'a>(
 }
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> usize {
+pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
     if request.api.key == versions::LIST_TRANSACTIONS.key {
-        return front.core.groups_here() * front.core.cores() * TRANSACTION_BYTES;
+        return frontend.core.groups_here() * frontend.core.cores() * TRANSACTION_BYTES;
     }
     let partitions = decoded::<DescribeProducersRequest>(request)
         .map_or(0, |req| req.topics.iter().map(|t| t.partition_indexes.len()).sum());
@@ -112,7 +109,7 @@ pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> 
 
 /// Handles InitProducerId for idempotent and transactional producers.
 pub(super) async fn init<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -122,23 +119,23 @@ pub(super) async fn init<R: Rt>(
     // Producer id and epoch must be given together or not at all.
     let is_incomplete = (req.producer_id.0 == -1) != (req.producer_epoch == -1);
     let Some(TransactionalId(id)) = &req.transactional_id else {
-        if !front.may_write_somewhere(conn) {
+        if !frontend.may_write_somewhere(conn) {
             return respond(request, &none.with_error_code(codes::CLUSTER_AUTHORIZATION_FAILED));
         }
         if is_incomplete {
             return respond(request, &none.with_error_code(codes::INVALID_REQUEST));
         }
-        let here = front.core.init_producer().await;
-        let response = match front.core.or_forward(Kind::InitProducer, &InitProducer {}, here).await
-        {
-            Ok(reply) => InitProducerIdResponse::default()
-                .with_producer_id(ProducerId(reply.producer_id as i64))
-                .with_producer_epoch(reply.epoch as i16),
-            Err(failure) => none.with_error_code(codes::of_coordinator(&failure)),
-        };
+        let here = frontend.core.init_producer().await;
+        let response =
+            match frontend.core.or_forward(Kind::InitProducer, &InitProducer {}, here).await {
+                Ok(reply) => InitProducerIdResponse::default()
+                    .with_producer_id(ProducerId(reply.producer_id as i64))
+                    .with_producer_epoch(reply.epoch as i16),
+                Err(failure) => none.with_error_code(codes::of_coordinator(&failure)),
+            };
         return respond(request, &response);
     };
-    if !may_write(front, conn, id) {
+    if !may_write(frontend, conn, id) {
         return respond(
             request,
             &none.with_error_code(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
@@ -152,7 +149,7 @@ pub(super) async fn init<R: Rt>(
     let known = (req.producer_epoch != -1)
         .then(|| (u64::try_from(req.producer_id.0).unwrap_or(u64::MAX), req.producer_epoch));
     let knows_fenced = request.header.version >= INIT_KNOWS_FENCED_SINCE;
-    let response = match front.core.init_transactions(id.to_string(), timeout_ms, known).await {
+    let response = match frontend.core.init_transactions(id.to_string(), timeout_ms, known).await {
         Ok(Ok((id, epoch))) => InitProducerIdResponse::default()
             .with_producer_id(ProducerId(id as i64))
             .with_producer_epoch(epoch),
@@ -163,8 +160,8 @@ pub(super) async fn init<R: Rt>(
 }
 
 /// Whether a client may use this transactional id.
-pub(super) fn may_write<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, id: &str) -> bool {
-    front.may(conn, Operation::Write, ResourceType::TransactionalId, id)
+pub(super) fn may_write<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, id: &str) -> bool {
+    frontend.may(conn, Operation::Write, ResourceType::TransactionalId, id)
 }
 
 /// Builds a join request with the producer's identity and no participants.
@@ -192,7 +189,7 @@ fn code_of(
 
 /// Handles AddPartitionsToTxn, adding all partitions or none.
 pub(super) async fn add_partitions<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -209,14 +206,14 @@ pub(super) async fn add_partitions<R: Rt>(
         ..join(id, req.v3_and_below_producer_id, req.v3_and_below_producer_epoch, true)
     };
     let denied =
-        front.denied(conn, Operation::Write, topics.iter().map(|topic| topic.name.as_str()));
-    let code = if !may_write(front, conn, id) {
+        frontend.denied(conn, Operation::Write, topics.iter().map(|topic| topic.name.as_str()));
+    let code = if !may_write(frontend, conn, id) {
         codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     } else if !denied.is_empty() {
         codes::OPERATION_NOT_ATTEMPTED
     } else {
         code_of(
-            front.core.join_transaction_here(whole).await,
+            frontend.core.join_transaction_here(whole).await,
             request.header.version >= KNOWS_FENCED_SINCE,
         )
     };
@@ -242,7 +239,7 @@ pub(super) async fn add_partitions<R: Rt>(
 
 /// Handles AddOffsetsToTxn.
 pub(super) async fn add_offsets<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -251,13 +248,13 @@ pub(super) async fn add_offsets<R: Rt>(
         groups: vec![req.group_id.to_string()],
         ..join(&req.transactional_id, req.producer_id, req.producer_epoch, true)
     };
-    let code = if !may_write(front, conn, &req.transactional_id) {
+    let code = if !may_write(frontend, conn, &req.transactional_id) {
         codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    } else if !groups::may_read(front, conn, &req.group_id) {
+    } else if !groups::may_read(frontend, conn, &req.group_id) {
         codes::GROUP_AUTHORIZATION_FAILED
     } else {
         code_of(
-            front.core.join_transaction_here(whole).await,
+            frontend.core.join_transaction_here(whole).await,
             request.header.version >= KNOWS_FENCED_SINCE,
         )
     };
@@ -266,21 +263,21 @@ pub(super) async fn add_offsets<R: Rt>(
 
 /// Handles EndTxn and responds once all participants have ended the transaction.
 pub(super) async fn end<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: EndTxnRequest = decoded(request)?;
     let version = request.header.version;
     let none = EndTxnResponse::default().with_producer_id(ProducerId(-1)).with_producer_epoch(-1);
-    if !may_write(front, conn, &req.transactional_id) {
+    if !may_write(frontend, conn, &req.transactional_id) {
         return respond(
             request,
             &none.with_error_code(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
         );
     }
     let id_and_epoch = (u64::try_from(req.producer_id.0).unwrap_or(u64::MAX), req.producer_epoch);
-    let ended = front.core.end_transaction(
+    let ended = frontend.core.end_transaction(
         req.transactional_id.to_string(),
         id_and_epoch,
         req.committed,
@@ -301,7 +298,7 @@ pub(super) async fn end<R: Rt>(
 
 /// Handles TxnOffsetCommit.
 pub(super) async fn commit_offsets<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -318,16 +315,17 @@ pub(super) async fn commit_offsets<R: Rt>(
         groups: vec![group],
         ..join(&req.transactional_id, req.producer_id, req.producer_epoch, adds)
     };
-    let denial = if !may_write(front, conn, &req.transactional_id) {
+    let denial = if !may_write(frontend, conn, &req.transactional_id) {
         Some(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     } else {
-        (!groups::may_read(front, conn, &req.group_id)).then_some(codes::GROUP_AUTHORIZATION_FAILED)
+        (!groups::may_read(frontend, conn, &req.group_id))
+            .then_some(codes::GROUP_AUTHORIZATION_FAILED)
     };
     let topics = req.topics.iter().map(|topic| topic.name.as_str());
     let denied = if denial.is_some() {
         BTreeSet::new()
     } else {
-        front.denied(conn, Operation::Read, topics)
+        frontend.denied(conn, Operation::Read, topics)
     };
     let mut codes_of: Vec<i16> = Vec::new();
     let (mut numbers, mut some, mut metadata) = (Vec::new(), Vec::new(), 0);
@@ -361,10 +359,10 @@ pub(super) async fn commit_offsets<R: Rt>(
         Err(code)
     } else if !is_small {
         Err(codes::INVALID_REQUEST)
-    } else if let Err(code) = groups::check_share(front, conn, &req.group_id).await {
+    } else if let Err(code) = groups::check_share(frontend, conn, &req.group_id).await {
         Err(code)
     } else {
-        match groups::outcome(front.core.commit_in_transaction(join, sender, some).await) {
+        match groups::outcome(frontend.core.commit_in_transaction(join, sender, some).await) {
             // This API has only the generation error for these cases.
             Err(codes::STALE_MEMBER_EPOCH | codes::GROUP_ID_NOT_FOUND) => {
                 Err(codes::ILLEGAL_GENERATION)
@@ -396,7 +394,7 @@ pub(super) async fn commit_offsets<R: Rt>(
 /// in the partition before the check, or an error code. Empty for a request without a transactional
 /// id.
 pub(super) async fn verify_produce<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     req: &ProduceRequest,
     topics: &[(TopicRef, Table<ProducePartition>)],
@@ -420,7 +418,7 @@ pub(super) async fn verify_produce<R: Rt>(
     // Non-transactional batches need no verification.
     let Some((producer_id, epoch)) = id_and_epoch else { return vec![Ok(0); parts.len()] };
     let known =
-        front.core.producer_in(&parts, u64::try_from(producer_id).unwrap_or(u64::MAX)).await;
+        frontend.core.producer_in(&parts, u64::try_from(producer_id).unwrap_or(u64::MAX)).await;
     let producer =
         TransactionalProducer { transactional_id: id.to_string().into(), producer_id, epoch };
     // An open transaction may be that of another client, whose producer id this one has guessed.
@@ -443,7 +441,7 @@ pub(super) async fn verify_produce<R: Rt>(
         };
         let add = version >= PRODUCE_JOINS_SINCE;
         let join = join(id, ProducerId(producer_id), epoch, add);
-        let joined = front
+        let joined = frontend
             .core
             .join_transaction(&JoinTransaction {
                 partitions: by_topic.into_iter().map(one).collect(),
@@ -483,12 +481,12 @@ pub(super) async fn verify_produce<R: Rt>(
 
 /// Handles DescribeProducers for partitions that this node leads.
 pub(super) async fn describe_producers<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let mut req: DescribeProducersRequest = decoded(request)?;
-    let denied = front.remove_unauthorized(
+    let denied = frontend.remove_unauthorized(
         conn,
         (Operation::Read, ResourceType::Topic),
         &mut req.topics,
@@ -503,7 +501,7 @@ pub(super) async fn describe_producers<R: Rt>(
                 .map(|n| (topic.name.as_str(), u32::try_from(*n).unwrap_or(u32::MAX))),
         );
     }
-    let mut results = front.core.producers_in(&parts).await.into_iter();
+    let mut results = frontend.core.producers_in(&parts).await.into_iter();
     let producer = |(id, view): (i64, ProducerView)| {
         let state = ProducerState::default()
             .with_producer_id(ProducerId(id))
@@ -551,22 +549,22 @@ pub(super) async fn describe_producers<R: Rt>(
 /// Handles WriteTxnMarkers, which only aborts hanging transactions (`kafka-transactions abort`).
 /// Nodes send their own markers over the native protocol.
 pub(super) async fn write_markers<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: WriteTxnMarkersRequest = decoded(request)?;
-    let may = front.may_cluster(conn, Operation::Alter)
-        || front.may_cluster(conn, Operation::ClusterAction);
+    let may = frontend.may_cluster(conn, Operation::Alter)
+        || frontend.may_cluster(conn, Operation::ClusterAction);
     let (mut markers, mut left) = (Vec::with_capacity(req.markers.len()), HANGING_PER_REQUEST_MAX);
     for marker in &req.markers {
         let mut topics = Vec::with_capacity(marker.topics.len());
         for topic in &marker.topics {
             let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
             for index in &topic.partition_indexes {
-                front.core.rt.yield_if_needed().await;
+                frontend.core.rt.yield_if_needed().await;
                 let code = match may {
-                    true => write_marker(front, marker, &topic.name, *index, &mut left).await,
+                    true => write_marker(frontend, marker, &topic.name, *index, &mut left).await,
                     false => codes::CLUSTER_AUTHORIZATION_FAILED,
                 };
                 partitions.push(
@@ -593,7 +591,7 @@ pub(super) async fn write_markers<R: Rt>(
 /// Aborts a producer's hanging transaction in one partition, provided that none has ended since the
 /// caller ran DescribeProducers.
 async fn write_marker<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     marker: &WritableTxnMarker,
     topic: &str,
     index: i32,
@@ -603,7 +601,7 @@ async fn write_marker<R: Rt>(
     if marker.transaction_result {
         return codes::INVALID_REQUEST;
     }
-    if front.core.route(topic).is_some_and(|route| route.internal) {
+    if frontend.core.route(topic).is_some_and(|route| route.internal) {
         return codes::INVALID_TOPIC_EXCEPTION;
     }
     let (Ok(partition), Ok(producer_id)) =
@@ -611,7 +609,7 @@ async fn write_marker<R: Rt>(
     else {
         return if index < 0 { codes::UNKNOWN_TOPIC_OR_PARTITION } else { codes::INVALID_REQUEST };
     };
-    let seen = match front.core.producer_in(&[(topic, partition)], producer_id).await.pop() {
+    let seen = match frontend.core.producer_in(&[(topic, partition)], producer_id).await.pop() {
         Some(Ok(Some(seen))) => seen,
         Some(Ok(None)) | None => return codes::NONE,
         Some(Err(failure)) => return codes::of(&failure),
@@ -629,7 +627,7 @@ async fn write_marker<R: Rt>(
         return codes::INVALID_REQUEST;
     }
     *left -= 1;
-    match front
+    match frontend
         .core
         .abort_hanging(&Part { topic: topic.into(), partition }, producer_id, seen)
         .await
@@ -642,7 +640,7 @@ async fn write_marker<R: Rt>(
 
 /// Handles DescribeTransactions for ids that this node coordinates.
 pub(super) async fn describe<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -650,13 +648,13 @@ pub(super) async fn describe<R: Rt>(
     let mut states = Vec::with_capacity(req.transactional_ids.len());
     for id in &req.transactional_ids {
         let state = Described::default().with_transactional_id(id.clone());
-        if !front.may(conn, Operation::Describe, ResourceType::TransactionalId, id) {
+        if !frontend.may(conn, Operation::Describe, ResourceType::TransactionalId, id) {
             states.push(state.with_error_code(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED));
             continue;
         }
-        states.push(match front.core.described_transaction(id.to_string()).await {
+        states.push(match frontend.core.described_transaction(id.to_string()).await {
             Ok(Some(mut is)) => {
-                front.remove_unauthorized(
+                frontend.remove_unauthorized(
                     conn,
                     (Operation::Describe, ResourceType::Topic),
                     &mut is.partitions,
@@ -666,11 +664,11 @@ pub(super) async fn describe<R: Rt>(
                     let partitions =
                         of.partitions.into_iter().map(|partition| partition as i32).collect();
                     TopicData::default()
-                        .with_topic(TopicName(groups::text(&of.topic)))
+                        .with_topic(TopicName(text(&of.topic)))
                         .with_partitions(partitions)
                 };
                 let state = state
-                    .with_transaction_state(groups::text(is.state.name()))
+                    .with_transaction_state(text(is.state.name()))
                     .with_transaction_timeout_ms(is.timeout_ms as i32);
                 let state = state
                     .with_transaction_start_time_ms(is.began_ms)
@@ -688,7 +686,7 @@ pub(super) async fn describe<R: Rt>(
 
 /// Handles ListTransactions for ids that this node coordinates.
 pub(super) async fn list<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -708,7 +706,7 @@ pub(super) async fn list<R: Rt>(
             );
         }
     };
-    let all = match front.core.transactions_here().await {
+    let all = match frontend.core.transactions_here().await {
         Ok(all) => all,
         Err(failure) => {
             return respond(
@@ -728,7 +726,7 @@ pub(super) async fn list<R: Rt>(
     ];
     let is_state = |name: &str| STATES.iter().any(|state| state.name() == name);
     let unknown = req.state_filters.iter().filter(|name| !is_state(name)).cloned().collect();
-    let now_ms = front.core.record_ms();
+    let now_ms = frontend.core.record_ms();
     let wanted = |is: &millpond_coordinator::transactions::DescribedTransaction| {
         let by_state = req.state_filters.is_empty()
             || req.state_filters.iter().any(|name| **name == *is.state.name());
@@ -738,16 +736,16 @@ pub(super) async fn list<R: Rt>(
             || (is.began_ms >= 0 && now_ms - is.began_ms > req.duration_filter);
         by_state && by_producer && by_age
     };
-    let may = |id: &str| front.may(conn, Operation::Describe, ResourceType::TransactionalId, id);
+    let may = |id: &str| frontend.may(conn, Operation::Describe, ResourceType::TransactionalId, id);
     let mut listed = Vec::new();
     for (id, is) in all.into_iter().filter(|(id, is)| wanted(is) && may(id)) {
-        front.core.rt.yield_if_needed().await;
+        frontend.core.rt.yield_if_needed().await;
         if pattern.as_ref().is_none_or(|pattern| pattern.is_match(&id)) {
-            let state = Listed::default().with_transactional_id(TransactionalId(groups::text(&id)));
+            let state = Listed::default().with_transactional_id(TransactionalId(text(&id)));
             listed.push(
                 state
                     .with_producer_id(ProducerId(is.producer.0 as i64))
-                    .with_transaction_state(groups::text(is.state.name())),
+                    .with_transaction_state(text(is.state.name())),
             );
         }
     }

@@ -4,13 +4,13 @@
 //! password, and only the keys derived from it are stored.
 
 use super::{
-    super::{Frontend, conn::Conn, requests::refresh_catalog},
-    codes, decoded,
-    groups::text,
+    codes,
+    controller::{CHANGE_MAX, change},
+    decoded,
     outcome::{Outcome as _, of_controller, refused},
-    respond,
-    topics::{CHANGE_MAX, change},
+    respond, text,
 };
+use crate::{Frontend, catalog::refresh_catalog, conn::Conn};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
@@ -37,18 +37,18 @@ const USER_BYTES: usize = 1024;
 const SALTED_BYTES_MAX: usize = 128;
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
-    front.core.catalog.borrow().users().count() * USER_BYTES
+pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+    frontend.core.catalog.borrow().users().count() * USER_BYTES
 }
 
 /// Handles DescribeUserScramCredentials: users and their mechanisms.
 pub(super) async fn describe<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeUserScramCredentialsRequest = decoded(request)?;
-    if !front.may_cluster(conn, Operation::Describe) {
+    if !frontend.may_cluster(conn, Operation::Describe) {
         let why = refused(
             codes::CLUSTER_AUTHORIZATION_FAILED,
             "this client is not authorized to describe users",
@@ -58,8 +58,8 @@ pub(super) async fn describe<R: Rt>(
             &DescribeUserScramCredentialsResponse::default().with_outcome(Err(why)),
         );
     }
-    refresh_catalog(front).await;
-    let catalog = front.core.catalog.borrow();
+    refresh_catalog(frontend).await;
+    let catalog = frontend.core.catalog.borrow();
     let mut times: BTreeMap<StrBytes, usize> = BTreeMap::new();
     for user in req.users.unwrap_or_default() {
         *times.entry(user.name).or_default() += 1;
@@ -103,17 +103,17 @@ type UserChange = Result<AlterUser, (i16, &'static str)>;
 
 /// Handles AlterUserScramCredentials, one user at a time.
 pub(super) async fn alter<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AlterUserScramCredentialsRequest = decoded(request)?;
-    let may = front.may_cluster(conn, Operation::Alter);
-    refresh_catalog(front).await;
+    let may = frontend.may_cluster(conn, Operation::Alter);
+    refresh_catalog(frontend).await;
     let mut users: BTreeMap<StrBytes, UserChange> = BTreeMap::new();
     for deletion in req.deletions {
         let (is_there, mechanism) = {
-            let catalog = front.core.catalog.borrow();
+            let catalog = frontend.core.catalog.borrow();
             let mechanism = Mechanism::of_number(deletion.mechanism);
             (
                 mechanism.is_some_and(|mechanism| {
@@ -142,7 +142,7 @@ pub(super) async fn alter<R: Rt>(
             Ok(wanted) => {
                 let alter = (Kind::AlterUser, |again| AlterUser { again, ..wanted.clone() });
                 let done: Result<Done, Failure> =
-                    change(front, alter, (Change::User, |_| Done {}), CHANGE_MAX).await;
+                    change(frontend, alter, (Change::User, |_| Done {}), CHANGE_MAX).await;
                 done.map(drop).map_err(|failure| of_controller(&failure))
             }
             Err((code, why)) => Err(refused(code, why)),

@@ -1,18 +1,22 @@
 //! Dispatches native frames: produced batches are appended immediately; other requests are deferred
 //! through the response queue.
 
+use super::permissions;
 use crate::{
-    Frontend, authorization,
+    Frontend,
+    authorization::may_be_node,
     conn::{
         Conn, DeferredRequest, LONG_BYTES, OUTCOME_BYTES, Outcomes, PendingResponse, ProduceContext,
     },
+    limits::{BATCHES_FEW, BATCHES_MAX, CLIENT_ID_BYTES_MAX},
     login::{self, LoginError},
+    sasl,
 };
 use bytes::{Bytes, BytesMut};
 use millpond_batch::Header;
 use millpond_metadata::quota::Direction;
 use millpond_node::{catching_up, produce::Outcome};
-use millpond_runtime::{Nanos, Rt, TransportSecurity};
+use millpond_runtime::{Nanos, Rt};
 use millpond_wire::{
     VERSION,
     frame::{Flags, Frame, FrameError, HEAD_BYTES, encode},
@@ -29,12 +33,6 @@ const PARTS_MAX: usize = 10_000 + 100;
 /// Fraction of the receive buffer (numerator, denominator) below which a batch is copied. Otherwise
 /// it would pin the whole buffer while being charged only for its own size.
 pub(crate) const COPY_THRESHOLD: (usize, usize) = (3, 4);
-/// Maximum batches per request.
-pub(crate) const BATCHES_MAX: usize = 1_024;
-/// Batch count above which a request holds its own memory permit until the response is sent.
-pub(crate) const BATCHES_FEW: usize = 8;
-/// Longest client id, in bytes.
-pub(crate) const CLIENT_ID_BYTES_MAX: usize = 255;
 
 /// Whether the connection stays open after a frame.
 pub(crate) enum Flow {
@@ -88,7 +86,7 @@ pub(crate) fn parts(mut meta: &[u8]) -> usize {
 
 /// Handles one frame that arrived in a receive buffer of `buffer_bytes` bytes.
 pub(crate) async fn dispatch<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     frame: Frame,
     now: Nanos,
@@ -110,15 +108,15 @@ pub(crate) async fn dispatch<R: Rt>(
         return refuse(&frame, &Failure::new(Code::TooLarge, message, "send smaller requests"));
     }
     match frame.kind {
-        Kind::Hello => return hello(front, conn, &frame, now),
+        Kind::Hello => return hello(frontend, conn, &frame, now),
         _ if !conn.handshake_done.get() => {
             return refuse(
                 &frame,
                 &bad_request("the first request of a connection must be a Hello"),
             );
         }
-        Kind::Login => return log_in(front, conn, &frame, now).await,
-        _ if front.needs_authentication(conn) => {
+        Kind::Login => return log_in(frontend, conn, &frame, now).await,
+        _ if frontend.needs_authentication(conn) => {
             let message = "authentication is required, and this client is not authenticated";
             return refuse(
                 &frame,
@@ -129,13 +127,13 @@ pub(crate) async fn dispatch<R: Rt>(
                 ),
             );
         }
-        kind if kind.is_for_nodes() && !may_be_node(front, conn) => {
+        kind if kind.is_for_nodes() && !may_be_node(frontend, conn) => {
             let message = format!(
                 "a {kind:?} request is only allowed between nodes, and this connection is not \
                  authenticated as a node"
             );
             fail(
-                front,
+                frontend,
                 conn,
                 &frame,
                 now,
@@ -144,20 +142,20 @@ pub(crate) async fn dispatch<R: Rt>(
         }
         // Produce is exempt: a node that is catching up still accepts batches for partitions it
         // leads.
-        kind if front.core.cluster.catching_up.get()
+        kind if frontend.core.cluster.catching_up.get()
             && kind.is_for_clients()
             && kind != Kind::Produce
             && conn.from_node.get() == 0 =>
         {
-            fail(front, conn, &frame, now, &catching_up());
+            fail(frontend, conn, &frame, now, &catching_up());
         }
-        Kind::Produce => produce(front, conn, frame, now, buffer_bytes).await,
+        Kind::Produce => produce(frontend, conn, frame, now, buffer_bytes).await,
         Kind::Ping => {
             let reply = encode(
                 Kind::Ping,
                 Flags::REPLY,
                 frame.correlation,
-                &Pong { wall_ms: front.core.rt.wall_ms() },
+                &Pong { wall_ms: frontend.core.rt.wall_ms() },
                 0,
             );
             conn.push(PendingResponse::Ready { kind: Kind::Ping.into(), began: now, frame: reply });
@@ -167,12 +165,12 @@ pub(crate) async fn dispatch<R: Rt>(
                 "a {kind:?} request with {} bytes behind its message",
                 frame.payload.len()
             ));
-            fail(front, conn, &frame, now, &failure);
+            fail(frontend, conn, &frame, now, &failure);
         }
         kind => {
             let permit = if frame.meta.len() > LONG_BYTES {
                 conn.wait_for_capacity(now, Conn::has_no_deferred).await;
-                Some(front.large_requests.take(frame.meta.len()).await)
+                Some(frontend.large_requests.take(frame.meta.len()).await)
             } else {
                 None
             };
@@ -190,8 +188,14 @@ fn refuse(frame: &Frame, failure: &Failure) -> Flow {
 }
 
 /// Queues a failure response and keeps the connection open.
-fn fail<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos, failure: &Failure) {
-    front.core.counters.borrow_mut().count_error(failure.code());
+fn fail<R: Rt>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+    frame: &Frame,
+    now: Nanos,
+    failure: &Failure,
+) {
+    frontend.core.counters.borrow_mut().count_error(failure.code());
     let reply = encode(frame.kind, Flags::FAILURE, frame.correlation, failure, 0);
     conn.push(PendingResponse::Ready { kind: frame.kind.into(), began: now, frame: reply });
 }
@@ -200,14 +204,7 @@ fn fail<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos, f
 const NODE_AUTH_ADVICE: &str = "give each node --tls-cert and --tls-key with a certificate that the authority of \
          --tls-node-ca has signed";
 
-/// Whether the peer may act as a node: always if TLS and authentication are off, otherwise only
-/// with a node certificate.
-pub(crate) fn may_be_node<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> bool {
-    !(front.core.config.tls || front.core.config.authenticate)
-        || conn.transport_security.get() == TransportSecurity::Node
-}
-
-fn hello<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
+fn hello<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
     let hello: Hello = match frame.message() {
         Ok(hello) => hello,
         Err(error) => return refuse(frame, &bad_request(error.to_string())),
@@ -236,7 +233,7 @@ fn hello<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) 
             &Failure::new(Code::InvalidArgument, message, "choose a shorter one"),
         );
     }
-    if hello.from_node != 0 && !may_be_node(front, conn) {
+    if hello.from_node != 0 && !may_be_node(frontend, conn) {
         let message = format!(
             "the peer claims to be node {} but presented no node certificate",
             hello.from_node
@@ -247,14 +244,14 @@ fn hello<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) 
     *conn.client_id.borrow_mut() = Rc::from(hello.client_id.as_str());
     conn.handshake_done.set(true);
     conn.from_node.set(hello.from_node);
-    let core = &front.core;
+    let core = &frontend.core;
     let welcome = Welcome {
         version: VERSION,
         software: format!("millpond {}", env!("CARGO_PKG_VERSION")),
         cluster_id: core.identity.cluster(),
         node_id: core.identity.node_id,
         core: u32::from(core.id().0),
-        frame_bytes_max: front.frame_bytes_max as u32,
+        frame_bytes_max: frontend.frame_bytes_max as u32,
     };
     let reply = encode(Kind::Hello, Flags::REPLY, frame.correlation, &welcome, 0);
     conn.push(PendingResponse::Ready { kind: Kind::Hello.into(), began: now, frame: reply });
@@ -262,16 +259,16 @@ fn hello<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) 
 }
 
 /// Handles one authentication step. A failure closes the connection.
-async fn log_in<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
+async fn log_in<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
     let Login { mechanism, message } = match frame.message() {
         Ok(login) => login,
         Err(error) => return refuse(frame, &bad_request(error.to_string())),
     };
-    if front.core.cluster.catching_up.get() {
+    if frontend.core.cluster.catching_up.get() {
         // The user credentials may be stale too.
         return refuse(frame, &catching_up());
     }
-    if !mechanism.is_empty() && (mechanism == login::PLAIN || !login::choose(conn, &mechanism)) {
+    if !mechanism.is_empty() && (mechanism == sasl::PLAIN || !login::choose(conn, &mechanism)) {
         let mechanism: String = mechanism.chars().take(64).collect();
         let failure = Failure::new(
             Code::Unauthenticated,
@@ -280,7 +277,7 @@ async fn log_in<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: 
         );
         return refuse(frame, &failure);
     }
-    match login::advance(front, conn, &message).await {
+    match login::advance(frontend, conn, &message).await {
         Ok(response) => {
             let reply = encode(
                 Kind::Login,
@@ -316,7 +313,7 @@ async fn log_in<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: 
 }
 
 async fn produce<R: Rt>(
-    front: &Rc<Frontend<R>>,
+    frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     mut frame: Frame,
     now: Nanos,
@@ -324,7 +321,7 @@ async fn produce<R: Rt>(
 ) {
     let message: Produce = match frame.message() {
         Ok(message) => message,
-        Err(error) => return fail(front, conn, &frame, now, &bad_request(error.to_string())),
+        Err(error) => return fail(frontend, conn, &frame, now, &bad_request(error.to_string())),
     };
     let declared: u64 = message.batches.iter().map(|b| u64::from(b.len)).sum();
     if declared != frame.payload.len() as u64 {
@@ -332,7 +329,7 @@ async fn produce<R: Rt>(
             "batches of {declared} bytes are announced, {} bytes came",
             frame.payload.len()
         ));
-        return fail(front, conn, &frame, now, &failure);
+        return fail(frontend, conn, &frame, now, &failure);
     }
     if message.batches.len() > BATCHES_MAX {
         let message = format!(
@@ -340,7 +337,7 @@ async fn produce<R: Rt>(
             message.batches.len()
         );
         return fail(
-            front,
+            frontend,
             conn,
             &frame,
             now,
@@ -349,23 +346,25 @@ async fn produce<R: Rt>(
     }
     let Ok(acks) = Acks::try_from(message.acks) else {
         return fail(
-            front,
+            frontend,
             conn,
             &frame,
             now,
             &bad_request(format!("acks {} are unknown", message.acks)),
         );
     };
-    if let Err(failure) =
-        authorization::check_produce(front, conn, message.batches.iter().map(|batch| &*batch.topic))
-    {
-        return fail(front, conn, &frame, now, &failure);
+    if let Err(failure) = permissions::check_produce(
+        frontend,
+        conn,
+        message.batches.iter().map(|batch| &*batch.topic),
+    ) {
+        return fail(frontend, conn, &frame, now, &failure);
     }
-    let core = &front.core;
-    let throttle_ms = front.charge(conn, now, Direction::Produce, declared);
+    let core = &frontend.core;
+    let throttle_ms = frontend.charge(conn, now, Direction::Produce, declared);
     let permit = if message.batches.len() > BATCHES_FEW {
         conn.wait_for_capacity(now, Conn::has_no_deferred).await;
-        Some(front.large_requests.take(message.batches.len() * OUTCOME_BYTES).await)
+        Some(frontend.large_requests.take(message.batches.len() * OUTCOME_BYTES).await)
     } else {
         None
     };

@@ -6,13 +6,17 @@
 //! Partitions that returned records move to the end of the read order, as a sessionless client
 //! would order them.
 
-use super::codes;
 use millpond_kafka::{
     TopicKey,
     fetch::{EpochEnd, FetchPartition, FetchRequest, FetchedPartition},
 };
 use millpond_node::budget::{MemoryPermit, Pool};
 use std::{collections::BTreeMap, rc::Rc};
+
+/// Kafka error codes.
+const NO_ERROR: i16 = 0;
+const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
+const INVALID_FETCH_SESSION_EPOCH: i16 = 71;
 
 /// The epoch of a request that begins a session, and of one that has none, or ends it.
 const INITIAL: i32 = 0;
@@ -24,7 +28,7 @@ const PARTITION_BYTES: usize = 256;
 const TOPIC_BYTES: usize = 256;
 
 /// Position in a session's read order.
-pub(super) type Seq = u64;
+pub(crate) type Seq = u64;
 
 /// One partition of a session.
 #[derive(Debug)]
@@ -38,7 +42,7 @@ struct Part {
 
 /// The cached partitions and epoch of one fetch session.
 #[derive(Debug)]
-pub(in super::super) struct Session {
+pub(crate) struct Session {
     id: i32,
     /// Expected epoch of the next request.
     epoch: i32,
@@ -51,7 +55,7 @@ pub(in super::super) struct Session {
 }
 
 /// The session handling of one request.
-pub(super) enum Plan {
+pub(crate) enum Plan {
     /// A full fetch without a session.
     Sessionless,
     /// A full fetch that creates a session.
@@ -64,7 +68,7 @@ pub(super) enum Plan {
 ///
 /// A session that the request uses moves into the returned plan. On error, returns the Kafka code;
 /// the session stays in `kept` unless it outgrew its limits.
-pub(super) fn plan(
+pub(crate) fn plan(
     kept: &mut Option<Session>,
     pool: &Pool,
     id: i32,
@@ -82,15 +86,15 @@ pub(super) fn plan(
         return Ok(Plan::Sessionless);
     }
     let Some(mut session) = kept.take_if(|_| is_kept) else {
-        return Err(codes::FETCH_SESSION_ID_NOT_FOUND);
+        return Err(FETCH_SESSION_ID_NOT_FOUND);
     };
     if session.epoch != req.session_epoch {
         *kept = Some(session);
-        return Err(codes::INVALID_FETCH_SESSION_EPOCH);
+        return Err(INVALID_FETCH_SESSION_EPOCH);
     }
     if !session.change(pool, req) {
         // The client will start a new session, memory permitting.
-        return Err(codes::FETCH_SESSION_ID_NOT_FOUND);
+        return Err(FETCH_SESSION_ID_NOT_FOUND);
     }
     session.epoch = session.epoch.checked_add(1).unwrap_or(1);
     Ok(if session.order.is_empty() { Plan::Sessionless } else { Plan::Incremental(session) })
@@ -111,12 +115,12 @@ impl Session {
         (this.change(pool, req) && !this.order.is_empty()).then_some(this)
     }
 
-    pub(super) fn id(&self) -> i32 {
+    pub(crate) fn id(&self) -> i32 {
         self.id
     }
 
     /// Partitions in it.
-    pub(in super::super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.order.len()
     }
 
@@ -181,16 +185,16 @@ impl Session {
     }
 
     /// Returns the partitions in read order.
-    pub(super) fn partitions(&self) -> impl Iterator<Item = (Seq, &TopicKey, FetchPartition)> {
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = (Seq, &TopicKey, FetchPartition)> {
         self.order.iter().map(|(seq, part)| (*seq, &*part.topic, part.req))
     }
 
     /// Records a partition's result and returns whether the response must include it. A partition
     /// with records moves to the end of the read order.
-    pub(super) fn record_result(&mut self, seq: Seq, read: &FetchedPartition) -> bool {
+    pub(crate) fn record_result(&mut self, seq: Seq, read: &FetchedPartition) -> bool {
         let Some(part) = self.order.get_mut(&seq) else { return true };
         let has_records = read.records.iter().any(|records| !records.is_empty());
-        let has_error = read.error_code != codes::NONE || read.diverging_epoch != EpochEnd::UNKNOWN;
+        let has_error = read.error_code != NO_ERROR || read.diverging_epoch != EpochEnd::UNKNOWN;
         let redirects = read.preferred_read_replica >= 0;
         let aborted = read.aborted_transactions.as_ref().is_some_and(|aborted| !aborted.is_empty());
         let offsets = (read.high_watermark, read.last_stable_offset, read.log_start_offset);

@@ -6,8 +6,8 @@ use kafka_protocol::{
 };
 use millpond_kafka::CurrentLeader;
 
-const NOT_FOUND: Option<i16> = Some(codes::FETCH_SESSION_ID_NOT_FOUND);
-const WRONG_EPOCH: Option<i16> = Some(codes::INVALID_FETCH_SESSION_EPOCH);
+const NOT_FOUND: Option<i16> = Some(FETCH_SESSION_ID_NOT_FOUND);
+const WRONG_EPOCH: Option<i16> = Some(INVALID_FETCH_SESSION_EPOCH);
 
 /// Builds a request for a session id and epoch, with fetch offsets and forgotten partitions.
 fn fetch_request(
@@ -40,7 +40,7 @@ fn fetch_request(
 fn read(bytes: usize, end: i64) -> FetchedPartition {
     FetchedPartition {
         partition_index: 0,
-        error_code: codes::NONE,
+        error_code: NO_ERROR,
         high_watermark: end,
         last_stable_offset: end,
         log_start_offset: 0,

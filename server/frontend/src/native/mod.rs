@@ -1,0 +1,14 @@
+//! Handlers of the native protocol, which Millpond's own client and the other nodes use.
+//!
+//! - [`dispatch`](mod@dispatch): runs in the reader; handles Hello, Login, Ping and Produce
+//! - [`requests`]: runs in the writer; executes or forwards all other requests
+//! - [`metadata`]: topics and endpoints
+//! - [`permissions`]: the ACLs that each request requires
+
+mod dispatch;
+mod metadata;
+mod permissions;
+mod requests;
+
+pub(crate) use dispatch::{Flow, dispatch, refusal};
+pub(crate) use requests::{Reply, estimate_memory, execute};

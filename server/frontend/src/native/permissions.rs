@@ -1,0 +1,184 @@
+//! The permissions that each native request requires.
+
+use crate::{
+    Frontend,
+    authorization::{is_node, is_secret},
+    conn::Conn,
+};
+use bytes::Bytes;
+use millpond_metadata::{
+    catalog::META,
+    security::acl::{CLUSTER, Operation, ResourceType},
+};
+use millpond_runtime::Rt;
+use millpond_wire::messages::{
+    AlterTopic, Code, CommitOffsets, CreateTopic, DeleteGroup, DeleteRecords, DeleteTopic,
+    DescribeGroup, Failure, Fetch, FetchOffsets, GroupHeartbeat, Kind, ListOffsets,
+};
+use prost::Message;
+use std::collections::BTreeSet;
+
+/// Rejects a native fetch of the catalog topic, even if ACLs are not enforced.
+pub(super) fn check_fetch<R: Rt>(conn: &Conn<R>, request: &Fetch) -> Result<(), Failure> {
+    let is_secret = request
+        .partitions
+        .iter()
+        .any(|partition| is_secret(conn, Operation::Read, &partition.topic));
+    if is_secret { Err(forbidden(Operation::Read, ResourceType::Topic, META)) } else { Ok(()) }
+}
+
+fn forbidden(operation: Operation, resource: ResourceType, name: &str) -> Failure {
+    let name: String = name.chars().take(250).collect();
+    let message = format!(
+        "this client is not authorized for `{}` on {} `{name}`",
+        operation.name(),
+        resource.name()
+    );
+    Failure::new(
+        Code::Forbidden,
+        message,
+        "add an ACL that allows it (kafka-acls.sh), or connect as another user",
+    )
+}
+
+/// Authorizes a native request as a whole. Listings filter their results instead. The match is
+/// exhaustive, so every new kind must state its permissions.
+pub(super) fn check<R: Rt>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+    kind: Kind,
+    meta: &Bytes,
+) -> Result<(), Failure> {
+    use Operation::{
+        Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs,
+        IdempotentWrite, Read,
+    };
+    use ResourceType::{Cluster, Group, Topic};
+    if !frontend.core.config.security.authorize || is_node(conn) {
+        return Ok(());
+    }
+    let needs = |operation: Operation, resource: ResourceType, name: &str| {
+        if frontend.may(conn, operation, resource, name) {
+            Ok(())
+        } else {
+            Err(forbidden(operation, resource, name))
+        }
+    };
+    let cluster = |operation| needs(operation, Cluster, CLUSTER);
+    match kind {
+        // The first two filter or flag unauthorized entries. Produce is checked by `check_produce`.
+        Kind::Metadata
+        | Kind::ListGroups
+        | Kind::Hello
+        | Kind::Login
+        | Kind::Ping
+        | Kind::Unknown
+        | Kind::Produce => Ok(()),
+        Kind::CreateTopic => {
+            let CreateTopic { name, .. } = read(meta)?;
+            if frontend.may_create(conn, &name) {
+                Ok(())
+            } else {
+                Err(forbidden(Create, Topic, &name))
+            }
+        }
+        Kind::AlterTopic => {
+            let AlterTopic { name, settings, partitions, replication, placements } = read(meta)?;
+            if !settings.is_empty() {
+                needs(AlterConfigs, Topic, &name)?;
+            }
+            let elsewhere = replication != 0 || !placements.is_empty();
+            if elsewhere {
+                cluster(Alter)?;
+            }
+            if partitions != 0 || (settings.is_empty() && !elsewhere) {
+                needs(Alter, Topic, &name)
+            } else {
+                Ok(())
+            }
+        }
+        Kind::DeleteTopic => {
+            read(meta).and_then(|DeleteTopic { name, .. }| needs(Delete, Topic, &name))
+        }
+        Kind::Fetch => {
+            let Fetch { partitions, .. } = read(meta)?;
+            each(partitions.iter().map(|p| &*p.topic), |topic| needs(Read, Topic, topic))
+        }
+        Kind::ListOffsets => {
+            let ListOffsets { partitions, .. } = read(meta)?;
+            each(partitions.iter().map(|p| &*p.topic), |topic| needs(Describe, Topic, topic))
+        }
+        Kind::DeleteRecords => {
+            read(meta).and_then(|DeleteRecords { topic, .. }| needs(Delete, Topic, &topic))
+        }
+        Kind::InitProducer if frontend.may_write_somewhere(conn) => Ok(()),
+        Kind::InitProducer => cluster(IdempotentWrite),
+        Kind::GroupHeartbeat => {
+            let GroupHeartbeat { group, .. } = read(meta)?;
+            needs(Read, Group, &group)
+        }
+        Kind::CommitOffsets => {
+            let CommitOffsets { group, offsets: positions, .. } = read(meta)?;
+            needs(Read, Group, &group)?;
+            each(positions.iter().map(|p| &*p.topic), |topic| needs(Read, Topic, topic))
+        }
+        Kind::FetchOffsets => {
+            let FetchOffsets { group, partitions } = read(meta)?;
+            needs(Describe, Group, &group)?;
+            each(partitions.iter().map(|p| &*p.topic), |topic| needs(Describe, Topic, topic))
+        }
+        Kind::DescribeGroup => {
+            read(meta).and_then(|DescribeGroup { group, .. }| needs(Describe, Group, &group))
+        }
+        Kind::DeleteGroup => {
+            read(meta).and_then(|DeleteGroup { group, .. }| needs(Delete, Group, &group))
+        }
+        Kind::AlterQuota => cluster(AlterConfigs),
+        Kind::ListQuotas => cluster(DescribeConfigs),
+        Kind::AlterUser | Kind::AlterAcls | Kind::AlterNode | Kind::Rebalance => cluster(Alter),
+        Kind::ListUsers | Kind::DescribeCluster | Kind::NodeReport => cluster(Describe),
+        Kind::Join
+        | Kind::Moved
+        | Kind::Leads
+        | Kind::Starts
+        | Kind::JoinTransaction
+        | Kind::EndTransaction
+        | Kind::DisownTransaction
+        | Kind::WhoLeads => cluster(ClusterAction),
+    }
+}
+
+/// Checks each distinct topic once.
+fn each<'a>(
+    topics: impl Iterator<Item = &'a str>,
+    needs: impl Fn(&str) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    topics.collect::<BTreeSet<_>>().into_iter().try_for_each(needs)
+}
+
+fn read<M: Message + Default>(meta: &Bytes) -> Result<M, Failure> {
+    M::decode(meta.clone()).map_err(|error| {
+        Failure::new(
+            Code::BadRequest,
+            format!("the message does not parse: {error}"),
+            "update the client",
+        )
+    })
+}
+
+/// Whether all of these topics may be written to.
+pub(super) fn check_produce<'a, R: Rt>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+    topics: impl Iterator<Item = &'a str>,
+) -> Result<(), Failure> {
+    let denied = frontend.denied(conn, Operation::Write, topics);
+    denied
+        .first()
+        .map_or(Ok(()), |topic| Err(forbidden(Operation::Write, ResourceType::Topic, topic)))
+}
+
+/// Builds the failure for a topic that the client may not describe.
+pub(super) fn hidden(topic: &str) -> Failure {
+    forbidden(Operation::Describe, ResourceType::Topic, topic)
+}
