@@ -2,11 +2,15 @@
 
 use super::steps::{Action, Step, frame};
 use bytes::{Buf, Bytes, BytesMut};
-use millpond_kafka::versions::{
-    self, API_VERSIONS, FETCH, JOIN_GROUP, METADATA, PRODUCE, SYNC_GROUP,
+use millpond_kafka::{
+    Api,
+    versions::{self, API_VERSIONS, FETCH, METADATA, PRODUCE},
 };
 use millpond_runtime::{Conn, ConnRead, ConnWrite, Rt, SchedulingClass, rt::timeout, sim::SimRt};
 use std::{cell::RefCell, collections::VecDeque, net::SocketAddr, rc::Rc, time::Duration};
+
+const JOIN_GROUP: Api = Api::named("JoinGroup");
+const SYNC_GROUP: Api = Api::named("SyncGroup");
 
 /// Send timeout. After it, the server is assumed to have stopped reading until pending responses
 /// complete.

@@ -208,15 +208,15 @@ async fn execute_deferred<R: Rt>(
                 .push(frontend.core.requests.shrink_to_response(request_permit, out.small.len()));
         }
         DeferredRequest::Kafka(request) => {
-            let (kind, estimate, waits) = (
-                RequestKind::Kafka(request.api),
+            let (kind, estimate, is_cancellable) = (
+                kafka::request_kind(request.api),
                 kafka::estimate_memory(frontend, conn, &request),
-                kafka::waits(&request),
+                kafka::is_cancellable(&request),
             );
             let mut request_permit =
                 unless_killed(conn, frontend.core.requests.take(estimate)).await?;
             let work = Box::pin(kafka::execute(frontend, conn, *request, &mut request_permit));
-            let reply = if waits { unless_killed(conn, work).await? } else { work.await };
+            let reply = if is_cancellable { unless_killed(conn, work).await? } else { work.await };
             drop(permit);
             conn.finish_deferred();
             out.completed.push((kind, began));
@@ -277,7 +277,7 @@ fn put_ready<R: Rt>(frontend: &Frontend<R>, response: PendingResponse<R>, out: &
                     encode(frontend, &results)
                         .iter()
                         .for_each(|piece| out.small.extend_from_slice(piece));
-                    RequestKind::Kafka(&versions::PRODUCE)
+                    kafka::request_kind(&versions::PRODUCE)
                 }
             };
             out.memory.extend(permit);

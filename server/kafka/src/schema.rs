@@ -6,6 +6,7 @@
 mod table;
 
 use crate::WireError;
+pub(crate) use table::SCHEMAS;
 
 /// Schema of one request type.
 #[derive(Debug)]
@@ -160,8 +161,7 @@ impl Kind {
 impl Schema {
     /// The schema of a request, and whether this version of it is flexible.
     pub(crate) fn of(key: i16, version: i16) -> Result<(&'static Self, bool), WireError> {
-        let this =
-            table::SCHEMAS.iter().find(|schema| schema.key == key).ok_or(WireError::Api { key })?;
+        let this = SCHEMAS.iter().find(|schema| schema.key == key).ok_or(WireError::Api { key })?;
         let Self { name, min, max, flexible, .. } = *this;
         if !(min..=max).contains(&version) {
             return Err(WireError::Version { name, version, min, max });
@@ -169,6 +169,3 @@ impl Schema {
         Ok((this, version >= flexible))
     }
 }
-
-#[cfg(test)]
-pub(crate) use table::SCHEMAS;

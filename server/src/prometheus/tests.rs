@@ -134,7 +134,9 @@ fn every_kind_and_code_has_a_counter() {
     let kinds: Vec<Kind> = (0..1_000).filter_map(|n| Kind::try_from(n).ok()).collect();
     let codes: Vec<Code> = (0..1_000).filter_map(|n| Code::try_from(n).ok()).collect();
     kinds.iter().for_each(|kind| snapshot.count_request(*kind, 1));
-    versions::ALL.iter().for_each(|api| snapshot.count_request(RequestKind::Kafka(api), 1));
+    versions::ALL.iter().for_each(|api| {
+        snapshot.count_request(RequestKind::Kafka { key: api.key as u16, name: api.name }, 1)
+    });
     assert_eq!(snapshot.requests.seen().count(), kinds.len() + versions::ALL.len());
     codes.iter().for_each(|code| snapshot.count_error(*code));
     assert!(kinds.len() > 20 && codes.len() > 20);

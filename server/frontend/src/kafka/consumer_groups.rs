@@ -24,7 +24,7 @@ use kafka_protocol::messages::{
 use millpond_coordinator::consumer::{
     ConsumerHeartbeat, ConsumerHeartbeatResponse, Described, DescribedMember, Parts, Slot, by_topic,
 };
-use millpond_kafka::{Request, TopicId, WireError, metadata::OPERATIONS_UNKNOWN, versions};
+use millpond_kafka::{Request, TopicId, WireError, metadata::OPERATIONS_UNKNOWN};
 use millpond_metadata::security::acl::{Operation, ResourceType};
 use millpond_runtime::Rt;
 use std::{collections::BTreeSet, rc::Rc};
@@ -35,13 +35,14 @@ const MEMBER_TYPE: i8 = 1;
 /// Estimated memory per assigned partition, decoded plus encoded, in bytes.
 const SLOT_BYTES: usize = 24;
 
-/// Estimates the memory of a response, in bytes. An assignment may cover all partitions of the
-/// largest group.
-pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
-    if request.api.key == versions::CONSUMER_GROUP_HEARTBEAT.key {
-        return frontend.core.largest_group_here().min(frontend.core.catalog.borrow().partitions())
-            * SLOT_BYTES;
-    }
+/// Estimates the memory of a heartbeat response, in bytes. An assignment may cover all
+/// partitions of the largest group.
+pub(super) fn estimate_heartbeat_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+    frontend.core.largest_group_here().min(frontend.core.catalog.borrow().partitions()) * SLOT_BYTES
+}
+
+/// Estimates the memory of a ConsumerGroupDescribe response, in bytes.
+pub(super) fn estimate_describe_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
     group_admin::estimate_groups_memory(
         frontend,
         decoded::<ConsumerGroupDescribeRequest>(request).map_or(0, |req| req.group_ids.len()),

@@ -156,7 +156,7 @@ pub(super) async fn execute<R: Rt>(
         Ok(Plan::Incremental(session)) => (Some(session), false),
         Err(error_code) => {
             let response = FetchResponse { error_code, ..FetchResponse::default() };
-            return Ok(Reply::small(response.frame(version, correlation_id)));
+            return Ok(Reply::from(response.frame(version, correlation_id)));
         }
     };
     let wanted = session.as_ref().map_or_else(

@@ -18,9 +18,7 @@ use kafka_protocol::messages::{
     list_groups_response::ListedGroup,
 };
 use millpond_coordinator::classic::{Described, DescribedMember};
-use millpond_kafka::{
-    Request, StrBytes, WireError, consumer, metadata::OPERATIONS_UNKNOWN, versions,
-};
+use millpond_kafka::{Request, StrBytes, WireError, consumer, metadata::OPERATIONS_UNKNOWN};
 use millpond_metadata::security::acl::{Operation, ResourceType};
 use millpond_runtime::Rt;
 use millpond_wire::messages::{
@@ -42,13 +40,13 @@ pub(super) fn state(ours: &str) -> &'static str {
     }
 }
 
-/// Estimates the memory of a response, in bytes. Any requested group may be the largest, and a
-/// listing has all groups.
-pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
-    let core = &frontend.core;
-    if request.api.key == versions::LIST_GROUPS.key {
-        return core.groups_here() * core.cores() * GROUP_BYTES;
-    }
+/// Estimates the memory of a ListGroups response, in bytes.
+pub(super) fn estimate_list_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+    frontend.core.groups_here() * frontend.core.cores() * GROUP_BYTES
+}
+
+/// Estimates the memory of a DescribeGroups response, in bytes. Any group may be the largest.
+pub(super) fn estimate_describe_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
     let req = decoded::<DescribeGroupsRequest>(request).map_or(0, |req| req.groups.len());
     estimate_groups_memory(frontend, req)
 }

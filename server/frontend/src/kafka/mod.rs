@@ -9,6 +9,8 @@
 //! closes the connection. So does a malformed request or an unadvertised API version, except that
 //! ApiVersions responds with the supported versions (KIP-511).
 //!
+//! - [`apis`]: the table of served APIs; start here. [`row`] expands it
+//! - [`api_versions`]: version negotiation
 //! - [`codes`]: error codes
 //! - [`topic_ref`]: topics referenced by name or id
 //! - [`leaders`]: leader hints
@@ -24,6 +26,8 @@
 //! - [`limits`]: per-request limits
 
 mod acls;
+mod api_versions;
+mod apis;
 mod codes;
 mod committed_offsets;
 mod consumer_groups;
@@ -43,6 +47,7 @@ mod partitions;
 mod produce;
 mod quotas;
 mod replicas;
+mod row;
 mod sasl;
 mod settings;
 mod telemetry;
@@ -57,13 +62,9 @@ use crate::{
     limits::CLIENT_ID_BYTES_MAX,
     receive_buffer::ReceiveBuffer,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kafka_protocol::protocol::{Decodable, Encodable};
-use millpond_kafka::{
-    Api, Request, ResponseBody as _, StrBytes, WireError,
-    api_versions::{ApiVersionsRequest, ApiVersionsResponse},
-    frame, guard, versions,
-};
+use millpond_kafka::{Api, Request, StrBytes, WireError, frame, guard};
 use millpond_node::{
     budget::{MemoryPermit, RequestPermit},
     metrics::RequestKind,
@@ -71,61 +72,6 @@ use millpond_node::{
 use millpond_runtime::{Nanos, Rt};
 use std::rc::Rc;
 
-/// The advertised and supported APIs.
-const APIS: &[Api] = &[
-    versions::PRODUCE,
-    versions::FETCH,
-    versions::LIST_OFFSETS,
-    versions::METADATA,
-    versions::OFFSET_COMMIT,
-    versions::OFFSET_FETCH,
-    versions::FIND_COORDINATOR,
-    versions::JOIN_GROUP,
-    versions::HEARTBEAT,
-    versions::LEAVE_GROUP,
-    versions::SYNC_GROUP,
-    versions::DESCRIBE_GROUPS,
-    versions::LIST_GROUPS,
-    versions::SASL_HANDSHAKE,
-    versions::API_VERSIONS,
-    versions::CREATE_TOPICS,
-    versions::DELETE_TOPICS,
-    versions::DELETE_RECORDS,
-    versions::INIT_PRODUCER_ID,
-    versions::OFFSET_FOR_LEADER_EPOCH,
-    versions::ADD_PARTITIONS_TO_TXN,
-    versions::ADD_OFFSETS_TO_TXN,
-    versions::END_TXN,
-    versions::WRITE_TXN_MARKERS,
-    versions::TXN_OFFSET_COMMIT,
-    versions::DESCRIBE_ACLS,
-    versions::CREATE_ACLS,
-    versions::DELETE_ACLS,
-    versions::DESCRIBE_CONFIGS,
-    versions::ALTER_CONFIGS,
-    versions::DESCRIBE_LOG_DIRS,
-    versions::SASL_AUTHENTICATE,
-    versions::CREATE_PARTITIONS,
-    versions::DELETE_GROUPS,
-    versions::ELECT_LEADERS,
-    versions::INCREMENTAL_ALTER_CONFIGS,
-    versions::ALTER_PARTITION_REASSIGNMENTS,
-    versions::LIST_PARTITION_REASSIGNMENTS,
-    versions::OFFSET_DELETE,
-    versions::DESCRIBE_CLIENT_QUOTAS,
-    versions::ALTER_CLIENT_QUOTAS,
-    versions::DESCRIBE_USER_SCRAM_CREDENTIALS,
-    versions::ALTER_USER_SCRAM_CREDENTIALS,
-    versions::DESCRIBE_CLUSTER,
-    versions::DESCRIBE_PRODUCERS,
-    versions::DESCRIBE_TRANSACTIONS,
-    versions::LIST_TRANSACTIONS,
-    versions::CONSUMER_GROUP_HEARTBEAT,
-    versions::CONSUMER_GROUP_DESCRIBE,
-    versions::GET_TELEMETRY_SUBSCRIPTIONS,
-    versions::LIST_CONFIG_RESOURCES,
-    versions::DESCRIBE_TOPIC_PARTITIONS,
-];
 /// Minimum request size, in bytes, excluding the length prefix: a header without a client id.
 pub(crate) const REQUEST_BYTES_MIN: u32 = 8;
 
@@ -167,26 +113,21 @@ pub(crate) struct Reply {
     pub(crate) returned_early: bool,
 }
 
-impl Reply {
-    fn small(pieces: Vec<Bytes>) -> Self {
+impl From<Vec<Bytes>> for Reply {
+    /// Wraps a frame that holds no records.
+    fn from(pieces: Vec<Bytes>) -> Self {
         Self { pieces, memory: None, record_bytes: 0, returned_early: false }
     }
 }
 
 /// Whether an API has this number.
 pub(crate) fn is_known(key: u8) -> bool {
-    versions::api(i16::from(key)).is_ok()
+    apis::find(i16::from(key)).is_some()
 }
 
 /// Whether a request can wait long and is safe to cancel.
-pub(crate) fn waits(request: &Request) -> bool {
-    [
-        versions::FETCH.key,
-        versions::JOIN_GROUP.key,
-        versions::SYNC_GROUP.key,
-        versions::SASL_AUTHENTICATE.key,
-    ]
-    .contains(&request.api.key)
+pub(crate) fn is_cancellable(request: &Request) -> bool {
+    apis::find(request.api.key).is_some_and(|row| row.is_cancellable)
 }
 
 /// Copies a string into a response.
@@ -217,29 +158,17 @@ pub(crate) async fn dispatch_frame<R: Rt>(
     let request = Request::read(frame)?;
     conn.handshake_done.set(true);
     set_client_id(conn, request.header.client_id.as_deref().unwrap_or_default());
-    if !APIS.iter().any(|api| api.key == request.api.key) {
-        return Err(Closed::Unadvertised(request.api.name));
+    let row = apis::find(request.api.key).ok_or(Closed::Unadvertised(request.api.name))?;
+    let request = Request { api: &row.api, ..request };
+    let version = request.header.version;
+    if row.needs_served_version {
+        row.api.check(version)?;
     }
-    let (version, correlation_id) = (request.header.version, request.header.correlation_id);
-    if request.api.key == versions::API_VERSIONS.key {
-        let response = if request.api.check(version).is_err() {
-            ApiVersionsResponse::unsupported(correlation_id)
-        } else {
-            let req = ApiVersionsRequest::read(request.body, version)?;
-            let (name, of) = (&*req.client_software_name, &*req.client_software_version);
-            tracing::debug!(peer = %conn.peer, client = &*conn.client(), software = name, version = of, "Kafka client connected");
-            transactions::with_features(ApiVersionsResponse::new(APIS), name, of)
-                .frame(version, correlation_id)
-        };
-        queue_response(conn, request.api, now, &response);
-        return Ok(true);
+    if row.needs_login && frontend.needs_authentication(conn) {
+        return Err(Closed::Unauthenticated(row.api.name));
     }
-    request.api.check(version)?;
-    if frontend.needs_authentication(conn) && !sasl::is_login(&request) {
-        return Err(Closed::Unauthenticated(request.api.name));
-    }
-    if request.api.key == versions::PRODUCE.key {
-        return produce::handle(frontend, conn, request, now).await.map(|()| true);
+    if row.is_immediate {
+        return apis::handle_immediate(frontend, conn, request, now).await.map(|()| true);
     }
     let named = |error| Closed::Request { name: request.api.name, version, error };
     limits::check(frontend, &request).map_err(named)?;
@@ -260,15 +189,9 @@ pub(crate) async fn dispatch_frame<R: Rt>(
     Ok(true)
 }
 
-/// Queues an encoded response.
-fn queue_response<R: Rt>(conn: &Conn<R>, api: &'static Api, began: Nanos, pieces: &[Bytes]) {
-    let mut frame = BytesMut::new();
-    pieces.iter().for_each(|piece| frame.extend_from_slice(piece));
-    conn.push(PendingResponse::Ready {
-        kind: RequestKind::Kafka(api),
-        began,
-        frame: frame.freeze(),
-    });
+/// Returns the label under which metrics count requests of this API.
+pub(crate) fn request_kind(api: &Api) -> RequestKind {
+    RequestKind::Kafka { key: api.key as u16, name: api.name }
 }
 
 /// Stores the client id, which every request carries, for quotas and metrics.
@@ -285,48 +208,7 @@ pub(crate) fn estimate_memory<R: Rt>(
     conn: &Conn<R>,
     request: &Request,
 ) -> usize {
-    let more = match request.api.key {
-        key if key == versions::FETCH.key => fetch::estimate_memory(conn, request),
-        key if key == versions::METADATA.key => metadata::estimate_memory(frontend, request),
-        key if key == versions::OFFSET_FETCH.key => {
-            committed_offsets::estimate_memory(frontend, request)
-        }
-        key if key == versions::DESCRIBE_GROUPS.key || key == versions::LIST_GROUPS.key => {
-            group_admin::estimate_memory(frontend, request)
-        }
-        key if key == versions::CONSUMER_GROUP_HEARTBEAT.key
-            || key == versions::CONSUMER_GROUP_DESCRIBE.key =>
-        {
-            consumer_groups::estimate_memory(frontend, request)
-        }
-        key if key == versions::DESCRIBE_CONFIGS.key => settings::estimate_memory(request),
-        key if key == versions::CREATE_TOPICS.key => topics::estimate_memory(request),
-        key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => quotas::estimate_memory(frontend),
-        key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => {
-            users::estimate_memory(frontend)
-        }
-        key if key == versions::DESCRIBE_ACLS.key || key == versions::DELETE_ACLS.key => {
-            acls::estimate_memory(frontend)
-        }
-        key if key == versions::DESCRIBE_PRODUCERS.key
-            || key == versions::LIST_TRANSACTIONS.key =>
-        {
-            transactions::estimate_memory(frontend, request)
-        }
-        key if [
-            versions::DESCRIBE_LOG_DIRS.key,
-            versions::ELECT_LEADERS.key,
-            versions::LIST_CONFIG_RESOURCES.key,
-            versions::LIST_PARTITION_REASSIGNMENTS.key,
-            versions::DESCRIBE_TOPIC_PARTITIONS.key,
-        ]
-        .contains(&key) =>
-        {
-            replicas::estimate_memory(frontend)
-        }
-        _ => 0,
-    };
-    limits::estimate_memory(request) + more
+    limits::estimate_memory(request) + apis::estimate_memory(frontend, conn, request)
 }
 
 /// Executes a request. Returns `None` if the connection must be closed.
@@ -342,145 +224,11 @@ pub(crate) async fn execute<R: Rt>(
         return None;
     }
     let name = request.api.name;
-    let reply = if request.api.key == versions::FETCH.key {
-        fetch::execute(frontend, conn, request, request_permit).await
-    } else {
-        execute_small(frontend, conn, &request, request_permit).await.map(Reply::small)
-    };
-    match reply {
+    match apis::handle_deferred(frontend, conn, request, request_permit).await {
         Ok(reply) => Some(reply),
         Err(error) => {
             tracing::info!(peer = %conn.peer, client = &*conn.client(), request = name, %error, "closing connection: malformed request");
             None
         }
-    }
-}
-
-/// Executes a request whose response has no records and returns the response frame.
-async fn execute_small<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
-    request: &Request,
-    request_permit: &mut RequestPermit,
-) -> Result<Vec<Bytes>, WireError> {
-    match request.api.key {
-        key if key == versions::METADATA.key => metadata::execute(frontend, conn, request).await,
-        key if key == versions::SASL_HANDSHAKE.key => sasl::handshake(conn, request),
-        key if key == versions::SASL_AUTHENTICATE.key => {
-            sasl::authenticate(frontend, conn, request).await
-        }
-        key if key == versions::LIST_OFFSETS.key => offsets::list(frontend, conn, request).await,
-        key if key == versions::OFFSET_FOR_LEADER_EPOCH.key => {
-            epochs::ends(frontend, conn, request).await
-        }
-        key if key == versions::FIND_COORDINATOR.key => groups::find(frontend, conn, request),
-        key if key == versions::JOIN_GROUP.key => {
-            groups::join(frontend, conn, request, request_permit).await
-        }
-        key if key == versions::SYNC_GROUP.key => {
-            groups::sync(frontend, conn, request, request_permit).await
-        }
-        key if key == versions::HEARTBEAT.key => groups::heartbeat(frontend, conn, request).await,
-        key if key == versions::LEAVE_GROUP.key => groups::leave(frontend, conn, request).await,
-        key if key == versions::CONSUMER_GROUP_HEARTBEAT.key => {
-            consumer_groups::heartbeat(frontend, conn, request).await
-        }
-        key if key == versions::CONSUMER_GROUP_DESCRIBE.key => {
-            consumer_groups::describe(frontend, conn, request).await
-        }
-        key if key == versions::OFFSET_COMMIT.key => {
-            committed_offsets::commit(frontend, conn, request).await
-        }
-        key if key == versions::OFFSET_FETCH.key => {
-            committed_offsets::fetch(frontend, conn, request).await
-        }
-        key if key == versions::OFFSET_DELETE.key => {
-            committed_offsets::delete(frontend, conn, request).await
-        }
-        key if key == versions::DESCRIBE_GROUPS.key => {
-            group_admin::describe(frontend, conn, request).await
-        }
-        key if key == versions::LIST_GROUPS.key => group_admin::list(frontend, conn, request).await,
-        key if key == versions::DELETE_GROUPS.key => {
-            group_admin::delete(frontend, conn, request).await
-        }
-        key if key == versions::INIT_PRODUCER_ID.key => {
-            transactions::init(frontend, conn, request).await
-        }
-        key if key == versions::ADD_PARTITIONS_TO_TXN.key => {
-            transactions::add_partitions(frontend, conn, request).await
-        }
-        key if key == versions::ADD_OFFSETS_TO_TXN.key => {
-            transactions::add_offsets(frontend, conn, request).await
-        }
-        key if key == versions::END_TXN.key => transactions::end(frontend, conn, request).await,
-        key if key == versions::WRITE_TXN_MARKERS.key => {
-            transactions::write_markers(frontend, conn, request).await
-        }
-        key if key == versions::TXN_OFFSET_COMMIT.key => {
-            transactions::commit_offsets(frontend, conn, request).await
-        }
-        key if key == versions::DESCRIBE_PRODUCERS.key => {
-            transactions::describe_producers(frontend, conn, request).await
-        }
-        key if key == versions::DESCRIBE_TRANSACTIONS.key => {
-            transactions::describe(frontend, conn, request).await
-        }
-        key if key == versions::LIST_TRANSACTIONS.key => {
-            transactions::list(frontend, conn, request).await
-        }
-        key if key == versions::CREATE_TOPICS.key => topics::create(frontend, conn, request).await,
-        key if key == versions::DESCRIBE_CONFIGS.key => {
-            settings::describe(frontend, conn, request).await
-        }
-        key if key == versions::INCREMENTAL_ALTER_CONFIGS.key => {
-            settings::alter(frontend, conn, request).await
-        }
-        key if key == versions::ALTER_CONFIGS.key => {
-            settings::alter_all(frontend, conn, request).await
-        }
-        key if key == versions::CREATE_PARTITIONS.key => {
-            partitions::create(frontend, conn, request).await
-        }
-        key if key == versions::DELETE_RECORDS.key => {
-            settings::delete_records(frontend, conn, request).await
-        }
-        key if key == versions::DESCRIBE_CLUSTER.key => settings::cluster(frontend, conn, request),
-        key if key == versions::DELETE_TOPICS.key => topics::delete(frontend, conn, request).await,
-        key if key == versions::GET_TELEMETRY_SUBSCRIPTIONS.key => {
-            telemetry::subscriptions(frontend, request)
-        }
-        key if key == versions::LIST_CONFIG_RESOURCES.key => {
-            settings::list(frontend, conn, request).await
-        }
-        key if key == versions::DESCRIBE_TOPIC_PARTITIONS.key => {
-            replicas::describe(frontend, conn, request).await
-        }
-        key if key == versions::ALTER_PARTITION_REASSIGNMENTS.key => {
-            replicas::reassign(frontend, conn, request).await
-        }
-        key if key == versions::LIST_PARTITION_REASSIGNMENTS.key => {
-            replicas::reassignments(frontend, conn, request).await
-        }
-        key if key == versions::ELECT_LEADERS.key => replicas::elect(frontend, conn, request).await,
-        key if key == versions::DESCRIBE_LOG_DIRS.key => {
-            replicas::log_dirs(frontend, conn, request).await
-        }
-        key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => {
-            quotas::describe(frontend, conn, request).await
-        }
-        key if key == versions::ALTER_CLIENT_QUOTAS.key => {
-            quotas::alter(frontend, conn, request).await
-        }
-        key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => {
-            users::describe(frontend, conn, request).await
-        }
-        key if key == versions::ALTER_USER_SCRAM_CREDENTIALS.key => {
-            users::alter(frontend, conn, request).await
-        }
-        key if key == versions::DESCRIBE_ACLS.key => acls::describe(frontend, conn, request).await,
-        key if key == versions::CREATE_ACLS.key => acls::create(frontend, conn, request).await,
-        key if key == versions::DELETE_ACLS.key => acls::delete(frontend, conn, request).await,
-        key => Err(WireError::Api { key }),
     }
 }

@@ -11,14 +11,9 @@ use bytes::Bytes;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
-use millpond_kafka::{Request, StrBytes, WireError, versions};
+use millpond_kafka::{Request, StrBytes, WireError};
 use millpond_runtime::Rt;
 use std::rc::Rc;
-
-/// Whether the request is part of authentication, and so allowed before it completes.
-pub(super) fn is_login(request: &Request) -> bool {
-    [versions::SASL_HANDSHAKE.key, versions::SASL_AUTHENTICATE.key].contains(&request.api.key)
-}
 
 /// Handles SaslHandshake, which selects the mechanism.
 pub(super) fn handshake<R: Rt>(conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {

@@ -41,7 +41,6 @@ use millpond_kafka::{
     Request, Table, WireError,
     api_versions::{ApiVersionsResponse, Feature},
     produce::{ProducePartition, ProduceRequest},
-    versions,
 };
 use millpond_log::ProducerView;
 use millpond_metadata::security::acl::{Operation, ResourceType};
@@ -96,11 +95,13 @@ pub(super) fn with_features<'a>(
     }
 }
 
-/// Estimates the memory of a response, in bytes.
-pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
-    if request.api.key == versions::LIST_TRANSACTIONS.key {
-        return frontend.core.groups_here() * frontend.core.cores() * TRANSACTION_BYTES;
-    }
+/// Estimates the memory of a ListTransactions response, in bytes.
+pub(super) fn estimate_list_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+    frontend.core.groups_here() * frontend.core.cores() * TRANSACTION_BYTES
+}
+
+/// Estimates the memory of a DescribeProducers response, in bytes.
+pub(super) fn estimate_producers_memory(request: &Request) -> usize {
     let partitions = decoded::<DescribeProducersRequest>(request)
         .map_or(0, |req| req.topics.iter().map(|t| t.partition_indexes.len()).sum());
     partitions * COMMITTED_OFFSET_BYTES

@@ -50,10 +50,10 @@ fn cases() -> Vec<Case> {
         JoinGroupRequest HeartbeatRequest LeaveGroupRequest SyncGroupRequest DescribeGroupsRequest ListGroupsRequest SaslHandshakeRequest
         ApiVersionsRequest CreateTopicsRequest DeleteTopicsRequest DeleteRecordsRequest InitProducerIdRequest OffsetForLeaderEpochRequest
         AddPartitionsToTxnRequest AddOffsetsToTxnRequest EndTxnRequest WriteTxnMarkersRequest TxnOffsetCommitRequest DescribeAclsRequest
-        CreateAclsRequest DeleteAclsRequest DescribeConfigsRequest AlterConfigsRequest AlterReplicaLogDirsRequest DescribeLogDirsRequest
+        CreateAclsRequest DeleteAclsRequest DescribeConfigsRequest AlterConfigsRequest DescribeLogDirsRequest
         SaslAuthenticateRequest CreatePartitionsRequest DeleteGroupsRequest ElectLeadersRequest IncrementalAlterConfigsRequest
         AlterPartitionReassignmentsRequest ListPartitionReassignmentsRequest OffsetDeleteRequest DescribeClientQuotasRequest
-        AlterClientQuotasRequest DescribeUserScramCredentialsRequest AlterUserScramCredentialsRequest UpdateFeaturesRequest
+        AlterClientQuotasRequest DescribeUserScramCredentialsRequest AlterUserScramCredentialsRequest
         DescribeClusterRequest DescribeProducersRequest DescribeTransactionsRequest ListTransactionsRequest
         ConsumerGroupHeartbeatRequest ConsumerGroupDescribeRequest GetTelemetrySubscriptionsRequest ListConfigResourcesRequest DescribeTopicPartitionsRequest
     }
@@ -483,16 +483,16 @@ fn unknown_api_and_version_are_reported() {
 #[test]
 fn generated_responses_are_framed() {
     let heartbeat = messages::HeartbeatResponse::default().with_error_code(27);
-    for version in versions::HEARTBEAT.min..=versions::HEARTBEAT.max {
-        let pieces =
-            encode_response(&versions::HEARTBEAT, version, 9, &heartbeat).expect("a version of it");
+    let api = Api::named("Heartbeat");
+    for version in api.min..=api.max {
+        let pieces = encode_response(&api, version, 9, &heartbeat).expect("a version of it");
         let frame = strip_length(Bytes::from(pieces.concat()));
-        let header = versions::HEARTBEAT.response_header(version) as usize;
+        let header = api.response_header(version) as usize;
         assert_eq!(frame[..4], 9_i32.to_be_bytes());
         assert_eq!(frame.slice(4 + header..), reference_encode(&heartbeat, version));
     }
     assert!(matches!(
-        encode_response(&versions::HEARTBEAT, 5, 9, &heartbeat),
+        encode_response(&api, 5, 9, &heartbeat),
         Err(WireError::Encode { name: "Heartbeat", version: 5, .. })
     ));
 }

@@ -1,24 +1,10 @@
 //! Latencies of requests, by protocol and kind.
 
 use super::Latency;
-use millpond_kafka::{Api, versions};
 use millpond_wire::messages::Kind;
 
 /// Number of request kinds in the native protocol, including [`Kind::Unknown`].
 const NATIVE: usize = Kind::Login as usize + 1;
-/// One more than the largest key of an API of Kafka's protocol.
-const KAFKA: usize = keys_end(versions::ALL);
-
-const fn keys_end(apis: &[Api]) -> usize {
-    let (mut end, mut n) = (0, 0);
-    while n < apis.len() {
-        if apis[n].key as usize >= end {
-            end = apis[n].key as usize + 1;
-        }
-        n += 1;
-    }
-    end
-}
 
 /// Request type in either protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +12,12 @@ pub enum RequestKind {
     /// In the native protocol.
     Native(Kind),
     /// In Kafka's protocol.
-    Kafka(&'static Api),
+    Kafka {
+        /// The API key.
+        key: u16,
+        /// The API's name, which labels its metrics.
+        name: &'static str,
+    },
 }
 
 impl From<Kind> for RequestKind {
@@ -39,15 +30,13 @@ impl From<Kind> for RequestKind {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Requests {
     native: Box<[Latency; NATIVE]>,
-    kafka: Box<[Latency; KAFKA]>,
+    /// Name and latency by API key, up to the largest key seen.
+    kafka: Vec<(&'static str, Latency)>,
 }
 
 impl Default for Requests {
     fn default() -> Self {
-        Self {
-            native: Box::new([Latency::default(); NATIVE]),
-            kafka: Box::new([Latency::default(); KAFKA]),
-        }
+        Self { native: Box::new([Latency::default(); NATIVE]), kafka: Vec::new() }
     }
 }
 
@@ -56,7 +45,15 @@ impl Requests {
     pub fn observe(&mut self, kind: RequestKind, ns: u64) {
         match kind {
             RequestKind::Native(kind) => self.native[kind as usize].observe(ns),
-            RequestKind::Kafka(api) => self.kafka[api.key as usize].observe(ns),
+            RequestKind::Kafka { key, name } => {
+                let key = usize::from(key);
+                if key >= self.kafka.len() {
+                    self.kafka.resize(key + 1, Default::default());
+                }
+                let (label, latency) = &mut self.kafka[key];
+                *label = name;
+                latency.observe(ns);
+            }
         }
     }
 
@@ -66,9 +63,7 @@ impl Requests {
             let kind = Kind::try_from(number).ok()?;
             Some(("native", format!("{kind:?}"), latency))
         });
-        let kafka = (0..).zip(&*self.kafka).filter_map(|(key, latency)| {
-            Some(("kafka", versions::api(key).ok()?.name.to_owned(), latency))
-        });
+        let kafka = self.kafka.iter().map(|(name, latency)| ("kafka", (*name).to_owned(), latency));
         native.chain(kafka).filter(|(.., latency)| latency.count() > 0)
     }
 }
