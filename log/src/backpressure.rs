@@ -1,52 +1,75 @@
-//! Backpressure: producers wait in FIFO order while the log has no capacity.
-//!
-//! Without the ordering, a connection that always has a batch ready would take the freed capacity
-//! first and starve the others until they are rejected.
+//! Backpressure: the limits that reject an append, and waiting until the log has capacity.
 
-use crate::{log::Log, log_dir::LogDir};
-use millpond_runtime::{Nanos, Rt, rt::timeout};
-use std::{cell::Cell, time::Duration};
-use tokio::sync::Mutex;
+use crate::{
+    error::{LogError, Result},
+    log::Log,
+};
+use millpond_runtime::{Rt, rt::timeout};
+use std::time::Duration;
 
 /// Interval at which a waiting producer checks for a full disk, which ends the wait.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// Queue of producers waiting for capacity in one log.
-#[derive(Default)]
-pub(crate) struct CapacityQueue {
-    turn: Mutex<()>,
-    waiting: Cell<usize>,
-    /// Last time a waiting producer was admitted.
-    last_admitted: Cell<Nanos>,
-}
-
-/// Guard that counts one waiting producer.
-struct Waiting<'a>(&'a CapacityQueue);
-
-impl<'a> Waiting<'a> {
-    fn new(queue: &'a CapacityQueue) -> Self {
-        queue.waiting.set(queue.waiting.get() + 1);
-        Self(queue)
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.set(self.0.waiting.get() - 1);
-    }
-}
-
-impl<R: Rt> LogDir<R> {
-    fn is_disk_full(&self) -> bool {
-        self.journal.state.borrow().disk_low.is_some()
-    }
-}
-
 impl<R: Rt> Log<R> {
+    /// Fails if a batch of `len` bytes would exceed a limit; the error names the limit.
+    pub fn admit(&self, len: usize) -> Result<()> {
+        let config = self.log_dir.config();
+        let max = config.entry_bytes_max();
+        if len > max {
+            return Err(LogError::BadBatch {
+                what: format!("{len} bytes exceed the journal's limit of {max}"),
+            });
+        }
+        let used = self.log_dir.groups.borrow().unflushed_bytes();
+        let state = self.log_dir.journal.state.borrow();
+        if let Some(why) = &state.stopped {
+            return Err(LogError::Stopped { why: why.clone() });
+        }
+        if state.closing {
+            return Err(LogError::Stopped { why: "closing".into() });
+        }
+        if let Some(free) = state.disk_low {
+            return Err(LogError::DiskFull {
+                dir: self.log_dir.dir.clone(),
+                free,
+                reserve: config.disk_reserve_bytes,
+            });
+        }
+        if used + len > config.tail_bytes_max {
+            return Err(LogError::Full {
+                what: "tail",
+                used: used as u64,
+                bound: config.tail_bytes_max as u64,
+            });
+        }
+        if state.unsynced_bytes > config.unsynced_bytes_max {
+            let (used, bound) = (state.unsynced_bytes as u64, config.unsynced_bytes_max as u64);
+            return Err(LogError::Full { what: "disk write queue", used, bound });
+        }
+        Ok(())
+    }
+
+    /// Whether the log can accept another batch.
+    #[must_use]
+    pub fn has_capacity(&self) -> bool {
+        self.log_dir.has_capacity()
+    }
+
+    /// Whether the log can accept another batch after `entries` more entries totalling `bytes`.
+    #[must_use]
+    pub fn has_capacity_after(&self, entries: usize, bytes: usize) -> bool {
+        self.log_dir.has_capacity_after(entries, bytes)
+    }
+
+    /// Waits until the log has capacity or the journal stops.
+    pub async fn wait_for_capacity(&self) {
+        self.log_dir.wait_for_capacity().await;
+    }
+
     /// Whether a producer may append without waiting: the log has capacity and the queue is empty.
     #[must_use]
     pub fn admits(&self) -> bool {
-        self.log_dir.producers.waiting.get() == 0 && self.log_dir.has_capacity()
+        self.log_dir.capacity_queue.is_empty() && self.log_dir.has_capacity()
     }
 
     /// Waits in FIFO order for capacity. The caller must append before awaiting anything else.
@@ -55,12 +78,11 @@ impl<R: Rt> Log<R> {
     /// or the log stops; the append then reports the cause. No producer times out while the log
     /// makes progress.
     pub async fn wait_turn(&self, stall_timeout: Duration) {
-        let (log_dir, queue) = (&self.log_dir, &self.log_dir.producers);
+        let (log_dir, queue) = (&self.log_dir, &self.log_dir.capacity_queue);
         let began = log_dir.rt.mono();
-        let _waiting = Waiting::new(queue);
-        let _turn = queue.turn.lock().await;
+        let _head = queue.wait_for_head().await;
         while !log_dir.has_capacity() && !log_dir.is_disk_full() && !log_dir.stopping() {
-            let until = began.max(queue.last_admitted.get()) + stall_timeout.as_nanos() as u64;
+            let until = began.max(queue.last_admitted()) + stall_timeout.as_nanos() as u64;
             let left = Duration::from_nanos(until.saturating_sub(log_dir.rt.mono()));
             if left.is_zero() {
                 return;
@@ -69,7 +91,7 @@ impl<R: Rt> Log<R> {
             let _ = timeout(&log_dir.rt, left.min(CHECK_EVERY), log_dir.wait_for_capacity()).await;
         }
         if log_dir.has_capacity() {
-            queue.last_admitted.set(log_dir.rt.mono());
+            queue.record_admission(log_dir.rt.mono());
         }
     }
 }

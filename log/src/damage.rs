@@ -5,11 +5,8 @@
 //! read, flushed to or compacted, and the journal keeps the unflushed entries. A higher layer
 //! eventually drops the group and rebuilds it from the other replicas.
 
-use crate::{
-    error::{LogError, Result},
-    log::Log,
-};
-use millpond_runtime::{GroupId, Rt};
+use crate::error::{LogError, Result};
+use millpond_runtime::GroupId;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +16,7 @@ use std::{
 #[derive(Default)]
 pub(crate) struct DamageTracker {
     known: RefCell<BTreeMap<GroupId, String>>,
-    /// Damaged groups not yet returned by `take_damaged`.
+    /// Damaged groups not yet returned by `take_unreported`.
     unreported: RefCell<BTreeSet<GroupId>>,
     suspects: RefCell<BTreeSet<GroupId>>,
 }
@@ -56,6 +53,17 @@ impl DamageTracker {
         }
     }
 
+    /// Returns the groups marked as damaged since the last call, each with a description.
+    pub(crate) fn take_unreported(&self) -> Vec<(GroupId, String)> {
+        let groups = self.unreported.take();
+        groups.into_iter().filter_map(|group| Some((group, self.of(group)?))).collect()
+    }
+
+    /// Returns the groups marked as suspect since the last call.
+    pub(crate) fn take_suspects(&self) -> Vec<GroupId> {
+        self.suspects.take().into_iter().collect()
+    }
+
     /// Removes the state of a dropped group.
     pub(crate) fn forget(&self, group: GroupId) {
         self.known.borrow_mut().remove(&group);
@@ -68,50 +76,4 @@ impl DamageTracker {
 /// may have been changed or deleted concurrently.
 pub(crate) fn is_permanent(error: &LogError) -> bool {
     error.is_damage() || matches!(error, LogError::Io(error) if error.is_not_found())
-}
-
-impl<R: Rt> Log<R> {
-    /// Returns the known damage to a group's segments. Segments of a damaged group are no longer
-    /// read.
-    #[must_use]
-    pub fn damaged(&self, group: GroupId) -> Option<String> {
-        self.log_dir.store.damage.of(group)
-    }
-
-    /// Returns the replicas found damaged since the last call, each with a description.
-    #[must_use]
-    pub fn take_damaged(&self) -> Vec<(GroupId, String)> {
-        let damage = &self.log_dir.store.damage;
-        let news = std::mem::take(&mut *damage.unreported.borrow_mut());
-        news.into_iter().filter_map(|group| Some((group, damage.of(group)?))).collect()
-    }
-
-    /// Returns the replicas with suspected corruption since the last call. Confirm with
-    /// [`Log::verify`].
-    #[must_use]
-    pub fn take_suspects(&self) -> Vec<GroupId> {
-        std::mem::take(&mut *self.log_dir.store.damage.suspects.borrow_mut()).into_iter().collect()
-    }
-
-    /// Records damage that [`Log::verify`] found in a replica's segments.
-    pub fn note_damage(&self, group: GroupId, error: &LogError) {
-        if self.is_replica(group) {
-            self.log_dir.store.damage.mark_damaged(group, error);
-        }
-    }
-
-    /// Passes a read result through, marking a replica as suspect if the error indicates
-    /// corruption.
-    pub(crate) fn record_read_error<T>(&self, group: GroupId, read: Result<T>) -> Result<T> {
-        read.map_err(|error| {
-            if !error.is_damage() || !self.is_replica(group) {
-                return error;
-            }
-            self.log_dir.store.damage.suspect(group);
-            match error {
-                LogError::Damaged { .. } => error,
-                error => LogError::Damaged { group, what: error.to_string() },
-            }
-        })
-    }
 }

@@ -225,4 +225,57 @@ impl LogError {
             _ => false,
         }
     }
+
+    /// Whether the error is caused by a lack of disk space.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            Self::DiskFull { .. } => true,
+            Self::Io(error) => error.is_disk_full(),
+            _ => false,
+        }
+    }
+}
+
+/// An error decoding journal data.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FormatError {
+    /// Wrong magic: the position is unwritten or corrupt.
+    #[error("bad magic: expected {expected:?}, found {found:?}")]
+    Magic {
+        /// The expected magic.
+        expected: [u8; 4],
+        /// The bytes found.
+        found: [u8; 4],
+    },
+    /// A version that this build cannot read.
+    #[error("format version {found}, this build reads {supported}")]
+    Version {
+        /// The version found.
+        found: u32,
+        /// The version that this build reads.
+        supported: u32,
+    },
+    /// A checksum does not match.
+    #[error("crc of the {what} is {computed:08x}, recorded {recorded:08x}")]
+    Crc {
+        /// What the checksum covers.
+        what: &'static str,
+        /// Checksum of the bytes read.
+        computed: u32,
+        /// Stored checksum.
+        recorded: u32,
+    },
+    /// A length or field is invalid.
+    #[error("{what}")]
+    Invalid {
+        /// Description of the invalid value.
+        what: String,
+    },
+}
+
+impl From<millpond_runtime::codec::UnexpectedEof> for FormatError {
+    fn from(short: millpond_runtime::codec::UnexpectedEof) -> Self {
+        Self::Invalid { what: short.to_string() }
+    }
 }

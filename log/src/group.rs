@@ -10,10 +10,11 @@ use crate::{
     config::GroupConfig,
     deadlines::NEVER,
     entry::{Entry, EntryKind},
-    journal::format::{Flushed, FormatError},
+    error::FormatError,
     producers::Producers,
     replica::{HardState, Replica, Truncation},
     tail::{MemoryDelta, Tail, TailEntry},
+    types::Flushed,
 };
 use bytes::Bytes;
 use millpond_batch::{Header, Marker, scan::batch_max_timestamp};
@@ -21,6 +22,12 @@ use millpond_runtime::{GroupId, Index, Offset, Term};
 
 /// Term of all entries of an unreplicated group, which holds no elections.
 pub const TERM: Term = Term(1);
+
+/// Converts a term to a Kafka leader epoch, saturating at `i32::MAX`.
+#[must_use]
+pub fn epoch_of(term: Term) -> i32 {
+    i32::try_from(term.0).unwrap_or(i32::MAX)
+}
 
 /// In-memory state of one group's log.
 #[derive(Debug)]

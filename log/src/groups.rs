@@ -8,7 +8,11 @@
 use crate::{
     deadlines::{Deadlines, NEVER},
     group::Group,
-    journal::batch::Touched,
+    journal::{
+        batch::Touched,
+        checkpoint::encode_group,
+        format::{FrameHead, FrameKind},
+    },
     replica::Truncation,
     retention,
     segment::compact::seal_after_ms,
@@ -19,6 +23,9 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
 };
+
+/// A producer's bytes in a checkpoint, at most.
+const PRODUCER_BYTES: usize = 115;
 
 /// All groups of a log directory, with their memory use, pinned journal files and deadlines.
 #[derive(Debug, Default)]
@@ -400,6 +407,38 @@ impl Groups {
         self.groups.get(&id).map_or_else(Vec::new, |g| {
             g.tail.range(g.flushed.index, g.durable_index().min(upto), bytes_max).cloned().collect()
         })
+    }
+
+    /// Expires the longest-idle producers of all groups until the rest fit in `bytes_max`. Keeps
+    /// clients from growing the checkpoint until it fills a journal file.
+    pub(crate) fn bound_producers(&mut self, now_ms: i64, bytes_max: usize) {
+        let ids = self.ids();
+        let mut idle_ms = 24 * 3600 * 1000;
+        while self.iter().map(|g| g.producers.len()).sum::<usize>() * PRODUCER_BYTES > bytes_max
+            && idle_ms > 0
+        {
+            idle_ms /= 2;
+            for id in &ids {
+                if let Some(group) = self.get_mut(*id) {
+                    group.producers.expire(now_ms, idle_ms);
+                }
+            }
+        }
+    }
+
+    /// Encodes the current state of all groups as checkpoint frames.
+    pub(crate) fn checkpoint(&self) -> Vec<(FrameHead, Vec<u8>)> {
+        let mut frames = Vec::with_capacity(self.len() + 1);
+        for group in self.ids().into_iter().filter_map(|id| self.get(id)) {
+            let mut out = Vec::new();
+            encode_group(group, &mut out);
+            frames.push((FrameHead::control(FrameKind::CheckpointGroup, group.id), out));
+        }
+        frames.push((
+            FrameHead::control(FrameKind::CheckpointEnd, GroupId(0)),
+            (self.len() as u64).to_le_bytes().to_vec(),
+        ));
+        frames
     }
 
     fn account(&mut self, moved: MemoryDelta) {

@@ -4,15 +4,18 @@
 //! possible.
 
 use crate::{
-    journal::checkpoint::decode_group,
-    journal::format::{
-        COMMIT_HEADER_BYTES, CommitHeader, FILE_MAGIC, FIRST_COMMIT, FileHeader, Flushed, Frame,
-        FrameKind, Frames,
+    journal::{
+        checkpoint::decode_group,
+        format::{
+            COMMIT_HEADER_BYTES, CommitHeader, FILE_MAGIC, FIRST_COMMIT, FileHeader, Frame,
+            FrameKind, Frames,
+        },
+        sector::{self, disk_offset},
+        walk::{Fault, read_body},
     },
-    journal::sector::{self, disk_offset},
-    journal::walk::{Fault, read_body},
     replica::{HardState, Members, Truncation},
     segment,
+    types::Flushed,
 };
 use millpond_batch::Header;
 use millpond_runtime::{codec::Reader, limits::BLOCK_BYTES};

@@ -18,15 +18,15 @@
 //! - `batch`: assembling a commit
 //! - `commit_delay`: waiting for more appends
 //! - [`mod@file`]: file names and lifecycle
-//! - `writer`: group commit
+//! - `writer`: writing and syncing a commit
 //! - `prepare`: preallocating and recycling files
 //! - [`replay`]: rebuilding groups from frames
 //! - [`recovery`]: reading the journal at startup
-//! - `waiters`: tasks waiting for a sync
+//! - `synced`, `waiters`: tasks waiting for a sync
 
 pub(crate) mod batch;
 pub mod checkpoint;
-pub(crate) mod commit_delay;
+mod commit_delay;
 pub mod file;
 pub mod format;
 pub(crate) mod layout;
@@ -34,7 +34,8 @@ pub(crate) mod prepare;
 pub mod recovery;
 pub mod replay;
 pub mod sector;
-pub(crate) mod waiters;
+mod synced;
+mod waiters;
 pub mod walk;
 pub(crate) mod writer;
 
@@ -50,6 +51,7 @@ use file::JournalFile;
 use format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FrameHead, commit_disk_len};
 use layout::{Class, Fit, Layout};
 use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
+use recovery::RecoveredJournal;
 use sector::{Seal, Stamps};
 use std::{
     cell::RefCell,
@@ -128,6 +130,50 @@ pub(crate) struct State<R: Rt> {
 }
 
 impl<R: Rt> State<R> {
+    /// Returns the state that continues a recovered journal.
+    fn new(found: RecoveredJournal<R>, stamps: Stamps) -> Self {
+        let live: VecDeque<Live<R>> = found
+            .live
+            .into_iter()
+            .map(|(file, checkpointed)| Live { file, checkpointed })
+            .collect();
+        let header = live.back().map(|live| live.file.header);
+        let last_seq = found
+            .prepared
+            .last()
+            .map(|f| f.header.file_seq)
+            .or(header.map(|h| h.file_seq))
+            .unwrap_or(0);
+        Self {
+            open: None,
+            sealed: VecDeque::new(),
+            file_seq: header.map_or(0, |h| h.file_seq),
+            position: found.position,
+            file_len: header.map_or(FIRST_COMMIT, |h| h.file_len),
+            live,
+            prepared: found.prepared.into(),
+            spares: found.spares,
+            next_file_seq: last_seq + 1,
+            commit_seq: found.chain.next_seq,
+            prev_crc: found.chain.prev_crc.unwrap_or(0),
+            stamps,
+            last_lsn: Lsn(0),
+            synced_lsn: Lsn(0),
+            batch_no: 0,
+            unsynced_bytes: 0,
+            checkpoint_bytes: 0,
+            capacity_hint: 0,
+            waiters: Waiters::default(),
+            commit_delay: CommitDelay::default(),
+            mark_wanted: true,
+            marked: false,
+            closing: false,
+            stopped: None,
+            disk_low: None,
+            stats: LogStats::default(),
+        }
+    }
+
     /// Journal files in all.
     pub(crate) fn files(&self) -> usize {
         self.live.len() + self.prepared.len() + self.spares.len()
@@ -221,6 +267,29 @@ impl<R: Rt> State<R> {
 }
 
 impl<R: Rt> Journal<R> {
+    /// Continues a recovered journal in `dir`.
+    pub(crate) fn new(
+        dir: PathBuf,
+        config: LogConfig,
+        found: RecoveredJournal<R>,
+        stamps: Stamps,
+    ) -> Self {
+        Self {
+            dir,
+            config,
+            state: RefCell::new(State::new(found, stamps)),
+            work: Notify::new(),
+            files: Notify::new(),
+            idle: Notify::new(),
+            batch_complete: Notify::new(),
+        }
+    }
+
+    /// Returns the LSN of the last frame, synced or not.
+    pub(crate) fn last_lsn(&self) -> Lsn {
+        self.state.borrow().last_lsn
+    }
+
     /// Reserves space for the next frame, with `payload_len` bytes of payload. Changes nothing on
     /// error.
     ///

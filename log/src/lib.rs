@@ -1,13 +1,38 @@
-//! Records on disk: the journal of a core, the segments of a group, recovery, retention,
-//! compaction, replay.
+//! Durable, ordered logs of record batches.
+//!
+//! A [`Log`] is one log directory, owned by one core. It holds many *groups*: a group is the log of
+//! one partition, either unreplicated or a Raft replica. All groups share one write-ahead journal,
+//! so one sync covers the appends of all of them.
+//!
+//! ```text
+//!   append -+-> journal: one per directory, read only by recovery
+//!           |
+//!           +-> tail: per group, in memory --flush--> segments: per group, on disk
+//!                 |                                     |
+//!                 +--------------> read <---------------+
+//! ```
+//!
+//! # Modules
+//!
+//! Each layer uses only itself and the layers after it.
+//!
+//! 1. Startup and background work: [`open`], [`tasks`].
+//! 2. Operations: [`append`], [`read`], [`lookup`], [`trim`], [`flush`], [`lifecycle`],
+//!    [`replication`], [`snapshot`], [`backpressure`], [`verify`], [`rewrite_uncommitted`].
+//! 3. The open directory: the [`log`] handle and the [`log_dir`] behind it, which owns the
+//!    in-memory [`groups`] and the segment [`store`]; the [`retention`] policy.
+//! 4. Files: [`journal`], [`segment`], [`trash`]. [`inspect`] dumps them offline.
+//! 5. State of one [`group`], without I/O: [`tail`], [`producers`], [`replica`].
+//! 6. Shared values: [`types`], [`entry`], [`lsn`], [`clock`], [`config`], [`error`], [`stats`].
 
+mod append;
 mod backpressure;
-mod compaction;
+mod capacity_queue;
+mod clock;
 pub mod config;
 mod damage;
 pub mod deadlines;
 pub mod entry;
-mod epochs;
 pub mod error;
 mod flush;
 pub mod group;
@@ -15,31 +40,41 @@ pub mod groups;
 pub mod inspect;
 mod join_all;
 pub mod journal;
+mod lifecycle;
 pub mod log;
 mod log_dir;
+mod lookup;
 pub mod lsn;
+mod open;
 pub mod producers;
+mod read;
 pub mod replica;
 mod replication;
 mod retention;
 mod rewrite_uncommitted;
 pub mod segment;
 pub mod snapshot;
-mod start;
 pub mod stats;
 mod store;
 pub mod tail;
+mod tasks;
 mod trash;
+mod trim;
+mod types;
+mod verify;
 
+pub use append::Appended;
 pub use config::{GroupConfig, LogConfig};
 pub use entry::{Entry, EntryKind};
-pub use epochs::epoch_of;
 pub use error::LogError;
-pub use group::TERM as UNREPLICATED_TERM;
-pub use log::{Advance, Appended, GroupState, Log, ReadLimits, ReadOut, Recovered, TornTail};
+pub use group::{TERM as UNREPLICATED_TERM, epoch_of};
+pub use journal::recovery::TornTail;
+pub use log::{GroupState, Log};
 pub use lsn::Lsn;
+pub use open::Recovered;
 pub use producers::{Aborted, ProducerView};
 pub use replica::{HardState, Members};
 pub use replication::ReplicaState;
 pub use snapshot::{Manifest, Received, Receiving, Snapshot};
 pub use stats::LogStats;
+pub use types::{Advance, ReadLimits, ReadOut};

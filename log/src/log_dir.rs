@@ -1,26 +1,24 @@
 //! State shared by the tasks of one log directory.
 
 use crate::{
-    backpressure::CapacityQueue,
+    capacity_queue::CapacityQueue,
+    clock::UNKNOWN_MS,
     config::LogConfig,
     error::{LogError, Result},
     groups::Groups,
     journal::{
         Journal,
         batch::AfterSync,
-        format::{Flushed, FrameHead, FrameKind, SegmentMark},
+        format::{FrameHead, FrameKind},
         layout::Class,
     },
-    log::{Advance, Synced, checkpoint},
     lsn::Lsn,
-    retention::UNKNOWN_MS,
     store::Store,
+    types::Advance,
 };
-use bytes::BufMut;
-use millpond_runtime::{GroupId, Offset, Rt, SchedulingClass};
+use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use std::{
     cell::{Cell, RefCell},
-    future::Future,
     path::PathBuf,
     rc::Rc,
     time::Duration,
@@ -45,7 +43,7 @@ pub(crate) struct LogDir<R: Rt> {
     /// Wakes the flusher.
     pub(crate) wake_flusher: Notify,
     capacity: Notify,
-    pub(crate) producers: CapacityQueue,
+    pub(crate) capacity_queue: CapacityQueue,
     callbacks: RefCell<Vec<OnAdvance>>,
     retention_rules: RefCell<Option<Rc<RetentionRules>>>,
     tasks: Cell<usize>,
@@ -70,7 +68,7 @@ impl<R: Rt> LogDir<R> {
             store,
             wake_flusher: Notify::new(),
             capacity: Notify::new(),
-            producers: CapacityQueue::default(),
+            capacity_queue: CapacityQueue::default(),
             callbacks: RefCell::default(),
             retention_rules: RefCell::default(),
             tasks: Cell::new(0),
@@ -210,6 +208,26 @@ impl<R: Rt> LogDir<R> {
         }
     }
 
+    /// Whether the group exists and is a replica.
+    pub(crate) fn is_replica(&self, group: GroupId) -> bool {
+        self.groups.borrow().get(group).is_some_and(|g| g.replica.is_some())
+    }
+
+    /// Passes a read result through, marking a replica as suspect if the error indicates
+    /// corruption.
+    pub(crate) fn record_read_error<T>(&self, group: GroupId, read: Result<T>) -> Result<T> {
+        read.map_err(|error| {
+            if !error.is_damage() || !self.is_replica(group) {
+                return error;
+            }
+            self.store.damage.suspect(group);
+            match error {
+                LogError::Damaged { .. } => error,
+                error => LogError::Damaged { group, what: error.to_string() },
+            }
+        })
+    }
+
     /// Appends a control frame to the journal.
     pub(crate) fn put_control(
         &self,
@@ -233,87 +251,8 @@ impl<R: Rt> LogDir<R> {
         if self.journal.state.borrow().closing {
             return Err(LogError::Stopped { why: "closing".into() });
         }
-        self.journal.reserve(payload.len(), class, || checkpoint(self))?;
+        self.journal.reserve(payload.len(), class, || self.groups.borrow().checkpoint())?;
         Ok(self.journal.put(&head, payload, then))
-    }
-
-    /// See [`crate::Log::trim`].
-    pub(crate) fn trim(&self, group: GroupId, before: Offset, class: Class) -> Result<Lsn> {
-        let (before, flushed) = {
-            let groups = self.groups.borrow();
-            let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-            let before = before.min(g.high_watermark());
-            match g.trimmed(before) {
-                Some(flushed) => (before, flushed),
-                None => return Ok(self.journal.state.borrow().last_lsn),
-            }
-        };
-        let mut payload = Vec::with_capacity(64);
-        payload.put_u64_le(before.0);
-        flushed.encode(&mut payload);
-        let lsn = self.put_control(
-            class,
-            FrameKind::Trim,
-            group,
-            &payload,
-            Some(AfterSync::Trimmed(group, before)),
-        )?;
-        if let Some(g) = self.groups.borrow_mut().get_mut(group) {
-            g.apply_trim(before, flushed).expect("both offsets were taken from the group just now");
-        }
-        self.store.trimmed(group, before, lsn);
-        Ok(lsn)
-    }
-
-    /// Records in the journal that entries are in synced segments. Returns false if the group was
-    /// dropped or trimmed past them.
-    pub(crate) fn record_flush(&self, group: GroupId, flushed: Flushed) -> Result<bool> {
-        if self.groups.borrow().get(group).is_none_or(|g| flushed.index <= g.flushed.index) {
-            return Ok(false);
-        }
-        let mut payload = Vec::with_capacity(64);
-        flushed.encode(&mut payload);
-        let segment = flushed.segment.map_or(flushed.next_offset, |s| s.base_offset);
-        self.put_control(
-            Class::Reclaim,
-            FrameKind::Flushed,
-            group,
-            &payload,
-            Some(AfterSync::Flushed(group, flushed.index, segment)),
-        )?;
-        if let Some(g) = self.groups.borrow_mut().get_mut(group) {
-            g.apply_flushed(flushed)
-                .expect("the flushed entries were taken from the group's own tail");
-        }
-        Ok(true)
-    }
-
-    /// Records in the journal that an empty segment starts at the flush position `before`. Returns
-    /// `None` if a trim has changed that position.
-    pub(crate) fn record_roll(
-        &self,
-        group: GroupId,
-        before: Flushed,
-        segment: SegmentMark,
-    ) -> Result<Option<Lsn>> {
-        if self.groups.borrow().get(group).is_none_or(|g| g.flushed != before) {
-            return Ok(None);
-        }
-        let flushed = Flushed { segment: Some(segment), ..before };
-        let mut payload = Vec::with_capacity(64);
-        flushed.encode(&mut payload);
-        let then = AfterSync::Flushed(group, flushed.index, segment.base_offset);
-        let lsn =
-            self.put_control(Class::Reclaim, FrameKind::Flushed, group, &payload, Some(then))?;
-        if let Some(g) = self.groups.borrow_mut().get_mut(group) {
-            g.apply_flushed(flushed).expect("the flush position was just checked");
-        }
-        Ok(Some(lsn))
-    }
-
-    /// Waits until everything up to `lsn` is synced.
-    pub(crate) async fn synced(&self, lsn: Lsn) -> Result<()> {
-        Synced::new(self, lsn).await
     }
 
     /// See [`crate::Log::close`].
@@ -334,6 +273,11 @@ impl<R: Rt> LogDir<R> {
         if !self.stopping() {
             futures_lite::future::or(self.rt.sleep(how_long), closing).await;
         }
+    }
+
+    /// Whether the free space was below the reserve at the last check.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.journal.state.borrow().disk_low.is_some()
     }
 
     /// Refreshes the free disk space. Appends are rejected while it is below the reserve.
@@ -379,17 +323,5 @@ pub(crate) struct Pressure {
 impl Pressure {
     pub(crate) const fn is_any(self) -> bool {
         self.memory || self.files
-    }
-}
-
-impl LogError {
-    /// Whether the error is caused by a lack of disk space.
-    #[must_use]
-    pub fn is_disk_full(&self) -> bool {
-        match self {
-            Self::DiskFull { .. } => true,
-            Self::Io(error) => error.is_disk_full(),
-            _ => false,
-        }
     }
 }

@@ -19,7 +19,10 @@
 //! - No transaction may begin while [`ABORTED_MAX`] aborted ones are retained.
 //! - Above [`PRODUCERS_MAX`], the longest-idle producers are evicted in bulk to amortize the scan.
 
-use crate::{error::LogError, journal::format::FormatError, retention::UNKNOWN_MS};
+use crate::{
+    clock::UNKNOWN_MS,
+    error::{FormatError, LogError},
+};
 use bytes::BufMut;
 use millpond_batch::{Header, Marker};
 use millpond_runtime::{Offset, codec::Reader};

@@ -10,7 +10,7 @@
 //! state) until it commits.
 
 use crate::{
-    journal::format::FormatError,
+    error::FormatError,
     producers::{Producers, State},
 };
 use bytes::{BufMut, Bytes};

@@ -1,25 +1,24 @@
-//! Raft storage API of the log: entries, hard state, membership and commit index.
+//! Raft state of a replica: hard state, membership and commit index. Its entries go through
+//! [`crate::append`] and [`crate::read`].
 //!
 //! Writes become durable in order, so a hard state never survives a crash without the entries
 //! before it. Callers must not acknowledge a write before [`Log::synced`] returns for its LSN.
 
 use crate::{
     config::GroupConfig,
-    entry::{Entry, EntryKind},
     error::{LogError, Result},
     group::Group,
     journal::{
-        batch::AfterSync,
+        checkpoint::config_bytes,
         format::{FrameHead, FrameKind},
         layout::Class,
     },
-    log::{Advance, Log, SEGMENT_TRIES, config_bytes},
+    log::Log,
     lsn::Lsn,
-    producers::check_producer,
     replica::{HardState, MEMBERS_BYTES_MAX, Members, Replica},
+    types::Advance,
 };
 use bytes::Bytes;
-use millpond_batch::Header;
 use millpond_runtime::{GroupId, Index, Offset, Rt, Term};
 
 /// State of a replica as needed by Raft.
@@ -88,7 +87,7 @@ impl<R: Rt> Log<R> {
     /// Whether the group is a replica. False if it is unreplicated or unknown.
     #[must_use]
     pub fn is_replica(&self, group: GroupId) -> bool {
-        self.log_dir.groups.borrow().get(group).is_some_and(|g| g.replica.is_some())
+        self.log_dir.is_replica(group)
     }
 
     /// Returns a replica's Raft state; `None` if the group is unknown or unreplicated.
@@ -133,166 +132,6 @@ impl<R: Rt> Log<R> {
             index if index > g.last_index => None,
             index => g.replica.as_ref()?.terms.of(index),
         }
-    }
-
-    /// Entries from `from` up to `upto` (included), at least one and about `bytes_max` bytes of
-    /// them, if they are in memory.
-    #[must_use]
-    pub fn entries_in_memory(
-        &self,
-        group: GroupId,
-        from: Index,
-        upto: Index,
-        bytes_max: usize,
-    ) -> Option<Vec<Entry>> {
-        let groups = self.log_dir.groups.borrow();
-        let g = groups.get(group)?;
-        g.tail.entry(from)?;
-        let before = Index(from.0.checked_sub(1)?);
-        Some(g.tail.range(before, upto, bytes_max).map(|e| e.entry.clone()).collect())
-    }
-
-    /// Entries from `from` on, at least one and about `bytes_max` bytes of them, from memory or
-    /// from a segment. `None` if they are not here any more: trimmed, or compacted.
-    pub async fn read_entries(
-        &self,
-        group: GroupId,
-        from: Index,
-        bytes_max: usize,
-    ) -> Result<Option<Vec<Entry>>> {
-        let mut tries = SEGMENT_TRIES;
-        loop {
-            if let Some(entries) = self.entries_in_memory(group, from, Index(u64::MAX), bytes_max) {
-                return Ok(Some(entries));
-            }
-            let Some(segments) = self.log_dir.store.get(group)? else { return Ok(None) };
-            match self.record_read_error(group, segments.read_entries(from, bytes_max).await) {
-                // The segment was trimmed or compacted concurrently.
-                Err(LogError::Io(error)) if error.is_not_found() && tries > 0 => tries -= 1,
-                out => return out,
-            }
-        }
-    }
-
-    /// Returns the first index in memory, or the next index if the tail is empty. `None` if the
-    /// group is unknown.
-    #[must_use]
-    pub fn first_in_memory(&self, group: GroupId) -> Option<Index> {
-        let groups = self.log_dir.groups.borrow();
-        let g = groups.get(group)?;
-        Some(g.tail.first_index().unwrap_or(g.last_index.next()))
-    }
-
-    /// Returns the offset of an idempotent batch that is already in the log, committed or not. A
-    /// leader checks this before proposing. Rejects invalid sequences like [`Log::append`].
-    pub fn find_duplicate(
-        &self,
-        group: GroupId,
-        batch: &Header,
-        now_ms: i64,
-    ) -> Result<Option<Offset>> {
-        let groups = self.log_dir.groups.borrow();
-        let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        g.producers.check(batch, self.log_dir.arrival_ms(now_ms), g.config.producer_expiry_ms)
-    }
-
-    /// Appends an entry at its index, first truncating any entries from that index on. These must
-    /// be uncommitted.
-    ///
-    /// A batch must be stamped with the resulting end offset. A Raft entry may use the control
-    /// frame reserve: without it a new leader could commit nothing, and a full log could never
-    /// drain.
-    ///
-    /// # Errors
-    /// [`LogError::Replica`] if the entry is invalid at its index, which is a bug. If the log has
-    /// no capacity, the truncation may still have happened.
-    pub fn append_entry(&self, group: GroupId, entry: Entry, now_ms: i64) -> Result<Lsn> {
-        let header = self.check_entry(group, &entry)?;
-        // Truncate first: the replaced entries may be the only space that can be freed.
-        self.truncate(group, Index(entry.index.0 - 1))?;
-        if entry.kind == EntryKind::Batch {
-            self.admit(entry.payload.len())?;
-        }
-        self.put_entry(group, entry.term, entry.payload, header.as_ref(), now_ms)
-    }
-
-    /// Checks that an entry is valid at its index. Returns the header if it is a batch.
-    fn check_entry(&self, group: GroupId, entry: &Entry) -> Result<Option<Header>> {
-        let groups = self.log_dir.groups.borrow();
-        let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        let refuse = |what: String| LogError::Replica {
-            group,
-            what: format!("entry {} in term {}: {what}", entry.index, entry.term),
-        };
-        let Some(replica) = &g.replica else {
-            return Err(refuse("the group is unreplicated".into()));
-        };
-        if entry.index <= replica.committed || entry.index > g.last_index.next() {
-            return Err(refuse(format!(
-                "the log is committed up to {} and ends with {}",
-                replica.committed, g.last_index
-            )));
-        }
-        let before = Index(entry.index.0 - 1);
-        if replica.terms.of(before).is_some_and(|term| term > entry.term) {
-            return Err(refuse(format!(
-                "entry {before} is of term {:?}",
-                replica.terms.of(before)
-            )));
-        }
-        if entry.kind == EntryKind::Raft {
-            return Ok(None);
-        }
-        let header = Header::parse(&entry.payload)
-            .map_err(|e| LogError::BadBatch { what: e.to_string() })?;
-        let end = if before == g.last_index {
-            Some(g.end_offset)
-        } else {
-            replica.truncation(before).map(|truncation| truncation.end_offset)
-        };
-        if header.batch_len != entry.payload.len()
-            || end.map(|end| end.0) != Some(header.base_offset)
-            || entry.base_offset.0 != header.base_offset
-        {
-            return Err(refuse(format!(
-                "a batch at offset {}, where the log ends at {end:?}",
-                header.base_offset
-            )));
-        }
-        check_producer(&header).map_err(|what| LogError::BadBatch { what })?;
-        Ok(Some(header))
-    }
-
-    /// Removes all entries after `index`.
-    fn truncate(&self, group: GroupId, index: Index) -> Result<()> {
-        let log_dir = &self.log_dir;
-        let (truncation, file) = {
-            let groups = log_dir.groups.borrow();
-            let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-            if index >= g.last_index {
-                return Ok(());
-            }
-            let truncation = g
-                .replica
-                .as_ref()
-                .and_then(|replica| replica.truncation(index))
-                .zip(g.tail.needed_file());
-            truncation.ok_or_else(|| LogError::Replica {
-                group,
-                what: format!("entries after {index} cannot be truncated"),
-            })?
-        };
-        let mut payload = Vec::with_capacity(64);
-        truncation.encode(&mut payload);
-        log_dir.put_control(
-            Class::Control,
-            FrameKind::Truncate,
-            group,
-            &payload,
-            Some(AfterSync::Truncated(file)),
-        )?;
-        log_dir.groups.borrow_mut().truncate(group, &truncation, file);
-        Ok(())
     }
 
     /// Records the hard state. Entries up to its commit index must already be appended.

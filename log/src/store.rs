@@ -22,6 +22,9 @@ use std::{
 };
 use tokio::sync::Notify;
 
+/// Retries of a read whose segment file was removed just before it was opened.
+pub(crate) const SEGMENT_TRIES: u32 = 8;
+
 /// The block cache size is the tail's memory limit divided by this.
 const BLOCK_CACHE_DIVISOR: usize = 16;
 

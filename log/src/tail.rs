@@ -9,7 +9,7 @@
 //! entries at the front; truncation removes them at the back. An entry becomes cached once the
 //! journal frame that records its flush is synced.
 
-use crate::{entry::Entry, log::ReadOut, retention::UNKNOWN_MS};
+use crate::{clock::UNKNOWN_MS, entry::Entry, types::ReadOut};
 use bytes::Bytes;
 use millpond_runtime::{Index, Offset};
 use std::collections::VecDeque;

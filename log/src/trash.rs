@@ -11,23 +11,15 @@
 //! only the trash name is removed. After a process crash the renames may be unsynced, so startup
 //! syncs all source directories first.
 
-use crate::{error::Result, log_dir::LogDir};
-use millpond_runtime::{File, Open, Rt, Space, limits::BLOCK_BYTES};
+use crate::error::Result;
+use millpond_runtime::{File, Open, Rt, limits::BLOCK_BYTES};
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, VecDeque},
     path::{Path, PathBuf},
     rc::{Rc, Weak},
-    time::Duration,
 };
 use tokio::sync::Notify;
-
-/// Pause between two truncation steps.
-const PAUSE: Duration = Duration::from_millis(20);
-/// The disk is nearly full if the free space is below its size divided by this.
-const FREE_ONE_IN: u64 = 10;
-/// The disk is also nearly full if the free space is below this multiple of the reserve.
-const FREE_RESERVES: u64 = 4;
 
 /// Queue of files being deleted gradually; one per log directory.
 pub struct Trash<R: Rt> {
@@ -192,37 +184,46 @@ impl<R: Rt> Trash<R> {
         let at = waiting.iter().position(|taken| taken.guard.strong_count() == 0)?;
         waiting.remove(at)
     }
-}
 
-/// Deletes queued files until the log stops. The next startup resumes the rest.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
-    let trash = log_dir.store.cache().trash();
-    if trash.len() > 0
-        && let Err(error) = trash.sync_origins(&log_dir).await
-    {
-        // Do not truncate files whose old names may reappear.
-        tracing::warn!(%error, "directory sync failed; trashed files are kept until the next start");
-        trash.waiting.borrow_mut().retain(|taken| !taken.found_at_startup);
+    /// Returns the trash directory.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
-    while !log_dir.stopping() {
-        let (changed, closing) = (trash.guards.changed.notified(), log_dir.closing.notified());
-        match trash.next() {
-            Some(taken) => {
-                if let Err(error) = trash.delete_gradually(&log_dir, &taken).await {
-                    tracing::warn!(file = %taken.path.display(), %error, "failed to delete a trashed file; it is kept until the next start");
-                }
-            }
-            None if log_dir.stopping() => return,
-            None => futures_lite::future::or(changed, closing).await,
+
+    /// Waits until a file is queued or a guard is dropped.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> {
+        self.guards.changed.notified()
+    }
+
+    /// Makes the files found at startup safe to delete. `root` is the log directory.
+    pub(crate) async fn resume(&self, root: &Path, stopping: impl Fn() -> bool) {
+        if self.len() > 0
+            && let Err(error) = self.sync_origins(root, stopping).await
+        {
+            // Do not truncate files whose old names may reappear.
+            tracing::warn!(%error, "directory sync failed; trashed files are kept until the next start");
+            self.waiting.borrow_mut().retain(|taken| !taken.found_at_startup);
         }
     }
-}
 
-impl<R: Rt> Trash<R> {
+    /// Deletes the next unguarded file, calling `throttle` with the bytes freed by each step.
+    /// Returns false if there is no such file.
+    pub(crate) async fn delete_next(
+        &self,
+        stopping: impl Fn() -> bool,
+        throttle: impl AsyncFn(u64),
+    ) -> bool {
+        let Some(TrashedFile { path, .. }) = self.next() else { return false };
+        if let Err(error) = self.delete_gradually(&path, stopping, throttle).await {
+            tracing::warn!(file = %path.display(), %error, "failed to delete a trashed file; it is kept until the next start");
+        }
+        true
+    }
+
     /// Syncs all directories that files were taken from.
-    async fn sync_origins(&self, log_dir: &LogDir<R>) -> Result<()> {
-        let groups = log_dir.dir.join("groups");
-        let mut dirs = vec![log_dir.dir.join("journal"), groups.clone()];
+    async fn sync_origins(&self, root: &Path, stopping: impl Fn() -> bool) -> Result<()> {
+        let groups = root.join("groups");
+        let mut dirs = vec![root.join("journal"), groups.clone()];
         match self.rt.list(&groups).await {
             Ok(names) => dirs.extend(names.into_iter().map(|name| groups.join(name))),
             Err(error) if error.is_not_found() => {}
@@ -230,7 +231,7 @@ impl<R: Rt> Trash<R> {
         }
         for dir in dirs {
             // Nothing is truncated after a stop, so do not delay shutdown with thousands of syncs.
-            if log_dir.stopping() {
+            if stopping() {
                 break;
             }
             match self.rt.sync_dir(&dir).await {
@@ -253,37 +254,29 @@ impl<R: Rt> Trash<R> {
     }
 
     /// Truncates a file in steps, then removes it.
-    async fn delete_gradually(&self, log_dir: &LogDir<R>, taken: &TrashedFile) -> Result<()> {
-        let path = &taken.path;
+    async fn delete_gradually(
+        &self,
+        path: &Path,
+        stopping: impl Fn() -> bool,
+        throttle: impl AsyncFn(u64),
+    ) -> Result<()> {
         if self.removed_extra_name(path).await? {
             return Ok(());
         }
         let file = self.rt.open(path, Open::ReadWrite).await?;
         let mut left = file.len().await?;
-        while left > self.step && !log_dir.stopping() {
+        while left > self.step && !stopping() {
             left = (left - self.step).next_multiple_of(BLOCK_BYTES as u64);
             file.truncate(left).await?;
             file.sync().await?;
-            self.throttle(log_dir, self.step).await;
+            throttle(self.step).await;
         }
         file.close().await?;
         if left <= self.step {
             self.rt.remove(path).await?;
-            self.throttle(log_dir, left).await;
+            throttle(left).await;
         }
         Ok(())
-    }
-
-    /// Pauses in proportion to the freed `bytes`, unless the disk is nearly full.
-    async fn throttle(&self, log_dir: &LogDir<R>, bytes: u64) {
-        let enough = |space: Space| {
-            space.free
-                >= (space.total / FREE_ONE_IN)
-                    .max(log_dir.config().disk_reserve_bytes.saturating_mul(FREE_RESERVES))
-        };
-        if self.rt.space(&self.dir).await.is_ok_and(enough) {
-            log_dir.sleep_or_close(PAUSE.mul_f64(bytes as f64 / self.step as f64)).await;
-        }
     }
 }
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::journal::format::SegmentMark;
+use crate::types::SegmentMark;
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression};
 

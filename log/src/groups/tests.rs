@@ -221,3 +221,26 @@ fn flush_thresholds_are_staggered() {
         .count();
     assert!(together < 60, "replicas of one group are flushed at once, {together} pairs of 300");
 }
+
+#[test]
+fn producer_state_is_bounded_by_expiring_idle_producers() {
+    use millpond_batch::{Builder, Compression, Producer};
+    let mut groups = Groups::default();
+    groups.insert(Group::new(GroupId(1), GroupConfig::default()));
+    let group = groups.get_mut(GroupId(1)).expect("just inserted");
+    for id in 0..100 {
+        let mut builder = Builder::new(Compression::None, 128);
+        let headers: [(&[u8], Option<&[u8]>); 0] = [];
+        builder.append(0, None, Some(b"v"), &headers);
+        let batch =
+            builder.build(Some(Producer { id, epoch: 0, base_sequence: 0 })).expect("no codec");
+        let header = millpond_batch::check(&batch).expect("just built");
+        group.producers.record(&header, None, Offset(id as u64), id * 60_000);
+    }
+    let now_ms = 100 * 60_000;
+    groups.bound_producers(now_ms, 100 * PRODUCER_BYTES);
+    assert_eq!(groups.get(GroupId(1)).map(|g| g.producers.len()), Some(100));
+    groups.bound_producers(now_ms, 50 * PRODUCER_BYTES);
+    let group = groups.get(GroupId(1)).expect("inserted above");
+    assert!((1..=50).contains(&group.producers.len()), "{} are left", group.producers.len());
+}

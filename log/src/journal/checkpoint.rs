@@ -59,6 +59,13 @@ pub fn encode_config(config: &GroupConfig, out: &mut Vec<u8>) {
     out.put_u32_le(config.min_dirty_millionths);
 }
 
+/// Returns a group's encoded settings.
+pub(crate) fn config_bytes(config: &GroupConfig) -> Vec<u8> {
+    let mut out = Vec::new();
+    encode_config(config, &mut out);
+    out
+}
+
 /// Reads a group's settings.
 pub fn decode_config(r: &mut Reader<'_>) -> Result<GroupConfig, FormatError> {
     let version = r.u8()?;

@@ -37,7 +37,12 @@
 
 use super::sector::{self, Seal};
 use bytes::BufMut;
-use millpond_runtime::{GroupId, Index, Offset, Term, codec::Reader, limits::BLOCK_BYTES};
+use millpond_runtime::{GroupId, Index, Term, codec::Reader, limits::BLOCK_BYTES};
+
+pub use crate::{
+    error::FormatError,
+    types::{Flushed, SegmentMark},
+};
 
 /// The first bytes of a journal file.
 pub const FILE_MAGIC: [u8; 4] = *b"MPJ1";
@@ -71,47 +76,6 @@ pub struct FileHeader {
     pub nonce: u64,
     /// Length of the file, in bytes.
     pub file_len: u64,
-}
-
-/// An error decoding journal data.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FormatError {
-    /// Wrong magic: the position is unwritten or corrupt.
-    #[error("bad magic: expected {expected:?}, found {found:?}")]
-    Magic {
-        /// The expected magic.
-        expected: [u8; 4],
-        /// The bytes found.
-        found: [u8; 4],
-    },
-    /// A version that this build cannot read.
-    #[error("format version {found}, this build reads {VERSION}")]
-    Version {
-        /// The version found.
-        found: u32,
-    },
-    /// A checksum does not match.
-    #[error("crc of the {what} is {computed:08x}, recorded {recorded:08x}")]
-    Crc {
-        /// What the checksum covers.
-        what: &'static str,
-        /// Checksum of the bytes read.
-        computed: u32,
-        /// Stored checksum.
-        recorded: u32,
-    },
-    /// A length or field is invalid.
-    #[error("{what}")]
-    Invalid {
-        /// Description of the invalid value.
-        what: String,
-    },
-}
-
-impl From<millpond_runtime::codec::UnexpectedEof> for FormatError {
-    fn from(short: millpond_runtime::codec::UnexpectedEof) -> Self {
-        Self::Invalid { what: short.to_string() }
-    }
 }
 
 fn invalid<T>(what: impl Into<String>) -> Result<T, FormatError> {
@@ -170,7 +134,7 @@ impl FileHeader {
         let crc = r.u32()?;
         check_crc("file header", &bytes[..60], crc)?;
         if version != VERSION {
-            return Err(FormatError::Version { found: version });
+            return Err(FormatError::Version { found: version, supported: VERSION });
         }
         Ok(header)
     }
@@ -428,60 +392,6 @@ impl<'a> Iterator for Frames<'a> {
             self.at = self.body.len();
         }
         Some(read)
-    }
-}
-
-/// Segment and byte position at which a group's flushed entries end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SegmentMark {
-    /// Base offset in the segment's name.
-    pub base_offset: Offset,
-    /// Generation in the segment's name.
-    pub generation: u32,
-    /// Synced bytes of the segment.
-    pub position: u64,
-}
-
-/// Flush position of a group: the end of the data in its segments.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Flushed {
-    /// The last flushed entry.
-    pub index: Index,
-    /// Its term.
-    pub term: Term,
-    /// The offset after its last record.
-    pub next_offset: Offset,
-    /// The active segment; `None` before the first flush and after everything was trimmed.
-    pub segment: Option<SegmentMark>,
-}
-
-impl Flushed {
-    /// Encodes the flush position.
-    pub fn encode(&self, out: &mut impl BufMut) {
-        out.put_u64_le(self.index.0);
-        out.put_u64_le(self.term.0);
-        out.put_u64_le(self.next_offset.0);
-        out.put_u8(u8::from(self.segment.is_some()));
-        if let Some(segment) = self.segment {
-            out.put_u64_le(segment.base_offset.0);
-            out.put_u32_le(segment.generation);
-            out.put_u64_le(segment.position);
-        }
-    }
-
-    /// Decodes a flush position.
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, FormatError> {
-        let (index, term, next_offset) = (Index(r.u64()?), Term(r.u64()?), Offset(r.u64()?));
-        let segment = match r.u8()? {
-            0 => None,
-            1 => Some(SegmentMark {
-                base_offset: Offset(r.u64()?),
-                generation: r.u32()?,
-                position: r.u64()?,
-            }),
-            other => return invalid(format!("segment flag {other}")),
-        };
-        Ok(Self { index, term, next_offset, segment })
     }
 }
 

@@ -1,29 +1,16 @@
-//! Prepares journal files in advance and recycles the oldest once their contents are no longer
-//! needed.
-//!
-//! Zero-filling a new file costs as much I/O as thousands of commits and is rarely urgent. It is
-//! throttled to a low rate or to the fill rate of the current file, to limit its effect on write
-//! latency. The throttle is lifted when the journal is out of space.
+//! Moves journal files between spare, prepared and live, for [`crate::tasks::journal_files`].
 
 use super::{
     Journal,
     file::{self, JournalFile},
     format::FileHeader,
 };
-use crate::{error::Result, log_dir::LogDir};
-use millpond_runtime::{Nanos, Rt, limits::block_up};
-use std::{rc::Rc, time::Duration};
+use crate::error::Result;
+use millpond_runtime::Rt;
+use std::rc::Rc;
 
 /// Number of prepared files to keep ready.
 const PREPARED_TARGET: usize = 1;
-/// Base zero-fill rate, in bytes per second.
-const FILL_BYTES_PER_SECOND: u64 = 32 << 20;
-/// Zero-filling may exceed the base rate up to this multiple of the bytes in the current file.
-const FILL_AHEAD_FACTOR: u64 = 4;
-/// Interval at which a throttled zero-fill checks whether it has become urgent.
-const FILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Retry delay after a disk-full error.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl<R: Rt> Journal<R> {
     /// Records that a live file's checkpoint is complete and synced.
@@ -39,7 +26,7 @@ impl<R: Rt> Journal<R> {
 
     /// Takes the oldest live file if all its entries are flushed or removed and recovery can start
     /// from a later file.
-    fn take_free(&self, needed: Option<u64>) -> Option<Rc<JournalFile<R>>> {
+    pub(crate) fn take_free(&self, needed: Option<u64>) -> Option<Rc<JournalFile<R>>> {
         let mut state = self.state.borrow_mut();
         let seq = state.live.front()?.file.header.file_seq;
         let base = state.live.iter().rev().find(|live| live.checkpointed)?.file.header.file_seq;
@@ -49,8 +36,27 @@ impl<R: Rt> Journal<R> {
         None
     }
 
+    /// Prepares the next file from a spare one.
+    pub(crate) async fn prepare_next(&self, rt: &R, spare: u64) -> Result<()> {
+        let file_seq = self.state.borrow().next_file_seq;
+        let header = FileHeader {
+            cluster_id: self.config.cluster_id,
+            node_id: self.config.node_id,
+            log_dir: self.config.log_dir,
+            file_seq,
+            nonce: rt.rand(),
+            file_len: self.config.journal_file_bytes,
+        };
+        let file = file::prepare(rt, &self.dir, spare, header).await?;
+        let mut state = self.state.borrow_mut();
+        state.spares.remove(&spare);
+        state.next_file_seq += 1;
+        state.prepared.push_back(Rc::new(file));
+        Ok(())
+    }
+
     /// Whether another file is to be prepared, and where from.
-    fn wanted(&self) -> Want {
+    pub(crate) fn wanted(&self) -> Want {
         let state = self.state.borrow();
         // Allow an extra file when space for control frames runs out; otherwise the journal could
         // never be drained.
@@ -70,114 +76,9 @@ impl<R: Rt> Journal<R> {
     }
 }
 
-enum Want {
+/// Source of the next prepared file. An `extra` file exceeds `journal_files_max`.
+pub(crate) enum Want {
     Nothing,
     Reuse(u64),
     Make { extra: bool },
-}
-
-/// Retires and prepares files until the journal stops.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
-    while !log_dir.stopping() {
-        match step(&log_dir).await {
-            Ok(true) => log_dir.rt.yield_if_needed().await,
-            Ok(false) => log_dir.journal.files.notified().await,
-            Err(error) if error.is_disk_full() => {
-                log_dir.check_disk_space().await;
-                log_dir.rt.sleep(RETRY_AFTER).await;
-            }
-            Err(error) => log_dir.fail(&format!("journal files: {error}")),
-        }
-    }
-}
-
-/// Retires or prepares one file. Returns false if there was nothing to do.
-async fn step<R: Rt>(log_dir: &Rc<LogDir<R>>) -> Result<bool> {
-    let journal = &log_dir.journal;
-    let needed = log_dir.groups.borrow().needed_file();
-    if let Some(free) = journal.take_free(needed) {
-        // The one being freed is no longer counted.
-        let keep = free.header.file_len == journal.config.journal_file_bytes
-            && journal.state.borrow().files() < journal.config.journal_files_max;
-        let seq = file::retire(&log_dir.rt, &journal.dir, free).await?;
-        if keep {
-            journal.state.borrow_mut().spares.insert(seq);
-        } else {
-            // The rename replaced any spare file of the same number left by a disk-full error.
-            journal.state.borrow_mut().spares.remove(&seq);
-            log_dir.store.cache().trash().take_all(&journal.dir, [file::spare_name(seq)]).await?;
-        }
-        return Ok(true);
-    }
-    let spare = match journal.wanted() {
-        Want::Nothing => return Ok(false),
-        Want::Reuse(spare) => {
-            journal.state.borrow_mut().stats.files_recycled += 1;
-            spare
-        }
-        Want::Make { extra } => {
-            let seq = journal.state.borrow().next_file_seq;
-            // The disk reserve may be used to drain the journal.
-            let reserve = if extra { 0 } else { journal.config.disk_reserve_bytes };
-            log_dir.ensure_disk_space(block_up(journal.config.journal_file_bytes), reserve).await?;
-            let began = log_dir.rt.mono();
-            let pace = async |made| throttle_fill(log_dir, began, made).await;
-            file::make_spare(
-                &log_dir.rt,
-                &journal.dir,
-                seq,
-                journal.config.journal_file_bytes,
-                pace,
-            )
-            .await?;
-            let mut state = journal.state.borrow_mut();
-            state.spares.insert(seq);
-            state.stats.files_made += 1;
-            state.stats.files_extra += u64::from(extra);
-            seq
-        }
-    };
-    prepare_next(log_dir, spare).await?;
-    Ok(true)
-}
-
-/// Waits until the zero-fill started at `began`, with `made` bytes written, is within its rate
-/// limit.
-async fn throttle_fill<R: Rt>(log_dir: &LogDir<R>, began: Nanos, made: u64) {
-    loop {
-        let (passed, written) =
-            (log_dir.rt.mono() - began, log_dir.journal.state.borrow().position);
-        let due = u128::from(made) * 1_000_000_000 / u128::from(FILL_BYTES_PER_SECOND);
-        let due = Nanos::try_from(due).unwrap_or(Nanos::MAX);
-        if due <= passed
-            || made <= written.saturating_mul(FILL_AHEAD_FACTOR)
-            || !log_dir.journal.has_capacity_after(0, 0)
-            || log_dir.stopping()
-        {
-            return;
-        }
-        log_dir.sleep_or_close(Duration::from_nanos(due - passed).min(FILL_POLL_INTERVAL)).await;
-    }
-}
-
-/// Prepares the next file from a spare one.
-pub(crate) async fn prepare_next<R: Rt>(log_dir: &Rc<LogDir<R>>, spare: u64) -> Result<()> {
-    let journal = &log_dir.journal;
-    let file_seq = journal.state.borrow().next_file_seq;
-    let header = FileHeader {
-        cluster_id: journal.config.cluster_id,
-        node_id: journal.config.node_id,
-        log_dir: journal.config.log_dir,
-        file_seq,
-        nonce: log_dir.rt.rand(),
-        file_len: journal.config.journal_file_bytes,
-    };
-    let file = file::prepare(&log_dir.rt, &journal.dir, spare, header).await?;
-    let mut state = journal.state.borrow_mut();
-    state.spares.remove(&spare);
-    state.next_file_seq += 1;
-    state.prepared.push_back(Rc::new(file));
-    drop(state);
-    log_dir.capacity_changed();
-    Ok(())
 }

@@ -23,13 +23,28 @@ use super::{
 use crate::{
     config::LogConfig,
     error::{LogError, Result},
-    log::TornTail,
 };
 use millpond_runtime::{File, IoBuf, Open, Rt, limits::BLOCK_BYTES};
-use std::{collections::BTreeSet, ops::Range, path::Path, rc::Rc};
+use std::{
+    collections::BTreeSet,
+    ops::Range,
+    path::{Path, PathBuf},
+    rc::Rc,
+};
 
 /// Bytes read at once while walking and scanning.
 const WINDOW_BYTES: usize = 1 << 20;
+
+/// A journal commit whose sync never completed. Nothing in it was acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TornTail {
+    /// The journal file.
+    pub file: PathBuf,
+    /// Byte position of the commit.
+    pub position: u64,
+    /// Its length, in bytes, as far as known.
+    pub len: u64,
+}
 
 /// Result of journal recovery.
 pub struct RecoveredJournal<R: Rt> {

@@ -9,11 +9,11 @@ use super::{
     format::{Flushed, FormatError, Frame, FrameKind},
 };
 use crate::{
+    clock::UNKNOWN_MS,
     entry::EntryKind,
     group::Group,
     producers::check_producer,
     replica::{HardState, Members, Replica, Truncation},
-    retention::UNKNOWN_MS,
 };
 use bytes::Bytes;
 use millpond_batch::Header;

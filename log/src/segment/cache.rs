@@ -6,15 +6,16 @@
 
 use super::{
     file::{Bound, SegmentFile},
-    format::{BlockIndex, SegmentName},
+    format::BlockIndex,
     lru::Lru,
+    opened::{BlockKey, Key, Opened},
     read_limiter::ReadLimiter,
     readahead::{Readahead, Run},
 };
 use crate::{error::Result, trash::Trash};
 use bytes::Bytes;
 use millpond_batch::DecompressLimits;
-use millpond_runtime::{GroupId, Open, Rt};
+use millpond_runtime::{Open, Rt};
 use std::{
     cell::{Cell, RefCell},
     path::PathBuf,
@@ -29,22 +30,6 @@ const WORK_BYTES_MIN: usize = 4 << 20;
 const KEY_BYTES: usize = 27;
 /// Maximum cached indexes of sealed segments; each takes about 60 bytes per block.
 const INDEXES_MAX: usize = 256;
-
-/// A segment, open, with its blocks in order.
-pub struct Opened<R: Rt> {
-    /// Cache key.
-    pub key: Key,
-    /// The file.
-    pub file: Rc<SegmentFile<R>>,
-    /// Index of its valid blocks.
-    pub index: Rc<Vec<BlockIndex>>,
-}
-
-/// Cache key of a segment: group, name and segment set id. The id distinguishes segments of the
-/// same name before and after a snapshot install.
-pub type Key = (GroupId, SegmentName, u64);
-/// A block of a segment, by its position.
-pub(super) type BlockKey = (Key, u64);
 
 /// Open files, indexes and blocks of the segments of a log directory.
 pub struct SegmentCache<R: Rt> {

@@ -20,16 +20,16 @@
 //! continues with the remaining segments.
 
 use super::{
-    cache::Opened,
     chunk::{Chunk, ChunkOptions, encode_chunk, entries},
     file::SegmentFile,
     format::{BlockIndex, HEADER_BYTES, SegmentHeader, SegmentName},
-    group::{GroupSegments, Sealed},
+    group::{GroupSegments, Sealed, Unsealed},
     key_offset_map::{KEYS_MAX, KeyOffsetMap, READ_BYTES},
     list::last_blocks,
     readahead::run_len,
 };
 use crate::{
+    clock::millis,
     config::GroupConfig,
     entry::{Entry, EntryKind},
     error::Result,
@@ -60,7 +60,7 @@ impl Backlog {
     fn of(sealed: &[Sealed]) -> Self {
         let mut backlog = Self { dirty_bytes: 0, clean_bytes: 0, since_ms: i64::MAX };
         for segment in sealed {
-            if is_clean(segment) {
+            if segment.is_clean() {
                 backlog.clean_bytes += segment.bytes.saturating_sub(OVERHEAD_BYTES);
             } else {
                 backlog.add(segment.bytes, segment.created_ms);
@@ -86,10 +86,6 @@ impl Backlog {
             > total * u128::from(config.min_dirty_millionths);
         config.compact && self.dirty_bytes > 0 && (is_much || self.overdue_ms(config) <= now_ms)
     }
-}
-
-fn millis(ms: u64) -> i64 {
-    i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
 /// Returns the time at which a segment satisfies `min.compaction.lag.ms`. Future timestamps are
@@ -131,15 +127,6 @@ pub fn pick(
     if Backlog::of(&sealed[ripe.clone()]).should_compact(config, now_ms) { ripe } else { 0..0 }
 }
 
-/// Records that are in no sealed segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unsealed {
-    /// Approximate size in bytes.
-    pub bytes: u64,
-    /// When the first of them arrived, in milliseconds since 1970.
-    pub since_ms: i64,
-}
-
 /// How long after the arrival of its first record a segment is sealed for compaction.
 #[must_use]
 pub fn seal_after_ms(config: &GroupConfig) -> i64 {
@@ -176,7 +163,7 @@ pub fn next_check_ms(
     let mut backlog = Backlog::of(sealed);
     let waits = sealed
         .iter()
-        .filter(|s| !is_clean(s))
+        .filter(|s| !s.is_clean())
         .map(|s| eligible_ms(s, config))
         .filter(|ms| *ms > now_ms)
         .min();
@@ -188,11 +175,6 @@ pub fn next_check_ms(
     }
     let overdue_ms = backlog.overdue_ms(config);
     if overdue_ms > now_ms { again_ms.min(overdue_ms) } else { again_ms }
-}
-
-/// Whether a segment was written by compaction.
-pub(crate) fn is_clean(sealed: &Sealed) -> bool {
-    sealed.name.generation > 0
 }
 
 /// Memory limit of a compaction run.
@@ -248,7 +230,7 @@ pub async fn run_within<R: Rt>(
     let Some(chosen) = all.get(range).filter(|c| !c.is_empty()) else {
         return Ok(Compacted::default());
     };
-    let (newest, known) = match KeyOffsetMap::build(group, chosen, budget).await {
+    let (newest, known) = match KeyOffsetMap::build(group, chosen, budget.keys_max).await {
         Ok(found) => found,
         // The inputs were trimmed or dropped during the scan.
         Err(_) if !group.has(chosen) => {
@@ -342,11 +324,6 @@ impl Rules {
             }
         }
     }
-}
-
-/// Opens a sealed segment.
-pub(super) async fn open<R: Rt>(group: &GroupSegments<R>, sealed: &Sealed) -> Result<Opened<R>> {
-    group.cache().sealed(group.key(sealed.name), || group.path(sealed.name)).await
 }
 
 /// Gathers kept entries and writes them as chunks.
@@ -444,8 +421,10 @@ async fn write<R: Rt>(
 ) -> Result<Sealed> {
     let rt = group.cache().rt();
     let (first, last) = (inputs[0], inputs[inputs.len() - 1]);
-    let header =
-        SegmentHeader { generation: name.generation, ..open(group, &first).await?.file.header };
+    let header = SegmentHeader {
+        generation: name.generation,
+        ..group.open_sealed(&first).await?.file.header
+    };
     let mut out = Output {
         file: SegmentFile::create(rt, temporary.to_path_buf(), header).await?,
         position: HEADER_BYTES,
@@ -455,13 +434,13 @@ async fn write<R: Rt>(
         next_offset: first.name.base_offset,
     };
     for sealed in inputs {
-        let opened = open(group, sealed).await?;
+        let opened = group.open_sealed(sealed).await?;
         let mut rest = &opened.index[..];
         while !rest.is_empty() {
             let (run, behind) = rest.split_at(run_len(rest, 0, READ_BYTES));
             group.must_have(inputs)?;
             for (block, raw) in run.iter().zip(opened.file.read_blocks(rt, run).await?) {
-                filter_block(&mut out, is_clean(sealed), block, &raw, rules, ordinal);
+                filter_block(&mut out, sealed.is_clean(), block, &raw, rules, ordinal);
                 if out.pending_bytes >= PACK_BYTES {
                     out.flush(rt, group.group(), level, block.next_offset).await?;
                 }

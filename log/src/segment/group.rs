@@ -8,18 +8,19 @@
 //!   deleted.
 
 use super::{
-    cache::{Key, Opened, SegmentCache},
+    cache::SegmentCache,
     chunk::{ChunkOptions, Packer, chunk_bytes_max, encode_chunk},
-    compact::Unsealed,
     file::{Bound, SegmentFile, corrupt},
     format::{BlockIndex, Damage, HEADER_BYTES, SegmentHeader, SegmentName},
     list::last_blocks,
+    opened::{Key, Opened},
 };
 use crate::{
+    clock::UNKNOWN_MS,
     config::GroupConfig,
     entry::Entry,
     error::{LogError, Result},
-    retention::{Part, UNKNOWN_MS},
+    types::Part,
 };
 use millpond_runtime::{GroupId, Index, IoBuf, Offset, Open, Rt};
 use std::{
@@ -57,6 +58,22 @@ pub struct Sealed {
     /// When the last of its records arrived, or a later time if that is not known, in milliseconds
     /// since 1970.
     pub arrived_ms: i64,
+}
+
+impl Sealed {
+    /// Whether compaction wrote the segment.
+    pub(crate) fn is_clean(&self) -> bool {
+        self.name.generation > 0
+    }
+}
+
+/// Records that are in no sealed segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unsealed {
+    /// Approximate size in bytes.
+    pub bytes: u64,
+    /// When the first of them arrived, in milliseconds since 1970.
+    pub since_ms: i64,
 }
 
 /// Times associated with a flush, in Unix milliseconds.
@@ -256,6 +273,11 @@ impl<R: Rt> GroupSegments<R> {
         })
     }
 
+    /// Opens a sealed segment with its index.
+    pub(super) async fn open_sealed(&self, sealed: &Sealed) -> Result<Opened<R>> {
+        self.cache.sealed(self.key(sealed.name), || self.path(sealed.name)).await
+    }
+
     /// Opens a segment. It stays readable while the handle lives, even if it is deleted.
     pub(crate) async fn open_held(&self, name: SegmentName) -> Result<Rc<SegmentFile<R>>> {
         let how = if self.state.borrow().active.as_ref().is_some_and(|a| a.name == name) {
@@ -270,7 +292,7 @@ impl<R: Rt> GroupSegments<R> {
     pub(crate) async fn verify(&self) -> Result<()> {
         let sealed = self.sealed();
         for s in &sealed {
-            let opened = self.cache.sealed(self.key(s.name), || self.path(s.name)).await?;
+            let opened = self.open_sealed(s).await?;
             self.verify_one(&opened, Bound::Sealed, s.next_offset).await?;
         }
         let growing = self.open_active().await?;

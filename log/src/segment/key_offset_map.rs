@@ -5,7 +5,6 @@
 
 use super::{
     chunk::entries,
-    compact::{Budget, is_clean, open},
     group::{GroupSegments, Sealed},
     readahead::run_len,
 };
@@ -105,16 +104,16 @@ struct Keyed {
 
 impl KeyOffsetMap {
     /// Scans the dirty segments of `chosen`. Also returns the length of the prefix of `chosen` that
-    /// the map covers, which depends on the budget but includes at least one dirty segment.
+    /// the map covers, which depends on `keys_max` but includes at least one dirty segment.
     pub(super) async fn build<R: Rt>(
         group: &GroupSegments<R>,
         chosen: &[Sealed],
-        budget: Budget,
+        keys_max: usize,
     ) -> Result<(Self, usize)> {
         let rt = group.cache().rt();
         let digest = Digest { basis: u128::from(rt.rand()) << 64 | u128::from(rt.rand()) };
-        let mut keys = Keys::new(budget.keys_max);
-        let dirty = chosen.iter().enumerate().filter(|(_, s)| !is_clean(s));
+        let mut keys = Keys::new(keys_max);
+        let dirty = chosen.iter().enumerate().filter(|(_, s)| !s.is_clean());
         for (done, (n, sealed)) in dirty.enumerate() {
             let fits = match walk(group, sealed, digest, |k| {
                 k.transactional || keys.insert(k.digest, k.offset)
@@ -131,7 +130,7 @@ impl KeyOffsetMap {
                     return Ok((Self { digest, found: Found::Keys(keys) }, n));
                 }
                 drop(keys);
-                let found = Found::Marks(in_rounds(group, &chosen[..=n], digest, budget).await?);
+                let found = Found::Marks(in_rounds(group, &chosen[..=n], digest, keys_max).await?);
                 return Ok((Self { digest, found }, n + 1));
             }
         }
@@ -162,14 +161,14 @@ async fn in_rounds<R: Rt>(
     group: &GroupSegments<R>,
     segments: &[Sealed],
     digest: Digest,
-    budget: Budget,
+    keys_max: usize,
 ) -> Result<Vec<u64>> {
     let Some(dirty) = segments.last() else { return Ok(Vec::new()) };
     let mut marks: Vec<u64> = Vec::new();
     let (mut shares, mut share) = (2_u128, 0_u128);
     while share < shares {
         let mine = |k: &Keyed| k.digest % shares == share;
-        let mut keys = Keys::new(budget.keys_max);
+        let mut keys = Keys::new(keys_max);
         if !walk(group, dirty, digest, |k| {
             k.transactional || !mine(k) || keys.insert(k.digest, k.offset)
         })
@@ -207,7 +206,7 @@ async fn walk<R: Rt>(
 ) -> Result<bool> {
     let rt = group.cache().rt();
     let limits = group.cache().unpack_limits();
-    let opened = open(group, sealed).await?;
+    let opened = group.open_sealed(sealed).await?;
     let mut rest = &opened.index[..];
     while !rest.is_empty() {
         let (run, behind) = rest.split_at(run_len(rest, 0, READ_BYTES));

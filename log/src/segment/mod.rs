@@ -13,7 +13,7 @@
 //! - [`chunk`]: encoding entries into blocks
 //! - [`list`]: block lists of chunks
 //! - [`mod@file`]: one segment file
-//! - `cache`, `lru`, `readahead`: open files and cached blocks
+//! - `cache`, `opened`, `lru`, `readahead`: open files and cached blocks
 //! - `read_limiter`: bounding concurrent reads
 //! - [`group`]: all segments of a group
 //! - `read`, `indexed`, `terms`: lookup by offset or time, by Raft index and by term
@@ -31,6 +31,7 @@ pub mod inspect;
 mod key_offset_map;
 pub mod list;
 mod lru;
+pub mod opened;
 mod read;
 pub(crate) mod read_limiter;
 mod readahead;

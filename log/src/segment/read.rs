@@ -4,17 +4,17 @@
 //! snapshot of the index.
 
 use super::{
-    cache::Opened,
     chunk::entries,
     file::corrupt,
     format::{BlockIndex, Damage},
     group::{GroupSegments, Sealed},
+    opened::Opened,
     readahead::{RUN_RAW_BYTES_MAX, Run, run_len},
 };
 use crate::{
     entry::EntryKind,
     error::Result,
-    log::{ReadLimits, ReadOut},
+    types::{ReadLimits, ReadOut},
 };
 use bytes::Bytes;
 use millpond_batch::{

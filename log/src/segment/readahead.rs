@@ -9,9 +9,9 @@
 //! run can only replace runs that have been unused for [`STALE`].
 
 use super::{
-    cache::{BlockKey, Key, Opened},
     format::BlockIndex,
     lru::Lru,
+    opened::{BlockKey, Key, Opened},
 };
 use bytes::Bytes;
 use millpond_runtime::{Nanos, Rt, SchedulingClass};

@@ -8,8 +8,8 @@ use crate::{
     config::GroupConfig,
     entry::{Entry, EntryKind},
     error::LogError,
-    log::ReadLimits,
     trash::Trash,
+    types::ReadLimits,
 };
 use bytes::Bytes;
 use millpond_batch::{
@@ -87,7 +87,7 @@ fn small() -> GroupConfig {
 
 const ALL: ReadLimits = ReadLimits { bytes_max: usize::MAX, end: Offset(u64::MAX) };
 
-fn offsets(out: &crate::log::ReadOut) -> Vec<u64> {
+fn offsets(out: &crate::ReadOut) -> Vec<u64> {
     out.batches
         .iter()
         .flat_map(|b| {

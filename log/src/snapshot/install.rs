@@ -19,11 +19,16 @@ pub struct Ready<R: Rt> {
     _claim: Claim<R>,
 }
 
-impl<R: Rt> Ready<R> {
-    pub(super) fn new(received: Received<R>, claim: Claim<R>) -> Self {
-        Self { received, _claim: claim }
+impl<R: Rt> Received<R> {
+    /// Waits for the claim on the replica's segments. Install promptly: the replica cannot flush
+    /// while it is held.
+    pub async fn ready(self) -> Ready<R> {
+        let claim = self.log_dir.store.wait_for_claim(self.group).await;
+        Ready { received: self, _claim: claim }
     }
+}
 
+impl<R: Rt> Ready<R> {
     /// Returns the manifest.
     #[must_use]
     pub fn manifest(&self) -> &Manifest {

@@ -8,10 +8,11 @@
 //! Members, terms and producers as in a checkpoint of the journal. Little-endian.
 
 use crate::{
-    journal::format::{Flushed, FormatError, SegmentMark},
+    error::FormatError,
     producers::Producers,
     replica::{Members, Terms},
     segment::{SegmentName, format::HEADER_BYTES},
+    types::{Flushed, SegmentMark},
 };
 use bytes::{BufMut, Bytes};
 use millpond_runtime::{Index, Offset, Term, codec::Reader, limits::BLOCK_BYTES};

@@ -1,6 +1,6 @@
 //! Receives a snapshot's files into a staging directory.
 
-use super::{Manifest, install::Ready};
+use super::Manifest;
 use crate::{
     error::{LogError, Result},
     log::Log,
@@ -184,13 +184,6 @@ impl<R: Rt> Received<R> {
     #[must_use]
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
-    }
-
-    /// Waits for the claim on the replica's segments. Install promptly: the replica cannot flush
-    /// while it is held.
-    pub async fn ready(self) -> Ready<R> {
-        let claim = self.log_dir.store.wait_for_claim(self.group).await;
-        Ready::new(self, claim)
     }
 
     /// Removes the received files.

@@ -7,8 +7,9 @@ use super::{
 use crate::{
     error::{LogError, Result},
     flush::flush_all,
-    log::{Log, SEGMENT_TRIES},
+    log::Log,
     segment::{SegmentName, file::SegmentFile},
+    store::SEGMENT_TRIES,
 };
 use bytes::Bytes;
 use millpond_runtime::{GroupId, Offset, Rt};
@@ -53,8 +54,8 @@ impl<R: Rt> Log<R> {
         // Block other flushes, so that the active segment ends with the snapshot's last entry.
         let claim = log_dir.store.wait_for_claim(group).await;
         let Some(mut manifest) = self.as_committed(group)? else { return Ok(None) };
-        let put = log_dir.journal.state.borrow().last_lsn;
-        log_dir.synced(put).await?;
+        let put = log_dir.journal.last_lsn();
+        log_dir.journal.synced(put).await?;
         flush_all(log_dir, &claim, group, manifest.index).await?;
         for _ in 0..SEGMENT_TRIES {
             let Some(start) = self.start_if_flushed(group, &manifest)? else { return Ok(None) };

@@ -1,5 +1,5 @@
 use super::*;
-use crate::journal::format::SegmentMark;
+use crate::types::SegmentMark;
 use millpond_batch::{Builder, Compression, Header, Producer};
 use millpond_runtime::Term;
 use proptest::prelude::*;

@@ -1,4 +1,5 @@
 use super::*;
+use millpond_runtime::Offset;
 use proptest::prelude::*;
 
 fn file_header() -> impl Strategy<Value = FileHeader> {
@@ -134,7 +135,10 @@ fn a_newer_version_is_refused_by_name() {
     bytes[4..8].copy_from_slice(&7u32.to_le_bytes());
     let crc = crc32fast::hash(&bytes[..60]);
     bytes[60..].copy_from_slice(&crc.to_le_bytes());
-    assert_eq!(FileHeader::decode(&bytes), Err(FormatError::Version { found: 7 }));
+    assert_eq!(
+        FileHeader::decode(&bytes),
+        Err(FormatError::Version { found: 7, supported: VERSION })
+    );
 }
 
 #[test]

@@ -7,10 +7,11 @@ use crate::{
     journal::{
         batch::JournalBatch,
         checkpoint::{encode_config, encode_group},
-        format::{Flushed, FrameHead, FrameKind},
+        format::{FrameHead, FrameKind},
         sector::Seal,
     },
     lsn::Lsn,
+    types::Flushed,
 };
 use bytes::BufMut;
 use millpond_batch::{Builder, Compression};

@@ -9,16 +9,17 @@
 //!
 //! Each replica compacts independently.
 
+use super::maintenance::{handle_result, load_active_index, retry_after_ms};
 use crate::{
     error::{LogError, Result},
-    flush::{RETRY_AFTER, flush_all},
-    journal::format::SegmentMark,
+    flush::flush_and_seal,
+    groups::Groups,
     log_dir::LogDir,
-    retention::{handle_result, load_active_index, retry_after_ms},
     segment::{
-        GroupSegments,
-        compact::{self, Unsealed},
+        compact,
+        group::{Sealed, Unsealed},
     },
+    store::Store,
 };
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
@@ -48,7 +49,7 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// Compacts a group if worthwhile. Returns the time of the next check, in Unix milliseconds.
-async fn maybe_compact<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, now_ms: i64) -> Result<i64> {
+async fn maybe_compact<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now_ms: i64) -> Result<i64> {
     let Some(config) = log_dir
         .groups
         .borrow()
@@ -61,25 +62,25 @@ async fn maybe_compact<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, now_ms: i
     if let Some(segments) = log_dir.store.get(group)? {
         load_active_index(log_dir, group, &segments).await?;
     }
-    let (sealed, unsealed) = compaction_inputs(log_dir, group)?;
+    let (sealed, unsealed) = compaction_inputs(&log_dir.store, &log_dir.groups.borrow(), group)?;
     let is_sealed = match unsealed {
         Some(unsealed) if compact::should_seal(&sealed, unsealed, &config, now_ms) => {
-            seal(log_dir, group).await?
+            flush_and_seal(log_dir, group).await?
         }
         _ => false,
     };
     compact(log_dir, group, is_sealed, now_ms).await?;
-    let (sealed, unsealed) = compaction_inputs(log_dir, group)?;
+    let (sealed, unsealed) = compaction_inputs(&log_dir.store, &log_dir.groups.borrow(), group)?;
     Ok(compact::next_check_ms(&sealed, unsealed, &config, now_ms))
 }
 
 /// Returns the sealed segments of a group and a summary of its committed, unsealed records.
 fn compaction_inputs<R: Rt>(
-    log_dir: &LogDir<R>,
+    store: &Store<R>,
+    groups: &Groups,
     group: GroupId,
-) -> Result<(Vec<crate::segment::group::Sealed>, Option<Unsealed>)> {
-    let segments = log_dir.store.get(group)?;
-    let groups = log_dir.groups.borrow();
+) -> Result<(Vec<Sealed>, Option<Unsealed>)> {
+    let segments = store.get(group)?;
     let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
     let in_memory = g
         .tail
@@ -90,8 +91,8 @@ fn compaction_inputs<R: Rt>(
         bytes: g.tail.unflushed_bytes() as u64,
         since_ms: first.arrived_ms,
     });
-    let growing = segments.as_ref().and_then(|s| s.unsealed());
-    let unsealed = match (growing, in_memory) {
+    let active = segments.as_ref().and_then(|s| s.unsealed());
+    let unsealed = match (active, in_memory) {
         (Some(a), Some(b)) => {
             Some(Unsealed { bytes: a.bytes + b.bytes, since_ms: a.since_ms.min(b.since_ms) })
         }
@@ -100,53 +101,10 @@ fn compaction_inputs<R: Rt>(
     Ok((segments.map_or_else(Vec::new, |s| s.sealed()), unsealed))
 }
 
-/// Flushes a group's committed entries and seals its active segment. Returns whether a segment was
-/// sealed.
-async fn seal<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId) -> Result<bool> {
-    let claim = log_dir.store.wait_for_claim(group).await;
-    let Some(upto) = log_dir.groups.borrow().get(group).map(|g| g.durable_index()) else {
-        return Ok(false);
-    };
-    flush_all(log_dir, &claim, group, upto).await?;
-    let Some(segments) = log_dir.store.get(group)? else { return Ok(false) };
-    let Some(before) = log_dir
-        .groups
-        .borrow()
-        .get(group)
-        .map(|g| g.flushed)
-        .filter(|settled| settled.segment.is_some())
-    else {
-        return Ok(false);
-    };
-    let Some(mark) = segments.roll(log_dir.rt.wall_ms()).await? else { return Ok(false) };
-    let segment = SegmentMark {
-        base_offset: mark.name.base_offset,
-        generation: mark.name.generation,
-        position: mark.position,
-    };
-    // The segments are now ahead of the journal: hold the claim until the roll is recorded.
-    let noted = loop {
-        match log_dir.record_roll(group, before, segment) {
-            Err(LogError::Full { .. } | LogError::DiskFull { .. }) => {
-                log_dir.sleep_or_close(RETRY_AFTER).await
-            }
-            noted => break noted?,
-        }
-    };
-    drop(claim);
-    // The flusher may have skipped the group while it was claimed.
-    log_dir.wake_flusher.notify_one();
-    if let Some(lsn) = noted {
-        log_dir.synced(lsn).await?;
-        log_dir.journal.state.borrow_mut().stats.seals_for_compaction += 1;
-    }
-    Ok(noted.is_some())
-}
-
 /// Compacts a group's sealed segments if worthwhile, or all eligible ones if `force` is set.
 /// Flushing and trimming continue concurrently.
 async fn compact<R: Rt>(
-    log_dir: &Rc<LogDir<R>>,
+    log_dir: &LogDir<R>,
     group: GroupId,
     force: bool,
     now_ms: i64,
@@ -157,14 +115,14 @@ async fn compact<R: Rt>(
         .get(group)
         .filter(|g| g.config.compact)
         .and_then(|g| Some((g.synced_active_base?, g.config.clone())));
-    let (Some((noted, config)), Some(segments)) = (found, log_dir.store.get(group)?) else {
+    let (Some((active_base, config)), Some(segments)) = (found, log_dir.store.get(group)?) else {
         return Ok(());
     };
     let Some(claim) = log_dir.store.claim_compaction(group) else { return Ok(()) };
     let pick = if force { compact::eligible } else { compact::pick };
     let sealed = segments.sealed();
-    let range = pick(&sealed, noted, &config, now_ms);
-    if sealed[range.clone()].iter().all(compact::is_clean) {
+    let range = pick(&sealed, active_base, &config, now_ms);
+    if sealed[range.clone()].iter().all(Sealed::is_clean) {
         return Ok(());
     }
     let level = log_dir.config().compression_level;
@@ -173,7 +131,7 @@ async fn compact<R: Rt>(
     // Deletion of a dropped group may be waiting for the claim.
     log_dir.wake_flusher.notify_one();
     let done = done?;
-    read_from_segments(log_dir, group, &segments);
+    read_from_segments(&mut log_dir.groups.borrow_mut(), group, &segments.sealed());
     tracing::debug!(group = group.0, ?done, "compacted");
     let mut state = log_dir.journal.state.borrow_mut();
     state.stats.compactions += u64::from(done.segments > 0);
@@ -182,14 +140,10 @@ async fn compact<R: Rt>(
 }
 
 /// Directs reads of the compacted range to the segments.
-fn read_from_segments<R: Rt>(log_dir: &LogDir<R>, group: GroupId, segments: &GroupSegments<R>) {
-    let compacted = segments
-        .sealed()
-        .iter()
-        .rev()
-        .find(|s| compact::is_clean(s))
-        .map_or(Offset(0), |last| last.next_offset);
-    if let Some(g) = log_dir.groups.borrow_mut().get_mut(group) {
+fn read_from_segments(groups: &mut Groups, group: GroupId, sealed: &[Sealed]) {
+    let compacted =
+        sealed.iter().rev().find(|s| s.is_clean()).map_or(Offset(0), |last| last.next_offset);
+    if let Some(g) = groups.get_mut(group) {
         g.compacted = g.compacted.max(compacted);
     }
 }

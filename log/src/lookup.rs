@@ -1,5 +1,6 @@
-//! Leader epoch lookups, which consumers use to detect truncation (KIP-320). A Raft term is a
-//! leader epoch.
+//! Offset lookups by timestamp and by leader epoch.
+//!
+//! A Raft term is a leader epoch. Consumers use epochs to detect truncation (KIP-320).
 //!
 //! The first index of each term is in memory ([`crate::replica::Terms`]), as are the offsets of the
 //! newest entries. Older offsets come from one segment's index, since a block holds only one term.
@@ -7,15 +8,11 @@
 use crate::{
     error::{LogError, Result},
     group::TERM,
-    log::{Log, SEGMENT_TRIES},
+    log::Log,
+    segment::{first_at, may_reach},
+    store::SEGMENT_TRIES,
 };
 use millpond_runtime::{GroupId, Index, Offset, Rt, Term};
-
-/// Converts a term to a Kafka leader epoch, saturating at `i32::MAX`.
-#[must_use]
-pub fn epoch_of(term: Term) -> i32 {
-    i32::try_from(term.0).unwrap_or(i32::MAX)
-}
 
 /// Result of looking up the end of a term in memory.
 enum TermEnd {
@@ -28,6 +25,70 @@ enum TermEnd {
 }
 
 impl<R: Rt> Log<R> {
+    /// Returns the offset and timestamp of the first readable record with a timestamp of at least
+    /// `ms`.
+    pub async fn offset_for_time(&self, group: GroupId, ms: i64) -> Result<Option<(Offset, i64)>> {
+        let mut tries = SEGMENT_TRIES;
+        loop {
+            match self.find_time(group, ms).await {
+                Err(LogError::Io(error)) if error.is_not_found() && tries > 0 => tries -= 1,
+                found => return self.log_dir.record_read_error(group, found),
+            }
+        }
+    }
+
+    /// Searches the segments, then the tail.
+    async fn find_time(&self, group: GroupId, ms: i64) -> Result<Option<(Offset, i64)>> {
+        let start = {
+            let groups = self.log_dir.groups.borrow();
+            let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
+            if g.max_timestamp.is_none_or(|max| !may_reach(max, ms)) {
+                return Ok(None);
+            }
+            g.start_offset
+        };
+        let mut searched = start;
+        loop {
+            // Search the compacted range in segments, even if it is still in memory.
+            let first = self
+                .log_dir
+                .groups
+                .borrow()
+                .get(group)
+                .and_then(|g| Some(g.tail.first_offset()?.max(g.compacted)));
+            let Some(segments) = self
+                .log_dir
+                .store
+                .get(group)?
+                .filter(|_| first.is_none_or(|first| first > searched))
+            else {
+                break;
+            };
+            let Some(end) = segments.next_offset().filter(|end| *end > searched) else { break };
+            let found = segments.find_time(ms, searched).await;
+            let groups = self.log_dir.groups.borrow();
+            let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
+            if let Some(found) = found?
+                && found.0 >= g.start_offset
+            {
+                return Ok(Some(found));
+            }
+            // Entries may have been flushed and evicted during the search, so check the segments
+            // again.
+            searched = end;
+        }
+        let groups = self.log_dir.groups.borrow();
+        let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
+        let mut from = g.start_offset.max(g.compacted);
+        while let Some((batch, next)) = g.tail.find_time(from, g.high_watermark(), ms) {
+            if let Some(found) = first_at(&batch, ms, from) {
+                return Ok(Some(found));
+            }
+            from = next;
+        }
+        Ok(None)
+    }
+
     /// Returns the largest term up to `term` that has entries, and its end offset.
     ///
     /// The last term ends at the high watermark. If all retained entries have later terms, returns
@@ -44,9 +105,9 @@ impl<R: Rt> Log<R> {
                 TermEnd::Before(of, index) => (of, index),
             };
             let found = match self.log_dir.store.get(group)? {
-                Some(segments) => {
-                    self.record_read_error(group, segments.offset_after_term(index, term).await)
-                }
+                Some(segments) => self
+                    .log_dir
+                    .record_read_error(group, segments.offset_after_term(index, term).await),
                 None => Ok(None),
             };
             match found {
@@ -108,7 +169,7 @@ impl<R: Rt> Log<R> {
                 }
             }
             let Some(segments) = self.log_dir.store.get(group)? else { return Ok(None) };
-            match self.record_read_error(group, segments.term_at(offset).await) {
+            match self.log_dir.record_read_error(group, segments.term_at(offset).await) {
                 Err(LogError::Io(error)) if error.is_not_found() && tries > 0 => tries -= 1,
                 found => return found,
             }

@@ -1,0 +1,98 @@
+//! Value types shared by the in-memory state, the journal, the segments and the public API.
+
+use crate::error::{FormatError, Result};
+use bytes::{BufMut, Bytes};
+use millpond_runtime::{GroupId, Index, Offset, Term, codec::Reader};
+
+/// Limits of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadLimits {
+    /// Maximum bytes; at least one batch is returned regardless.
+    pub bytes_max: usize,
+    /// End offset (exclusive), capped at the high watermark.
+    pub end: Offset,
+}
+
+/// Result of a read: whole stamped batches in offset order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReadOut {
+    /// Whole batches. The first may begin before the offset asked for, the last may end after the
+    /// limit's end.
+    pub batches: Vec<Bytes>,
+    /// Offset for the next read.
+    pub next: Offset,
+}
+
+/// A group's high watermark has moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Advance {
+    /// The group.
+    pub group: GroupId,
+    /// Offset after its last synced record.
+    pub high_watermark: Offset,
+}
+
+/// Segment and byte position at which a group's flushed entries end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SegmentMark {
+    /// Base offset in the segment's name.
+    pub base_offset: Offset,
+    /// Generation in the segment's name.
+    pub generation: u32,
+    /// Synced bytes of the segment.
+    pub position: u64,
+}
+
+/// Flush position of a group: the end of the data in its segments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Flushed {
+    /// The last flushed entry.
+    pub index: Index,
+    /// Its term.
+    pub term: Term,
+    /// The offset after its last record.
+    pub next_offset: Offset,
+    /// The active segment; `None` before the first flush and after everything was trimmed.
+    pub segment: Option<SegmentMark>,
+}
+
+impl Flushed {
+    /// Encodes the flush position.
+    pub fn encode(&self, out: &mut impl BufMut) {
+        out.put_u64_le(self.index.0);
+        out.put_u64_le(self.term.0);
+        out.put_u64_le(self.next_offset.0);
+        out.put_u8(u8::from(self.segment.is_some()));
+        if let Some(segment) = self.segment {
+            out.put_u64_le(segment.base_offset.0);
+            out.put_u32_le(segment.generation);
+            out.put_u64_le(segment.position);
+        }
+    }
+
+    /// Decodes a flush position.
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, FormatError> {
+        let (index, term, next_offset) = (Index(r.u64()?), Term(r.u64()?), Offset(r.u64()?));
+        let segment = match r.u8()? {
+            0 => None,
+            1 => Some(SegmentMark {
+                base_offset: Offset(r.u64()?),
+                generation: r.u32()?,
+                position: r.u64()?,
+            }),
+            other => return Err(FormatError::Invalid { what: format!("segment flag {other}") }),
+        };
+        Ok(Self { index, term, next_offset, segment })
+    }
+}
+
+/// Unit of expiry: a segment, or a batch in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Part {
+    /// The offset after its last record.
+    pub(crate) next_offset: Offset,
+    /// The largest timestamp of its records; negative if they have none.
+    pub(crate) max_timestamp: i64,
+    /// When the last of its records arrived, or a later time if that is not known.
+    pub(crate) arrived_ms: i64,
+}
