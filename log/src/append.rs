@@ -71,7 +71,7 @@ impl<R: Rt> Log<R> {
             }
             if let Some(base_offset) = g.producers.check(
                 header,
-                log_dir.arrival_ms(now_ms),
+                log_dir.clock.arrival_ms(now_ms),
                 g.config.producer_expiry_ms,
             )? {
                 let mut state = log_dir.journal.state.borrow_mut();
@@ -133,7 +133,7 @@ impl<R: Rt> Log<R> {
     ) -> Result<Option<Offset>> {
         let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        g.producers.check(batch, self.log_dir.arrival_ms(now_ms), g.config.producer_expiry_ms)
+        g.producers.check(batch, self.log_dir.clock.arrival_ms(now_ms), g.config.producer_expiry_ms)
     }
 
     /// Appends a validated and admitted entry: a stamped batch with its header, or a Raft entry.
@@ -243,7 +243,7 @@ impl<R: Rt> LogDir<R> {
         now_ms: i64,
         then: Option<AfterSync>,
     ) -> Result<Lsn> {
-        let now_ms = self.arrival_ms(now_ms);
+        let now_ms = self.clock.arrival_ms(now_ms);
         let cost = payload.len() + ENTRY_OVERHEAD_BYTES;
         let file_seq = self.journal.file_seq();
         let mut groups = self.groups.borrow_mut();

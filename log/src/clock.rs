@@ -1,8 +1,73 @@
-//! Time for retention, compaction and producer expiry.
+//! Time for retention, compaction and producer expiry, in Unix milliseconds.
+//!
+//! Data is deleted by age only on a *trusted* clock. The server supplies cluster time, which is
+//! unknown for a while after startup. During that period:
+//!
+//! - [`Clock::now`] returns [`Now::Untrusted`], which may schedule checks but expires nothing.
+//! - Entries are stamped with [`UNKNOWN_MS`], so deadlines computed from them saturate to
+//!   [`crate::deadlines::NEVER`].
+//!
+//! When the period ends, [`crate::groups::Groups::on_clock_trusted`] replaces those stamps.
 
-/// An unknown time, such as an arrival while the clock is not trusted. It never expires, and is
-/// replaced by the current time once the clock is trusted.
+use millpond_runtime::Rt;
+use std::cell::RefCell;
+
+/// Stored form of an unknown arrival time. It is later than any real time, so it never expires and
+/// `min(now_ms)` resolves it. Checkpoints contain it as a producer's last activity.
 pub(crate) const UNKNOWN_MS: i64 = i64::MAX;
+
+/// A reading of the [`Clock`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Now {
+    /// Data may expire by this time.
+    Trusted(i64),
+    /// The local wall clock, while cluster time is unknown.
+    Untrusted(i64),
+}
+
+impl Now {
+    /// Returns the time, trusted or not.
+    pub(crate) fn estimate_ms(self) -> i64 {
+        let (Self::Trusted(ms) | Self::Untrusted(ms)) = self;
+        ms
+    }
+
+    /// Whether data may expire by this time.
+    pub(crate) fn is_trusted(self) -> bool {
+        matches!(self, Self::Trusted(_))
+    }
+}
+
+/// Returns cluster time, or `None` while it is unknown.
+type Source = Box<dyn Fn() -> Option<i64>>;
+
+/// The clock of a log directory. Trusts the local wall clock until a source is set.
+#[derive(Default)]
+pub(crate) struct Clock {
+    source: RefCell<Option<Source>>,
+}
+
+impl Clock {
+    /// Replaces the local wall clock with `source`.
+    pub(crate) fn set_source(&self, source: Source) {
+        self.source.replace(Some(source));
+    }
+
+    /// Returns the current time.
+    pub(crate) fn now(&self, rt: &impl Rt) -> Now {
+        let local_ms = rt.wall_ms();
+        self.trusted_ms(local_ms).map_or(Now::Untrusted(local_ms), Now::Trusted)
+    }
+
+    /// Returns the stamp for data that arrives now: the trusted time, or [`UNKNOWN_MS`].
+    pub(crate) fn arrival_ms(&self, local_ms: i64) -> i64 {
+        self.trusted_ms(local_ms).unwrap_or(UNKNOWN_MS)
+    }
+
+    fn trusted_ms(&self, local_ms: i64) -> Option<i64> {
+        self.source.borrow().as_ref().map_or(Some(local_ms), |source| source())
+    }
+}
 
 /// Converts a configured duration to signed milliseconds, saturating.
 pub(crate) fn millis(ms: u64) -> i64 {

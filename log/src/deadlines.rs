@@ -6,6 +6,8 @@
 use millpond_runtime::GroupId;
 use std::collections::BTreeSet;
 
+/// A deadline that has always passed.
+pub const IMMEDIATELY: i64 = 0;
 /// No deadline.
 pub const NEVER: i64 = i64::MAX;
 

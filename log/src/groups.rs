@@ -6,7 +6,7 @@
 //! - `ready` is the FIFO queue of groups that have reached their flush threshold.
 
 use crate::{
-    deadlines::{Deadlines, NEVER},
+    deadlines::{Deadlines, IMMEDIATELY, NEVER},
     group::Group,
     journal::{
         batch::Touched,
@@ -215,10 +215,10 @@ impl Groups {
         group.synced_active_base = Some(segment);
         // A segment may have been sealed.
         if group.config.compact {
-            self.compaction.no_later(id, &mut group.compact_at_ms, 0);
+            self.compaction.no_later(id, &mut group.compact_at_ms, IMMEDIATELY);
         }
         if group.config.retention_bytes.is_some() {
-            self.retention.no_later(id, &mut group.retain_at_ms, 0);
+            self.retention.no_later(id, &mut group.retain_at_ms, IMMEDIATELY);
         }
         let moved = group.tail.release(index);
         if moved.cached_in > 0 {

@@ -2,6 +2,7 @@
 
 use crate::{
     config::GroupConfig,
+    deadlines::IMMEDIATELY,
     error::{LogError, Result},
     group::Group,
     journal::{batch::AfterSync, checkpoint::config_bytes, format::FrameKind, layout::Class},
@@ -39,8 +40,8 @@ impl<R: Rt> Log<R> {
         let mut groups = self.log_dir.groups.borrow_mut();
         if let Some(g) = groups.get_mut(group) {
             g.config = config;
-            groups.retain_by(group, 0);
-            groups.compact_by(group, 0);
+            groups.retain_by(group, IMMEDIATELY);
+            groups.compact_by(group, IMMEDIATELY);
         }
         Ok(lsn)
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     capacity_queue::CapacityQueue,
-    clock::UNKNOWN_MS,
+    clock::Clock,
     config::LogConfig,
     error::{LogError, Result},
     groups::Groups,
@@ -27,11 +27,8 @@ use tokio::sync::Notify;
 
 type OnAdvance = Rc<dyn Fn(&[Advance])>;
 
-/// Clock and per-group authority for retention. See [`crate::Log::set_retention_rules`].
-struct RetentionRules {
-    clock_ms: Box<dyn Fn() -> Option<i64>>,
-    decides: Box<dyn Fn(GroupId) -> bool>,
-}
+/// Selects the groups that this node applies retention to.
+type RetentionFilter = Box<dyn Fn(GroupId) -> bool>;
 
 /// An open log directory: the journal, groups and segment store shared by its tasks.
 pub(crate) struct LogDir<R: Rt> {
@@ -45,7 +42,8 @@ pub(crate) struct LogDir<R: Rt> {
     capacity: Notify,
     pub(crate) capacity_queue: CapacityQueue,
     callbacks: RefCell<Vec<OnAdvance>>,
-    retention_rules: RefCell<Option<Rc<RetentionRules>>>,
+    pub(crate) clock: Clock,
+    retention_filter: RefCell<Option<RetentionFilter>>,
     tasks: Cell<usize>,
     task_ended: Notify,
     /// Wakes sleeping tasks on close.
@@ -70,7 +68,8 @@ impl<R: Rt> LogDir<R> {
             capacity: Notify::new(),
             capacity_queue: CapacityQueue::default(),
             callbacks: RefCell::default(),
-            retention_rules: RefCell::default(),
+            clock: Clock::default(),
+            retention_filter: RefCell::default(),
             tasks: Cell::new(0),
             task_ended: Notify::new(),
             closing: Notify::new(),
@@ -119,31 +118,13 @@ impl<R: Rt> LogDir<R> {
         self.rt.halt(why)
     }
 
-    pub(crate) fn set_retention_rules(
-        &self,
-        clock_ms: Box<dyn Fn() -> Option<i64>>,
-        decides: Box<dyn Fn(GroupId) -> bool>,
-    ) {
-        self.retention_rules.replace(Some(Rc::new(RetentionRules { clock_ms, decides })));
-    }
-
-    /// Returns the retention clock in Unix milliseconds; `None` while it is not trusted.
-    pub(crate) fn clock_ms(&self) -> Option<i64> {
-        let rules = self.retention_rules.borrow().clone();
-        rules.map_or_else(|| Some(self.rt.wall_ms()), |rules| (rules.clock_ms)())
-    }
-
-    /// Returns an entry's arrival time on the retention clock, or [`UNKNOWN_MS`] while that is not
-    /// trusted. Falls back to `local_ms` if no clock is set.
-    pub(crate) fn arrival_ms(&self, local_ms: i64) -> i64 {
-        let rules = self.retention_rules.borrow().clone();
-        rules.map_or(local_ms, |rules| (rules.clock_ms)().unwrap_or(UNKNOWN_MS))
+    pub(crate) fn set_retention_filter(&self, filter: RetentionFilter) {
+        self.retention_filter.replace(Some(filter));
     }
 
     /// Whether this node applies retention to the group.
     pub(crate) fn decides_retention(&self, group: GroupId) -> bool {
-        let rules = self.retention_rules.borrow().clone();
-        rules.is_none_or(|rules| (rules.decides)(group))
+        self.retention_filter.borrow().as_ref().is_none_or(|decides| decides(group))
     }
 
     pub(crate) fn on_advance(&self, callback: OnAdvance) {

@@ -34,7 +34,8 @@ impl<R: Rt> Log<R> {
         clock_ms: impl Fn() -> Option<i64> + 'static,
         decides: impl Fn(GroupId) -> bool + 'static,
     ) {
-        self.log_dir.set_retention_rules(Box::new(clock_ms), Box::new(decides));
+        self.log_dir.clock.set_source(Box::new(clock_ms));
+        self.log_dir.set_retention_filter(Box::new(decides));
     }
 }
 

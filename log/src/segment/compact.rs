@@ -31,6 +31,7 @@ use super::{
 use crate::{
     clock::millis,
     config::GroupConfig,
+    deadlines::NEVER,
     entry::{Entry, EntryKind},
     error::Result,
 };
@@ -58,7 +59,7 @@ struct Backlog {
 
 impl Backlog {
     fn of(sealed: &[Sealed]) -> Self {
-        let mut backlog = Self { dirty_bytes: 0, clean_bytes: 0, since_ms: i64::MAX };
+        let mut backlog = Self { dirty_bytes: 0, clean_bytes: 0, since_ms: NEVER };
         for segment in sealed {
             if segment.is_clean() {
                 backlog.clean_bytes += segment.bytes.saturating_sub(OVERHEAD_BYTES);
@@ -149,7 +150,7 @@ pub fn should_seal(
         && backlog.should_compact(config, now_ms)
 }
 
-/// Returns the time of the next compaction check, assuming no appends; `i64::MAX` for never.
+/// Returns the time of the next compaction check, assuming no appends, or [`NEVER`].
 #[must_use]
 pub fn next_check_ms(
     sealed: &[Sealed],
@@ -158,7 +159,7 @@ pub fn next_check_ms(
     now_ms: i64,
 ) -> i64 {
     if !config.compact {
-        return i64::MAX;
+        return NEVER;
     }
     let mut backlog = Backlog::of(sealed);
     let waits = sealed
@@ -167,7 +168,7 @@ pub fn next_check_ms(
         .map(|s| eligible_ms(s, config))
         .filter(|ms| *ms > now_ms)
         .min();
-    let mut again_ms = waits.unwrap_or(i64::MAX);
+    let mut again_ms = waits.unwrap_or(NEVER);
     if let Some(unsealed) = unsealed {
         backlog.add(unsealed.bytes, unsealed.since_ms);
         let due_ms = unsealed.since_ms.saturating_add(seal_after_ms(config));

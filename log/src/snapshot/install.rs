@@ -2,6 +2,7 @@
 
 use super::{Manifest, Received};
 use crate::{
+    deadlines::IMMEDIATELY,
     error::{LogError, Result},
     group::Group,
     journal::{batch::AfterSync, checkpoint::encode_group, format::FrameKind, layout::Class},
@@ -77,8 +78,8 @@ impl<R: Rt> Log<R> {
         };
         let start = next.start_offset;
         self.log_dir.groups.borrow_mut().install(group, next, file);
-        self.log_dir.groups.borrow_mut().retain_by(group, 0);
-        self.log_dir.groups.borrow_mut().compact_by(group, 0);
+        self.log_dir.groups.borrow_mut().retain_by(group, IMMEDIATELY);
+        self.log_dir.groups.borrow_mut().compact_by(group, IMMEDIATELY);
         self.log_dir.store.replaced(group, segments.clone(), lsn);
         if start > manifest.start_offset {
             self.log_dir.store.trimmed(group, start, lsn);

@@ -11,6 +11,8 @@
 
 use super::maintenance::{handle_result, load_active_index, retry_after_ms};
 use crate::{
+    clock::Now,
+    deadlines::NEVER,
     error::{LogError, Result},
     flush::flush_and_seal,
     groups::Groups,
@@ -30,7 +32,7 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
     while !log_dir.stopping() {
         log_dir.sleep_or_close(to_next(&log_dir.rt, log_dir.config().maintain_every)).await;
         // Groups that become due during this pass wait for the next one.
-        let Some(now_ms) = log_dir.clock_ms() else { continue };
+        let Now::Trusted(now_ms) = log_dir.clock.now(&log_dir.rt) else { continue };
         loop {
             let due = log_dir.groups.borrow_mut().next_compaction(now_ms);
             let Some(group) = due.filter(|_| !log_dir.stopping()) else { break };
@@ -57,7 +59,7 @@ async fn maybe_compact<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now_ms: i64) 
         .map(|g| g.config.clone())
         .filter(|config| config.compact)
     else {
-        return Ok(i64::MAX);
+        return Ok(NEVER);
     };
     if let Some(segments) = log_dir.store.get(group)? {
         load_active_index(log_dir, group, &segments).await?;

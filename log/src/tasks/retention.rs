@@ -2,7 +2,7 @@
 
 use super::maintenance::{handle_result, load_active_index, retry_after_ms};
 use crate::{
-    clock::millis,
+    clock::{Now, millis},
     config::GroupConfig,
     deadlines::NEVER,
     error::Result,
@@ -29,15 +29,15 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
         log_dir.sleep_or_close(to_next(&log_dir.rt, log_dir.config().maintain_every)).await;
         log_dir.check_disk_space().await;
         // Groups that become due during this pass wait for the next one.
-        let clock_ms = log_dir.clock_ms();
-        let now_ms = clock_ms.unwrap_or_else(|| log_dir.rt.wall_ms());
-        if !std::mem::replace(&mut was_clock_trusted, clock_ms.is_some()) && clock_ms.is_some() {
+        let now = log_dir.clock.now(&log_dir.rt);
+        let now_ms = now.estimate_ms();
+        if !std::mem::replace(&mut was_clock_trusted, now.is_trusted()) && now.is_trusted() {
             log_dir.groups.borrow_mut().on_clock_trusted(now_ms);
         }
         loop {
             let due = log_dir.groups.borrow_mut().next_retention(now_ms);
             let Some(group) = due.filter(|_| !log_dir.stopping()) else { break };
-            let retained = retain(&log_dir, group, now_ms, clock_ms.is_some()).await;
+            let retained = retain(&log_dir, group, now).await;
             if let Err(error) = &retained {
                 log_dir
                     .groups
@@ -59,12 +59,8 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// Applies retention to a group and schedules its next check.
-async fn retain<R: Rt>(
-    log_dir: &LogDir<R>,
-    group: GroupId,
-    now_ms: i64,
-    is_clock_trusted: bool,
-) -> Result<()> {
+async fn retain<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now: Now) -> Result<()> {
+    let now_ms = now.estimate_ms();
     let segments = log_dir.store.get(group)?;
     if let Some(segments) = &segments
         && log_dir
@@ -79,7 +75,7 @@ async fn retain<R: Rt>(
     let start = {
         let mut groups = log_dir.groups.borrow_mut();
         let Some(g) = groups.get_mut(group) else { return Ok(()) };
-        if is_clock_trusted {
+        if now.is_trusted() {
             g.producers.expire(now_ms, g.config.producer_expiry_ms);
             segments.iter().for_each(|segments| segments.bound_arrivals(now_ms));
         }
@@ -105,11 +101,11 @@ async fn retain<R: Rt>(
         };
         // Without a trusted clock, only size-based retention applies.
         let by_size =
-            (!is_clock_trusted).then(|| GroupConfig { retention_ms: None, ..g.config.clone() });
+            (!now.is_trusted()).then(|| GroupConfig { retention_ms: None, ..g.config.clone() });
         let config = by_size.as_ref().unwrap_or(&g.config);
         let mut decision =
             decide(&summary, g.tail.from(g.start_offset).map(Part::from), config, now_ms);
-        if !is_clock_trusted {
+        if !now.is_trusted() {
             decision.next_check_ms = now_ms.saturating_add(UNTRUSTED_CLOCK_CHECK_MS);
         }
         let forget_ms = if g.producers.is_empty() {
