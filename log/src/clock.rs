@@ -7,10 +7,11 @@
 //! - Entries are stamped with [`UNKNOWN_MS`], so deadlines computed from them saturate to
 //!   [`crate::deadlines::NEVER`].
 //!
-//! When the period ends, [`crate::groups::Groups::on_clock_trusted`] replaces those stamps.
+//! When the period ends, [`crate::groups::Groups::on_clock_trusted`] replaces those stamps and
+//! reschedules retention and compaction.
 
 use millpond_runtime::Rt;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 /// Stored form of an unknown arrival time. It is later than any real time, so it never expires and
 /// `min(now_ms)` resolves it. Checkpoints contain it as a producer's last activity.
@@ -45,6 +46,8 @@ type Source = Box<dyn Fn() -> Option<i64>>;
 #[derive(Default)]
 pub(crate) struct Clock {
     source: RefCell<Option<Source>>,
+    /// Whether all [`UNKNOWN_MS`] stamps are resolved. Starts false, since recovery creates some.
+    resolved: Cell<bool>,
 }
 
 impl Clock {
@@ -64,8 +67,18 @@ impl Clock {
         self.trusted_ms(local_ms).unwrap_or(UNKNOWN_MS)
     }
 
+    /// Returns true once after startup and after each untrusted period, however short. The caller
+    /// must have a trusted time and resolve the unknown stamps with it.
+    pub(crate) fn take_unresolved(&self) -> bool {
+        !self.resolved.replace(true)
+    }
+
     fn trusted_ms(&self, local_ms: i64) -> Option<i64> {
-        self.source.borrow().as_ref().map_or(Some(local_ms), |source| source())
+        let ms = self.source.borrow().as_ref().map_or(Some(local_ms), |source| source());
+        if ms.is_none() {
+            self.resolved.set(false);
+        }
+        ms
     }
 }
 

@@ -63,12 +63,7 @@ impl Groups {
         };
         for id in ids {
             all.update_needed_file(id);
-            let first_check_ms =
-                all.get(id).map_or(now_ms, |g| retention::first_check_ms(id, &g.config, now_ms));
-            all.retain_by(id, first_check_ms);
-            if all.get(id).is_some_and(|g| g.config.compact) {
-                all.compact_by(id, first_check_ms);
-            }
+            all.schedule_first_checks(id, now_ms);
         }
         all
     }
@@ -341,16 +336,24 @@ impl Groups {
         (now > before).then_some(now)
     }
 
-    /// Handles the clock becoming trusted. Earlier entries count as arriving now, and retention is
-    /// rescheduled because its deadlines used the local clock.
+    /// Handles the clock becoming trusted. Earlier entries count as arriving now. Retention and
+    /// compaction are rescheduled: their deadlines came from the local clock or unknown arrivals.
     pub fn on_clock_trusted(&mut self, now_ms: i64) {
         for id in self.ids() {
             if let Some(g) = self.get_mut(id) {
                 g.tail.bound_arrivals(now_ms);
             }
-            let first_check_ms =
-                self.get(id).map_or(now_ms, |g| retention::first_check_ms(id, &g.config, now_ms));
-            self.retain_by(id, first_check_ms);
+            self.schedule_first_checks(id, now_ms);
+        }
+    }
+
+    /// Schedules a group's retention and compaction checks soon after `now_ms`.
+    fn schedule_first_checks(&mut self, id: GroupId, now_ms: i64) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let at_ms = retention::first_check_ms(id, &group.config, now_ms);
+        self.retention.no_later(id, &mut group.retain_at_ms, at_ms);
+        if group.config.compact {
+            self.compaction.no_later(id, &mut group.compact_at_ms, at_ms);
         }
     }
 

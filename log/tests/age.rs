@@ -286,6 +286,37 @@ fn tombstone_in_a_small_log_takes_effect_in_time() {
     log.check();
 }
 
+/// Deletes a key while the clock is untrusted for `period`, then expects compaction without a
+/// further append.
+fn assert_compacted_after_untrusted(period: Duration) {
+    let sim = Sim::new(10);
+    let log = open(&sim);
+    create(&sim, &log, GROUP, compacted());
+    sim.run_for(5 * SECOND / 2).unwrap();
+    let now_ms = Rc::new(Cell::new(None));
+    let clock = Rc::clone(&now_ms);
+    log.set_retention_rules(move || clock.get(), |_| false);
+    write(&sim, &log, &[("anna", Some("address")), ("anna", None), ("bob", Some("1"))]);
+    sim.run_for(period).unwrap();
+    assert_eq!(values(&sim, &log).len(), 3, "the clock is not trusted");
+    for _ in 0..10 {
+        now_ms.set(Some(wall_ms(&sim)));
+        sim.run_for(SECOND).unwrap();
+    }
+    assert_eq!(values(&sim, &log).iter().map(|(offset, ..)| *offset).collect::<Vec<_>>(), [1, 2]);
+    log.check();
+}
+
+#[test]
+fn records_appended_on_an_untrusted_clock_are_compacted() {
+    assert_compacted_after_untrusted(10 * SECOND);
+}
+
+#[test]
+fn untrusted_period_between_two_maintenance_passes_is_noticed() {
+    assert_compacted_after_untrusted(Duration::ZERO);
+}
+
 #[test]
 fn compaction_resumes_after_a_restart() {
     let sim = Sim::new(4);

@@ -24,14 +24,14 @@ const UNTRUSTED_CLOCK_CHECK_MS: i64 = 10 * 1000;
 
 /// Runs retention for due groups, bounds producer state and checks disk space, until the log stops.
 pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
-    let (mut entries_synced, mut was_clock_trusted) = (0, false);
+    let mut entries_synced = 0;
     while !log_dir.stopping() {
         log_dir.sleep_or_close(to_next(&log_dir.rt, log_dir.config().maintain_every)).await;
         log_dir.check_disk_space().await;
         // Groups that become due during this pass wait for the next one.
         let now = log_dir.clock.now(&log_dir.rt);
         let now_ms = now.estimate_ms();
-        if !std::mem::replace(&mut was_clock_trusted, now.is_trusted()) && now.is_trusted() {
+        if now.is_trusted() && log_dir.clock.take_unresolved() {
             log_dir.groups.borrow_mut().on_clock_trusted(now_ms);
         }
         loop {
