@@ -2,8 +2,8 @@
 //! syncs here, so they reach the same state.
 //!
 //! ```text
-//!   offsets   start_offset ......... flushed.next_offset ......... synced_offset ......... end_offset
-//!             | in segments, perhaps cached | in the tail, readable      | in the tail, not yet   |
+//!   start_offset                  flushed.next_offset     synced_offset           end_offset
+//!   | in segments, perhaps cached | in the tail, synced   | in the tail, unsynced |
 //! ```
 
 use crate::{

@@ -25,7 +25,8 @@ use std::fmt::Write;
 /// or entry as well.
 ///
 /// ```
-/// assert!(millpond_log::inspect::describe(b"something else", false).contains("not one of our files"));
+/// let text = millpond_log::inspect::describe(b"something else", false);
+/// assert!(text.contains("not one of our files"));
 /// ```
 #[must_use]
 pub fn describe(bytes: &[u8], entries_too: bool) -> String {

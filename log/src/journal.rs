@@ -393,8 +393,8 @@ impl<R: Rt> Journal<R> {
         if let Some(open) = &mut state.open {
             open.entry_bytes += bytes;
             open.entries += 1;
-            let noted = (slot.0 == number).then_some(slot.1);
-            *slot = (number, open.touch(touched, noted));
+            let existing = (slot.0 == number).then_some(slot.1);
+            *slot = (number, open.touch(touched, existing));
         }
         if state.commit_delay.on_append() {
             self.batch_complete.notify_waiters();

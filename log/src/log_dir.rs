@@ -272,10 +272,19 @@ impl<R: Rt> LogDir<R> {
             std::mem::replace(&mut state.disk_low, low.then_some(space.free)).is_some()
         };
         if low && !was_low {
-            tracing::warn!(dir = %self.dir.display(), free = space.free, reserve, "the disk is full: appends are refused");
+            tracing::warn!(
+                dir = %self.dir.display(),
+                free = space.free,
+                reserve,
+                "the disk is full: appends are refused"
+            );
         }
         if was_low && !low {
-            tracing::info!(dir = %self.dir.display(), free = space.free, "disk space is available again");
+            tracing::info!(
+                dir = %self.dir.display(),
+                free = space.free,
+                "disk space is available again"
+            );
             self.journal.files.notify_one();
             self.wake_flusher.notify_one();
             self.capacity_changed();

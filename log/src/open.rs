@@ -98,8 +98,8 @@ impl<R: Rt> Log<R> {
         recovered.groups = groups.len();
         recovered.entries = groups.values().map(|g| g.tail.unflushed() as u64).sum();
         if let Some(last) = &last {
-            // The last commit may be intact but unsynced. Make it durable before serving it or deleting
-            // files based on it.
+            // The last commit may be intact but unsynced. Make it durable before serving it or
+            // deleting files based on it.
             last.file.sync().await?;
         }
         let trash = Rc::new(Trash::open(&rt, dir.join("trash"), config.trash_step_bytes).await?);

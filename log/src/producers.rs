@@ -401,9 +401,11 @@ impl Producers {
     /// Appends the bytes that [`Producers::decode`] reads.
     ///
     /// ```text
-    ///   | n u32 | n × ( id i64 | epoch i16 | last seen i64 | begun i32 | w u8 | w × ( first i32 | last i32 | base offset u64 ) | transactions ) | aborted |
+    ///   | n u32 | n × ( id i64 | epoch i16 | last seen i64 | begun i32 | w u8 |
+    ///     | w × ( first i32 | last i32 | base offset u64 ) | transactions ) | aborted |
     ///   transactions, if w has its highest bit set    | open u64 (u64::MAX none) | ended i32 |
-    ///   aborted, if n has its highest bit set         | n u32 | n × ( id i64 | first u64 | marker u64 ) |
+    ///   aborted, if n has its highest bit set         | n u32 | n × ( id i64 | first u64 |
+    ///     | marker u64 ) |
     /// ```
     pub fn encode(&self, out: &mut Vec<u8>) {
         let follow = if self.aborted.is_empty() { 0 } else { ABORTED_FOLLOW };

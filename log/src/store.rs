@@ -110,7 +110,10 @@ impl<R: Rt> Store<R> {
                     GroupSegments::new(cache.clone(), dir.join(&name), id).remove_all().await?
                 }
                 None => {
-                    tracing::warn!(dir = %dir.join(&name).display(), "ignoring unknown entry in the groups directory")
+                    tracing::warn!(
+                        dir = %dir.join(&name).display(),
+                        "ignoring unknown entry in the groups directory"
+                    )
                 }
             }
         }

@@ -93,7 +93,10 @@ impl<R: Rt> Trash<R> {
         for name in names {
             let path = trash.dir.join(&name);
             let Ok(number) = name.parse::<u64>() else {
-                tracing::warn!(file = %path.display(), "ignoring unknown file in the trash directory");
+                tracing::warn!(
+                    file = %path.display(),
+                    "ignoring unknown file in the trash directory"
+                );
                 continue;
             };
             trash.next_name.set(trash.next_name.get().max(number.saturating_add(1)));
@@ -201,7 +204,10 @@ impl<R: Rt> Trash<R> {
             && let Err(error) = self.sync_origins(root, stopping).await
         {
             // Do not truncate files whose old names may reappear.
-            tracing::warn!(%error, "directory sync failed; trashed files are kept until the next start");
+            tracing::warn!(
+                %error,
+                "directory sync failed; trashed files are kept until the next start"
+            );
             self.waiting.borrow_mut().retain(|taken| !taken.found_at_startup);
         }
     }
@@ -215,7 +221,11 @@ impl<R: Rt> Trash<R> {
     ) -> bool {
         let Some(TrashedFile { path, .. }) = self.next() else { return false };
         if let Err(error) = self.delete_gradually(&path, stopping, throttle).await {
-            tracing::warn!(file = %path.display(), %error, "failed to delete a trashed file; it is kept until the next start");
+            tracing::warn!(
+                file = %path.display(),
+                %error,
+                "failed to delete a trashed file; it is kept until the next start"
+            );
         }
         true
     }

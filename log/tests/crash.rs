@@ -1,7 +1,7 @@
 //! Simulated crashes at any await point: acknowledged records survive exactly once and in order,
 //! and no spurious ones appear.
 //!
-//! One seed: `SEED=123 cargo test -p millpond-log --test crash -- --nocapture`. Many:
+//! One seed: `SEED=123 cargo test -p millpond-log --test integration crash:: -- --nocapture`. Many:
 //! `SEEDS=20000`, from `FIRST` on (0).
 
 use crate::support::run::run;
@@ -66,7 +66,10 @@ fn nothing_acked_is_lost() {
     }
     let failed = failed.into_inner().unwrap();
     for (seed, what) in &failed {
-        println!("SEED={seed} cargo test -p millpond-log --test crash -- --nocapture   # {what}");
+        println!(
+            "SEED={seed} cargo test -p millpond-log --test integration crash:: -- \
+                 --nocapture   # {what}"
+        );
     }
     assert!(
         failed.is_empty(),

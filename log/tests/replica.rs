@@ -2,8 +2,8 @@
 //! point. Recovery must yield a state that the journal once held, no older than the last synced
 //! one.
 //!
-//! One seed: `SEED=123 cargo test -p millpond-log --test replica -- --nocapture`. Many:
-//! `SEEDS=20000`.
+//! One seed: `SEED=123 cargo test -p millpond-log --test integration replica:: -- --nocapture`.
+//! Many: `SEEDS=20000`.
 
 use crate::transactions;
 use bytes::Bytes;

@@ -2,8 +2,8 @@
 //! them with a power loss at any await point. Recovery yields the old replica or the new one, a
 //! synced install is never lost, and readers see no intermediate state.
 //!
-//! One seed: `SEED=123 cargo test -p millpond-log --test snapshot -- --nocapture`. Many:
-//! `SEEDS=20000`.
+//! One seed: `SEED=123 cargo test -p millpond-log --test integration snapshot:: -- --nocapture`.
+//! Many: `SEEDS=20000`.
 
 use crate::transactions;
 use bytes::Bytes;

@@ -4,9 +4,10 @@
 //! producer fields).
 //!
 //! ```text
-//!   0        8      12      16      17    21     23         27       35      43        51     55      57    61
-//!   | base   | batch| leader| magic | crc | attr | last off.| base   | max   | producer| epoch| base  | n   | records ...
-//!   | offset | len  | epoch | = 2   |     |      | delta    | time   | time  | id      |      | seq.  |     |
+//!   0             8           12             16          17    21     23
+//!   | base offset | batch len | leader epoch | magic = 2 | crc | attr | last offset delta |
+//!   27          35         43            51      53              57  61
+//!   | base time | max time | producer id | epoch | base sequence | n | records ...
 //! ```
 //!
 //! `batch len` counts the bytes after it; `crc` is CRC-32C over everything from `attr` on. The

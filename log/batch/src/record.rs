@@ -1,7 +1,8 @@
 //! One record, as a view into the bytes of its batch.
 //!
 //! ```text
-//!   | length | attributes | timestamp delta | offset delta | key len | key | value len | value | n | n × (key len, key, value len, value) |
+//!   | length | attributes | timestamp delta | offset delta | key len | key | value len |
+//!     | value | n | n × (key len, key, value len, value) |
 //! ```
 //!
 //! All lengths are varints; -1 is null for the key, the value and a header's value.

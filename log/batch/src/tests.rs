@@ -57,21 +57,38 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn records_round_trip(rows in proptest::collection::vec(row(), 1..20), codec in 0..5_usize, base in 0..u64::from(u32::MAX)) {
-        let mut batch = build(CODECS[codec], &rows, Some(Producer { id: 9, epoch: 3, base_sequence: 77 }));
+    fn records_round_trip(
+        rows in proptest::collection::vec(row(), 1..20),
+        codec in 0..5_usize,
+        base in 0..u64::from(u32::MAX),
+    ) {
+        let mut batch =
+            build(CODECS[codec], &rows, Some(Producer { id: 9, epoch: 3, base_sequence: 77 }));
         stamp(&mut batch, base, 5);
         let header = check(&batch).expect("a sound batch");
-        prop_assert_eq!((header.base_offset, header.leader_epoch, header.count), (base, 5, rows.len() as u32));
-        prop_assert_eq!((header.producer_id, header.producer_epoch, header.base_sequence), (9, 3, 77));
+        prop_assert_eq!(
+            (header.base_offset, header.leader_epoch, header.count),
+            (base, 5, rows.len() as u32)
+        );
+        prop_assert_eq!(
+            (header.producer_id, header.producer_epoch, header.base_sequence),
+            (9, 3, 77)
+        );
         prop_assert_eq!(header.max_timestamp, rows.iter().map(|r| r.0).max().expect("rows"));
         prop_assert_eq!(header.compression().expect("a codec"), CODECS[codec]);
         let out = rows_of(&batch.freeze());
-        let expected: Vec<_> = rows.into_iter().enumerate().map(|(n, row)| (base + n as u64, row)).collect();
+        let expected: Vec<_> =
+            rows.into_iter().enumerate().map(|(n, row)| (base + n as u64, row)).collect();
         prop_assert_eq!(out, expected);
     }
 
     #[test]
-    fn a_flipped_bit_is_found_or_outside_the_crc(rows in proptest::collection::vec(row(), 1..5), codec in 0..5_usize, at in any::<prop::sample::Index>(), bit in 0..8) {
+    fn a_flipped_bit_is_found_or_outside_the_crc(
+        rows in proptest::collection::vec(row(), 1..5),
+        codec in 0..5_usize,
+        at in any::<prop::sample::Index>(),
+        bit in 0..8,
+    ) {
         let mut batch = build(CODECS[codec], &rows, None);
         let at = at.index(batch.len());
         batch[at] ^= 1_u8 << bit;
@@ -81,7 +98,11 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_do_not_panic(mut junk in proptest::collection::vec(any::<u8>(), 0..300), whole in any::<bool>(), codec in 0..7_u16) {
+    fn arbitrary_bytes_do_not_panic(
+        mut junk in proptest::collection::vec(any::<u8>(), 0..300),
+        whole in any::<bool>(),
+        codec in 0..7_u16,
+    ) {
         if whole && junk.len() > HEADER_BYTES {
             junk[16] = 2;
             let len = junk.len() as i32 - 12;
@@ -102,18 +123,37 @@ proptest! {
     }
 
     #[test]
-    fn filtering_preserves_offsets(rows in proptest::collection::vec(row(), 1..20), codec in 0..5_usize, mask in any::<u32>()) {
-        let mut batch = build(CODECS[codec], &rows, Some(Producer { id: 1, epoch: 0, base_sequence: 10 }));
+    fn filtering_preserves_offsets(
+        rows in proptest::collection::vec(row(), 1..20),
+        codec in 0..5_usize,
+        mask in any::<u32>(),
+    ) {
+        let mut batch =
+            build(CODECS[codec], &rows, Some(Producer { id: 1, epoch: 0, base_sequence: 10 }));
         stamp(&mut batch, 1000, 0);
-        let (batch, before) = { let b = batch.freeze(); let r = rows_of(&b); (b, r) };
+        let (batch, before) = {
+            let b = batch.freeze();
+            let r = rows_of(&b);
+            (b, r)
+        };
         let keep = |offset: u64| mask >> ((offset - 1000) % 32) & 1 == 1;
         let expected: Vec<_> = before.iter().filter(|(o, _)| keep(*o)).cloned().collect();
-        match filter::retain(&batch, DecompressLimits::default(), None, |r| keep(r.offset)).expect("a batch") {
+        match filter::retain(&batch, DecompressLimits::default(), None, |r| keep(r.offset))
+            .expect("a batch")
+        {
             None => prop_assert_eq!(expected.len(), before.len()),
             Some(out) => {
                 let header = check(&out).expect("a sound batch");
                 let old = check(&batch).expect("a sound batch");
-                prop_assert_eq!((header.next_offset(), header.base_offset, header.producer_id, header.base_sequence), (old.next_offset(), 1000, 1, 10));
+                prop_assert_eq!(
+                    (
+                        header.next_offset(),
+                        header.base_offset,
+                        header.producer_id,
+                        header.base_sequence
+                    ),
+                    (old.next_offset(), 1000, 1, 10)
+                );
                 prop_assert_eq!(rows_of(&out.freeze()), expected);
             }
         }

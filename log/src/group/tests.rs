@@ -62,16 +62,19 @@ fn trim_at_or_past_the_flush_position_starts_a_new_segment() {
 #[test]
 fn invalid_control_frames_are_rejected() {
     let mut group = five();
-    let note = |index, next| Flushed {
+    let position = |index, next| Flushed {
         index: Index(index),
         term: TERM,
         next_offset: Offset(next),
         segment: None,
     };
-    assert!(group.apply_flushed(note(2, 4)).is_err(), "already flushed");
-    assert!(group.apply_flushed(note(6, 10)).is_err(), "past the end");
-    assert!(group.apply_trim(Offset(11), note(5, 10)).is_err(), "past the end");
-    assert!(group.apply_trim(Offset(2), note(1, 2)).is_err(), "the flush position moves backwards");
-    assert!(group.apply_trim(Offset(6), note(3, 6)).is_ok());
+    assert!(group.apply_flushed(position(2, 4)).is_err(), "already flushed");
+    assert!(group.apply_flushed(position(6, 10)).is_err(), "past the end");
+    assert!(group.apply_trim(Offset(11), position(5, 10)).is_err(), "past the end");
+    assert!(
+        group.apply_trim(Offset(2), position(1, 2)).is_err(),
+        "the flush position moves backwards"
+    );
+    assert!(group.apply_trim(Offset(6), position(3, 6)).is_ok());
     group.check();
 }

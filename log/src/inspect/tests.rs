@@ -72,7 +72,10 @@ fn corruption_is_reported_with_its_position_and_skipped() {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_do_not_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..9000), journal in any::<bool>()) {
+    fn arbitrary_bytes_do_not_panic(
+        mut bytes in proptest::collection::vec(any::<u8>(), 0..9000),
+        journal in any::<bool>(),
+    ) {
         if journal && bytes.len() > 64 {
             bytes[..64].copy_from_slice(&FILE.encode());
         }

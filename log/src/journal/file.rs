@@ -2,8 +2,8 @@
 //!
 //! | name | what |
 //! |---|---|
-//! | `NNNNNNNN.jnl` | live or prepared: its header is valid and synced, and its number is the name's |
-//! | `NNNNNNNN.spare` | written once from end to end, not in use; its header is marked unused or ignored |
+//! | `NNNNNNNN.jnl` | live or prepared: its header is valid, synced and has the same number |
+//! | `NNNNNNNN.spare` | fully written, not in use; its header is marked unused or ignored |
 //! | `*.tmp` | being created; removed at startup |
 //!
 //! A file is zero-filled before it is renamed into use, so a commit never allocates: it cannot hit

@@ -5,18 +5,22 @@
 //! file      | block 0: file header | commit | commit | ... | stale data or zeros |
 //!
 //! file header, 64 B, the rest of the block zeros
-//!   0      4         8            16        24     26          28         32         40      48         56       60    64
-//!   | MPJ1 | version | cluster id | node id | dir  | reserved  | reserved | file_seq | nonce | file len | reserved | crc |
+//!   0      4         8            16        24    26         32         40
+//!   | MPJ1 | version | cluster id | node id | dir | reserved | file_seq | nonce |
+//!   48         56         60    64
+//!   | file len | reserved | crc |
 //!
 //! commit: block-aligned, one write and one sync. Stored in sectors: see [`super::sector`].
-//!   | 504 B content, crc, stamp | 504 B content, crc, stamp | ... zeros up to the block's end, in sectors too |
+//!   | 504 B content, crc, stamp | ... | sectors of zeros up to the end of the block |
 //!
 //! content of a commit
 //!   | commit header 64 B | frames ... | zeros |
 //!
 //! commit header, 64 B
-//!   0      4            8       16          24         32         36       40         44          48         60    64
-//!   | MPJF | frames u32 | nonce | commit_seq| position | body len | stamp  | prev crc | reserved | reserved | crc |
+//!   0      4            8       16           24         32         36      40
+//!   | MPJF | frames u32 | nonce | commit_seq | position | body len | stamp | prev crc |
+//!   44         60    64
+//!   | reserved | crc |
 //!
 //! frame: head, then payload
 //!   0     4          8      9        10       12      20      28     36        len

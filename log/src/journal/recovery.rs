@@ -464,7 +464,10 @@ async fn open_all<R: Rt>(
                 what: format!("header has file number {}, expected {seq}", header.file_seq),
             });
         }
-        tracing::warn!(file = %path.display(), "removing a stale name of a recycled or unused journal file");
+        tracing::warn!(
+            file = %path.display(),
+            "removing a stale name of a recycled or unused journal file"
+        );
         rt.remove(&path).await?;
         rt.sync_dir(dir).await?;
     }
@@ -545,7 +548,10 @@ async fn list<R: Rt>(rt: &R, dir: &Path) -> Result<(Vec<u64>, BTreeSet<u64>)> {
             Name::Spare(seq) => _ = spares.insert(seq),
             Name::Unfinished => rt.remove(&dir.join(name)).await?,
             Name::Foreign => {
-                tracing::warn!(file = %dir.join(name).display(), "ignoring unknown file in the journal directory")
+                tracing::warn!(
+                    file = %dir.join(name).display(),
+                    "ignoring unknown file in the journal directory"
+                )
             }
         }
     }

@@ -203,7 +203,10 @@ proptest! {
     /// Compares with the model for next batches, retries, gaps, partial overlaps, epoch changes and
     /// sequence wraps.
     #[test]
-    fn takes_each_batch_once(begin in prop_oneof![Just(0), Just(i32::MAX - 12)], steps in proptest::collection::vec((0..3_i64, 0..10_u8, 1..9_usize, 1..4_u32), 1..200)) {
+    fn takes_each_batch_once(
+        begin in prop_oneof![Just(0), Just(i32::MAX - 12)],
+        steps in proptest::collection::vec((0..3_i64, 0..10_u8, 1..9_usize, 1..4_u32), 1..200),
+    ) {
         let mut p = Producers::default();
         let mut models: BTreeMap<i64, Model> = BTreeMap::new();
         let mut end = 0_u64;
@@ -232,8 +235,12 @@ proptest! {
             // Appended sequences outside the window may be reported as a gap; both results reject
             // the batch. A batch that was never appended must not be reported as a duplicate.
             let cautious = expected == Verdict::Forgotten && found == Verdict::Gap;
-            let plain = model.batches.len().checked_sub(WINDOW + back).is_some() && what < 7 && begin == 0;
-            prop_assert!(found == expected || (cautious && !plain), "{found:?}, expected {expected:?} of {h:?}");
+            let plain =
+                model.batches.len().checked_sub(WINDOW + back).is_some() && what < 7 && begin == 0;
+            prop_assert!(
+                found == expected || (cautious && !plain),
+                "{found:?}, expected {expected:?} of {h:?}"
+            );
             if found == Verdict::Append {
                 p.record(&h, None, Offset(end), 0);
                 if epoch != model.epoch {
@@ -335,7 +342,10 @@ fn open_transactions_are_bounded_and_never_expire() {
 proptest! {
     /// State round-trips through its encoding, and truncation restores the earlier state exactly.
     #[test]
-    fn transactions_round_trip_and_roll_back(steps in proptest::collection::vec((0..4_i64, 0..4_u8, any::<bool>()), 1..60), cut in 0..60_usize) {
+    fn transactions_round_trip_and_roll_back(
+        steps in proptest::collection::vec((0..4_i64, 0..4_u8, any::<bool>()), 1..60),
+        cut in 0..60_usize,
+    ) {
         let mut p = Producers::default();
         let mut sequences = [0_i32; 4];
         let mut history = vec![(p.clone(), Offset(0), Vec::new())];

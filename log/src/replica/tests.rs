@@ -134,7 +134,11 @@ fn hard_state_cannot_regress() {
 
 proptest! {
     #[test]
-    fn terms_map_each_entry_to_its_term(entries in prop::collection::vec(0_u64..3, 1..40), keep in 0_usize..40, trim in 0_u64..40) {
+    fn terms_map_each_entry_to_its_term(
+        entries in prop::collection::vec(0_u64..3, 1..40),
+        keep in 0_usize..40,
+        trim in 0_u64..40,
+    ) {
         let mut all: Vec<Term> = Vec::new();
         let mut terms = Terms::default();
         for (n, step) in entries.iter().enumerate() {

@@ -124,8 +124,8 @@ pub fn pick(
     config: &GroupConfig,
     now_ms: i64,
 ) -> std::ops::Range<usize> {
-    let ripe = eligible(sealed, active_base, config, now_ms);
-    if Backlog::of(&sealed[ripe.clone()]).should_compact(config, now_ms) { ripe } else { 0..0 }
+    let range = eligible(sealed, active_base, config, now_ms);
+    if Backlog::of(&sealed[range.clone()]).should_compact(config, now_ms) { range } else { 0..0 }
 }
 
 /// How long after the arrival of its first record a segment is sealed for compaction.
@@ -327,7 +327,7 @@ impl Rules {
     }
 }
 
-/// Gathers kept entries and writes them as chunks.
+/// Buffers kept entries and writes them as chunks.
 struct Output<R: Rt> {
     file: SegmentFile<R>,
     position: u64,

@@ -10,8 +10,10 @@
 //! A block:
 //!
 //! ```text
-//!   0      4     8       9   12        16           20      24     32            40           48             56            64              72
-//!   | MPBK | crc | codec | 0 | raw len | stored len | count | term | first index | last index | first offset | next offset | max timestamp | data ...
+//!   0      4     8       9   12        16           20      24     32
+//!   | MPBK | crc | codec | 0 | raw len | stored len | count | term | first index |
+//!   40           48             56            64              72
+//!   | last index | first offset | next offset | max timestamp | data ...
 //! ```
 //!
 //! The CRC covers the rest of the block header, the data, and two values that are not stored: the
@@ -30,8 +32,10 @@
 //! The footer starts at a 4 KiB boundary and is padded so that its tail ends the file:
 //!
 //! ```text
-//!   | n × ( position u64 | len u32 | raw len u32 | term u64 | first index u64 | first offset u64 | next offset u64 | max timestamp i64 ) | zeros |
-//!   tail, the last 48 bytes: | MPFT | tail crc | footer crc | n u32 | footer position u64 | next offset u64 | last index u64 | max timestamp i64 |
+//!   | n × ( position u64 | len u32 | raw len u32 | term u64 | first index u64 |
+//!     | first offset u64 | next offset u64 | max timestamp i64 ) | zeros |
+//!   tail, the last 48 bytes: | MPFT | tail crc | footer crc | n u32 | footer position u64 |
+//!     | next offset u64 | last index u64 | max timestamp i64 |
 //! ```
 //!
 //! The footer CRC covers the footer up to the tail. The tail has its own CRC over its remaining

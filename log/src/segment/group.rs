@@ -186,7 +186,10 @@ impl<R: Rt> GroupSegments<R> {
                 Some(_) => leftover.push(name),
                 None if name.ends_with(".tmp") => leftover.push(name),
                 None => {
-                    tracing::warn!(file = %dir.join(&name).display(), "ignoring unknown file in a segment directory")
+                    tracing::warn!(
+                        file = %dir.join(&name).display(),
+                        "ignoring unknown file in a segment directory"
+                    )
                 }
             }
         }
@@ -295,10 +298,10 @@ impl<R: Rt> GroupSegments<R> {
             let opened = self.open_sealed(s).await?;
             self.verify_one(&opened, Bound::Sealed, s.next_offset).await?;
         }
-        let growing = self.open_active().await?;
+        let active_file = self.open_active().await?;
         // It may have grown since, or been sealed and another one begun.
         let end = self.state.borrow().active.as_ref().map(|a| (a.name, a.position, a.next_offset));
-        match (growing, end) {
+        match (active_file, end) {
             (Some(opened), Some((name, position, end))) if opened.key == self.key(name) => {
                 self.verify_one(&opened, Bound::Position(position), end).await
             }
@@ -445,7 +448,7 @@ impl<R: Rt> GroupSegments<R> {
             unreachable!("a flush has at least one entry");
         };
         let (base_offset, base_index, last_index) = (first.base_offset, first.index, last.index);
-        let mut growing = self.open_active().await?;
+        let mut active_file = self.open_active().await?;
         // Never seal an empty segment left by a failed append: the next one would have the same
         // name.
         let full = |position: u64, created_ms: i64| {
@@ -455,14 +458,14 @@ impl<R: Rt> GroupSegments<R> {
                     || age >= i64::try_from(config.segment_ms).unwrap_or(i64::MAX))
         };
         let place = self.active_len_and_created();
-        if let (Some(opened), Some((position, created_ms))) = (&growing, place)
+        if let (Some(opened), Some((position, created_ms))) = (&active_file, place)
             && full(position, created_ms)
             && !self.is_without_records()
         {
             self.seal(opened).await?;
-            growing = None;
+            active_file = None;
         }
-        let file = match growing {
+        let file = match active_file {
             Some(opened) => opened.file,
             None => self.begin(base_offset, base_index, first_ms).await?,
         };
@@ -686,13 +689,15 @@ impl<R: Rt> GroupSegments<R> {
     async fn remove_up_to(
         &self,
         start: Offset,
-        growing: impl FnOnce(&Active) -> bool,
+        removes_active: impl FnOnce(&Active) -> bool,
     ) -> Result<()> {
         let gone: Vec<SegmentName> = {
             let mut state = self.state.borrow_mut();
             let n = state.sealed.partition_point(|s| s.next_offset <= start);
             let mut gone: Vec<_> = state.sealed.drain(..n).map(|s| s.name).collect();
-            if let Some(active) = state.active.take_if(|a| a.next_offset <= start && growing(a)) {
+            if let Some(active) =
+                state.active.take_if(|a| a.next_offset <= start && removes_active(a))
+            {
                 gone.push(active.name);
             }
             gone

@@ -250,7 +250,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_are_a_map_until_they_are_full(rows in proptest::collection::vec((0..60_u64, 0..1000_u64), 0..200), keys_max in 1..50_usize) {
+        fn keys_are_a_map_until_they_are_full(
+            rows in proptest::collection::vec((0..60_u64, 0..1000_u64), 0..200),
+            keys_max in 1..50_usize,
+        ) {
             let digest = Digest { basis: 7 };
             let mut keys = Keys::new(keys_max);
             let mut model: BTreeMap<u64, u64> = BTreeMap::new();
@@ -264,7 +267,10 @@ mod tests {
                 for key in 0..60_u64 {
                     for offset in [0, 500, 999] {
                         let expected = model.get(&key).is_some_and(|newest| *newest > offset);
-                        prop_assert_eq!(keys.supersedes(digest.of(&key.to_le_bytes()), offset), expected);
+                        prop_assert_eq!(
+                            keys.supersedes(digest.of(&key.to_le_bytes()), offset),
+                            expected
+                        );
                     }
                 }
             }

@@ -5,7 +5,8 @@
 //! ```text
 //!   0      4         8
 //!   | MPBL | len u32 | n × index entry, as in the footer | zeros |
-//!   tail, the last 24 bytes of the chunk: | MPLT | tail crc | list crc | n u32 | position of the list u64 |
+//!   tail, the last 24 bytes of the chunk: | MPLT | tail crc | list crc | n u32 |
+//!     | position of the list u64 |
 //! ```
 //!
 //! The list directly follows the chunk's last block; `len` includes the tail. Both checksums start

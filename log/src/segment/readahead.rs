@@ -98,7 +98,7 @@ impl Readahead {
         Charge { held, bytes: Rc::clone(&self.bytes) }
     }
 
-    /// See [`super::Handles::read_ahead`].
+    /// See [`super::SegmentCache::read_ahead`].
     pub(super) async fn take<R: Rt>(
         &self,
         opened: &Opened<R>,

@@ -117,9 +117,9 @@ async fn fill(group: &GroupSegments<SimRt>, runs: u64, each: u64, value: usize) 
 }
 
 async fn reopen(rt: &SimRt, mark: Mark, start: u64) -> Result<GroupSegments<SimRt>, LogError> {
-    let handles = Rc::new(SegmentCache::new(rt.clone(), trash(rt), 4, 1 << 20));
+    let cache = Rc::new(SegmentCache::new(rt.clone(), trash(rt), 4, 1 << 20));
     GroupSegments::open(
-        handles,
+        cache,
         PathBuf::from("/groups/7"),
         GROUP,
         Some(mark),
@@ -409,7 +409,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn blocks_round_trip(sizes in proptest::collection::vec(0..20_000_usize, 1..60), level in 0..4, every in 1..40_usize) {
+    fn blocks_round_trip(
+        sizes in proptest::collection::vec(0..20_000_usize, 1..60),
+        level in 0..4,
+        every in 1..40_usize,
+    ) {
         let mut all = Vec::new();
         for (n, size) in sizes.iter().enumerate() {
             let mut one = make_entries(n as u64, 1, *size);
@@ -418,13 +422,15 @@ proptest! {
             all.append(&mut one);
         }
         let next = Offset(sizes.len() as u64);
-        let chunk = encode_chunk(&all, next, ChunkOptions { group: GROUP, position: 4096, level }, &[]);
+        let chunk =
+            encode_chunk(&all, next, ChunkOptions { group: GROUP, position: 4096, level }, &[]);
         prop_assert_eq!(chunk.bytes.len() % 4096, 0);
         prop_assert!(chunk.bytes.len() <= chunk::chunk_bytes_max(&all));
         let mut back = Vec::new();
         for block in &chunk.index {
             let at = (block.position - 4096) as usize;
-            let (header, data) = format::check_block(GROUP, block.position, &chunk.bytes[at..]).expect("sound");
+            let (header, data) =
+                format::check_block(GROUP, block.position, &chunk.bytes[at..]).expect("sound");
             prop_assert_eq!(BlockIndex::of(block.position, &header), *block);
             let raw = Bytes::from(format::unpack(&header, data).expect("unpacks"));
             for entry in entries(&raw) {
@@ -435,8 +441,12 @@ proptest! {
         prop_assert_eq!(chunk.index.last().expect("a block").next_offset, next);
         prop_assert!(chunk.index.windows(2).all(|w| w[0].next_offset == w[1].first_offset));
         let footer = format::encode_footer(&chunk.index, 8192, next, Index(9));
-        let tail = format::decode_tail(&footer[footer.len() - 4096..], 8192 + footer.len() as u64).expect("a tail");
-        prop_assert_eq!(format::decode_footer(&tail, &footer).expect("a footer"), chunk.index.clone());
+        let tail = format::decode_tail(&footer[footer.len() - 4096..], 8192 + footer.len() as u64)
+            .expect("a tail");
+        prop_assert_eq!(
+            format::decode_footer(&tail, &footer).expect("a footer"),
+            chunk.index.clone()
+        );
         let end = 4096 + chunk.bytes.len() as u64;
         let tail = list::decode_list_tail(GROUP, end, &chunk.bytes).expect("a tail");
         let list = &chunk.bytes[(tail.position - 4096) as usize..];
@@ -444,7 +454,10 @@ proptest! {
     }
 
     #[test]
-    fn junk_never_panics(junk in proptest::collection::vec(any::<u8>(), 0..9000), magic in any::<bool>()) {
+    fn junk_never_panics(
+        junk in proptest::collection::vec(any::<u8>(), 0..9000),
+        magic in any::<bool>(),
+    ) {
         let mut junk = junk;
         if magic && junk.len() > 4200 {
             junk[..4].copy_from_slice(b"MPS1");

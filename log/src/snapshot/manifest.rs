@@ -1,7 +1,8 @@
 //! Snapshot manifest and its wire format. No I/O.
 //!
 //! ```text
-//!   | version u8 = 1 | index u64 | term u64 | start offset u64 | next offset u64 | max timestamp i64 (i64::MIN none) | members | terms | producers |
+//!   | version u8 = 1 | index u64 | term u64 | start offset u64 | next offset u64 |
+//!     | max timestamp i64 (i64::MIN none) | members | terms | producers |
 //!   | n u32 | n x ( base offset u64 | generation u32 | bytes u64 ) |
 //! ```
 //!

@@ -30,14 +30,18 @@ proptest! {
         let batch = batch(CODECS[codec], &all);
         let limits = DecompressLimits::default();
         let found = find(&batch, limits, |offset, time| time >= ms && offset >= from);
-        let expected = records(&batch, limits).expect("a good batch").map(Result::unwrap_or_else_panic).find(|r| r.timestamp >= ms && r.offset >= from);
+        let expected = records(&batch, limits)
+            .expect("a good batch")
+            .map(Result::unwrap_or_else_panic)
+            .find(|r| r.timestamp >= ms && r.offset >= from);
         prop_assert_eq!(found.expect("a good batch"), expected.map(|r| (r.offset, r.timestamp)));
     }
 
     /// `find` returns normally for corrupt input.
     #[test]
     fn corrupt_bytes_do_not_panic(codec in 0..5_usize, at in 61..400_usize, flip in 1..=255_u8) {
-        let good = batch(CODECS[codec], &(0..20).map(|n| (n, vec![n as u8; 50])).collect::<Vec<_>>());
+        let good =
+            batch(CODECS[codec], &(0..20).map(|n| (n, vec![n as u8; 50])).collect::<Vec<_>>());
         let mut bytes = good.to_vec();
         let at = at.min(bytes.len() - 1);
         bytes[at] ^= flip;

@@ -1,8 +1,11 @@
 //! Streaming record parser that accepts chunks of any length and does not buffer them.
 //!
 //! ```text
-//!   Record                                                        Value      Headers  HeaderKey  HeaderValue
-//!   | length | attributes | timestamp delta | offset delta | key len | key | value len | value | n | n × ( key len | key | value len | value ) |
+//!   Record       | length | attributes | timestamp delta | offset delta | key len | key |
+//!   Value        | value len | value |
+//!   Headers      | n |, then n times:
+//!   HeaderKey    | key len | key |
+//!   HeaderValue  | value len | value |
 //! ```
 
 use super::Rules;

@@ -83,7 +83,11 @@ proptest! {
 
     /// The max timestamp is recomputed from the records, whatever the header claims.
     #[test]
-    fn the_largest_timestamp_is_computed(all in prop::collection::vec(row(), 1..30), codec in 0..5_usize, claimed in any::<i64>()) {
+    fn the_largest_timestamp_is_computed(
+        all in prop::collection::vec(row(), 1..30),
+        codec in 0..5_usize,
+        claimed in any::<i64>(),
+    ) {
         let mut batch = patch_header(build(CODECS[codec], &all), 35, &claimed.to_be_bytes());
         let header = validate(&batch, Rules::ANY).expect("a sound batch").apply(&mut batch);
         prop_assert_eq!(header.max_timestamp, all.iter().map(|row| row.0).max().expect("rows"));
@@ -104,19 +108,28 @@ proptest! {
         }
         seal(&mut batch);
         let batch = batch.freeze();
-        let read: Option<Vec<_>> = records(&batch, DecompressLimits::default()).ok().and_then(|all| all.collect::<Result<_, _>>().ok());
-        let is_whole = read.as_ref().is_some_and(|all| all.iter().enumerate().all(|(n, record)| record.offset == n as u64));
+        let read: Option<Vec<_>> = records(&batch, DecompressLimits::default())
+            .ok()
+            .and_then(|all| all.collect::<Result<_, _>>().ok());
+        let is_whole = read
+            .as_ref()
+            .is_some_and(|all| all.iter().enumerate().all(|(n, record)| record.offset == n as u64));
         let validated = validate(&batch, Rules::ANY);
         if let Ok(validated) = &validated {
             let newest = read.iter().flatten().map(|record| record.timestamp).max();
             prop_assert_eq!(Some(validated.max_timestamp), newest.map(|newest| newest.max(-1)));
         }
-        let is_timeless = matches!(validated, Err(BatchError::Field { field: "baseTimestamp", .. }));
+        let is_timeless =
+            matches!(validated, Err(BatchError::Field { field: "baseTimestamp", .. }));
         prop_assert_eq!(validated.is_ok() || is_timeless, is_whole, "{:?}", validated);
     }
 
     #[test]
-    fn random_records_are_refused_or_read(body in prop::collection::vec(any::<u8>(), 0..200), count in 1..5_u32, codec in 0..5_u16) {
+    fn random_records_are_refused_or_read(
+        body in prop::collection::vec(any::<u8>(), 0..200),
+        count in 1..5_u32,
+        codec in 0..5_u16,
+    ) {
         let mut batch = build(Compression::None, &rows(&[NOW]));
         batch.truncate(HEADER_BYTES);
         batch.extend_from_slice(&body);
@@ -126,7 +139,13 @@ proptest! {
         batch[23..27].copy_from_slice(&(count - 1).to_be_bytes());
         let batch = patch_header(batch, 57, &count.to_be_bytes()).freeze();
         if validate(&batch, Rules::ANY).is_ok() {
-            prop_assert_eq!(records(&batch, DecompressLimits::default()).expect("sound").filter(Result::is_ok).count(), count as usize);
+            prop_assert_eq!(
+                records(&batch, DecompressLimits::default())
+                    .expect("sound")
+                    .filter(Result::is_ok)
+                    .count(),
+                count as usize
+            );
         }
     }
 }

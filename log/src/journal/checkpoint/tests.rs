@@ -53,14 +53,29 @@ proptest! {
     ) {
         let mut group = Group::new(GroupId(4), config);
         let n = n.map(|n| n >> 1);
-        (group.start_offset, group.last_index, group.end_offset) = (Offset(n[0].min(n[2])), Index(n[1].max(n[3])), Offset(n[0].max(n[2])));
+        (group.start_offset, group.last_index, group.end_offset) =
+            (Offset(n[0].min(n[2])), Index(n[1].max(n[3])), Offset(n[0].max(n[2])));
         group.max_timestamp = time;
-        let mark = segment.then_some(SegmentMark { base_offset: Offset(n[3]), generation: 3, position: n[4] });
-        group.flushed = Flushed { index: Index(n[3]), term: Term(n[4]), next_offset: Offset(n[0]), segment: mark };
+        let mark = segment.then_some(SegmentMark {
+            base_offset: Offset(n[3]),
+            generation: 3,
+            position: n[4],
+        });
+        group.flushed = Flushed {
+            index: Index(n[3]),
+            term: Term(n[4]),
+            next_offset: Offset(n[0]),
+            segment: mark,
+        };
         let mut sequences = [0_i32; 9];
         for (at, (id, count)) in sent.into_iter().enumerate() {
             let sequence = &mut sequences[id as usize];
-            group.producers.record(&batch_of(id, *sequence, count), None, Offset(at as u64 * 10), at as i64);
+            group.producers.record(
+                &batch_of(id, *sequence, count),
+                None,
+                Offset(at as u64 * 10),
+                at as i64,
+            );
             *sequence += count as i32;
         }
         let mut bytes = Vec::new();

@@ -84,7 +84,11 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_is_seen_in_either_header(file in file_header(), flush in commit_header(), bit in 0usize..512) {
+    fn a_flipped_bit_is_seen_in_either_header(
+        file in file_header(),
+        flush in commit_header(),
+        bit in 0usize..512,
+    ) {
         let mut bytes = file.encode();
         bytes[bit / 8] ^= 1 << (bit % 8);
         prop_assert!(FileHeader::decode(&bytes).is_err());
@@ -96,12 +100,18 @@ proptest! {
     #[test]
     fn frames_round_trip(frames in proptest::collection::vec(frame(), 0..12)) {
         let body = body(&frames);
-        let read: Vec<_> = Frames::new(&body).map(|f| f.expect("what we encoded")).map(|f| (f.head, f.payload.to_vec())).collect();
+        let read: Vec<_> = Frames::new(&body)
+            .map(|f| f.expect("what we encoded"))
+            .map(|f| (f.head, f.payload.to_vec()))
+            .collect();
         prop_assert_eq!(read, frames);
     }
 
     #[test]
-    fn a_flipped_bit_in_a_head_ends_the_frames(frames in proptest::collection::vec(frame(), 1..6), bit in 0usize..288) {
+    fn a_flipped_bit_in_a_head_ends_the_frames(
+        frames in proptest::collection::vec(frame(), 1..6),
+        bit in 0usize..288,
+    ) {
         let mut bytes = body(&frames);
         bytes[bit / 8] ^= 1 << (bit % 8);
         let read: Vec<_> = Frames::new(&bytes).collect();
@@ -110,11 +120,11 @@ proptest! {
     }
 
     #[test]
-    fn flush_position_round_trips(settled in flushed()) {
+    fn flush_position_round_trips(position in flushed()) {
         let mut bytes = Vec::new();
-        settled.encode(&mut bytes);
+        position.encode(&mut bytes);
         let mut r = Reader::new(&bytes);
-        prop_assert_eq!(Flushed::decode(&mut r), Ok(settled));
+        prop_assert_eq!(Flushed::decode(&mut r), Ok(position));
         prop_assert_eq!(r.left(), 0);
     }
 

@@ -83,10 +83,10 @@ fn config() -> LogConfig {
 fn node_with(files: Vec<Vec<u8>>) -> Sim {
     let sim = Sim::new(1);
     let written = sim.block_on(NodeId(1), |rt| async move {
-        rt.create_dir_all("/home/journal".as_ref()).await.expect("made");
+        rt.create_dir_all("/log/journal".as_ref()).await.expect("made");
         for (bytes, seq) in files.iter().zip(1..) {
             let file = rt
-                .open(&journal_path("/home/journal".as_ref(), seq), Open::Create)
+                .open(&journal_path("/log/journal".as_ref(), seq), Open::Create)
                 .await
                 .expect("created");
             let mut buf = file.buf(bytes.len());
@@ -94,7 +94,7 @@ fn node_with(files: Vec<Vec<u8>>) -> Sim {
             file.write_at(0, buf).await.expect("written");
             file.sync().await.expect("synced");
         }
-        rt.sync_dir("/home/journal".as_ref()).await.expect("synced");
+        rt.sync_dir("/log/journal".as_ref()).await.expect("synced");
     });
     written.expect("nothing goes wrong");
     sim
@@ -103,7 +103,7 @@ fn node_with(files: Vec<Vec<u8>>) -> Sim {
 /// Opens the log and optionally appends a record of `append` bytes to group 1.
 fn open_on(sim: &Sim, append: Option<usize>) -> Result<crate::Recovered, LogError> {
     let opened = sim.block_on(NodeId(1), move |rt| async move {
-        let (log, recovered) = Log::open(rt, PathBuf::from("/home"), config()).await?;
+        let (log, recovered) = Log::open(rt, PathBuf::from("/log"), config()).await?;
         if let Some(len) = append {
             log.wait_for_capacity().await;
             let mut builder = Builder::new(Compression::None, len);
@@ -156,7 +156,7 @@ fn group(start: u64, end: u64, last: u64, flushed: Flushed) -> Frame {
 fn refused(commits: &[Vec<Frame>]) {
     match open_with(file(commits)) {
         Err(LogError::Corrupt { file, .. }) => {
-            assert!(file.starts_with("/home/journal"), "{}", file.display())
+            assert!(file.starts_with("/log/journal"), "{}", file.display())
         }
         other => panic!("{other:?} of {commits:?}"),
     }

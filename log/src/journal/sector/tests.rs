@@ -23,7 +23,12 @@ fn bit_flip_is_corruption_or_harmless_but_never_torn() {
 
 proptest! {
     #[test]
-    fn checksum_equals_seeded_crc32(nonce: u64, stamp: u32, place in 0_u64..1 << 40, content in prop::collection::vec(any::<u8>(), CONTENT_BYTES)) {
+    fn checksum_equals_seeded_crc32(
+        nonce: u64,
+        stamp: u32,
+        place in 0_u64..1 << 40,
+        content in prop::collection::vec(any::<u8>(), CONTENT_BYTES),
+    ) {
         let (seal, position) = (Seal { nonce, stamp }, place * SECTOR_BYTES as u64);
         let mut begun = crc32fast::Hasher::new_with_initial(seal.start(position));
         begun.update(&content);
@@ -101,7 +106,11 @@ fn head_with_the_stamp_of_a_later_sector_is_corrupt() {
 
 proptest! {
     #[test]
-    fn content_round_trips(content in proptest::collection::vec(any::<u8>(), 0..3000), from in 0usize..3000, len in 0usize..3000) {
+    fn content_round_trips(
+        content in proptest::collection::vec(any::<u8>(), 0..3000),
+        from in 0usize..3000,
+        len in 0usize..3000,
+    ) {
         let mut flush = Vec::new();
         for piece in content.chunks(CONTENT_BYTES) {
             let mut bytes = piece.to_vec();
@@ -120,7 +129,11 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..5000), start in 0usize..5000, len in 0usize..5000) {
+    fn arbitrary_bytes_do_not_panic(
+        bytes in proptest::collection::vec(any::<u8>(), 0..5000),
+        start in 0usize..5000,
+        len in 0usize..5000,
+    ) {
         let _ = head_is_corrupt(1, 2, &bytes);
         copy_content(&bytes, start..start + len, &mut Vec::new());
     }

@@ -83,13 +83,21 @@ proptest! {
         let footer = blocks * BLOCK_BYTES as u64;
         let mut bytes = encode_footer(&index, footer, Offset(n[0]), Index(n[1]));
         let file_len = footer + bytes.len() as u64;
-        let tail = decode_tail(&bytes[bytes.len() - BLOCK_BYTES..], file_len).expect("what we encoded");
-        prop_assert_eq!((tail.footer, tail.next_offset, tail.last_index), (footer, Offset(n[0]), Index(n[1])));
-        prop_assert_eq!(tail.max_timestamp, index.iter().map(|b| b.max_timestamp).max().unwrap_or(i64::MIN));
+        let tail =
+            decode_tail(&bytes[bytes.len() - BLOCK_BYTES..], file_len).expect("what we encoded");
+        prop_assert_eq!(
+            (tail.footer, tail.next_offset, tail.last_index),
+            (footer, Offset(n[0]), Index(n[1]))
+        );
+        prop_assert_eq!(
+            tail.max_timestamp,
+            index.iter().map(|b| b.max_timestamp).max().unwrap_or(i64::MIN)
+        );
         prop_assert_eq!(decode_footer(&tail, &bytes), Ok(index));
         let bit = bit.index(bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
-        let read = decode_tail(&bytes[bytes.len() - BLOCK_BYTES..], file_len).and_then(|tail| decode_footer(&tail, &bytes));
+        let read = decode_tail(&bytes[bytes.len() - BLOCK_BYTES..], file_len)
+            .and_then(|tail| decode_footer(&tail, &bytes));
         prop_assert!(read.is_err());
     }
 }

@@ -37,14 +37,18 @@ proptest! {
     /// Following the lists backwards finds each block once, and listing earlier blocks never
     /// enlarges a chunk.
     #[test]
-    fn lists_lead_back_to_all_blocks(chunks in proptest::collection::vec(proptest::collection::vec(1..9_000_u32, 1..90), 1..40)) {
+    fn lists_lead_back_to_all_blocks(
+        chunks in proptest::collection::vec(proptest::collection::vec(1..9_000_u32, 1..90), 1..40),
+    ) {
         let mut file = vec![0; HEADER_BYTES as usize];
         let mut all: Vec<BlockIndex> = Vec::new();
         for lens in &chunks {
             let position = file.len() as u64;
             let own = blocks(position, lens);
             let mut chunk = vec![7; lens.iter().sum::<u32>() as usize];
-            let least = (chunk.len() + PREFIX_BYTES + LIST_TAIL_BYTES + own.len() * INDEX_ENTRY_BYTES).next_multiple_of(BLOCK_BYTES);
+            let least =
+                (chunk.len() + PREFIX_BYTES + LIST_TAIL_BYTES + own.len() * INDEX_ENTRY_BYTES)
+                    .next_multiple_of(BLOCK_BYTES);
             end_chunk(GROUP, position, &own, &last_blocks(&all), &mut chunk);
             prop_assert_eq!(chunk.len(), least);
             file.extend(chunk);
@@ -62,7 +66,10 @@ proptest! {
     }
 
     #[test]
-    fn bit_flip_and_wrong_position_are_detected(lens in proptest::collection::vec(1..9_000_u32, 1..200), bit in any::<prop::sample::Index>()) {
+    fn bit_flip_and_wrong_position_are_detected(
+        lens in proptest::collection::vec(1..9_000_u32, 1..200),
+        bit in any::<prop::sample::Index>(),
+    ) {
         let own = blocks(HEADER_BYTES, &lens);
         let mut bytes = vec![7; lens.iter().sum::<u32>() as usize];
         let data = bytes.len();

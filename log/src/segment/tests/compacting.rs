@@ -423,9 +423,18 @@ proptest! {
 
     /// A sealed record is kept exactly if it has no key or is the newest sealed record of its key.
     #[test]
-    fn the_newest_of_each_key_stays(log in proptest::collection::vec((proptest::option::of(0..12_u64), any::<bool>()), 2..120), cuts in proptest::collection::btree_set(1..119_usize, 0..6), keys_max in 1..20_usize) {
+    fn the_newest_of_each_key_stays(
+        log in proptest::collection::vec((proptest::option::of(0..12_u64), any::<bool>()), 2..120),
+        cuts in proptest::collection::btree_set(1..119_usize, 0..6),
+        keys_max in 1..20_usize,
+    ) {
         on_sim(move |rt| async move {
-            let log: Vec<Pair> = log.iter().map(|(key, stone)| (key.map(|k| vec![k as u8]), (!*stone || key.is_none()).then(|| vec![1]))).collect();
+            let log: Vec<Pair> = log
+                .iter()
+                .map(|(key, stone)| {
+                    (key.map(|k| vec![k as u8]), (!*stone || key.is_none()).then(|| vec![1]))
+                })
+                .collect();
             let cuts: BTreeSet<usize> = cuts.into_iter().filter(|c| *c < log.len()).collect();
             let mut runs: Vec<Vec<Entry>> = vec![Vec::new()];
             for (n, pair) in log.iter().enumerate() {
@@ -438,8 +447,10 @@ proptest! {
             let end = mark.name.base_offset.0 as usize;
             compact(&group, mark, 5_000, keys_max).await;
             if keys_max >= 12 {
-                let newest: BTreeMap<_, _> = (0..end).filter_map(|n| Some((log[n].0.clone()?, n))).collect();
-                let stays = |n: &usize| *n >= end || log[*n].0.as_ref().is_none_or(|key| newest[key] == *n);
+                let newest: BTreeMap<_, _> =
+                    (0..end).filter_map(|n| Some((log[n].0.clone()?, n))).collect();
+                let stays =
+                    |n: &usize| *n >= end || log[*n].0.as_ref().is_none_or(|key| newest[key] == *n);
                 let expected: Vec<u64> = (0..log.len()).filter(stays).map(|n| n as u64).collect();
                 assert_eq!(left(&group).await, expected);
             }
@@ -457,20 +468,20 @@ fn compaction_keeps_the_newest_of_each_key_and_every_offset() {
         let config = GroupConfig { compact: true, delete_retention_ms: 0, ..small() };
         let group = fresh(&rt);
         let mark = fill(&group, 12, 100, 200).await;
-        let noted = mark.name.base_offset;
-        let range = compact::pick(&group.sealed(), noted, &config, i64::MAX);
+        let active_base = mark.name.base_offset;
+        let range = compact::pick(&group.sealed(), active_base, &config, i64::MAX);
         assert!(!range.is_empty());
         let before = group.bytes();
         let wide = GroupConfig { segment_bytes: 1 << 20, ..config.clone() };
         let done = compact::run(&group, range, &wide, 1, 5_000_000).await.expect("compact");
         assert!(done.bytes_after < done.bytes_before / 2 && group.bytes() < before);
         assert!(
-            compact::pick(&group.sealed(), noted, &config, i64::MAX).is_empty(),
+            compact::pick(&group.sealed(), active_base, &config, i64::MAX).is_empty(),
             "clean segments are left alone"
         );
         for group in [group, reopen(&rt, mark, 0).await.expect("opens")] {
             let all = offsets(&group.read(Offset(0), ALL).await.expect("read"));
-            let sealed_end = noted.0;
+            let sealed_end = active_base.0;
             let kept: Vec<_> = all.iter().copied().filter(|o| *o < sealed_end).collect();
             assert_eq!(
                 kept,
