@@ -71,7 +71,10 @@ pub enum LogError {
         what: String,
     },
     /// Free space is below the reserve. Appends are rejected until space is freed; reads continue.
-    #[error("the disk of {} is full: {free} bytes are free, {reserve} are kept in reserve", dir.display())]
+    #[error(
+        "the disk of {} is full: {free} bytes are free, {reserve} are kept in reserve",
+        dir.display()
+    )]
     DiskFull {
         /// The log directory.
         dir: PathBuf,

@@ -294,9 +294,10 @@ fn missing_journal_is_not_a_first_start() {
         sim.node(NODE).disk().lose_name(&file).unwrap();
     }
     sim.restart(NODE);
-    assert!(
-        matches!(open(&sim, config()), Err(LogError::Corrupt { file, .. }) if file == Path::new(LOG_DIR).join("journal"))
-    );
+    assert!(matches!(
+        open(&sim, config()),
+        Err(LogError::Corrupt { file, .. }) if file == Path::new(LOG_DIR).join("journal")
+    ));
 }
 
 #[test]

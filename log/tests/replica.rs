@@ -382,9 +382,10 @@ fn create_from_unreplicated(
         let new = entry(&model, index, 1, EntryKind::Batch, 5 * sim.below(180) as usize);
         let header = Header::parse(&new.payload).unwrap();
         let put = log.append(GROUP, new.payload.to_vec().as_slice().into(), &header, 0).unwrap();
-        assert!(
-            matches!(put, millpond_log::Appended::New { base_offset, .. } if base_offset == new.base_offset)
-        );
+        assert!(matches!(
+            put,
+            millpond_log::Appended::New { base_offset, .. } if base_offset == new.base_offset
+        ));
         model.entries.push(new);
         model.hard = HardState { term: Term(1), vote: 0, commit: Index(index) };
         history.committed.set(index);

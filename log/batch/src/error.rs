@@ -94,7 +94,10 @@ pub enum BatchError {
         error: Box<BatchError>,
     },
     /// The records are well-formed, but some violate the topic's rules.
-    #[error("{count} of the records are not accepted; record {}: {}", first[0].index, first[0].fault)]
+    #[error(
+        "{count} of the records are not accepted; record {}: {}",
+        first[0].index, first[0].fault
+    )]
     Records {
         /// Number of rejected records.
         count: u32,

@@ -23,7 +23,10 @@ proptest! {
     #[test]
     fn find_agrees_with_a_full_decode(
         codec in 0..5_usize,
-        all in prop::collection::vec((-1_000_i64..1_000, prop::collection::vec(any::<u8>(), 0..2_000)), 1..40),
+        all in prop::collection::vec(
+            (-1_000_i64..1_000, prop::collection::vec(any::<u8>(), 0..2_000)),
+            1..40,
+        ),
         ms in -1_000_i64..1_100,
         from in 0_u64..40,
     ) {

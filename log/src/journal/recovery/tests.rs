@@ -257,9 +257,10 @@ fn file_with_incomplete_checkpoint_is_discarded() {
 
 #[test]
 fn entries_before_the_end_of_a_checkpoint_are_refused() {
-    assert!(
-        matches!(open_on(&cut_short(&[vec![create()]], false), None), Err(LogError::Corrupt { file, .. }) if file.ends_with("00000002.jnl"))
-    );
+    assert!(matches!(
+        open_on(&cut_short(&[vec![create()]], false), None),
+        Err(LogError::Corrupt { file, .. }) if file.ends_with("00000002.jnl")
+    ));
 }
 
 #[test]

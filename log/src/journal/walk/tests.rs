@@ -143,9 +143,10 @@ fn sync_marker_proves_earlier_commits() {
     let torn = vec![7; 8192];
     let rest: Vec<u8> = torn.iter().chain(&mark).copied().collect();
     let chain = Chain { next_seq: 8, prev_crc: Some(1) };
-    assert!(
-        matches!(find_proof(&rest, &FILE, 4096, &chain), Some(Proof::Later(header)) if header.commit_seq == 9)
-    );
+    assert!(matches!(
+        find_proof(&rest, &FILE, 4096, &chain),
+        Some(Proof::Later(header)) if header.commit_seq == 9
+    ));
     let later = Chain { next_seq: 9, prev_crc: Some(1) };
     assert_eq!(find_proof(&rest, &FILE, 4096, &later), None, "a commit does not prove itself");
 }

@@ -34,11 +34,14 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (1..8_u8, 1..6_u8, 0..6000_u16, 0..5_u8, prop::bool::weighted(0.8))
-            .prop_map(|(batches, records, value, codec, journaled)| Step::Append { batches, records, value, codec, journaled }),
+            .prop_map(|(batches, records, value, codec, journaled)| {
+                Step::Append { batches, records, value, codec, journaled }
+            }),
         1 => Just(Step::Restart),
         1 => any::<u8>().prop_map(Step::Trim),
         1 => (1..20_u8).prop_map(|keys_max| Step::Compact { keys_max }),
-        3 => (any::<u8>(), prop_oneof![Just(1_u32), 1..100_000_u32]).prop_map(|(at, bytes_max)| Step::Read { at, bytes_max }),
+        3 => (any::<u8>(), prop_oneof![Just(1_u32), 1..100_000_u32])
+            .prop_map(|(at, bytes_max)| Step::Read { at, bytes_max }),
         2 => (any::<u8>(), any::<u8>()).prop_map(|(at, time)| Step::Find { at, time }),
     ]
 }
