@@ -39,7 +39,9 @@ async fn fill(rt: RingRt, dir: PathBuf, conns: u64, each: u64, len: usize) -> (L
     let (log, recovered) = Log::open(rt.clone(), dir, config()).await.unwrap();
     assert!(recovered.fresh);
     for group in 1..=GROUPS {
-        let lsn = log.create_group(GroupId(group), GroupConfig::default()).unwrap();
+        // The records have fixed, old timestamps and would expire during a slow run.
+        let config = GroupConfig { retention_ms: None, ..GroupConfig::default() };
+        let lsn = log.create_group(GroupId(group), config).unwrap();
         log.synced(lsn).await.unwrap();
     }
     let left = Rc::new(Cell::new(conns));
