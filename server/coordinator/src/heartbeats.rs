@@ -32,13 +32,10 @@ impl Coordinator {
             if request.member_epoch != 0 {
                 return Err(group::unknown(&request.group, &request.member_id));
             }
-            self.check_capacity(known.map(|group| group.members.len()))?;
+            self.check_capacity(&request.group)?;
         }
-        if self.bytes_max.is_some()
-            && known.is_none_or(|g| g.would_grow(&heartbeat))
-            && self.bytes_left() == 0
-        {
-            return Err(self.memory_limit_error().into());
+        if known.is_none_or(|g| g.would_grow(&heartbeat)) {
+            self.check_memory(&request.group)?;
         }
         let mut next_epoch = self.last_epoch + 1;
         let group = self.groups.entry(request.group.clone()).or_default();

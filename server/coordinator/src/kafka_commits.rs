@@ -56,6 +56,8 @@ impl Coordinator {
         number: u32,
     ) -> Result<Commit, Refused> {
         self.check_committer(now, identity, true)?;
+        // Pending offsets take memory in addition to the offsets that they will overwrite.
+        self.check_memory(&identity.group)?;
         let mut commit = self.commit_checked(
             CommitTime { at_ms: now.retention_start_ms(), expires_ms: None },
             identity,

@@ -56,6 +56,7 @@ use millpond_wire::messages::TopicPartitions;
 use offsets::{GROUP_BYTES, GroupOffsets, OFFSET_BYTES, key, offset_bytes};
 use records::{Entry, Key};
 use retention::Usage;
+use shares::Resource;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -137,6 +138,7 @@ pub struct Expired {
 }
 
 /// A limit that has been reached.
+#[derive(Clone, Copy)]
 struct Full {
     what: &'static str,
     max: usize,
@@ -326,7 +328,7 @@ impl Coordinator {
         left.iter().for_each(|name| self.note_emptied(name));
         expired.extend(self.expire_classic(now_ms));
         expired.extend(self.expire_consumers(now_ms));
-        self.review_shares(now_ms);
+        self.shares.expire(now_ms);
         expired
     }
 
@@ -382,17 +384,35 @@ impl Coordinator {
         assert!(self.offsets.values().all(|p| !p.is_empty()), "empty offset maps are removed");
     }
 
-    /// Checks that a member can be added to a group of size `members`, or to a new group if `None`.
-    fn check_capacity(&self, members: Option<usize>) -> Result<(), Full> {
+    /// Checks that a member can be added to `group`, which need not exist.
+    fn check_capacity(&self, group: &str) -> Result<(), Full> {
         let full = |what, max| Err(Full { what, max });
-        match members {
-            None if self.groups_with_members() >= GROUPS_MAX => full("groups", GROUPS_MAX),
-            Some(members) if members >= MEMBERS_PER_GROUP_MAX => {
-                full("members of a group", MEMBERS_PER_GROUP_MAX)
-            }
-            _ if self.members() >= MEMBERS_MAX => full("members", MEMBERS_MAX),
-            _ => Ok(()),
+        match self.members_of(group) {
+            0 if self.groups_with_members() >= GROUPS_MAX => return full("groups", GROUPS_MAX),
+            0 => self.check_owner_share(group, Resource::Groups)?,
+            MEMBERS_PER_GROUP_MAX.. => return full("members of a group", MEMBERS_PER_GROUP_MAX),
+            _ => {}
         }
+        if self.members() >= MEMBERS_MAX {
+            return full("members", MEMBERS_MAX);
+        }
+        self.check_owner_share(group, Resource::Members)
+    }
+
+    /// Checks that `group` may use more memory, and returns the number of free bytes.
+    fn check_memory(&self, group: &str) -> Result<usize, Full> {
+        self.check_owner_share(group, Resource::Bytes)?;
+        match self.bytes_left() {
+            0 => Err(self.memory_limit_error()),
+            left => Ok(left),
+        }
+    }
+
+    /// Returns the number of members of a group, including pending ones.
+    fn members_of(&self, group: &str) -> usize {
+        self.classic.get(group).map_or(0, classic::Group::member_count)
+            + self.consumer.get(group).map_or(0, |group| group.members.len())
+            + self.groups.get(group).map_or(0, |group| group.members.len())
     }
 
     fn groups_with_members(&self) -> usize {

@@ -5,8 +5,8 @@
 //! written later.
 
 use crate::{
-    Coordinator, METADATA_BYTES_MAX, METADATA_PER_COMMIT_BYTES_MAX, OFFSETS_PER_COMMIT_MAX, Part,
-    Refused, at_most, check_name,
+    Coordinator, Full, METADATA_BYTES_MAX, METADATA_PER_COMMIT_BYTES_MAX, OFFSETS_PER_COMMIT_MAX,
+    Part, Refused, at_most, check_name,
     group::{self, Member},
     records::{self, Entry, Key, Value},
 };
@@ -87,7 +87,7 @@ impl Coordinator {
         member: Option<&Member>,
     ) -> Commit {
         let mut commit = Commit { records: Vec::new(), reply: CommitOffsetsReply::default() };
-        let mut bytes_left = self.bytes_left();
+        let mut bytes_left = self.check_memory(&request.group);
         for (number, position) in request.offsets.iter().enumerate() {
             match self.offset_record(time, request, member, position, &mut bytes_left) {
                 Ok(record) => commit.records.extend(record),
@@ -222,7 +222,7 @@ impl Coordinator {
         request: &CommitOffsets,
         member: Option<&Member>,
         position: &Position,
-        bytes_left: &mut usize,
+        bytes_left: &mut Result<usize, Full>,
     ) -> Result<Option<Record>, Refused> {
         let Position { topic, partition, offset, metadata, leader_epoch } = position;
         at_most("bytes of metadata", metadata.len(), METADATA_BYTES_MAX)?;
@@ -271,8 +271,9 @@ impl Coordinator {
         let known = self.offsets.get(&request.group).and_then(|p| p.get(&part));
         let more =
             offset_bytes(&value).saturating_sub(known.map_or(0, |value| offset_bytes(value)));
-        *bytes_left =
-            bytes_left.checked_sub(more).ok_or_else(|| Refused::from(self.memory_limit_error()))?;
+        if more > 0 {
+            *bytes_left = Ok((*bytes_left)?.checked_sub(more).ok_or(self.memory_limit_error())?);
+        }
         let newest = self
             .written
             .get(&key)

@@ -15,7 +15,7 @@
 
 use super::{
     admission::Admitted,
-    member::{Member, respond},
+    member::{Member, protocols_bytes, respond},
     requests::{Described, Join, Joined, LeavingMember, MemberRef, Refused, Sync, Synced},
     stored::{StoredGroup, StoredMember},
 };
@@ -31,6 +31,10 @@ pub const INITIAL_DELAY_MS: u64 = 500;
 
 /// Placeholder deadline of a rebalance restored from the log, replaced at the next tick.
 const DEADLINE_UNSET: u64 = u64::MAX;
+
+/// Size of a member's metadata or assignment that is accepted even at a memory limit, in bytes, so
+/// that ordinary groups can still rebalance.
+const SMALL_BYTES: usize = 256;
 
 /// Protocol type of groups that assign partitions.
 const CONSUMER: &str = "consumer";
@@ -180,6 +184,20 @@ impl Group {
             self.sync_by_ms = None;
         }
         PendingResponse { write, response: receiver }
+    }
+
+    /// Returns whether a JoinGroup request adds a member or enlarges its metadata.
+    pub(super) fn grows_by_join(&self, join: &Join) -> bool {
+        self.members.get(&join.member).is_none_or(|member| {
+            protocols_bytes(&join.protocols) > protocols_bytes(&member.protocols).max(SMALL_BYTES)
+        })
+    }
+
+    /// Returns whether a SyncGroup request enlarges the group's assignment.
+    pub(super) fn grows_by_sync(&self, sync: &Sync) -> bool {
+        let new: usize = sync.assignments.iter().map(|(_, assignment)| assignment.len()).sum();
+        let allowed = self.members.values().map(|m| m.assignment.len().max(SMALL_BYTES));
+        new > 0 && new > allowed.sum::<usize>()
     }
 
     /// Handles a heartbeat.

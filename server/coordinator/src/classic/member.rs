@@ -115,9 +115,7 @@ impl Member {
 
     /// Returns the estimated memory use, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let protocols: usize =
-            self.protocols.iter().map(|p| PROTOCOL_BYTES + p.name.len() + p.metadata.len()).sum();
-        MEMBER_BYTES + protocols + self.assignment.len()
+        MEMBER_BYTES + protocols_bytes(&self.protocols) + self.assignment.len()
     }
 
     /// Fails the member's pending JoinGroup and SyncGroup requests.
@@ -133,4 +131,9 @@ pub(super) fn respond<T>(waiting: &mut Waiting<T>, with: Result<T, Refused>) {
     if let Some(waiting) = waiting.take() {
         let _receiver_closed = waiting.send(with);
     }
+}
+
+/// Returns the estimated memory use of a member's protocols, in bytes.
+pub(super) fn protocols_bytes(protocols: &[Protocol]) -> usize {
+    protocols.iter().map(|p| PROTOCOL_BYTES + p.name.len() + p.metadata.len()).sum()
 }

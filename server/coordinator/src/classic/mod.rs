@@ -91,10 +91,10 @@ impl Coordinator {
             return Err(unknown(&join.member));
         }
         if join.member.is_empty() {
-            self.check_capacity(known.map(Group::member_count))?;
-            if self.bytes_left() == 0 {
-                return Err(self.memory_limit_error().into());
-            }
+            self.check_capacity(&join.group)?;
+        }
+        if known.is_none_or(|group| group.grows_by_join(&join)) {
+            self.check_memory(&join.group)?;
         }
         let (min, max) = REBALANCE_MS;
         join.rebalance_timeout_ms = join.rebalance_timeout_ms.clamp(min, max);
@@ -109,6 +109,9 @@ impl Coordinator {
 
     /// Handles SyncGroup. The leader's request carries the assignment.
     pub fn sync(&mut self, now_ms: u64, sync: &Sync) -> Result<PendingResponse<Synced>, Refused> {
+        if self.classic_group(&sync.identity)?.grows_by_sync(sync) {
+            self.check_memory(&sync.identity.group)?;
+        }
         let group = self.classic_group(&sync.identity)?;
         let pending = group.sync(now_ms, sync);
         if pending.write.as_ref().is_some_and(|group| group.encoded_len() > GROUP_RECORD_BYTES_MAX)

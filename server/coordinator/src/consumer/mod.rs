@@ -30,7 +30,7 @@ pub(crate) use group::Group;
 pub(crate) use stored::{StoredEpoch, StoredMember};
 
 use crate::{
-    Coordinator, Expired, MEMBERS_PER_GROUP_MAX, NAME_BYTES_MAX, SESSION_MS_DEFAULT,
+    Coordinator, Expired, Full, MEMBERS_PER_GROUP_MAX, NAME_BYTES_MAX, SESSION_MS_DEFAULT,
     TOPICS_PER_MEMBER_MAX,
     classic::{LeavingMember, Refused},
     pattern, records,
@@ -78,17 +78,10 @@ impl Coordinator {
             return Err(Refused::Inconsistent { protocol_type: String::new() });
         }
         let known = self.consumer.get(&request.group);
-        let is_new = known.is_none_or(|group| !group.members.contains_key(&*request.member));
         if known.is_none() && request.epoch != 0 {
             return Err(unknown(&request.member));
         }
-        if is_new && request.epoch == 0 {
-            self.check_capacity(known.map(|group| group.members.len()))?;
-        }
-        if (is_new || request.names.is_some() || request.regex.is_some()) && self.bytes_left() == 0
-        {
-            return Err(self.memory_limit_error().into());
-        }
+        self.check_limits(&request, &validated)?;
         let group = self.consumer.entry(request.group.clone()).or_default();
         let response = if [LEAVE, STATIC_LEAVE].contains(&request.epoch) {
             group.leave(&request, &self.topics).map(|()| ConsumerHeartbeatResponse {
@@ -272,6 +265,31 @@ impl Coordinator {
         let member = stored.map(|stored| stored.restore().ok_or_else(corrupt)).transpose()?;
         if member.is_some() || self.consumer.contains_key(&name) {
             self.consumer.entry(name).or_default().restore_member(id, member);
+        }
+        Ok(())
+    }
+
+    /// Checks the limits that apply if a heartbeat adds a member or extends a subscription.
+    fn check_limits(
+        &self,
+        request: &ConsumerHeartbeat,
+        validated: &ValidatedFields,
+    ) -> Result<(), Full> {
+        let group = self.consumer.get(&request.group);
+        let grows = match group.and_then(|group| group.members.get(&*request.member)) {
+            None if request.epoch == 0 => {
+                self.check_capacity(&request.group)?;
+                true
+            }
+            Some(member) if request.epoch >= 0 => {
+                let regex = request.regex.as_ref().filter(|regex| !regex.is_empty());
+                validated.names.as_ref().is_some_and(|names| !names.is_subset(&member.names))
+                    || regex.is_some() && regex != member.regex.as_ref()
+            }
+            _ => false,
+        };
+        if grows {
+            self.check_memory(&request.group)?;
         }
         Ok(())
     }

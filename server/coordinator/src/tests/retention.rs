@@ -501,3 +501,61 @@ fn a_user_takes_no_more_than_a_share_of_the_groups() {
     assert!((5_000..5_100).contains(&greedy), "{greedy} groups of one user");
     assert!((0..2_000).all(|n| join("other", n)), "other users still have capacity");
 }
+
+/// Creates many small groups for one user, applies `grow` to each, and checks that memory is left.
+fn assert_growth_is_limited(grow: impl Fn(&mut Harness, MemberRef)) {
+    let mut harness = Harness::new();
+    harness.coordinator.bound_bytes(1 << 20);
+    let groups: Vec<String> = (0..200).map(|n| format!("g{n}")).collect();
+    for group in &groups {
+        harness.coordinator.check_share("greedy", group).expect("the groups are small");
+        harness.commit(group, NON_MEMBER, "a", None);
+    }
+    for group in groups {
+        grow(&mut harness, MemberRef { group, generation: -1, ..MemberRef::default() });
+    }
+    let bytes = harness.coordinator.bytes();
+    assert!((500_000..600_000).contains(&bytes), "one user has {bytes} bytes");
+    let written = harness.log.len();
+    harness.commit("g199", NON_MEMBER, "a", None);
+    assert_eq!(harness.log.len(), written + 1, "existing offsets can be overwritten");
+    harness.coordinator.check_share("other", "h").expect("other users still have capacity");
+    harness.commit("h", NON_MEMBER, "a", None);
+    assert_eq!(harness.committed_topics("h"), ["a"]);
+}
+
+#[test]
+fn share_limits_growth_by_offsets() {
+    assert_growth_is_limited(|harness, identity| {
+        let metadata = "m".repeat(METADATA_BYTES_MAX);
+        let offsets = vec![Position { topic: "b".into(), metadata, ..Position::default() }];
+        let commit = harness.coordinator.commit_from_kafka(times(1), &identity, offsets, None);
+        harness.put(commit.expect("offsets fail individually").records);
+    });
+}
+
+#[test]
+fn share_limits_growth_by_pending_offsets() {
+    assert_growth_is_limited(|harness, identity| {
+        for producer in 0..20 {
+            let offsets = vec![Position { topic: "a".into(), ..Position::default() }];
+            let commit = harness.coordinator.commit_in_transaction(
+                times(1),
+                &identity,
+                offsets,
+                producer,
+                1,
+            );
+            harness.put(commit.map(|commit| commit.records).unwrap_or_default());
+        }
+    });
+}
+
+#[test]
+fn share_limits_growth_by_members() {
+    assert_growth_is_limited(|harness, MemberRef { group, .. }| {
+        let topics = (0..100).map(|n| n.to_string()).collect();
+        let join = GroupHeartbeat { group, member_id: "m".into(), topics, ..Default::default() };
+        let _may_fail = harness.coordinator.heartbeat(0, "host", &join);
+    });
+}

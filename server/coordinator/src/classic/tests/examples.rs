@@ -459,3 +459,19 @@ fn requests_beyond_limits_are_rejected() {
     assert!(matches!(harness.sync(&huge), Err(Refused::TooLong { .. })));
     harness.coordinator.check();
 }
+
+#[test]
+fn share_limits_growth_by_metadata_and_assignments() {
+    let mut harness = Harness::new();
+    harness.coordinator.check_share("greedy", "g").expect("the first group");
+    let old = stable(&mut harness, &["a"]);
+    harness.coordinator.bound_bytes(harness.coordinator.bytes() + 100);
+    let large = Bytes::from(vec![0; 10_000]);
+    let mut grown = rejoin(&old[0], "a");
+    grown.protocols[0].metadata = large.clone();
+    assert!(matches!(now(harness.join(&grown)), Err(Refused::Full { .. })));
+    let joined = now(harness.join(&rejoin(&old[0], "a"))).expect("the group can rebalance");
+    let grown = Sync { assignments: vec![(joined.member.clone(), large)], ..sync(&joined, &[]) };
+    assert!(matches!(now(harness.sync(&grown)), Err(Refused::Full { .. })));
+    sync_all(&mut harness, &[joined]);
+}
