@@ -102,16 +102,10 @@ fn begin<R: Rt>(
     Ok(Step::Challenge(Box::new(scram), response))
 }
 
-/// Returns the source of fake credentials for unknown users, with iteration counts taken from real
-/// ones.
+/// Returns the source of fake credentials for unknown users.
 fn fake_credentials<R: Rt>(frontend: &Frontend<R>, mechanism: Mechanism) -> FakeCredentials {
     let catalog = frontend.core.catalog.borrow();
-    frontend.core.config.fake_credentials.with_iterations(
-        catalog
-            .users()
-            .filter_map(|(_, kept)| kept.get(&mechanism))
-            .map(|credential| credential.iterations),
-    )
+    catalog.fake_credentials(mechanism, &frontend.core.config.fake_credentials)
 }
 
 /// Checks a PLAIN password (RFC 4616), taking equally long for unknown users.
@@ -154,9 +148,9 @@ fn credential_or_fake<R: Rt>(frontend: &Frontend<R>, user: &str) -> (Mechanism, 
         };
         let mechanisms: Vec<Mechanism> =
             catalog.users().filter_map(|(_, kept)| preferred(kept)).collect();
-        let pick = frontend.core.config.fake_credentials.keyed_hash(&format!("mechanism {user}"))
-            as usize
-            % mechanisms.len().max(1);
+        let fakes = fake_credentials(frontend, Mechanism::ScramSha512);
+        let pick =
+            fakes.keyed_hash(&format!("mechanism {user}")) as usize % mechanisms.len().max(1);
         let mechanism = mechanisms.get(pick).copied().unwrap_or(Mechanism::ScramSha512);
         (mechanism, fake_credentials(frontend, mechanism).credential(mechanism, user), false)
     })

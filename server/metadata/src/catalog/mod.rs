@@ -39,7 +39,7 @@ pub use users::CREDENTIALS_MAX;
 
 use crate::{
     keyed::{BadRecord, Record},
-    security::{Credential, Mechanism, acl::Acls},
+    security::{Credential, FakeCredentials, Mechanism, acl::Acls},
 };
 use cluster::NewReplicas;
 use millpond_runtime::GroupId;
@@ -189,6 +189,7 @@ pub struct Catalog {
     groups: BTreeMap<GroupId, (String, u32)>,
     quotas: BTreeMap<QuotaEntity, Quota>,
     users: BTreeMap<String, BTreeMap<Mechanism, Credential>>,
+    fake_credentials: Option<FakeCredentials>,
     acls: Acls,
     nodes: BTreeMap<u64, Node>,
     /// The initial members of the catalog's Raft group; empty while it is unreplicated.
@@ -217,6 +218,7 @@ impl Catalog {
             topics: BTreeMap::from([(META.to_owned(), meta)]),
             quotas: BTreeMap::new(),
             users: BTreeMap::new(),
+            fake_credentials: None,
             acls: Acls::default(),
             nodes: BTreeMap::new(),
             meta_first: Vec::new(),
@@ -423,6 +425,10 @@ impl Catalog {
                 } else {
                     self.acls.remove(&acl);
                 }
+                Ok(Vec::new())
+            }
+            MetaRecord::LoginSecret(fakes) => {
+                self.fake_credentials = Some(fakes);
                 Ok(Vec::new())
             }
             MetaRecord::Ids(ids) => {

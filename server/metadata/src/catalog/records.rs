@@ -10,11 +10,13 @@
 //!   quota/<client>   {"v":1,"produce_bytes_per_s":1000,"fetch_bytes_per_s":0}
 //!   user-quota/[..]  {"v":1,"produce_bytes_per_s":0,"fetch_bytes_per_s":1000}
 //!   user/<m>/<name>  {"v":1,"iterations":15000,"salt":"00ff","stored_key":"00ff","server_key":"00ff"}
+//!   login-secret     {"v":1,"secret":"00ff"}
 //!   acl/[..]         {"v":1}
 //!   ids              {"v":1,"group":19,"topic":4,"producer":2000,"node":2,"replica":7,"epoch":7,"deleted":5}
 //! ```
 //!
 //! - `<m>` is a mechanism, such as `SCRAM-SHA-256`. Salts and keys are hexadecimal.
+//! - `login-secret` keys the fake credentials of unknown users. It is written with the first user.
 //! - An ACL is stored entirely in its key:
 //!   `acl/["topic","literal","orders","User:ann","*","read","allow"]`.
 //! - A user's quota has the key `user-quota/["ann",null]`, or `user-quota/["ann","app"]` for one
@@ -37,7 +39,7 @@ use super::{
 use crate::{
     keyed::{BadRecord, Record},
     security::{
-        Credential, Mechanism,
+        Credential, FakeCredentials, Mechanism,
         acl::{Acl, Operation, Pattern, Permission, ResourceType},
     },
 };
@@ -57,6 +59,7 @@ pub(super) enum MetaRecord {
     /// An ACL and whether it is present (`false` for a tombstone).
     Acl(Acl, bool),
     Ids(Ids),
+    LoginSecret(FakeCredentials),
     Node(u64, Option<Node>),
     MetaFirst(Vec<Replica>),
 }
@@ -107,6 +110,12 @@ struct UserValue {
     salt: String,
     stored_key: String,
     server_key: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SecretValue {
+    v: u32,
+    secret: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -192,6 +201,11 @@ pub(super) fn user(name: &str, mechanism: Mechanism, credential: Option<&Credent
         json(&UserValue { v: VERSION, iterations: c.iterations, salt, stored_key, server_key })
     });
     Record { key: format!("user/{}/{name}", mechanism.name()).into(), value }
+}
+
+pub(super) fn login_secret(secret: &[u8; 32]) -> Record {
+    let value = SecretValue { v: VERSION, secret: hex(secret) };
+    Record { key: Bytes::from_static(b"login-secret"), value: Some(json(&value)) }
 }
 
 pub(super) fn acl(acl: &Acl, is_present: bool) -> Record {
@@ -328,7 +342,13 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
             Ok(MetaRecord::Ids(Ids { group, topic, producer, node, replica, epoch, deleted }))
         }
         ("meta", Some(v)) => Ok(MetaRecord::MetaFirst(parse::<MetaValue>(key, v)?.first)),
-        ("ids", None) => Err(bad("unexpected tombstone".into())),
+        ("login-secret", Some(v)) => {
+            let secret: [u8; 32] = of_hex(&parse::<SecretValue>(key, v)?.secret)
+                .and_then(|bytes| bytes.try_into().ok())
+                .ok_or_else(|| bad("expected 64 hexadecimal digits".into()))?;
+            Ok(MetaRecord::LoginSecret(FakeCredentials::new(&secret)))
+        }
+        ("ids" | "login-secret", None) => Err(bad("unexpected tombstone".into())),
         _ => Err(bad("unknown key type".into())),
     }
 }

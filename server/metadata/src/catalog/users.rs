@@ -2,7 +2,7 @@
 //! mechanism.
 
 use super::{Catalog, CatalogError, Plan, names, records};
-use crate::security::{Credential, Mechanism, USER_BYTES_MAX};
+use crate::security::{self, Credential, FakeCredentials, Mechanism, USER_BYTES_MAX};
 use millpond_wire::messages::{AlterUser, UserCredential};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,20 @@ impl Catalog {
         self.users.get(name)
     }
 
-    /// Plans a change of a user's credentials.
+    /// Returns the generator of credentials for unknown users, which is the same on all nodes.
+    /// `fallback` supplies the secret until the catalog has one.
+    #[must_use]
+    pub fn fake_credentials(
+        &self,
+        mechanism: Mechanism,
+        fallback: &FakeCredentials,
+    ) -> FakeCredentials {
+        let real = self.users.values().filter_map(|credentials| credentials.get(&mechanism));
+        self.fake_credentials.as_ref().unwrap_or(fallback).resembling(real)
+    }
+
+    /// Plans a change of a user's credentials. The first change also generates the random secret of
+    /// [`Catalog::fake_credentials`].
     pub fn plan_user(&self, request: &AlterUser) -> Result<Plan, CatalogError> {
         let name = &request.name;
         let bad = |why: String| CatalogError::BadUser { name: names::shorten(name), why };
@@ -79,6 +92,9 @@ impl Catalog {
                 count: all,
                 max: CREDENTIALS_MAX,
             });
+        }
+        if self.fake_credentials.is_none() && !records.is_empty() {
+            records.push(records::login_secret(&security::random()));
         }
         Ok(Plan { records, topic: None })
     }
@@ -165,7 +181,40 @@ mod tests {
                 .changes()
         );
         assert_eq!(catalog.users().count(), 0);
-        assert_eq!(catalog, Catalog::new());
+        assert_eq!(Catalog { fake_credentials: None, ..catalog }, Catalog::new());
+    }
+
+    const SHA_256: Mechanism = Mechanism::ScramSha256;
+
+    fn fake_salt(catalog: &Catalog, process_secret: u8) -> Vec<u8> {
+        let fakes = catalog.fake_credentials(SHA_256, &FakeCredentials::new(&[process_secret; 32]));
+        fakes.credential(SHA_256, "unknown").salt
+    }
+
+    #[test]
+    fn fake_salts_have_the_format_of_real_ones() {
+        for salt in [vec![0xff; 64], vec![0xff; 128], b"1kq3v0z8m2c7x5b9n4w6r1t0ya".to_vec()] {
+            let mut catalog = Catalog::new();
+            let real = UserCredential { salt: salt.clone(), ..wire_credential(SHA_256, 1) };
+            apply(&mut catalog, &alter("u", vec![real], &[]));
+            let fake = fake_salt(&catalog, 0);
+            assert_ne!(fake, salt);
+            assert_eq!((fake.len(), fake.is_ascii()), (salt.len(), salt.is_ascii()));
+        }
+    }
+
+    #[test]
+    fn fake_salts_are_stable_across_nodes_and_user_changes() {
+        let (mut leader, mut follower) = (Catalog::new(), Catalog::new());
+        let plan = leader.plan_user(&alter("u", vec![wire_credential(SHA_256, 1)], &[]));
+        for record in plan.expect("valid request").records {
+            for catalog in [&mut leader, &mut follower] {
+                catalog.apply(&record.key, record.value.as_deref()).expect("valid record");
+            }
+        }
+        assert_eq!(fake_salt(&leader, 1), fake_salt(&follower, 2));
+        apply(&mut leader, &alter("v", vec![wire_credential(SHA_256, 2)], &[]));
+        assert_eq!(fake_salt(&leader, 1), fake_salt(&follower, 2));
     }
 
     #[test]

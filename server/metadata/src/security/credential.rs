@@ -27,7 +27,7 @@ pub const USER_BYTES_MAX: usize = 255;
 pub const PASSWORD_BYTES_MAX: usize = 1_024;
 
 /// Length of a server-generated salt, in bytes.
-const SALT_BYTES: usize = 24;
+pub(super) const SALT_BYTES: usize = 24;
 
 /// A SCRAM mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -198,72 +198,4 @@ pub(super) fn is_client_key(
     let key = hmac::Key::new(hmac::HMAC_SHA256, &super::random::<32>());
     hmac::verify(&key, presented.as_ref(), hmac::sign(&key, &credential.stored_key).as_ref())
         .is_ok()
-}
-
-/// Generator of fake credentials for unknown users, which prevents user name enumeration.
-///
-/// The salt is derived from a secret, so it is stable for each name. No password matches a fake
-/// credential.
-#[derive(Clone)]
-pub struct FakeCredentials {
-    secret: hmac::Key,
-    /// Iteration counts of the real users; empty for the default.
-    iterations: Vec<u32>,
-}
-
-impl fmt::Debug for FakeCredentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FakeCredentials")
-    }
-}
-
-impl FakeCredentials {
-    /// Creates a generator keyed by `secret`. Nodes that share the secret generate identical
-    /// credentials.
-    #[must_use]
-    pub fn new(secret: &[u8; 32]) -> Self {
-        Self { secret: hmac::Key::new(hmac::HMAC_SHA512, secret), iterations: Vec::new() }
-    }
-
-    /// Returns a copy that picks from the real users' iteration counts, so that the count does not
-    /// reveal whether a user exists.
-    #[must_use]
-    pub fn with_iterations(&self, iterations: impl Iterator<Item = u32>) -> Self {
-        Self { secret: self.secret.clone(), iterations: iterations.collect() }
-    }
-
-    /// Returns a stable, unpredictable hash of `what`.
-    #[must_use]
-    pub fn keyed_hash(&self, what: &str) -> u64 {
-        let tag = hmac::sign(&self.secret, what.as_bytes());
-        tag.as_ref().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
-    }
-
-    /// Returns a plausible fake credential for `user`.
-    #[must_use]
-    pub fn credential(&self, mechanism: Mechanism, user: &str) -> Credential {
-        let made = |what: &str| {
-            hmac::sign(&self.secret, format!("{what} {} {user}", mechanism.name()).as_bytes())
-                .as_ref()
-                .to_vec()
-        };
-        let cut = |mut bytes: Vec<u8>, len| {
-            bytes.truncate(len);
-            bytes
-        };
-        let key_bytes = mechanism.key_bytes();
-        let pick = self.keyed_hash(&format!("iterations {} {user}", mechanism.name())) as usize;
-        let iterations = self
-            .iterations
-            .get(pick % self.iterations.len().max(1))
-            .copied()
-            .unwrap_or(ITERATIONS_DEFAULT);
-        Credential {
-            salt: cut(made("salt"), SALT_BYTES),
-            iterations,
-            // A digest with no known preimage.
-            stored_key: cut(made("stored"), key_bytes),
-            server_key: cut(made("server"), key_bytes),
-        }
-    }
 }

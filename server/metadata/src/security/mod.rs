@@ -4,22 +4,25 @@
 //! milliseconds of CPU time, so callers run [`Credential::of_password`] and [`check_password`] off
 //! the cores (`Rt::offload`).
 //!
-//! - [`credential`]: stored credentials
-//! - [`scram`]: the SCRAM exchange
-//! - [`base64`]: the encoding that SCRAM uses
-//! - [`principal`]: mapping of certificates to users
+//! - `credential`: stored credentials
+//! - `fake`: credentials for unknown users
+//! - `scram`: the SCRAM exchange
+//! - `base64`: the encoding that SCRAM uses
+//! - `principal`: mapping of certificates to users
 //! - [`acl`]: access control lists
 
 pub mod acl;
 mod base64;
 mod credential;
+mod fake;
 mod principal;
 mod scram;
 
 pub use credential::{
-    Credential, FakeCredentials, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism,
-    PASSWORD_BYTES_MAX, SALT_BYTES_MAX, USER_BYTES_MAX, check_password,
+    Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, PASSWORD_BYTES_MAX,
+    SALT_BYTES_MAX, USER_BYTES_MAX, check_password,
 };
+pub use fake::FakeCredentials;
 pub use principal::{PrincipalRules, Rule};
 pub use scram::{MESSAGE_BYTES_MAX, Scram, ScramError};
 

@@ -12,7 +12,8 @@
 
 use super::{
     base64,
-    credential::{Credential, FakeCredentials, Mechanism, USER_BYTES_MAX, is_client_key},
+    credential::{Credential, Mechanism, USER_BYTES_MAX, is_client_key},
+    fake::FakeCredentials,
 };
 
 /// Longest message of a client, in bytes.
@@ -69,7 +70,9 @@ impl Scram {
             parse_client_first(text(client_first)?)?;
         let found = find(&user);
         let known = found.is_some();
-        let credential = found.unwrap_or_else(|| fakes.credential(mechanism, &user));
+        // Derived for known users too, so that both responses take equally long.
+        let fake = fakes.credential(mechanism, &user);
+        let credential = found.unwrap_or(fake);
         let server_first = format!(
             "r={theirs}{nonce},s={},i={}",
             base64::encode(&credential.salt),

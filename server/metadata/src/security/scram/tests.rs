@@ -194,7 +194,7 @@ fn unknown_user_is_not_revealed() {
     let among: Vec<u32> = ["a", "b", "c", "d", "e", "f"]
         .map(|name| {
             fakes()
-                .with_iterations([4_096, 8_192].into_iter())
+                .resembling(&[real.clone(), Credential { iterations: 8_192, ..real.clone() }])
                 .credential(Mechanism::ScramSha512, name)
                 .iterations
         })
