@@ -1,7 +1,7 @@
 //! Keyed records, which persist state in the compacted internal topics.
 //!
 //! `__meta` holds the [`crate::catalog`], and `__consumer_offsets` holds the committed offsets of
-//! [`millpond_coordinator`]. Both are pure state machines: a *plan* returns records, the node appends
+//! `millpond_coordinator`. Both are pure state machines: a *plan* returns records, the node appends
 //! them atomically **as one batch**, waits for the sync, and then passes each to `apply`. Replaying
 //! the topic from its start through `apply` produces the same state, with or without compaction.
 

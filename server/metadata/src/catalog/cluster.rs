@@ -6,13 +6,12 @@
 //! completion. Until then every current (`now`) or target replica keeps its log.
 
 use super::{
-    Catalog, CatalogError, DiskGeneration, Effect, FOUNDER, Ids, LogDirId, META, Partition, Plan,
-    Topic, placement, records,
+    Catalog, CatalogError, Effect, FOUNDER, Ids, LogDirId, META, Node, NodeState, Partition, Plan,
+    Replica, Replicas, Topic, placement, records,
 };
 use crate::keyed::Record;
 use millpond_runtime::{GroupId, NodeId};
 use millpond_wire::messages::{NodeLoad, Placement, RebalanceReply, ReplicaMove};
-use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -24,91 +23,6 @@ pub const REPLICATION_DEFAULT: usize = 3;
 pub const REPLICATION_MAX: u32 = 7;
 /// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_000;
-
-/// One replica of a Raft group: an id that is never reused, and its node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(from = "(u64, u64)", into = "(u64, u64)")]
-pub struct Replica {
-    /// The Raft member id.
-    pub id: u64,
-    /// The node.
-    pub node: u64,
-}
-
-impl From<(u64, u64)> for Replica {
-    fn from((id, node): (u64, u64)) -> Self {
-        Self { id, node }
-    }
-}
-
-impl From<Replica> for (u64, u64) {
-    fn from(replica: Replica) -> Self {
-        (replica.id, replica.node)
-    }
-}
-
-/// The replicas of a partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replicas {
-    /// The initial members of the Raft group.
-    pub first: Vec<Replica>,
-    /// The current replicas, as last reported by the leader.
-    pub now: Vec<Replica>,
-    /// The target replicas. The first is the preferred leader.
-    pub wanted: Vec<Replica>,
-}
-
-impl Replicas {
-    /// Creates the replica set of a new group with these initial members.
-    #[must_use]
-    pub fn begin(all: Vec<Replica>) -> Self {
-        Self { first: all.clone(), now: all.clone(), wanted: all }
-    }
-
-    /// Returns whether the current replicas equal the target replicas, ignoring order.
-    #[must_use]
-    pub fn is_converged(&self) -> bool {
-        self.now.len() == self.wanted.len() && self.wanted.iter().all(|r| self.now.contains(r))
-    }
-
-    /// Sets new target replicas.
-    ///
-    /// A previous target may have become a voter without that being reported yet. It is added to
-    /// `now`, so that it keeps its log until the next report.
-    fn set_target(&mut self, wanted: Vec<Replica>) {
-        let before = std::mem::replace(&mut self.wanted, wanted);
-        let is_unlisted = |r: &Replica| !self.now.contains(r) && !self.wanted.contains(r);
-        let kept: Vec<Replica> = before.into_iter().filter(is_unlisted).collect();
-        self.now.extend(kept);
-    }
-
-    /// Sets the target to these nodes, reusing target or current replicas and allocating new ones
-    /// elsewhere.
-    fn set_target_nodes(&mut self, nodes: &[u64], ids: &mut Ids) {
-        let wanted = nodes.iter().map(|node| {
-            let known = self
-                .wanted
-                .iter()
-                .find(|r| r.node == *node)
-                .copied()
-                .or_else(|| self.current_on(*node));
-            known.unwrap_or_else(|| ids.replica_on(*node))
-        });
-        self.set_target(wanted.collect());
-    }
-
-    /// Returns the current replica on `node`. A node gets no second replica of a group until the
-    /// first is removed, unless it is broken ([`Catalog::plan_rebuild`]).
-    fn current_on(&self, node: u64) -> Option<Replica> {
-        self.now.iter().find(|r| r.node == node).copied()
-    }
-
-    /// Returns the replica whose log `node` must keep: its target replica, or else its current one.
-    #[must_use]
-    pub fn on(&self, node: u64) -> Option<Replica> {
-        self.wanted.iter().chain(&self.now).find(|r| r.node == node).copied()
-    }
-}
 
 /// Placement of the replicas of new partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,57 +103,6 @@ impl Partition {
         self.replicas
             .as_ref()
             .map_or_else(|| vec![FOUNDER], |r| r.now.iter().map(|r| r.node).collect())
-    }
-}
-
-/// Administrative state of a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum NodeState {
-    /// In service: the node hosts replicas and can lead partitions.
-    #[default]
-    In,
-    /// The node leads no partitions because it is about to be stopped. A restart returns it to
-    /// service.
-    Drained,
-    /// The node is being decommissioned: its replicas move to other nodes.
-    Leaving,
-}
-
-/// One node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
-    /// Host name advertised to clients.
-    pub host: String,
-    /// Address that other nodes connect to.
-    pub ip: std::net::IpAddr,
-    /// The port shared by all cores.
-    pub port: u16,
-    /// Each core's own port.
-    pub ports: Vec<u16>,
-    /// Number of log directories.
-    pub homes: u16,
-    /// Replicas of a partition are spread over racks; empty for none.
-    pub rack: String,
-    /// Id of the node's replica in the catalog's Raft group.
-    pub meta: u64,
-    /// Administrative state.
-    pub state: NodeState,
-    /// The latest disk generation that the node reported.
-    #[serde(default)]
-    pub age: DiskGeneration,
-    /// The node that replaces this one. A replaced node is removed automatically once it has no
-    /// replicas.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaced_by: Option<u64>,
-}
-
-impl Node {
-    /// Returns the address of the core that serves a log directory.
-    #[must_use]
-    pub fn address_of(&self, log_dir: u32) -> Option<std::net::SocketAddr> {
-        let port = self.ports.get(log_dir as usize % self.ports.len().max(1))?;
-        Some(std::net::SocketAddr::new(self.ip, *port))
     }
 }
 
@@ -830,14 +693,5 @@ impl Catalog {
             ));
         }
         effects
-    }
-}
-
-impl Ids {
-    /// A new replica on a node.
-    fn replica_on(&mut self, node: u64) -> Replica {
-        let id = self.replica;
-        self.replica += 1;
-        Replica { id, node }
     }
 }

@@ -1,6 +1,6 @@
 //! Why a change of the catalog is refused.
 
-use super::{PARTITIONS_PER_TOPIC_MAX, settings::SPECS};
+use super::{PARTITIONS_PER_TOPIC_MAX, setting_specs::SPECS};
 use millpond_wire::messages::{Argument, Code, Failure};
 
 /// A rejected catalog change. Nothing took effect.

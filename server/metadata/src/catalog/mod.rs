@@ -21,19 +21,26 @@ pub mod cluster;
 mod disk_generation;
 mod error;
 pub mod names;
+mod node;
 pub mod placement;
+mod quota_entity;
 pub mod quotas;
 mod records;
+mod replicas;
+mod setting_specs;
 pub mod settings;
 #[cfg(test)]
 mod tests;
 mod users;
 
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
-pub use cluster::{Hosting, Node, NodeState, Replica, Replicas};
+pub use cluster::Hosting;
 pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
 pub use error::CatalogError;
-pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX, Quota, QuotaEntity};
+pub use node::{Node, NodeState};
+pub use quota_entity::{Quota, QuotaEntity};
+pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX};
+pub use replicas::{Replica, Replicas};
 pub use settings::TopicSettings;
 pub use users::CREDENTIALS_MAX;
 
