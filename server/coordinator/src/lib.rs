@@ -117,6 +117,9 @@ pub struct TopicView {
     pub partitions: u32,
 }
 
+/// Topic metadata by name.
+type Topics = BTreeMap<Arc<str>, TopicView>;
+
 /// Returns the `__consumer_offsets` partition that holds a group's state. `partitions` is at
 /// least 1.
 #[must_use]

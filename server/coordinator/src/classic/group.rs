@@ -13,12 +13,14 @@
 //! previous member has rejoined, and thus stopped consuming its revoked partitions, or has been
 //! removed. Only members of the current generation can commit offsets.
 
+mod admission;
+
+use self::admission::Admitted;
 use super::{
-    admission::Admitted,
     member::{Member, protocols_bytes, respond},
     requests::{Described, Join, Joined, LeavingMember, MemberRef, Refused, Sync, Synced},
-    stored::{StoredGroup, StoredMember},
 };
+use crate::records::classic::{StoredGroup, StoredMember};
 use bytes::Bytes;
 use millpond_kafka::consumer;
 use millpond_wire::messages::MemberInfo;
@@ -72,7 +74,7 @@ pub(super) struct InitialDelay {
 
 /// State of one classic group.
 #[derive(Debug)]
-pub(in super::super) struct Group {
+pub(crate) struct Group {
     pub(super) phase: Phase,
     pub(super) generation: i32,
     pub(super) protocol_type: String,
@@ -80,7 +82,7 @@ pub(in super::super) struct Group {
     pub(super) protocol: String,
     /// Member id of the leader; empty if the group has no members.
     pub(super) leader: String,
-    pub(in super::super) members: BTreeMap<String, Member>,
+    pub(crate) members: BTreeMap<String, Member>,
     /// Member ids of static members, by group instance id.
     pub(super) instances: BTreeMap<String, String>,
     /// Member ids that were issued but have not joined yet (KIP-394), with their deadlines.
@@ -92,7 +94,7 @@ pub(in super::super) struct Group {
     /// Whether members listed in the group's record have left.
     has_departed: bool,
     /// Estimated memory use, in bytes.
-    pub(in super::super) bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Default for Group {
@@ -228,7 +230,7 @@ impl Group {
 
     /// Decides whether a client may commit offsets for this group, as Kafka does. A commit that is
     /// not part of a transaction also extends the member's session.
-    pub(in super::super) fn may_commit(
+    pub(crate) fn may_commit(
         &mut self,
         now_ms: u64,
         identity: &MemberRef,
@@ -290,7 +292,7 @@ impl Group {
 
     /// Returns whether persisted members have left since the last call. If so, [`Group::remaining`]
     /// must be written.
-    pub(in super::super) fn take_departed(&mut self) -> bool {
+    pub(crate) fn take_departed(&mut self) -> bool {
         std::mem::take(&mut self.has_departed)
     }
 
@@ -298,7 +300,7 @@ impl Group {
     ///
     /// The record is marked as rebalancing, so that a new coordinator starts the next generation
     /// without waiting for departed members.
-    pub(in super::super) fn remaining(&self) -> Option<StoredGroup> {
+    pub(crate) fn remaining(&self) -> Option<StoredGroup> {
         let mut stored = self.stored(|member| member.assignment.clone());
         stored
             .members
@@ -390,22 +392,22 @@ impl Group {
     }
 
     /// Returns whether the group has neither members nor pending members.
-    pub(in super::super) fn is_dead(&self) -> bool {
+    pub(crate) fn is_dead(&self) -> bool {
         self.members.is_empty() && self.pending_members.is_empty()
     }
 
     /// Returns whether the group has a record that needs a tombstone when the group is removed.
-    pub(in super::super) fn is_written(&self) -> bool {
+    pub(crate) fn is_written(&self) -> bool {
         self.is_written
     }
 
     /// Returns the number of members, including pending ones.
-    pub(in super::super) fn member_count(&self) -> usize {
+    pub(crate) fn member_count(&self) -> usize {
         self.members.len() + self.pending_members.len()
     }
 
     /// Returns the name of the group's state.
-    pub(in super::super) fn state(&self) -> &'static str {
+    pub(crate) fn state(&self) -> &'static str {
         match self.phase {
             Phase::Empty => "empty",
             Phase::Preparing { .. } => "preparing-rebalance",
@@ -415,26 +417,26 @@ impl Group {
     }
 
     /// Returns whether a rebalance is in progress.
-    pub(in super::super) fn is_rebalancing(&self) -> bool {
+    pub(crate) fn is_rebalancing(&self) -> bool {
         matches!(self.phase, Phase::Preparing { .. } | Phase::Completing { .. })
     }
 
-    pub(in super::super) fn protocol_type(&self) -> &str {
+    pub(crate) fn protocol_type(&self) -> &str {
         &self.protocol_type
     }
 
-    pub(in super::super) fn generation(&self) -> i64 {
+    pub(crate) fn generation(&self) -> i64 {
         i64::from(self.generation)
     }
 
     /// Returns whether the protocol type is `consumer`.
-    pub(in super::super) fn has_consumers(&self) -> bool {
+    pub(crate) fn has_consumers(&self) -> bool {
         self.protocol_type == CONSUMER
     }
 
     /// Returns the subscribed topics; `None` if the members are not consumers or their metadata
     /// cannot be parsed.
-    pub(in super::super) fn subscribed(&self) -> Option<BTreeSet<String>> {
+    pub(crate) fn subscribed(&self) -> Option<BTreeSet<String>> {
         let mut topics = BTreeSet::new();
         for protocol in self.members.values().flat_map(|m| &m.protocols) {
             topics.extend(consumer::subscribed(&protocol.metadata).ok()?);
@@ -443,7 +445,7 @@ impl Group {
     }
 
     /// Describes the members for the native protocol, decoding the assignments of consumers.
-    pub(in super::super) fn infos(&self) -> impl Iterator<Item = MemberInfo> {
+    pub(crate) fn infos(&self) -> impl Iterator<Item = MemberInfo> {
         self.members.iter().map(|(id, m)| {
             let is_consumer = self.has_consumers();
             let assignments = if is_consumer {
@@ -689,7 +691,7 @@ impl Group {
     }
 
     /// Panics if an invariant is broken.
-    pub(in super::super) fn check(&self) {
+    pub(crate) fn check(&self) {
         let waits = |m: &Member| m.joining.is_some();
         match self.phase {
             Phase::Empty => assert!(self.members.is_empty(), "an empty group has no members"),
@@ -740,6 +742,6 @@ impl Group {
     }
 }
 
-pub(in super::super) fn unknown(member: &str) -> Refused {
+pub(crate) fn unknown(member: &str) -> Refused {
     Refused::UnknownMember { member: member.to_owned() }
 }

@@ -14,7 +14,7 @@ const PROTOCOL_BYTES: usize = 128;
 
 /// State of one member of a classic group.
 #[derive(Debug)]
-pub(in super::super) struct Member {
+pub(crate) struct Member {
     pub(super) instance: Option<String>,
     pub(super) client_id: String,
     pub(super) host: String,

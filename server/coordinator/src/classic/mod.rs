@@ -13,7 +13,6 @@
 //! channel. While awaiting one, the node calls [`Coordinator::tick`] at the time given by
 //! [`Coordinator::due_ms`].
 
-mod admission;
 mod group;
 mod member;
 mod requests;
@@ -28,9 +27,11 @@ pub use requests::{
 };
 
 pub(crate) use group::{Group, unknown};
-pub(crate) use stored::StoredGroup;
 
-use crate::{Coordinator, Expired, NAME_BYTES_MAX, SESSION_MS_MAX, SESSION_MS_MIN, records};
+use crate::{
+    Coordinator, Expired, NAME_BYTES_MAX, SESSION_MS_MAX, SESSION_MS_MIN,
+    records::{self, classic::StoredGroup},
+};
 use bytes::Bytes;
 use millpond_metadata::keyed::Record;
 use prost::Message;

@@ -1,6 +1,9 @@
 //! Kafka's server-side assignors, `uniform` and `range`. Pure and deterministic.
 
-use super::{member::Member, requests::Slot};
+use super::{
+    member::Member,
+    requests::{Assignor, Slot},
+};
 use crate::{
     Part, TopicView,
     assignor::{self, Subscriber},
@@ -9,31 +12,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-
-/// A server-side assignor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in super::super) enum Assignor {
-    /// Balances across all topics with minimal movement. The default.
-    Uniform,
-    /// Gives each member a contiguous range of each topic, so that equally numbered partitions go
-    /// to the same member.
-    Range,
-}
-
-impl Assignor {
-    pub(super) const ALL: [Self; 2] = [Self::Uniform, Self::Range];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Uniform => "uniform",
-            Self::Range => "range",
-        }
-    }
-
-    pub(super) fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|assignor| assignor.name() == name)
-    }
-}
 
 /// Returns the assignor that most members prefer.
 pub(super) fn preferred(members: &BTreeMap<Arc<str>, Member>) -> Assignor {

@@ -8,13 +8,12 @@
 //! has acknowledged the revocation or been removed. `owners` tracks this.
 
 use super::{
-    HEARTBEAT_MS, HEARTBEAT_WAITING_MS, MEMBERS_PER_GROUP_MAX, SESSION_MS,
-    assignors::{self, Assignor},
+    HEARTBEAT_MS, HEARTBEAT_WAITING_MS, MEMBERS_PER_GROUP_MAX, SESSION_MS, assignors,
     member::{Member, Owners, STATIC_LEAVE},
-    requests::{ConsumerHeartbeat, ConsumerHeartbeatResponse},
+    requests::{Assignor, ConsumerHeartbeat, ConsumerHeartbeatResponse},
     subscription,
 };
-use crate::{TopicView, classic::Refused};
+use crate::{Topics, classic::Refused};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -23,14 +22,11 @@ use std::{
 /// Member epoch that signals leaving the group.
 pub(super) const LEAVE: i32 = -1;
 
-/// Topic metadata by name.
-pub(super) type Topics = BTreeMap<Arc<str>, TopicView>;
-
 /// State of one KIP-848 group.
 #[derive(Debug, Default)]
-pub(in super::super) struct Group {
+pub(crate) struct Group {
     pub(super) epoch: i32,
-    pub(in super::super) members: BTreeMap<Arc<str>, Member>,
+    pub(crate) members: BTreeMap<Arc<str>, Member>,
     /// Member ids of static members, by group instance id.
     pub(super) instances: BTreeMap<String, Arc<str>>,
     pub(super) owners: Owners,
@@ -38,7 +34,7 @@ pub(in super::super) struct Group {
     /// the group's own record.
     pub(super) changed: BTreeSet<Arc<str>>,
     /// Estimated memory use, in bytes.
-    pub(in super::super) bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Group {
@@ -165,11 +161,7 @@ impl Group {
     }
 
     /// Validates the member id and epoch of an offset commit or fetch.
-    pub(in super::super) fn validate_member(
-        &self,
-        member: &str,
-        epoch: i32,
-    ) -> Result<(), Refused> {
+    pub(crate) fn validate_member(&self, member: &str, epoch: i32) -> Result<(), Refused> {
         let known = self.members.get(member).ok_or_else(|| unknown(member))?;
         if known.epoch == epoch {
             Ok(())
@@ -179,7 +171,7 @@ impl Group {
     }
 
     /// Returns the name of the group's state.
-    pub(in super::super) fn state(&self) -> &'static str {
+    pub(crate) fn state(&self) -> &'static str {
         if self.members.values().all(|m| m.is_reconciled(self.epoch)) {
             "stable"
         } else {
@@ -340,7 +332,7 @@ impl Group {
     }
 
     /// Panics if an invariant is broken.
-    pub(in super::super) fn check(&self, topics: &Topics) {
+    pub(crate) fn check(&self, topics: &Topics) {
         assert!(
             self.is_target_valid(topics),
             "every subscribed partition is targeted at exactly one subscriber"

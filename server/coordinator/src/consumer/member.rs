@@ -1,9 +1,6 @@
 //! One member of a KIP-848 group, and the reconciliation of its assignment with its target.
 
-use super::{
-    assignors::Assignor,
-    requests::{ConsumerHeartbeat, Slot},
-};
+use super::requests::{Assignor, ConsumerHeartbeat, Slot};
 use crate::SESSION_MS_MAX;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +21,7 @@ pub(super) type Owners = BTreeMap<Slot, Arc<str>>;
 
 /// State of one member of a KIP-848 group.
 #[derive(Clone, Debug, Default)]
-pub(in super::super) struct Member {
+pub(crate) struct Member {
     pub(super) instance: Option<String>,
     pub(super) rack: Option<String>,
     pub(super) client_id: String,

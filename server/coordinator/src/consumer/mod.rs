@@ -27,19 +27,22 @@ pub use requests::{
 };
 
 pub(crate) use group::Group;
-pub(crate) use stored::{StoredEpoch, StoredMember};
 
 use crate::{
     Coordinator, Expired, Full, MEMBERS_PER_GROUP_MAX, NAME_BYTES_MAX, SESSION_MS_DEFAULT,
     TOPICS_PER_MEMBER_MAX,
     classic::{LeavingMember, Refused},
-    pattern, records,
+    pattern,
+    records::{
+        self,
+        consumer::{StoredEpoch, StoredMember},
+    },
 };
-use assignors::Assignor;
 use group::{LEAVE, ValidatedFields, unknown};
 use member::STATIC_LEAVE;
 use millpond_metadata::keyed::{BadRecord, Record};
 use millpond_wire::messages::{MemberInfo, TopicPartitions};
+use requests::Assignor;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -110,3 +110,28 @@ pub struct DescribedMember {
     /// The target assignment.
     pub target: Vec<Parts>,
 }
+
+/// A server-side assignor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Assignor {
+    /// Balances across all topics with minimal movement. The default.
+    Uniform,
+    /// Gives each member a contiguous range of each topic, so that equally numbered partitions go
+    /// to the same member.
+    Range,
+}
+
+impl Assignor {
+    pub(super) const ALL: [Self; 2] = [Self::Uniform, Self::Range];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Uniform => "uniform",
+            Self::Range => "range",
+        }
+    }
+
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|assignor| assignor.name() == name)
+    }
+}

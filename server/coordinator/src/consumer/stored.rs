@@ -7,53 +7,15 @@
 //!   | topic id delta | gap after the previous run in the same topic | partition count |
 //! ```
 
-use super::{assignors::Assignor, member::Member, requests::Slot};
-use prost::Message;
+use super::{
+    member::Member,
+    requests::{Assignor, Slot},
+};
+use crate::records::consumer::StoredMember;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Sanity limit on the partitions in a record, above the cluster's maximum.
 const SLOTS_MAX: u64 = 4 * millpond_metadata::catalog::PARTITIONS_MAX as u64;
-
-/// The group's own record.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(in super::super) struct StoredEpoch {
-    #[prost(int32, tag = "1")]
-    pub(super) epoch: i32,
-}
-
-/// The record of one member.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(in super::super) struct StoredMember {
-    #[prost(string, optional, tag = "1")]
-    instance: Option<String>,
-    #[prost(string, optional, tag = "2")]
-    rack: Option<String>,
-    #[prost(string, tag = "3")]
-    client_id: String,
-    #[prost(string, tag = "4")]
-    host: String,
-    #[prost(uint32, tag = "5")]
-    rebalance_timeout_ms: u32,
-    #[prost(string, repeated, tag = "6")]
-    names: Vec<String>,
-    #[prost(string, optional, tag = "7")]
-    regex: Option<String>,
-    #[prost(string, optional, tag = "8")]
-    assignor: Option<String>,
-    #[prost(sint32, tag = "9")]
-    epoch: i32,
-    #[prost(sint32, tag = "10")]
-    epoch_before: i32,
-    #[prost(uint64, repeated, tag = "11")]
-    assigned: Vec<u64>,
-    #[prost(uint64, repeated, tag = "12")]
-    revoking: Vec<u64>,
-    /// Target partitions that are not in `assigned`. `to_go` holds the reverse difference.
-    #[prost(uint64, repeated, tag = "13")]
-    to_come: Vec<u64>,
-    #[prost(uint64, repeated, tag = "14")]
-    to_go: Vec<u64>,
-}
 
 impl StoredMember {
     pub(super) fn new(member: &Member) -> Self {

@@ -1,8 +1,8 @@
 //! Resolves a subscription to the topics that it names or whose whole names match its regular
 //! expression.
 
-use super::{group::Topics, member::Member};
-use crate::pattern;
+use super::member::Member;
+use crate::{Topics, pattern};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -19,12 +19,11 @@ mod transaction;
 
 pub use transaction::{ProducerIdAndEpoch, State};
 
-pub(crate) use stored::StoredTransaction;
 pub(crate) use transaction::Transaction;
 
 use crate::{
     Coordinator, NAME_BYTES_MAX, Part, offset_bytes,
-    records::{self, Pending, PendingKey},
+    records::{self, Pending, PendingKey, transaction::StoredTransaction},
     to_wire,
 };
 use millpond_metadata::keyed::{BadRecord, Record};

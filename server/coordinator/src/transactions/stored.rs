@@ -1,54 +1,11 @@
-//! A transactional id as it is written into `__consumer_offsets`.
+//! Conversion between a transactional id and its stored form.
 
 use super::transaction::{State, Transaction};
-use crate::Part;
-use prost::Message;
+use crate::{
+    Part,
+    records::transaction::{StoredPart, StoredProducer, StoredTransaction},
+};
 use std::sync::Arc;
-
-/// Stored state of a transactional id.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(in super::super) struct StoredTransaction {
-    #[prost(uint64, tag = "1")]
-    producer_id: u64,
-    #[prost(sint32, tag = "2")]
-    epoch: i32,
-    #[prost(message, optional, tag = "3")]
-    before: Option<StoredProducer>,
-    #[prost(uint32, tag = "4")]
-    timeout_ms: u32,
-    #[prost(enumeration = "State", tag = "5")]
-    state: i32,
-    #[prost(uint32, tag = "6")]
-    number: u32,
-    #[prost(message, optional, tag = "7")]
-    ends_as: Option<StoredProducer>,
-    #[prost(message, repeated, tag = "8")]
-    partitions: Vec<StoredPart>,
-    #[prost(string, repeated, tag = "9")]
-    groups: Vec<String>,
-    #[prost(sint64, tag = "10")]
-    began_ms: i64,
-    #[prost(sint64, tag = "11")]
-    changed_ms: i64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-struct StoredProducer {
-    #[prost(uint64, tag = "1")]
-    producer_id: u64,
-    #[prost(sint32, tag = "2")]
-    epoch: i32,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct StoredPart {
-    #[prost(string, tag = "1")]
-    topic: String,
-    #[prost(uint64, tag = "2")]
-    topic_id: u64,
-    #[prost(uint32, tag = "3")]
-    partition: u32,
-}
 
 impl StoredTransaction {
     pub(super) fn new(txn: &Transaction) -> Self {

@@ -63,7 +63,7 @@ pub type ProducerIdAndEpoch = (u64, i16);
 
 /// State of one transactional id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct Transaction {
+pub(crate) struct Transaction {
     pub(super) producer: ProducerIdAndEpoch,
     /// Producer id and epoch that requested the last epoch bump, kept to recognize a retry.
     pub(super) previous: Option<ProducerIdAndEpoch>,

@@ -1,7 +1,7 @@
 //! Admission of members to a classic group, and the decision whether a join triggers a rebalance.
 
-use super::{
-    group::{Group, INITIAL_DELAY_MS, InitialDelay, Phase, unknown},
+use super::{Group, INITIAL_DELAY_MS, InitialDelay, Phase, unknown};
+use crate::classic::{
     member::Member,
     requests::{Join, Joined, Refused},
 };

@@ -32,10 +32,14 @@
 //! `committer` and `sequence` are set for non-member commits, so that a delayed older commit from
 //! the same client is detected even after a failover.
 
-use crate::{
+pub(crate) mod classic;
+pub(crate) mod consumer;
+pub(crate) mod transaction;
+
+use self::{
     classic::StoredGroup,
     consumer::{StoredEpoch, StoredMember},
-    transactions::StoredTransaction,
+    transaction::StoredTransaction,
 };
 use bytes::{BufMut, Bytes};
 use millpond_metadata::{
