@@ -17,7 +17,20 @@ pub fn compile_anchored(pattern: &str) -> Result<Regex, Refused> {
     if pattern.len() > BYTES_MAX {
         return Err(Refused::TooLong { what: "a pattern", max: BYTES_MAX });
     }
-    let regex =
-        RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(COMPILED_BYTES_MAX).build();
+    let compile = |pattern: &str| RegexBuilder::new(pattern).size_limit(COMPILED_BYTES_MAX).build();
+    // The pattern must be valid by itself, or `a)|(b` would escape the anchors.
+    let regex = compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")));
     regex.map_err(|error| Refused::Pattern { why: error.to_string() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pattern_cannot_escape_the_anchors() {
+        assert!(matches!(compile_anchored("a)|(b"), Err(Refused::Pattern { .. })));
+        let regex = compile_anchored("a|ab").expect("valid pattern");
+        assert!(regex.is_match("ab") && !regex.is_match("abc"));
+    }
 }
