@@ -530,3 +530,18 @@ fn each_transaction_has_exactly_one_outcome() {
     }
     assert!(all > 4_000, "{all} transactions have ended");
 }
+
+#[test]
+fn init_during_open_transaction_applies_timeout_and_returns_usable_epoch() {
+    for (old, new) in [((7, 3), (7, 4)), ((7, i16::MAX - 1), (41, 0))] {
+        let mut harness = Harness::new();
+        harness.coordinator.transactions.insert("a".into(), Transaction::new(old, 5_000));
+        assert_eq!(harness.join("a", old, &[0], &[], true), Ok(1));
+        assert_eq!(harness.init("a", Some(old)), Ok(Step::Wait));
+        assert_eq!(harness.finish("a").producer, (old.0, old.1 + 1));
+        assert_eq!(harness.init("a", Some(old)), Ok(Step::Done(new)));
+        harness.fail_over();
+        let described = harness.coordinator.described_transaction("a").expect("a known id");
+        assert_eq!((described.producer, described.timeout_ms), (new, 60_000));
+    }
+}

@@ -103,14 +103,25 @@ impl Transaction {
             return match self.state {
                 _ if self.previous != Some(known) => Err(Refusal::Fenced),
                 State::PrepareCommit | State::PrepareAbort => Ok(Step::Wait),
-                _ => Ok(Step::Done(self.producer)),
+                _ => {
+                    self.timeout_ms = timeout_ms;
+                    Ok(Step::Done(self.producer))
+                }
             };
         }
         match self.state {
             State::PrepareCommit | State::PrepareAbort => return Ok(Step::Wait),
             State::Ongoing => {
+                // With `known`, the retry returns `self.producer` as it is, so it must be usable.
+                let needs_id = known.is_some() && self.producer.1 >= EPOCH_MAX;
+                if needs_id && fresh.is_none() {
+                    return Ok(Step::NeedsId);
+                }
                 // Abort the open transaction and fence its producer.
                 self.end(false, (self.producer.0, self.producer.1.saturating_add(1)), known);
+                if let Some(fresh) = fresh.filter(|_| needs_id) {
+                    (self.producer, self.previous) = ((fresh, 0), known);
+                }
                 return Ok(Step::Wait);
             }
             State::Empty | State::CompleteCommit | State::CompleteAbort => {}
