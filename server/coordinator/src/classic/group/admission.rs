@@ -39,7 +39,9 @@ impl Group {
             }
             return Ok(self.add(now_ms, new_id, join));
         }
-        if self.pending_members.remove(&join.member).is_some() {
+        // An instance id in use belongs to another member id, so `resolve_member_id` fences the join.
+        let is_taken = join.instance.as_ref().is_some_and(|id| self.instances.contains_key(id));
+        if !is_taken && self.pending_members.remove(&join.member).is_some() {
             return Ok(self.add(now_ms, join.member.clone(), join));
         }
         let id = self.resolve_member_id(&join.member, join.instance.as_deref())?;

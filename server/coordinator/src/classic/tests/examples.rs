@@ -475,3 +475,13 @@ fn share_limits_growth_by_metadata_and_assignments() {
     assert!(matches!(now(harness.sync(&grown)), Err(Refused::Full { .. })));
     sync_all(&mut harness, &[joined]);
 }
+
+#[test]
+fn pending_member_cannot_take_an_instance_id_in_use() {
+    let mut harness = Harness::new();
+    stable_of(&mut harness, vec![static_join("a", "one")]);
+    let first = now(harness.join(&Join { requires_member_id: true, ..join("b") }));
+    let Err(Refused::MemberIdRequired { member }) = first else { panic!("{first:?}") };
+    let second = now(harness.join(&Join { member, ..static_join("b", "one") }));
+    assert_eq!(second, Err(Refused::Fenced { instance: "one".into() }));
+}
