@@ -1,10 +1,15 @@
 //! Admission of members to a classic group, and the decision whether a join triggers a rebalance.
 
 use super::{Group, INITIAL_DELAY_MS, InitialDelay, Phase, unknown};
-use crate::classic::{
-    member::Member,
-    requests::{Join, Joined, Refused},
+use crate::{
+    classic::{
+        GROUP_RECORD_BYTES_MAX, at_most,
+        member::Member,
+        requests::{Join, Joined, Refused},
+    },
+    records::classic::StoredMember,
 };
+use prost::Message;
 
 /// Outcome of admitting a member.
 pub(super) enum Admitted {
@@ -30,6 +35,7 @@ impl Group {
             if let Some(old) =
                 join.instance.as_ref().and_then(|instance| self.instances.get(instance)).cloned()
             {
+                self.check_replacement_fits(&old, &new_id, join)?;
                 return Ok(self.replace_static_member(now_ms, &old, new_id, join));
             }
             if join.requires_member_id && join.instance.is_none() {
@@ -106,6 +112,23 @@ impl Group {
             Phase::Completing { .. } | Phase::Stable => self.prepare(now_ms),
         }
         Admitted::Waits(id)
+    }
+
+    /// Checks that the record of a stable group stays within its limit if `id` replaces `old`.
+    fn check_replacement_fits(&self, old: &str, id: &str, join: &Join) -> Result<(), Refused> {
+        if self.phase != Phase::Stable {
+            return Ok(());
+        }
+        let mut stored = self.stored(|member| member.assignment.clone());
+        if let Some(member) = stored.members.iter_mut().find(|member| member.id == old) {
+            let assignment = member.assignment.clone();
+            *member = StoredMember::new(id, &Member::new(join), &self.protocol, assignment);
+        }
+        if stored.leader == old {
+            id.clone_into(&mut stored.leader);
+        }
+        stored.protocol_type.clone_from(&join.protocol_type);
+        at_most("the group metadata", stored.encoded_len(), GROUP_RECORD_BYTES_MAX)
     }
 
     /// Replaces a static member with a new process that has the same instance id (KIP-345).

@@ -485,3 +485,13 @@ fn pending_member_cannot_take_an_instance_id_in_use() {
     let second = now(harness.join(&Join { member, ..static_join("b", "one") }));
     assert_eq!(second, Err(Refused::Fenced { instance: "one".into() }));
 }
+
+#[test]
+fn static_rejoin_cannot_exceed_the_record_limit() {
+    let mut harness = Harness::new();
+    let old = stable_of(&mut harness, vec![static_join("a", "one")]);
+    let mut large = static_join("a", "one");
+    large.protocols[0].metadata = vec![0; GROUP_RECORD_BYTES_MAX].into();
+    assert!(matches!(now(harness.join(&large)), Err(Refused::TooLong { .. })));
+    assert_eq!(harness.coordinator.heartbeat_classic(harness.now_ms, &identity(&old[0])), Ok(()));
+}
