@@ -1,37 +1,29 @@
 //! Administrative operations on consumer groups: list, describe, delete, and delete offsets.
 
 use crate::{
-    Coordinator, Part, Refused, classic, consumer,
-    group::Member,
-    key,
+    Coordinator, Part, Refused, classic, consumer, key,
     records::{self, PendingKey},
-    to_wire,
 };
 use millpond_metadata::keyed::Record;
 use millpond_wire::messages::{
     DeleteGroup, DescribeGroup, DescribeGroupReply, GroupListing, GroupPosition, ListGroupsReply,
-    MemberInfo, Position, TopicPartitions,
+    Position, TopicPartitions,
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 impl Coordinator {
     /// Lists all groups by name, including those that have only committed offsets.
     #[must_use]
     pub fn list(&self) -> ListGroupsReply {
-        let from_kafka = self.classic.keys().chain(self.consumer.keys());
         let names: BTreeSet<&String> =
-            self.groups.keys().chain(from_kafka).chain(self.offsets.keys()).collect();
+            self.classic.keys().chain(self.consumer.keys()).chain(self.offsets.keys()).collect();
         let listing = |name: &String| {
-            let (group, classic) = (self.groups.get(name), self.classic.get(name));
-            let consumer = self.consumer.get(name).map_or(0, |g| g.members.len());
-            let members = classic.map_or(0, |g| g.members.len())
-                + group.map_or(0, |g| g.members.len())
-                + consumer;
+            let classic = self.classic.get(name);
             let classic = classic.map(classic::Group::protocol_type).unwrap_or_default().to_owned();
             GroupListing {
                 group: name.clone(),
                 state: self.state(name).into(),
-                members: members as u32,
+                members: self.joined_members(name) as u32,
                 classic,
                 sort: self.group_type(name).into(),
             }
@@ -41,37 +33,22 @@ impl Coordinator {
 
     /// Describes one group. Log start and end offsets are left at 0 for the node to fill in.
     pub fn describe(&self, request: &DescribeGroup) -> Result<DescribeGroupReply, Refused> {
-        let group = self.groups.get(&request.group);
         let classic = self.classic.get(&request.group);
         let consumer = self.consumer.get(&request.group);
-        if group.is_none()
-            && classic.is_none()
-            && consumer.is_none()
-            && !self.offsets.contains_key(&request.group)
-        {
+        if classic.is_none() && consumer.is_none() && !self.offsets.contains_key(&request.group) {
             return Err(Refused::UnknownGroup { group: request.group.clone() });
         }
-        let info = |(id, m): (&Arc<str>, &Member)| MemberInfo {
-            member_id: id.to_string(),
-            client_id: m.client_id.clone(),
-            host: m.host.clone(),
-            epoch: m.epoch,
-            owned: to_wire(&m.may_own),
-            assigned: to_wire(&m.assigned),
-        };
         let position =
             |p: Position| GroupPosition { position: Some(p), start_offset: 0, end_offset: 0 };
-        let from_kafka = classic
+        let members = classic
             .iter()
             .flat_map(|g| g.infos())
             .chain(consumer.iter().flat_map(|g| self.consumer_infos(g)));
-        let members = group.iter().flat_map(|g| &g.members).map(info).chain(from_kafka);
         Ok(DescribeGroupReply {
             group: request.group.clone(),
             state: self.state(&request.group).into(),
-            epoch: group
-                .map(|g| g.epoch)
-                .or_else(|| classic.map(classic::Group::generation))
+            epoch: classic
+                .map(classic::Group::generation)
                 .or_else(|| consumer.map(|g| g.epoch()))
                 .unwrap_or(0),
             members: members.collect(),
@@ -87,11 +64,8 @@ impl Coordinator {
     /// between calls.
     pub fn delete(&mut self, request: &DeleteGroup, max: usize) -> Result<Vec<Record>, Refused> {
         let DeleteGroup { group } = request;
-        let classic = self.classic.get(group).map(classic::Group::member_count);
-        let members = classic.or_else(|| self.groups.get(group).map(|group| group.members.len()));
-        if let Some(members) =
-            members.or_else(|| self.consumer.get(group).map(|group| group.members.len()))
-        {
+        let members = self.members_of(group);
+        if members > 0 {
             return Err(Refused::NotEmpty { group: group.clone(), members });
         }
         let offsets = self.offsets.get(group).into_iter().flat_map(|offsets| offsets.keys());
@@ -178,17 +152,16 @@ impl Coordinator {
 
     /// Returns the name of the group's state.
     fn state(&self, group: &str) -> &'static str {
-        match (self.groups.get(group), self.classic.get(group)) {
-            (Some(group), _) => group.state(),
-            (_, Some(classic)) => classic.state(),
-            (None, None) => self.consumer.get(group).map_or("empty", consumer::Group::state),
+        match self.classic.get(group) {
+            Some(classic) => classic.state(),
+            None => self.consumer.get(group).map_or("empty", consumer::Group::state),
         }
     }
 
     /// Returns the name of the group's type.
     fn group_type(&self, group: &str) -> &'static str {
         match group {
-            _ if self.groups.contains_key(group) => "native",
+            _ if self.is_native(group) => "native",
             _ if self.consumer.contains_key(group) => "consumer",
             _ if self.classic.contains_key(group) => "classic",
             _ => "",

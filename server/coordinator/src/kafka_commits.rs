@@ -97,7 +97,7 @@ impl Coordinator {
         check_group(&identity.group)?;
         let names_no_member =
             identity.generation < 0 && identity.member.is_empty() && identity.instance.is_none();
-        if self.groups.contains_key(&identity.group) {
+        if self.is_native(&identity.group) {
             return Err(unknown(&identity.member));
         }
         if in_transaction && names_no_member {

@@ -1,11 +1,11 @@
-//! The group and transaction coordinator. Native groups are modelled on KIP-848: members send
-//! heartbeats and the coordinator assigns partitions.
+//! The coordinator of consumer groups, committed offsets and transactions.
 //!
 //! The coordinator is a pure state machine; time is an argument (`now_ms`, monotonic). One instance
 //! serves the groups of one `__consumer_offsets` partition ([`partition_of`]) and runs on the core
 //! that owns it. The node must:
 //!
-//! - pass heartbeats to [`Coordinator::heartbeat`] and respond with the result;
+//! - after a Kafka group or transaction request, append the records of
+//!   [`Coordinator::write_changed`] and wait for the sync before it responds;
 //! - call [`Coordinator::expire`] about every second, and [`Coordinator::set_topics`] after every
 //!   catalog change;
 //! - for commits and deletions, append the returned records as one batch before any other call,
@@ -13,17 +13,16 @@
 //! - wait until all earlier appends are applied before serving [`Coordinator::fetch_offsets`];
 //! - replay the partition through `apply` at startup.
 //!
-//! Native members are not persisted: after a restart their next heartbeat fails and they rejoin.
-//! Epochs start from a different base each time ([`Coordinator::with_epochs_after`]), so that
-//! requests from an earlier membership are fenced. Committed offsets refer to their topic by id.
+//! The modules:
 //!
-//! - `offsets`: committed offsets
-//! - `heartbeats`: native membership
-//! - `group`: exclusive partition ownership in native groups
-//! - `assignor`: the target assignment
+//! - [`consumer`]: server-assigned groups (KIP-848), for Kafka and native clients
+//! - [`assignor`]: their default assignment strategy
 //! - [`classic`]: Kafka's classic groups, with client-side assignment
-//! - [`consumer`]: KIP-848 groups, which are persisted
 //! - [`transactions`]: transactional ids
+//! - `offsets`, `kafka_commits`, `retention`: committed offsets, their validation and expiry
+//! - `admin`: listing, describing and deleting groups
+//! - `shares`: per-user limits
+//! - `records`: the format of `__consumer_offsets`
 //!
 //! A group with members has exactly one type; committed offsets are common to all types. The
 //! constants below bound all state. At a limit, requests are rejected and nothing is evicted.
@@ -33,8 +32,6 @@ pub mod assignor;
 pub mod classic;
 pub mod consumer;
 mod error;
-mod group;
-mod heartbeats;
 mod kafka_commits;
 mod offsets;
 pub mod pattern;
@@ -45,12 +42,11 @@ mod shares;
 mod tests;
 pub mod transactions;
 
+pub use consumer::native::{HEARTBEAT_MS, HEARTBEAT_WAITING_MS, REVOKE_MS_MAX};
 pub use error::Refused;
-pub use group::{HEARTBEAT_MS, HEARTBEAT_WAITING_MS, REVOKE_MS_MAX};
 pub use offsets::Commit;
 pub use retention::Retention;
 
-use group::Group;
 use millpond_metadata::keyed::{BadRecord, Record};
 use millpond_wire::messages::TopicPartitions;
 use offsets::{GROUP_BYTES, GroupOffsets, OFFSET_BYTES, key, offset_bytes};
@@ -163,14 +159,13 @@ impl From<Full> for classic::Refused {
 #[derive(Debug, Default)]
 pub struct Coordinator {
     topics: BTreeMap<Arc<str>, TopicView>,
-    /// Partition count by topic, as input for the assignor.
-    counts: BTreeMap<Arc<str>, u32>,
-    groups: BTreeMap<String, Group>,
+    /// The topics of native groups, in which a recreated topic keeps its id.
+    native_topics: Topics,
     /// Classic groups.
     classic: BTreeMap<String, classic::Group>,
     /// Classic groups whose records list members that have left.
     classic_changed: BTreeSet<String>,
-    /// KIP-848 groups.
+    /// Server-assigned groups, of Kafka or of native clients.
     consumer: BTreeMap<String, consumer::Group>,
     /// KIP-848 records that need to be written.
     consumer_changed: BTreeSet<consumer::Changed>,
@@ -190,6 +185,7 @@ pub struct Coordinator {
     offsets_bytes: usize,
     /// Memory limit for members and offsets together, in bytes; unlimited by default.
     bytes_max: Option<usize>,
+    /// The newest epoch issued to a native member.
     last_epoch: i64,
     is_loaded: bool,
     retention: Retention,
@@ -226,15 +222,14 @@ impl Coordinator {
     pub fn bytes(&self) -> usize {
         let classic: usize = self.classic.values().map(|group| group.bytes).sum();
         let consumer: usize = self.consumer.values().map(|group| group.bytes).sum();
-        let native: usize = self.groups.values().map(|group| group.bytes).sum();
         let offsets = self.offsets_bytes + self.offsets.len() * GROUP_BYTES + self.usage.bytes();
-        offsets + self.transactions_bytes + classic + consumer + native
+        offsets + self.transactions_bytes + classic + consumer
     }
 
     /// Returns the number of groups with members plus the number of groups with committed offsets.
     #[must_use]
     pub fn groups(&self) -> usize {
-        self.groups.len() + self.classic.len() + self.consumer.len() + self.offsets.len()
+        self.classic.len() + self.consumer.len() + self.offsets.len()
     }
 
     /// Returns an upper bound on the members, owned partitions and offsets of any one group.
@@ -249,15 +244,7 @@ impl Coordinator {
             .max()
             .unwrap_or(0);
         let consumer = self.consumer.values().map(consumer::Group::entry_count).max().unwrap_or(0);
-        offsets
-            + self
-                .groups
-                .values()
-                .map(Group::entry_count)
-                .max()
-                .unwrap_or(0)
-                .max(classic)
-                .max(consumer)
+        offsets + classic.max(consumer)
     }
 
     fn bytes_left(&self) -> usize {
@@ -285,12 +272,7 @@ impl Coordinator {
         let changed: BTreeSet<Arc<str>> =
             names.into_iter().filter(|name| self.topics.get(name) != topics.get(name)).collect();
         let was_loaded = std::mem::replace(&mut self.is_loaded, true);
-        self.counts =
-            topics.iter().map(|(name, view)| (Arc::clone(name), view.partitions)).collect();
         let before = std::mem::replace(&mut self.topics, topics);
-        for group in self.groups.values_mut().filter(|g| g.subscribes_to_any(&changed)) {
-            group.assign(&self.counts);
-        }
         if !was_loaded || !changed.is_empty() {
             self.consumer_topics_changed();
         }
@@ -316,23 +298,32 @@ impl Coordinator {
 
     /// Removes members whose session has expired.
     pub fn expire(&mut self, now_ms: u64) -> Vec<Expired> {
-        let mut expired = Vec::new();
-        for (name, group) in &mut self.groups {
-            for member in group.overdue(now_ms) {
-                group.remove(&member, &self.counts);
-                expired.push(Expired { group: name.clone(), member: member.to_string() });
-            }
-        }
-        let left: Vec<String> = self
-            .groups
-            .extract_if(.., |_, group| group.members.is_empty())
-            .map(|(name, _)| name)
-            .collect();
-        left.iter().for_each(|name| self.note_emptied(name));
-        expired.extend(self.expire_classic(now_ms));
+        let mut expired = self.expire_classic(now_ms);
         expired.extend(self.expire_consumers(now_ms));
         self.shares.expire(now_ms);
         expired
+    }
+
+    /// Writes all queued changes of Kafka groups and transactions by passing batches to `put`. A
+    /// batch that `put` rejects stays queued for the next call.
+    pub fn write_changed<E>(
+        &mut self,
+        mut put: impl FnMut(Vec<Record>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.write_consumers(&mut put)?;
+        self.write_usage(&mut put)?;
+        while !self.classic_changed.is_empty() {
+            let (count, records) = self.classic_to_write();
+            put(records)?;
+            (0..count).for_each(|_| drop(self.classic_changed.pop_first()));
+        }
+        while !self.transactions_changed.is_empty() {
+            let records = self.transactions_to_write();
+            let count = records.len();
+            put(records)?;
+            (0..count).for_each(|_| drop(self.transactions_changed.pop_first()));
+        }
+        Ok(())
     }
 
     /// Applies one record of `__consumer_offsets`. A `None` value is a tombstone.
@@ -351,26 +342,14 @@ impl Coordinator {
 
     /// Panics if an invariant is broken; run after every step in tests and simulation.
     pub fn check(&self) {
-        for (name, group) in &self.groups {
-            assert!(!group.members.is_empty(), "empty group {name} was not removed");
-            group.check(&self.counts);
-            assert!(
-                group.members.values().all(|m| m.epoch <= self.last_epoch),
-                "{name}: a member has an epoch that was never issued"
-            );
-        }
         for (name, group) in &self.classic {
             assert!(!group.is_dead(), "empty group {name} was not removed");
-            assert!(!self.groups.contains_key(name), "{name} has more than one group type");
             group.check();
         }
         for (name, group) in &self.consumer {
             assert!(!group.members.is_empty(), "empty group {name} was not removed");
-            assert!(
-                !self.groups.contains_key(name) && !self.classic.contains_key(name),
-                "{name} has more than one group type"
-            );
-            group.check(&self.topics);
+            assert!(!self.classic.contains_key(name), "{name} has more than one group type");
+            group.check(self.topics_of(group));
         }
         let offsets =
             self.offsets.values().flat_map(BTreeMap::values).map(|value| offset_bytes(value));
@@ -415,18 +394,23 @@ impl Coordinator {
     fn members_of(&self, group: &str) -> usize {
         self.classic.get(group).map_or(0, classic::Group::member_count)
             + self.consumer.get(group).map_or(0, |group| group.members.len())
-            + self.groups.get(group).map_or(0, |group| group.members.len())
+    }
+
+    /// Returns the number of members of a group, excluding pending ones.
+    fn joined_members(&self, group: &str) -> usize {
+        self.classic.get(group).map_or(0, |group| group.members.len())
+            + self.consumer.get(group).map_or(0, |group| group.members.len())
     }
 
     fn groups_with_members(&self) -> usize {
-        self.groups.len() + self.classic.len() + self.consumer.len()
+        self.classic.len() + self.consumer.len()
     }
 
     /// Returns the number of members across all groups.
     fn members(&self) -> usize {
         let classic: usize = self.classic.values().map(classic::Group::member_count).sum();
         let consumer: usize = self.consumer.values().map(|g| g.members.len()).sum();
-        classic + consumer + self.groups.values().map(|g| g.members.len()).sum::<usize>()
+        classic + consumer
     }
 
     /// Returns the topic name, sharing the allocation in `topics` if the topic exists.

@@ -7,7 +7,7 @@
 use crate::{
     Coordinator, Full, METADATA_BYTES_MAX, METADATA_PER_COMMIT_BYTES_MAX, OFFSETS_PER_COMMIT_MAX,
     Part, Refused, at_most, check_name,
-    group::{self, Member},
+    consumer::NativeEpochs,
     records::{self, Entry, Key, Value},
 };
 use millpond_metadata::keyed::Record;
@@ -84,7 +84,7 @@ impl Coordinator {
         &self,
         time: CommitTime,
         request: &CommitOffsets,
-        member: Option<&Member>,
+        member: Option<&NativeEpochs>,
     ) -> Commit {
         let mut commit = Commit { records: Vec::new(), reply: CommitOffsetsReply::default() };
         let mut bytes_left = self.check_memory(&request.group);
@@ -177,50 +177,21 @@ impl Coordinator {
     }
 
     /// Validates and returns the committing member; `None` for a non-member commit.
-    fn committer(&self, request: &CommitOffsets) -> Result<Option<&Member>, Refused> {
-        let group = self.groups.get(&request.group);
-        if request.member_id.is_empty() {
-            if let Some(group) =
-                self.classic.get(&request.group).filter(|group| !group.members.is_empty())
-            {
-                return Err(Refused::NotEmpty {
-                    group: request.group.clone(),
-                    members: group.members.len(),
-                });
-            }
-            if let Some(group) = self.consumer.get(&request.group) {
-                return Err(Refused::NotEmpty {
-                    group: request.group.clone(),
-                    members: group.members.len(),
-                });
-            }
-            return match group {
-                Some(g) => Err(Refused::NotEmpty {
-                    group: request.group.clone(),
-                    members: g.members.len(),
-                }),
-                None => Ok(None),
-            };
+    fn committer(&self, request: &CommitOffsets) -> Result<Option<&NativeEpochs>, Refused> {
+        if !request.member_id.is_empty() {
+            return self.native_committer(request).map(Some);
         }
-        let member = group
-            .and_then(|g| g.members.get(&*request.member_id))
-            .ok_or_else(|| group::unknown(&request.group, &request.member_id))?;
-        if request.member_epoch < member.joined || request.member_epoch > member.epoch {
-            return Err(Refused::FencedMember {
-                group: request.group.clone(),
-                member: request.member_id.clone(),
-                current: member.epoch,
-                received: request.member_epoch,
-            });
+        match self.joined_members(&request.group) {
+            0 => Ok(None),
+            members => Err(Refused::NotEmpty { group: request.group.clone(), members }),
         }
-        Ok(Some(member))
     }
 
     fn offset_record(
         &self,
         time: CommitTime,
         request: &CommitOffsets,
-        member: Option<&Member>,
+        member: Option<&NativeEpochs>,
         position: &Position,
         bytes_left: &mut Result<usize, Full>,
     ) -> Result<Option<Record>, Refused> {
@@ -235,24 +206,8 @@ impl Coordinator {
                 partition: *partition,
             })?;
         let part = Part { topic: Arc::clone(name), partition: *partition };
-        if member.is_some_and(|m| !m.may_own_since(&part, request.member_epoch)) {
-            let member = request.member_id.clone();
-            return Err(Refused::NotAssigned {
-                topic: topic.clone(),
-                partition: *partition,
-                member,
-            });
-        }
-        if let Some(member) = member.filter(|_| request.sequence > 0) {
-            let mut commits = member.commits.borrow_mut();
-            let newest = commits.entry(part.clone()).or_default();
-            if *newest > request.sequence {
-                return Err(Refused::Superseded { topic: topic.clone(), partition: *partition });
-            }
-            *newest = request.sequence;
-            if commits.len() > member.may_own.len() {
-                commits.retain(|part, _| member.may_own.contains(part));
-            }
+        if let Some(epochs) = member {
+            self.accept_native_commit(epochs, request, &part)?;
         }
         let non_member_id =
             if member.is_none() && request.sequence > 0 { request.committer } else { 0 };

@@ -122,20 +122,16 @@ impl Coordinator {
     }
 
     pub(crate) fn has_members(&self, group: &str) -> bool {
-        let classic = self.classic.get(group).is_some_and(|group| !group.members.is_empty());
-        classic || self.groups.contains_key(group) || self.consumer.contains_key(group)
+        self.joined_members(group) > 0
     }
 
     /// Returns the topics that a group's members subscribe to; `None` if they are not consumers or
     /// their metadata cannot be parsed.
     pub(crate) fn subscribed(&self, group: &str) -> Option<BTreeSet<String>> {
-        match (self.groups.get(group), self.classic.get(group)) {
-            (Some(group), _) => Some(
-                group.members.values().flat_map(|m| &m.topics).map(ToString::to_string).collect(),
-            ),
-            (_, Some(classic)) if classic.members.is_empty() => Some(BTreeSet::new()),
-            (_, Some(classic)) => classic.subscribed(),
-            (None, None) => {
+        match self.classic.get(group) {
+            Some(classic) if classic.members.is_empty() => Some(BTreeSet::new()),
+            Some(classic) => classic.subscribed(),
+            None => {
                 Some(self.consumer.get(group).map(consumer::Group::subscribed).unwrap_or_default())
             }
         }
@@ -205,7 +201,7 @@ impl Coordinator {
             .iter()
             .filter(|(_, group)| !group.members.is_empty())
             .map(|(name, _)| name);
-        let in_use = self.groups.keys().chain(self.consumer.keys()).chain(classic);
+        let in_use = self.consumer.keys().chain(classic);
         let begun: Vec<String> =
             in_use.filter(|name| !self.usage.in_use.contains(*name)).cloned().collect();
         let ended: Vec<String> =

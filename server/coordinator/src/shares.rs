@@ -135,10 +135,6 @@ impl Coordinator {
         let pending: usize = pending.map(|pending| offset_bytes(&pending.value)).sum();
         let classic = self.classic.get(group).map_or(0, |group| group.bytes);
         let consumer = self.consumer.get(group).map_or(0, |group| group.bytes);
-        offsets
-            + pending
-            + classic
-            + consumer
-            + self.groups.get(group).map_or(0, |group| group.bytes)
+        offsets + pending + classic + consumer
     }
 }

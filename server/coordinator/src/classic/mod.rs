@@ -83,7 +83,7 @@ impl Coordinator {
         join.protocols
             .iter()
             .try_for_each(|p| at_most("a protocol name", p.name.len(), NAME_BYTES_MAX))?;
-        if self.groups.contains_key(&join.group) || self.consumer.contains_key(&join.group) {
+        if self.consumer.contains_key(&join.group) {
             // The group uses a protocol with server-side assignment.
             return Err(Refused::Inconsistent { protocol_type: String::new() });
         }

@@ -25,6 +25,8 @@ pub(super) const LEAVE: i32 = -1;
 /// State of one KIP-848 group.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
+    /// Whether the members use the native protocol. Such a group is not persisted.
+    pub(crate) is_native: bool,
     pub(super) epoch: i32,
     pub(crate) members: BTreeMap<Arc<str>, Member>,
     /// Member ids of static members, by group instance id.
@@ -38,6 +40,11 @@ pub(crate) struct Group {
 }
 
 impl Group {
+    /// Creates an empty group for native members.
+    pub(super) fn native() -> Self {
+        Self { is_native: true, ..Self::default() }
+    }
+
     /// Handles a heartbeat from a member that is not leaving.
     pub(super) fn heartbeat(
         &mut self,
@@ -48,22 +55,8 @@ impl Group {
     ) -> Result<ConsumerHeartbeatResponse, Refused> {
         let (id, is_new) = self.resolve_member(request)?;
         let before = self.members.get(&id).map(|m| (m.assigned.clone(), m.epoch));
-        let ValidatedFields { names, assignor } = validated;
-        let member = self.members.entry(Arc::clone(&id)).or_default();
-        if member.update(request, names, assignor) || is_new {
-            member.topics = subscription::resolve(member, topics);
-            self.changed.insert(Arc::clone(&id));
-            self.assign(topics);
-        }
-        let member = self.members.get_mut(&id).expect("it was found or made above");
-        if member.reconcile(&id, self.epoch, request.owned.as_ref(), &mut self.owners) {
-            self.changed.insert(Arc::clone(&id));
-        }
-        let timeout_ms = u64::from(member.rebalance_timeout_ms);
-        member.deadline_ms = Some(now_ms.saturating_add(SESSION_MS));
-        let is_revoking = !member.revoking.is_empty();
-        member.revoke_by_ms =
-            is_revoking.then(|| member.revoke_by_ms.unwrap_or(now_ms.saturating_add(timeout_ms)));
+        self.advance(now_ms, &id, is_new, request, validated, topics);
+        let member = &self.members[&id];
         let is_full_request = request.rebalance_timeout_ms.is_some()
             && (request.names.is_some() || request.regex.is_some())
             && request.owned.is_some();
@@ -76,14 +69,44 @@ impl Group {
         let heartbeat_ms =
             if member.is_reconciled(self.epoch) { HEARTBEAT_MS } else { HEARTBEAT_WAITING_MS };
         let assigned = send_assignment.then(|| member.assigned.clone());
-        let response = ConsumerHeartbeatResponse {
+        Ok(ConsumerHeartbeatResponse {
             member: id.to_string(),
             epoch: member.epoch,
             heartbeat_ms,
             assigned,
-        };
-        self.estimate_memory();
-        Ok(response)
+        })
+    }
+
+    /// Applies a heartbeat whose sender is validated: updates the subscription, moves the member
+    /// towards its target and extends its session.
+    pub(super) fn advance(
+        &mut self,
+        now_ms: u64,
+        id: &Arc<str>,
+        is_new: bool,
+        request: &ConsumerHeartbeat,
+        validated: ValidatedFields,
+        topics: &Topics,
+    ) -> &mut Member {
+        let ValidatedFields { names, assignor, session_ms } = validated;
+        let member = self.members.entry(Arc::clone(id)).or_default();
+        if member.update(request, names, assignor) || is_new {
+            member.topics = subscription::resolve(member, topics);
+            self.changed.insert(Arc::clone(id));
+            self.assign(topics);
+        }
+        let member = self.members.get_mut(id).expect("it was found or made above");
+        let bytes_before = member.bytes();
+        if member.reconcile(id, self.epoch, request.owned.as_ref(), &mut self.owners) {
+            self.changed.insert(Arc::clone(id));
+        }
+        self.bytes = self.bytes + member.bytes() - bytes_before;
+        let timeout_ms = u64::from(member.rebalance_timeout_ms);
+        member.deadline_ms = Some(now_ms.saturating_add(session_ms));
+        let is_revoking = !member.revoking.is_empty();
+        member.revoke_by_ms =
+            is_revoking.then(|| member.revoke_by_ms.unwrap_or(now_ms.saturating_add(timeout_ms)));
+        member
     }
 
     /// Handles a member that leaves permanently, or temporarily if it is static.
@@ -337,8 +360,22 @@ impl Group {
             self.is_target_valid(topics),
             "every subscribed partition is targeted at exactly one subscriber"
         );
+        let bytes: usize = self.members.values().map(Member::bytes).sum();
+        assert_eq!(bytes, self.bytes, "the memory estimate is up to date");
         let mut held = 0;
         for (id, member) in &self.members {
+            assert_eq!(member.native.is_some(), self.is_native, "{id} uses its group's protocol");
+            if let Some(epochs) = &member.native {
+                assert!(
+                    [1, epochs.joined, epochs.acknowledged, epochs.current].is_sorted(),
+                    "the native epochs of {id} are in order"
+                );
+                assert_eq!(
+                    epochs.ownerships.len(),
+                    member.held().count(),
+                    "{id} can commit its partitions"
+                );
+            }
             assert!(member.epoch <= self.epoch, "{id} is ahead of its group");
             assert!(
                 member.assigned.is_disjoint(&member.revoking),
@@ -364,6 +401,7 @@ impl Group {
 pub(super) struct ValidatedFields {
     pub(super) names: Option<BTreeSet<Arc<str>>>,
     pub(super) assignor: Option<Assignor>,
+    pub(super) session_ms: u64,
 }
 
 pub(super) fn unknown(member: &str) -> Refused {

@@ -1,6 +1,9 @@
 //! One member of a KIP-848 group, and the reconciliation of its assignment with its target.
 
-use super::requests::{Assignor, ConsumerHeartbeat, Slot};
+use super::{
+    native_epochs::NativeEpochs,
+    requests::{Assignor, ConsumerHeartbeat, Slot},
+};
 use crate::SESSION_MS_MAX;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,6 +55,8 @@ pub(crate) struct Member {
     pub(super) deadline_ms: Option<u64>,
     /// Revocation deadline. The member is removed if it misses it.
     pub(super) revoke_by_ms: Option<u64>,
+    /// State of the native adapter; `None` for a Kafka client.
+    pub(super) native: Option<Box<NativeEpochs>>,
 }
 
 impl Member {

@@ -1,12 +1,13 @@
-//! Kafka's consumer group protocol (KIP-848): the coordinator computes the assignment, and members
-//! reconcile independently.
+//! Server-assigned groups (KIP-848): the coordinator computes the assignment, and members
+//! reconcile independently. Kafka's consumer group protocol and the native protocol both use them.
 //!
-//! Unlike native groups, these groups survive a coordinator failover: members keep their epochs,
-//! which are only 32 bits on the wire. All state is therefore persisted before it is sent to a
-//! member. Each method queues its changes for [`Coordinator::write_changed`], and the response
-//! waits until they are synced.
+//! Groups of Kafka clients survive a coordinator failover: members keep their epochs, which are
+//! only 32 bits on the wire. All state is therefore persisted before it is sent to a member. Each
+//! method queues its changes for [`Coordinator::write_changed`], and the response waits until they
+//! are synced.
 //!
-//! - [`requests`]: requests and responses
+//! - `requests`: requests and responses
+//! - `native`, `native_epochs`: the adapter for the native protocol
 //! - `group`: the group state machine
 //! - `member`: reconciliation of one member
 //! - `assignors`: computation of the target assignment
@@ -16,6 +17,8 @@
 mod assignors;
 mod group;
 mod member;
+pub(crate) mod native;
+mod native_epochs;
 mod requests;
 mod stored;
 mod subscription;
@@ -27,10 +30,11 @@ pub use requests::{
 };
 
 pub(crate) use group::Group;
+pub(crate) use native_epochs::NativeEpochs;
 
 use crate::{
     Coordinator, Expired, Full, MEMBERS_PER_GROUP_MAX, NAME_BYTES_MAX, SESSION_MS_DEFAULT,
-    TOPICS_PER_MEMBER_MAX,
+    TOPICS_PER_MEMBER_MAX, Topics,
     classic::{LeavingMember, Refused},
     pattern,
     records::{
@@ -77,7 +81,7 @@ impl Coordinator {
         if request.member.is_empty() {
             request.member = new_id;
         }
-        if self.groups.contains_key(&request.group) || self.classic.contains_key(&request.group) {
+        if self.is_native(&request.group) || self.classic.contains_key(&request.group) {
             return Err(Refused::Inconsistent { protocol_type: String::new() });
         }
         let known = self.consumer.get(&request.group);
@@ -100,11 +104,10 @@ impl Coordinator {
         response
     }
 
-    /// Writes all queued changes of Kafka groups and transactions by passing batches to `put`. A
-    /// batch that `put` rejects stays queued for the next call.
-    pub fn write_changed<E>(
+    /// Writes the changed group and member records in batches.
+    pub(crate) fn write_consumers<E>(
         &mut self,
-        mut put: impl FnMut(Vec<Record>) -> Result<(), E>,
+        put: &mut impl FnMut(Vec<Record>) -> Result<(), E>,
     ) -> Result<(), E> {
         while !self.consumer_changed.is_empty() {
             let (mut records, mut bytes) = (Vec::new(), 0);
@@ -112,7 +115,7 @@ impl Coordinator {
                 if records.len() == BATCH_RECORDS || bytes > BATCH_BYTES {
                     break;
                 }
-                let record = to_record(name, id, self.consumer.get(name));
+                let record = to_record(name, id, self.kafka_consumer(name));
                 bytes += record.key.len() + record.value.as_ref().map_or(0, bytes::Bytes::len);
                 records.push(record);
             }
@@ -122,25 +125,13 @@ impl Coordinator {
                 self.consumer_changed.pop_first();
             }
         }
-        self.write_usage(&mut put)?;
-        while !self.classic_changed.is_empty() {
-            let (count, records) = self.classic_to_write();
-            put(records)?;
-            (0..count).for_each(|_| drop(self.classic_changed.pop_first()));
-        }
-        while !self.transactions_changed.is_empty() {
-            let records = self.transactions_to_write();
-            let count = records.len();
-            put(records)?;
-            (0..count).for_each(|_| drop(self.transactions_changed.pop_first()));
-        }
         Ok(())
     }
 
     /// Describes a KIP-848 group; `None` if it has no members.
     #[must_use]
     pub fn described_consumer(&self, group: &str) -> Option<Described> {
-        let group = self.consumer.get(group)?;
+        let group = self.kafka_consumer(group)?;
         let names: BTreeMap<u64, &Arc<str>> =
             self.topics.iter().map(|(name, view)| (view.topic_id, name)).collect();
         let parts = |slots: &BTreeSet<Slot>| {
@@ -175,7 +166,7 @@ impl Coordinator {
     /// Validates the member of an offset fetch for a KIP-848 group. Always succeeds for other group
     /// types.
     pub fn check_member(&self, group: &str, member: &str, epoch: i32) -> Result<(), Refused> {
-        match self.consumer.get(group) {
+        match self.kafka_consumer(group) {
             Some(group) if !member.is_empty() || epoch >= 0 => group.validate_member(member, epoch),
             _ => Ok(()),
         }
@@ -188,7 +179,7 @@ impl Coordinator {
         name: &str,
         leaving: &[LeavingMember],
     ) -> Option<Vec<Result<(), Refused>>> {
-        let group = self.consumer.get_mut(name)?;
+        let group = self.consumer.get_mut(name).filter(|group| !group.is_native)?;
         let mut gone = Vec::new();
         let mut results = Vec::new();
         for one in leaving {
@@ -212,9 +203,9 @@ impl Coordinator {
         let mut expired = Vec::new();
         let names: Vec<String> = self.consumer.keys().cloned().collect();
         for name in names {
-            let Some(group) = self.consumer.get_mut(&name) else { continue };
+            let Some((group, topics)) = self.consumer_mut(&name) else { continue };
             let overdue = group.overdue(now_ms);
-            group.remove(&overdue, &self.topics);
+            group.remove(&overdue, topics);
             expired.extend(
                 overdue.iter().map(|id| Expired { group: name.clone(), member: id.to_string() }),
             );
@@ -225,10 +216,11 @@ impl Coordinator {
 
     /// Updates all KIP-848 groups after a topic change.
     pub(crate) fn consumer_topics_changed(&mut self) {
+        self.update_native_topics();
         let names: Vec<String> = self.consumer.keys().cloned().collect();
         for name in names {
-            if let Some(group) = self.consumer.get_mut(&name) {
-                group.topics_changed(&self.topics);
+            if let Some((group, topics)) = self.consumer_mut(&name) {
+                group.topics_changed(topics);
             }
             self.queue_changes(&name);
         }
@@ -301,13 +293,16 @@ impl Coordinator {
     fn queue_changes(&mut self, name: &str) {
         let Some(group) = self.consumer.get_mut(name) else { return };
         let changed = std::mem::take(&mut group.changed);
+        let is_persisted = !group.is_native;
         if group.members.is_empty() {
             self.consumer.remove(name);
             if !changed.is_empty() {
                 self.note_emptied(name);
             }
         }
-        self.consumer_changed.extend(changed.into_iter().map(|id| (name.to_owned(), id)));
+        if is_persisted {
+            self.consumer_changed.extend(changed.into_iter().map(|id| (name.to_owned(), id)));
+        }
     }
 
     /// Validates the heartbeat fields that do not depend on group state.
@@ -367,33 +362,44 @@ impl Coordinator {
             .names
             .as_ref()
             .map(|names| names.iter().map(|name| self.interned(name)).collect());
-        Ok(ValidatedFields { names, assignor: assignor.transpose()? })
+        Ok(ValidatedFields { names, assignor: assignor.transpose()?, session_ms: SESSION_MS })
     }
 
-    /// Groups partitions by topic name, omitting deleted topics.
-    fn with_names(&self, slots: impl Iterator<Item = Slot>) -> Vec<TopicPartitions> {
-        let by_topic = by_topic(&slots.collect());
-        let named = self
-            .topics
-            .iter()
-            .filter_map(|(name, view)| Some((name, by_topic.get(&view.topic_id)?)));
-        named
-            .map(|(name, partitions)| TopicPartitions {
-                topic: name.to_string(),
-                partitions: partitions.clone(),
-            })
-            .collect()
+    /// Returns whether the group has native members.
+    pub(crate) fn is_native(&self, name: &str) -> bool {
+        self.consumer.get(name).is_some_and(|group| group.is_native)
+    }
+
+    /// Returns the group if its members use Kafka's consumer group protocol.
+    fn kafka_consumer(&self, name: &str) -> Option<&Group> {
+        self.consumer.get(name).filter(|group| !group.is_native)
+    }
+
+    /// Returns the topics under the ids that `group` uses.
+    pub(crate) fn topics_of(&self, group: &Group) -> &Topics {
+        if group.is_native { &self.native_topics } else { &self.topics }
+    }
+
+    /// Returns a group together with [`Coordinator::topics_of`] it.
+    fn consumer_mut(&mut self, name: &str) -> Option<(&mut Group, &Topics)> {
+        let group = self.consumer.get_mut(name)?;
+        let topics = if group.is_native { &self.native_topics } else { &self.topics };
+        Some((group, topics))
     }
 
     /// Describes the members for the native protocol.
     pub(crate) fn consumer_infos(&self, group: &Group) -> Vec<MemberInfo> {
+        let topics = self.topics_of(group);
         let info = |(id, m): (&Arc<str>, &member::Member)| MemberInfo {
             member_id: id.to_string(),
             client_id: m.client_id.clone(),
             host: m.host.clone(),
-            epoch: i64::from(m.epoch),
-            owned: self.with_names(m.held().copied()),
-            assigned: self.with_names(m.target.iter().copied()),
+            epoch: m.native.as_ref().map_or(i64::from(m.epoch), |epochs| epochs.current),
+            owned: with_names(topics, m.held()),
+            assigned: match &m.native {
+                Some(epochs) => epochs.assignment.clone(),
+                None => with_names(topics, m.target.iter()),
+            },
         };
         group.members.iter().map(info).collect()
     }
@@ -424,4 +430,17 @@ fn to_record(name: &str, id: &str, group: Option<&Group>) -> Record {
     }
     let member = group.and_then(|group| group.members.get(id)).map(StoredMember::new);
     records::write_member(name, id, member.as_ref())
+}
+
+/// Groups partitions by topic name, omitting deleted topics.
+fn with_names<'a>(topics: &Topics, slots: impl Iterator<Item = &'a Slot>) -> Vec<TopicPartitions> {
+    let by_topic = by_topic(&slots.copied().collect());
+    let named =
+        topics.iter().filter_map(|(name, view)| Some((name, by_topic.get(&view.topic_id)?)));
+    named
+        .map(|(name, partitions)| TopicPartitions {
+            topic: name.to_string(),
+            partitions: partitions.clone(),
+        })
+        .collect()
 }

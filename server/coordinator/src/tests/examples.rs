@@ -523,3 +523,22 @@ fn leader_epoch_is_optional_in_offset_records() {
     apply(&mut c, &records);
     assert_eq!(fetched(&c), [(0, 9, Some(4)), (1, 8, Some(3))]);
 }
+
+/// Native clients read by topic name, so the owner of a deleted partition may be reading the new one.
+#[test]
+fn partition_of_recreated_topic_has_one_owner() {
+    let mut c = with(&[("t", 1)]);
+    let (b1, _) = send(&mut c, 0, &heartbeat("b", 0, &["t"], &[]));
+    let (a1, _) = send(&mut c, 1, &heartbeat("a", 0, &["t"], &[]));
+    c.set_topics(topics(&[]));
+    let (b2, _) = send(&mut c, 2, &heartbeat("b", b1, &[], &[("t", 0)]));
+    c.set_topics([(Arc::from("t"), TopicView { topic_id: 99, partitions: 1 })].into());
+    send(&mut c, 3, &heartbeat("b", b2, &[], &[("t", 0)]));
+    assert_eq!(send(&mut c, 4, &heartbeat("a", a1, &["t"], &[])).1, []);
+    send(&mut c, 5, &heartbeat("b", b2, &[], &[]));
+    let (a2, got) = send(&mut c, 6, &heartbeat("a", a1, &["t"], &[]));
+    assert_eq!(got, [t(0)]);
+    let plan = c.commit(1, &commit("a", a2, vec![position(0, 1)])).expect("accepted");
+    apply(&mut c, &plan.records);
+    assert_eq!(c.fetch_all_offsets("g").offsets, [position(0, 1)]);
+}
