@@ -1,12 +1,12 @@
 //! Validation of Kafka offset commits (OffsetCommit, TxnOffsetCommit), following the rules of
 //! Kafka's group coordinator.
 //!
-//! | the group has       | generation or epoch below 0          | 0 or above                                   |
-//! |---------------------|--------------------------------------|----------------------------------------------|
-//! | no members          | accepted, whatever the member id is  | refused: unknown member, or unknown group    |
-//! | classic members     | refused: unknown member              | accepted from a member of this generation    |
-//! | KIP-848 members     | refused: unknown member              | accepted from a member by its current epoch  |
-//! | native members      | refused: unknown member              | refused: unknown member                      |
+//! | the group has   | generation or epoch below 0 | 0 or above                                  |
+//! |-----------------|-----------------------------|---------------------------------------------|
+//! | no members      | accepted with any member id | refused: unknown member, or unknown group   |
+//! | classic members | refused: unknown member     | accepted from a member of this generation   |
+//! | KIP-848 members | refused: unknown member     | accepted from a member by its current epoch |
+//! | native members  | refused: unknown member     | refused: unknown member                     |
 //!
 //! The first column is how consumers that assign their own partitions, and administrators, commit;
 //! a consumer of KIP-848 sends the member id that it chose even then. A commit in a transaction
@@ -31,7 +31,7 @@ impl Coordinator {
         &mut self,
         now: Times,
         identity: &MemberRef,
-        positions: Vec<Position>,
+        offsets: Vec<Position>,
         retention_ms: Option<i64>,
     ) -> Result<Commit, Refused> {
         self.check_committer(now, identity, false)?;
@@ -41,7 +41,7 @@ impl Coordinator {
         Ok(self.commit_checked(
             CommitTime { at_ms: now.retention_start_ms(), expires_ms },
             identity,
-            positions,
+            offsets,
         ))
     }
 
@@ -51,7 +51,7 @@ impl Coordinator {
         &mut self,
         now: Times,
         identity: &MemberRef,
-        positions: Vec<Position>,
+        offsets: Vec<Position>,
         producer_id: u64,
         number: u32,
     ) -> Result<Commit, Refused> {
@@ -61,7 +61,7 @@ impl Coordinator {
         let mut commit = self.commit_checked(
             CommitTime { at_ms: now.retention_start_ms(), expires_ms: None },
             identity,
-            positions,
+            offsets,
         );
         for record in &mut commit.records {
             if let Ok(Entry::Offset(Key { group, topic, partition }, Some(value))) =
@@ -78,13 +78,10 @@ impl Coordinator {
         &self,
         time: CommitTime,
         identity: &MemberRef,
-        positions: Vec<Position>,
+        offsets: Vec<Position>,
     ) -> Commit {
-        let request = CommitOffsets {
-            group: identity.group.clone(),
-            offsets: positions,
-            ..CommitOffsets::default()
-        };
+        let request =
+            CommitOffsets { group: identity.group.clone(), offsets, ..CommitOffsets::default() };
         self.commit_by(time, &request, None)
     }
 

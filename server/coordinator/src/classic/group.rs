@@ -4,8 +4,8 @@
 //!            a member joins                    all have joined, or timeout
 //!   Empty ------------------> Preparing ----------------------------------------> Completing
 //!     ^                        |     ^  ^                                             |
-//!     |   no member left       |     |  | a member joins, leaves or times out         | the leader's assignment
-//!     +------------------------+     |  +---------------------------------------------+ is persisted
+//!     |   no member left       |     |  | a member joins, leaves or times out         | assignment
+//!     +------------------------+     |  +---------------------------------------------+ persisted
 //!                                    +--------------------- Stable <------------------+
 //! ```
 //!

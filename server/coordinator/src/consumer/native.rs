@@ -1,6 +1,7 @@
 //! Adapter from the native protocol to KIP-848 groups.
 //!
-//! Assignment, reconciliation and expiry are those of [`Group`]. The adapter covers the differences:
+//! Assignment, reconciliation and expiry are those of [`Group`]. The adapter covers the
+//! differences:
 //!
 //! - Native requests can be delayed and duplicated. Only a heartbeat with the member's current
 //!   [`NativeEpochs`] epoch reports its owned partitions to the group.

@@ -4,31 +4,20 @@
 //! member, transactional id and pending transactional offset. A usage record per group tracks
 //! whether it has members.
 //!
-//! ```text
-//!   a committed offset
-//!   key    | version 1 (a byte) | prost Key   {group, topic, partition}   |
-//!   value  | version 1 (a byte) | prost Value {offset, metadata, topic_id, committer, sequence, leader_epoch, committed_ms, expires_ms} |
-//!   a classic group
-//!   key    | version 2 (a byte) | prost GroupKey {group}   |
-//!   value  | version 1 (a byte) | prost StoredGroup {generation, protocol type, protocol, leader, members} |
-//!   a KIP-848 group
-//!   key    | version 3 (a byte) | prost GroupKey {group}   |
-//!   value  | version 1 (a byte) | prost StoredEpoch {epoch} |
-//!   a KIP-848 member
-//!   key    | version 4 (a byte) | prost MemberKey {group, member}   |
-//!   value  | version 1 (a byte) | prost StoredMember {metadata, epoch, assignment, target} |
-//!   a transactional id
-//!   key    | version 5 (a byte) | prost TransactionKey {id}   |
-//!   value  | version 1 (a byte) | prost StoredTransaction {producer, epochs, timeout, state, number, partitions, groups} |
-//!   a pending transactional offset
-//!   key    | version 6 (a byte) | prost PendingKey {group, topic, partition, producer_id}   |
-//!   value  | version 1 (a byte) | prost Pending {value, number} |
-//!   group usage
-//!   key    | version 7 (a byte) | prost GroupKey {group}   |
-//!   value  | version 1 (a byte) | prost StoredUsage {empty_since_ms} |
-//! ```
+//! Keys and values are a version byte followed by a protobuf message. Values have version 1. The
+//! version of the key selects the kind of record:
 //!
-//! The value contains the topic id, so that an offset never carries over to a recreated topic.
+//! | version | record                       | key                | value                 |
+//! |---------|------------------------------|--------------------|-----------------------|
+//! | 1       | committed offset             | [`Key`]            | [`Value`]             |
+//! | 2       | classic group                | [`GroupKey`]       | [`StoredGroup`]       |
+//! | 3       | KIP-848 group                | [`GroupKey`]       | [`StoredEpoch`]       |
+//! | 4       | KIP-848 member               | [`MemberKey`]      | [`StoredMember`]      |
+//! | 5       | transactional id             | [`TransactionKey`] | [`StoredTransaction`] |
+//! | 6       | pending transactional offset | [`PendingKey`]     | [`Pending`]           |
+//! | 7       | group usage                  | [`GroupKey`]       | [`StoredUsage`]       |
+//!
+//! [`Value`] contains the topic id, so that an offset never carries over to a recreated topic.
 //! `committer` and `sequence` are set for non-member commits, so that a delayed older commit from
 //! the same client is detected even after a failover.
 

@@ -99,10 +99,15 @@ proptest! {
         owners in prop::collection::vec(0..12usize, 150),
         members in 1..12usize,
     ) {
-        let counts: BTreeMap<Arc<str>, u32> = sizes.iter().enumerate().map(|(i, n)| (Arc::from(format!("t{i}")), *n)).collect();
+        let counts: BTreeMap<Arc<str>, u32> =
+            sizes.iter().enumerate().map(|(i, n)| (Arc::from(format!("t{i}")), *n)).collect();
         let topics: BTreeSet<Arc<str>> = counts.keys().cloned().collect();
-        let mut people: Vec<TestMember> = (0..members).map(|_| TestMember { topics: topics.clone(), had: BTreeSet::new() }).collect();
-        let parts = counts.iter().flat_map(|(t, n)| (0..*n).map(|p| Part { topic: Arc::clone(t), partition: p }));
+        let mut people: Vec<TestMember> = (0..members)
+            .map(|_| TestMember { topics: topics.clone(), had: BTreeSet::new() })
+            .collect();
+        let parts = counts
+            .iter()
+            .flat_map(|(t, n)| (0..*n).map(|p| Part { topic: Arc::clone(t), partition: p }));
         for (part, owner) in parts.zip(&owners) {
             // Some owners are gone: their partitions are free.
             if let Some(person) = people.get_mut(*owner) {
@@ -118,7 +123,11 @@ proptest! {
         let (share, extra) = (all / members, all % members);
         let mut had: Vec<usize> = people.iter().map(|p| p.had.len()).collect();
         had.sort_unstable_by(|a, b| b.cmp(a));
-        let must: usize = had.iter().enumerate().map(|(i, n)| n.saturating_sub(share + usize::from(i < extra))).sum();
+        let must: usize = had
+            .iter()
+            .enumerate()
+            .map(|(i, n)| n.saturating_sub(share + usize::from(i < extra)))
+            .sum();
         prop_assert_eq!(moved(&people, &out), must);
     }
 
@@ -129,12 +138,21 @@ proptest! {
         wants in prop::collection::vec(0..64u8, 1..9),
         owners in prop::collection::vec(0..12usize, 72),
     ) {
-        let counts: BTreeMap<Arc<str>, u32> = sizes.iter().enumerate().map(|(i, n)| (Arc::from(format!("t{i}")), *n)).collect();
-        let mut people: Vec<TestMember> = wants.iter().map(|bits| TestMember {
-            topics: (0..6).filter(|t| bits >> t & 1 == 1).map(|t| Arc::from(format!("t{t}"))).collect(),
-            had: BTreeSet::new(),
-        }).collect();
-        let parts = counts.iter().flat_map(|(t, n)| (0..*n).map(|p| Part { topic: Arc::clone(t), partition: p }));
+        let counts: BTreeMap<Arc<str>, u32> =
+            sizes.iter().enumerate().map(|(i, n)| (Arc::from(format!("t{i}")), *n)).collect();
+        let mut people: Vec<TestMember> = wants
+            .iter()
+            .map(|bits| TestMember {
+                topics: (0..6)
+                    .filter(|t| bits >> t & 1 == 1)
+                    .map(|t| Arc::from(format!("t{t}")))
+                    .collect(),
+                had: BTreeSet::new(),
+            })
+            .collect();
+        let parts = counts
+            .iter()
+            .flat_map(|(t, n)| (0..*n).map(|p| Part { topic: Arc::clone(t), partition: p }));
         for (part, owner) in parts.zip(&owners) {
             if let Some(person) = people.get_mut(*owner) {
                 person.had.insert(part);

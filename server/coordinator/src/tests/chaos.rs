@@ -114,7 +114,7 @@ impl World {
         let c = &mut self.clients[i];
         c.waits_for = Some(number);
         let owned: BTreeSet<_> = c.reading.union(&c.finishing).cloned().collect();
-        let beat = GroupHeartbeat {
+        let heartbeat = GroupHeartbeat {
             group: "g".into(),
             member_id: c.id.clone(),
             member_epoch: epoch,
@@ -123,7 +123,7 @@ impl World {
             session_timeout_ms: SESSION_MS as u32,
             client_id: String::new(),
         };
-        self.post(i, number, Ok(beat));
+        self.post(i, number, Ok(heartbeat));
     }
 
     fn leave(&mut self, i: usize) {
@@ -145,9 +145,11 @@ impl World {
         due.sort_by_key(|e| (e.at_ms, e.number));
         for e in due {
             match e.what {
-                Ok(beat) => {
-                    let reply =
-                        self.coordinator.heartbeat(self.now, "host", &beat).map_err(|r| r.code());
+                Ok(heartbeat) => {
+                    let reply = self
+                        .coordinator
+                        .heartbeat(self.now, "host", &heartbeat)
+                        .map_err(|r| r.code());
                     self.post(e.client, e.number, Err(reply));
                 }
                 Err(reply) => self.receive(e.client, e.number, reply),

@@ -34,12 +34,12 @@ fn position(partition: u32, offset: u64) -> Position {
     Position { topic: "t".into(), partition, offset, metadata: String::new(), leader_epoch: None }
 }
 
-fn commit(member: &str, epoch: i64, positions: Vec<Position>) -> CommitOffsets {
+fn commit(member: &str, epoch: i64, offsets: Vec<Position>) -> CommitOffsets {
     CommitOffsets {
         group: "g".into(),
         member_id: member.into(),
         member_epoch: epoch,
-        offsets: positions,
+        offsets,
         sequence: 0,
         committer: 0,
     }
@@ -524,7 +524,8 @@ fn leader_epoch_is_optional_in_offset_records() {
     assert_eq!(fetched(&c), [(0, 9, Some(4)), (1, 8, Some(3))]);
 }
 
-/// Native clients read by topic name, so the owner of a deleted partition may be reading the new one.
+/// Native clients read by topic name, so the owner of a deleted partition may be reading the new
+/// one.
 #[test]
 fn partition_of_recreated_topic_has_one_owner() {
     let mut c = with(&[("t", 1)]);

@@ -2,7 +2,7 @@
 //! and the outcome.
 //!
 //! ```text
-//!   Empty ──add──► Ongoing ──end──► PrepareCommit ──all ended──► CompleteCommit ──add──► Ongoing ...
+//!   Empty ──add──► Ongoing ──end──► PrepareCommit ──all ended──► CompleteCommit ──add──► ...
 //!                     └───end, time, a newer producer──► PrepareAbort ──all ended──► CompleteAbort
 //! ```
 //!

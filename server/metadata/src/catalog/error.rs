@@ -200,7 +200,7 @@ impl CatalogError {
         match self {
             Self::BadName { .. } | Self::Internal { .. } => Argument::Topic,
             Self::UnknownSetting { .. } | Self::BadSetting { .. } => Argument::Setting,
-            Self::BadPartitions { requested: asked, .. } if *asked > PARTITIONS_PER_TOPIC_MAX => {
+            Self::BadPartitions { requested, .. } if *requested > PARTITIONS_PER_TOPIC_MAX => {
                 Argument::Limit
             }
             Self::BadPartitions { .. } => Argument::Partitions,

@@ -3,16 +3,21 @@
 //!
 //! ```text
 //!   key              value
-//!   topic/<name>     {"v":1,"topic_id":3,"internal":false,"partitions":[[17,0],[18,1]],"settings":{"retention.ms":"1000"},
-//!                     "replicas":[null,{"first":[[5,1]],"now":[[5,1]],"wanted":[[5,1],[6,2]]}],"attempt":77}
-//!   node/<id>        {"v":1,"host":"a.example","ip":"10.0.0.1","port":7400,"ports":[7401],"homes":1,"rack":"","meta":1,"state":"in"}
+//!   topic/<name>     {"v":1,"topic_id":3,"internal":false,"partitions":[[17,0],[18,1]],
+//!                     "settings":{"retention.ms":"1000"},
+//!                     "replicas":[null,{"first":[[5,1]],"now":[[5,1]],"wanted":[[5,1],[6,2]]}],
+//!                     "attempt":77}
+//!   node/<id>        {"v":1,"host":"a.example","ip":"10.0.0.1","port":7400,"ports":[7401],
+//!                     "homes":1,"rack":"","meta":1,"state":"in"}
 //!   meta             {"v":1,"first":[[1,1]]}
 //!   quota/<client>   {"v":1,"produce_bytes_per_s":1000,"fetch_bytes_per_s":0}
 //!   user-quota/[..]  {"v":1,"produce_bytes_per_s":0,"fetch_bytes_per_s":1000}
-//!   user/<m>/<name>  {"v":1,"iterations":15000,"salt":"00ff","stored_key":"00ff","server_key":"00ff"}
+//!   user/<m>/<name>  {"v":1,"iterations":15000,"salt":"00ff","stored_key":"00ff",
+//!                     "server_key":"00ff"}
 //!   login-secret     {"v":1,"secret":"00ff"}
 //!   acl/[..]         {"v":1}
-//!   ids              {"v":1,"group":19,"topic":4,"producer":2000,"node":2,"replica":7,"epoch":7,"deleted":5}
+//!   ids              {"v":1,"group":19,"topic":4,"producer":2000,"node":2,"replica":7,
+//!                     "epoch":7,"deleted":5}
 //! ```
 //!
 //! - `<m>` is a mechanism, such as `SCRAM-SHA-256`. Salts and keys are hexadecimal.

@@ -806,11 +806,18 @@ proptest! {
             let Ok(plan) = plan(&catalog, step) else { continue };
             for effect in apply(&mut catalog, &plan) {
                 match effect {
-                    Effect::Create(home, group, settings) => { groups.insert((home, group), settings); }
-                    Effect::Alter(home, group, settings) => {
-                        prop_assert!(groups.insert((home, group), settings).is_some(), "altered before it was made");
+                    Effect::Create(log_dir, group, settings) => {
+                        groups.insert((log_dir, group), settings);
                     }
-                    Effect::Drop(home, group) => { prop_assert!(groups.remove(&(home, group)).is_some()); }
+                    Effect::Alter(log_dir, group, settings) => {
+                        prop_assert!(
+                            groups.insert((log_dir, group), settings).is_some(),
+                            "altered before it was made"
+                        );
+                    }
+                    Effect::Drop(log_dir, group) => {
+                        prop_assert!(groups.remove(&(log_dir, group)).is_some());
+                    }
                     Effect::Quota(..) | Effect::Nodes => {}
                 }
             }
@@ -818,15 +825,20 @@ proptest! {
         }
         prop_assert_eq!(&replay(written.iter()), &catalog);
 
-        let last: BTreeMap<&[u8], usize> = written.iter().enumerate().map(|(i, r)| (&r.key[..], i)).collect();
-        let compacted = written.iter().enumerate().filter(|(i, r)| last[&r.key[..]] == *i && r.value.is_some());
+        let last: BTreeMap<&[u8], usize> =
+            written.iter().enumerate().map(|(i, r)| (&r.key[..], i)).collect();
+        let compacted =
+            written.iter().enumerate().filter(|(i, r)| last[&r.key[..]] == *i && r.value.is_some());
         prop_assert_eq!(&replay(compacted.map(|(_, r)| r)), &catalog);
 
-        for home in (0..3).map(LogDirId) {
-            let there: Vec<GroupId> = groups.keys().filter(|(h, _)| *h == home).map(|(_, g)| *g).collect();
-            for effect in catalog.reconcile(FOUNDER, home, &there) {
+        for log_dir in (0..3).map(LogDirId) {
+            let there: Vec<GroupId> =
+                groups.keys().filter(|(h, _)| *h == log_dir).map(|(_, g)| *g).collect();
+            for effect in catalog.reconcile(FOUNDER, log_dir, &there) {
                 match effect {
-                    Effect::Alter(home, group, settings) => prop_assert_eq!(&groups[&(home, group)], &settings),
+                    Effect::Alter(log_dir, group, settings) => {
+                        prop_assert_eq!(&groups[&(log_dir, group)], &settings)
+                    }
                     Effect::Create(_, group, _) => prop_assert_eq!(group, META_GROUP),
                     other => prop_assert!(false, "unexpected effect: {:?}", other),
                 }

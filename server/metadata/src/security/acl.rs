@@ -26,7 +26,9 @@ pub const RESOURCE_BYTES_MAX: usize = 255;
 pub const PRINCIPAL_BYTES_MAX: usize = 260;
 
 macro_rules! numbered {
-    ($(#[$about:meta])* $name:ident { $($(#[$each:meta])* $variant:ident = $number:literal $text:literal,)* }) => {
+    ($(#[$about:meta])* $name:ident {
+        $($(#[$each:meta])* $variant:ident = $number:literal $text:literal,)*
+    }) => {
         $(#[$about])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum $name { $($(#[$each])* $variant = $number,)* }

@@ -1,7 +1,7 @@
 //! Fake credentials for unknown users, which prevent user name enumeration.
 //!
-//! SCRAM sends the salt and the iteration count to unauthenticated clients. For an unknown user both
-//! must look real, and be the same on every node and after a restart.
+//! SCRAM sends the salt and the iteration count to unauthenticated clients. For an unknown user
+//! both must look real, and be the same on every node and after a restart.
 
 use super::credential::{Credential, ITERATIONS_DEFAULT, Mechanism, SALT_BYTES};
 use ring::hmac;

@@ -45,7 +45,8 @@ impl Group {
             }
             return Ok(self.add(now_ms, new_id, join));
         }
-        // An instance id in use belongs to another member id, so `resolve_member_id` fences the join.
+        // An instance id in use belongs to another member id, so `resolve_member_id` fences the
+        // join.
         let is_taken = join.instance.as_ref().is_some_and(|id| self.instances.contains_key(id));
         if !is_taken && self.pending_members.remove(&join.member).is_some() {
             return Ok(self.add(now_ms, join.member.clone(), join));

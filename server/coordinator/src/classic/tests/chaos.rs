@@ -338,7 +338,9 @@ fn session_starts_when_response_is_sent() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 200, failure_persistence: None, ..ProptestConfig::default()
+    })]
 
     #[test]
     fn ownership_is_exclusive_and_eventually_complete(seed in any::<u64>(), bad in 5_u64..60) {

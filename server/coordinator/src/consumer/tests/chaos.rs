@@ -296,10 +296,16 @@ fn world(seed: u64, fault_one_in: u64, range: bool) -> World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 40, failure_persistence: None, ..ProptestConfig::default()
+    })]
 
     #[test]
-    fn ownership_is_exclusive_and_eventually_complete(seed in any::<u64>(), bad in 5_u64..60, range in any::<bool>()) {
+    fn ownership_is_exclusive_and_eventually_complete(
+        seed in any::<u64>(),
+        bad in 5_u64..60,
+        range in any::<bool>(),
+    ) {
         walk(seed, bad, range);
     }
 }

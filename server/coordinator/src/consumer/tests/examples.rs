@@ -443,8 +443,11 @@ fn group_types_cannot_be_mixed() {
 
 proptest! {
     #[test]
-    fn partition_runs_round_trip(all in proptest::collection::btree_set((1_u64..6, 0_u32..40), 0..60)) {
-        let all: BTreeSet<Slot> = all.into_iter().map(|(topic_id, partition)| Slot { topic_id, partition }).collect();
+    fn partition_runs_round_trip(
+        all in proptest::collection::btree_set((1_u64..6, 0_u32..40), 0..60),
+    ) {
+        let all: BTreeSet<Slot> =
+            all.into_iter().map(|(topic_id, partition)| Slot { topic_id, partition }).collect();
         prop_assert_eq!(stored::slots(&stored::runs(all.iter())), Some(all));
     }
 

@@ -239,20 +239,33 @@ fn acls() -> impl Strategy<Value = Acl> {
 
 proptest! {
     #[test]
-    fn indexed_check_agrees_with_linear_scan(kept in vec(acls(), 0..30), gone in vec(acls(), 0..10), asked in vec((names(), select(Operation::ALL.to_vec())), 20)) {
+    fn indexed_check_agrees_with_linear_scan(
+        kept in vec(acls(), 0..30),
+        gone in vec(acls(), 0..10),
+        requested in vec((names(), select(Operation::ALL.to_vec())), 20),
+    ) {
         let mut all = Acls::default();
         kept.iter().chain(&gone).cloned().for_each(|acl| all.insert(acl));
         all.check();
         gone.iter().for_each(|acl| all.remove(acl));
         all.check();
         let left: Vec<Acl> = kept.into_iter().filter(|acl| !gone.contains(acl)).collect();
-        for (name, operation) in asked {
+        for (name, operation) in requested {
             for principal in ["User:a", "User:c"] {
                 for (host, resource) in [("10.0.0.1", Topic), ("10.0.0.2", Group)] {
                     let expected = naive(&left, principal, host, operation, resource, &name);
-                    prop_assert_eq!(all.allows(principal, host, operation, resource, &name), expected, "{} {:?} {}", principal, operation, name);
+                    prop_assert_eq!(
+                        all.allows(principal, host, operation, resource, &name),
+                        expected,
+                        "{} {:?} {}",
+                        principal,
+                        operation,
+                        name
+                    );
                     // `allows` implies `allows_some`.
-                    prop_assert!(!expected || all.allows_some(principal, host, operation, resource));
+                    prop_assert!(
+                        !expected || all.allows_some(principal, host, operation, resource)
+                    );
                 }
             }
         }
@@ -266,8 +279,13 @@ proptest! {
         let mut all = Acls::default();
         kept.iter().cloned().for_each(|acl| all.insert(acl));
         for operation in [Read, Write, Describe] {
-            let tried: Vec<String> = kept.iter().flat_map(|acl| [acl.name.clone(), format!("{}zzz", acl.name)]).chain(["zzz".to_owned()]).collect();
-            let found = tried.iter().any(|name| naive(&kept, "User:a", "10.0.0.1", operation, Topic, name));
+            let tried: Vec<String> = kept
+                .iter()
+                .flat_map(|acl| [acl.name.clone(), format!("{}zzz", acl.name)])
+                .chain(["zzz".to_owned()])
+                .collect();
+            let found =
+                tried.iter().any(|name| naive(&kept, "User:a", "10.0.0.1", operation, Topic, name));
             prop_assert!(!found || all.allows_some("User:a", "10.0.0.1", operation, Topic));
         }
     }

@@ -132,7 +132,8 @@ fn rfc_7677_test_vector() {
         String::from_utf8(response).expect("text"),
         "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
     );
-    let last = b"c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
+    let last = b"c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,\
+                 p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
     let (user, shown) = scram.finish(last).expect("the password is right");
     assert_eq!((&*user, &*shown), ("user", &b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="[..]));
     assert!(check_password(&credential, Mechanism::ScramSha256, b"pencil"));
@@ -182,9 +183,9 @@ fn unknown_user_is_not_revealed() {
                 .expect("valid client-first message");
         String::from_utf8(response).expect("text")
     };
-    let response = send_first("nobody");
-    assert_eq!(response, send_first("nobody"), "the same salt each time");
-    assert_ne!(response, send_first("nobody2"));
+    let response = send_first("unknown");
+    assert_eq!(response, send_first("unknown"), "the same salt each time");
+    assert_ne!(response, send_first("unknown2"));
     assert!(
         response.starts_with("r=theirsours,s=")
             && response.ends_with(&format!(",i={ITERATIONS_DEFAULT}")),
@@ -203,7 +204,7 @@ fn unknown_user_is_not_revealed() {
         among.contains(&4_096) && among.contains(&8_192),
         "iteration counts follow those of real users: {among:?}"
     );
-    let made_up = fakes().credential(Mechanism::ScramSha512, "nobody");
+    let made_up = fakes().credential(Mechanism::ScramSha512, "unknown");
     assert_eq!(
         (real.salt.len(), real.stored_key.len()),
         (made_up.salt.len(), made_up.stored_key.len())
@@ -314,7 +315,9 @@ proptest! {
     fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, last: Vec<u8>) {
         let begun = Scram::begin(Mechanism::ScramSha256, &bytes, "ours", &fakes(), |_| None);
         prop_assert!(begun.is_err() || bytes.len() > 8);
-        let (scram, _) = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", "ours", &fakes(), |_| None).expect("it begins");
+        let (scram, _) =
+            Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", "ours", &fakes(), |_| None)
+                .expect("it begins");
         prop_assert!(scram.finish(&last).is_err());
     }
 
@@ -323,11 +326,15 @@ proptest! {
         first in "[ynp](=.{0,3})?,(a=.{0,5})?,(m=.{0,2},)?n=.{0,8}(=2C|=3D|=)?.{0,4},r=.{0,8}(,.{0,3}=.{0,4})?",
         last in "c=(biws|.{0,4}),r=(theirs|.{0,3})(ours|.{0,3}),(.{0,3}=.{0,3},)?p=[A-Za-z0-9+/]{0,44}={0,3}",
     ) {
-        if let Ok((scram, answer)) = Scram::begin(Mechanism::ScramSha512, first.as_bytes(), "ours", &fakes(), |_| None) {
+        if let Ok((scram, answer)) =
+            Scram::begin(Mechanism::ScramSha512, first.as_bytes(), "ours", &fakes(), |_| None)
+        {
             prop_assert!(answer.starts_with(b"r="));
             prop_assert!(scram.finish(last.as_bytes()).is_err());
         }
-        let (scram, _) = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", "ours", &fakes(), |_| None).expect("it begins");
+        let (scram, _) =
+            Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", "ours", &fakes(), |_| None)
+                .expect("it begins");
         prop_assert!(scram.finish(last.as_bytes()).is_err());
     }
 
