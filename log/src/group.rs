@@ -177,6 +177,20 @@ impl Group {
             .map_or(high_watermark, |first| first.max(self.start_offset).min(high_watermark))
     }
 
+    /// Like [`Group::stable_offset`], but a transaction counts as open until Raft has committed its
+    /// marker. The outcomes before this offset are final once the journal is synced.
+    #[must_use]
+    pub fn decided_offset(&self) -> Offset {
+        let stable = self.stable_offset();
+        let Some(replica) = self.replica.as_ref().filter(|r| r.committed < self.last_index) else {
+            return stable;
+        };
+        // Without undo records, a truncation might reopen any transaction.
+        let Some(undone) = replica.truncation(replica.committed) else { return Offset(0) };
+        let reopened = undone.producers.iter().filter_map(|(_, state)| state.as_ref()?.view().open);
+        reopened.fold(stable, Offset::min)
+    }
+
     /// Returns the truncation count. Sync notifications from an earlier incarnation are stale.
     #[must_use]
     pub fn incarnation(&self) -> u32 {

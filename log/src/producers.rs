@@ -499,7 +499,7 @@ impl State {
         }
     }
 
-    fn view(&self) -> ProducerView {
+    pub(crate) fn view(&self) -> ProducerView {
         ProducerView {
             epoch: self.epoch,
             last_sequence: self.window.back().map(|seen| seen.last_sequence),

@@ -2,7 +2,7 @@
 //! segments.
 
 use bytes::{Bytes, BytesMut};
-use millpond_batch::{Builder, Compression, DecompressLimits, Record, records};
+use millpond_batch::{Builder, Compression, DecompressLimits, Marker, Producer, Record, records};
 use millpond_log::{Appended, Entry, EntryKind, GroupConfig, Log, LogConfig, LogError, ReadLimits};
 use millpond_runtime::{
     GroupId, Index, NodeId, Offset, Rt, Term,
@@ -413,6 +413,84 @@ fn a_replica_compacts_what_is_committed_and_nothing_else() {
     sim.run_for(3 * SECOND).unwrap();
     assert_eq!(values(&sim, &log).iter().map(|(offset, ..)| *offset).collect::<Vec<_>>(), [3]);
     log.check();
+}
+
+/// Returns a transactional tombstone of producer 1.
+fn delete_in_transaction(key: &str) -> BytesMut {
+    let mut builder = Builder::new(Compression::None, 256);
+    let headers: [(&[u8], Option<&[u8]>); 0] = [];
+    builder.set_transactional();
+    builder.append(0, Some(key.as_bytes()), None, &headers);
+    builder.build(Some(Producer { id: 1, epoch: 0, base_sequence: 0 })).unwrap()
+}
+
+fn marker(commit: bool) -> BytesMut {
+    Marker { commit, number: 1 }.batch(1, 0, 0).unwrap()
+}
+
+/// Appends a batch of one record to a replica, replacing any entries from `offset` on.
+fn replicate(sim: &Sim, log: &Log<SimRt>, term: u64, offset: u64, mut payload: BytesMut) {
+    millpond_batch::stamp(&mut payload, offset, term as i32);
+    let entry = Entry {
+        index: Index(offset + 1),
+        term: Term(term),
+        kind: EntryKind::Batch,
+        base_offset: Offset(offset),
+        payload: payload.freeze(),
+    };
+    let l = log.clone();
+    let append =
+        |rt: SimRt| async move { l.synced(l.append_entry(GROUP, entry, rt.wall_ms())?).await };
+    sim.block_on(NODE, append).unwrap().unwrap();
+}
+
+#[test]
+fn transactional_tombstone_takes_effect_once_its_marker_is_committed() {
+    for (commit, decided, expired) in [(true, [1, 2], vec![2, 3]), (false, [0, 2], vec![0, 2, 3])] {
+        let sim = Sim::new(10);
+        let log = open(&sim);
+        let offsets_after_commit = |log: &Log<SimRt>, index| {
+            log.commit(GROUP, Index(index));
+            sim.run_for(4 * SECOND).unwrap();
+            read(&sim, log).iter().map(|record| record.offset).collect::<Vec<_>>()
+        };
+        let l = log.clone();
+        let config = GroupConfig { delete_retention_ms: 2500, ..compacted() };
+        let create =
+            |_| async move { l.create_replica(GROUP, config, Bytes::from_static(b"members")) };
+        sim.block_on(NODE, create).unwrap().unwrap();
+        replicate(&sim, &log, 1, 0, batch(0, "anna", Some("secret")));
+        replicate(&sim, &log, 1, 1, delete_in_transaction("anna"));
+        assert_eq!(offsets_after_commit(&log, 2), [0, 1], "the transaction is open");
+        replicate(&sim, &log, 1, 2, marker(!commit));
+        assert_eq!(offsets_after_commit(&log, 2), [0, 1], "the marker may be truncated");
+        let log = restart(&sim, log);
+        assert_eq!(offsets_after_commit(&log, 2), [0, 1], "also after recovery");
+        replicate(&sim, &log, 2, 2, marker(commit));
+        assert_eq!(offsets_after_commit(&log, 3), decided);
+        replicate(&sim, &log, 2, 3, batch(0, "bob", Some("1")));
+        assert_eq!(offsets_after_commit(&log, 4), expired);
+        log.check();
+    }
+}
+
+#[test]
+fn compaction_resumes_soon_after_a_transaction_ends() {
+    let sim = Sim::new(11);
+    let log = open(&sim);
+    create(&sim, &log, GROUP, GroupConfig { segment_ms: 60_000, ..compacted() });
+    let append = |batch: BytesMut| {
+        let (l, header) = (log.clone(), millpond_batch::check(&batch).unwrap());
+        let append = move |rt: SimRt| async move { l.append(GROUP, batch, &header, rt.wall_ms()) };
+        sim.block_on(NODE, append).unwrap().unwrap();
+    };
+    write(&sim, &log, &[("anna", Some("secret"))]);
+    append(delete_in_transaction("anna"));
+    sim.run_for(70 * SECOND).unwrap();
+    assert_eq!(read(&sim, &log)[0].offset, 0);
+    append(marker(true));
+    sim.run_for(3 * SECOND).unwrap();
+    assert_eq!(read(&sim, &log)[0].offset, 1);
 }
 
 /// Counts task polls during one idle hour with `groups` groups.

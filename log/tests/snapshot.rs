@@ -9,7 +9,7 @@ use crate::transactions;
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, Producer};
 use millpond_log::{
-    Entry, EntryKind, GroupConfig, HardState, Log, LogConfig, LogError, Manifest, Members,
+    Aborted, Entry, EntryKind, GroupConfig, HardState, Log, LogConfig, LogError, Manifest, Members,
     ReadLimits, Received, Snapshot,
 };
 use millpond_runtime::{
@@ -453,7 +453,12 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
         .collect();
     if sent.compacts {
         // The source may serve records from memory that its segments no longer hold.
-        assert_eq!(newest(&ours), newest(&theirs), "the newest record of a key differs");
+        let aborted = log.aborted(GROUP, Offset(0), m.next_offset);
+        assert_eq!(
+            newest(&ours, &aborted),
+            newest(&theirs, &aborted),
+            "the newest record of a key differs"
+        );
         return;
     }
     assert!(ours == theirs, "readers see other batches than where the snapshot was taken");
@@ -492,10 +497,15 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
     }
 }
 
-/// Returns the offset of each key's newest record.
-fn newest(batches: &BTreeMap<u64, Bytes>) -> BTreeMap<Bytes, i64> {
+/// Returns the offset of each key's newest record that was not aborted.
+fn newest(batches: &BTreeMap<u64, Bytes>, aborted: &[Aborted]) -> BTreeMap<Bytes, i64> {
     let mut newest = BTreeMap::new();
     for batch in batches.values() {
+        let header = Header::parse(batch).unwrap();
+        let (id, offset) = (header.producer_id, Offset(header.base_offset));
+        if aborted.iter().any(|a| a.producer_id == id && (a.first..a.marker).contains(&offset)) {
+            continue;
+        }
         for record in
             millpond_batch::records(batch, millpond_batch::DecompressLimits::bytes(1 << 20))
                 .unwrap()

@@ -3,9 +3,11 @@
 //! A record is removed if a later record in the sealed segments has the same key. A tombstone is
 //! removed `delete.retention.ms` after its first compaction. That run stores the delete horizon in
 //! the batch (KIP-534), so lagging consumers see the tombstone whatever its timestamp. Records
-//! without a key, unparsable batches and transaction markers are kept. Transactional records
-//! supersede nothing, because this module does not know whether they committed. Offsets never
-//! change.
+//! without a key, unparsable batches and transaction markers are kept. Offsets never change.
+//!
+//! Records of committed transactions count like any others. Aborted records supersede nothing and
+//! are removed. The caller supplies the [`Outcomes`] and selects only segments whose transactions
+//! have ended. A record with an unknown outcome supersedes nothing and does not expire.
 //!
 //! Compacted segments (generation above 0) are clean: they hold one record per key. Only the keys
 //! of dirty segments enter the key offset map, whose size is bounded by [`Budget`]. Dirty segments
@@ -26,6 +28,7 @@ use super::{
     group::{GroupSegments, Sealed, Unsealed},
     key_offset_map::{KEYS_MAX, KeyOffsetMap, READ_BYTES},
     list::last_blocks,
+    outcomes::{Outcome, Outcomes},
     readahead::run_len,
 };
 use crate::{
@@ -36,7 +39,7 @@ use crate::{
     error::Result,
 };
 use bytes::Bytes;
-use millpond_batch::{DecompressLimits, Header, filter};
+use millpond_batch::{DecompressLimits, Header, Record, filter};
 use millpond_runtime::{GroupId, Offset, Rt, limits::BLOCK_BYTES};
 use std::{path::Path, slice};
 
@@ -98,33 +101,30 @@ fn eligible_ms(sealed: &Sealed, config: &GroupConfig) -> i64 {
     }
 }
 
-/// Returns the prefix of `sealed` that may be compacted. `active_base` is the base offset of the
-/// active segment according to the synced journal.
+/// Returns the prefix of `sealed` that may be compacted. `end` must not exceed the base offset of
+/// the active segment according to the synced journal, or the start of an undecided transaction.
 #[must_use]
 pub fn eligible(
     sealed: &[Sealed],
-    active_base: Offset,
+    end: Offset,
     config: &GroupConfig,
     now_ms: i64,
 ) -> std::ops::Range<usize> {
     let is_eligible = |s: &&Sealed| {
-        s.name.base_offset < active_base
-            && s.next_offset <= active_base
-            && eligible_ms(s, config) <= now_ms
+        s.name.base_offset < end && s.next_offset <= end && eligible_ms(s, config) <= now_ms
     };
     0..sealed.iter().take_while(is_eligible).count()
 }
 
-/// Returns the range of `sealed` to compact; empty if not worthwhile. `active_base` is as for
-/// `eligible`.
+/// Returns the range of `sealed` to compact; empty if not worthwhile. `end` is as for `eligible`.
 #[must_use]
 pub fn pick(
     sealed: &[Sealed],
-    active_base: Offset,
+    end: Offset,
     config: &GroupConfig,
     now_ms: i64,
 ) -> std::ops::Range<usize> {
-    let range = eligible(sealed, active_base, config, now_ms);
+    let range = eligible(sealed, end, config, now_ms);
     if Backlog::of(&sealed[range.clone()]).should_compact(config, now_ms) { range } else { 0..0 }
 }
 
@@ -209,19 +209,21 @@ pub struct Compacted {
 pub async fn run<R: Rt>(
     group: &GroupSegments<R>,
     range: std::ops::Range<usize>,
+    outcomes: &Outcomes,
     config: &GroupConfig,
     level: i32,
     now_ms: i64,
 ) -> Result<Compacted> {
     let usual = Budget::default();
     let budget = Budget { keys_max: usual.keys_max.min(group.cache().keys_max()) };
-    run_within(group, range, config, level, now_ms, budget).await
+    run_within(group, range, outcomes, config, level, now_ms, budget).await
 }
 
 /// Like [`run`], with an explicit budget.
 pub async fn run_within<R: Rt>(
     group: &GroupSegments<R>,
     range: std::ops::Range<usize>,
+    outcomes: &Outcomes,
     config: &GroupConfig,
     level: i32,
     now_ms: i64,
@@ -231,7 +233,8 @@ pub async fn run_within<R: Rt>(
     let Some(chosen) = all.get(range).filter(|c| !c.is_empty()) else {
         return Ok(Compacted::default());
     };
-    let (newest, known) = match KeyOffsetMap::build(group, chosen, budget.keys_max).await {
+    let (newest, known) = match KeyOffsetMap::build(group, chosen, outcomes, budget.keys_max).await
+    {
         Ok(found) => found,
         // The inputs were trimmed or dropped during the scan.
         Err(_) if !group.has(chosen) => {
@@ -243,7 +246,7 @@ pub async fn run_within<R: Rt>(
     let limits = group.cache().unpack_limits();
     let horizon_ms = now_ms.saturating_add(millis(config.delete_retention_ms));
     let end = chosen.last().map_or(Offset(0), |last| last.next_offset);
-    let rules = Rules { key_map: newest, limits, now_ms, horizon_ms, end };
+    let rules = Rules { key_map: newest, outcomes, limits, now_ms, horizon_ms, end };
     let mut done = Compacted::default();
     let mut rest = &chosen[..known];
     let mut ordinal = 0;
@@ -277,20 +280,21 @@ pub async fn run_within<R: Rt>(
 }
 
 /// Criteria for keeping a record.
-struct Rules {
+struct Rules<'a> {
     key_map: KeyOffsetMap,
+    outcomes: &'a Outcomes,
     /// Must equal the limits used to build `key_map`.
     limits: DecompressLimits,
     now_ms: i64,
     /// Delete horizon for tombstones compacted for the first time.
     horizon_ms: i64,
-    /// End offset of the compacted range. The last record is kept even if it is an expired
-    /// tombstone: Kafka clients advance by the records they receive and might otherwise never reach
-    /// the high watermark.
+    /// End offset of the compacted range. The last record is kept even if it is aborted or an
+    /// expired tombstone: Kafka clients advance by the records they receive and might otherwise
+    /// never reach the high watermark.
     end: Offset,
 }
 
-impl Rules {
+impl Rules<'_> {
     /// Filters a batch; returns `None` if nothing remains. `clean` is the state of its segment.
     /// `ordinal` counts keyed records in the same way as `KeyOffsetMap`.
     fn apply(&self, batch: Bytes, clean: bool, ordinal: &mut u64) -> Option<Bytes> {
@@ -301,6 +305,7 @@ impl Rules {
         // Trust a delete horizon only in clean segments; elsewhere a producer set it.
         let horizon = header.delete_horizon().filter(|_| clean);
         let expired = horizon.is_some_and(|ms| ms < self.now_ms);
+        let aborted = self.outcomes.of(&header) == Outcome::Aborted;
         let mut left = 0;
         let from = *ordinal;
         let stamp = horizon.is_none().then_some(self.horizon_ms);
@@ -310,7 +315,8 @@ impl Rules {
                 self.key_map.keeps(*ordinal - 1, key, Offset(record.offset))
             });
             let is_last = record.offset + 1 == self.end.0;
-            let keep = newest && (is_last || !(expired && record.is_tombstone()));
+            let is_obsolete = aborted || (expired && self.may_expire(&header, record));
+            let keep = newest && (is_last || !is_obsolete);
             left += usize::from(keep);
             keep
         });
@@ -324,6 +330,13 @@ impl Rules {
                 Some(batch)
             }
         }
+    }
+
+    /// Whether a record of a clean segment is a tombstone that no older value outlives.
+    fn may_expire(&self, header: &Header, record: &Record) -> bool {
+        let is_applied = |key: &Bytes| self.key_map.deletes_before(key, Offset(record.offset));
+        record.is_tombstone()
+            && (!header.is_transactional() || record.key.as_ref().is_some_and(is_applied))
     }
 }
 
@@ -364,7 +377,7 @@ fn filter_block<R: Rt>(
     clean: bool,
     block: &BlockIndex,
     raw: &Bytes,
-    rules: &Rules,
+    rules: &Rules<'_>,
     ordinal: &mut u64,
 ) {
     // Drop Raft entries, which have already been applied.
@@ -388,7 +401,7 @@ fn filter_block<R: Rt>(
 async fn rewrite<R: Rt>(
     group: &GroupSegments<R>,
     inputs: &[Sealed],
-    rules: &Rules,
+    rules: &Rules<'_>,
     ordinal: &mut u64,
     level: i32,
 ) -> Result<Option<u64>> {
@@ -415,7 +428,7 @@ async fn rewrite<R: Rt>(
 async fn write<R: Rt>(
     group: &GroupSegments<R>,
     inputs: &[Sealed],
-    rules: &Rules,
+    rules: &Rules<'_>,
     ordinal: &mut u64,
     level: i32,
     (name, temporary): (SegmentName, &Path),

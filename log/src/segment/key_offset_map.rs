@@ -2,20 +2,27 @@
 //!
 //! Keys are identified by a 128-bit hash with a random seed per run, to keep clients from choosing
 //! colliding keys.
+//!
+//! Earlier versions let transactional records supersede nothing, so a clean segment may still hold
+//! values that a transaction deleted. Such segments look like any others. Each run therefore
+//! applies the transactional tombstones of clean segments again, and only those it applies expire.
 
 use super::{
     chunk::entries,
     group::{GroupSegments, Sealed},
+    outcomes::{Outcome, Outcomes},
     readahead::run_len,
 };
 use crate::{entry::EntryKind, error::Result};
 use bytes::Bytes;
-use millpond_batch::{DecompressLimits, records};
+use millpond_batch::{DecompressLimits, Header, records};
 use millpond_runtime::{Offset, Rt};
 use std::slice;
 
 /// Maximum keys in memory per run, about 64 MiB.
 pub(super) const KEYS_MAX: usize = 2_500_000;
+/// Capacity of the key table relative to that of the table of transactional tombstones.
+const KEYS_PER_TOMBSTONE: usize = 4;
 /// Raw bytes that are read at a time.
 pub(super) const READ_BYTES: usize = 1024 * 1024;
 
@@ -78,6 +85,11 @@ impl Keys {
     fn supersedes(&self, digest: u128, offset: u64) -> bool {
         self.slots[self.slot_of(digest)].2 > offset + 1
     }
+
+    /// Whether a key has a record at or after `offset`.
+    fn reaches(&self, digest: u128, offset: u64) -> bool {
+        self.slots[self.slot_of(digest)].2 > offset
+    }
 }
 
 /// Result of scanning the segments.
@@ -92,14 +104,24 @@ enum Found {
 pub(super) struct KeyOffsetMap {
     digest: Digest,
     found: Found,
+    /// The oldest committed transactional tombstones of the clean segments, if there are any.
+    tombstones: Option<Keys>,
 }
 
 /// A record with a key.
 struct Keyed {
     digest: u128,
     offset: u64,
-    /// It belongs to a transaction that may have been aborted: it supersedes nothing.
-    transactional: bool,
+    /// Only committed records supersede others.
+    committed: bool,
+    tombstone: bool,
+}
+
+/// Parameters shared by the scans of one run.
+struct Scan<'a, R: Rt> {
+    group: &'a GroupSegments<R>,
+    outcomes: &'a Outcomes,
+    digest: Digest,
 }
 
 impl KeyOffsetMap {
@@ -108,16 +130,22 @@ impl KeyOffsetMap {
     pub(super) async fn build<R: Rt>(
         group: &GroupSegments<R>,
         chosen: &[Sealed],
+        outcomes: &Outcomes,
         keys_max: usize,
     ) -> Result<(Self, usize)> {
         let rt = group.cache().rt();
         let digest = Digest { basis: u128::from(rt.rand()) << 64 | u128::from(rt.rand()) };
+        let scan = &Scan { group, outcomes, digest };
+        let tombstones = clean_tombstones(scan, chosen, keys_max / KEYS_PER_TOMBSTONE).await?;
         let mut keys = Keys::new(keys_max);
         let dirty = chosen.iter().enumerate().filter(|(_, s)| !s.is_clean());
         for (done, (n, sealed)) in dirty.enumerate() {
-            let fits = match walk(group, sealed, digest, |k| {
-                k.transactional || keys.insert(k.digest, k.offset)
-            })
+            let fits = match walk(
+                scan,
+                sealed,
+                |_| true,
+                |k| !k.committed || keys.insert(k.digest, k.offset),
+            )
             .await
             {
                 // Trimmed away meanwhile: it supersedes nothing that is left.
@@ -127,14 +155,14 @@ impl KeyOffsetMap {
             if !fits {
                 if done > 0 {
                     // The keys collected from this partly scanned segment are still valid.
-                    return Ok((Self { digest, found: Found::Keys(keys) }, n));
+                    return Ok((Self { digest, tombstones, found: Found::Keys(keys) }, n));
                 }
                 drop(keys);
-                let found = Found::Marks(in_rounds(group, &chosen[..=n], digest, keys_max).await?);
-                return Ok((Self { digest, found }, n + 1));
+                let found = Found::Marks(in_rounds(scan, &chosen[..=n], keys_max).await?);
+                return Ok((Self { digest, tombstones, found }, n + 1));
             }
         }
-        Ok((Self { digest, found: Found::Keys(keys) }, chosen.len()))
+        Ok((Self { digest, tombstones, found: Found::Keys(keys) }, chosen.len()))
     }
 
     /// Whether the map stays valid if segments are trimmed. The bitmap does not, since it numbers
@@ -146,21 +174,54 @@ impl KeyOffsetMap {
     /// Whether to keep the record with `key` at `offset`; `ordinal` is its position among the keyed
     /// records.
     pub(super) fn keeps(&self, ordinal: u64, key: &[u8], offset: Offset) -> bool {
+        let digest = self.digest.of(key);
+        if self.tombstones.as_ref().is_some_and(|keys| keys.supersedes(digest, offset.0)) {
+            return false;
+        }
         match &self.found {
-            Found::Keys(keys) => !keys.supersedes(self.digest.of(key), offset.0),
+            Found::Keys(keys) => !keys.supersedes(digest, offset.0),
             Found::Marks(marks) => marks
                 .get((ordinal / 64) as usize)
                 .is_none_or(|bits| bits >> (ordinal % 64) & 1 == 0),
         }
     }
+
+    /// Whether a transactional tombstone of a clean segment removes all records with `key` before
+    /// `offset` in this run.
+    pub(super) fn deletes_before(&self, key: &[u8], offset: Offset) -> bool {
+        self.tombstones.as_ref().is_some_and(|keys| keys.reaches(self.digest.of(key), offset.0))
+    }
+}
+
+/// Collects the committed transactional tombstones of the clean segments, oldest first. Those
+/// beyond `keys_max` wait for a later run.
+async fn clean_tombstones<R: Rt>(
+    scan: &Scan<'_, R>,
+    chosen: &[Sealed],
+    keys_max: usize,
+) -> Result<Option<Keys>> {
+    let wanted = |header: &Header| header.is_transactional() && header.delete_horizon().is_some();
+    let mut keys = None;
+    for sealed in chosen.iter().filter(|s| s.is_clean()) {
+        let collect = |k: &Keyed| {
+            !(k.committed && k.tombstone)
+                || keys.get_or_insert_with(|| Keys::new(keys_max)).insert(k.digest, k.offset)
+        };
+        match walk(scan, sealed, wanted, collect).await {
+            Ok(false) => break,
+            Err(error) if scan.group.has(slice::from_ref(sealed)) => return Err(error),
+            // A segment that was trimmed meanwhile deletes nothing that is left.
+            Ok(true) | Err(_) => {}
+        }
+    }
+    Ok(keys)
 }
 
 /// Builds the bitmap of records superseded by the last of `segments`, the only dirty one, one hash
 /// partition of the keys at a time.
 async fn in_rounds<R: Rt>(
-    group: &GroupSegments<R>,
+    scan: &Scan<'_, R>,
     segments: &[Sealed],
-    digest: Digest,
     keys_max: usize,
 ) -> Result<Vec<u64>> {
     let Some(dirty) = segments.last() else { return Ok(Vec::new()) };
@@ -169,9 +230,12 @@ async fn in_rounds<R: Rt>(
     while share < shares {
         let mine = |k: &Keyed| k.digest % shares == share;
         let mut keys = Keys::new(keys_max);
-        if !walk(group, dirty, digest, |k| {
-            k.transactional || !mine(k) || keys.insert(k.digest, k.offset)
-        })
+        if !walk(
+            scan,
+            dirty,
+            |_| true,
+            |k| !k.committed || !mine(k) || keys.insert(k.digest, k.offset),
+        )
         .await?
         {
             // Restart with smaller partitions; the existing marks stay valid.
@@ -180,16 +244,21 @@ async fn in_rounds<R: Rt>(
         }
         let mut ordinal = 0_usize;
         for sealed in segments {
-            walk(group, sealed, digest, |k| {
-                if mine(k) && keys.supersedes(k.digest, k.offset) {
-                    if marks.len() <= ordinal / 64 {
-                        marks.resize(ordinal / 64 + 1, 0);
+            walk(
+                scan,
+                sealed,
+                |_| true,
+                |k| {
+                    if mine(k) && keys.supersedes(k.digest, k.offset) {
+                        if marks.len() <= ordinal / 64 {
+                            marks.resize(ordinal / 64 + 1, 0);
+                        }
+                        marks[ordinal / 64] |= 1 << (ordinal % 64);
                     }
-                    marks[ordinal / 64] |= 1 << (ordinal % 64);
-                }
-                ordinal += 1;
-                true
-            })
+                    ordinal += 1;
+                    true
+                },
+            )
             .await?;
         }
         share += 1;
@@ -197,13 +266,15 @@ async fn in_rounds<R: Rt>(
     Ok(marks)
 }
 
-/// Calls `visit` for each keyed record of a segment. Stops and returns false if `visit` does.
+/// Calls `visit` for each keyed record in the `wanted` batches of a segment. Stops and returns
+/// false if `visit` does.
 async fn walk<R: Rt>(
-    group: &GroupSegments<R>,
+    scan: &Scan<'_, R>,
     sealed: &Sealed,
-    digest: Digest,
+    wanted: fn(&Header) -> bool,
     mut visit: impl FnMut(&Keyed) -> bool,
 ) -> Result<bool> {
+    let Scan { group, outcomes, digest } = *scan;
     let rt = group.cache().rt();
     let limits = group.cache().unpack_limits();
     let opened = group.open_sealed(sealed).await?;
@@ -214,7 +285,9 @@ async fn walk<R: Rt>(
         for raw in opened.file.read_blocks(rt, run).await? {
             for (_, batch) in entries(&raw).flatten().filter(|(kind, _)| *kind == EntryKind::Batch)
             {
-                if !keyed(&batch, digest, limits).iter().all(&mut visit) {
+                if Header::parse(&batch).is_ok_and(|header| wanted(&header))
+                    && !keyed(&batch, outcomes, digest, limits).iter().all(&mut visit)
+                {
                     return Ok(false);
                 }
             }
@@ -226,17 +299,27 @@ async fn walk<R: Rt>(
 }
 
 /// Returns the keyed records of a batch; none for a control batch or an unparsable one.
-fn keyed(batch: &Bytes, digest: Digest, limits: DecompressLimits) -> Vec<Keyed> {
+fn keyed(
+    batch: &Bytes,
+    outcomes: &Outcomes,
+    digest: Digest,
+    limits: DecompressLimits,
+) -> Vec<Keyed> {
     let Ok(all) = records(batch, limits) else { return Vec::new() };
     if all.header().is_control() {
         return Vec::new();
     }
-    let transactional = all.header().is_transactional();
+    let committed = outcomes.of(all.header()) == Outcome::Committed;
     let mut found = Vec::with_capacity(all.header().count.min(4096) as usize);
     for record in all {
         let Ok(record) = record else { return Vec::new() };
         if let Some(key) = &record.key {
-            found.push(Keyed { digest: digest.of(key), offset: record.offset, transactional });
+            found.push(Keyed {
+                digest: digest.of(key),
+                offset: record.offset,
+                committed,
+                tombstone: record.is_tombstone(),
+            });
         }
     }
     found

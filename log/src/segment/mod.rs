@@ -17,7 +17,7 @@
 //! - `read_limiter`: bounding concurrent reads
 //! - [`group`]: all segments of a group
 //! - `read`, `indexed`, `terms`: lookup by offset or time, by Raft index and by term
-//! - [`compact`], `key_offset_map`: key compaction
+//! - [`compact`], `key_offset_map`, `outcomes`: key compaction
 //! - [`inspect`]: human-readable dumps
 
 pub mod cache;
@@ -32,6 +32,7 @@ mod key_offset_map;
 pub mod list;
 mod lru;
 pub mod opened;
+mod outcomes;
 mod read;
 pub(crate) mod read_limiter;
 mod readahead;
@@ -41,6 +42,7 @@ pub use cache::SegmentCache;
 pub use chunk::{Chunk, encode_chunk};
 pub use format::{BlockIndex, SegmentHeader, SegmentName};
 pub use group::GroupSegments;
+pub use outcomes::Outcomes;
 pub(crate) use read::{first_at, may_reach};
 
 #[cfg(test)]

@@ -7,6 +7,8 @@
 //! do not accumulate. Consumers then read the compacted range from segments even if it is still in
 //! memory; Raft reads it from memory.
 //!
+//! A segment waits until all its transactions have a committed and synced marker.
+//!
 //! Each replica compacts independently.
 
 use super::maintenance::{handle_result, load_active_index, retry_after_ms};
@@ -15,16 +17,20 @@ use crate::{
     deadlines::NEVER,
     error::{LogError, Result},
     flush::flush_and_seal,
+    group::Group,
     groups::Groups,
     log_dir::LogDir,
     segment::{
-        compact,
+        Outcomes, compact,
         group::{Sealed, Unsealed},
     },
     store::Store,
 };
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
+
+/// Interval between checks of a group whose sealed segments wait for a transaction to end.
+const TRANSACTION_POLL_MS: i64 = 1000;
 
 /// Compacts groups as they become due, until the log stops. Runs as a separate task because one
 /// group may take minutes and must not delay retention.
@@ -65,7 +71,11 @@ async fn maybe_compact<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now_ms: i64) 
         load_active_index(log_dir, group, &segments).await?;
     }
     let (sealed, unsealed) = compaction_inputs(&log_dir.store, &log_dir.groups.borrow(), group)?;
+    let decided = log_dir.groups.borrow().get(group).map_or(Offset(0), Group::decided_offset);
+    let is_waiting = |sealed: &[Sealed]| sealed.last().is_some_and(|s| s.next_offset > decided);
     let is_sealed = match unsealed {
+        // Small segments would accumulate behind a long transaction.
+        _ if is_waiting(&sealed) => false,
         Some(unsealed) if compact::should_seal(&sealed, unsealed, &config, now_ms) => {
             flush_and_seal(log_dir, group).await?
         }
@@ -73,7 +83,9 @@ async fn maybe_compact<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now_ms: i64) 
     };
     compact(log_dir, group, is_sealed, now_ms).await?;
     let (sealed, unsealed) = compaction_inputs(&log_dir.store, &log_dir.groups.borrow(), group)?;
-    Ok(compact::next_check_ms(&sealed, unsealed, &config, now_ms))
+    let poll_ms =
+        if is_waiting(&sealed) { now_ms.saturating_add(TRANSACTION_POLL_MS) } else { NEVER };
+    Ok(compact::next_check_ms(&sealed, unsealed, &config, now_ms).min(poll_ms))
 }
 
 /// Returns the sealed segments of a group and a summary of its committed, unsealed records.
@@ -111,24 +123,26 @@ async fn compact<R: Rt>(
     force: bool,
     now_ms: i64,
 ) -> Result<()> {
-    let found = log_dir
-        .groups
-        .borrow()
-        .get(group)
-        .filter(|g| g.config.compact)
-        .and_then(|g| Some((g.synced_active_base?, g.config.clone())));
-    let (Some((active_base, config)), Some(segments)) = (found, log_dir.store.get(group)?) else {
-        return Ok(());
+    let Some(segments) = log_dir.store.get(group)? else { return Ok(()) };
+    let pick = if force { compact::eligible } else { compact::pick };
+    let (end, config, outcomes) = {
+        let groups = log_dir.groups.borrow();
+        let Some(g) = groups.get(group).filter(|g| g.config.compact) else { return Ok(()) };
+        let Some(active_base) = g.synced_active_base else { return Ok(()) };
+        let (start, end) = (g.start_offset, active_base.min(g.decided_offset()));
+        let sealed = segments.sealed();
+        if sealed[pick(&sealed, end, &g.config, now_ms)].iter().all(Sealed::is_clean) {
+            return Ok(());
+        }
+        (end, g.config.clone(), Outcomes::new(start..end, g.producers.aborted(start, end)))
     };
     let Some(claim) = log_dir.store.claim_compaction(group) else { return Ok(()) };
-    let pick = if force { compact::eligible } else { compact::pick };
-    let sealed = segments.sealed();
-    let range = pick(&sealed, active_base, &config, now_ms);
-    if sealed[range.clone()].iter().all(Sealed::is_clean) {
-        return Ok(());
-    }
+    // A crash must not undo the markers and trims that `outcomes` reflects.
+    log_dir.journal.synced(log_dir.journal.last_lsn()).await?;
+    // Pick again, since a trim may have removed segments meanwhile.
+    let range = pick(&segments.sealed(), end, &config, now_ms);
     let level = log_dir.config().compression_level;
-    let done = compact::run(&segments, range, &config, level, now_ms).await;
+    let done = compact::run(&segments, range, &outcomes, &config, level, now_ms).await;
     drop(claim);
     // Deletion of a dropped group may be waiting for the claim.
     log_dir.wake_flusher.notify_one();

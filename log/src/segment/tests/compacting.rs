@@ -1,9 +1,12 @@
 //! Compaction tests: retained records, memory limits and crash recovery.
 
 use super::*;
-use crate::segment::compact::{self, Budget, Compacted, run_within};
+use crate::{
+    producers::Aborted,
+    segment::compact::{self, Budget, Compacted, run_within},
+};
 use bytes::BytesMut;
-use millpond_batch::Record;
+use millpond_batch::{Marker, Record};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A row of a log: key and value.
@@ -66,7 +69,9 @@ async fn compact(
     let range = compact::pick(&group.sealed(), mark.name.base_offset, &config(), now_ms);
     // Outputs may be large again: only the inputs were to be small.
     let config = GroupConfig { segment_bytes: 1 << 20, ..config() };
-    run_within(group, range, &config, 1, now_ms, Budget { keys_max }).await.expect("compact")
+    run_within(group, range, &Outcomes::default(), &config, 1, now_ms, Budget { keys_max })
+        .await
+        .expect("compact")
 }
 
 async fn rows(group: &GroupSegments<SimRt>) -> Vec<Record> {
@@ -211,7 +216,7 @@ fn tombstones_are_kept_until_the_delete_horizon() {
                 .expect("append");
             let range = compact::pick(&group.sealed(), mark.name.base_offset, &config(), later);
             let range = if range.is_empty() { 0..group.sealed().len() } else { range };
-            run_within(&group, range, &config(), 0, later, Budget::default())
+            run_within(&group, range, &Outcomes::default(), &config(), 0, later, Budget::default())
                 .await
                 .expect("compact");
             assert_eq!(left(&group).await, expected);
@@ -238,10 +243,9 @@ fn a_producers_horizon_is_ignored() {
     });
 }
 
-/// Transactional records may be aborted and supersede nothing. Neither do records of an unparsable
-/// batch.
+/// Records with an unknown outcome supersede nothing. Neither do records of an unparsable batch.
 #[test]
-fn transactional_and_unparsable_records_supersede_nothing() {
+fn undecided_and_unparsable_records_supersede_nothing() {
     on_sim(|rt| async move {
         let mut builder = Builder::new(Compression::None, 256);
         for key in [1, 2] {
@@ -267,6 +271,76 @@ fn transactional_and_unparsable_records_supersede_nothing() {
         let all = group.read(Offset(0), ALL).await.expect("read").batches;
         let bases: Vec<u64> = all.iter().map(|b| check(b).expect("sound").base_offset).collect();
         assert_eq!(bases, [0, 1, 2, 3, 5, 6]);
+    });
+}
+
+/// Writes a log in which producer 1 commits, aborts and commits again while producer 2 commits.
+async fn transactional_log(rt: &SimRt) -> (GroupSegments<SimRt>, Outcomes) {
+    let data = |base, id, (key, value): Pair| {
+        let mut builder = Builder::new(Compression::None, 256);
+        builder.set_transactional();
+        builder.append(1_000, key.as_deref(), value.as_deref(), NO_HEADERS);
+        let producer = Producer { id, epoch: 0, base_sequence: 0 };
+        entry(base, builder.build(Some(producer)).expect("a batch"))
+    };
+    let marker = |base, id, commit| {
+        entry(base, Marker { commit, number: base as i32 }.batch(id, 0, 1_000).expect("a marker"))
+    };
+    let mut sealed: Vec<_> = (0..5).map(|n| one(n, &pair(n, Some("old")), false)).collect();
+    sealed.extend([
+        data(5, 1, pair(0, None)),
+        marker(6, 1, true),
+        data(7, 1, pair(1, None)),
+        data(8, 2, pair(2, None)),
+        data(9, 1, pair(3, Some("aborted"))),
+        marker(10, 1, false),
+        data(11, 1, pair(4, Some("new"))),
+    ]);
+    let (group, _) =
+        segments(rt, vec![sealed, vec![marker(12, 1, true), marker(13, 2, true)]]).await;
+    let aborted = Aborted { producer_id: 1, first: Offset(7), marker: Offset(10) };
+    (group, Outcomes::new(Offset(0)..Offset(12), vec![aborted]))
+}
+
+/// Compacts all sealed segments and returns the remaining offsets.
+async fn compact_with(
+    group: &GroupSegments<SimRt>,
+    outcomes: &Outcomes,
+    now_ms: i64,
+    keys_max: usize,
+) -> Vec<u64> {
+    let (range, budget) = (0..group.sealed().len(), Budget { keys_max });
+    run_within(group, range, outcomes, &config(), 1, now_ms, budget).await.expect("compact");
+    left(group).await
+}
+
+#[test]
+fn committed_records_supersede_and_aborted_ones_are_removed() {
+    for keys_max in [1, 3, 100] {
+        on_sim(move |rt| async move {
+            let (group, outcomes) = transactional_log(&rt).await;
+            let left = compact_with(&group, &outcomes, 5_000, keys_max).await;
+            assert_eq!(left, [1, 3, 5, 6, 8, 10, 11, 12, 13]);
+            let left = compact_with(&group, &outcomes, 9_000, 100).await;
+            assert_eq!(left, [1, 3, 6, 10, 11, 12, 13], "the tombstones expire");
+        });
+    }
+}
+
+/// A run without outcomes writes a clean segment as earlier versions did.
+#[test]
+fn tombstones_in_old_clean_segments_expire_only_with_their_values() {
+    on_sim(|rt| async move {
+        let (group, outcomes) = transactional_log(&rt).await;
+        for now_ms in [5_000, 9_000] {
+            let left = compact_with(&group, &Outcomes::default(), now_ms, 100).await;
+            assert_eq!(left, (0..14).collect::<Vec<_>>());
+        }
+        // The budget fits one tombstone per run.
+        let left = compact_with(&group, &outcomes, 9_000, 1).await;
+        assert_eq!(left, [1, 2, 3, 4, 6, 8, 10, 11, 12, 13]);
+        let left = compact_with(&group, &outcomes, 9_000, 1).await;
+        assert_eq!(left, [1, 3, 4, 6, 10, 11, 12, 13]);
     });
 }
 
@@ -385,9 +459,17 @@ fn appends_and_trims_run_concurrently_with_compaction() {
                     let range =
                         compact::pick(&group.sealed(), mark.name.base_offset, &config(), 5_000);
                     let config = GroupConfig { segment_bytes: 20_000, ..config() };
-                    run_within(&group, range, &config, 1, 5_000, Budget::default())
-                        .await
-                        .expect("compact")
+                    run_within(
+                        &group,
+                        range,
+                        &Outcomes::default(),
+                        &config,
+                        1,
+                        5_000,
+                        Budget::default(),
+                    )
+                    .await
+                    .expect("compact")
                 };
                 let (done, start) = futures_lite::future::zip(compaction, work).await;
                 group.remove_before(Offset(start)).await.expect("trim");
@@ -473,7 +555,9 @@ fn compaction_keeps_the_newest_of_each_key_and_every_offset() {
         assert!(!range.is_empty());
         let before = group.bytes();
         let wide = GroupConfig { segment_bytes: 1 << 20, ..config.clone() };
-        let done = compact::run(&group, range, &wide, 1, 5_000_000).await.expect("compact");
+        let done = compact::run(&group, range, &Outcomes::default(), &wide, 1, 5_000_000)
+            .await
+            .expect("compact");
         assert!(done.bytes_after < done.bytes_before / 2 && group.bytes() < before);
         assert!(
             compact::pick(&group.sealed(), active_base, &config, i64::MAX).is_empty(),
@@ -518,7 +602,9 @@ fn crashes_inside_compaction_leave_the_old_or_the_new() {
         let finished = sim.block_on(NODE, move |rt| async move {
             let group = reopen(&rt, mark, 0).await.expect("opens");
             let range = compact::pick(&group.sealed(), mark.name.base_offset, &running, i64::MAX);
-            compact::run(&group, range, &running, 1, 0).await.expect("compact");
+            compact::run(&group, range, &Outcomes::default(), &running, 1, 0)
+                .await
+                .expect("compact");
         });
         if finished.is_ok() && poll > 350 {
             break;

@@ -165,7 +165,9 @@ impl World {
         let Some(mark) = self.mark else { return };
         let range = pick(&self.group.sealed(), mark.name.base_offset, &group_config(), NOW_MS);
         let budget = Budget { keys_max: usize::from(keys_max) };
-        run_within(&self.group, range, &group_config(), 1, NOW_MS, budget).await.expect("compact");
+        run_within(&self.group, range, &Outcomes::default(), &group_config(), 1, NOW_MS, budget)
+            .await
+            .expect("compact");
         let after = self.read_all().await;
         // A record that is gone had a key, lay in a sealed segment, and has a later one there; or
         // was a tombstone.
