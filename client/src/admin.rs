@@ -3,7 +3,7 @@
 use crate::{
     client::{Client, RetryPolicy, RetryState},
     error::{Error, Result},
-    fetch::Isolation,
+    isolation::Isolation,
 };
 use millpond_wire::messages::{
     AlterNode, AlterQuota, AlterTopic, AlterUser, Code, CommitOffsets, CommitOffsetsReply,
@@ -114,8 +114,16 @@ pub struct Admin {
     client: Client,
 }
 
+impl Client {
+    /// Returns an admin client for topics, groups, offsets and quotas.
+    #[must_use]
+    pub fn admin(&self) -> Admin {
+        Admin::new(self.clone())
+    }
+}
+
 impl Admin {
-    pub(crate) fn new(client: Client) -> Self {
+    fn new(client: Client) -> Self {
         Self { client }
     }
 

@@ -1,15 +1,11 @@
 //! The client: server discovery, partition routing and shared connections.
 
 use crate::{
-    admin::Admin,
     backoff::Backoff,
     conn::{Conn, ConnConfig, ConnError},
-    consumer::ConsumerBuilder,
     error::{Effect, Error, Result},
     login::User,
     metadata::{Cache, TopicMeta},
-    producer::ProducerBuilder,
-    replay::Replay,
     tls::Tls,
 };
 use millpond_wire::{
@@ -123,7 +119,7 @@ impl ClientBuilder {
 
     /// Sets the total timeout of a call, including retries. Default: 60 s.
     ///
-    /// Produced records use [`delivery_timeout`](ProducerBuilder::delivery_timeout) instead.
+    /// Produced records use [`delivery_timeout`](crate::ProducerBuilder::delivery_timeout) instead.
     pub fn api_timeout(mut self, timeout: Duration) -> Self {
         self.api_timeout = timeout;
         self
@@ -256,27 +252,6 @@ impl Client {
     /// Returns a builder for a client with custom settings.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
-    }
-
-    /// Returns an admin client for topics, groups, offsets and quotas.
-    #[must_use]
-    pub fn admin(&self) -> Admin {
-        Admin::new(self.clone())
-    }
-
-    /// Returns a producer builder.
-    pub fn producer(&self) -> ProducerBuilder {
-        ProducerBuilder::new(self.clone())
-    }
-
-    /// Returns a consumer builder.
-    pub fn consumer(&self) -> ConsumerBuilder {
-        ConsumerBuilder::new(self.clone())
-    }
-
-    /// Returns a builder for replaying a range of a topic's history across all its partitions.
-    pub fn replay(&self, topic: impl Into<String>) -> Replay {
-        Replay::new(self.clone(), topic.into())
     }
 
     /// Fetches metadata for `topics`, or for all non-internal topics if the list is empty. An

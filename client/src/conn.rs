@@ -10,13 +10,15 @@
 //! Bounds: callers wait for their responses, so the queue holds at most their in-flight requests.
 //! Producers limit those by memory and by requests per endpoint.
 
+mod handshake;
+
 use crate::{
     error::{Effect, Error},
-    handshake::{self, Opened},
     login::User,
     tls::{Session, Tls},
 };
 use bytes::{Buf, Bytes, BytesMut};
+use handshake::Opened;
 use millpond_wire::{
     frame::{Decoder, Flags, Frame, encode},
     messages::{Failure, Kind},
@@ -39,7 +41,7 @@ const SLICES_MAX: usize = 64;
 /// Buffer space reserved for a read, in bytes, unless the current frame needs more.
 const READ_BYTES: usize = 256 * 1024;
 /// Maximum frame length in bytes. Fits the largest batch plus its envelope.
-pub(crate) const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
+const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Connection settings.
 #[derive(Clone, Debug)]
@@ -431,7 +433,9 @@ async fn drive(shared: Arc<Shared>, delay: Duration) {
     let connecting =
         timeout(shared.config.connect_timeout, handshake::open(&shared.endpoint, &shared.config));
     let opened = tokio::select! {
-        opened = connecting => opened.unwrap_or_else(|_| Err(format!("timed out after {:?}", shared.config.connect_timeout).into())),
+        opened = connecting => opened.unwrap_or_else(|_| {
+            Err(format!("timed out after {:?}", shared.config.connect_timeout).into())
+        }),
         () = wait_closed(&shared) => return,
     };
     let Opened { stream, tls, buf } = match opened {

@@ -4,12 +4,13 @@
 //! [`Replay`] and [`Admin`]. Every [`Error`] reports whether the operation took effect
 //! ([`Error::effect`]) and how to recover ([`Error::advice`]).
 //!
-//! Modules, in reading order:
+//! Modules, in reading order; each uses only those before it:
 //!
 //! - [`error`], `backoff`: errors and retry delays
 //! - `tls`, `login`: encryption and authentication
-//! - `handshake`, `conn`: a single connection
+//! - `conn`: a single connection and its handshake
 //! - `metadata`, [`client`]: the metadata cache and request routing
+//! - `isolation`: isolation levels and the filtering of aborted transactions
 //! - [`admin`], [`producer`]: administration and writing
 //! - `fetch`, `position`: prefetching and start positions
 //! - [`replay`], [`consumer`]: reading
@@ -31,7 +32,7 @@ mod conn;
 pub mod consumer;
 pub mod error;
 mod fetch;
-mod handshake;
+mod isolation;
 mod login;
 mod metadata;
 mod position;
@@ -44,9 +45,10 @@ pub use client::{Client, ClientBuilder, PORT_DEFAULT};
 pub use consumer::{Consumer, ConsumerBuilder, Rebalance, TopicPartition};
 pub use error::{Effect, Error, Result};
 pub use fetch::{
-    Isolation, OffsetReset,
+    OffsetReset,
     record::{ConsumerRecord, RecordBatch},
 };
+pub use isolation::Isolation;
 pub use millpond_batch::{Compression, HeaderRef, Record};
 /// Protocol messages, including the types returned by [`Admin`].
 pub use millpond_wire::messages;

@@ -1,6 +1,6 @@
 //! Positions in a partition, by offset or by time, where reading starts or ends.
 
-use crate::{admin::OffsetSpec, client::Client, error::Result, fetch::Isolation};
+use crate::{admin::OffsetSpec, client::Client, error::Result, isolation::Isolation};
 
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,11 +12,12 @@ use crate::{
     client::Client,
     error::{Error, Result},
     fetch::{
-        Fetcher, Handle, Isolation, Limits, OffsetReset,
+        Fetcher, Handle, Limits, OffsetReset,
         reader::{ChunkCursor, Reader},
         record::{ConsumerRecord, RecordBatch},
         times::TimeRange,
     },
+    isolation::Isolation,
     position::{Position, resolve},
 };
 use std::{
@@ -65,8 +66,15 @@ pub struct Replay {
     isolation: Isolation,
 }
 
+impl Client {
+    /// Returns a builder for replaying a range of a topic's history across all its partitions.
+    pub fn replay(&self, topic: impl Into<String>) -> Replay {
+        Replay::new(self.clone(), topic.into())
+    }
+}
+
 impl Replay {
-    pub(crate) fn new(client: Client, topic: String) -> Self {
+    fn new(client: Client, topic: String) -> Self {
         Self {
             client,
             topic,

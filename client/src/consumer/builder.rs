@@ -4,7 +4,8 @@ use super::{Consumer, Rebalance};
 use crate::{
     client::Client,
     error::{Error, Result},
-    fetch::{Isolation, Limits, OffsetReset, times::TimeRange},
+    fetch::{Limits, OffsetReset, times::TimeRange},
+    isolation::Isolation,
     position::Position,
 };
 use std::{fmt, sync::Arc, time::Duration};
@@ -40,8 +41,15 @@ pub struct ConsumerBuilder {
     settings: Settings,
 }
 
+impl Client {
+    /// Returns a consumer builder.
+    pub fn consumer(&self) -> ConsumerBuilder {
+        ConsumerBuilder::new(self.clone())
+    }
+}
+
 impl ConsumerBuilder {
-    pub(crate) fn new(client: Client) -> Self {
+    fn new(client: Client) -> Self {
         let limits = Limits {
             buffer_bytes: 32 * 1024 * 1024,
             part_bytes_max: 1024 * 1024,

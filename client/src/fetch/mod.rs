@@ -11,12 +11,10 @@
 //! ```
 //!
 //! - `parts`: per-partition state and request planning, without I/O
-//! - [`isolation`]: filtering of aborted transactions
 //! - `times`: the time range of a replay
 //! - `reader`: decoding chunks into batches and records
 //! - `record`: the types returned to the application
 
-pub(crate) mod isolation;
 pub(crate) mod parts;
 pub(crate) mod reader;
 pub(crate) mod record;
@@ -30,7 +28,6 @@ use crate::{
     metadata::redirection,
 };
 use bytes::Bytes;
-pub use isolation::Isolation;
 use millpond_wire::{
     frame::Frame,
     messages::{Code, FetchReply, FetchedPartition, Kind},

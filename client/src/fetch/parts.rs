@@ -13,7 +13,8 @@
 //! are buffered. The total is about `buffer_bytes`, but at least 128 KiB per partition. A larger
 //! batch is fetched whole.
 
-use super::{isolation::Isolation, times::TimeRange};
+use super::times::TimeRange;
+use crate::isolation::Isolation;
 use bytes::Bytes;
 use millpond_wire::messages::{AbortedTransaction, Fetch, FetchPartition};
 use std::{

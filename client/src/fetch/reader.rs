@@ -5,10 +5,12 @@
 
 use super::{
     Chunk, Fetcher, Handle,
-    isolation::AbortedFilter,
     record::{ConsumerRecord, RecordBatch, damaged},
 };
-use crate::error::{Error, Result};
+use crate::{
+    error::{Error, Result},
+    isolation::AbortedFilter,
+};
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, Marker, Record, Records, check, records};
 use std::{

@@ -35,8 +35,15 @@ pub struct ProducerBuilder {
     delivery_timeout: Duration,
 }
 
+impl Client {
+    /// Returns a producer builder.
+    pub fn producer(&self) -> ProducerBuilder {
+        ProducerBuilder::new(self.clone())
+    }
+}
+
 impl ProducerBuilder {
-    pub(crate) fn new(client: Client) -> Self {
+    fn new(client: Client) -> Self {
         Self {
             client,
             partitioner: Partitioner::default(),

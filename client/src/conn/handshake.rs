@@ -1,11 +1,8 @@
 //! Connection setup: TLS handshake, `Hello` and authentication. Requests are sent one at a time,
 //! before any other traffic.
 
-use crate::{
-    conn::{CloseReason, ConnConfig, FRAME_BYTES_MAX},
-    login,
-    tls::Session,
-};
+use super::{CloseReason, ConnConfig, FRAME_BYTES_MAX};
+use crate::{login, tls::Session};
 use bytes::BytesMut;
 use millpond_wire::{
     VERSION,
@@ -19,15 +16,15 @@ use tokio::{
 };
 
 /// A connection that is ready for requests.
-pub(crate) struct Opened {
-    pub(crate) stream: TcpStream,
-    pub(crate) tls: Option<Session>,
+pub(super) struct Opened {
+    pub(super) stream: TcpStream,
+    pub(super) tls: Option<Session>,
     /// Received bytes that are not decoded yet.
-    pub(crate) buf: BytesMut,
+    pub(super) buf: BytesMut,
 }
 
 /// Connects, performs the handshake and authenticates.
-pub(crate) async fn open(endpoint: &str, config: &ConnConfig) -> Result<Opened, CloseReason> {
+pub(super) async fn open(endpoint: &str, config: &ConnConfig) -> Result<Opened, CloseReason> {
     let mut stream = TcpStream::connect(endpoint).await.map_err(|e| e.to_string())?;
     // Disable Nagle's algorithm, so that small requests do not wait for TCP acknowledgements.
     stream.set_nodelay(true).map_err(|e| e.to_string())?;
