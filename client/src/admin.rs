@@ -54,7 +54,10 @@ pub struct FoundOffset {
 ///
 /// ```
 /// use millpond_client::NewTopic;
-/// let topic = NewTopic::new("orders").partitions(8).set("retention.ms", "86400000").if_not_exists();
+/// let topic = NewTopic::new("orders")
+///     .partitions(8)
+///     .set("retention.ms", "86400000")
+///     .if_not_exists();
 /// ```
 #[derive(Clone, Debug, PartialEq)]
 pub struct NewTopic(CreateTopic);

@@ -72,7 +72,10 @@ pub enum Error {
         effect: Effect,
     },
     /// The operation timed out, including all retries.
-    #[error("{doing}: timed out after {after:?}{}", .last.as_ref().map_or_else(String::new, |e| format!("; last error: {e}")))]
+    #[error(
+        "{doing}: timed out after {after:?}{}",
+        .last.as_ref().map_or_else(String::new, |e| format!("; last error: {e}"))
+    )]
     Timeout {
         /// The operation that failed.
         doing: String,

@@ -45,7 +45,12 @@ const WAIT: Duration = Duration::from_millis(500);
 /// # async fn example(client: millpond_client::Client) -> millpond_client::Result<()> {
 /// use millpond_client::Position;
 ///
-/// let mut records = client.replay("orders").from(Position::Time(1_700_000_000_000)).to(Position::Latest).records().await?;
+/// let mut records = client
+///     .replay("orders")
+///     .from(Position::Time(1_700_000_000_000))
+///     .to(Position::Latest)
+///     .records()
+///     .await?;
 /// while let Some(record) = records.next().await {
 ///     let record = record?;
 ///     println!("{}@{} {:?}", record.partition, record.offset(), record.value());

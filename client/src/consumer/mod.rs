@@ -96,7 +96,13 @@ struct Shared {
 /// # async fn example(client: millpond_client::Client) -> millpond_client::Result<()> {
 /// use millpond_client::OffsetReset;
 ///
-/// let mut consumer = client.consumer().group("billing").topics(["orders"]).offset_reset(OffsetReset::Earliest).build().await?;
+/// let mut consumer = client
+///     .consumer()
+///     .group("billing")
+///     .topics(["orders"])
+///     .offset_reset(OffsetReset::Earliest)
+///     .build()
+///     .await?;
 /// while let Some(record) = consumer.next().await {
 ///     let record = record?;
 ///     println!("{}-{}@{} {:?}", record.topic, record.partition, record.offset(), record.value());

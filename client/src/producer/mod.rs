@@ -130,7 +130,8 @@ pub(crate) struct Inbox {
 /// let client = Client::connect("127.0.0.1").await?;
 /// let producer = client.producer().build().await?;
 /// // Waits only for buffer space; the delivery resolves on acknowledgement.
-/// let delivery = producer.send(ProducerRecord::to("orders").key("customer-7").value("3 apples")).await?;
+/// let record = ProducerRecord::to("orders").key("customer-7").value("3 apples");
+/// let delivery = producer.send(record).await?;
 /// let delivered = delivery.await?;
 /// println!("{}-{} at {:?}", delivered.topic, delivered.partition, delivered.offset);
 /// producer.close().await
@@ -492,7 +493,10 @@ impl Shared {
                     Ok(meta) if meta.topic_id == topic.topic_id => shared.add_topic(&meta),
                     // Topic ids only increase, so this server's metadata is stale.
                     Ok(meta) if meta.topic_id < topic.topic_id => {
-                        tracing::debug!(topic = %topic.name, "ignoring stale metadata with an older topic id")
+                        tracing::debug!(
+                            topic = %topic.name,
+                            "ignoring stale metadata with an older topic id"
+                        )
                     }
                     Ok(_) => shared.retire(
                         &topic,

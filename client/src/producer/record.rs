@@ -4,7 +4,10 @@
 ///
 /// ```
 /// use millpond_client::ProducerRecord;
-/// let record = ProducerRecord::to("orders").key("customer-7").value(r#"{"total":12}"#).header("source", "web");
+/// let record = ProducerRecord::to("orders")
+///     .key("customer-7")
+///     .value(r#"{"total":12}"#)
+///     .header("source", "web");
 /// # let _ = record;
 /// ```
 #[derive(Clone, Debug, Default)]

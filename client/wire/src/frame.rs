@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   0     4      6       8             16         20
-//!   | len | kind | flags | correlation | meta_len | meta: a prost message | payload: whole record batches |
+//!   | len | kind | flags | correlation | meta_len | meta: prost message | payload: whole batches |
 //! ```
 //!
 //! `len` counts what follows it. `kind` is a [`Kind`], the same in a request and its reply.

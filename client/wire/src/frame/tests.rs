@@ -1,6 +1,6 @@
 use super::*;
 use crate::messages::{Hello, Ping};
-use proptest::prelude::*;
+use proptest::{collection::vec, prelude::*};
 
 const DECODER: Decoder = Decoder { frame_bytes_max: 1 << 20 };
 
@@ -17,8 +17,8 @@ fn stream(names: &[(String, Vec<u8>)]) -> Vec<u8> {
 proptest! {
     #[test]
     fn decoding_is_independent_of_read_boundaries(
-        names in proptest::collection::vec((".{0,20}", proptest::collection::vec(any::<u8>(), 0..200)), 1..8),
-        cuts in proptest::collection::vec(1..50_usize, 1..200),
+        names in vec((".{0,20}", vec(any::<u8>(), 0..200)), 1..8),
+        cuts in vec(1..50_usize, 1..200),
     ) {
         let bytes = stream(&names);
         let (mut rest, mut buf, mut got) = (&bytes[..], BytesMut::new(), Vec::new());
@@ -42,7 +42,7 @@ proptest! {
     }
 
     #[test]
-    fn junk_never_panics(junk in proptest::collection::vec(any::<u8>(), 0..100), len in 0..200_u32) {
+    fn junk_never_panics(junk in vec(any::<u8>(), 0..100), len in 0..200_u32) {
         let mut buf = BytesMut::from(&junk[..]);
         while let Ok(Some(frame)) = DECODER.decode(&mut buf) {
             let _ = frame.message::<Hello>();
