@@ -4,32 +4,42 @@
 //! it, with three guarantees. Votes and entries are durable before a replica acknowledges them.
 //! Committed entries are durable on a quorum. The same seed gives the same run.
 //!
-//! Modules, in reading order:
-//! - [`members`]: group membership
-//! - [`wire`]: the protocol between nodes
-//! - [`storage`]: Raft's view of the log
-//! - `replica`: the state of one group
-//! - `throttle`: rate limits for lagging replicas
-//! - [`change`]: membership changes
-//! - [`driver`]: all groups of a core, including snapshots
-//! - [`link`](mod@link): connections between nodes
+//! Modules, from the bottom up:
+//! - Values and formats: `config`, `status`, `proposal`, [`members`], [`change`], and [`wire`], the
+//!   protocol between nodes.
+//! - One group: `replica`, and [`storage`], Raft's view of the log, with `catch_up`.
+//! - Components shared by the groups of a core: `queue` (messages to send), `peers` (failure
+//!   detection), `pending` (syncs and commit announcements), `snapshot` (transfers), `throttle`
+//!   (rate limits), `health` (broken replicas) and `callbacks`.
+//! - [`driver`]: the public API, and the operations that combine the components. Start here.
+//! - [`link`](mod@link): connections between nodes.
 //!
 //! How a replica processes a `Ready`:
 //!
 //! ```text
-//!   step, propose, tick -> Ready -> journal: hard state (if term or vote changed), entries      one write, one sync for all groups
-//!                             |       |-> leader: messages to followers leave at once           (Ongaro's thesis, 10.2.1)
-//!                             |       '-> when synced: this replica counts, followers respond
-//!                             '-> committed entries: members, readers, waiting proposals
+//!   step, propose, tick
+//!     '-> Ready -> journal: term and vote, entries (one write and one sync for all groups)
+//!           |        |-> leader: messages to followers leave at once (Ongaro's thesis, 10.2.1)
+//!           |        '-> when synced: this replica counts, followers respond
+//!           '-> committed entries: members, readers, waiting proposals
 //! ```
 
+mod callbacks;
+mod catch_up;
 pub mod change;
+mod config;
 pub mod driver;
+mod health;
 pub mod link;
 mod logger;
 pub mod members;
+mod peers;
+mod pending;
+mod proposal;
 mod queue;
 mod replica;
+mod snapshot;
+mod status;
 pub mod storage;
 mod throttle;
 pub mod wire;

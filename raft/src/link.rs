@@ -69,12 +69,24 @@ impl<R: Rt> Link<R> {
             let ended = self.connected(at, handshake).await;
             if self.queue.is_connected() {
                 self.queue.set_connected(false);
-                tracing::info!(node = self.to.0, log_dir = handshake.log_dir, %at, "connection to peer node closed");
+                tracing::info!(
+                    node = self.to.0,
+                    log_dir = handshake.log_dir,
+                    %at,
+                    "connection to peer node closed"
+                );
             }
             if let Err(error) = ended {
-                tracing::debug!(node = self.to.0, log_dir = handshake.log_dir, %at, %error, "peer node is unreachable");
+                tracing::debug!(
+                    node = self.to.0,
+                    log_dir = handshake.log_dir,
+                    %at,
+                    %error,
+                    "peer node is unreachable"
+                );
                 self.queue.clear();
-                if matches!(&error, LinkError::Io(IoError::Net { source, .. }) if source.kind() == std::io::ErrorKind::ConnectionRefused)
+                if let LinkError::Io(IoError::Net { source, .. }) = &error
+                    && source.kind() == std::io::ErrorKind::ConnectionRefused
                 {
                     self.driver.on_connection_refused(self.to);
                 }
@@ -116,7 +128,13 @@ impl<R: Rt> Link<R> {
         }
         let version =
             HandshakeReply::decode(&buf.split_to(HANDSHAKE_REPLY_BYTES))?.agreed(Versions::OURS)?;
-        tracing::debug!(node = self.to.0, log_dir = handshake.log_dir, %at, version, "connected to a node");
+        tracing::debug!(
+            node = self.to.0,
+            log_dir = handshake.log_dir,
+            %at,
+            version,
+            "connected to a node"
+        );
         self.queue.set_connected(true);
         while !self.driver.is_stopping() {
             let frame = encode(self.driver.incarnation(), &envelopes);

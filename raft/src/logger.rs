@@ -16,14 +16,35 @@ impl Drain for ToTracing {
         let term = || numeric_field(&record.kv(), record, "term");
         match record.level() {
             Level::Critical | Level::Error => {
-                tracing::error!(target: "raft", group = of("group"), replica = of("raft_id"), term = term(), "{}", record.msg());
+                tracing::error!(
+                    target: "raft",
+                    group = of("group"),
+                    replica = of("raft_id"),
+                    term = term(),
+                    "{}",
+                    record.msg()
+                );
             }
             Level::Warning => {
-                tracing::warn!(target: "raft", group = of("group"), replica = of("raft_id"), term = term(), "{}", record.msg());
+                tracing::warn!(
+                    target: "raft",
+                    group = of("group"),
+                    replica = of("raft_id"),
+                    term = term(),
+                    "{}",
+                    record.msg()
+                );
             }
             // Elections in thousands of groups are too noisy for a higher level.
             _ => {
-                tracing::trace!(target: "raft", group = of("group"), replica = of("raft_id"), term = term(), "{}", record.msg())
+                tracing::trace!(
+                    target: "raft",
+                    group = of("group"),
+                    replica = of("raft_id"),
+                    term = term(),
+                    "{}",
+                    record.msg()
+                )
             }
         }
         Ok(())

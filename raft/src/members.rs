@@ -1,7 +1,8 @@
 //! Group membership: the replicas and their nodes.
 //!
 //! ```text
-//!   | version u8 = 1 | auto leave u8 | me u64 | voters | learners | outgoing voters | next learners | nodes |
+//!   | version u8 = 1 | auto leave u8 | me u64 | voters | learners | outgoing voters |
+//!   | next learners | nodes |
 //!   each list: | n u32 | n × id u64 |      nodes: | n u32 | n × (id u64, node u64) |
 //! ```
 //!

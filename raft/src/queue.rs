@@ -2,11 +2,47 @@
 //! tolerates.
 
 use crate::wire::{CUT_BYTES, Envelope};
+use millpond_runtime::NodeId;
 use std::{
     cell::{Cell, RefCell},
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
+    rc::Rc,
 };
 use tokio::sync::Notify;
+
+/// The send queues of a driver, one per node.
+pub(crate) struct SendQueues {
+    bytes_max: usize,
+    by_node: RefCell<BTreeMap<NodeId, Rc<Queue>>>,
+}
+
+impl SendQueues {
+    /// Creates an empty set. Each queue drops messages beyond `bytes_max`.
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, by_node: RefCell::default() }
+    }
+
+    /// Returns a node's queue, if it has one.
+    pub(crate) fn get(&self, node: NodeId) -> Option<Rc<Queue>> {
+        self.by_node.borrow().get(&node).cloned()
+    }
+
+    /// Returns a node's queue, creating it on first use.
+    pub(crate) fn get_or_create(&self, node: NodeId) -> Rc<Queue> {
+        let new = || Rc::new(Queue::new(self.bytes_max));
+        Rc::clone(self.by_node.borrow_mut().entry(node).or_insert_with(new))
+    }
+
+    /// Requests that a frame is sent to every node soon.
+    pub(crate) fn request_heartbeats(&self) {
+        self.by_node.borrow().values().for_each(|queue| queue.request_heartbeat());
+    }
+
+    /// Wakes the consumers of all queues.
+    pub(crate) fn wake_all(&self) {
+        self.by_node.borrow().values().for_each(|queue| queue.wake());
+    }
+}
 
 /// Bounded FIFO queue of messages to one node.
 pub(crate) struct Queue {

@@ -1,82 +1,82 @@
 //! The local replica of one group: the Raft state machine and its in-flight operations.
 //!
+//! A replica never waits or sends. The driver waits for the journal and sends the messages that the
+//! replica returns.
+//!
 //! Invariants:
 //! - Raft is not called between taking a `Ready` and advancing it.
 //! - The commit index in the journal never exceeds the applied index, so the stored membership is
 //!   never older than the commit index.
 //! - Election timeouts are a function of seed, replica and term.
 
+mod heartbeats;
+mod lease;
+mod propose;
+mod quiesce;
+mod reads;
+mod ready;
+mod transfer;
+
+pub use reads::ReadError;
+pub(crate) use ready::PendingSync;
+
 use crate::{
-    driver::{OutcomeUnknown, Read, commits::HeartbeatFilter, leases::Lease},
+    config::RaftConfig,
     logger::of_group,
     members::{Membership, RaftId},
+    proposal::Waiters,
     storage::{OpenError, Storage},
     wire::{Envelope, Payload},
 };
+use heartbeats::HeartbeatFilter;
+use lease::Lease;
 use millpond_log::{HardState, Log, Lsn};
 use millpond_runtime::{GroupId, Index, Nanos, NodeId, Rt, Term};
-use raft::{RawNode, StateRole, eraftpb::Message};
+use raft::{Raft, RawNode, StateRole, eraftpb::Message};
+use reads::Reads;
 use slog::Logger;
 use std::collections::{BTreeMap, VecDeque};
-use tokio::sync::oneshot;
 
 /// Maximum number of remembered senders that are not known members.
 const UNKNOWN_SENDERS_MAX: usize = 64;
-
-/// Messages held until the journal has synced up to `lsn`.
-pub(crate) struct PendingSync {
-    pub(crate) lsn: Lsn,
-    /// Number of the originating `Ready`.
-    pub(crate) number: u64,
-    /// Messages to send after the sync.
-    pub(crate) messages: Vec<Message>,
-}
-
-/// A caller waiting for an entry to commit.
-pub(crate) struct Waiter {
-    pub(crate) index: Index,
-    pub(crate) term: Term,
-    pub(crate) began: Nanos,
-    pub(crate) reply: oneshot::Sender<Result<(), OutcomeUnknown>>,
-}
 
 /// A leader's id, term and node. A new replica may not know the node yet.
 type LeaderInfo = (RaftId, Term, Option<NodeId>);
 
 /// The local replica of one Raft group.
 pub(crate) struct Replica<R: Rt> {
-    pub(crate) group: GroupId,
-    pub(crate) members: Membership,
+    group: GroupId,
+    members: Membership,
     /// Nodes of senders that are not known members: a lagging replica must respond to a leader
     /// missing from its membership.
     unknown_senders: BTreeMap<RaftId, NodeId>,
-    pub(crate) raw: RawNode<Storage<R>>,
+    raw: RawNode<Storage<R>>,
     /// The hard state last appended to the journal, possibly not yet synced.
-    pub(crate) hard: HardState,
+    hard: HardState,
     /// The last entry applied.
-    pub(crate) applied: Index,
+    applied: Index,
     /// Journal position of this group's last append.
-    pub(crate) last_lsn: Lsn,
+    last_lsn: Lsn,
     /// Entry bytes appended since the replica was opened.
-    pub(crate) appended_bytes: u64,
+    appended_bytes: u64,
     /// Messages waiting for a sync, in journal order.
-    pub(crate) pending_syncs: VecDeque<PendingSync>,
+    pending_syncs: VecDeque<PendingSync>,
     /// Pending proposals, in index order.
-    pub(crate) waiters: VecDeque<Waiter>,
+    waiters: Waiters,
     /// Pending linearizable reads.
-    pub(crate) reads: Vec<Read>,
-    /// Whether the replica is quiescent; see `driver/quiesce.rs`.
-    pub(crate) quiescent: bool,
+    reads: Reads,
+    /// Whether the replica is quiescent; see `replica/quiesce.rs`.
+    quiescent: bool,
     /// Ticks without activity other than heartbeats.
-    pub(crate) idle_ticks: usize,
-    /// Ticks since the current leadership transfer started; see `driver/transfer.rs`.
-    pub(crate) transfer_ticks: Option<usize>,
-    /// Suppresses redundant heartbeats; see `driver/commits.rs`.
-    pub(crate) heartbeat_filter: HeartbeatFilter,
-    /// The leader lease; see `driver/leases.rs`.
-    pub(crate) lease: Lease,
+    idle_ticks: usize,
+    /// Ticks since the current leadership transfer started; see `replica/transfer.rs`.
+    transfer_ticks: Option<usize>,
+    /// Suppresses redundant heartbeats.
+    heartbeat_filter: HeartbeatFilter,
+    /// The leader lease; see `replica/lease.rs`.
+    lease: Lease,
     /// Time of the restart, or `None` for a newly created replica.
-    pub(crate) restarted_at: Option<Nanos>,
+    restarted_at: Option<Nanos>,
     was_leader: bool,
     /// The leader last reported to the driver.
     reported_leader: Option<LeaderInfo>,
@@ -93,6 +93,7 @@ impl<R: Rt> Replica<R> {
         config: &raft::Config,
         seed: u64,
         logger: &Logger,
+        restarted_at: Option<Nanos>,
     ) -> Result<Self, OpenError> {
         let found = log.replica(group).ok_or(OpenError::Unknown)?;
         let (storage, members, applied) = Storage::new(log.clone(), group, &found)?;
@@ -108,14 +109,14 @@ impl<R: Rt> Replica<R> {
             last_lsn: Lsn(0),
             appended_bytes: 0,
             pending_syncs: VecDeque::new(),
-            waiters: VecDeque::new(),
-            reads: Vec::new(),
+            waiters: Waiters::default(),
+            reads: Reads::default(),
             quiescent: false,
             idle_ticks: 0,
             transfer_ticks: None,
             heartbeat_filter: HeartbeatFilter::default(),
             lease: Lease::default(),
-            restarted_at: None,
+            restarted_at,
             was_leader: false,
             reported_leader: None,
             timeout_override: None,
@@ -131,6 +132,16 @@ impl<R: Rt> Replica<R> {
         let result = action(&mut self.raw);
         self.set_election_timeout();
         result
+    }
+
+    /// Advances the timers by one tick. Returns whether the replica has been idle long enough to
+    /// quiesce.
+    pub(crate) fn tick(&mut self, config: &RaftConfig, now: Nanos) -> bool {
+        self.reads.expire(now.saturating_sub(2 * config.election_timeout_ns()));
+        self.expire_transfer(2 * config.election_ticks);
+        self.with_raft(|raw| raw.tick());
+        self.idle_ticks += 1;
+        self.idle_ticks >= config.quiesce_ticks
     }
 
     fn set_election_timeout(&mut self) {
@@ -162,6 +173,34 @@ impl<R: Rt> Replica<R> {
         self.timeout_override =
             Some((raft.term, (first + before * stagger).min(raft.election_timeout() - 1)));
         self.set_election_timeout();
+    }
+
+    pub(crate) fn group(&self) -> GroupId {
+        self.group
+    }
+
+    /// Returns the membership as of the last applied entry.
+    pub(crate) fn members(&self) -> &Membership {
+        &self.members
+    }
+
+    /// Returns the index of the last applied entry.
+    pub(crate) fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// Returns Raft's state for reading. Changes go through [`Self::with_raft`].
+    pub(crate) fn raft(&self) -> &Raft<Storage<R>> {
+        &self.raw.raft
+    }
+
+    pub(crate) fn storage(&self) -> &Storage<R> {
+        self.raw.store()
+    }
+
+    /// Returns whether the leader is a known member on `node`.
+    pub(crate) fn is_led_from(&self, node: NodeId) -> bool {
+        self.leader().and_then(|leader| self.members.nodes.get(&leader)) == Some(&node)
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -209,26 +248,6 @@ impl<R: Rt> Replica<R> {
         })
     }
 
-    /// Completes the proposals whose entries are applied. `waited` receives each latency, and
-    /// `term_of` looks up an entry's term.
-    pub(crate) fn notify_applied(
-        &mut self,
-        now: Nanos,
-        term_of: impl Fn(Index) -> Option<Term>,
-        mut waited: impl FnMut(Nanos),
-    ) {
-        while let Some(waiter) = self.waiters.pop_front_if(|waiter| waiter.index <= self.applied) {
-            let outcome = if term_of(waiter.index) == Some(waiter.term) {
-                Ok(())
-            } else {
-                Err(OutcomeUnknown)
-            };
-            // The caller may have dropped the receiver.
-            let _ = waiter.reply.send(outcome);
-            waited(now.saturating_sub(waiter.began));
-        }
-    }
-
     /// Handles role changes and returns whether the leader, its term or its node changed.
     ///
     /// A deposed leader fails its pending proposals. After a leadership transfer it keeps them,
@@ -237,11 +256,11 @@ impl<R: Rt> Replica<R> {
         let (led, leads) = (self.was_leader, self.is_leader());
         self.was_leader = leads;
         match (led, leads) {
-            (true, false) if self.transfer_ticks.is_some() => self.reads.clear(),
+            (true, false) if self.transfer_ticks.is_some() => self.reads.fail_all(),
             (true, false) => self.fail_waiters(),
             // Waiters left from an earlier term as leader would break the index order.
             (false, true) => {
-                self.fail_proposals();
+                self.waiters.fail_all();
                 self.heartbeat_filter = HeartbeatFilter::default();
             }
             _ => {}
@@ -250,16 +269,10 @@ impl<R: Rt> Replica<R> {
         std::mem::replace(&mut self.reported_leader, follows) != follows
     }
 
+    /// Fails all pending proposals and reads.
     pub(crate) fn fail_waiters(&mut self) {
-        self.fail_proposals();
-        // Dropping the senders fails the reads.
-        self.reads.clear();
-    }
-
-    fn fail_proposals(&mut self) {
-        for waiter in self.waiters.drain(..) {
-            let _ = waiter.reply.send(Err(OutcomeUnknown));
-        }
+        self.waiters.fail_all();
+        self.reads.fail_all();
     }
 }
 

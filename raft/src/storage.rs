@@ -7,7 +7,7 @@
 //! a snapshot itself; see `driver/snapshot_receive.rs`.
 
 use crate::{
-    driver::catch_up::{CATCH_UP_BYTES_MAX, Progress},
+    catch_up::{CATCH_UP_BYTES_MAX, Progress},
     members::{BadMembers, Membership},
 };
 use bytes::{BufMut, BytesMut};

@@ -3,11 +3,12 @@
 //! Catch-up shares disks, links and CPUs with live writes. The driver reports commit latencies.
 //! While the mean is well above the recent baseline, or some latencies are far above it, the rate
 //! halves every tick down to a floor. Otherwise it rises slowly to the configured limit (after
-//! LEDBAT, RFC 6817). It also starts low, to probe the spare capacity from below. The module is
-//! pure: time is an argument.
+//! LEDBAT, RFC 6817). It also starts low, to probe the spare capacity from below. [`Throttle`]
+//! does the waiting; the controller and the limiters under it are pure.
 
-use millpond_runtime::Nanos;
-use std::collections::VecDeque;
+use crate::config::RaftConfig;
+use millpond_runtime::{Nanos, Rt};
+use std::{cell::RefCell, collections::VecDeque, time::Duration};
 
 /// The full rate, in steps.
 const FULL_STEPS: u64 = 64;
@@ -31,9 +32,59 @@ const WINDOW_TICKS: u64 = 200;
 /// Number of windows in the baseline.
 const WINDOWS: usize = 6;
 
+/// Rate limits for the entries and snapshots that a driver sends to lagging replicas.
+#[derive(Default)]
+pub(crate) struct Throttle {
+    rate: RefCell<CatchUpRate>,
+    entries: RefCell<RateLimiter>,
+    /// Held by the catch-up read that is next in line at the rate limiter.
+    entries_order: tokio::sync::Mutex<()>,
+    snapshots: RefCell<RateLimiter>,
+}
+
+impl Throttle {
+    /// Records the commit latency of a write.
+    #[inline]
+    pub(crate) fn record_latency(&self, nanos: Nanos) {
+        self.rate.borrow_mut().record_latency(nanos);
+    }
+
+    /// Adjusts the rates. Called on every tick.
+    pub(crate) fn tick(&self) {
+        self.rate.borrow_mut().tick();
+    }
+
+    /// Waits until `bytes` may be sent, in FIFO order and following rate changes. Unthrottled
+    /// traffic does not count against the limit.
+    pub(crate) async fn admit_entries(&self, rt: &impl Rt, config: &RaftConfig, bytes: usize) {
+        let _first = self.entries_order.lock().await;
+        loop {
+            let rate = self.rate.borrow_mut().allowed(config.catch_up_bytes_per_second);
+            let wait = self.entries.borrow_mut().delay(rt.mono(), rate);
+            if wait == 0 {
+                return self.entries.borrow_mut().take(bytes);
+            }
+            rt.sleep(Duration::from_nanos(wait).min(config.tick)).await;
+        }
+    }
+
+    /// Returns the current snapshot rate limit, in bytes per second.
+    pub(crate) fn snapshot_rate(&self, config: &RaftConfig) -> u64 {
+        self.rate.borrow_mut().allowed(config.snapshot_bytes_per_second)
+    }
+
+    /// Waits until the rate limit allows sending `bytes`.
+    pub(crate) async fn admit_chunk(&self, rt: &impl Rt, config: &RaftConfig, bytes: usize) {
+        let wait = self.snapshots.borrow_mut().wait(rt.mono(), bytes, self.snapshot_rate(config));
+        if wait > 0 {
+            rt.sleep(Duration::from_nanos(wait)).await;
+        }
+    }
+}
+
 /// Controller that adapts the catch-up rate to commit latency.
 #[derive(Debug)]
-pub(crate) struct CatchUpRate {
+struct CatchUpRate {
     share: u64,
     ticks: u64,
     /// Tick at which a sender last queried the rate.
@@ -61,14 +112,14 @@ impl Default for CatchUpRate {
 
 impl CatchUpRate {
     /// Records the commit latency of a write.
-    pub(crate) fn record_latency(&mut self, nanos: Nanos) {
+    fn record_latency(&mut self, nanos: Nanos) {
         let (writers, late, total) = self.waited;
         self.waited =
             (writers + 1, late + u64::from(nanos > self.late_from), total.saturating_add(nanos));
     }
 
     /// Adjusts the rate. Called on every tick.
-    pub(crate) fn tick(&mut self) {
+    fn tick(&mut self) {
         self.ticks += 1;
         let (writers, late, nanos) = std::mem::take(&mut self.waited);
         let mean = nanos.checked_div(writers);
@@ -97,7 +148,7 @@ impl CatchUpRate {
     }
 
     /// Returns the part of the configured rate that a sender may use now, in bytes per second.
-    pub(crate) fn allowed(&mut self, bytes_per_second: u64) -> u64 {
+    fn allowed(&mut self, bytes_per_second: u64) -> u64 {
         self.used = Some(self.ticks);
         let share = u128::from(bytes_per_second) * u128::from(self.share) / u128::from(FULL_STEPS);
         (share as u64).max(FLOOR.min(bytes_per_second)).max(1)
@@ -108,7 +159,7 @@ const SECOND: u128 = 1_000_000_000;
 
 /// FIFO rate limiter whose rate may change between calls.
 #[derive(Debug, Default)]
-pub(crate) struct RateLimiter {
+struct RateLimiter {
     /// Bytes taken but not yet covered by elapsed time, scaled by `SECOND`.
     owed: u128,
     /// Time at which `owed` was last updated.
@@ -117,7 +168,7 @@ pub(crate) struct RateLimiter {
 
 impl RateLimiter {
     /// Returns how long the next sender must wait at the given rate.
-    pub(crate) fn delay(&mut self, now: Nanos, bytes_per_second: u64) -> Nanos {
+    fn delay(&mut self, now: Nanos, bytes_per_second: u64) -> Nanos {
         let rate = u128::from(bytes_per_second.max(1));
         self.owed = self.owed.saturating_sub(u128::from(now.saturating_sub(self.at)) * rate);
         self.at = now;
@@ -125,12 +176,12 @@ impl RateLimiter {
     }
 
     /// Charges `bytes` against the limit.
-    pub(crate) fn take(&mut self, bytes: usize) {
+    fn take(&mut self, bytes: usize) {
         self.owed += bytes as u128 * SECOND;
     }
 
     /// Charges `bytes` and returns how long to wait before sending them.
-    pub(crate) fn wait(&mut self, now: Nanos, bytes: usize, bytes_per_second: u64) -> Nanos {
+    fn wait(&mut self, now: Nanos, bytes: usize, bytes_per_second: u64) -> Nanos {
         let wait = self.delay(now, bytes_per_second);
         self.take(bytes);
         wait

@@ -2,13 +2,15 @@
 //! of any number of groups.
 //!
 //! ```text
-//!   handshake, 60 bytes: | MPRG | oldest u32 | newest u32 | cluster u64 | from node u64 | to node u64 | log dir u32 | disk generation u64 | start u64 | crc u32 |
+//!   handshake, 60 bytes: | MPRG | oldest u32 | newest u32 | cluster u64 | from node u64 |
+//!                        | to node u64 | log dir u32 | disk generation u64 | start u64 | crc u32 |
 //!   response, 20 bytes:  | MPRW | version u32, 0: none | oldest u32 | newest u32 | crc u32 |
 //!
 //!   frame:   0      4      8        12                20
 //!            | len  | crc  | n u32  | incarnation u64 | n × message |
-//!   message: | group u64 | from u64 | to u64 | term u64 | log term u64 | index u64 | commit u64 | commit term u64 |
-//!            | reject hint u64 | priority i64 | type u8 | reject u8 | context len u16 | entries u32 | context | entries × entry |
+//!   message: | group u64 | from u64 | to u64 | term u64 | log term u64 | index u64 |
+//!            | commit u64 | commit term u64 | reject hint u64 | priority i64 | type u8 |
+//!            | reject u8 | context len u16 | entries u32 | context | entries × entry |
 //!   entry:   | index u64 | term u64 | type u8 | len u32 | payload |
 //! ```
 //!
@@ -22,7 +24,7 @@
 //! propose) are rejected. `MsgSnapshot` offers a snapshot: `index` and `log term` identify its last
 //! entry, and `reject hint` holds its number. The follower then requests its chunks; see
 //! [`Payload`]. `MsgBeat`, local-only in the `raft` crate, here means that the leader quiesces; see
-//! `driver/quiesce.rs`.
+//! `replica/quiesce.rs`.
 
 mod handshake;
 mod snapshot;
@@ -92,7 +94,7 @@ pub enum Payload {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
     /// The sender's incarnation: a random number whose lowest bit is set if the sender honours
-    /// leader leases (`driver/leases.rs`).
+    /// leader leases (`replica/lease.rs`).
     pub incarnation: u64,
     /// The messages of the sender's replicas.
     pub envelopes: Vec<Envelope>,

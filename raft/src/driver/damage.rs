@@ -14,15 +14,13 @@ use super::Driver;
 use crate::members::{Membership, RaftId};
 use millpond_log::LogError;
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
-use raft::eraftpb::Message;
-
-/// Maximum number of addressed replica ids remembered per group.
-const ADDRESSED_MAX: usize = 16;
 
 impl<R: Rt> Driver<R> {
     /// Takes a replica offline so that a new one can replace it.
     pub fn retire(&self, group: GroupId, why: String) {
-        self.0.broken.borrow_mut().entry(group).or_insert(why);
+        if self.broken(group).is_none() {
+            self.0.health.borrow_mut().mark_broken(group, why);
+        }
         // `with` removes a broken replica.
         self.with(group, |_| ());
     }
@@ -38,18 +36,7 @@ impl<R: Rt> Driver<R> {
     /// broken. If so, the group added `id` without the broken replica, which may now be deleted.
     #[must_use]
     pub fn is_addressed(&self, group: GroupId, id: RaftId) -> bool {
-        self.0.addressed.borrow().get(&group).is_some_and(|addressed| addressed.contains(&id))
-    }
-
-    /// Records the recipient of a message if the group's local replica is broken.
-    pub(super) fn note_addressed(&self, group: GroupId, message: &Message) {
-        if self.0.broken.borrow().contains_key(&group) {
-            let mut addressed = self.0.addressed.borrow_mut();
-            let addressed = addressed.entry(group).or_default();
-            if addressed.len() < ADDRESSED_MAX {
-                addressed.insert(message.to);
-            }
-        }
+        self.0.health.borrow().is_addressed(group, id)
     }
 
     /// Retires replicas that the log found corrupt, and verifies those with a failed read.
@@ -71,19 +58,23 @@ impl<R: Rt> Driver<R> {
 
     /// Verifies all segments of a group in the background, unless that is already in progress.
     pub(super) fn verify_segments(&self, group: GroupId) {
-        if self.broken(group).is_some() || !self.0.verifying.borrow_mut().insert(group) {
+        if !self.0.health.borrow_mut().begin_verifying(group) {
             return;
         }
         let this = self.clone();
         self.0.rt.spawn("raft damage", SchedulingClass::Background, async move {
             let verified = this.0.log.verify(group).await;
-            this.0.verifying.borrow_mut().remove(&group);
+            this.0.health.borrow_mut().end_verifying(group);
             match verified {
                 Err(error) if error.is_damage() => {
                     this.0.log.note_damage(group, &error);
                     this.retire(group, error.to_string());
                 }
-                Err(error) => tracing::warn!(group = group.0, %error, "corruption check of group failed to run"),
+                Err(error) => tracing::warn!(
+                    group = group.0,
+                    %error,
+                    "corruption check of group failed to run"
+                ),
                 Ok(()) => tracing::info!(group = group.0, "corruption check of group passed"),
             }
         });

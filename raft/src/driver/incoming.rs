@@ -24,7 +24,7 @@ impl<R: Rt> Driver<R> {
             match payload {
                 Payload::Raft(message) => {
                     check_batches(&message)?;
-                    self.note_addressed(group, &message);
+                    self.0.health.borrow_mut().note_addressed(group, message.to);
                     self.with(group, |replica| self.step(replica, (from, incarnation), message));
                 }
                 Payload::Request(request) => self.serve_chunk(group, from, request),
@@ -38,10 +38,10 @@ impl<R: Rt> Driver<R> {
     /// Reports that messages to a node were not delivered.
     pub(crate) fn unreachable(&self, node: NodeId) {
         self.fail_unstarted_offers(node);
-        for group in self.groups(|replica| !replica.quiescent && replica.is_leader()) {
+        for group in self.groups(|replica| !replica.is_quiescent() && replica.is_leader()) {
             self.with(group, |replica| {
                 let there: Vec<RaftId> = replica
-                    .members
+                    .members()
                     .nodes
                     .iter()
                     .filter(|(_, at)| **at == node)
@@ -61,17 +61,16 @@ impl<R: Rt> Driver<R> {
         (from, incarnation): (NodeId, u64),
         mut message: Message,
     ) {
-        if message.to != replica.members.me {
+        if message.to != replica.members().me {
             // Addressed to an earlier incarnation of this replica.
             return;
         }
         replica.record_sender(message.from, from);
-        if self.must_withhold_vote(replica, &message, incarnation) {
+        if replica.must_withhold_vote(&self.0.config, &message, incarnation, || self.0.rt.mono()) {
             return;
         }
         if message.get_msg_type() == MessageType::MsgTransferLeader {
-            let term = replica.term();
-            replica.lease.revoke(term);
+            replica.revoke_lease();
         }
         if message.get_msg_type() == MessageType::MsgBeat {
             if replica.quiesce_follower(&message, incarnation) {
@@ -81,15 +80,7 @@ impl<R: Rt> Driver<R> {
             message.set_msg_type(MessageType::MsgHeartbeat);
             message.index = 0;
         }
-        // Only members wake the group: a replica unaware of its removal keeps requesting votes.
-        if replica.members.nodes.contains_key(&message.from) {
-            match message.get_msg_type() {
-                MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => {
-                    replica.quiescent = false
-                }
-                _ => replica.wake(),
-            }
-        }
+        replica.wake_on(&message);
         if message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty() {
             // The leader sends the rest again.
             let kept = self.count_fitting(replica, &message.entries);
@@ -97,7 +88,7 @@ impl<R: Rt> Driver<R> {
             message.entries.truncate(kept);
         }
         if let Some(why) = find_inconsistency(replica, &message) {
-            self.0.broken.borrow_mut().insert(replica.group, why);
+            self.0.health.borrow_mut().mark_broken(replica.group(), why);
             return;
         }
         if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -113,7 +104,7 @@ impl<R: Rt> Driver<R> {
     /// advances the commit index and frees capacity. Entries without records are tiny. An entry
     /// that overwrites another reuses its space.
     fn count_fitting(&self, replica: &Replica<R>, entries: &[Entry]) -> usize {
-        let (log, raft_log) = (&self.0.log, &replica.raw.raft.raft_log);
+        let (log, raft_log) = (&self.0.log, &replica.raft().raft_log);
         let all_but_last =
             entries.split_last().map_or(0, |(_, before)| before.iter().map(|e| e.data.len()).sum());
         if log.has_capacity_after(entries.len() - 1, all_but_last) {
@@ -156,7 +147,7 @@ fn check_batches(message: &Message) -> Result<(), WireError> {
 /// Describes how the message contradicts the local log, if the replica has lost entries or
 /// diverged.
 fn find_inconsistency<R: Rt>(replica: &Replica<R>, message: &Message) -> Option<String> {
-    let raft = &replica.raw.raft;
+    let raft = replica.raft();
     if message.term < raft.term {
         return None;
     }

@@ -13,56 +13,19 @@ use super::Driver;
 use crate::{
     members::Membership,
     replica::Replica,
-    wire::{
-        CHUNK_BYTES_MAX, Payload, SnapshotChunk, SnapshotEnd, SnapshotRequest, snapshot_number,
-    },
+    snapshot::Incoming,
+    wire::{CHUNK_BYTES_MAX, Payload, SnapshotChunk, SnapshotEnd, snapshot_number},
 };
 use bytes::{Bytes, BytesMut};
 use millpond_log::{
-    LogError, Lsn, Manifest, Received, snapshot::MANIFEST_BYTES_MAX, snapshot::Ready,
+    LogError, Lsn, Manifest, Received,
+    snapshot::{MANIFEST_BYTES_MAX, Ready},
 };
 use millpond_runtime::{
     GroupId, Index, NodeId, Rt, SchedulingClass, Term, limits::BLOCK_BYTES, rt::timeout,
 };
 use raft::eraftpb::{Message, MessageType};
-use std::{
-    cell::{Cell, RefCell},
-    rc::Rc,
-};
-use tokio::sync::Notify;
-
-/// An incoming snapshot transfer.
-pub(super) struct Incoming {
-    number: u64,
-    /// The sending node.
-    node: NodeId,
-    /// The offer.
-    offer: Message,
-    /// The most recently received chunk.
-    chunk: RefCell<Option<SnapshotChunk>>,
-    arrived: Notify,
-    /// Whether the sender has ended the transfer.
-    gone: Cell<bool>,
-    /// Whether the snapshot is complete and being verified and installed.
-    finishing: Cell<bool>,
-    /// An offer from another leader during this transfer, with its node.
-    other: RefCell<Option<(NodeId, Message)>>,
-}
-
-impl Incoming {
-    /// Marks the snapshot as no longer available from the sender.
-    pub(super) fn end(&self, node: NodeId, end: &SnapshotEnd) {
-        if (self.node, self.number) == (node, end.number) {
-            self.gone.set(true);
-            self.arrived.notify_one();
-        }
-    }
-
-    fn index(&self) -> (Index, Term) {
-        let metadata = self.offer.get_snapshot().get_metadata();
-        (Index(metadata.index), Term(metadata.term))
-    }
-}
+use std::rc::Rc;
 
 /// Reason an incoming snapshot transfer failed.
 #[derive(Debug, thiserror::Error)]
@@ -92,48 +55,41 @@ enum InstallOutcome<R: Rt> {
 impl<R: Rt> Driver<R> {
     /// Handles a leader's snapshot offer.
     pub(super) fn on_snapshot_offer(&self, replica: &mut Replica<R>, node: NodeId, offer: Message) {
-        if offer.term < replica.raw.raft.term {
+        if offer.term < replica.raft().term {
             return;
         }
-        let group = replica.group;
-        let number = snapshot_number(offer.get_snapshot());
-        let incoming = Incoming {
-            number,
-            node,
-            offer,
-            chunk: RefCell::default(),
-            arrived: Notify::new(),
-            gone: Cell::new(false),
-            finishing: Cell::new(false),
-            other: RefCell::default(),
-        };
-        if has_entry(replica, incoming.index()) {
-            return step_offer(replica, incoming.offer);
+        let group = replica.group();
+        let incoming = Incoming::new(node, offer);
+        if has_entry(replica, incoming.last_entry()) {
+            return step_offer(replica, incoming.offer().clone());
         }
-        let all = &mut *self.0.snapshots.borrow_mut();
-        if let Some(under_way) = all.incoming.get(&group) {
+        if let Some(current) = self.0.incoming_snapshots.get(group) {
             // The current transfer continues while its sender is alive, even across leader changes.
-            if under_way.number != number {
-                *under_way.other.borrow_mut() = Some((node, incoming.offer));
-            }
-            return;
+            return current.defer_offer(incoming);
         }
         let incoming = Rc::new(incoming);
-        if all.incoming.len() >= self.0.config.snapshots_max {
-            return self.send_end(group, &incoming, false, false);
+        if !self.0.incoming_snapshots.try_insert(group, &incoming) {
+            return self.send(node, group, Payload::End(incoming.failure()));
         }
-        all.incoming.insert(group, Rc::clone(&incoming));
         let this = self.clone();
         self.0.rt.spawn("raft snapshot receipt", SchedulingClass::Background, async move {
             let outcome = this.receive_snapshot(group, &incoming).await;
-            this.0.snapshots.borrow_mut().incoming.remove(&group);
+            this.0.incoming_snapshots.remove(group);
             if let Err(error) = &outcome {
-                let (Index(entry), Term(term)) = incoming.index();
-                tracing::info!(group = group.0, term, entry, node = incoming.node.0, %error, "snapshot transfer failed");
+                let (Index(entry), Term(term)) = incoming.last_entry();
+                tracing::info!(
+                    group = group.0,
+                    term,
+                    entry,
+                    node = incoming.node().0,
+                    %error,
+                    "snapshot transfer failed"
+                );
                 this.count(|c| c.snapshots_failed += 1);
             }
             let damaged = matches!(&outcome, Err(ReceiveError::Log(error)) if error.is_damage());
-            this.send_end(group, &incoming, outcome.is_ok(), damaged);
+            let end = SnapshotEnd { done: outcome.is_ok(), damaged, ..incoming.failure() };
+            this.send(node, group, Payload::End(end));
             this.respond_to_other_offer(group, &incoming, outcome.is_ok());
         });
     }
@@ -141,13 +97,14 @@ impl<R: Rt> Driver<R> {
     /// Responds to an offer that another leader made during the transfer. The response reports the
     /// replica's new position, from which entries may suffice.
     fn respond_to_other_offer(&self, group: GroupId, incoming: &Incoming, done: bool) {
-        let Some((node, offer)) = incoming.other.take() else { return };
+        let Some((node, offer)) = incoming.take_deferred_offer() else { return };
         let (from, to, number) = (offer.to, offer.from, snapshot_number(offer.get_snapshot()));
         if done {
             let mut updated = offer;
-            *updated.mut_snapshot() = incoming.offer.get_snapshot().clone();
+            *updated.mut_snapshot() = incoming.offer().get_snapshot().clone();
             self.with(group, |replica| {
-                if updated.term >= replica.raw.raft.term && has_entry(replica, incoming.index()) {
+                if updated.term >= replica.raft().term && has_entry(replica, incoming.last_entry())
+                {
                     step_offer(replica, updated);
                 }
             });
@@ -159,62 +116,17 @@ impl<R: Rt> Driver<R> {
         );
     }
 
-    fn send_end(&self, group: GroupId, incoming: &Incoming, done: bool, damaged: bool) {
-        let end = SnapshotEnd {
-            from: incoming.offer.to,
-            to: incoming.offer.from,
-            number: incoming.number,
-            done,
-            damaged,
-        };
-        self.send(incoming.node, group, Payload::End(end));
-    }
-
-    fn request_chunk(
-        &self,
-        group: GroupId,
-        incoming: &Incoming,
-        file: u64,
-        position: u64,
-        bytes: usize,
-    ) {
-        let (from, to, number) = (incoming.offer.to, incoming.offer.from, incoming.number);
-        self.send(
-            incoming.node,
-            group,
-            Payload::Request(SnapshotRequest {
-                from,
-                to,
-                number,
-                file,
-                position,
-                bytes: bytes as u32,
-            }),
-        );
-    }
-
     /// Handles a received snapshot chunk.
     pub(super) fn on_chunk(&self, group: GroupId, node: NodeId, chunk: SnapshotChunk) {
-        let incoming = self.0.snapshots.borrow().incoming.get(&group).cloned();
-        if let Some(incoming) =
-            incoming.filter(|incoming| (incoming.node, incoming.number) == (node, chunk.number))
-        {
-            *incoming.chunk.borrow_mut() = Some(chunk);
-            incoming.arrived.notify_one();
+        if let Some(incoming) = self.0.incoming_snapshots.get(group) {
+            incoming.deliver(node, chunk);
         }
     }
 
     /// Sends keepalives for snapshots that are being verified or installed. Called on every tick.
     pub(super) fn send_snapshot_keepalives(&self) {
-        for (group, incoming) in self
-            .0
-            .snapshots
-            .borrow()
-            .incoming
-            .iter()
-            .filter(|(_, incoming)| incoming.finishing.get())
-        {
-            self.request_chunk(*group, incoming, 0, 0, 0);
+        for (group, incoming) in self.0.incoming_snapshots.finishing() {
+            self.send(incoming.node(), group, incoming.request(0, 0, 0));
         }
     }
 
@@ -240,7 +152,7 @@ impl<R: Rt> Driver<R> {
                 return Err(error);
             }
         }
-        incoming.finishing.set(true);
+        incoming.begin_finishing();
         let received = receiving.finish().await?;
         self.install_and_restart(group, incoming, received).await
     }
@@ -268,7 +180,7 @@ impl<R: Rt> Driver<R> {
         }
         let manifest =
             Manifest::decode(&bytes).map_err(|error| ReceiveError::Invalid(error.to_string()))?;
-        if (manifest.index, manifest.term) != incoming.index() {
+        if (manifest.index, manifest.term) != incoming.last_entry() {
             return Err(ReceiveError::Invalid(format!(
                 "it ends with entry {} of term {}",
                 manifest.index, manifest.term
@@ -293,16 +205,17 @@ impl<R: Rt> Driver<R> {
         let mut tries = 0_u64;
         loop {
             if self.is_stopping()
-                || incoming.gone.get()
-                || u128::from(rt.mono() - since) > self.snapshot_timeout().as_nanos()
+                || incoming.is_gone()
+                || u128::from(rt.mono() - since) > self.0.config.snapshot_timeout().as_nanos()
             {
                 return Err(ReceiveError::Gone);
             }
             self.count(|c| c.snapshots_resumed += u64::from(tries > 0));
             tries += 1;
-            self.request_chunk(group, incoming, file, position, bytes);
+            self.send(incoming.node(), group, incoming.request(file, position, bytes));
             if let Ok(chunk) =
-                timeout(rt, self.chunk_timeout(), wait_for_chunk(incoming, file, position)).await
+                timeout(rt, self.0.config.chunk_timeout(), incoming.wait_for_chunk(file, position))
+                    .await
             {
                 let Some(chunk) = chunk else { return Err(ReceiveError::Gone) };
                 let len = chunk.data.len();
@@ -340,7 +253,8 @@ impl<R: Rt> Driver<R> {
                 InstallOutcome::Later(received) => received,
             };
             if self.is_stopping()
-                || u128::from(self.0.rt.mono() - since) > self.snapshot_timeout().as_nanos()
+                || u128::from(self.0.rt.mono() - since)
+                    > self.0.config.snapshot_timeout().as_nanos()
             {
                 received.abandon().await?;
                 return Err(ReceiveError::ReplicaUnavailable);
@@ -354,7 +268,7 @@ impl<R: Rt> Driver<R> {
         let Some(replica) = replicas.get(&group) else {
             return InstallOutcome::Later(ready.postpone());
         };
-        if has_entry(replica, incoming.index()) || replica.is_leader() {
+        if has_entry(replica, incoming.last_entry()) || replica.is_leader() {
             return InstallOutcome::Obsolete(ready.postpone());
         }
         let mut members = match Membership::decode(&ready.manifest().members.bytes) {
@@ -366,7 +280,7 @@ impl<R: Rt> Driver<R> {
                 );
             }
         };
-        members.me = replica.members.me;
+        members.me = replica.members().me;
         match self.0.log.install(ready, members.encode()) {
             Ok(lsn) => {
                 // Messages held until the next sync are dropped.
@@ -375,8 +289,15 @@ impl<R: Rt> Driver<R> {
             }
             Err(refused) => match *refused {
                 (error, received) if error.is_retryable() => {
-                    let (Index(entry), Term(term)) = incoming.index();
-                    tracing::debug!(group = group.0, term, entry, node = incoming.node.0, %error, "snapshot installation deferred");
+                    let (Index(entry), Term(term)) = incoming.last_entry();
+                    tracing::debug!(
+                        group = group.0,
+                        term,
+                        entry,
+                        node = incoming.node().0,
+                        %error,
+                        "snapshot installation deferred"
+                    );
                     InstallOutcome::Later(received)
                 }
                 (error, received) => InstallOutcome::Refused(error, received),
@@ -393,56 +314,49 @@ impl<R: Rt> Driver<R> {
         if self.is_stopping() {
             return Err(ReceiveError::ReplicaUnavailable);
         }
-        let (Index(entry), Term(term)) = incoming.index();
+        let (Index(entry), Term(term)) = incoming.last_entry();
         if let Err(error) = self.open(group) {
-            tracing::error!(group = group.0, term, entry, node = incoming.node.0, %error, "failed to restart replica from snapshot");
-            self.0.broken.borrow_mut().insert(group, error.to_string());
+            tracing::error!(
+                group = group.0,
+                term,
+                entry,
+                node = incoming.node().0,
+                %error,
+                "failed to restart replica from snapshot"
+            );
+            self.0.health.borrow_mut().mark_broken(group, error.to_string());
             return Err(ReceiveError::Invalid(error.to_string()));
         }
         self.count(|c| c.snapshots_installed += 1);
-        tracing::info!(group = group.0, term, entry, node = incoming.node.0, "snapshot installed");
-        if let Some(callback) = &*self.0.on_installed.borrow() {
-            callback(group, incoming.index().0);
-        }
+        tracing::info!(
+            group = group.0,
+            term,
+            entry,
+            node = incoming.node().0,
+            "snapshot installed"
+        );
+        self.0.callbacks.notify_installed(group, Index(entry));
         self.with(group, |replica| {
-            replica.record_sender(incoming.offer.from, incoming.node);
-            step_offer(replica, incoming.offer.clone());
+            replica.record_sender(incoming.offer().from, incoming.node());
+            step_offer(replica, incoming.offer().clone());
         });
         Ok(())
     }
 }
 
-/// Waits for the requested chunk. Returns `None` if the sender ended the transfer.
-async fn wait_for_chunk(incoming: &Incoming, file: u64, position: u64) -> Option<SnapshotChunk> {
-    loop {
-        if incoming.gone.get() {
-            return None;
-        }
-        let chunk = incoming
-            .chunk
-            .borrow_mut()
-            .take()
-            .filter(|chunk| (chunk.file, chunk.position) == (file, position));
-        if chunk.is_some() {
-            return chunk;
-        }
-        incoming.arrived.notified().await;
-    }
-}
-
 /// Returns whether the replica has committed `index` or has an entry with this index and term.
 fn has_entry<R: Rt>(replica: &Replica<R>, (index, term): (Index, Term)) -> bool {
-    let log = &replica.raw.raft.raft_log;
+    let log = &replica.raft().raft_log;
     index.0 <= log.committed || log.match_term(index.0, term.0)
 }
 
 /// Passes Raft an offer whose last entry is already in the log. Raft acknowledges it and stores
 /// nothing.
 fn step_offer<R: Rt>(replica: &mut Replica<R>, mut offer: Message) {
-    let mut conf = replica.members.conf.clone();
-    if !conf.voters.contains(&replica.members.me) {
+    let mut conf = replica.members().conf.clone();
+    if !conf.voters.contains(&replica.members().me) {
         // This replica is not a voter in its own view, so Raft would not respond.
-        conf.voters.push(replica.members.me);
+        conf.voters.push(replica.members().me);
     }
     let metadata = offer.mut_snapshot();
     metadata.data = Bytes::new();

@@ -1,5 +1,5 @@
 use super::*;
-use proptest::prelude::*;
+use proptest::{collection::vec, prelude::*};
 
 fn sample() -> Membership {
     let mut all = Membership::first(11, [(11, NodeId(1)), (12, NodeId(2)), (13, NodeId(3))].into());
@@ -27,7 +27,7 @@ fn truncated_or_trailing_bytes_are_rejected() {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_are_rejected_or_round_trip(junk in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_are_rejected_or_round_trip(junk in vec(any::<u8>(), 0..200)) {
         let mut junk = junk;
         if let Some(first) = junk.first_mut() {
             *first = VERSION;

@@ -4,13 +4,14 @@
 //! They reuse the header of Raft messages, with different field meanings:
 //!
 //! ```text
-//!   type         term  log term  index  commit    commit term     reject hint  reject         entries
-//!   32 request   0     number    file   position  bytes, 0 none   0            0              0
-//!   33 chunk     0     number    file   position  file's length   0            0              length of the data, which follow
-//!   34 end       0     number    0, or 1 if it is corrupt              0     0    1 if it failed 0
+//!   type        log term  index         commit    commit term    reject       entries
+//!   32 request  number    file          position  bytes, 0 none  0            0
+//!   33 chunk    number    file          position  file's length  0            data length
+//!   34 end      number    1 if corrupt  0         0              1 if failed  0
 //! ```
 //!
 //! `number` identifies the snapshot. File 0 is its manifest, and files from 1 on are its segments.
+//! A chunk's data follows the header. The term and the reject hint are 0.
 
 use super::{MESSAGE_BYTES, Payload, WireError};
 use bytes::{BufMut, Bytes, BytesMut};

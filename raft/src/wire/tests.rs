@@ -1,5 +1,5 @@
 use super::*;
-use proptest::prelude::*;
+use proptest::{collection::vec, prelude::*};
 
 const INCARNATION: u64 = 0x0123_4567_89ab_cdef;
 
@@ -254,20 +254,21 @@ fn framed(messages: &[u8], count: u32) -> Bytes {
 proptest! {
     #[test]
     fn frames_round_trip(
-        messages in proptest::collection::vec(
-            (any::<u64>(), 0..1_000_000_u64, proptest::collection::vec(0..3000_usize, 0..6), proptest::collection::vec(any::<u8>(), 0..40)),
+        messages in vec(
+            (any::<u64>(), 0..1_000_000_u64, vec(0..3000_usize, 0..6), vec(any::<u8>(), 0..40)),
             0..8,
         )
     ) {
         let all: Vec<Envelope> = messages.iter().map(|(g, i, p, c)| append(*g, *i, p, c)).collect();
         let frame = join(&encode(INCARNATION, &all));
         prop_assert_eq!(frame_len(&frame), Ok(Some(frame.len())));
-        prop_assert_eq!(frame.len(), HEAD_BYTES + all.iter().map(Envelope::frame_bytes).sum::<usize>());
+        let messages_len: usize = all.iter().map(Envelope::frame_bytes).sum();
+        prop_assert_eq!(frame.len(), HEAD_BYTES + messages_len);
         prop_assert_eq!(decode(&frame), Ok(Frame { incarnation: INCARNATION, envelopes: all }));
     }
 
     #[test]
-    fn junk_is_refused(junk in proptest::collection::vec(any::<u8>(), 0..400), count in 0..4_u32, message in 0..36_u8) {
+    fn junk_is_refused(junk in vec(any::<u8>(), 0..400), count in 0..4_u32, message in 0..36_u8) {
         let mut junk = junk;
         if junk.len() > 84 {
             junk[80] = message;

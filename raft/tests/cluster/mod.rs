@@ -12,10 +12,10 @@
 //! - Disk corruption is detected or harmless.
 //! - After healing, all replicas converge and the cluster accepts writes.
 //!
-//! Run one seed with `SEED=123 cargo test -p millpond-raft --test cluster -- --nocapture`, and
-//! select steps with `STEPS=1,4,7`. `SEEDS=5000` runs many, starting at `FIRST` (default 0), on
-//! `JOBS` threads. `TABLE=file` writes the coverage table, and `SHRINK=0` disables shrinking. See
-//! `docs/simulation.md`.
+//! Run one seed with `SEED=123 cargo test -p millpond-raft --test integration cluster:: --
+//! --nocapture`, and select steps with `STEPS=1,4,7`. `SEEDS=5000` runs many, starting at `FIRST`
+//! (default 0), on `JOBS` threads. `TABLE=file` writes the coverage table, and `SHRINK=0` disables
+//! shrinking. See `docs/simulation.md`.
 //!
 //! Modules, in reading order:
 //! - [`schedule`]: faults and their timing

@@ -17,55 +17,58 @@
 //! wakes the leader. A delayed quiesce message whose incarnation differs from its frame's is not
 //! obeyed: the leader may have failed since, and that would not be signalled again.
 
-use super::Driver;
-use crate::replica::Replica;
+use super::Replica;
 use millpond_runtime::Rt;
 use raft::{
     ProgressState, StateRole,
     eraftpb::{Message, MessageType},
 };
 
-impl<R: Rt> Driver<R> {
-    /// Quiesces a group that has been idle for long enough.
-    pub(super) fn quiesce_if_idle(&self, replica: &mut Replica<R>) {
-        if replica.idle_ticks >= self.0.config.quiesce_ticks {
-            self.try_quiesce(replica);
+impl<R: Rt> Replica<R> {
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.quiescent
+    }
+
+    /// Ends quiescence and resets the idle timer.
+    pub(crate) fn wake(&mut self) {
+        (self.quiescent, self.idle_ticks) = (false, 0);
+    }
+
+    /// Ends quiescence on a message from a member. Heartbeats do not reset the idle timer.
+    pub(crate) fn wake_on(&mut self, message: &Message) {
+        // Only members wake the group: a replica unaware of its removal keeps requesting votes.
+        if self.members.nodes.contains_key(&message.from) {
+            match message.get_msg_type() {
+                MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => {
+                    self.quiescent = false;
+                }
+                _ => self.wake(),
+            }
         }
     }
 
-    /// Quiesces a group without pending work and notifies the followers. Returns whether it
-    /// quiesced.
-    pub(super) fn try_quiesce(&self, replica: &mut Replica<R>) -> bool {
-        if !replica.may_quiesce() {
-            return false;
+    /// Quiesces a leader without pending work, and returns the messages for its followers.
+    pub(crate) fn quiesce_leader(&mut self, incarnation: u64) -> Option<Vec<Message>> {
+        if !self.may_quiesce() {
+            return None;
         }
-        replica.quiescent = true;
-        self.count(|c| c.quiesced += 1);
-        let raft = &replica.raw.raft;
+        self.quiescent = true;
+        let raft = &self.raw.raft;
         let others = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id);
-        let beat = |to| {
+        let message_to = |to| {
             let (term, commit) = (raft.term, raft.raft_log.committed);
             let mut message = Message {
                 from: raft.id,
                 to,
                 term,
                 commit,
-                index: self.incarnation(),
+                index: incarnation,
                 ..Message::default()
             };
             message.set_msg_type(MessageType::MsgBeat);
             message
         };
-        let beats = others.map(beat).collect();
-        self.post(replica, beats);
-        true
-    }
-}
-
-impl<R: Rt> Replica<R> {
-    /// Ends quiescence and resets the idle timer.
-    pub(crate) fn wake(&mut self) {
-        (self.quiescent, self.idle_ticks) = (false, 0);
+        Some(others.map(message_to).collect())
     }
 
     /// Returns whether nothing is in flight and the whole log is durable.
@@ -90,9 +93,11 @@ impl<R: Rt> Replica<R> {
             && raft.lead_transferee.is_none()
             && raft.pending_read_count() == 0
             && !raft.has_pending_conf()
-            // A formerly unreachable follower stays in the probe state until the next entry.
             && raft.prs().iter().all(|(id, progress)| {
-                self.members.nodes.contains_key(id) && progress.matched == last && progress.state != ProgressState::Snapshot
+                // A formerly unreachable follower stays in the probe state until the next entry.
+                self.members.nodes.contains_key(id)
+                    && progress.matched == last
+                    && progress.state != ProgressState::Snapshot
             })
     }
 
