@@ -586,10 +586,11 @@ impl Parts {
         Some(chunk)
     }
 
-    /// Whether every partition was read to its end. False if any has no end offset, or if there are
-    /// no partitions.
+    /// Whether every partition was read to its end. False if any has no end offset.
     pub(crate) fn is_finished(&self) -> bool {
-        !self.parts.is_empty() && self.parts.values().all(|p| p.is_done() && p.chunks.is_empty())
+        // A consumer without partitions may be assigned some later.
+        (self.limits.replay || !self.parts.is_empty())
+            && self.parts.values().all(|p| p.is_done() && p.chunks.is_empty())
     }
 
     pub(crate) fn is_finished_part(&self, id: u64) -> bool {

@@ -305,3 +305,16 @@ async fn prefetch_is_bounded() {
     assert!(before <= 10, "{before} fetches of 64 KiB");
     assert_eq!(replay.fold(0, |n, r| n + u32::from(r.is_ok())).await, 3_999);
 }
+
+#[tokio::test]
+async fn replay_of_no_partitions_ends_immediately() {
+    let mock = Mock::start(1).await;
+    fill(&mock, 1, 1).await;
+    let replay = client(&mock).await.replay("t").partitions([]);
+    let read = async {
+        assert!(replay.clone().records().await.expect("begun").next().await.is_none());
+        assert!(replay.clone().batches().await.expect("begun").next().await.is_none());
+        assert!(replay.merged().await.expect("begun").next().await.is_none());
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(10), read).await.expect("ended");
+}
