@@ -236,3 +236,30 @@ impl Session {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Client;
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn handshake_with_a_plaintext_server_gives_no_certificate_advice() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+        let address = listener.local_addr().expect("bound").to_string();
+        tokio::spawn(async move {
+            // A plaintext server closes the connection: a TLS record is not a valid frame.
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await;
+            }
+        });
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("supported")
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
+        let client = Client::builder().bootstrap(&address).tls(Tls(Arc::new(config)));
+        let error = client.connect().await.expect_err("the server does not use TLS");
+        assert!(error.advice().contains("whether the server expects TLS"), "{}", error.advice());
+    }
+}

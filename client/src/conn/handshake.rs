@@ -32,12 +32,7 @@ pub(super) async fn open(endpoint: &str, config: &ConnConfig) -> Result<Opened, 
         None => None,
         Some(tls) => {
             let session = Session::handshake(tls, endpoint, &mut stream).await;
-            Some(session.map_err(|e| {
-                format!(
-                    "TLS handshake failed: {e}; check that the server uses TLS and that a \
-                     trusted CA signed its certificate"
-                )
-            })?)
+            Some(session.map_err(|e| format!("TLS handshake failed: {e}"))?)
         }
     };
     let mut opened = Opened { stream, tls, buf: BytesMut::with_capacity(4096) };
