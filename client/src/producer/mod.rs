@@ -364,9 +364,9 @@ impl Shared {
         // The guard decrements the count even if the wait is cancelled.
         let _guard = WaiterGuard(&self.waiting);
         self.wake.notify_one();
-        if let Ok(permit) =
-            self.capacity.acquire_many(bytes.saturating_sub(reserved.bytes) as u32).await
-        {
+        // Callers that waited while holding part of the buffer could block each other for ever.
+        self.capacity.add_permits(std::mem::take(&mut reserved.bytes));
+        if let Ok(permit) = self.capacity.acquire_many(bytes as u32).await {
             permit.forget();
             reserved.bytes = bytes;
         }

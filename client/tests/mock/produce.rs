@@ -535,3 +535,27 @@ async fn lost_response_from_recreated_topic_has_unknown_effect() {
     assert_eq!(error.effect(), Effect::Unknown, "{error}");
     assert!(error.to_string().contains("deleted and recreated"), "{error}");
 }
+
+#[tokio::test]
+async fn concurrent_sends_do_not_deadlock_on_a_small_buffer() {
+    for senders in [1, 8] {
+        let mock = Mock::start(1).await;
+        mock.topic("t", 1);
+        let builder = client(&mock).await.producer().batch_bytes(64 * 1024).buffer_bytes(1500);
+        let producer = builder.build().await.expect("built");
+        let mut tasks = tokio::task::JoinSet::new();
+        for sender in 0..senders {
+            let producer = producer.clone();
+            tasks.spawn(async move {
+                for len in [1200, 10, 600, 600, 300].into_iter().cycle().skip(sender).take(20) {
+                    let value = vec![0; len];
+                    producer.send(ProducerRecord::to("t").value(&value)).await.expect("queued");
+                }
+            });
+        }
+        let sent = tokio::time::timeout(Duration::from_secs(10), tasks.join_all()).await;
+        assert!(sent.is_ok(), "blocked with {senders} senders");
+        producer.close().await.expect("delivered");
+        assert_eq!(mock.state().topics["t"].partitions[0].end, 20 * senders as u64);
+    }
+}
