@@ -95,7 +95,7 @@ impl ProducerBuilder {
     }
 
     /// Sets the maximum batch size in bytes before compression: 1 KiB to 16 MiB. Default: 256 KiB,
-    /// or the topic's limit if smaller.
+    /// or the topic's limit or the buffer size if smaller.
     ///
     /// A larger record gets its own batch.
     pub fn batch_bytes(mut self, bytes: usize) -> Self {
@@ -151,7 +151,7 @@ impl ProducerBuilder {
             in_flight_max: self.in_flight_max,
             linger: self.linger,
             delivery_timeout: self.delivery_timeout,
-            batch_bytes: self.batch_bytes,
+            batch_bytes: self.batch_bytes.min(self.buffer_bytes),
             compression: self.compression,
             producer_id,
         };

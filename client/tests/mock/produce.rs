@@ -559,3 +559,18 @@ async fn concurrent_sends_do_not_deadlock_on_a_small_buffer() {
         assert_eq!(mock.state().topics["t"].partitions[0].end, 20 * senders as u64);
     }
 }
+
+#[tokio::test]
+async fn batch_size_above_the_buffer_size_does_not_block_sends() {
+    let mock = Mock::start(1).await;
+    mock.topic("t", 1);
+    let builder = client(&mock).await.producer().batch_bytes(2000).buffer_bytes(1500);
+    let producer = builder.build().await.expect("built");
+    let value = vec![0; 1200];
+    for _ in 0..3 {
+        let send = producer.send(ProducerRecord::to("t").value(&value));
+        let sent = tokio::time::timeout(Duration::from_secs(10), send).await;
+        sent.expect("not blocked").expect("queued");
+    }
+    producer.close().await.expect("delivered");
+}
