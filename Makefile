@@ -63,7 +63,7 @@ kafka-compat: setup ## Kafka's clients and tools, all that they are tested by, a
 	$(CARGO) test --locked -j $(JOBS) -p millpond --test bounded kafka
 
 cluster-mutants: setup ## Break replication on purpose, change by change; the simulator must notice: make cluster-mutants [SEEDS=1000] [ONLY="name .."] [REPORT=path]
-	SEEDS=$(or $(SEEDS),1000) ONLY="$(ONLY)" REPORT="$(REPORT)" JOBS=$(JOBS) CARGO="$(CARGO)" ./tools/cluster-mutants
+	SEEDS=$(or $(SEEDS),1000) ONLY="$(ONLY)" REPORT="$(REPORT)" JOBS=$(JOBS) CARGO="$(CARGO)" ./raft/scripts/cluster-mutants
 
 sim: setup ## Crash schedules of the log in the simulator: make sim SEEDS=20000
 	SEEDS=$(or $(SEEDS),2000) $(CARGO) test --locked -p millpond-log --test crash -- --nocapture

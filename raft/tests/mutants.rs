@@ -1,6 +1,6 @@
 //! Checks that the patches in `tests/mutants` still apply; they must be updated with the code they
-//! change. The patches break replication on purpose, and `tools/cluster-mutants` checks that the
-//! simulator detects each.
+//! change. The patches break replication on purpose, and `raft/scripts/cluster-mutants` checks that
+//! the simulator detects each.
 #![expect(clippy::disallowed_methods, reason = "it reads the patches")]
 
 use std::{
