@@ -1,7 +1,7 @@
 //! Final checks: the healed cluster recovers, replicas converge, all acknowledged writes are
 //! present, and groups quiesce.
 
-use crate::cluster::{cluster::Cluster, history::LogDir, load::value_of, schedule::GROUPS};
+use crate::cluster::{harness::Cluster, history::LogDir, load::value_of, schedule::GROUPS};
 use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_log::{ReadLimits, ReplicaState};

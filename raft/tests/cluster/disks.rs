@@ -6,7 +6,7 @@
 //! committed bytes. A node refuses to start on a disk older than its last start.
 
 use crate::cluster::{
-    cluster::Cluster,
+    harness::Cluster,
     history::LogDir,
     node::open_log,
     schedule::{Corruption, Fault, GROUPS},

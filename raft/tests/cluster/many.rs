@@ -1,6 +1,6 @@
 //! Runs one schedule, or many in parallel.
 
-use crate::cluster::{cluster::Cluster, marks, schedule::Schedule};
+use crate::cluster::{harness::Cluster, marks, schedule::Schedule};
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,

@@ -1,6 +1,6 @@
 //! Coverage marks: an event that never occurs across many seeds is not tested.
 
-use crate::cluster::{cluster::Cluster, many::Summary};
+use crate::cluster::{harness::Cluster, many::Summary};
 use std::{collections::BTreeMap, fmt::Write as _};
 
 /// Each mark with the number of seeds within which it must occur: ten times the number that

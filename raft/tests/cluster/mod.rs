@@ -18,21 +18,21 @@
 //! shrinking. See `docs/simulation.md`.
 //!
 //! Modules, in reading order:
-//! - [`schedule`]: faults and their timing
-//! - [`settings`]: node configuration
-//! - [`cluster`]: the nodes and fault injection
-//! - [`disks`]: disk faults
-//! - [`node`]: one incarnation of a node
-//! - [`load`]: producers and readers
-//! - [`history`]: their observations
-//! - [`check`]: final checks
-//! - [`many`]: running schedules
-//! - [`marks`]: coverage
+//! - `schedule`: faults and their timing
+//! - `settings`: node configuration
+//! - `harness`: the nodes and fault injection
+//! - `disks`: disk faults
+//! - `node`: one incarnation of a node
+//! - `load`: producers and readers
+//! - `history`: their observations
+//! - `check`: final checks
+//! - `many`: running schedules
+//! - `marks`: coverage
 //! - [`shrink`](mod@shrink): minimizing a failing schedule
 
 mod check;
-mod cluster;
 mod disks;
+mod harness;
 mod history;
 mod load;
 mod many;
