@@ -20,7 +20,8 @@
 //!
 //! - Tasks: [`reader`], [`writer`], [`timeouts`].
 //! - Protocols, which do not use each other: [`native`], [`kafka`].
-//! - Shared by the protocols: [`login`], [`authorization`], [`fetch`], [`catalog`], [`limits`].
+//! - Shared by the protocols: [`login`], [`authorization`], [`redact`], [`fetch`], [`catalog`],
+//!   [`limits`].
 //! - Connection state: [`receive_buffer`], [`overflow`], [`conn`], [`sasl`], [`fetch_session`],
 //!   [`signal`].
 
@@ -36,6 +37,7 @@ mod native;
 mod overflow;
 mod reader;
 mod receive_buffer;
+mod redact;
 mod sasl;
 mod signal;
 mod timeouts;

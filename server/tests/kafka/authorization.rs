@@ -2,6 +2,7 @@
 //! rules take precedence.
 
 use crate::{
+    bounded::{node::eventually, wire},
     kafka::{client, ids, raw::Raw},
     node::Node,
 };
@@ -23,6 +24,7 @@ use kafka_protocol::{
 };
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_client::{Code, NewTopic, ProducerRecord};
+use millpond_wire::messages::{DescribeGroup, DescribeGroupReply, Kind};
 
 const TOPIC: i16 = 29;
 const GROUP: i16 = 30;
@@ -819,4 +821,37 @@ async fn subscriptions_do_not_reveal_hidden_topics() {
         refusals.push((refused.code(), refused.to_string().replace(name, "NAME")));
     }
     assert_eq!(refusals[0], refusals[1]);
+}
+
+/// The second node forwards the native request to the coordinator.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_descriptions_do_not_reveal_hidden_topics() {
+    let nodes_may_join = acl(4, "kafka-cluster", false, 9, true);
+    let acls = vec![acl(2, "t-seen", false, 3, true), acl(3, "g", false, 3, true), nodes_may_join];
+    let first = node(&["t-seen", "t-hidden"], acls).await;
+    let join = ConsumerGroupHeartbeatRequest::default()
+        .with_group_id(group("g"))
+        .with_member_id(text("m"))
+        .with_rebalance_timeout_ms(10_000)
+        .with_subscribed_topic_regex(Some(text(".*")))
+        .with_topic_partitions(Some(Vec::new()));
+    let mut raw = Raw::connect(&first.address());
+    assert_eq!(raw.call(1, &join).expect("a response").error_code, 0);
+
+    let describe = DescribeGroupsRequest::default().with_groups(vec![group("g")]);
+    let mut descriptions = vec![format!("{:?}", raw.call(5, &describe))];
+    let mut second = Node::new(Some(first.address()), None);
+    second.extra_args = vec!["--authorize".into()];
+    second.serve();
+    for node in [&first, &second] {
+        let request = DescribeGroup { group: "g".into() };
+        let mut native = wire::Client::connect(&node.address());
+        eventually("the node knows the coordinator", || {
+            matches!(native.request(Kind::DescribeGroup, &request), wire::Response::Reply(_))
+        });
+        let (described, _): (DescribeGroupReply, _) = native.get(Kind::DescribeGroup, &request);
+        descriptions.push(format!("{described:?}"));
+    }
+    let is_filtered = |text: &String| text.contains("t-seen") && !text.contains("t-hidden");
+    assert!(descriptions.iter().all(is_filtered), "{descriptions:#?}");
 }

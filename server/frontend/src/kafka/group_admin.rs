@@ -8,6 +8,7 @@ use crate::{
     Frontend,
     conn::Conn,
     limits::{COMMITTED_OFFSET_BYTES, GROUP_BYTES},
+    redact::redact,
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
@@ -83,7 +84,7 @@ pub(super) async fn describe<R: Rt>(
         let operations = req
             .include_authorized_operations
             .then(|| frontend.authorized_operations(conn, ResourceType::Group, &name));
-        let described = match find(frontend, &name).await {
+        let described = match find(frontend, conn, &name).await {
             Err(failure) if failure.code() == Code::UnknownGroup => {
                 let dead = group.with_group_state(text("Dead"));
                 if version >= 6 {
@@ -114,11 +115,15 @@ pub(super) async fn describe<R: Rt>(
     respond(request, &DescribeGroupsResponse::default().with_groups(groups))
 }
 
-async fn find<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str) -> Result<Described, Failure> {
+async fn find<R: Rt>(
+    frontend: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
+    name: &str,
+) -> Result<Described, Failure> {
     let DescribeGroupReply { state, members, .. } =
         match frontend.core.described_group(name.to_owned()).await? {
             Ok(classic) => return Ok(classic),
-            Err(other) => other,
+            Err(other) => redact(frontend, conn, other),
         };
     let state = if state == "empty" {
         "empty"

@@ -13,6 +13,7 @@ use crate::{
     conn::Conn,
     fetch::execute_fetch,
     limits::{COMMITTED_OFFSET_BYTES, DECODE_FACTOR, GROUP_BYTES, REQUEST_BYTES},
+    redact::{NamesTopics, redact},
 };
 use bytes::{Bytes, BytesMut};
 use millpond_metadata::{
@@ -31,9 +32,9 @@ use millpond_runtime::{GroupId, NodeId, Rt};
 use millpond_wire::{
     frame::{Flags, Frame, encode_into},
     messages::{
-        AlterNode, Code, CommitOffsets, Done, Failure, FetchOffsetsReply, GroupHeartbeat, Kind,
-        ListQuotasReply, ListUsersReply, Metadata, Moved, NodeChange, Rebalance, ReplicaInfo,
-        TopicReply, UserCredential, UserInfo,
+        AlterNode, Code, CommitOffsets, DescribeGroupReply, Done, Failure, FetchOffsetsReply,
+        GroupHeartbeat, GroupHeartbeatReply, Kind, ListQuotasReply, ListUsersReply, Metadata,
+        Moved, NodeChange, Rebalance, ReplicaInfo, TopicReply, UserCredential, UserInfo,
     },
 };
 use prost::Message;
@@ -147,33 +148,41 @@ pub(crate) async fn execute<R: Rt>(
 /// Removes what this client may not see from a forwarded response; the peer served it with node
 /// privileges.
 fn filter_forwarded<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+    frontend: &Frontend<R>,
     conn: &Conn<R>,
     kind: Kind,
     frame: Frame,
 ) -> Reply {
-    if kind != Kind::FetchOffsets
-        || !frontend.core.config.security.authorize
-        || frame.flags != Flags::REPLY
-    {
+    fn message<M: Message + Default>(frame: &Frame) -> Result<M, Failure> {
+        frame.message().map_err(|error| {
+            let message = format!("invalid response to a forwarded request: {error}");
+            Failure::new(Code::Internal, message, "retry")
+        })
+    }
+    if !frontend.core.config.security.authorize || frame.flags != Flags::REPLY {
         return Reply::Forwarded(frame);
     }
-    match frame.message::<FetchOffsetsReply>() {
-        Ok(mut found) => {
-            frontend.remove_unauthorized(
-                conn,
-                (Operation::Describe, ResourceType::Topic),
-                &mut found.offsets,
-                |position| &position.topic,
-            );
-            reply(kind, Ok(found))
+    match kind {
+        Kind::FetchOffsets => redacted(frontend, conn, kind, message::<FetchOffsetsReply>(&frame)),
+        Kind::DescribeGroup => {
+            redacted(frontend, conn, kind, message::<DescribeGroupReply>(&frame))
         }
-        Err(error) => Reply::Failure(Failure::new(
-            Code::Internal,
-            format!("invalid response to a forwarded request: {error}"),
-            "retry",
-        )),
+        Kind::GroupHeartbeat => {
+            redacted(frontend, conn, kind, message::<GroupHeartbeatReply>(&frame))
+        }
+        _ => Reply::Forwarded(frame),
     }
+}
+
+/// Builds a response without the topics that the client may not describe. Each kind that uses this
+/// also needs an arm in [`filter_forwarded`].
+fn redacted<R: Rt, M: Message + NamesTopics + 'static>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+    kind: Kind,
+    outcome: Result<M, Failure>,
+) -> Reply {
+    reply(kind, outcome.map(|message| redact(frontend, conn, message)))
 }
 
 /// Runs [`Frontend::check_share`] and maps its error for the native protocol.
@@ -275,7 +284,12 @@ async fn execute_locally<R: Rt>(
                 return Err(permissions::hidden(&hidden));
             }
             check_share(frontend, conn, &heartbeat.group).await?;
-            reply(kind, core.heartbeat(conn.peer.ip().to_string(), heartbeat).await)
+            redacted(
+                frontend,
+                conn,
+                kind,
+                core.heartbeat(conn.peer.ip().to_string(), heartbeat).await,
+            )
         }
         Kind::CommitOffsets => {
             let commit: CommitOffsets = decode(kind, meta)?;
@@ -283,16 +297,7 @@ async fn execute_locally<R: Rt>(
             reply(kind, core.commit_offsets(commit).await)
         }
         Kind::FetchOffsets => {
-            let mut found = core.fetch_offsets(decode(kind, meta)?).await;
-            if let Ok(found) = &mut found {
-                frontend.remove_unauthorized(
-                    conn,
-                    (Operation::Describe, ResourceType::Topic),
-                    &mut found.offsets,
-                    |position| &position.topic,
-                );
-            }
-            reply(kind, found)
+            redacted(frontend, conn, kind, core.fetch_offsets(decode(kind, meta)?).await)
         }
         Kind::ListGroups => {
             let mut listed = core.list_groups(conn.from_node.get() == 0).await;
@@ -308,7 +313,9 @@ async fn execute_locally<R: Rt>(
             }
             reply(kind, listed)
         }
-        Kind::DescribeGroup => reply(kind, core.describe_group(decode(kind, meta)?).await),
+        Kind::DescribeGroup => {
+            redacted(frontend, conn, kind, core.describe_group(decode(kind, meta)?).await)
+        }
         Kind::DeleteGroup => reply(kind, core.delete_group(decode(kind, meta)?).await),
         Kind::Unknown | Kind::Hello | Kind::Login | Kind::Produce | Kind::Ping => {
             return Err(Failure::new(
