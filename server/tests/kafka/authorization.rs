@@ -724,6 +724,7 @@ async fn no_acl_lets_a_client_read_the_catalog() {
             Ok(mut records) => records.next().await.and_then(Result::err),
             Err(error) => Some(error),
         };
+        assert!(!format!("{refused:?}").contains("ACL"), "no ACL can help: {refused:?}");
         assert_eq!(
             refused.and_then(|error| error.code()),
             Some(Code::Forbidden),

@@ -28,6 +28,13 @@ pub(super) fn check_fetch<R: Rt>(conn: &Conn<R>, request: &Fetch) -> Result<(), 
 }
 
 fn forbidden(operation: Operation, resource: ResourceType, name: &str) -> Failure {
+    if (operation, resource, name) == (Operation::Read, ResourceType::Topic, META) {
+        return Failure::new(
+            Code::Forbidden,
+            format!("clients cannot read `{META}`, because it holds the users' credentials"),
+            "use `millpond topic describe`, `millpond user list` or `millpond cluster status`",
+        );
+    }
     let name: String = name.chars().take(250).collect();
     let message = format!(
         "this client is not authorized for `{}` on {} `{name}`",
