@@ -75,6 +75,8 @@ impl OverflowPool {
         }
         let guard = WaitGuard { pool: Rc::clone(self), wake: Rc::default() };
         self.waiting.borrow_mut().push(Waiter { began, bytes, wake: Rc::clone(&guard.wake) });
+        // This frame may be the newest and fit, while older and larger ones wait.
+        self.wake_next();
         while {
             guard.wake.wait().await;
             bytes > self.free.get()
@@ -145,6 +147,15 @@ mod tests {
         assert_eq!(pool.free.get(), 0);
         drop((permit, also));
         assert_eq!(pool.used(), 0);
+    }
+
+    #[test]
+    fn newest_frame_that_fits_does_not_wait_behind_a_larger_one() {
+        let pool = Rc::new(OverflowPool::new(10));
+        let _stalled = taken(poll(pin!(pool.take(0, 6))));
+        let mut large = pin!(pool.take(1, 7));
+        assert!(poll(large.as_mut()).is_pending());
+        drop(taken(poll(pin!(pool.take(2, 4)))));
     }
 
     #[test]
