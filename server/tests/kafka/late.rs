@@ -4,6 +4,7 @@
 //! analysis of Bufstream 0.1.0). A fetch reports each aborted transaction once.
 
 use crate::{
+    bounded::wire,
     kafka::{client, raw::Raw},
     node::Node,
 };
@@ -398,4 +399,23 @@ async fn producer_of_another_transactional_id_is_refused() {
         assert_eq!(other.produce(1).0, INVALID_PRODUCER_ID_MAPPING);
         assert_eq!((owner.produce(1), owner.end(true)), ((NONE, 1), NONE));
     });
+}
+
+/// The native protocol has no transactional id by which to check the owner of a producer id.
+#[test]
+fn native_protocol_refuses_transactional_batches() {
+    let node = Node::start();
+    let mut native = wire::Client::connect(&node.address());
+    native.create("t", 1);
+    let mut owner = Tx::begin(&node.address(), "owner", "t");
+    assert_eq!((owner.add(), owner.produce(0)), (NONE, (NONE, 0)));
+
+    let mut forged = Builder::new(Compression::None, 100);
+    forged.set_transactional();
+    forged.append(1_700_000_000_000, None, Some(b"forged"), millpond_batch::builder::NO_HEADERS);
+    let producer = Producer { id: owner.producer, epoch: owner.epoch, base_sequence: 1 };
+    let reply = native.produce("t", 0, &[forged.build(Some(producer)).expect("built")]);
+    let failure = reply.results[0].failure.as_ref().expect("the batch is refused");
+    assert_eq!(failure.code(), millpond_client::Code::BadBatch);
+    assert_eq!((owner.produce(1), owner.end(true)), ((NONE, 1), NONE));
 }

@@ -16,7 +16,7 @@
 //! - [`leaders`]: leader hints
 //! - [`produce`], [`fetch`], [`metadata`]: the data path
 //! - [`groups`], [`consumer_groups`], [`committed_offsets`], [`group_admin`]: consumer groups
-//! - [`transactions`]: transactions
+//! - [`transactions`], [`verify`]: transactions
 //! - [`offsets`], [`epochs`]: offset lookups
 //! - [`topics`], [`partitions`], [`settings`], [`node_settings`], [`replicas`], [`quotas`],
 //!   [`users`], [`acls`], [`telemetry`]: administration
@@ -55,6 +55,7 @@ mod topic_ref;
 mod topics;
 mod transactions;
 mod users;
+mod verify;
 
 use crate::{
     Frontend,

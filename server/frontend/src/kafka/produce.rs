@@ -1,7 +1,13 @@
 //! Produce: batches are appended on arrival and acknowledged once durable. Each batch is copied
 //! once, out of its frame.
 
-use super::{Closed, codes, leaders::Leaders, topic_ref::TopicRef, transactions};
+use super::{
+    Closed, codes,
+    leaders::Leaders,
+    topic_ref::TopicRef,
+    transactions,
+    verify::{self, Verdict},
+};
 use crate::{
     Frontend,
     conn::{Conn, OUTCOME_BYTES, Outcomes, PendingResponse, ProduceContext},
@@ -158,17 +164,18 @@ pub(super) async fn handle<R: Rt>(
         refused,
         rejected: BTreeMap::new(),
     };
-    let mut joined = if refused.is_some() {
-        Vec::new()
-    } else {
-        transactions::verify_produce(frontend, conn, &req, &topics, version, &denied).await
+    let mut verdicts = match &req.transactional_id {
+        Some(id) if refused.is_none() => {
+            verify::batches(frontend, conn, id, &topics, version, &denied).await
+        }
+        _ => Vec::new(),
     }
     .into_iter();
     let mut outcomes = Vec::with_capacity(batches);
     for (topic, partitions) in topics {
         let refusal = topic.refusal(&denied);
         for partition in partitions.iter().filter(|_| context.refused.is_none()) {
-            let joined = joined.next().transpose();
+            let verdict = verdicts.next().unwrap_or(Verdict::NotTransactional);
             // The topic may have been recreated while earlier batches waited.
             let refusal = refusal
                 .or_else(|| (!topic.is_current(frontend)).then_some(codes::UNKNOWN_TOPIC_ID));
@@ -176,9 +183,14 @@ pub(super) async fn handle<R: Rt>(
                 is_too_new(partition.records.as_ref(), version)
                     .then_some(codes::UNSUPPORTED_COMPRESSION_TYPE)
             });
-            let ended = match refusal.map_or(joined, Err) {
-                Ok(ended) => ended,
-                Err(code) => {
+            let ended = match refusal.map_or(verdict, Verdict::Rejected) {
+                Verdict::NotTransactional => None,
+                Verdict::Verified { ended } => Some(ended),
+                Verdict::Failed(failure) => {
+                    outcomes.push(Outcome::Done(Err(failure)));
+                    continue;
+                }
+                Verdict::Rejected(code) => {
                     context.rejected.insert(outcomes.len(), code);
                     outcomes.push(Outcome::Done(Err(Failure::new(
                         Code::BadBatch,

@@ -7,12 +7,8 @@
 //! every EndTxn bumps the epoch. In version 1 the client adds them beforehand. That is verified on
 //! the first batch, so that a late write cannot join the next transaction.
 
-use super::{codes, committed_offsets, decoded, groups, respond, text, topic_ref::TopicRef};
-use crate::{
-    Frontend,
-    conn::{Conn, TransactionalProducer},
-    limits::COMMITTED_OFFSET_BYTES,
-};
+use super::{codes, committed_offsets, decoded, groups, respond, text};
+use crate::{Frontend, conn::Conn, limits::COMMITTED_OFFSET_BYTES};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
@@ -33,14 +29,12 @@ use kafka_protocol::messages::{
         WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
     },
 };
-use millpond_batch::Header;
 use millpond_coordinator::{
     METADATA_PER_COMMIT_BYTES_MAX, OFFSETS_PER_COMMIT_MAX, Part, pattern, transactions::State,
 };
 use millpond_kafka::{
-    Request, Table, WireError,
+    Request, WireError,
     api_versions::{ApiVersionsResponse, Feature},
-    produce::{ProducePartition, ProduceRequest},
 };
 use millpond_log::ProducerView;
 use millpond_metadata::security::acl::{Operation, ResourceType};
@@ -49,21 +43,14 @@ use millpond_wire::messages::{
     InitProducer, JoinTransaction, JoinTransactionReply, Kind, TopicPartitions,
     TransactionRefusal as Refusal,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    rc::Rc,
-};
+use std::{collections::BTreeSet, rc::Rc};
 
 /// First API versions that use transaction protocol version 2.
-const PRODUCE_JOINS_SINCE: i16 = 12;
 const COMMIT_JOINS_SINCE: i16 = 5;
 const END_BEGINS_EPOCH_SINCE: i16 = 5;
 /// First API versions that support `PRODUCER_FENCED` (KIP-588).
 const INIT_KNOWS_FENCED_SINCE: i16 = 4;
 const KNOWS_FENCED_SINCE: i16 = 2;
-/// First Produce version that supports `TRANSACTION_ABORTABLE` (KIP-890).
-const PRODUCE_KNOWS_ABORTABLE_SINCE: i16 = 11;
-const TRANSACTION_ABORTABLE: i16 = 120;
 /// Maximum hanging transactions aborted per request; each needs a query to all coordinators.
 const HANGING_PER_REQUEST_MAX: usize = 100;
 
@@ -166,7 +153,7 @@ pub(super) fn may_write<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, id: &str)
 }
 
 /// Builds a join request with the producer's identity and no participants.
-fn join(id: &str, producer_id: ProducerId, epoch: i16, add: bool) -> JoinTransaction {
+pub(super) fn join(id: &str, producer_id: ProducerId, epoch: i16, add: bool) -> JoinTransaction {
     JoinTransaction {
         transactional_id: id.to_owned(),
         // A negative id maps to one that no producer has.
@@ -387,97 +374,6 @@ pub(super) async fn commit_offsets<R: Rt>(
             .with_partitions(partitions.collect())
     });
     respond(request, &TxnOffsetCommitResponse::default().with_topics(topics.collect()))
-}
-
-/// Verifies that the batches of a produce request belong to an open transaction.
-///
-/// Returns, for each batch in order, the number of the producer's last transaction that had ended
-/// in the partition before the check, or an error code. Empty for a request without a transactional
-/// id.
-pub(super) async fn verify_produce<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
-    req: &ProduceRequest,
-    topics: &[(TopicRef, Table<ProducePartition>)],
-    version: i16,
-    denied: &BTreeSet<String>,
-) -> Vec<Result<i32, i16>> {
-    let Some(id) = &req.transactional_id else { return Vec::new() };
-    let (mut parts, mut batch_producer) = (Vec::new(), Vec::new());
-    for (topic, partitions) in topics {
-        for partition in partitions.iter() {
-            parts.push((topic.name(), u32::try_from(partition.index).unwrap_or(u32::MAX)));
-            let header = partition.records.as_ref().and_then(|records| Header::parse(records).ok());
-            batch_producer.push(
-                header
-                    .filter(Header::is_transactional)
-                    .map(|header| (header.producer_id, header.producer_epoch)),
-            );
-        }
-    }
-    let id_and_epoch = batch_producer.iter().find_map(|batch_producer| *batch_producer);
-    // Non-transactional batches need no verification.
-    let Some((producer_id, epoch)) = id_and_epoch else { return vec![Ok(0); parts.len()] };
-    let known =
-        frontend.core.producer_in(&parts, u64::try_from(producer_id).unwrap_or(u64::MAX)).await;
-    let producer =
-        TransactionalProducer { transactional_id: id.to_string().into(), producer_id, epoch };
-    // An open transaction may be that of another client, whose producer id this one has guessed.
-    let is_confirmed = conn.transactional.borrow().as_ref() == Some(&producer);
-    let is_open = |view: &Option<ProducerView>| {
-        is_confirmed && view.is_some_and(|view| view.open.is_some() && view.epoch == epoch)
-    };
-    let mut by_topic: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
-    for ((topic, partition), view) in parts.iter().zip(&known) {
-        // Partitions that are not led here fail later, in the append.
-        if view.as_ref().is_ok_and(|view| !is_open(view)) && !denied.contains(*topic) {
-            by_topic.entry(topic).or_default().insert(*partition);
-        }
-    }
-    let mut code = codes::NONE;
-    if !by_topic.is_empty() {
-        let one = |(topic, partitions): (&str, BTreeSet<u32>)| TopicPartitions {
-            topic: topic.to_owned(),
-            partitions: partitions.into_iter().collect(),
-        };
-        let add = version >= PRODUCE_JOINS_SINCE;
-        let join = join(id, ProducerId(producer_id), epoch, add);
-        let joined = frontend
-            .core
-            .join_transaction(&JoinTransaction {
-                partitions: by_topic.into_iter().map(one).collect(),
-                ..join
-            })
-            .await;
-        code = match joined.map(|reply| Refusal::try_from(reply.refusal)) {
-            // Clients of all versions retry this code.
-            Ok(Ok(Refusal::Concurrent | Refusal::Full | Refusal::Unknown)) | Err(_) => {
-                codes::NOT_ENOUGH_REPLICAS
-            }
-            Ok(Ok(Refusal::State)) if version >= PRODUCE_KNOWS_ABORTABLE_SINCE => {
-                TRANSACTION_ABORTABLE
-            }
-            Ok(Ok(Refusal::State)) => codes::INVALID_TXN_STATE,
-            Ok(refusal) => codes::of_refusal(refusal.unwrap_or(Refusal::Invalid), false),
-        };
-        if code == codes::NONE {
-            conn.transactional.replace(Some(producer));
-        }
-    }
-    let one = |(view, batch_producer): (Result<Option<ProducerView>, _>, Option<(i64, i16)>)| {
-        match view {
-            // A transaction has one producer, and only that one was verified.
-            _ if batch_producer.is_some() && batch_producer != id_and_epoch => {
-                Err(codes::INVALID_TXN_STATE)
-            }
-            Ok(view) if is_open(&view) || code == codes::NONE => {
-                Ok(view.map_or(0, |view: ProducerView| view.ended))
-            }
-            Ok(_) => Err(code),
-            Err(_) => Ok(0),
-        }
-    };
-    known.into_iter().zip(batch_producer).map(one).collect()
 }
 
 /// Handles DescribeProducers for partitions that this node leads.
