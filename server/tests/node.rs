@@ -71,6 +71,11 @@ impl Node {
         format!("{}:{}", self.ip, self.port)
     }
 
+    /// Returns the address of one core.
+    pub(crate) fn core_address(&self, core: u16) -> String {
+        format!("{}:{}", self.ip, self.port + 1 + core)
+    }
+
     /// Returns the data directory.
     pub(crate) fn data(&self) -> PathBuf {
         self.data.path().join("data")

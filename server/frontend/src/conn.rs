@@ -129,6 +129,14 @@ pub(crate) enum PendingResponse<R: Rt> {
         /// Memory permit, if the request has many batches.
         permit: Option<MemoryPermit>,
     },
+    /// Kafka batches with `acks=0` on their way to another core. Nothing is sent for them, but a
+    /// failure closes the connection.
+    Unacknowledged {
+        /// One per batch.
+        outcomes: Vec<Outcome<R>>,
+        /// Memory permit, if the request has many batches.
+        permit: Option<MemoryPermit>,
+    },
     /// A request that has not executed yet.
     Deferred {
         /// The request.
@@ -157,7 +165,8 @@ impl<R: Rt> PendingResponse<R> {
             Self::Ready { frame, .. } => frame.len(),
             Self::Produced { outcomes, permit: None, .. } => outcomes.len() * OUTCOME_BYTES,
             Self::Deferred { request, permit: None, .. } => request.bytes(),
-            Self::Produced { .. } | Self::Deferred { .. } => 0,
+            Self::Unacknowledged { outcomes, permit: None } => outcomes.len() * OUTCOME_BYTES,
+            Self::Produced { .. } | Self::Unacknowledged { .. } | Self::Deferred { .. } => 0,
         };
         RESPONSE_OVERHEAD_BYTES + more
     }

@@ -15,7 +15,7 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use millpond_kafka::versions;
-use millpond_node::{budget::MemoryPermit, metrics::RequestKind};
+use millpond_node::{budget::MemoryPermit, metrics::RequestKind, produce::Outcome};
 use millpond_runtime::{ConnWrite, IoError, Nanos, Rt, SchedulingClass};
 use millpond_wire::{
     frame::{Flags, encode_as_is, encode_into},
@@ -177,9 +177,33 @@ async fn write<R: Rt>(
             Some(PendingResponse::Deferred { request: deferred, began, permit }) => {
                 execute_deferred(frontend, conn, (deferred, permit), began, out).await?
             }
+            Some(PendingResponse::Unacknowledged { outcomes, permit }) => {
+                check_unacknowledged(conn, outcomes).await?;
+                drop(permit);
+                // The outbox is empty, so this releases only this entry.
+                conn.sent();
+            }
             Some(ready @ PendingResponse::Ready { .. }) => put_ready(frontend, ready, out),
         }
     }
+}
+
+/// Waits for batches with `acks=0`, and ends the connection if one has failed.
+async fn check_unacknowledged<R: Rt>(
+    conn: &Conn<R>,
+    outcomes: Vec<Outcome<R>>,
+) -> Result<(), Ended> {
+    for mut outcome in outcomes {
+        unless_killed(conn, outcome.wait()).await?;
+        if let Outcome::Done(Err(failure)) = outcome {
+            tracing::info!(
+                peer = %conn.peer, client = &*conn.client(), error = failure.message,
+                "closing connection: a batch with acks=0 was rejected"
+            );
+            return Err(Ended::Killed);
+        }
+    }
+    Ok(())
 }
 
 /// Executes a deferred request and adds its response to the outbox.
@@ -242,7 +266,7 @@ fn next_ready<R: Rt>(conn: &Conn<R>) -> Option<PendingResponse<R>> {
     let ready = match conn.responses.borrow().front()? {
         PendingResponse::Ready { .. } => true,
         PendingResponse::Produced { outcomes, .. } => outcomes.is_ready(),
-        PendingResponse::Deferred { .. } => false,
+        PendingResponse::Deferred { .. } | PendingResponse::Unacknowledged { .. } => false,
     };
     if ready { conn.pop() } else { None }
 }
@@ -283,8 +307,8 @@ fn put_ready<R: Rt>(frontend: &Frontend<R>, response: PendingResponse<R>, out: &
             out.memory.extend(permit);
             out.completed.push((kind, began));
         }
-        PendingResponse::Deferred { .. } => {
-            unreachable!("a deferred request is executed before its response is encoded")
+        PendingResponse::Deferred { .. } | PendingResponse::Unacknowledged { .. } => {
+            unreachable!("only entries with a complete response are encoded")
         }
     }
 }

@@ -18,6 +18,7 @@ mod raw;
 mod records;
 mod secure;
 mod sessions;
+mod unacknowledged;
 
 use crate::node::Node;
 use churn::GroupProtocol;

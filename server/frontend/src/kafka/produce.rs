@@ -22,7 +22,7 @@ use millpond_kafka::{
 use millpond_metadata::{
     catalog::names::NAME_BYTES_MAX, quota::Direction, security::acl::Operation,
 };
-use millpond_node::produce::Outcome;
+use millpond_node::{budget::MemoryPermit, produce::Outcome};
 use millpond_runtime::{Nanos, Rt};
 use millpond_wire::messages::{Code, Failure, ProduceResult};
 use std::{collections::BTreeMap, rc::Rc};
@@ -216,11 +216,7 @@ pub(super) async fn handle<R: Rt>(
         context.topics.push((topic.detached(), partitions.iter().map(|p| p.index).collect()));
     }
     if req.acks == 0 {
-        let failed = outcomes.iter().find_map(|outcome| match outcome {
-            Outcome::Done(Err(failure)) => Some(failure.message.clone()),
-            _ => None,
-        });
-        return failed.map_or(Ok(()), |why| Err(Closed::Unacknowledged(why)));
+        return finish_unacknowledged(conn, refused, outcomes, permit);
     }
     let outcomes = if outcomes.len() == 1 {
         outcomes.pop().map_or(Outcomes::Many(Vec::new()), Outcomes::One)
@@ -238,12 +234,34 @@ pub(super) async fn handle<R: Rt>(
     Ok(())
 }
 
+/// Completes a request with `acks=0`, which can report a failure only by closing the connection.
+fn finish_unacknowledged<R: Rt>(
+    conn: &Conn<R>,
+    refused: Option<i16>,
+    outcomes: Vec<Outcome<R>>,
+    permit: Option<MemoryPermit>,
+) -> Result<(), Closed> {
+    if let Some(code) = refused {
+        return Err(Closed::Unacknowledged(reason(code).to_owned()));
+    }
+    for outcome in &outcomes {
+        if let Outcome::Done(Err(failure)) = outcome {
+            return Err(Closed::Unacknowledged(failure.message.clone()));
+        }
+    }
+    if !outcomes.iter().all(Outcome::is_ready) {
+        conn.push(PendingResponse::Unacknowledged { outcomes, permit });
+    }
+    Ok(())
+}
+
 /// Returns the error message for a batch that was rejected before validation.
 fn reason(code: i16) -> &'static str {
     match code {
         codes::INVALID_PRODUCER_EPOCH => {
             "a newer producer with the same transactional id has fenced this one"
         }
+        codes::INVALID_REQUIRED_ACKS => "transactions require acks=all",
         codes::TOPIC_AUTHORIZATION_FAILED => "the client may not write to the topic",
         codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED => {
             "the client may not use the transactional id"
