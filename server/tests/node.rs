@@ -25,6 +25,8 @@ pub(crate) struct Node {
     replace: Option<u64>,
     /// Extra arguments for `serve`.
     pub(crate) extra_args: Vec<String>,
+    /// Soft and hard limit of open files; inherited if `None`.
+    pub(crate) open_files_max: Option<usize>,
 }
 
 impl Drop for Node {
@@ -64,6 +66,7 @@ impl Node {
             rack: String::new(),
             replace,
             extra_args: Vec::new(),
+            open_files_max: None,
         }
     }
 
@@ -97,6 +100,14 @@ impl Node {
         assert!(line.contains("listen"), "server failed to start: {line}\n{log}");
     }
 
+    fn program(&self) -> Command {
+        let program = env!("CARGO_BIN_EXE_millpond");
+        let Some(max) = self.open_files_max else { return Command::new(program) };
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!(r#"ulimit -n {max} && exec "$0" "$@""#), program]);
+        shell
+    }
+
     /// Starts the process without waiting. The returned channel receives its ready line.
     pub(crate) fn launch(&mut self) -> mpsc::Receiver<String> {
         let log = std::fs::File::options()
@@ -104,7 +115,8 @@ impl Node {
             .append(true)
             .open(self.log())
             .expect("a log file");
-        let mut child = Command::new(env!("CARGO_BIN_EXE_millpond"))
+        let mut child = self
+            .program()
             .args(["serve", "--http", "off", "--no-pin", "--memory", "256MiB", "--json"])
             .args(["--cores", &CORES.to_string(), "--listen", &self.address()])
             .arg("--data")

@@ -19,6 +19,7 @@ mod honest;
 mod idle;
 mod kafka;
 pub(crate) mod node;
+mod open_files;
 mod slow;
 mod waits;
 pub(crate) mod wire;

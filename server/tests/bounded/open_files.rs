@@ -1,0 +1,48 @@
+//! Idle connections neither lock out clients nor take the file descriptors that storage needs.
+
+use crate::{
+    bounded::{
+        node::eventually,
+        wire::{Client, Response, batch, hello},
+    },
+    node::Node,
+};
+use std::{fs, path::Path};
+
+const OPEN_FILES_MAX: usize = 600;
+
+fn count_segments(path: &Path) -> usize {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| count_segments(&entry.path())).sum(),
+        Err(_) => usize::from(path.extension().is_some_and(|extension| extension == "seg")),
+    }
+}
+
+#[test]
+fn more_idle_connections_than_open_files_do_not_stop_a_producer() {
+    millpond_runtime::sys::raise_open_files().expect("this many connections");
+    let mut node = Node::new(None, None);
+    node.open_files_max = Some(OPEN_FILES_MAX);
+    node.serve();
+    let segments = count_segments(&node.data());
+    let _idle: Vec<_> =
+        (0..2 * OPEN_FILES_MAX).map(|_| Client::connect_raw(&node.address())).collect();
+
+    // A connection is refused, with the advice to retry, while many evicted ones are closing.
+    let mut client = Client::connect_raw(&node.address());
+    eventually("a client is admitted", || {
+        client = Client::connect_raw(&node.address());
+        client.write(&hello());
+        matches!(client.read_response(), Response::Reply(_))
+    });
+    let log = || fs::read_to_string(node.log()).expect("a log");
+    assert!(!log().contains("handshake timed out"), "admitted only after the idle ones expired");
+
+    client.create("t", 1);
+    let batches = [batch(&vec![7; 500_000])];
+    eventually("a segment is written", || {
+        assert_eq!(client.produce("t", 0, &batches).results[0].failure, None);
+        count_segments(&node.data()) > segments
+    });
+    assert!(!log().contains("could not be accepted"), "{}", log());
+}
