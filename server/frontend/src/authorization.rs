@@ -1,7 +1,8 @@
 //! ACL checks (`--authorize`), which every handler makes before it acts or reveals anything.
 //!
-//! Kafka handlers make their own checks; `native::permissions` covers native requests. Requests between nodes
-//! are not checked, because a node authorizes a client's request before forwarding it.
+//! Kafka handlers make their own checks; `native::permissions` covers native requests. Requests
+//! between nodes are not checked, because a node authorizes a client's request before forwarding
+//! it.
 
 use crate::{Frontend, conn::Conn};
 use millpond_coordinator::classic::Refused;

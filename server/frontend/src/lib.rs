@@ -165,7 +165,10 @@ impl<R: Rt> Frontend<R> {
                 None => return,
                 Some(Ok(conn)) => self.add_connection(conn),
                 Some(Err(error)) => {
-                    tracing::warn!(core = self.core.id().0, %error, "a connection could not be accepted");
+                    tracing::warn!(
+                        core = self.core.id().0, %error,
+                        "a connection could not be accepted"
+                    );
                     self.core.rt.sleep(ACCEPT_RETRY).await;
                 }
             }
@@ -256,13 +259,18 @@ impl<R: Rt> Frontend<R> {
                     return Some(socket);
                 }
                 self.core.counters.borrow_mut().logins_refused += 1;
-                tracing::info!(peer = %conn.peer, name = &*name, "closing connection: no principal rule matches the name in its \
-                         certificate");
+                tracing::info!(
+                    peer = %conn.peer, name = &*name,
+                    "closing connection: no principal rule matches the name in its certificate"
+                );
                 None
             }
             Err(error) => {
                 self.core.counters.borrow_mut().connections_refused += 1;
-                tracing::info!(peer = %conn.peer, %error, "closing connection: TLS handshake failed");
+                tracing::info!(
+                    peer = %conn.peer, %error,
+                    "closing connection: TLS handshake failed"
+                );
                 None
             }
         }

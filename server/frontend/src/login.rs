@@ -71,7 +71,10 @@ pub(crate) async fn advance<R: Rt>(
         }
         Err(refused) => {
             frontend.core.counters.borrow_mut().logins_refused += 1;
-            tracing::info!(peer = %conn.peer, client = &*conn.client(), %refused, "client authentication failed");
+            tracing::info!(
+                peer = %conn.peer, client = &*conn.client(), %refused,
+                "client authentication failed"
+            );
             Err(refused.into())
         }
     }

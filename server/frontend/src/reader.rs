@@ -172,7 +172,10 @@ async fn dispatch_frames<R: Rt>(
             if may_be_node(frontend, conn) {
                 return Err(End::Peer(receive.buf.split()));
             }
-            tracing::warn!(peer = %conn.peer, "closing connection: Raft link without a node certificate");
+            tracing::warn!(
+                peer = %conn.peer,
+                "closing connection: Raft link without a node certificate"
+            );
             return Err(End::Ended);
         }
         if receive.protocol.is_none() {
@@ -200,7 +203,10 @@ async fn dispatch_frames<R: Rt>(
                     return Ok(());
                 }
                 Err(error) => {
-                    tracing::info!(peer = %conn.peer, client = &*conn.client(), %error, "closing connection: invalid Kafka request");
+                    tracing::info!(
+                        peer = %conn.peer, client = &*conn.client(), %error,
+                        "closing connection: invalid Kafka request"
+                    );
                     return Err(End::Ended);
                 }
             }
@@ -224,7 +230,10 @@ async fn dispatch_frames<R: Rt>(
                 }
             }
             Err(error) => {
-                tracing::info!(peer = %conn.peer, client = &*conn.client(), %error, "closing connection: invalid native protocol frame");
+                tracing::info!(
+                    peer = %conn.peer, client = &*conn.client(), %error,
+                    "closing connection: invalid native protocol frame"
+                );
                 return Err(End::Refused(Box::new((Kind::Unknown, refusal(&receive.buf, &error)))));
             }
         }

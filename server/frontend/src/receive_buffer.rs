@@ -2,9 +2,9 @@
 //! budget.
 //!
 //! The first [`FREE_BYTES`] are covered by
-//! [`CONNECTION_BYTES`](millpond_node::config::CONNECTION_BYTES). All further capacity is charged to
-//! the core's receive budget. A frame's declared length allocates nothing: the buffer grows to at
-//! most twice what has arrived, and no more than the frame needs.
+//! [`CONNECTION_BYTES`](millpond_node::config::CONNECTION_BYTES). All further capacity is charged
+//! to the core's receive budget. A frame's declared length allocates nothing: the buffer grows to
+//! at most twice what has arrived, and no more than the frame needs.
 //!
 //! The budget has two halves. One is a FIFO pool. The other is an overflow reserve that serves
 //! waiting frames newest first. It grants memory for a whole frame at once and fits any allowed

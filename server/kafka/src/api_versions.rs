@@ -5,7 +5,8 @@
 //!   request, 0 to 2:  nothing
 //!   request, from 3:  | client software name | client software version | tags |
 //!
-//!   response:         | error i16 | array of | key i16 | min i16 | max i16 | tags from 3 | | throttle ms i32 from 1 | tags from 3 |
+//!   response:         | error i16 | array of | key i16 | min i16 | max i16 | tags from 3 | |
+//!                     | throttle ms i32 from 1 | tags from 3 |
 //!   its tags:         0 supported features, array of | name | min i16 | max i16 | tags |
 //!                     1 epoch of the finalized features i64, -1 if unknown
 //!                     2 finalized features, array of | name | max i16 | min i16 | tags |

@@ -1,19 +1,26 @@
 //! Fetch, 4 to 18: reads record batches.
 //!
 //! ```text
-//!   request:    | replica i32 to 14 | max wait ms i32 | min bytes i32 | max bytes i32 | isolation i8 | session i32 from 7 | its epoch i32 from 7 |
+//!   request:    | replica i32 to 14 | max wait ms i32 | min bytes i32 | max bytes i32 |
+//!               | isolation i8 | session i32 from 7 | its epoch i32 from 7 |
 //!               | topics | forgotten from 7 | rack from 11 |
-//!               | tags from 12: 0 cluster id, nullable, 1 | replica i32 | its epoch i64 | tags | from 15 |
+//!               | tags from 12: 0 cluster id, nullable, 1 | replica i32 | its epoch i64 | tags |
+//!               | from 15 |
 //!   topic:      | name to 12, id from 13 | partitions | tags from 12 |
-//!   partition:  | index i32 | leader epoch i32 from 9 | offset i64 | last fetched epoch i32 from 12 | log start i64 from 5 | max bytes i32 |
+//!   partition:  | index i32 | leader epoch i32 from 9 | offset i64 |
+//!               | last fetched epoch i32 from 12 | log start i64 from 5 | max bytes i32 |
 //!               | tags from 12 |
 //!   forgotten:  | name to 12, id from 13 | array of i32 | tags from 12 |
 //!
-//!   response:   | throttle ms i32 | error i16 from 7 | session i32 from 7 | topics | tags from 12: 0 node endpoints, from 16 |
+//!   response:   | throttle ms i32 | error i16 from 7 | session i32 from 7 | topics |
+//!               | tags from 12: 0 node endpoints, from 16 |
 //!   topic:      | name to 12, id from 13 | partitions | tags from 12 |
-//!   partition:  | index i32 | error i16 | high watermark i64 | last stable offset i64 | log start i64 from 5 |
-//!               | aborted, array or null of | producer i64 | first offset i64 | tags from 12 | | replica to read from i32 from 11 | records |
-//!               | tags from 12: 0 | diverging epoch i32 | its end i64 | tags |, 1 | leader i32 | its epoch i32 | tags | |
+//!   partition:  | index i32 | error i16 | high watermark i64 | last stable offset i64 |
+//!               | log start i64 from 5 |
+//!               | aborted, array or null of | producer i64 | first offset i64 | tags from 12 | |
+//!               | replica to read from i32 from 11 | records |
+//!               | tags from 12: 0 | diverging epoch i32 | its end i64 | tags |, 1 | leader i32 |
+//!               | its epoch i32 | tags | |
 //! ```
 //!
 //! Flexible from version 12. The tagged partition fields of versions 17 and 18 are sent only by

@@ -1,8 +1,9 @@
 //! Request and response headers. All integers are big-endian.
 //!
 //! ```text
-//!   request:  | key i16 | version i16 | correlation i32 | client id, a legacy nullable string | tagged fields |
-//!                                               version 0 ends here                version 1 ends here   version 2
+//!   request:  | key i16 | version i16 | correlation i32 |     version 0 ends here
+//!             | client id, a legacy nullable string |         version 1 ends here
+//!             | tagged fields |                               version 2
 //!
 //!   response: | correlation i32 | tagged fields |
 //!                        version 0 ends here      version 1

@@ -1,10 +1,11 @@
 //! Codec for Kafka's wire protocol: decodes requests and encodes responses.
 //!
 //! ```text
-//!   | len i32 | request header | request body |          | len i32 | response header | response body |
+//!   | len i32 | request header | request body |
+//!   | len i32 | response header | response body |
 //! ```
 //!
-//! This module is pure: it has no access to sockets, topics or groups. Client input never causes a
+//! This crate is pure: it has no access to sockets, topics or groups. Client input never causes a
 //! panic, and no declared length is allocated before its bytes arrive. Record batches pass through
 //! as slices in both directions, neither copied nor parsed; `millpond-batch` parses them.
 //!

@@ -1,14 +1,18 @@
 //! Metadata, versions 0 to 12: brokers, topics and partition leaders.
 //!
 //! ```text
-//!   request:  | topics, array or null of | id 16 B from 10 | name, nullable from 10 | tags from 9 | | auto create bool from 4 |
+//!   request:  | topics, array or null of | id 16 B from 10 | name, nullable from 10 |
+//!             | tags from 9 | | auto create bool from 4 |
 //!             | cluster operations bool 8 to 10 | topic operations bool from 8 | tags from 9 |
 //!
-//!   response: | throttle ms i32 from 3 | brokers | cluster id, nullable, from 2 | controller i32 from 1 | topics |
+//!   response: | throttle ms i32 from 3 | brokers | cluster id, nullable, from 2 |
+//!             | controller i32 from 1 | topics |
 //!             | cluster operations i32 8 to 10 | tags from 9 |
 //!   broker:   | id i32 | host | port i32 | rack, nullable, from 1 | tags from 9 |
-//!   topic:    | error i16 | name, nullable in 12 | id 16 B from 10 | internal bool from 1 | partitions | operations i32 from 8 | tags from 9 |
-//!   partition: | error i16 | index i32 | leader i32 | leader epoch i32 from 7 | replicas | in sync | offline from 5 | tags from 9 |
+//!   topic:    | error i16 | name, nullable in 12 | id 16 B from 10 | internal bool from 1 |
+//!             | partitions | operations i32 from 8 | tags from 9 |
+//!   partition: | error i16 | index i32 | leader i32 | leader epoch i32 from 7 | replicas |
+//!              | in sync | offline from 5 | tags from 9 |
 //! ```
 //!
 //! Flexible from 9 on. Kafka's schemas: MetadataRequest, MetadataResponse.

@@ -7,8 +7,10 @@
 //!
 //!   response:   | topics | throttle ms i32 | tags from 9: 0 node endpoints, from 10 |
 //!   topic:      | name to 12, id from 13 | partitions | tags from 9 |
-//!   partition:  | index i32 | error i16 | base offset i64 | append time i64 | log start i64 from 5 |
-//!               | bad records from 8, array of | index in the batch i32 | message, nullable | tags from 9 | | message, nullable, from 8 |
+//!   partition:  | index i32 | error i16 | base offset i64 | append time i64 |
+//!               | log start i64 from 5 |
+//!               | bad records from 8, array of | index in the batch i32 | message, nullable |
+//!               | tags from 9 | | message, nullable, from 8 |
 //!               | tags from 9: 0 | leader i32 | its epoch i32 | tags |, from 10 |
 //! ```
 //!

@@ -5,7 +5,8 @@
 //!   string:   | len i16 (-1 null) | UTF-8 |     | len + 1 uvarint (0 null) | UTF-8 |
 //!   bytes:    | len i32 (-1 null) | bytes |     | len + 1 uvarint (0 null) | bytes |
 //!   array:    | n i32 (-1 null) | n × element | | n + 1 uvarint (0 null) | n × element |
-//!   tags, only in flexible versions, at the end of every structure: | n uvarint | n × | tag uvarint | len uvarint | len bytes | |
+//!   tags, only in flexible versions, at the end of every structure:
+//!     | n uvarint | n × | tag uvarint | len uvarint | len bytes | |
 //! ```
 //!
 //! A [`Reader`] is configured for one of the two encodings. Strings and bytes are slices of the

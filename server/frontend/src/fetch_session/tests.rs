@@ -74,7 +74,7 @@ fn apply(
 fn name_of(topic: &TopicKey) -> String {
     match topic {
         TopicKey::Name(name) => name.to_string(),
-        TopicKey::Id(id) => panic!("asked for by its name, kept by {id:?}"),
+        TopicKey::Id(id) => panic!("requested by name, cached by {id:?}"),
     }
 }
 

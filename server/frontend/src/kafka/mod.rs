@@ -22,7 +22,7 @@
 //!   [`users`], [`acls`], [`telemetry`]: administration
 //! - [`controller`]: catalog changes, forwarded and retried
 //! - [`described`], [`outcome`]: parts of responses
-//! - [`sasl`]: authentication
+//! - [`sasl`]: SASL authentication
 //! - [`limits`]: per-request limits
 
 mod acls;
@@ -221,14 +221,20 @@ pub(crate) async fn execute<R: Rt>(
 ) -> Option<Reply> {
     if frontend.core.cluster.catching_up.get() {
         // Closing makes the client try another node, which may have current metadata.
-        tracing::debug!(peer = %conn.peer, "closing connection: this node is catching up on cluster metadata");
+        tracing::debug!(
+            peer = %conn.peer,
+            "closing connection: this node is catching up on cluster metadata"
+        );
         return None;
     }
     let name = request.api.name;
     match apis::handle_deferred(frontend, conn, request, request_permit).await {
         Ok(reply) => Some(reply),
         Err(error) => {
-            tracing::info!(peer = %conn.peer, client = &*conn.client(), request = name, %error, "closing connection: malformed request");
+            tracing::info!(
+                peer = %conn.peer, client = &*conn.client(), request = name, %error,
+                "closing connection: malformed request"
+            );
             None
         }
     }

@@ -58,7 +58,7 @@ macro_rules! apis {
             $(, memory: $memory:expr)?;
         )+}
     ) => {
-        #[allow(non_upper_case_globals, reason = "Kafka's names")]
+        #[expect(non_upper_case_globals, reason = "Kafka's names")]
         mod key {
             $(pub(super) const $i_name: i16 = super::Api::named(stringify!($i_name)).key;)+
             $(pub(super) const $name: i16 = super::Api::named(stringify!($name)).key;)+

@@ -201,8 +201,8 @@ fn fail<R: Rt>(
 }
 
 /// Advice for a peer that is not authenticated as a node.
-const NODE_AUTH_ADVICE: &str = "give each node --tls-cert and --tls-key with a certificate that the authority of \
-         --tls-node-ca has signed";
+const NODE_AUTH_ADVICE: &str = "give each node --tls-cert and --tls-key with a certificate that \
+    the authority of --tls-node-ca has signed";
 
 fn hello<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
     let hello: Hello = match frame.message() {
@@ -240,7 +240,10 @@ fn hello<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nano
         );
         return refuse(frame, &Failure::new(Code::BadRequest, message, NODE_AUTH_ADVICE));
     }
-    tracing::debug!(peer = %conn.peer, client = hello.client_id, software = hello.software, "client handshake");
+    tracing::debug!(
+        peer = %conn.peer, client = hello.client_id, software = hello.software,
+        "client handshake"
+    );
     *conn.client_id.borrow_mut() = Rc::from(hello.client_id.as_str());
     conn.handshake_done.set(true);
     conn.from_node.set(hello.from_node);

@@ -120,7 +120,7 @@ pub(super) fn topic_info<R: Rt>(
         |node: u64| !rack.is_empty() && catalog.node(node).is_some_and(|node| node.rack == rack);
     // A client in the leader's rack reads from the leader; others are spread over the replicas in
     // their rack.
-    let near = |p: &millpond_metadata::catalog::Partition, leader: u64| {
+    let rack_replica = |p: &millpond_metadata::catalog::Partition, leader: u64| {
         let beside: Vec<u64> = p.nodes().into_iter().filter(|node| is_in_rack(*node)).collect();
         let node =
             beside.get(p.group.0 as usize % beside.len().max(1)).filter(|_| !is_in_rack(leader))?;
@@ -134,7 +134,7 @@ pub(super) fn topic_info<R: Rt>(
             group: p.group.0,
             endpoint: on(p, leader),
             replicas: p.replicas.iter().flat_map(|r| &r.now).map(replica).collect(),
-            rack_replica: near(p, leader),
+            rack_replica: rack_replica(p, leader),
             ..PartitionInfo::default()
         }
     };

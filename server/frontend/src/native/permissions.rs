@@ -125,9 +125,9 @@ pub(super) fn check<R: Rt>(
             needs(Read, Group, &group)
         }
         Kind::CommitOffsets => {
-            let CommitOffsets { group, offsets: positions, .. } = read(meta)?;
+            let CommitOffsets { group, offsets, .. } = read(meta)?;
             needs(Read, Group, &group)?;
-            each(positions.iter().map(|p| &*p.topic), |topic| needs(Read, Topic, topic))
+            each(offsets.iter().map(|p| &*p.topic), |topic| needs(Read, Topic, topic))
         }
         Kind::FetchOffsets => {
             let FetchOffsets { group, partitions } = read(meta)?;

@@ -26,28 +26,56 @@ proptest! {
 
     #[test]
     fn reference_decoder_reads_responses(
-        version in VERSIONS, error_code: i16, throttle_time_ms: i32, count in 0..=versions::ALL.len(),
-        features in proptest::collection::vec((".{0,20}", 0..3_i16, any::<i16>()), 0..4), epoch in -1..3_i64,
+        version in VERSIONS,
+        error_code: i16,
+        throttle_time_ms: i32,
+        count in 0..=versions::ALL.len(),
+        features in proptest::collection::vec((".{0,20}", 0..3_i16, any::<i16>()), 0..4),
+        epoch in -1..3_i64,
     ) {
-        let ours: Vec<_> = features.iter().map(|(name, min, max)| Feature { name, min: *min, max: *max }).collect();
+        let ours: Vec<_> = features
+            .iter()
+            .map(|(name, min, max)| Feature { name, min: *min, max: *max })
+            .collect();
         let answer = ApiVersionsResponse {
-            error_code, throttle_time_ms, apis: &versions::ALL[..count],
-            supported_features: &ours, finalized_features_epoch: epoch, finalized_features: &ours,
+            error_code,
+            throttle_time_ms,
+            apis: &versions::ALL[..count],
+            supported_features: &ours,
+            finalized_features_epoch: epoch,
+            finalized_features: &ours,
         };
         let read: messages::ApiVersionsResponse = reference_decode(&answer, version);
         prop_assert_eq!(read.error_code, error_code);
         prop_assert_eq!(read.throttle_time_ms, if version >= 1 { throttle_time_ms } else { 0 });
-        let apis: Vec<_> = read.api_keys.iter().map(|api| (api.api_key, api.min_version, api.max_version)).collect();
-        prop_assert_eq!(apis, versions::ALL[..count].iter().map(|api| (api.key, api.advertised_min(), api.max)).collect::<Vec<_>>());
-        let told = |least: i16| {
-            let told = ours.iter().filter(|f| version >= 3 && f.min >= least);
-            told.map(|f| (f.name.into(), f.min, f.max)).collect::<Vec<_>>()
+        let apis: Vec<_> = read
+            .api_keys
+            .iter()
+            .map(|api| (api.api_key, api.min_version, api.max_version))
+            .collect();
+        prop_assert_eq!(
+            apis,
+            versions::ALL[..count]
+                .iter()
+                .map(|api| (api.key, api.advertised_min(), api.max))
+                .collect::<Vec<_>>()
+        );
+        let reported = |least: i16| {
+            let reported = ours.iter().filter(|f| version >= 3 && f.min >= least);
+            reported.map(|f| (f.name.into(), f.min, f.max)).collect::<Vec<_>>()
         };
-        let supported: Vec<_> = read.supported_features.iter().map(|f| (f.name.to_string(), f.min_version, f.max_version)).collect();
-        prop_assert_eq!(supported, told(if version >= 4 { 0 } else { 1 }));
-        let levels = read.finalized_features.iter().map(|f| (f.name.to_string(), f.min_version_level, f.max_version_level));
+        let supported: Vec<_> = read
+            .supported_features
+            .iter()
+            .map(|f| (f.name.to_string(), f.min_version, f.max_version))
+            .collect();
+        prop_assert_eq!(supported, reported(if version >= 4 { 0 } else { 1 }));
+        let levels = read
+            .finalized_features
+            .iter()
+            .map(|f| (f.name.to_string(), f.min_version_level, f.max_version_level));
         let finalized: Vec<_> = levels.collect();
-        prop_assert_eq!(finalized, told(0));
+        prop_assert_eq!(finalized, reported(0));
         prop_assert_eq!(read.finalized_features_epoch, if version >= 3 { epoch } else { -1 });
         prop_assert!(read.unknown_tagged_fields.is_empty() && !read.zk_migration_ready);
     }

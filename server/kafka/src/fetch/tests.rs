@@ -236,19 +236,38 @@ proptest! {
 
     #[test]
     fn decodes_reference_requests(
-        version in VERSIONS, numbers: [i32; 6], topics in topics(), forgotten in forgotten(), rack in text(), cluster in option::of(text()),
+        version in VERSIONS,
+        numbers: [i32; 6],
+        topics in topics(),
+        forgotten in forgotten(),
+        rack in text(),
+        cluster in option::of(text()),
     ) {
         let mut wire = request(version, numbers, &topics, &forgotten);
         wire.rack_id = if version >= 11 { rack } else { StrBytes::new() };
         wire.cluster_id = cluster.filter(|_| version >= 12);
         let body = reference_encode(&wire, version);
         let read = FetchRequest::read(body.clone(), version).expect("sound");
-        let told = topics.iter().map(|(name, all)| (name.clone(), all.iter().map(|p| as_decoded(version, p)).collect()));
-        prop_assert_eq!(topics_of(&read), keyed(version, &told.collect::<Topics>()));
-        prop_assert_eq!(forgotten_of(&read), if version >= 7 { keyed(version, &forgotten) } else { Vec::new() });
-        prop_assert_eq!(&[read.replica_id, read.max_wait_ms, read.min_bytes, read.max_bytes][..], &numbers[..4]);
-        prop_assert_eq!([read.session_id, read.session_epoch], if version >= 7 { [numbers[4], numbers[5]] } else { [0, -1] });
-        prop_assert_eq!((read.isolation_level, &read.rack_id, &read.cluster_id), (1, &wire.rack_id, &wire.cluster_id));
+        let reported = topics.iter().map(|(name, all)| {
+            (name.clone(), all.iter().map(|p| as_decoded(version, p)).collect())
+        });
+        prop_assert_eq!(topics_of(&read), keyed(version, &reported.collect::<Topics>()));
+        prop_assert_eq!(
+            forgotten_of(&read),
+            if version >= 7 { keyed(version, &forgotten) } else { Vec::new() }
+        );
+        prop_assert_eq!(
+            &[read.replica_id, read.max_wait_ms, read.min_bytes, read.max_bytes][..],
+            &numbers[..4]
+        );
+        prop_assert_eq!(
+            [read.session_id, read.session_epoch],
+            if version >= 7 { [numbers[4], numbers[5]] } else { [0, -1] }
+        );
+        prop_assert_eq!(
+            (read.isolation_level, &read.rack_id, &read.cluster_id),
+            (1, &wire.rack_id, &wire.cluster_id)
+        );
         if (FETCH.flexible..REPLICAS_TAGGED_SINCE).contains(&version) && wire.cluster_id.is_none() {
             prop_assert!(FetchRequest::read(with_a_tag(&body), version).is_ok());
         }
@@ -266,9 +285,15 @@ proptest! {
     fn large_records_are_not_copied(version in VERSIONS, answer in any_response()) {
         let answer = in_version(answer, version);
         let pieces = answer.frame(version, 1);
-        let large = answer.topics.iter().flat_map(|t| &t.partitions).flat_map(|p| &p.records).filter(|r| r.len() >= 1024);
+        let large = answer
+            .topics
+            .iter()
+            .flat_map(|t| &t.partitions)
+            .flat_map(|p| &p.records)
+            .filter(|r| r.len() >= 1024);
         for records in large {
-            prop_assert!(pieces.iter().any(|piece| piece.as_ptr() == records.as_ptr() && piece.len() == records.len()), "they were copied");
+            let same = pieces.iter().any(|piece| piece.as_ptr_range() == records.as_ptr_range());
+            prop_assert!(same, "they were copied");
         }
     }
 }

@@ -46,16 +46,22 @@ macro_rules! cases {
 
 fn cases() -> Vec<Case> {
     cases! {
-        ProduceRequest FetchRequest ListOffsetsRequest MetadataRequest OffsetCommitRequest OffsetFetchRequest FindCoordinatorRequest
-        JoinGroupRequest HeartbeatRequest LeaveGroupRequest SyncGroupRequest DescribeGroupsRequest ListGroupsRequest SaslHandshakeRequest
-        ApiVersionsRequest CreateTopicsRequest DeleteTopicsRequest DeleteRecordsRequest InitProducerIdRequest OffsetForLeaderEpochRequest
-        AddPartitionsToTxnRequest AddOffsetsToTxnRequest EndTxnRequest WriteTxnMarkersRequest TxnOffsetCommitRequest DescribeAclsRequest
-        CreateAclsRequest DeleteAclsRequest DescribeConfigsRequest AlterConfigsRequest DescribeLogDirsRequest
-        SaslAuthenticateRequest CreatePartitionsRequest DeleteGroupsRequest ElectLeadersRequest IncrementalAlterConfigsRequest
-        AlterPartitionReassignmentsRequest ListPartitionReassignmentsRequest OffsetDeleteRequest DescribeClientQuotasRequest
-        AlterClientQuotasRequest DescribeUserScramCredentialsRequest AlterUserScramCredentialsRequest
-        DescribeClusterRequest DescribeProducersRequest DescribeTransactionsRequest ListTransactionsRequest
-        ConsumerGroupHeartbeatRequest ConsumerGroupDescribeRequest GetTelemetrySubscriptionsRequest ListConfigResourcesRequest DescribeTopicPartitionsRequest
+        ProduceRequest FetchRequest ListOffsetsRequest MetadataRequest OffsetCommitRequest
+        OffsetFetchRequest FindCoordinatorRequest JoinGroupRequest HeartbeatRequest
+        LeaveGroupRequest SyncGroupRequest DescribeGroupsRequest ListGroupsRequest
+        SaslHandshakeRequest ApiVersionsRequest CreateTopicsRequest DeleteTopicsRequest
+        DeleteRecordsRequest InitProducerIdRequest OffsetForLeaderEpochRequest
+        AddPartitionsToTxnRequest AddOffsetsToTxnRequest EndTxnRequest WriteTxnMarkersRequest
+        TxnOffsetCommitRequest DescribeAclsRequest CreateAclsRequest DeleteAclsRequest
+        DescribeConfigsRequest AlterConfigsRequest DescribeLogDirsRequest SaslAuthenticateRequest
+        CreatePartitionsRequest DeleteGroupsRequest ElectLeadersRequest
+        IncrementalAlterConfigsRequest AlterPartitionReassignmentsRequest
+        ListPartitionReassignmentsRequest OffsetDeleteRequest DescribeClientQuotasRequest
+        AlterClientQuotasRequest DescribeUserScramCredentialsRequest
+        AlterUserScramCredentialsRequest DescribeClusterRequest DescribeProducersRequest
+        DescribeTransactionsRequest ListTransactionsRequest ConsumerGroupHeartbeatRequest
+        ConsumerGroupDescribeRequest GetTelemetrySubscriptionsRequest ListConfigResourcesRequest
+        DescribeTopicPartitionsRequest
     }
 }
 
@@ -395,7 +401,13 @@ proptest! {
             let body = Bytes::from(junk.clone());
             if check(schema.key, version, &body).is_ok() {
                 let again = (case.reencode)(version, body);
-                prop_assert!(matches!(again, Ok(_) | Err(WireError::Decode { .. })), "{} {}: {:?}", schema.name, version, again);
+                prop_assert!(
+                    matches!(again, Ok(_) | Err(WireError::Decode { .. })),
+                    "{} {}: {:?}",
+                    schema.name,
+                    version,
+                    again
+                );
             }
         }
     }
@@ -506,8 +518,10 @@ fn decoded_elements_are_small() {
         };
     }
     at_most! { 128:
-        create_topics_request::CreatableTopic offset_fetch_request::OffsetFetchRequestGroup create_acls_request::AclCreation
-        delete_acls_request::DeleteAclsFilter leave_group_request::MemberIdentity
-        alter_user_scram_credentials_request::ScramCredentialUpsertion add_partitions_to_txn_request::AddPartitionsToTxnTransaction
+        create_topics_request::CreatableTopic offset_fetch_request::OffsetFetchRequestGroup
+        create_acls_request::AclCreation delete_acls_request::DeleteAclsFilter
+        leave_group_request::MemberIdentity
+        alter_user_scram_credentials_request::ScramCredentialUpsertion
+        add_partitions_to_txn_request::AddPartitionsToTxnTransaction
     }
 }

@@ -26,31 +26,55 @@ fn reference_header(
 proptest! {
     #[test]
     fn request_headers_of_every_version_decode(
-        n in 0..versions::ALL.len(), step: u16, correlation: i32,
-        client in proptest::option::of(".{0,40}"), body in proptest::collection::vec(any::<u8>(), 0..20),
+        n in 0..versions::ALL.len(),
+        step: u16,
+        correlation: i32,
+        client in proptest::option::of(".{0,40}"),
+        body in proptest::collection::vec(any::<u8>(), 0..20),
     ) {
         let api = &versions::ALL[n];
         let version = api.min + (step % (api.max - api.min + 1) as u16) as i16;
-        let header = reference_header(api.request_header(version), api.key, version, correlation, client.as_deref());
+        let header = reference_header(
+            api.request_header(version),
+            api.key,
+            version,
+            correlation,
+            client.as_deref(),
+        );
         let frame = Bytes::from([&header[..], &body].concat());
         let request = Request::read(frame).expect("sound");
         prop_assert_eq!(request.api, api);
         prop_assert_eq!(&request.body[..], &body);
-        let expected = RequestHeader { key: api.key, version, correlation_id: correlation, client_id: client.map(StrBytes::from_string) };
+        let expected = RequestHeader {
+            key: api.key,
+            version,
+            correlation_id: correlation,
+            client_id: client.map(StrBytes::from_string),
+        };
         prop_assert_eq!(request.header, expected);
         for n in 0..header.len() {
-            prop_assert!(Request::read(header.slice(..n)).is_err(), "{} of {} bytes", n, header.len());
+            prop_assert!(
+                Request::read(header.slice(..n)).is_err(),
+                "{} of {} bytes",
+                n,
+                header.len()
+            );
         }
     }
 
     #[test]
-    fn reference_decoder_reads_response_headers(n in 0..versions::ALL.len(), step: u16, correlation: i32) {
+    fn reference_decoder_reads_response_headers(
+        n in 0..versions::ALL.len(),
+        step: u16,
+        correlation: i32,
+    ) {
         let api = &versions::ALL[n];
         let version = api.min + (step % (api.max - api.min + 1) as u16) as i16;
         let frame = response(api, version, correlation).finish_frame().concat();
         let mut rest = Bytes::from(frame);
         prop_assert_eq!(rest.split_to(4), ((rest.len()) as i32).to_be_bytes().to_vec());
-        let header = messages::ResponseHeader::decode(&mut rest, api.response_header(version)).expect("a header");
+        let header = messages::ResponseHeader::decode(&mut rest, api.response_header(version))
+            .expect("a header");
         prop_assert_eq!(header.correlation_id, correlation);
         prop_assert!(rest.is_empty());
     }

@@ -172,10 +172,19 @@ proptest! {
         let body = reference_encode(&request, version);
         let read = MetadataRequest::read(body.clone(), version).expect("sound");
         let expected = topics.filter(|topics| version > 0 || !topics.is_empty());
-        prop_assert_eq!(read.topics.as_ref().map(|topics| topics.iter().collect::<Vec<_>>()), expected);
+        prop_assert_eq!(
+            read.topics.as_ref().map(|topics| topics.iter().collect::<Vec<_>>()),
+            expected
+        );
         prop_assert_eq!(read.allow_auto_topic_creation, request.allow_auto_topic_creation);
-        prop_assert_eq!(read.include_cluster_authorized_operations, request.include_cluster_authorized_operations);
-        prop_assert_eq!(read.include_topic_authorized_operations, request.include_topic_authorized_operations);
+        prop_assert_eq!(
+            read.include_cluster_authorized_operations,
+            request.include_cluster_authorized_operations
+        );
+        prop_assert_eq!(
+            read.include_topic_authorized_operations,
+            request.include_topic_authorized_operations
+        );
         if METADATA.is_flexible(version) {
             prop_assert!(MetadataRequest::read(with_a_tag(&body), version).is_ok());
         }

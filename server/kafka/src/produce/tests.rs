@@ -154,7 +154,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn decodes_reference_requests(version in VERSIONS, id in option::of(text()), acks: i16, timeout_ms: i32, parts in parts()) {
+    fn decodes_reference_requests(
+        version in VERSIONS,
+        id in option::of(text()),
+        acks: i16,
+        timeout_ms: i32,
+        parts in parts(),
+    ) {
         let parts = keyed(version, &parts);
         let body = reference_encode(&request(id.clone(), acks, timeout_ms, &parts), version);
         let read = ProduceRequest::read(body.clone(), version).expect("sound");
@@ -162,7 +168,9 @@ proptest! {
         prop_assert_eq!((read.acks, read.timeout_ms), (acks, timeout_ms));
         prop_assert_eq!(&parts_of(&read), &parts);
         // Records are slices of the request.
-        for records in read.topics.iter().flat_map(|topic| topic.partitions.iter()).filter_map(|p| p.records) {
+        for records in
+            read.topics.iter().flat_map(|topic| topic.partitions.iter()).filter_map(|p| p.records)
+        {
             prop_assert!(records.is_empty() || body.as_ptr_range().contains(&records.as_ptr()));
         }
         if PRODUCE.is_flexible(version) {

@@ -19,11 +19,24 @@ proptest! {
         yes: bool, id: [u8; 16], x in proptest::num::f64::NORMAL,
     ) {
         let mut r = written(false, |w| {
-            w.i8(a); w.i16(b); w.i32(c); w.i64(d); w.u16(e); w.u32(f); w.uvarint(g); w.varint(h); w.varlong(i);
-            w.bool(yes); w.topic_id(TopicId(id)); w.f64(x);
+            w.i8(a);
+            w.i16(b);
+            w.i32(c);
+            w.i64(d);
+            w.u16(e);
+            w.u32(f);
+            w.uvarint(g);
+            w.varint(h);
+            w.varlong(i);
+            w.bool(yes);
+            w.topic_id(TopicId(id));
+            w.f64(x);
         });
         prop_assert_eq!((r.i8("a")?, r.i16("b")?, r.i32("c")?, r.i64("d")?), (a, b, c, d));
-        prop_assert_eq!((r.u16("e")?, r.u32("f")?, r.uvarint("g")?, r.varint("h")?, r.varlong("i")?), (e, f, g, h, i));
+        prop_assert_eq!(
+            (r.u16("e")?, r.u32("f")?, r.uvarint("g")?, r.varint("h")?, r.varlong("i")?),
+            (e, f, g, h, i)
+        );
         prop_assert_eq!((r.bool("yes")?, r.topic_id("id")?, r.f64("x")?), (yes, TopicId(id), x));
         assert_eq!(r.left(), 0, "all was read");
     }
@@ -59,7 +72,11 @@ proptest! {
     }
 
     #[test]
-    fn junk_never_panics(junk in proptest::collection::vec(any::<u8>(), 0..40), flexible: bool, what in 0..10) {
+    fn junk_never_panics(
+        junk in proptest::collection::vec(any::<u8>(), 0..40),
+        flexible: bool,
+        what in 0..10,
+    ) {
         let mut r = reader(&junk, flexible);
         while r.left() > 0 {
             let ok = match what {
@@ -71,7 +88,9 @@ proptest! {
                 5 => r.nullable_count(3, "junk").is_ok_and(|n| n.unwrap_or(0) * 3 <= junk.len()),
                 6 => r.legacy_nullable_string("junk").is_ok(),
                 7 => Table::<i32>::read_nullable(&mut r, 0, "junk").is_ok(),
-                8 => r.tags("junk", |tag, r| r.i16("junk").map(|_| tag & 1 == 0)).is_ok() && flexible,
+                8 => {
+                    r.tags("junk", |tag, r| r.i16("junk").map(|_| tag & 1 == 0)).is_ok() && flexible
+                }
                 _ => r.f64("junk").is_ok(),
             };
             if !ok {
