@@ -138,7 +138,8 @@ pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Started<R>>, 
         return Ok(None);
     };
     let logs = open_log_dirs(&rt, &config, identity, mesh.len()).await?;
-    let core = Core::new(rt, config, Arc::clone(&shared), identity, logs, mesh);
+    let core =
+        millpond_node::startup::create_core(rt, config, Arc::clone(&shared), identity, logs, mesh);
     core.serve_calls(calls);
     if me == CoreId(0) {
         let was_used = joined.is_none();
@@ -247,8 +248,8 @@ async fn close<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFailed> {
     core.begin_stop();
     core.shared.core_drained();
     core.shared.all_drained(core.cores()).await;
-    core.drivers.values().for_each(millpond_raft::Driver::stop);
-    for log in core.logs.values() {
+    core.log_dirs.drivers().for_each(millpond_raft::Driver::stop);
+    for log in core.log_dirs.logs() {
         log.close().await;
     }
     Ok(())

@@ -28,7 +28,10 @@ pub(crate) async fn execute_fetch<R: Rt>(
 /// pressure.
 fn fetch_bytes<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>) -> usize {
     let core = &frontend.core;
-    let wanted =
-        if core.fetch_responses.has_waiters() { FETCH_BYTES_FIRST } else { conn.fetch_bytes() };
-    wanted.min(core.plan.fetch_bytes_max())
+    let wanted = if core.memory.fetch_responses().has_waiters() {
+        FETCH_BYTES_FIRST
+    } else {
+        conn.fetch_bytes()
+    };
+    wanted.min(core.memory.plan().fetch_bytes_max())
 }

@@ -124,7 +124,7 @@ impl<R: Rt> Listeners<R> {
 impl<R: Rt> Frontend<R> {
     /// Starts serving on a core's sockets. `ports` lists the dedicated ports of all cores.
     pub fn serve(core: &Rc<Core<R>>, bound: Listeners<R>, ports: Arc<[u16]>) -> Rc<Self> {
-        let plan = &core.plan;
+        let plan = &core.memory.plan();
         let frontend = Rc::new(Self {
             core: Rc::clone(core),
             conns: RefCell::default(),
@@ -154,7 +154,7 @@ impl<R: Rt> Frontend<R> {
     }
 
     async fn accept(self: Rc<Self>, listener: R::Listener) {
-        while !self.core.stopping.get() {
+        while !self.core.lifecycle.is_stopping() {
             let stopping = async {
                 self.core.shared.reached(|stage| *stage == millpond_node::Stage::Stopping).await;
                 None
@@ -245,7 +245,7 @@ impl<R: Rt> Frontend<R> {
     async fn open(&self, conn: &Conn<R>, socket: R::Conn) -> Option<R::Conn> {
         let opened = async { Some(socket.open().await) };
         let ended = async {
-            while !self.core.stopping.get() && !conn.dead.get() {
+            while !self.core.lifecycle.is_stopping() && !conn.dead.get() {
                 conn.wake_reader.wait().await;
             }
             None
@@ -334,7 +334,7 @@ impl<R: Rt> Frontend<R> {
             + self.overflow.used()
             + self.queued.used()
             + self.sessions.used();
-        here as u64 + self.core.request_bytes()
+        here as u64 + self.core.memory.used()
     }
 
     /// Connections that are open.

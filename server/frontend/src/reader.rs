@@ -92,7 +92,7 @@ async fn read<R: Rt>(
         if let Err(end) = dispatch_frames(frontend, conn, &mut receive).await {
             return end;
         }
-        if core.stopping.get() {
+        if core.lifecycle.is_stopping() {
             return End::Stopping;
         }
         let now = core.rt.mono();
@@ -280,8 +280,9 @@ async fn serve_raft_link<R: Rt>(
         let generation =
             DiskGeneration { count: handshake.disk_generation, start: handshake.start };
         let log_dir = LogDirId(u16::try_from(handshake.log_dir).ok()?);
-        core.check_disk_generation(handshake.from, generation)
-            .then(|| core.drivers.get(&log_dir).cloned())
+        core.catalog
+            .check_disk_generation(handshake.from, generation)
+            .then(|| core.log_dirs.driver(log_dir).cloned())
             .flatten()
     };
     let me = millpond_runtime::NodeId(core.identity.node_id);
@@ -297,7 +298,7 @@ async fn serve_raft_link<R: Rt>(
         millpond_raft::accept(socket, welcome, buf, (core.identity.cluster_id, me), driver).await
     };
     let ended = async {
-        while !core.stopping.get() && !conn.dead.get() {
+        while !core.lifecycle.is_stopping() && !conn.dead.get() {
             conn.wake_reader.wait().await;
         }
         Ok(())

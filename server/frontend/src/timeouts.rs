@@ -61,8 +61,8 @@ impl MemoryPressure {
         let core = &frontend.core;
         Self {
             receiving: frontend.receiving.has_waiters(),
-            responding: core.fetch_responses.has_waiters()
-                || core.requests.has_waiters()
+            responding: core.memory.fetch_responses().has_waiters()
+                || core.memory.requests().has_waiters()
                 || frontend.large_requests.has_waiters(),
         }
     }

@@ -156,7 +156,7 @@ async fn write<R: Rt>(
             let back_off = std::mem::take(&mut out.returned_early);
             out.replay = false;
             unless_killed(conn, send(frontend, conn, socket, out)).await?.map_err(Ended::Broken)?;
-            if back_off && !frontend.core.stopping.get() {
+            if back_off && !frontend.core.lifecycle.is_stopping() {
                 unless_killed(conn, frontend.core.rt.sleep(EARLY_RETURN_BACKOFF)).await?;
             }
             continue;
@@ -218,7 +218,7 @@ async fn execute_deferred<R: Rt>(
         DeferredRequest::Native { correlation, kind, meta } => {
             let estimate = estimate_memory(frontend, kind, &meta);
             let mut request_permit =
-                unless_killed(conn, frontend.core.requests.take(estimate)).await?;
+                unless_killed(conn, frontend.core.memory.requests().take(estimate)).await?;
             let work = Box::pin(execute(frontend, conn, kind, (meta, permit), &mut request_permit));
             // These can wait long and change no state, so they are safe to cancel.
             let reply = if matches!(kind, Kind::Fetch | Kind::Login) {
@@ -228,8 +228,9 @@ async fn execute_deferred<R: Rt>(
             };
             conn.finish_deferred();
             put_reply(frontend, (kind, correlation, began), reply, out);
-            out.memory
-                .push(frontend.core.requests.shrink_to_response(request_permit, out.small.len()));
+            out.memory.push(
+                frontend.core.memory.requests().shrink_to_response(request_permit, out.small.len()),
+            );
         }
         DeferredRequest::Kafka(request) => {
             let (kind, estimate, is_cancellable) = (
@@ -238,7 +239,7 @@ async fn execute_deferred<R: Rt>(
                 kafka::is_cancellable(&request),
             );
             let mut request_permit =
-                unless_killed(conn, frontend.core.requests.take(estimate)).await?;
+                unless_killed(conn, frontend.core.memory.requests().take(estimate)).await?;
             let work = Box::pin(kafka::execute(frontend, conn, *request, &mut request_permit));
             let reply = if is_cancellable { unless_killed(conn, work).await? } else { work.await };
             drop(permit);
@@ -253,7 +254,8 @@ async fn execute_deferred<R: Rt>(
             out.memory.push(
                 frontend
                     .core
-                    .requests
+                    .memory
+                    .requests()
                     .shrink_to_response(request_permit, bytes.saturating_sub(reply.record_bytes)),
             );
         }

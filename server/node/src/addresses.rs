@@ -81,7 +81,7 @@ impl Addresses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::startup::join::from_wire;
+    use crate::node_info::from_wire;
     use millpond_metadata::catalog::NodeState;
     use millpond_wire::messages::NodeInfo;
 

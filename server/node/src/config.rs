@@ -249,5 +249,11 @@ impl NodeConfig {
     }
 }
 
+/// Returns the name of a log directory.
+#[must_use]
+pub fn log_dir_name(log_dir: u16) -> String {
+    format!("core-{log_dir:02}")
+}
+
 #[cfg(test)]
 mod tests;

@@ -1,57 +1,55 @@
-//! Per-core state: logs, partitions, routing tables and memory pools.
+//! The state of one core: [`Core`] and the components that it is made of.
+//!
+//! Each component owns its part behind private fields. Operations that span several components
+//! live in the crate's other modules.
+
+pub(crate) mod append_queues;
+pub mod catalog;
+pub mod clock;
+pub mod coordinators;
+pub(crate) mod follower_starts;
+pub mod leaders;
+pub mod lifecycle;
+pub mod log_dirs;
+pub mod memory;
+pub mod mesh;
+pub(crate) mod meta_log;
+pub mod partitions;
+pub mod peers;
+pub(crate) mod reconcile_queue;
+pub mod validator;
 
 use crate::{
     NodeConfig, Shared,
-    budget::{Pool, RequestPools},
-    clock::Clock,
-    cluster::Cluster,
-    config::MemoryPlan,
-    groups::CoordinatorHandle,
-    mesh::Call,
+    core::{
+        append_queues::{ForwardedQueue, TransferQueues},
+        catalog::LocalCatalog,
+        clock::Clock,
+        coordinators::Coordinators,
+        follower_starts::FollowerStarts,
+        leaders::LeaderCache,
+        lifecycle::Lifecycle,
+        log_dirs::LogDirs,
+        memory::Memory,
+        mesh::{Call, Mesh},
+        meta_log::MetaLog,
+        partitions::{PartitionTable, Route},
+        peers::Peers,
+        reconcile_queue::ReconcileQueue,
+        validator::Validator,
+    },
     metrics::CoreSnapshot,
     partition::Partition,
-    produce::{ForwardedQueue, ProduceRules, Validator},
     shared::Identity,
-    transfer_queue::TransferQueues,
 };
 use millpond_log::Log;
 use millpond_metadata::{
-    catalog::{Catalog, LogDirId},
+    catalog::{FOUNDER, LogDirId, META_GROUP, Replicas},
     quota::Quotas,
 };
-use millpond_raft::{Driver, RaftConfig};
-use millpond_runtime::{CoreId, FxHashMap, GroupId, Offset, Rt, mailbox::Sender};
-use std::{
-    cell::{Cell, RefCell},
-    collections::BTreeMap,
-    rc::Rc,
-    sync::Arc,
-};
-use tokio::sync::Notify;
-
-/// Routing entry of one partition, for the hot path.
-pub struct PartitionRoute<R: Rt> {
-    /// Its log.
-    pub group: GroupId,
-    /// The core that owns it.
-    pub core: CoreId,
-    /// Whether this node has it, or a replica of it.
-    pub is_local: bool,
-    /// The partition, if this core owns it.
-    pub here: Option<Rc<Partition<R>>>,
-    /// Whether `min.insync.replicas` exceeds the replication factor.
-    pub lacks_replicas: bool,
-}
-
-/// Routing entry of one topic, for the hot path.
-pub struct Route<R: Rt> {
-    /// Whether the topic is internal, and so read-only for clients.
-    pub internal: bool,
-    /// Validation rules for produced batches.
-    pub accepts: ProduceRules,
-    /// Routing entries, indexed by partition number.
-    pub partitions: Vec<PartitionRoute<R>>,
-}
+use millpond_raft::Driver;
+use millpond_runtime::{CoreId, GroupId, NodeId, Rt, mailbox::Sender};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// State owned by one core. Cells are borrowed only briefly, never across an await.
 pub struct Core<R: Rt> {
@@ -63,56 +61,41 @@ pub struct Core<R: Rt> {
     pub shared: Arc<Shared>,
     /// Identity of this node.
     pub identity: Identity,
-    /// Logs owned by this core, by log directory.
-    pub logs: BTreeMap<LogDirId, Log<R>>,
-    /// Raft driver of each log directory.
-    pub drivers: BTreeMap<LogDirId, Driver<R>>,
-    /// Peers and cached leaders.
-    pub cluster: Cluster,
-    /// Cluster time.
-    pub clock: Clock,
-    /// Partitions owned by this core.
-    pub partitions: RefCell<FxHashMap<GroupId, Rc<Partition<R>>>>,
-    /// This core's copy of the cluster metadata.
-    pub catalog: RefCell<Catalog>,
-    /// Routing table derived from the catalog, by topic name.
-    pub routes: RefCell<BTreeMap<String, Rc<Route<R>>>>,
-    /// Coordinators on this core, by partition of `__consumer_offsets`.
-    pub coordinators: RefCell<BTreeMap<u32, Rc<CoordinatorHandle>>>,
-    /// Set when the catalog has changed and the coordinators have not been updated yet.
-    pub(crate) coordinators_behind: Cell<bool>,
+    /// Whether the core is catching up, draining or stopping.
+    pub lifecycle: Lifecycle,
+    /// Memory for in-flight requests.
+    pub memory: Memory,
     /// Client quotas.
     pub quotas: RefCell<Quotas>,
     /// Metrics of this core.
     pub counters: RefCell<CoreSnapshot>,
-    /// How the core's memory is divided.
-    pub plan: MemoryPlan,
-    /// Memory for batches on their way to other cores.
-    pub(crate) forwarding: Pool,
-    /// Memory for unsent fetch responses.
-    pub fetch_responses: Pool,
-    /// Memory for executing requests and their responses.
-    pub requests: RequestPools,
-    /// Set once the core stops accepting requests.
-    pub stopping: Cell<bool>,
+    pub(crate) mesh: Mesh<R>,
+
+    /// Logs and Raft drivers.
+    pub log_dirs: LogDirs<R>,
+    pub(crate) partitions: PartitionTable<R>,
     pub(crate) validator: Validator,
     pub(crate) forwarded: ForwardedQueue,
     pub(crate) transfer_queues: TransferQueues,
-    pub(crate) mesh: Vec<Sender<Call<R>>>,
-    pub(crate) meta_lock: tokio::sync::Mutex<()>,
-    /// Held while a coordinator is loaded.
-    pub(crate) coordinator_load_lock: tokio::sync::Mutex<()>,
-    /// Next offset of the metadata log to apply; core 0 only.
-    pub(crate) meta_next: Cell<Offset>,
-    /// Notified when `meta_next` advances.
-    pub(crate) meta_applied: Notify,
-    pub(crate) producer_ids: RefCell<std::ops::Range<u64>>,
+    /// Group and transaction coordinators.
+    pub coordinators: Coordinators,
+
+    /// This core's copy of the cluster metadata.
+    pub catalog: LocalCatalog,
+    pub(crate) meta_log: MetaLog,
+    /// The other nodes.
+    pub peers: Peers<R>,
+    /// The last known leader of each group.
+    pub leaders: LeaderCache,
+    /// Cluster time.
+    pub clock: Clock<R>,
+    pub(crate) reconcile_queue: ReconcileQueue,
+    pub(crate) follower_starts: FollowerStarts,
 }
 
 impl<R: Rt> Core<R> {
     /// Creates a core that owns `logs`, with an empty catalog.
-    #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         rt: R,
         config: Arc<NodeConfig>,
         shared: Arc<Shared>,
@@ -120,57 +103,53 @@ impl<R: Rt> Core<R> {
         logs: BTreeMap<LogDirId, Log<R>>,
         mesh: Vec<Sender<Call<R>>>,
     ) -> Rc<Self> {
-        let plan = config.memory_plan(mesh.len(), usize::from(identity.log_dirs));
-        let drive = |log: &Log<R>| {
-            Driver::start(
-                rt.clone(),
-                log.clone(),
-                RaftConfig { seed: rt.rand(), ..config.raft.clone() },
-            )
-        };
-        let drivers = logs.iter().map(|(log_dir, log)| (*log_dir, drive(log))).collect();
         let core = Rc::new(Self {
-            drivers,
-            cluster: Cluster::default(),
-            clock: Clock::default(),
-            counters: RefCell::new(CoreSnapshot::new(rt.core().0)),
-            rt,
-            shared,
-            identity,
-            logs,
-            partitions: RefCell::default(),
-            catalog: RefCell::new(Catalog::new()),
-            routes: RefCell::default(),
-            coordinators: RefCell::default(),
-            coordinators_behind: Cell::new(false),
+            lifecycle: Lifecycle::default(),
+            memory: Memory::new(config.memory_plan(mesh.len(), usize::from(identity.log_dirs))),
             quotas: RefCell::new(Quotas::new()),
-            plan,
-            forwarding: Pool::new(plan.forwarding),
-            fetch_responses: Pool::new(plan.fetch_responses),
-            requests: RequestPools::new(&plan),
-            stopping: Cell::new(false),
+            counters: RefCell::new(CoreSnapshot::new(rt.core().0)),
+            mesh: Mesh::new(rt.core(), mesh),
+            log_dirs: LogDirs::start(&rt, logs, &config.raft),
+            partitions: PartitionTable::new(identity.node_id),
             validator: Validator::default(),
             forwarded: ForwardedQueue::default(),
             transfer_queues: TransferQueues::default(),
-            mesh,
-            meta_lock: tokio::sync::Mutex::new(()),
-            coordinator_load_lock: tokio::sync::Mutex::new(()),
-            meta_next: Cell::new(Offset(0)),
-            meta_applied: Notify::new(),
-            producer_ids: RefCell::new(0..0),
+            coordinators: Coordinators::default(),
+            catalog: LocalCatalog::new(),
+            meta_log: MetaLog::default(),
+            peers: Peers::new(rt.clone(), identity, Arc::clone(&shared)),
+            leaders: LeaderCache::new(NodeId(identity.node_id)),
+            clock: Clock::new(rt.clone()),
+            reconcile_queue: ReconcileQueue::default(),
+            follower_starts: FollowerStarts::default(),
+            rt,
             config,
+            shared,
+            identity,
         });
-        for log in core.logs.values() {
-            let weak = Rc::downgrade(&core);
-            log.on_advance(move |advances| {
-                let Some(core) = weak.upgrade() else { return };
-                let partitions = core.partitions.borrow();
-                advances.iter().filter_map(|a| partitions.get(&a.group)).for_each(|p| p.wake());
-            });
-        }
-        core.watch_leaders();
+        core.install_wakeups();
         core.install_retention_rules();
         core
+    }
+
+    /// Wakes the tasks that wait on a partition when it grows, and the task that applies metadata
+    /// when a snapshot replaces its log.
+    fn install_wakeups(self: &Rc<Self>) {
+        for (_, log, driver) in self.log_dirs.iter() {
+            let core = Rc::downgrade(self);
+            log.on_advance(move |advances| {
+                if let Some(core) = core.upgrade() {
+                    core.partitions.wake(advances.iter().map(|advance| advance.group));
+                }
+            });
+            let core = Rc::downgrade(self);
+            driver.on_installed(move |group, _| {
+                if let Some(core) = core.upgrade().filter(|_| group == META_GROUP) {
+                    core.meta_log.note_replaced();
+                    core.partitions.wake([group]);
+                }
+            });
+        }
     }
 
     /// This core's number.
@@ -182,55 +161,124 @@ impl<R: Rt> Core<R> {
     /// How many cores there are.
     #[must_use]
     pub fn cores(&self) -> usize {
-        self.mesh.len()
+        self.mesh.cores()
     }
 
     /// All cores.
     pub fn core_ids(&self) -> impl Iterator<Item = CoreId> + use<R> {
-        (0..self.mesh.len()).map(|n| CoreId(n as u16))
-    }
-
-    /// Number of log directories across all cores.
-    #[must_use]
-    pub fn log_dirs(&self) -> u16 {
-        self.identity.log_dirs
+        (0..self.mesh.cores()).map(|n| CoreId(n as u16))
     }
 
     /// The core that owns a log directory.
     #[must_use]
     pub fn owner(&self, log_dir: LogDirId) -> CoreId {
-        CoreId(log_dir.0 % self.mesh.len() as u16)
+        CoreId(log_dir.0 % self.mesh.cores() as u16)
     }
 
     /// The topic of this name.
     #[must_use]
     pub fn route(&self, topic: &str) -> Option<Rc<Route<R>>> {
-        self.routes.borrow().get(topic).cloned()
+        self.partitions.route(topic)
     }
 
     /// Returns the partition if this core owns it.
     #[must_use]
     pub fn partition(&self, group: GroupId) -> Option<Rc<Partition<R>>> {
-        self.partitions.borrow().get(&group).cloned()
+        self.partitions.get(group)
     }
 
-    /// Number of queued calls from other cores.
-    #[must_use]
-    pub fn mesh_depth(&self) -> usize {
-        self.mesh[usize::from(self.id().0)].depth()
+    /// Rebuilds the route of one topic from the catalog.
+    pub(crate) fn refresh_route(&self, topic: &str) {
+        let catalog = self.catalog.borrow();
+        self.partitions.refresh(topic, catalog.topic(topic), &self.log_dirs, |dir| self.owner(dir));
     }
 
-    /// Tracked memory of in-flight requests, in bytes: forwarded batches, executing requests and
-    /// unsent responses.
+    /// Returns the remote node to contact for a group: the cached leader, or else the preferred
+    /// leader.
+    ///
+    /// A node that joined later may have missed the announcement; the preferred leader can redirect
+    /// it.
+    pub(crate) fn remote_leader(&self, group: GroupId) -> Option<NodeId> {
+        let preferred = || {
+            let catalog = self.catalog.borrow();
+            let (topic, number) = catalog.partition_of(group)?;
+            topic.partitions[number as usize]
+                .replicas
+                .as_ref()?
+                .wanted
+                .first()
+                .map(|first| NodeId(first.node))
+        };
+        self.leaders
+            .leader_of(group)
+            .or_else(preferred)
+            .filter(|node| node.0 != self.identity.node_id)
+    }
+
+    /// Sets whether this core rejects clients with a retriable error because it is catching up on
+    /// metadata.
+    pub fn set_catching_up(&self, catching_up: bool) {
+        self.lifecycle.set_catching_up(catching_up);
+        if self.id() == CoreId(0) {
+            // Cores are updated one after another; core 0 sets the node-wide flag.
+            self.shared.set_catching_up(catching_up);
+        }
+    }
+
+    /// Returns the Raft driver and the replica assignment of a replicated group on this core.
+    pub(crate) fn replica_assignment(&self, group: GroupId) -> Option<(Driver<R>, Replicas)> {
+        let catalog = self.catalog.borrow();
+        let (topic, number) = catalog.partition_of(group)?;
+        let partition = &topic.partitions[number as usize];
+        let replicas = partition.replicas.as_deref()?.clone();
+        Some((self.log_dirs.driver(partition.log_dir)?.clone(), replicas))
+    }
+
+    /// Whether this node bootstrapped its cluster.
     #[must_use]
-    pub fn request_bytes(&self) -> u64 {
-        (self.forwarding.used() + self.fetch_responses.used() + self.requests.used()) as u64
+    pub fn is_founder(&self) -> bool {
+        self.identity.node_id == FOUNDER
+    }
+
+    /// Whether this node is in, or is joining, a multi-node cluster, so that its catalog is
+    /// replicated.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        // Only core 0 has the log of the catalog.
+        let is_replicated = match self.log_dirs.log(LogDirId(0)) {
+            Some(log) => log.is_replica(META_GROUP),
+            None => self.catalog.borrow().was_ever_multi_node(),
+        };
+        is_replicated || !self.is_founder()
+    }
+
+    /// The time for timestamps of records: that of the cluster, or the local one where there are no
+    /// other nodes.
+    pub fn record_ms(&self) -> i64 {
+        let cluster_ms = if self.peers.is_empty() { None } else { self.clock.cluster_ms() };
+        cluster_ms.unwrap_or_else(|| self.rt.wall_ms())
+    }
+
+    /// Configures this core's logs to apply retention by cluster time, and only on the leader.
+    /// Followers adopt the leader's log start offset.
+    fn install_retention_rules(self: &Rc<Self>) {
+        for log in self.log_dirs.logs() {
+            let (clock, decides) = (Rc::downgrade(self), Rc::downgrade(self));
+            log.set_retention_rules(
+                move || clock.upgrade()?.clock.cluster_ms(),
+                move |group| {
+                    let core = decides.upgrade();
+                    core.and_then(|core| core.partition(group))
+                        .is_some_and(|partition| partition.serves().is_ok())
+                },
+            );
+        }
     }
 
     /// Stops accepting requests and wakes waiting fetches so that they return the available data.
     pub fn begin_stop(&self) {
-        self.stopping.set(true);
-        self.meta_applied.notify_waiters();
-        self.partitions.borrow().values().for_each(|p| p.wake());
+        self.lifecycle.begin_stop();
+        self.meta_log.wake();
+        self.partitions.wake(self.partitions.groups());
     }
 }

@@ -1,6 +1,6 @@
 //! Space on the disks of the data directory.
 
-use crate::{Core, startup::identity::log_dir_name};
+use crate::{Core, config::log_dir_name};
 use millpond_runtime::Rt;
 use millpond_wire::messages::DiskSpace;
 
@@ -10,7 +10,7 @@ impl<R: Rt> Core<R> {
     pub async fn disk_space(&self) -> DiskSpace {
         let reserve_bytes = self.config.log.disk_reserve_bytes;
         let mut fullest: Option<DiskSpace> = None;
-        for (log_dir, log) in &self.logs {
+        for (log_dir, log, _) in self.log_dirs.iter() {
             // Disk errors are reported by the write path.
             let Ok(space) = self.rt.space(&self.config.data.join(log_dir_name(log_dir.0))).await
             else {

@@ -1,6 +1,6 @@
 //! Cluster health: per-node replica reports and their aggregation.
 
-use crate::{Core, disk::fuller, startup::join::to_wire};
+use crate::{Core, disk::fuller, node_info::to_wire, partition::LAG_ENTRIES_MAX};
 use millpond_metadata::catalog::{META, META_GROUP, Partition};
 use millpond_runtime::{GroupId, NodeId, Rt, rt::timeout};
 use millpond_wire::messages::{
@@ -17,8 +17,6 @@ use std::{
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum partitions listed per category.
 const LISTED_MAX: usize = 1_000;
-/// Maximum lag, in entries, of a replica that counts as in sync.
-pub(crate) const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// Health of a partition's target replicas, as seen by its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,13 +45,13 @@ impl<R: Rt> Core<R> {
 
     async fn report_core(&self) -> NodeReportReply {
         // Cores without a log directory have no disk.
-        let disk = if self.logs.is_empty() { None } else { Some(self.disk_space().await) };
+        let disk = if self.log_dirs.is_empty() { None } else { Some(self.disk_space().await) };
         let mut report = NodeReportReply {
             leads_with_others: self.leads_with_others(),
             disk,
             ..NodeReportReply::default()
         };
-        let here: Vec<GroupId> = self.partitions.borrow().keys().copied().collect();
+        let here: Vec<GroupId> = self.partitions.groups();
         for group in here {
             let Some(partition) = self.partition(group) else { continue };
             if partition.serves().is_ok() {
@@ -71,15 +69,15 @@ impl<R: Rt> Core<R> {
             }
         }
         report.live_peers = self
-            .cluster
-            .others()
+            .peers
+            .ids()
             .into_iter()
-            .filter(|node| self.drivers.values().any(|driver| driver.is_peer_alive(*node)))
+            .filter(|node| self.log_dirs.is_peer_alive(*node))
             .map(|node| node.0)
             .collect();
         report.broken = self
-            .drivers
-            .values()
+            .log_dirs
+            .drivers()
             .flat_map(millpond_raft::Driver::all_broken)
             .map(|group| group.0)
             .collect();
@@ -90,7 +88,7 @@ impl<R: Rt> Core<R> {
     /// unreplicated.
     pub(crate) fn replica_health(&self, partition: &Partition) -> Option<ReplicaHealth> {
         let (driver, wanted) =
-            (self.drivers.get(&partition.log_dir)?, &partition.replicas.as_ref()?.wanted);
+            (self.log_dirs.driver(partition.log_dir)?, &partition.replicas.as_ref()?.wanted);
         let matched = |id| driver.matched_by(partition.group, id).map(|index| index.0);
         let Some(last) = driver.status(partition.group).and_then(|status| matched(status.me))
         else {
@@ -137,7 +135,7 @@ impl<R: Rt> Core<R> {
                 timeout(
                     &self.rt,
                     REPORT_TIMEOUT,
-                    self.call_node::<Leads>(NodeId(*relay), Kind::WhoLeads, &request),
+                    self.peers.call::<Leads>(NodeId(*relay), Kind::WhoLeads, &request),
                 )
                 .await
             };
@@ -169,7 +167,7 @@ impl<R: Rt> Core<R> {
                 timeout(
                     &self.rt,
                     REPORT_TIMEOUT,
-                    self.call_node(NodeId(*id), Kind::NodeReport, &NodeReport {}),
+                    self.peers.call(NodeId(*id), Kind::NodeReport, &NodeReport {}),
                 )
                 .await
                 .ok()
@@ -238,7 +236,7 @@ impl<R: Rt> Core<R> {
         let down = |p: &Partition| p.nodes().iter().any(|node| !is_up(node));
         Ok(DescribeClusterReply {
             cluster_id: self.identity.cluster(),
-            meta_leader: self.leader_of(META_GROUP).map_or(me, |node| node.0),
+            meta_leader: self.leaders.leader_of(META_GROUP).map_or(me, |node| node.0),
             nodes: nodes.iter().map(health).collect(),
             partitions: catalog
                 .topics()

@@ -6,41 +6,21 @@
 //! `__meta` record by record. Startup completes a change that a crash interrupted.
 
 use crate::{
-    apply_metadata::ApplyError,
-    await_capacity,
     core::Core,
-    mesh::CoreStopped,
-    not_owner,
-    partition::{Partition, Pending},
-    produce::CAPACITY_WAIT,
+    error::{internal, not_owner},
+    internal_topic::{append_records, await_capacity},
+    partition::{CAPACITY_WAIT, Partition},
     shared::Stage,
-    startup::load,
 };
-use millpond_batch::{Builder, Compression, Header, builder::NO_HEADERS};
-use millpond_log::LogError;
-use millpond_metadata::{
-    catalog::{
-        Catalog, CatalogError, LogDirId, META, META_GROUP, Node, NodeState, Plan, Replica, Topic,
-    },
-    keyed::Record,
+use millpond_metadata::catalog::{
+    CatalogError, LogDirId, META_GROUP, Node, NodeState, Plan, Replica, Topic,
 };
-use millpond_runtime::{CoreId, GroupId, Offset, Rt, SchedulingClass, Term, rt::timeout};
+use millpond_runtime::{CoreId, GroupId, Rt, Term, rt::timeout};
 use millpond_wire::messages::{
     AlterAcls, AlterQuota, AlterTopic, AlterUser, Code, CreateTopic, DeleteTopic, Failure,
-    InitProducerReply, RebalanceReply,
+    RebalanceReply,
 };
-use std::{rc::Rc, time::Duration};
-use tokio::sync::Notify;
-
-/// Producer ids reserved at a time. Unused ids are lost in a crash, which is harmless with 2^63 of
-/// them.
-const PRODUCER_IDS: u64 = 1_000;
-/// Unguessable bits of a producer id. A client that guessed another producer's id could consume its
-/// sequence numbers or fence it.
-const PRODUCER_ID_SECRET_BITS: u32 = 24;
-
-/// Retry delay when the log has no capacity to persist the catalog's commit index.
-const PERSIST_RETRY: Duration = Duration::from_millis(20);
+use std::rc::Rc;
 
 /// A change of the catalog.
 #[derive(Clone, Debug)]
@@ -88,27 +68,6 @@ pub struct Changed {
     pub moves: Option<RebalanceReply>,
 }
 
-fn internal(what: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::Internal, what.to_string(), "see the server's log")
-}
-
-/// Appends `records` to an internal partition as one batch and returns the pending append. Fails if
-/// the log has no capacity.
-pub(crate) fn append_records<R: Rt>(
-    rt: &R,
-    partition: &Partition<R>,
-    records: &[Record],
-) -> Result<Pending, Failure> {
-    let now_ms = rt.wall_ms();
-    let mut builder = Builder::new(Compression::None, 1024);
-    for record in records {
-        builder.append(now_ms, Some(&record.key), record.value.as_deref(), NO_HEADERS);
-    }
-    let batch = builder.build(None).map_err(internal)?;
-    let header = Header::parse(&batch).map_err(internal)?;
-    partition.append(batch, header, now_ms)
-}
-
 impl<R: Rt> Core<R> {
     /// Makes a change, from any core. Refused where another node leads the meta group.
     pub async fn change(self: &Rc<Self>, change: Change) -> Result<Changed, Failure> {
@@ -116,7 +75,7 @@ impl<R: Rt> Core<R> {
     }
 
     async fn change_here(self: &Rc<Self>, change: Change) -> Result<Changed, Failure> {
-        let _guard = self.meta_lock.lock().await;
+        let _guard = self.meta_log.lock().await;
         let term = self.ensure_meta_leader().await?;
         let mut done = Changed::default();
         let planned = self.plan(&change, &mut done).map_err(|e| e.failure());
@@ -131,7 +90,7 @@ impl<R: Rt> Core<R> {
         }
         let plan = planned?;
         if let Change::NodeGone(id) = &change
-            && self.votes_on_catalog(*id)
+            && self.log_dirs.votes_on_catalog(*id)
         {
             let message = format!("node {id} still votes on changes of the catalog");
             return Err(Failure::new(Code::Unavailable, message, "retry").retry_after(100));
@@ -153,7 +112,7 @@ impl<R: Rt> Core<R> {
         let meta = self.meta()?;
         let term = meta.serves()?;
         let end = meta.state()?.high_watermark;
-        self.wait_meta_applied(end).await?;
+        self.meta_log.wait_applied(end, &self.lifecycle).await?;
         Ok(term)
     }
 
@@ -163,7 +122,7 @@ impl<R: Rt> Core<R> {
 
     fn plan(&self, change: &Change, done: &mut Changed) -> Result<Plan, CatalogError> {
         let catalog = self.catalog.borrow();
-        let log_dirs = catalog.log_dirs(self.log_dirs());
+        let log_dirs = catalog.log_dirs(self.identity.log_dirs);
         match change {
             Change::Create(c) => {
                 let mut c = c.clone();
@@ -204,7 +163,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Commits a plan made in `term` and waits until all local cores have applied it. The caller
-    /// must hold `meta_lock`.
+    /// must hold the metadata log's lock.
     pub async fn commit_plan(self: &Rc<Self>, plan: Plan, term: Term) -> Result<(), Failure> {
         if !plan.changes() {
             return Ok(());
@@ -222,22 +181,7 @@ impl<R: Rt> Core<R> {
         }
         let mut pending = append_records(&self.rt, &meta, &plan.records)?;
         pending.wait_durable(&meta.log).await?;
-        self.wait_meta_applied(pending.base_offset.plus(1)).await
-    }
-
-    /// Waits until the metadata log is applied up to `offset`, exclusive. Core 0 only.
-    async fn wait_meta_applied(&self, offset: Offset) -> Result<(), Failure> {
-        loop {
-            let mut applied = std::pin::pin!(self.meta_applied.notified());
-            applied.as_mut().enable();
-            if self.meta_next.get() >= offset {
-                return Ok(());
-            }
-            if self.stopping.get() {
-                return Err(CoreStopped.into());
-            }
-            applied.await;
-        }
+        Ok(self.meta_log.wait_applied(pending.base_offset.plus(1), &self.lifecycle).await?)
     }
 
     /// Waits until the local catalog includes every change acknowledged by any node before the
@@ -247,8 +191,8 @@ impl<R: Rt> Core<R> {
             let meta = core.meta()?;
             if meta.is_replica() {
                 let driver = core
-                    .drivers
-                    .get(&millpond_metadata::catalog::LogDirId(0))
+                    .log_dirs
+                    .driver(LogDirId(0))
                     .ok_or_else(|| internal("log directory 0 is not owned by core 0"))?;
                 let again = |e: millpond_raft::ReadError| {
                     Failure::new(Code::Unavailable, e.to_string(), "retry").retry_after(50)
@@ -256,171 +200,8 @@ impl<R: Rt> Core<R> {
                 driver.read_index(META_GROUP).await.map_err(again)?;
             }
             let end = meta.state()?.high_watermark;
-            core.wait_meta_applied(end).await
+            Ok(core.meta_log.wait_applied(end, &core.lifecycle).await?)
         })
         .await?
-    }
-
-    /// Starts applying the metadata log from `end`, up to which the catalog was loaded. Core 0
-    /// only.
-    pub fn start_meta_apply(self: &Rc<Self>, end: Offset) {
-        self.meta_next.set(end);
-        self.spawn_meta_apply();
-    }
-
-    /// Spawns the task that applies committed metadata on all local cores. Core 0 only.
-    fn spawn_meta_apply(self: &Rc<Self>) {
-        let core = Rc::clone(self);
-        self.rt.spawn("apply metadata", SchedulingClass::Serve, async move {
-            while !core.stopping.get() {
-                let waiter = Rc::new(Notify::new());
-                let Some(meta) = core.partition(META_GROUP) else { return };
-                meta.wait_on(&waiter);
-                let end = meta.state().map_or(Offset(0), |state| state.high_watermark);
-                if core.cluster.meta_replaced.take() {
-                    core.reload_catalog(&meta).await;
-                } else if core.meta_next.get() < end {
-                    core.apply_meta_until(&meta, end).await;
-                } else if !core.stopping.get() {
-                    waiter.notified().await;
-                }
-            }
-        });
-    }
-
-    /// Persists the metadata log's commit index for the next startup. Returns false if the node is
-    /// stopping or the catalog's replica has failed.
-    async fn persist_meta_commit(&self) -> bool {
-        let Some((driver, meta)) = self.drivers.get(&LogDirId(0)).zip(self.partition(META_GROUP))
-        else {
-            return true;
-        };
-        while meta.log.is_replica(META_GROUP) {
-            match driver.persist_commit(META_GROUP).await {
-                Ok(()) => return true,
-                Err(LogError::Stopped { .. }) => return false,
-                Err(_) if self.stopping.get() || driver.broken(META_GROUP).is_some() => {
-                    return false;
-                }
-                // The change is already committed: retry until there is capacity or the replica has
-                // restarted.
-                Err(_) => self.rt.sleep(PERSIST_RETRY).await,
-            }
-        }
-        true
-    }
-
-    /// Reloads the whole catalog after a snapshot has replaced its log. Snapshots carry no
-    /// deletions, so groups that the new catalog lacks are dropped.
-    async fn reload_catalog(self: &Rc<Self>, meta: &Partition<R>) {
-        let mut catalog = Catalog::new();
-        let read = load::keyed(&self.rt, &meta.log, META_GROUP, |key, value| {
-            catalog.apply(key, value).map(drop)
-        })
-        .await;
-        let end = match read {
-            Ok(end) => end,
-            Err(failed) => self.rt.halt(&format!("the catalog cannot be read: {failed}")),
-        };
-        for core in self.core_ids() {
-            let catalog = catalog.clone();
-            let begun = self.at(core, move |core| async move {
-                let done = async {
-                    core.install(catalog).await?;
-                    core.drop_orphans().await
-                };
-                if let Err(error) = done.await {
-                    core.halt_on_apply_error(&error);
-                }
-            });
-            if begun.await.is_err() {
-                // The node stops.
-                return;
-            }
-        }
-        self.meta_next.set(end);
-        self.meta_applied.notify_waiters();
-    }
-
-    async fn apply_meta_until(self: &Rc<Self>, meta: &Partition<R>, end: Offset) {
-        let mut records: Vec<Record> = Vec::new();
-        let read = load::keyed_from(
-            &self.rt,
-            &meta.log,
-            META_GROUP,
-            (self.meta_next.get(), end),
-            |key, value| {
-                let owned = |bytes: &[u8]| bytes::Bytes::copy_from_slice(bytes);
-                records.push(Record { key: owned(key), value: value.map(owned) });
-                Ok(())
-            },
-        );
-        if let Err(failed) = read.await {
-            self.rt.halt(&format!("the catalog cannot be read: {failed}"));
-        }
-        let mut topics: Vec<String> = Vec::new();
-        for record in &records {
-            let key = String::from_utf8_lossy(&record.key);
-            match key.strip_prefix("topic/") {
-                Some(name) => topics.push(name.to_owned()),
-                None if key.starts_with("node/") || key == "meta" => topics.push(META.to_owned()),
-                None => {}
-            }
-        }
-        // Applying may drop logs. A restart must not load an older catalog and recreate them.
-        if !self.persist_meta_commit().await {
-            return;
-        }
-        for core in self.core_ids() {
-            let (records, topics) = (records.clone(), topics.clone());
-            let applied = self.at(core, move |core| async move {
-                if let Err(error) = core.apply_metadata(&records, &topics).await {
-                    core.halt_on_apply_error(&error);
-                }
-            });
-            if applied.await.is_err() {
-                // The node stops.
-                return;
-            }
-        }
-        tracing::debug!(
-            epoch = self.catalog.borrow().epoch(),
-            records = records.len(),
-            until = end.0,
-            "applied metadata"
-        );
-        self.meta_next.set(end);
-        self.meta_applied.notify_waiters();
-    }
-
-    /// Halts the node: a core that cannot apply metadata must not serve.
-    fn halt_on_apply_error(&self, error: &ApplyError) {
-        self.rt.halt(&format!("core {} failed to apply metadata: {error}", self.id()));
-    }
-
-    /// A fresh producer id, from any core.
-    pub async fn init_producer(self: &Rc<Self>) -> Result<InitProducerReply, Failure> {
-        self.at(CoreId(0), |core| async move { core.init_producer_here().await }).await?
-    }
-
-    async fn init_producer_here(self: &Rc<Self>) -> Result<InitProducerReply, Failure> {
-        loop {
-            if let Some(number) = self.producer_ids.borrow_mut().next() {
-                let secret = self.config.fake_credentials.keyed_hash(&format!("producer {number}"))
-                    >> (64 - PRODUCER_ID_SECRET_BITS);
-                return Ok(InitProducerReply {
-                    producer_id: number << PRODUCER_ID_SECRET_BITS | secret,
-                    epoch: 0,
-                });
-            }
-            let _guard = self.meta_lock.lock().await;
-            if !self.producer_ids.borrow().is_empty() {
-                continue;
-            }
-            let term = self.ensure_meta_leader().await?;
-            let (ids, plan) = self.catalog.borrow().plan_producers(PRODUCER_IDS);
-            self.commit_plan(plan, term).await?;
-            *self.producer_ids.borrow_mut() = ids;
-        }
     }
 }

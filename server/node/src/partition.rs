@@ -1,6 +1,6 @@
 //! A partition on its owning core: appends, reads, offset lookups and waiting readers.
 
-use crate::{failure_of, health::LAG_ENTRIES_MAX, not_owner, produce::check_length};
+use crate::error::{failure_of, not_owner};
 use bytes::BytesMut;
 use millpond_batch::{Header, Marker, stamp_append_time};
 use millpond_log::{
@@ -23,6 +23,10 @@ const DURABLE_POLL: Duration = Duration::from_millis(50);
 /// Maximum time readers wait for records that were acknowledged with `acks=1` and are not committed
 /// yet.
 pub const VISIBLE_WAIT: Duration = Duration::from_secs(5);
+/// How long producers wait for capacity in a log that makes no progress.
+pub const CAPACITY_WAIT: Duration = Duration::from_secs(10);
+/// Maximum lag, in entries, of a replica that counts as in sync.
+pub(crate) const LAG_ENTRIES_MAX: u64 = 1_000;
 /// Minimum length of the waiter list at which dropped waiters are pruned.
 const WAITERS_PRUNE_MIN: usize = 16;
 
@@ -136,6 +140,10 @@ impl<R: Rt> Partition<R> {
         };
         partition.set(settings);
         partition
+    }
+
+    pub(crate) fn rt(&self) -> &R {
+        self.driver.rt()
     }
 
     /// Applies changed topic settings.
@@ -303,7 +311,7 @@ impl<R: Rt> Partition<R> {
         Ok(Some(end).filter(|end| end.epoch < last || end.end_offset < from.0))
     }
 
-    /// Appends a [validated](super::produce) batch. Fails without waiting if the log has no
+    /// Appends a [validated](crate::core::validator) batch. Fails without waiting if the log has no
     /// capacity.
     pub fn append(
         &self,
@@ -675,4 +683,13 @@ impl<R: Rt> Partition<R> {
         let woken = std::mem::take(&mut *self.waiting.borrow_mut());
         woken.iter().filter_map(Weak::upgrade).for_each(|w| w.notify_one());
     }
+}
+
+/// Refuses a batch that is longer than its topic allows.
+pub(crate) fn check_length(len: usize, max: usize) -> Result<(), Failure> {
+    if len <= max {
+        return Ok(());
+    }
+    let message = format!("a batch of {len} bytes, max.message.bytes of the topic is {max}");
+    Err(Failure::new(Code::TooLarge, message, "send smaller batches, or raise max.message.bytes"))
 }

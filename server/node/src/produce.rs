@@ -10,39 +10,26 @@
 //! likewise or are appended by a leader that has seen all earlier ones, so order is preserved
 //! either way.
 
+mod transfer;
+
 use crate::{
-    budget::MemoryPermit,
-    catching_up,
-    core::Core,
-    failure_of,
-    mesh::{Call, CoreStopped},
-    not_owner,
-    partition::{Partition, Pending},
-    unknown_partition,
+    core::{
+        Core,
+        append_queues::{Appended, Checked, ForwardedAppend},
+        mesh::Call,
+    },
+    error::{CoreStopped, catching_up, failure_of, not_owner, unknown_partition},
+    partition::{CAPACITY_WAIT, Partition, Pending},
 };
 use bytes::BytesMut;
-use millpond_batch::Header;
 use millpond_log::{Log, LogError};
-use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, Term};
+use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass, Term};
 use millpond_wire::messages::{Argument, Code, Failure, ProduceResult};
-use std::{
-    cell::{Cell, RefCell},
-    collections::VecDeque,
-    rc::Rc,
-    time::Duration,
-};
+use std::rc::Rc;
 use tokio::sync::oneshot;
-pub use validate::ProduceRules;
-pub(crate) use validate::Validator;
-pub(crate) use validate::check_length;
 
-/// How long producers wait for capacity in a log that makes no progress.
-pub const CAPACITY_WAIT: Duration = Duration::from_secs(10);
 /// Memory overhead of a forwarded batch, in bytes.
 const FORWARD_OVERHEAD_BYTES: usize = 512;
-
-/// Result of an append on the owning core.
-type Appended = Result<Pending, Failure>;
 
 /// Progress of one produced batch.
 pub enum Outcome<R: Rt> {
@@ -94,34 +81,6 @@ impl<R: Rt> Outcome<R> {
     }
 }
 
-/// Metadata of a validated batch.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Checked {
-    header: Header,
-    /// For a verified transactional batch: the producer's last transaction that had ended in the
-    /// partition before verification.
-    ended: Option<i32>,
-}
-
-/// A batch forwarded over the mesh.
-pub struct ForwardedAppend {
-    pub(crate) group: GroupId,
-    batch: BytesMut,
-    checked: Checked,
-    /// Whether the response waits for the sync.
-    synced: bool,
-    reply: oneshot::Sender<Appended>,
-    /// The sending core's memory, released once the batch is in the tail.
-    _charge: MemoryPermit,
-}
-
-/// Forwarded batches that wait for log capacity, in arrival order.
-#[derive(Default)]
-pub(crate) struct ForwardedQueue {
-    queue: RefCell<VecDeque<ForwardedAppend>>,
-    draining: Cell<bool>,
-}
-
 impl<R: Rt> Core<R> {
     /// Appends one client batch.
     ///
@@ -136,7 +95,7 @@ impl<R: Rt> Core<R> {
         synced: bool,
         ended: Option<i32>,
     ) -> Outcome<R> {
-        if self.cluster.catching_up.get() && !self.leads(topic, partition) {
+        if self.lifecycle.is_catching_up() && !self.leads(topic, partition) {
             return Outcome::Done(Err(catching_up()));
         }
         let Some(route) = self.route(topic) else {
@@ -154,9 +113,9 @@ impl<R: Rt> Core<R> {
             return Outcome::Done(Err(failure.about(Argument::Topic)));
         }
         if !place.is_local {
-            return Outcome::Done(Err(
-                self.with_leader_address(not_owner(self.remote_leader(place.group)), place.group)
-            ));
+            return Outcome::Done(Err(self
+                .catalog
+                .with_leader_address(not_owner(self.remote_leader(place.group)), place.group)));
         }
         if synced && place.lacks_replicas {
             let failure = Failure::new(
@@ -166,7 +125,11 @@ impl<R: Rt> Core<R> {
             );
             return Outcome::Done(Err(failure));
         }
-        let checked = match self.validate(route.accepts, &mut batch).await {
+        let checked = match self
+            .validator
+            .validate(&self.rt, self.record_ms(), route.accepts, &mut batch)
+            .await
+        {
             Ok(header) => Checked { header, ended },
             Err(failure) => return Outcome::Done(Err(failure)),
         };
@@ -176,7 +139,7 @@ impl<R: Rt> Core<R> {
         if !here.log.admits() {
             Box::pin(here.log.wait_turn(CAPACITY_WAIT)).await;
         }
-        if self.must_queue(here) {
+        if self.transfer_queues.must_queue(here) {
             return self.queue_local_append(here, batch, checked, synced).await;
         }
         match self.append(here, batch, checked, synced) {
@@ -201,7 +164,8 @@ impl<R: Rt> Core<R> {
         match &place.here {
             Some(here) => here.is_replica() && here.serves().is_ok(),
             None => {
-                place.is_local && self.leader_of(place.group) == Some(NodeId(self.identity.node_id))
+                place.is_local
+                    && self.leaders.leader_of(place.group) == Some(NodeId(self.identity.node_id))
             }
         }
     }
@@ -219,8 +183,8 @@ impl<R: Rt> Core<R> {
             Ok(())
         };
         let appended = allowed.and_then(|()| partition.append(batch, header, self.record_ms()));
-        let pending =
-            appended.map_err(|failure| self.with_leader_address(failure, partition.group))?;
+        let pending = appended
+            .map_err(|failure| self.catalog.with_leader_address(failure, partition.group))?;
         if !pending.duplicate {
             let mut counters = self.counters.borrow_mut();
             counters.batches_in += 1;
@@ -244,20 +208,20 @@ impl<R: Rt> Core<R> {
         self.rt.spawn("confirm a refusal", SchedulingClass::Serve, async move {
             let confirmed = partition.confirm_in(term).await.err().unwrap_or(failure);
             // The caller may have dropped the receiver.
-            let _ = reply.send(Err(core.with_leader_address(confirmed, partition.group)));
+            let _ = reply.send(Err(core.catalog.with_leader_address(confirmed, partition.group)));
         });
     }
 
     async fn forward_append(
         &self,
         group: GroupId,
-        core: millpond_runtime::CoreId,
+        core: CoreId,
         batch: BytesMut,
         checked: Checked,
         synced: bool,
     ) -> Outcome<R> {
         let (forwarded, reply_rx) = self.prepare_forward(group, batch, checked, synced).await;
-        match self.mesh[usize::from(core.0)].send(Call::Append(forwarded)).await {
+        match self.mesh.send(core, Call::Append(forwarded)).await {
             Ok(()) => Outcome::Forwarded(reply_rx),
             Err(_) => Outcome::Done(Err(CoreStopped.into())),
         }
@@ -265,7 +229,7 @@ impl<R: Rt> Core<R> {
 
     /// Acquires forwarding memory and wraps a batch in a message. Also returns the receiver for the
     /// result.
-    pub(crate) async fn prepare_forward(
+    async fn prepare_forward(
         &self,
         group: GroupId,
         batch: BytesMut,
@@ -273,7 +237,7 @@ impl<R: Rt> Core<R> {
         synced: bool,
     ) -> (ForwardedAppend, oneshot::Receiver<Appended>) {
         let (reply, reply_rx) = oneshot::channel();
-        let charge = self.forwarding.take(batch.len() + FORWARD_OVERHEAD_BYTES).await;
+        let charge = self.memory.forwarding().take(batch.len() + FORWARD_OVERHEAD_BYTES).await;
         (ForwardedAppend { group, batch, checked, synced, reply, _charge: charge }, reply_rx)
     }
 
@@ -281,11 +245,10 @@ impl<R: Rt> Core<R> {
     /// arrival order.
     pub(crate) fn accept_forwarded(self: &Rc<Self>, forwarded: ForwardedAppend) {
         let has_capacity = self.partition(forwarded.group).is_none_or(|p| p.log.admits());
-        if !self.forwarded.draining.get() && has_capacity {
+        if !self.forwarded.is_draining() && has_capacity {
             return self.append_forwarded(forwarded);
         }
-        self.forwarded.queue.borrow_mut().push_back(forwarded);
-        if !self.forwarded.draining.replace(true) {
+        if self.forwarded.push(forwarded) {
             let core = Rc::clone(self);
             self.rt.spawn("forwarded appends", SchedulingClass::Serve, async move {
                 core.drain_forwarded().await
@@ -294,20 +257,17 @@ impl<R: Rt> Core<R> {
     }
 
     async fn drain_forwarded(self: &Rc<Self>) {
-        loop {
-            let next = self.forwarded.queue.borrow_mut().pop_front();
-            let Some(forwarded) = next else { break };
+        while let Some(forwarded) = self.forwarded.pop() {
             if let Some(partition) = self.partition(forwarded.group) {
                 partition.log.wait_turn(CAPACITY_WAIT).await;
             }
             self.append_forwarded(forwarded);
         }
-        self.forwarded.draining.set(false);
     }
 
     fn append_forwarded(self: &Rc<Self>, forwarded: ForwardedAppend) {
         match self.partition(forwarded.group) {
-            Some(partition) if self.must_queue(&partition) => {
+            Some(partition) if self.transfer_queues.must_queue(&partition) => {
                 self.queue_append(partition, forwarded)
             }
             partition => self.append_now(partition, forwarded),
@@ -315,7 +275,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Appends a forwarded or queued batch and sends the result to its caller.
-    pub(crate) fn append_now(
+    fn append_now(
         self: &Rc<Self>,
         partition: Option<Rc<Partition<R>>>,
         forwarded: ForwardedAppend,
@@ -347,8 +307,6 @@ impl<R: Rt> Core<R> {
         }
     }
 }
-
-mod validate;
 
 #[cfg(test)]
 mod tests;

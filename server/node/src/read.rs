@@ -14,12 +14,9 @@
 use crate::{
     budget::{MemoryPermit, RequestPermit},
     config::{FETCH_BYTES_DEFAULT, FETCH_WAIT_MS_MAX},
-    core::{Core, PartitionRoute},
-    failure_of,
-    mesh::CoreStopped,
-    not_owner,
+    core::{Core, partitions::PartitionRoute},
+    error::{CoreStopped, failure_of, not_owner, unknown_partition},
     partition::{Partition, VISIBLE_WAIT},
-    unknown_partition,
 };
 use bytes::Bytes;
 use millpond_batch::Header;
@@ -186,7 +183,7 @@ impl<R: Rt> Core<R> {
             let waiter = self.wait_on(&parts);
             if parts.iter().any(PartitionFetch::should_read) {
                 if memory.is_none() {
-                    memory = Some(self.fetch_responses.take(bytes_max).await);
+                    memory = Some(self.memory.fetch_responses().take(bytes_max).await);
                 }
                 self.read_round(&mut parts, &mut budget, class).await;
                 self.grow_permit(&mut parts, &mut budget, records_all, class, &mut memory).await;
@@ -207,14 +204,14 @@ impl<R: Rt> Core<R> {
                 || budget.is_spent()
                 || parts.is_empty()
                 || now >= until
-                || self.stopping.get()
+                || self.lifecycle.is_stopping()
             {
                 break;
             }
             if got == 0 {
                 // Release the memory for other fetches while waiting.
                 memory = None;
-                if !self.requests.may_wait(request_permit) {
+                if !self.memory.requests().may_wait(request_permit) {
                     returned_early = true;
                     break;
                 }
@@ -247,13 +244,13 @@ impl<R: Rt> Core<R> {
             return;
         }
         if let (Some(permit), Some(more)) =
-            (memory.as_mut(), self.fetch_responses.try_take(missing))
+            (memory.as_mut(), self.memory.fetch_responses().try_take(missing))
         {
             return permit.merge(more);
         }
         parts.iter_mut().for_each(PartitionFetch::reset);
         *memory = None;
-        *memory = Some(self.fetch_responses.take(got).await);
+        *memory = Some(self.memory.fetch_responses().take(got).await);
         *budget = Budget { bytes: got, records, first: true };
         self.read_round(parts, budget, class).await;
         // Nothing is read beyond it.
@@ -297,7 +294,7 @@ impl<R: Rt> Core<R> {
             }
             Some(place) if !place.is_local => {
                 reading.failure =
-                    Some(self.with_leader_address(
+                    Some(self.catalog.with_leader_address(
                         not_owner(self.remote_leader(place.group)),
                         place.group,
                     ));
@@ -410,7 +407,8 @@ impl<R: Rt> Core<R> {
                     slice.committed,
                 )
                 .await;
-            let out = out.map_err(|failure| self.with_leader_address(failure, slice.group))?;
+            let out =
+                out.map_err(|failure| self.catalog.with_leader_address(failure, slice.group))?;
             let (taken, end) = budget.take(&out.batches)?;
             read.next = if taken == out.batches.len() {
                 out.next
@@ -440,7 +438,7 @@ impl<R: Rt> Core<R> {
         let bytes = parts.iter().map(|p| p.bytes).sum::<usize>();
         // Release unused memory immediately.
         if let Some(permit) = &mut memory {
-            self.fetch_responses.shrink(permit, bytes);
+            self.memory.fetch_responses().shrink(permit, bytes);
         }
         let mut batches = Vec::new();
         let mut reply = FetchReply::default();
@@ -518,7 +516,7 @@ impl<R: Rt> Core<R> {
             for (group, offset, any_replica, committed, epoch) in requested {
                 let Some(partition) = self.partition(*group) else { return };
                 partition.wait_on(&waiter);
-                if self.stopping.get()
+                if self.lifecycle.is_stopping()
                     || partition.is_read_ready(*offset, *any_replica, *committed, *epoch)
                 {
                     return;

@@ -17,7 +17,7 @@ impl<R: Rt> Core<R> {
     /// Reports this core's broken replicas and rebuilds those whose replacement is ready.
     pub(crate) async fn rebuild_broken_replicas(self: &Rc<Self>) {
         let mut broken: Vec<(GroupId, Replica)> = Vec::new();
-        for (log_dir, driver) in &self.drivers {
+        for (log_dir, _, driver) in self.log_dirs.iter() {
             for group in driver.all_broken() {
                 let (old, wanted) = (
                     driver.stored_replica_id(group),
@@ -28,14 +28,14 @@ impl<R: Rt> Core<R> {
                 if new.id == old {
                     broken.push((group, new));
                 } else if driver.is_addressed(group, new.id)
-                    && let Err(error) = self.rebuild_replica(*log_dir, group, new).await
+                    && let Err(error) = self.rebuild_replica(log_dir, group, new).await
                 {
                     self.rt.halt(&format!("failed to rebuild a replica of group {group}: {error}"));
                 }
             }
         }
         if let Some((_, what)) =
-            self.logs.get(&LogDirId(0)).and_then(|log| Some((log, log.damaged(META_GROUP)?)))
+            self.log_dirs.log(LogDirId(0)).and_then(|log| Some((log, log.damaged(META_GROUP)?)))
         {
             // Without the catalog, no local state can be checked against the cluster's.
             self.rt.halt(&format!(
@@ -56,7 +56,7 @@ impl<R: Rt> Core<R> {
         group: GroupId,
         replica: Replica,
     ) -> Result<(), ApplyError> {
-        let Some(log) = self.logs.get(&log_dir) else { return Ok(()) };
+        let Some(log) = self.log_dirs.log(log_dir) else { return Ok(()) };
         let found = self
             .catalog
             .borrow()
@@ -74,10 +74,8 @@ impl<R: Rt> Core<R> {
         }
         self.apply_effect(log, Effect::Create(log_dir, group, settings)).await?;
         // Discard the in-memory state of the old replica.
-        if let Some(gone) = self.partitions.borrow_mut().remove(&group) {
-            gone.wake();
-        }
-        self.refresh(&topic);
+        self.partitions.remove(group);
+        self.refresh_route(&topic);
         Ok(())
     }
 }

@@ -6,11 +6,9 @@
 //! preferred leader. A leader transfers leadership before it is removed. The leader of the meta
 //! group keeps the target assignments in the catalog up to date.
 
-use crate::{Core, meta::Change, promotion::PromotionTracker};
-use millpond_metadata::catalog::{
-    FOUNDER, LogDirId, META_GROUP, Node, NodeState, Partition, Replica, Replicas,
-};
-use millpond_raft::{Driver, RaftId, Status, change::Change as Members};
+use crate::{Core, core::reconcile_queue::ReconcileQueue, meta::Change};
+use millpond_metadata::catalog::{META_GROUP, NodeState, Partition, Replica, Replicas};
+use millpond_raft::{Driver, RaftId, Status, change::Change as MemberChange};
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass};
 use millpond_wire::messages::{Done, Kind, Moved, MovedGroup, ReplicaInfo};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
@@ -42,7 +40,7 @@ const fn is_due(group: GroupId, tick: u64) -> bool {
 enum Step {
     Nothing,
     /// Membership changes to propose; empty while waiting for one in progress.
-    Change(Vec<Members>),
+    Change(Vec<MemberChange>),
     /// The membership matches the target.
     Done,
 }
@@ -54,11 +52,10 @@ impl<R: Rt> Core<R> {
         self.rt.spawn("reconcile", SchedulingClass::Serve, async move {
             for tick in 1_u64.. {
                 core.rt.sleep(TICK).await;
-                if core.stopping.get() {
+                if core.lifecycle.is_stopping() {
                     return;
                 }
-                if core.cluster.others().is_empty() && !core.catalog.borrow().was_ever_multi_node()
-                {
+                if core.peers.is_empty() && !core.catalog.borrow().was_ever_multi_node() {
                     continue;
                 }
                 core.reconcile_groups(tick).await;
@@ -102,50 +99,46 @@ impl<R: Rt> Core<R> {
         let groups = self.groups_to_reconcile(tick);
         self.propagate_start_offsets(&groups);
         for group in groups {
-            let Some((driver, wanted)) = self.replica_assignment(group) else { continue };
+            let Some((driver, replicas)) = self.replica_assignment(group) else { continue };
             let Some(status) = driver.status(group) else { continue };
-            let me = NodeId(self.identity.node_id);
+            let this_node = NodeId(self.identity.node_id);
             if status.leader.is_none()
                 && status.term.0 == 0
-                && wanted.wanted.first().is_some_and(|first| first.node == me.0)
+                && replicas.wanted.first().is_some_and(|first| first.node == this_node.0)
             {
                 // The group has never had a leader and this node is the preferred one.
                 driver.campaign(group);
-                self.queue_reconcile(group);
+                self.reconcile_queue.push(group);
                 continue;
             }
             if !status.serves {
                 if status.leads {
-                    self.queue_reconcile(group);
+                    self.reconcile_queue.push(group);
                 }
                 continue;
             }
             if driver.is_transferring(group)
                 || (self.is_draining()
                     && transfers < TRANSFERS_MAX
-                    && self.transfer_leadership(&driver, group, &wanted, &status))
+                    && self.transfer_leadership(&driver, group, &replicas, &status))
             {
                 transfers += 1;
-                self.queue_reconcile(group);
+                self.reconcile_queue.push(group);
                 continue;
             }
-            let leaving = if group == META_GROUP { self.leaving() } else { BTreeSet::new() };
-            let next = step(
-                &driver,
-                group,
-                (&wanted, &leaving),
-                &status,
-                &mut self.cluster.promotion.borrow_mut(),
-            );
+            let leaving =
+                if group == META_GROUP { self.catalog.leaving_nodes() } else { BTreeSet::new() };
+            let next = step(&driver, group, &replicas, &leaving, &status, &self.reconcile_queue);
             match next {
                 Step::Change(mut changes) => {
-                    self.queue_reconcile(group);
-                    let me = [Members::Remove(status.me), Members::AddLearner(status.me, me)];
-                    if changes.iter().any(|change| me.contains(change)) {
-                        if self.transfer_leadership(&driver, group, &wanted, &status) {
+                    self.reconcile_queue.push(group);
+                    let unseats_leader =
+                        [MemberChange::Remove(status.me), demote(status.me, this_node)];
+                    if changes.iter().any(|change| unseats_leader.contains(change)) {
+                        if self.transfer_leadership(&driver, group, &replicas, &status) {
                             continue;
                         }
-                        changes.retain(|change| !me.contains(change));
+                        changes.retain(|change| !unseats_leader.contains(change));
                     }
                     if changing >= CHANGES_MAX {
                         continue;
@@ -162,85 +155,44 @@ impl<R: Rt> Core<R> {
                         let _ = driver.change(group, &changes);
                     }
                 }
-                Step::Done if group != META_GROUP && !wanted.is_converged() => {
-                    self.queue_reconcile(group);
-                    moved.push((group, wanted.wanted.clone()));
+                Step::Done if group != META_GROUP && !replicas.is_converged() => {
+                    self.reconcile_queue.push(group);
+                    moved.push((group, replicas.wanted.clone()));
                 }
                 Step::Done if transfers < TRANSFERS_MAX && is_due(group, tick) => {
                     transfers +=
-                        usize::from(self.transfer_to_preferred(&driver, group, &wanted, &status));
+                        usize::from(self.transfer_to_preferred(&driver, group, &replicas, &status));
                 }
                 _ => {}
             }
             self.rt.yield_if_needed().await;
         }
-        self.cluster
-            .promotion
-            .borrow_mut()
-            .retain(|group| self.cluster.to_reconcile.borrow().contains(&group));
+        self.reconcile_queue.end_tick();
         if !moved.is_empty() {
             self.report_to_meta_leader(Change::Moved(moved), "replicas that have moved").await;
         }
     }
 
-    /// Queues a group for the next tick.
-    pub(crate) fn queue_reconcile(&self, group: GroupId) {
-        self.cluster.to_reconcile.borrow_mut().insert(group);
-    }
-
     /// Returns the queued groups plus a rotating subset of the others, so that each is checked
     /// every few seconds.
     fn groups_to_reconcile(&self, tick: u64) -> Vec<GroupId> {
-        let mut groups = std::mem::take(&mut *self.cluster.to_reconcile.borrow_mut());
+        let mut groups = self.reconcile_queue.take();
         let draining = self.is_draining();
-        let due = |group: &&GroupId| draining || is_due(**group, tick);
-        groups.extend(self.partitions.borrow().keys().filter(due));
+        groups.extend(self.partitions.groups_where(|group| draining || is_due(*group, tick)));
         groups.into_iter().collect()
-    }
-
-    fn state_of(&self, node: u64) -> Option<NodeState> {
-        self.catalog.borrow().node(node).map(|n| n.state)
-    }
-
-    /// Nodes that are being taken out of the cluster.
-    fn leaving(&self) -> BTreeSet<u64> {
-        self.catalog
-            .borrow()
-            .nodes()
-            .filter(|(_, node)| node.state == NodeState::Leaving)
-            .map(|(id, _)| id)
-            .collect()
-    }
-
-    /// Whether a node votes in the meta group, which must not lose a voter before another majority
-    /// has taken over; on core 0 of its leader.
-    pub(crate) fn votes_on_catalog(&self, node: u64) -> bool {
-        let members = self.drivers.get(&LogDirId(0)).and_then(|driver| driver.members(META_GROUP));
-        members.is_some_and(|members| {
-            let voters = members.conf.voters.iter().chain(&members.conf.voters_outgoing);
-            voters.filter_map(|id| members.nodes.get(id)).any(|at| at.0 == node)
-        })
-    }
-
-    /// Returns the Raft driver and the replica assignment of a replicated group on this core.
-    pub(crate) fn replica_assignment(&self, group: GroupId) -> Option<(Driver<R>, Replicas)> {
-        let catalog = self.catalog.borrow();
-        let (topic, number) = catalog.partition_of(group)?;
-        let partition = &topic.partitions[number as usize];
-        let replicas = partition.replicas.as_deref()?.clone();
-        Some((self.drivers.get(&partition.log_dir)?.clone(), replicas))
     }
 
     /// Whether this node should transfer away every leadership it can.
     fn is_draining(&self) -> bool {
-        self.cluster.draining.get() || self.state_of(self.identity.node_id) != Some(NodeState::In)
+        self.lifecycle.is_draining()
+            || self.catalog.node_state(self.identity.node_id) != Some(NodeState::In)
     }
 
     /// Whether a replica is an eligible target for a leadership transfer.
     fn may_lead(&self, driver: &Driver<R>, group: GroupId, replica: &Replica) -> bool {
         replica.node != self.identity.node_id
             && driver.is_peer_alive(NodeId(replica.node))
-            && self.state_of(replica.node) == Some(NodeState::In)
+            && self.catalog.node_state(replica.node) == Some(NodeState::In)
             && driver
                 .members(group)
                 .is_some_and(|members| members.conf.voters.contains(&replica.id))
@@ -251,10 +203,11 @@ impl<R: Rt> Core<R> {
         &self,
         driver: &Driver<R>,
         group: GroupId,
-        wanted: &Replicas,
+        replicas: &Replicas,
         status: &Status,
     ) -> bool {
-        let Some(first) = wanted.wanted.first().filter(|first| self.may_lead(driver, group, first))
+        let Some(first) =
+            replicas.wanted.first().filter(|first| self.may_lead(driver, group, first))
         else {
             return false;
         };
@@ -267,16 +220,16 @@ impl<R: Rt> Core<R> {
         &self,
         driver: &Driver<R>,
         group: GroupId,
-        wanted: &Replicas,
+        replicas: &Replicas,
         status: &Status,
     ) -> bool {
         let Some(matched) = driver.matched(group) else { return false };
         let mut others: Vec<&Replica> =
-            wanted.wanted.iter().filter(|r| self.may_lead(driver, group, r)).collect();
+            replicas.wanted.iter().filter(|r| self.may_lead(driver, group, r)).collect();
         others.sort_by_key(|r| {
             std::cmp::Reverse((
                 matched.get(&r.id).copied(),
-                (group.0 + r.node) % wanted.wanted.len() as u64,
+                (group.0 + r.node) % replicas.wanted.len() as u64,
             ))
         });
         others.into_iter().any(|to| transfer(driver, group, to, status))
@@ -285,10 +238,10 @@ impl<R: Rt> Core<R> {
     /// Transfers this core's leaderships at shutdown, for at most `wait`, so that followers need no
     /// election timeout.
     pub async fn drain_leaderships(self: &Rc<Self>, wait: Duration) {
-        if self.cluster.others().is_empty() {
+        if self.peers.is_empty() {
             return;
         }
-        self.cluster.draining.set(true);
+        self.lifecycle.begin_drain();
         let until = self.rt.mono() + wait.as_nanos() as u64;
         while self.leads_with_others() > 0 && self.rt.mono() < until {
             self.reconcile_groups(0).await;
@@ -319,9 +272,9 @@ impl<R: Rt> Core<R> {
             ),
             _ => return,
         };
-        let done = match self.leader_of(META_GROUP) {
+        let done = match self.leaders.leader_of(META_GROUP) {
             Some(node) if node.0 != self.identity.node_id => {
-                self.call_node::<Done>(node, Kind::Moved, &message).await.map(drop)
+                self.peers.call::<Done>(node, Kind::Moved, &message).await.map(drop)
             }
             _ => self.change(change).await.map(drop),
         };
@@ -339,35 +292,12 @@ impl<R: Rt> Core<R> {
     /// drain.
     #[must_use]
     pub fn leads_with_others(&self) -> u64 {
-        let here: Vec<GroupId> = self.partitions.borrow().keys().copied().collect();
+        let here: Vec<GroupId> = self.partitions.groups();
         let leads = |group: &&GroupId| {
-            let Some((driver, wanted)) = self.replica_assignment(**group) else { return false };
-            wanted.now.len() > 1 && driver.status(**group).is_some_and(|status| status.leads)
+            let Some((driver, replicas)) = self.replica_assignment(**group) else { return false };
+            replicas.now.len() > 1 && driver.status(**group).is_some_and(|status| status.leads)
         };
         here.iter().filter(leads).count() as u64
-    }
-
-    /// Builds this node's catalog entry.
-    #[must_use]
-    pub fn own_node(&self, port: u16, ports: &[u16]) -> Node {
-        Node {
-            host: self.config.advertise.clone(),
-            ip: self.config.ip,
-            port,
-            ports: ports.to_vec(),
-            homes: self.identity.log_dirs,
-            rack: self.config.rack.clone(),
-            meta: 0,
-            state: NodeState::In,
-            age: self.shared.disk_generation(),
-            replaced_by: None,
-        }
-    }
-
-    /// Whether this node bootstrapped its cluster.
-    #[must_use]
-    pub fn is_founder(&self) -> bool {
-        self.identity.node_id == FOUNDER
     }
 }
 
@@ -392,13 +322,20 @@ fn transfer<R: Rt>(driver: &Driver<R>, group: GroupId, to: &Replica, status: &St
     begun
 }
 
+/// The change that turns a voter into a learner. Raft has no separate change for this: adding an
+/// existing voter as a learner takes its vote away.
+fn demote(voter: RaftId, node: NodeId) -> MemberChange {
+    MemberChange::AddLearner(voter, node)
+}
+
 /// The next step towards the wanted members. Those on `leaving` nodes do not vote.
 fn step<R: Rt>(
     driver: &Driver<R>,
     group: GroupId,
-    (wanted, leaving): (&Replicas, &BTreeSet<u64>),
+    replicas: &Replicas,
+    leaving: &BTreeSet<u64>,
     status: &Status,
-    promotion: &mut PromotionTracker,
+    queue: &ReconcileQueue,
 ) -> Step {
     let (Some(members), Some(matched)) = (driver.members(group), driver.matched(group)) else {
         return Step::Nothing;
@@ -410,45 +347,49 @@ fn step<R: Rt>(
     // Only a forced recovery leaves known replicas that are not members. Log their removal so that
     // replicas replaying the log see it.
     let is_member = |id: &RaftId| voters.contains(id) || learners.contains(id);
-    let stale: Vec<Members> =
-        members.nodes.keys().filter(|id| !is_member(id)).map(|id| Members::Remove(*id)).collect();
+    let stale: Vec<MemberChange> = members
+        .nodes
+        .keys()
+        .filter(|id| !is_member(id))
+        .map(|id| MemberChange::Remove(*id))
+        .collect();
     if !stale.is_empty() {
         return Step::Change(stale);
     }
     let voters_max = if group == META_GROUP { META_VOTERS } else { usize::MAX };
-    let voting: BTreeSet<RaftId> = wanted
+    let voting: BTreeSet<RaftId> = replicas
         .wanted
         .iter()
         .filter(|r| !leaving.contains(&r.node))
         .take(voters_max)
         .map(|r| r.id)
         .collect();
-    let all: BTreeSet<RaftId> = wanted.wanted.iter().map(|r| r.id).collect();
+    let all: BTreeSet<RaftId> = replicas.wanted.iter().map(|r| r.id).collect();
     let unknown =
-        wanted.wanted.iter().find(|r| !voters.contains(&r.id) && !learners.contains(&r.id));
+        replicas.wanted.iter().find(|r| !voters.contains(&r.id) && !learners.contains(&r.id));
     if let Some(new) = unknown {
-        return Step::Change(vec![Members::AddLearner(new.id, NodeId(new.node))]);
+        return Step::Change(vec![MemberChange::AddLearner(new.id, NodeId(new.node))]);
     }
-    let missing: Vec<&Replica> = wanted
+    let missing: Vec<&Replica> = replicas
         .wanted
         .iter()
         .filter(|r| voting.contains(&r.id) && !voters.contains(&r.id))
         .collect();
     if !missing.is_empty() {
-        let enough = promotion.next_target(group, status.applied);
+        let enough = queue.promotion_target(group, status.applied);
         if !missing.iter().all(|r| matched.get(&r.id).is_some_and(|has| *has >= enough)) {
             return Step::Change(Vec::new());
         }
     }
-    let gone = voters.iter().chain(learners).filter(|id| !all.contains(id));
-    let come = missing.iter().map(|r| Members::AddVoter(r.id, NodeId(r.node)));
-    let leave = wanted
+    let removed = voters.iter().chain(learners).filter(|id| !all.contains(id));
+    let promoted = missing.iter().map(|r| MemberChange::AddVoter(r.id, NodeId(r.node)));
+    let demoted = replicas
         .wanted
         .iter()
         .filter(|r| leaving.contains(&r.node) && voters.contains(&r.id) && !voting.is_empty());
-    let leave = leave.map(|r| Members::AddLearner(r.id, NodeId(r.node)));
-    let changes: Vec<Members> =
-        come.chain(leave).chain(gone.map(|id| Members::Remove(*id))).collect();
+    let demoted = demoted.map(|r| demote(r.id, NodeId(r.node)));
+    let changes: Vec<MemberChange> =
+        promoted.chain(demoted).chain(removed.map(|id| MemberChange::Remove(*id))).collect();
     if changes.is_empty() { Step::Done } else { Step::Change(changes) }
 }
 

@@ -1,10 +1,9 @@
-//! Requests to other nodes over the native protocol: forwarded client requests and internal RPCs.
+//! A connection to another node over the native protocol, for forwarded client requests and
+//! internal RPCs.
 //!
-//! A core opens a few connections to each peer on demand. Responses arrive in request order, so
-//! several connections limit head-of-line blocking. A broken connection fails all its pending
-//! requests, and the next request opens a new one.
+//! Responses arrive in request order. A broken connection fails all its pending requests.
 
-use crate::core::Core;
+use crate::shared::Identity;
 use bytes::{Bytes, BytesMut};
 use millpond_runtime::{
     Conn as _, NodeId, Rt, SchedulingClass, limits::FRAME_BYTES_MAX, rt::timeout,
@@ -14,7 +13,6 @@ use millpond_wire::{
     frame::{Decoder, Flags, Frame, encode, encode_as_is},
     messages::{Code, Failure, Hello, Kind, Welcome},
 };
-use prost::Message;
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
@@ -24,8 +22,6 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
-/// Connections of a core to one node.
-const CONNECTIONS: usize = 4;
 /// Maximum pending requests per connection.
 const WAITING_MAX: usize = 4_096;
 /// Timeout for connecting, including the handshake.
@@ -39,7 +35,7 @@ type Response = Result<Frame, Failure>;
 
 /// One connection to another node.
 #[derive(Default)]
-pub struct Remote {
+pub(crate) struct Remote {
     /// Response channels, in request order.
     waiting: RefCell<VecDeque<oneshot::Sender<Response>>>,
     out: RefCell<BytesMut>,
@@ -49,122 +45,22 @@ pub struct Remote {
 }
 
 impl Remote {
-    fn fail(&self, failure: &Failure) {
-        self.dead.set(true);
-        for waiting in self.waiting.borrow_mut().drain(..) {
-            // The caller may have dropped the receiver.
-            let _ = waiting.send(Err(failure.clone()));
-        }
-    }
-}
-
-fn unreachable(node: NodeId, why: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::Unavailable, format!("node {node} is unreachable: {why}"), "retry")
-        .retry_after(100)
-}
-
-impl<R: Rt> Core<R> {
-    /// Sends a request to a peer, which does not forward it. A request that gets no response may
-    /// still have taken effect.
-    pub async fn call_node<M: Message + Default>(
+    /// Spawns the task that connects to `node` and then sends and receives.
+    pub(crate) fn connect<R: Rt>(
         self: &Rc<Self>,
+        spawner: &R,
+        identity: Identity,
         node: NodeId,
-        kind: Kind,
-        request: &impl Message,
-    ) -> Result<M, Failure> {
-        let frame = self.forward_request(node, kind, &request.encode_to_vec()).await?;
-        let malformed = |e: millpond_wire::frame::FrameError| {
-            Failure::new(Code::Internal, e.to_string(), "report this as a bug")
-        };
-        if frame.flags.is_failure() {
-            return Err(frame.message::<Failure>().map_err(malformed)?);
-        }
-        frame.message().map_err(malformed)
-    }
-
-    /// Returns the local result or, if that is a redirect, retries on the named leader. For callers
-    /// that cannot follow redirects themselves.
-    pub async fn or_forward<M: Message + Default>(
-        self: &Rc<Self>,
-        kind: Kind,
-        request: &impl Message,
-        local: Result<M, Failure>,
-    ) -> Result<M, Failure> {
-        match local {
-            Err(refused)
-                if refused.code() == Code::NotOwner
-                    && ![0, self.identity.node_id].contains(&refused.node_id) =>
-            {
-                self.call_node(NodeId(refused.node_id), kind, request).await
-            }
-            local => local,
-        }
-    }
-
-    /// Forwards an encoded request to a peer and returns its response frame, which may hold a
-    /// failure.
-    pub async fn forward_request(
-        self: &Rc<Self>,
-        node: NodeId,
-        kind: Kind,
-        meta: &[u8],
-    ) -> Response {
-        let remote = self.remote_to(node)?;
-        let (reply_tx, reply_rx) = oneshot::channel();
-        if remote.waiting.borrow().len() >= WAITING_MAX {
-            return Err(unreachable(node, "too many pending requests"));
-        }
-        remote.waiting.borrow_mut().push_back(reply_tx);
-        let number = remote.next.replace(remote.next.get() + 1);
-        encode_as_is(&mut remote.out.borrow_mut(), kind, Flags::REQUEST, number, meta);
-        remote.wake.notify_one();
-        match timeout(&self.rt, REQUEST_TIMEOUT, reply_rx).await {
-            Ok(response) => {
-                response.unwrap_or_else(|_| Err(unreachable(node, "the connection is gone")))
-            }
-            Err(late) => {
-                remote.fail(&outcome_unknown(node, late));
-                remote.wake.notify_one();
-                Err(outcome_unknown(node, late))
-            }
-        }
-    }
-
-    /// Number of open or opening request connections to a peer.
-    pub(crate) fn connections_to(&self, node: NodeId) -> usize {
-        self.cluster
-            .remotes
-            .borrow()
-            .get(&node)
-            .map_or(0, |all| all.iter().filter(|remote| !remote.dead.get()).count())
-    }
-
-    fn remote_to(self: &Rc<Self>, node: NodeId) -> Result<Rc<Remote>, Failure> {
-        let at = self
-            .peer_address(node, 0)
-            .ok_or_else(|| unreachable(node, "its address is unknown"))?;
-        let mut remotes = self.cluster.remotes.borrow_mut();
-        let all = remotes.entry(node).or_default();
-        all.retain(|remote| !remote.dead.get());
-        if all.len() < CONNECTIONS && all.iter().all(|remote| !remote.waiting.borrow().is_empty()) {
-            let remote = Rc::new(Remote::default());
-            all.push(Rc::clone(&remote));
-            self.connect(node, at, &remote);
-            return Ok(remote);
-        }
-        let best = all.iter().min_by_key(|remote| remote.waiting.borrow().len());
-        best.cloned().ok_or_else(|| unreachable(node, "there is no connection"))
-    }
-
-    fn connect(self: &Rc<Self>, node: NodeId, at: SocketAddr, remote: &Rc<Remote>) {
-        let (core, remote) = (Rc::clone(self), Rc::clone(remote));
-        self.rt.spawn("peer connection", SchedulingClass::Serve, async move {
-            let hello = Hello { from_node: core.identity.node_id, ..hello() };
+        at: SocketAddr,
+    ) {
+        let (rt, remote) = (spawner.clone(), Rc::clone(self));
+        spawner.spawn("peer connection", SchedulingClass::Serve, async move {
+            let hello = Hello { from_node: identity.node_id, ..hello() };
             let establish = async |conn: R::Conn| {
                 let (mut read, mut write) = conn.split();
                 let mut buf = BytesMut::new();
                 let welcome = handshake(&mut read, &mut write, &mut buf, &hello).await?;
-                if (welcome.cluster_id != core.identity.cluster()) || welcome.node_id != node.0 {
+                if (welcome.cluster_id != identity.cluster()) || welcome.node_id != node.0 {
                     return Err(format!(
                         "found node {} of cluster {} at {at}",
                         welcome.node_id, welcome.cluster_id
@@ -172,8 +68,8 @@ impl<R: Rt> Core<R> {
                 }
                 Ok((read, write, buf))
             };
-            let dialled = timeout(&core.rt, CONNECT_TIMEOUT, async {
-                let conn = core.rt.dial(at).await.map_err(|e| e.to_string())?;
+            let dialled = timeout(&rt, CONNECT_TIMEOUT, async {
+                let conn = rt.dial(at).await.map_err(|e| e.to_string())?;
                 establish(conn).await
             });
             match dialled.await.map_err(|late| late.to_string()).and_then(|done| done) {
@@ -188,6 +84,57 @@ impl<R: Rt> Core<R> {
             }
         });
     }
+
+    /// Sends an encoded request and waits for its response.
+    pub(crate) async fn request<R: Rt>(
+        &self,
+        rt: &R,
+        node: NodeId,
+        kind: Kind,
+        meta: &[u8],
+    ) -> Response {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        if self.waiting.borrow().len() >= WAITING_MAX {
+            return Err(unreachable(node, "too many pending requests"));
+        }
+        self.waiting.borrow_mut().push_back(reply_tx);
+        let number = self.next.replace(self.next.get() + 1);
+        encode_as_is(&mut self.out.borrow_mut(), kind, Flags::REQUEST, number, meta);
+        self.wake.notify_one();
+        match timeout(rt, REQUEST_TIMEOUT, reply_rx).await {
+            Ok(response) => {
+                response.unwrap_or_else(|_| Err(unreachable(node, "the connection is gone")))
+            }
+            Err(late) => {
+                self.fail(&outcome_unknown(node, late));
+                self.wake.notify_one();
+                Err(outcome_unknown(node, late))
+            }
+        }
+    }
+
+    /// Number of requests that wait for a response.
+    pub(crate) fn pending(&self) -> usize {
+        self.waiting.borrow().len()
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.dead.get()
+    }
+
+    fn fail(&self, failure: &Failure) {
+        self.dead.set(true);
+        for waiting in self.waiting.borrow_mut().drain(..) {
+            // The caller may have dropped the receiver.
+            let _ = waiting.send(Err(failure.clone()));
+        }
+    }
+}
+
+/// Builds the failure for a request that was not sent.
+pub(crate) fn unreachable(node: NodeId, why: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::Unavailable, format!("node {node} is unreachable: {why}"), "retry")
+        .retry_after(100)
 }
 
 /// Builds the failure for a request that was sent but got no response.

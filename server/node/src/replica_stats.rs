@@ -7,7 +7,7 @@ use crate::{
     core::Core,
     metrics::{ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot, TOPICS_MAX},
 };
-use millpond_raft::{Counters, Driver, ReplicaCounts};
+use millpond_raft::Driver;
 use millpond_runtime::{CoreId, NodeId, Rt};
 
 /// Partitions scanned between yields.
@@ -16,12 +16,14 @@ const SCAN_CHUNK: usize = 64;
 impl<R: Rt> Core<R> {
     /// Collects the statistics that require a scan of every replica on this core.
     pub async fn replica_stats(&self) -> ClusterSnapshot {
-        let mut all =
-            ClusterSnapshot { replica_counts: self.count_replicas(), ..ClusterSnapshot::default() };
+        let mut all = ClusterSnapshot {
+            replica_counts: self.log_dirs.replica_counts(),
+            ..ClusterSnapshot::default()
+        };
         if self.id() == CoreId(0) {
             all.known = self.catalog.borrow().partitions() as u64;
         }
-        let names: Vec<String> = self.routes.borrow().keys().cloned().collect();
+        let names: Vec<String> = self.partitions.topics();
         for name in names {
             let mut sum = LedSnapshot { topic: name, ..LedSnapshot::default() };
             let mut from = 0;
@@ -63,41 +65,22 @@ impl<R: Rt> Core<R> {
         true
     }
 
-    fn count_replicas(&self) -> ReplicaCounts {
-        let mut all = ReplicaCounts::default();
-        for some in self.drivers.values().map(Driver::replica_counts) {
-            all.replicas += some.replicas;
-            all.quiescent += some.quiescent;
-            all.leaderless += some.leaderless;
-            all.broken += some.broken;
-        }
-        all
-    }
-
-    /// Raft counters of this core's replicas since startup.
-    #[must_use]
-    pub fn replica_counters(&self) -> Counters {
-        let mut all = Counters::default();
-        self.drivers.values().for_each(|driver| all.add(&driver.counters()));
-        all
-    }
-
     /// Returns the state of each peer as seen from this core. Only log directories that exist on
     /// all nodes count.
     #[must_use]
-    pub fn peers(&self) -> Vec<PeerSnapshot> {
-        let log_dirs = self.catalog.borrow().log_dirs(self.log_dirs());
+    pub(crate) fn peer_stats(&self) -> Vec<PeerSnapshot> {
+        let log_dirs = self.catalog.borrow().log_dirs(self.identity.log_dirs);
         let drivers: Vec<&Driver<R>> = self
-            .drivers
+            .log_dirs
             .iter()
-            .filter(|(log_dir, _)| log_dir.0 < log_dirs)
-            .map(|(_, driver)| driver)
+            .filter(|(log_dir, ..)| log_dir.0 < log_dirs)
+            .map(|(.., driver)| driver)
             .collect();
         if drivers.is_empty() {
             return Vec::new();
         }
         let snapshot_of = |node: NodeId| {
-            let rpc_connections = self.connections_to(node) as u64;
+            let rpc_connections = self.peers.connections_to(node) as u64;
             let mut sum = PeerSnapshot {
                 node: node.0,
                 reachable: true,
@@ -112,6 +95,6 @@ impl<R: Rt> Core<R> {
             }
             sum
         };
-        self.cluster.others().into_iter().take(PEERS_MAX).map(snapshot_of).collect()
+        self.peers.ids().into_iter().take(PEERS_MAX).map(snapshot_of).collect()
     }
 }

@@ -6,24 +6,24 @@
 //! A new leader adopts a follower's higher start offset, so deleted records do not reappear after a
 //! leader change.
 
-use crate::{Core, not_owner, partition::Partition};
+use crate::{
+    Core,
+    error::{failure_of, not_owner},
+    partition::Partition,
+};
 use millpond_metadata::catalog::LogDirId;
-use millpond_runtime::{FxHashMap, GroupId, NodeId, Offset, Rt, SchedulingClass, rt::timeout};
+use millpond_runtime::{GroupId, NodeId, Offset, Rt, SchedulingClass, Term, rt::timeout};
 use millpond_wire::messages::{Code, Failure, Kind, Starts};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 /// Request timeout; the update is retried later.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The last reported log start offset of each remote replica, with the term of the report, by group
-/// and node.
-pub(crate) type FollowerStartOffsets = FxHashMap<(GroupId, NodeId), (u64, Offset)>;
-
 impl<R: Rt> Core<R> {
     /// Sends the log start offsets of those `groups` that this core leads to followers that may not
     /// have them.
     pub(crate) fn propagate_start_offsets(self: &Rc<Self>, groups: &[GroupId]) {
-        let mut by_node: BTreeMap<NodeId, Vec<(GroupId, u64, Offset)>> = BTreeMap::new();
+        let mut by_node: BTreeMap<NodeId, Vec<(GroupId, Term, Offset)>> = BTreeMap::new();
         for group in groups {
             let Some((driver, wanted)) = self.replica_assignment(*group) else { continue };
             let (Some(partition), Some(status)) =
@@ -38,11 +38,10 @@ impl<R: Rt> Core<R> {
                 .filter(|r| r.node != self.identity.node_id && driver.is_peer_alive(NodeId(r.node)))
             {
                 let node = NodeId(replica.node);
-                let reported = self.cluster.start_offsets.borrow().get(&(*group, node)).copied();
-                if reported != Some((status.term.0, state.start_offset)) {
+                if !self.follower_starts.has(*group, node, status.term, state.start_offset) {
                     by_node.entry(node).or_default().push((
                         *group,
-                        status.term.0,
+                        status.term,
                         state.start_offset,
                     ));
                 }
@@ -60,7 +59,7 @@ impl<R: Rt> Core<R> {
     async fn send_start_offsets(
         self: &Rc<Self>,
         node: NodeId,
-        starts: &[(GroupId, u64, Offset)],
+        starts: &[(GroupId, Term, Offset)],
     ) -> Result<Vec<Offset>, Failure> {
         let request = Starts {
             groups: starts.iter().map(|(group, ..)| group.0).collect(),
@@ -70,7 +69,7 @@ impl<R: Rt> Core<R> {
             Failure::new(Code::Unavailable, e.to_string(), "retry").retry_after(100)
         };
         let there: Starts =
-            timeout(&self.rt, REQUEST_TIMEOUT, self.call_node(node, Kind::Starts, &request))
+            timeout(&self.rt, REQUEST_TIMEOUT, self.peers.call(node, Kind::Starts, &request))
                 .await
                 .map_err(late)??;
         let mut offsets = Vec::with_capacity(starts.len());
@@ -84,7 +83,7 @@ impl<R: Rt> Core<R> {
                     trim(&partition, there).await?;
                 }
             } else {
-                self.cluster.start_offsets.borrow_mut().insert((*group, node), (*term, there));
+                self.follower_starts.record(*group, node, *term, there);
             }
         }
         Ok(offsets)
@@ -106,7 +105,7 @@ impl<R: Rt> Core<R> {
             .filter(|r| r.node != self.identity.node_id && driver.is_peer_alive(NodeId(r.node)))
         {
             let reported =
-                self.send_start_offsets(NodeId(replica.node), &[(group, term.0, start)]).await;
+                self.send_start_offsets(NodeId(replica.node), &[(group, term, start)]).await;
             trimmed += usize::from(
                 reported.is_ok_and(|starts| starts.first().is_some_and(|there| *there >= start)),
             );
@@ -141,8 +140,8 @@ impl<R: Rt> Core<R> {
                 self.at(self.owner(log_dir.unwrap_or(LogDirId(0))), move |core| async move {
                     let partition = core.partition(group).ok_or_else(|| not_owner(None))?;
                     let leader = core
-                        .drivers
-                        .values()
+                        .log_dirs
+                        .drivers()
                         .find_map(|driver| driver.status(group))
                         .and_then(|status| status.leader_node);
                     if leader.is_some_and(|leader| leader != from) {
@@ -162,8 +161,8 @@ async fn trim<R: Rt>(partition: &Partition<R>, start: Offset) -> Result<(), Fail
     let state = partition.state()?;
     let start = start.min(state.high_watermark);
     if start > state.start_offset {
-        let lsn = partition.log.trim(partition.group, start).map_err(|e| super::failure_of(&e))?;
-        partition.log.synced(lsn).await.map_err(|e| super::failure_of(&e))?;
+        let lsn = partition.log.trim(partition.group, start).map_err(|e| failure_of(&e))?;
+        partition.log.synced(lsn).await.map_err(|e| failure_of(&e))?;
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ impl Init {
         let _lock = crate::serve::lock(&self.data)?;
         let data = self.data.display();
         let file = identity::path(&self.data);
-        if file.exists() || self.data.join(identity::log_dir_name(0)).exists() {
+        if file.exists() || self.data.join(millpond_node::config::log_dir_name(0)).exists() {
             return Err(Fail::new(
                 format!("{data} already belongs to a cluster"),
                 "start it with `millpond serve`, or choose an empty directory with --data DIR",

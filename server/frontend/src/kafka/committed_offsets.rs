@@ -211,7 +211,7 @@ struct FetchedOffset {
 /// group.
 pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
     let Ok(req) = decoded::<OffsetFetchRequest>(request) else { return 0 };
-    let everything = frontend.core.largest_group_here();
+    let everything = frontend.core.coordinators.largest_group();
     let named = req
         .topics
         .as_ref()

@@ -38,7 +38,8 @@ const SLOT_BYTES: usize = 24;
 /// Estimates the memory of a heartbeat response, in bytes. An assignment may cover all
 /// partitions of the largest group.
 pub(super) fn estimate_heartbeat_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
-    frontend.core.largest_group_here().min(frontend.core.catalog.borrow().partitions()) * SLOT_BYTES
+    frontend.core.coordinators.largest_group().min(frontend.core.catalog.borrow().partitions())
+        * SLOT_BYTES
 }
 
 /// Estimates the memory of a ConsumerGroupDescribe response, in bytes.

@@ -46,7 +46,7 @@ impl Retry {
             failure.code(),
             Code::NotOwner | Code::Unavailable | Code::MaybeDone | Code::Outdated
         );
-        if !is_retriable || core.rt.mono() >= self.until || core.stopping.get() {
+        if !is_retriable || core.rt.mono() >= self.until || core.lifecycle.is_stopping() {
             return false;
         }
         core.rt.sleep(RETRY_DELAY).await;
@@ -72,7 +72,7 @@ pub(super) async fn change<R: Rt, Q: Message + Clone, M: Message + Default>(
     loop {
         let req = request(tries.in_doubt);
         let here = frontend.core.change(change(req.clone())).await.map(&to_reply);
-        match frontend.core.or_forward(kind, &req, here).await {
+        match frontend.core.peers.or_forward(kind, &req, here).await {
             Err(failure) if tries.should_retry(frontend, &failure).await => {}
             done => return done,
         }
@@ -138,7 +138,8 @@ pub(super) async fn delete_topic<R: Rt>(
         let request =
             DeleteTopic { name: name.to_owned(), topic_id: Some(id), ..DeleteTopic::default() };
         let here = frontend.core.change(Change::Delete(request.clone())).await.map(|_| Done {});
-        let Err(failure) = frontend.core.or_forward(Kind::DeleteTopic, &request, here).await else {
+        let Err(failure) = frontend.core.peers.or_forward(Kind::DeleteTopic, &request, here).await
+        else {
             return Ok(());
         };
         if tries.in_doubt

@@ -43,7 +43,7 @@ pub(super) fn state(ours: &str) -> &'static str {
 
 /// Estimates the memory of a ListGroups response, in bytes.
 pub(super) fn estimate_list_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
-    frontend.core.groups_here() * frontend.core.cores() * GROUP_BYTES
+    frontend.core.coordinators.groups() * frontend.core.cores() * GROUP_BYTES
 }
 
 /// Estimates the memory of a DescribeGroups response, in bytes. Any group may be the largest.
@@ -54,7 +54,7 @@ pub(super) fn estimate_describe_memory<R: Rt>(frontend: &Frontend<R>, request: &
 
 /// Estimates the memory for describing `groups` groups with their members, in bytes.
 pub(super) fn estimate_groups_memory<R: Rt>(frontend: &Frontend<R>, groups: usize) -> usize {
-    groups * (GROUP_BYTES + frontend.core.largest_group_here() * COMMITTED_OFFSET_BYTES)
+    groups * (GROUP_BYTES + frontend.core.coordinators.largest_group() * COMMITTED_OFFSET_BYTES)
 }
 
 /// Handles DescribeGroups.

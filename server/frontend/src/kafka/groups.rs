@@ -111,7 +111,11 @@ fn coordinator_of<R: Rt>(frontend: &Frontend<R>, group: &str) -> Result<Broker, 
         let topic = catalog.topic(OFFSETS).ok_or(codes::COORDINATOR_NOT_AVAILABLE)?;
         let partition =
             topic.partitions.get(partition_of(group, topic.partitions.len() as u32) as usize);
-        frontend.core.leader_or_preferred(partition.ok_or(codes::COORDINATOR_NOT_AVAILABLE)?).0
+        frontend
+            .core
+            .leaders
+            .leader_or_preferred(partition.ok_or(codes::COORDINATOR_NOT_AVAILABLE)?)
+            .0
     };
     brokers(frontend)
         .into_iter()
@@ -164,7 +168,7 @@ pub(super) async fn join<R: Rt>(
         (Err(codes::GROUP_AUTHORIZATION_FAILED), req.member_id)
     } else if let Err(code) = check_share(frontend, conn, &req.group_id).await {
         (Err(code), req.member_id)
-    } else if frontend.core.requests.may_wait(request_permit) {
+    } else if frontend.core.memory.requests().may_wait(request_permit) {
         match frontend.core.join_group(join).await {
             // A new member receives its id with this error.
             Ok(Err(Refused::MemberIdRequired { member })) => {
@@ -229,7 +233,7 @@ pub(super) async fn sync<R: Rt>(
     };
     let result = if !may_read(frontend, conn, &req.group_id) {
         Err(codes::GROUP_AUTHORIZATION_FAILED)
-    } else if frontend.core.requests.may_wait(request_permit) {
+    } else if frontend.core.memory.requests().may_wait(request_permit) {
         outcome(frontend.core.sync_group(sync).await)
     } else {
         Err(codes::COORDINATOR_NOT_AVAILABLE)

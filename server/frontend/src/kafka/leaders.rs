@@ -29,7 +29,7 @@ impl<'a, R: Rt> Leaders<'a, R> {
         let catalog = self.frontend.core.catalog.borrow();
         let found =
             usize::try_from(partition).ok().and_then(|n| catalog.topic(topic)?.partitions.get(n));
-        match found.map(|partition| self.frontend.core.leader_and_term(partition)) {
+        match found.map(|partition| self.frontend.core.leaders.leader_and_term(partition)) {
             Some((node, Some(term))) => {
                 let now =
                     CurrentLeader { leader_id: broker_id(node.0), leader_epoch: epoch_of(term) };

@@ -19,7 +19,7 @@ const ELEMENTS_PER_KIB: usize = 4;
 
 /// The most elements that a request to this core may have.
 fn elements_max<R: Rt>(frontend: &Frontend<R>) -> usize {
-    (frontend.core.plan.requests / 1024 * ELEMENTS_PER_KIB).min(guard::ELEMENTS_MAX)
+    (frontend.core.memory.plan().requests / 1024 * ELEMENTS_PER_KIB).min(guard::ELEMENTS_MAX)
 }
 
 /// Rejects a request with invalid lengths or too many elements.
@@ -51,7 +51,7 @@ pub(super) struct ResponseBudget {
 impl ResponseBudget {
     /// Creates a budget equal to the core's request memory.
     pub(super) fn of<R: Rt>(frontend: &Frontend<R>) -> Self {
-        Self::new(frontend.core.plan.requests)
+        Self::new(frontend.core.memory.plan().requests)
     }
 
     fn new(bytes: usize) -> Self {

@@ -193,7 +193,11 @@ pub(super) fn nodes(brokers: &[BrokerId]) -> Vec<u64> {
 /// The node that leads the catalog, as far as that is known here.
 pub(super) fn controller<R: Rt>(frontend: &Frontend<R>) -> i32 {
     broker_id(
-        frontend.core.leader_of(META_GROUP).map_or(frontend.core.identity.node_id, |node| node.0),
+        frontend
+            .core
+            .leaders
+            .leader_of(META_GROUP)
+            .map_or(frontend.core.identity.node_id, |node| node.0),
     )
 }
 
@@ -288,7 +292,7 @@ pub(super) fn topic_number<R: Rt>(frontend: &Frontend<R>, id: TopicId) -> Option
 fn describe<R: Rt>(frontend: &Frontend<R>, topic: &OurTopic) -> Topic {
     let partition = |(n, p): (usize, &Ours)| {
         let nodes: Vec<i32> = p.nodes().into_iter().map(broker_id).collect();
-        let (leader, term) = frontend.core.leader_and_term(p);
+        let (leader, term) = frontend.core.leaders.leader_and_term(p);
         Partition {
             error_code: codes::NONE,
             partition_index: n as i32,

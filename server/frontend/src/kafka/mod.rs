@@ -219,7 +219,7 @@ pub(crate) async fn execute<R: Rt>(
     request: Request,
     request_permit: &mut RequestPermit,
 ) -> Option<Reply> {
-    if frontend.core.cluster.catching_up.get() {
+    if frontend.core.lifecycle.is_catching_up() {
         // Closing makes the client try another node, which may have current metadata.
         tracing::debug!(
             peer = %conn.peer,

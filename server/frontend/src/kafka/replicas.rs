@@ -376,7 +376,7 @@ pub(super) async fn elect<R: Rt>(
     };
     while !unclean
         && frontend.core.rt.mono() < until
-        && !frontend.core.stopping.get()
+        && !frontend.core.lifecycle.is_stopping()
         && begun.iter().any(is_late)
     {
         frontend.core.rt.sleep(ELECTION_POLL).await;
@@ -439,7 +439,7 @@ fn leader_state<R: Rt>(frontend: &Frontend<R>, topic: &str, partition: i32) -> L
     if p.replicas.is_none() {
         return LeaderState::Preferred;
     }
-    match frontend.core.leader_of(p.group) {
+    match frontend.core.leaders.leader_of(p.group) {
         Some(leader) if leader.0 == p.preferred() => LeaderState::Preferred,
         Some(_) => LeaderState::Other,
         None => LeaderState::Leaderless,

@@ -419,7 +419,7 @@ async fn alter_one<R: Rt>(
 pub(super) fn check<R: Rt>(frontend: &Frontend<R>, request: &AlterTopic) -> Result<(), Refused> {
     let catalog = frontend.core.catalog.borrow();
     catalog
-        .plan_alter(request, catalog.log_dirs(frontend.core.log_dirs()))
+        .plan_alter(request, catalog.log_dirs(frontend.core.identity.log_dirs))
         .map(drop)
         .map_err(|error| of_controller(&error.failure()))
 }
@@ -553,6 +553,7 @@ async fn delete_before<R: Rt>(
     let here = frontend.core.delete_records(request.clone()).await;
     frontend
         .core
+        .peers
         .or_forward(Kind::DeleteRecords, &request, here)
         .await
         .map(|reply| reply.start_offset)

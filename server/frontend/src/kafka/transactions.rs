@@ -84,7 +84,7 @@ pub(super) fn with_features<'a>(
 
 /// Estimates the memory of a ListTransactions response, in bytes.
 pub(super) fn estimate_list_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
-    frontend.core.groups_here() * frontend.core.cores() * TRANSACTION_BYTES
+    frontend.core.coordinators.groups() * frontend.core.cores() * TRANSACTION_BYTES
 }
 
 /// Estimates the memory of a DescribeProducers response, in bytes.
@@ -114,13 +114,17 @@ pub(super) async fn init<R: Rt>(
             return respond(request, &none.with_error_code(codes::INVALID_REQUEST));
         }
         let here = frontend.core.init_producer().await;
-        let response =
-            match frontend.core.or_forward(Kind::InitProducer, &InitProducer {}, here).await {
-                Ok(reply) => InitProducerIdResponse::default()
-                    .with_producer_id(ProducerId(reply.producer_id as i64))
-                    .with_producer_epoch(reply.epoch as i16),
-                Err(failure) => none.with_error_code(codes::of_coordinator(&failure)),
-            };
+        let response = match frontend
+            .core
+            .peers
+            .or_forward(Kind::InitProducer, &InitProducer {}, here)
+            .await
+        {
+            Ok(reply) => InitProducerIdResponse::default()
+                .with_producer_id(ProducerId(reply.producer_id as i64))
+                .with_producer_epoch(reply.epoch as i16),
+            Err(failure) => none.with_error_code(codes::of_coordinator(&failure)),
+        };
         return respond(request, &response);
     };
     if !may_write(frontend, conn, id) {

@@ -135,7 +135,7 @@ pub(super) async fn batches<R: Rt>(
     let joined = join(frontend, conn, &claim.producer, to_join, version).await;
     // A stale catalog must not make a topic appear unknown.
     let or_catching_up =
-        |failure| if frontend.core.cluster.catching_up.get() { catching_up() } else { failure };
+        |failure| if frontend.core.lifecycle.is_catching_up() { catching_up() } else { failure };
     let views = views.into_iter().map(|view| view.map_err(or_catching_up));
     batches.iter().zip(views).map(|(batch, view)| claim.verdict(batch, view, joined)).collect()
 }

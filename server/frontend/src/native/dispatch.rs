@@ -142,7 +142,7 @@ pub(crate) async fn dispatch<R: Rt>(
         }
         // Produce is exempt: a node that is catching up still accepts batches for partitions it
         // leads.
-        kind if frontend.core.cluster.catching_up.get()
+        kind if frontend.core.lifecycle.is_catching_up()
             && kind.is_for_clients()
             && kind != Kind::Produce
             && conn.from_node.get() == 0 =>
@@ -267,7 +267,7 @@ async fn log_in<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, no
         Ok(login) => login,
         Err(error) => return refuse(frame, &bad_request(error.to_string())),
     };
-    if frontend.core.cluster.catching_up.get() {
+    if frontend.core.lifecycle.is_catching_up() {
         // The user credentials may be stale too.
         return refuse(frame, &catching_up());
     }

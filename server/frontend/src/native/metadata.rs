@@ -128,7 +128,7 @@ pub(super) fn topic_info<R: Rt>(
     };
     let replica = |r: &Replica| ReplicaInfo { id: r.id, node_id: r.node };
     let partition = |(n, p): (usize, &millpond_metadata::catalog::Partition)| {
-        let leader = frontend.core.leader_or_preferred(p).0;
+        let leader = frontend.core.leaders.leader_or_preferred(p).0;
         PartitionInfo {
             partition: n as u32,
             group: p.group.0,

@@ -105,9 +105,10 @@ pub(crate) fn estimate_memory<R: Rt>(frontend: &Rc<Frontend<R>>, kind: Kind, met
         }
         Kind::CreateTopic | Kind::AlterTopic => parts * TOPIC_BYTES,
         // Groups are spread over the cores.
-        Kind::ListGroups => core.groups_here() * core.cores() * GROUP_BYTES,
+        Kind::ListGroups => core.coordinators.groups() * core.cores() * GROUP_BYTES,
         Kind::DescribeGroup | Kind::FetchOffsets => {
-            parts * COMMITTED_OFFSET_BYTES + core.largest_group_here() * COMMITTED_OFFSET_BYTES
+            parts * COMMITTED_OFFSET_BYTES
+                + core.coordinators.largest_group() * COMMITTED_OFFSET_BYTES
         }
         Kind::ListQuotas => catalog.quotas().count() * GROUP_BYTES,
         Kind::ListUsers => catalog.users().count() * GROUP_BYTES,
@@ -139,7 +140,7 @@ pub(crate) async fn execute<R: Rt>(
     if !elsewhere || conn.from_node.get() != 0 || kind == Kind::Fetch {
         return Reply::Failure(failure);
     }
-    match frontend.core.forward_request(NodeId(failure.node_id), kind, &bytes).await {
+    match frontend.core.peers.forward(NodeId(failure.node_id), kind, &bytes).await {
         Ok(frame) => filter_forwarded(frontend, conn, kind, frame),
         Err(failure) => Reply::Failure(failure),
     }

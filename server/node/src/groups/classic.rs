@@ -1,8 +1,13 @@
 //! Requests of Kafka's classic group protocol, run on the coordinator's core. JoinGroup and
 //! SyncGroup wait here, bounded by the group's timeouts.
 
-use super::{CAPACITY_WAIT, CoordinatorRef, Core, await_capacity, not_owner};
-use crate::partition::Partition;
+use super::Core;
+use crate::{
+    core::coordinators::CoordinatorRef,
+    error::not_owner,
+    internal_topic::await_capacity,
+    partition::{CAPACITY_WAIT, Partition},
+};
 use millpond_coordinator::{
     Coordinator,
     classic::{
@@ -78,7 +83,7 @@ impl<R: Rt> Core<R> {
             let left =
                 handle.coordinator.borrow_mut().leave_classic(core.now_ms(), &group, &members);
             let here = core.offsets(partition)?;
-            core.persist_changes(&here, &handle).await?;
+            handle.persist_changes(&here).await?;
             Ok(left)
         })
         .await
@@ -104,7 +109,7 @@ impl<R: Rt> Core<R> {
                 retention_ms,
             );
             match commit {
-                Ok(commit) => core.write_offset_commit(&here, &handle, commit).await.map(Ok),
+                Ok(commit) => handle.write_offset_commit(&here, commit).await.map(Ok),
                 Err(refused) => Ok(Err(refused)),
             }
         })
@@ -122,16 +127,16 @@ impl<R: Rt> Core<R> {
         self.with_group(&name, move |core, handle, partition| async move {
             let here = core.offsets(partition)?;
             await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
-            core.wait_applied(&here, &handle).await?;
+            handle.wait_applied(&here).await?;
             let (tombstones, stay) = handle
                 .coordinator
                 .borrow_mut()
                 .delete_offsets(&group, &parts)
                 .map_err(|e| e.failure())?;
             for some in tombstones.chunks(super::RECORDS_PER_BATCH) {
-                core.append_group_records(&here, &handle, some.to_vec())?;
+                handle.append(&here, some.to_vec())?;
             }
-            core.wait_applied(&here, &handle).await?;
+            handle.wait_applied(&here).await?;
             Ok(stay)
         })
         .await
@@ -170,11 +175,11 @@ impl<R: Rt> Core<R> {
             Err(refused) => return Ok(Err(refused)),
         };
         if !records.is_empty() {
-            if let Err(failure) = self.append_group_records(&here, handle, records) {
+            if let Err(failure) = handle.append(&here, records) {
                 handle.coordinator.borrow_mut().on_write_failed(self.now_ms(), group);
                 return Err(failure);
             }
-            self.wait_applied(&here, handle).await?;
+            handle.wait_applied(&here).await?;
         }
         self.await_group(&here, handle, group, response).await
     }
@@ -206,11 +211,11 @@ impl<R: Rt> Core<R> {
                 Some(Err(_)) => return Err(not_owner(None)),
                 None => {}
             }
-            if self.stopping.get() || here.serves() != Ok(handle.term) {
+            if self.lifecycle.is_stopping() || !handle.is_current(here) {
                 return Err(not_owner(None));
             }
             // The request that wrote the assignment may have been cancelled before applying it.
-            self.apply_until(handle, here.state()?.high_watermark);
+            handle.apply_until(&self.rt, here.state()?.high_watermark);
             for gone in handle.coordinator.borrow_mut().tick(self.now_ms(), group) {
                 tracing::info!(
                     consumer_group = gone.group,

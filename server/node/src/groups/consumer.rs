@@ -1,10 +1,8 @@
 //! Requests of Kafka's consumer group protocol (KIP-848), run on the coordinator's core. State is
 //! durable before a member sees it.
 
-use super::{
-    CAPACITY_WAIT, CoordinatorHandle, CoordinatorRef, Core, await_capacity, classic::GroupResult,
-};
-use crate::partition::Partition;
+use super::{Core, classic::GroupResult};
+use crate::{internal_topic::await_capacity, partition::CAPACITY_WAIT};
 use millpond_coordinator::{
     classic::MemberRef,
     consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Described},
@@ -26,7 +24,7 @@ impl<R: Rt> Core<R> {
             await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
             let response =
                 handle.coordinator.borrow_mut().heartbeat_consumer(core.now_ms(), request, new_id);
-            core.persist_changes(&here, &handle).await?;
+            handle.persist_changes(&here).await?;
             Ok(response)
         })
         .await
@@ -41,7 +39,7 @@ impl<R: Rt> Core<R> {
         self.with_group(&name, move |core, handle, partition| async move {
             let described = handle.coordinator.borrow().described_consumer(&group);
             let here = core.offsets(partition)?;
-            core.persist_changes(&here, &handle).await?;
+            handle.persist_changes(&here).await?;
             Ok(described)
         })
         .await
@@ -56,7 +54,7 @@ impl<R: Rt> Core<R> {
         let group = member.group.clone();
         self.with_group(&group, move |core, handle, partition| async move {
             let here = core.offsets(partition)?;
-            core.wait_applied(&here, &handle).await?;
+            handle.wait_applied(&here).await?;
             let coordinator = handle.coordinator.borrow();
             let may = coordinator.check_member(&member.group, &member.member, member.generation);
             Ok(may.map(|()| {
@@ -64,36 +62,5 @@ impl<R: Rt> Core<R> {
             }))
         })
         .await
-    }
-
-    /// Appends pending group changes and waits until they and all earlier records are durable.
-    pub(super) async fn persist_changes(
-        &self,
-        here: &Partition<R>,
-        handle: &CoordinatorHandle,
-    ) -> Result<(), Failure> {
-        handle
-            .coordinator
-            .borrow_mut()
-            .write_changed(|records| self.append_group_records(here, handle, records))?;
-        self.wait_applied(here, handle).await
-    }
-
-    /// Appends group changes caused by timeouts or catalog updates, without waiting for them to
-    /// commit.
-    pub(super) fn append_group_changes(&self, partition: u32, handle: &CoordinatorRef) {
-        let Ok(here) = self.offsets(partition) else { return };
-        handle.coordinator.borrow_mut().note_departures();
-        if let Err(failure) = handle
-            .coordinator
-            .borrow_mut()
-            .write_changed(|records| self.append_group_records(&here, handle, records))
-        {
-            tracing::debug!(
-                partition,
-                failure = failure.message,
-                "failed to write group changes, will retry"
-            );
-        }
     }
 }

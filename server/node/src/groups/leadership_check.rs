@@ -8,7 +8,7 @@
 //! Heartbeats that succeed or make the member retry are exempt: they are frequent, and the next one
 //! reveals the new coordinator.
 
-use crate::is_final;
+use crate::error::is_final;
 use millpond_coordinator::{
     classic::{self, Joined, Synced},
     consumer::{self, ConsumerHeartbeatResponse},

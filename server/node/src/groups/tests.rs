@@ -2,11 +2,15 @@
 
 use super::*;
 use crate::{
+    groups::maintenance::EXPIRE_EVERY,
     meta::Change,
     startup::tests::{NODE, core},
 };
 use millpond_log::ProducerView;
-use millpond_runtime::sim::{Sim, SimRt, for_seeds};
+use millpond_runtime::{
+    Offset, SchedulingClass,
+    sim::{Sim, SimRt, for_seeds},
+};
 use millpond_wire::messages::{CreateTopic, DeleteTopic, Position, TopicPartitions};
 
 type Node = Rc<Core<SimRt>>;
@@ -67,7 +71,7 @@ fn offset_fetch_waits_for_in_flight_commits() {
             create(&core).await;
             core.commit_offsets(commit(15)).await.expect("kept");
             let (here, log) =
-                (Rc::clone(&core), core.logs.values().next().expect("one log directory").clone());
+                (Rc::clone(&core), core.log_dirs.logs().next().expect("one log directory").clone());
             let before = log.state(core.offsets(0).expect("here").group).expect("there").end_offset;
             core.rt.spawn("committer", SchedulingClass::Serve, async move {
                 here.commit_offsets(commit(401)).await.expect("kept");

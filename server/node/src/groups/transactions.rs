@@ -8,8 +8,13 @@
 //!   its response and may start the next transaction. After a failover the new coordinator resumes
 //!   this work.
 
-use super::{CAPACITY_WAIT, CoordinatorRef, Core, await_capacity, classic::GroupResult, not_owner};
-use crate::partition::Partition;
+use super::{Core, classic::GroupResult};
+use crate::{
+    core::coordinators::CoordinatorRef,
+    error::not_owner,
+    internal_topic::await_capacity,
+    partition::{CAPACITY_WAIT, Partition},
+};
 use millpond_batch::Marker;
 use millpond_coordinator::{
     Coordinator, Part,
@@ -51,7 +56,7 @@ type TxnResult<T> = Result<Result<T, Refusal>, Failure>;
 
 impl<R: Rt> Core<R> {
     pub(super) fn times(&self) -> Times {
-        let is_certain = !self.cluster.has_others() || self.cluster_ms().is_some();
+        let is_certain = self.peers.is_empty() || self.clock.cluster_ms().is_some();
         Times { mono_ms: self.now_ms(), wall_ms: self.record_ms(), is_wall_trusted: is_certain }
     }
 
@@ -103,7 +108,7 @@ impl<R: Rt> Core<R> {
                 let here = core.offsets(partition)?;
                 await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
                 let decided = operation(&mut handle.coordinator.borrow_mut(), core.times(), fresh);
-                core.persist_changes(&here, &handle).await?;
+                handle.persist_changes(&here).await?;
                 if decided == Ok(Step::Wait) {
                     core.await_end(partition, &handle, &here, &name, until).await?;
                 }
@@ -114,7 +119,8 @@ impl<R: Rt> Core<R> {
                 Ok(Step::NeedsId) => {
                     let here = self.init_producer().await;
                     fresh = Some(
-                        self.or_forward(Kind::InitProducer, &InitProducer {}, here)
+                        self.peers
+                            .or_forward(Kind::InitProducer, &InitProducer {}, here)
                             .await?
                             .producer_id,
                     );
@@ -133,7 +139,7 @@ impl<R: Rt> Core<R> {
         request: &JoinTransaction,
     ) -> Result<JoinTransactionReply, Failure> {
         let here = self.join_transaction_here(request.clone()).await;
-        self.or_forward(Kind::JoinTransaction, request, here).await
+        self.peers.or_forward(Kind::JoinTransaction, request, here).await
     }
 
     /// Adds or verifies participants of a transaction that this node coordinates.
@@ -155,7 +161,7 @@ impl<R: Rt> Core<R> {
                 (&partitions, &groups),
                 add,
             );
-            core.persist_changes(&here, &handle).await?;
+            handle.persist_changes(&here).await?;
             Ok(match joined {
                 Ok(number) => JoinTransactionReply { refusal: Refusal::None.into(), number },
                 Err(refusal) => JoinTransactionReply { refusal: refusal.into(), number: 0 },
@@ -195,10 +201,9 @@ impl<R: Rt> Core<R> {
                     number,
                 );
                 return match commit {
-                    Ok(commit) => core
-                        .write_offset_commit(&here, &handle, commit)
-                        .await
-                        .map(|reply| Ok(Ok(reply))),
+                    Ok(commit) => {
+                        handle.write_offset_commit(&here, commit).await.map(|reply| Ok(Ok(reply)))
+                    }
                     Err(refused) => Ok(Err(refused)),
                 };
             }
@@ -266,7 +271,7 @@ impl<R: Rt> Core<R> {
         loop {
             await_capacity(&self.rt, &here.log, CAPACITY_WAIT).await;
             // Apply earlier appends first.
-            self.wait_applied(&here, handle).await?;
+            handle.wait_applied(&here).await?;
             let records = handle.coordinator.borrow_mut().end_in_group(
                 group,
                 producer_id,
@@ -275,9 +280,9 @@ impl<R: Rt> Core<R> {
                 super::RECORDS_PER_BATCH,
             );
             if records.is_empty() {
-                return here.confirm_in(handle.term).await;
+                return here.confirm_in(handle.term()).await;
             }
-            self.append_group_records(&here, handle, records)?;
+            handle.append(&here, records)?;
         }
     }
 
@@ -292,12 +297,12 @@ impl<R: Rt> Core<R> {
     ) -> Result<(), Failure> {
         self.spawn_completion(partition, handle, id);
         loop {
-            let mut ended = std::pin::pin!(handle.ended.notified());
+            let mut ended = std::pin::pin!(handle.completion_ended());
             ended.as_mut().enable();
             if handle.coordinator.borrow().ending(id).is_none() {
-                return self.wait_applied(here, handle).await;
+                return handle.wait_applied(here).await;
             }
-            if self.stopping.get() || here.serves() != Ok(handle.term) {
+            if self.lifecycle.is_stopping() || !handle.is_current(here) {
                 return Err(not_owner(None));
             }
             if self.rt.mono() >= until {
@@ -309,7 +314,7 @@ impl<R: Rt> Core<R> {
 
     /// Spawns a task that completes a transaction on all participants, unless one is running.
     fn spawn_completion(self: &Rc<Self>, partition: u32, handle: &CoordinatorRef, id: &str) {
-        if !handle.ending.borrow_mut().insert(id.to_owned()) {
+        if !handle.begin_completion(id) {
             return;
         }
         let (core, handle, id) = (Rc::clone(self), Rc::clone(handle), id.to_owned());
@@ -321,8 +326,7 @@ impl<R: Rt> Core<R> {
                     "a transaction is left to another coordinator"
                 );
             }
-            handle.ending.borrow_mut().remove(&id);
-            handle.ended.notify_waiters();
+            handle.end_completion(&id);
         });
     }
 
@@ -335,8 +339,8 @@ impl<R: Rt> Core<R> {
         let here = self.offsets(partition)?;
         let Some(whole) = handle.coordinator.borrow().ending(id) else { return Ok(()) };
         // The decision must be durable before any marker is sent.
-        while let Err(failure) = self.persist_changes(&here, handle).await {
-            if self.stopping.get() || here.serves() != Ok(handle.term) {
+        while let Err(failure) = handle.persist_changes(&here).await {
+            if self.lifecycle.is_stopping() || !handle.is_current(&here) {
                 return Err(failure);
             }
             self.rt.sleep(END_BACKOFF).await;
@@ -349,12 +353,12 @@ impl<R: Rt> Core<R> {
             }
             self.rt.sleep(backoff).await;
             backoff = (backoff * 2).min(END_BACKOFF_MAX);
-            if self.stopping.get() || here.serves() != Ok(handle.term) {
+            if self.lifecycle.is_stopping() || !handle.is_current(&here) {
                 return Err(not_owner(None));
             }
         }
         handle.coordinator.borrow_mut().complete_transaction(self.times(), id, &whole);
-        self.persist_changes(&here, handle).await
+        handle.persist_changes(&here).await
     }
 
     /// Sends the end request to all participating nodes concurrently. Returns the participants that
@@ -380,13 +384,13 @@ impl<R: Rt> Core<R> {
                 else {
                     continue;
                 };
-                by_node.entry(self.leader_or_preferred(at)).or_default().0.insert(part);
+                by_node.entry(self.leaders.leader_or_preferred(at)).or_default().0.insert(part);
             }
             let offsets = catalog.topic(OFFSETS).map(|topic| &topic.partitions);
             for group in &ending.groups {
                 let at =
                     offsets.and_then(|all| all.get(partition_of(group, all.len() as u32) as usize));
-                match at.map(|at| self.leader_or_preferred(at)) {
+                match at.map(|at| self.leaders.leader_or_preferred(at)) {
                     Some(node) => by_node.entry(node).or_default().1.push(group.clone()),
                     None => drop(left.groups.insert(group.clone())),
                 }
@@ -396,7 +400,7 @@ impl<R: Rt> Core<R> {
             if node.0 == self.identity.node_id {
                 return self.end_transaction_here(request).await;
             }
-            match self.call_node(node, Kind::EndTransaction, &request).await {
+            match self.peers.call(node, Kind::EndTransaction, &request).await {
                 Ok(left) => left,
                 Err(failure) => {
                     tracing::debug!(
@@ -472,13 +476,13 @@ impl<R: Rt> Core<R> {
             .iter()
             .flat_map(|topic| topic.partitions.iter().enumerate())
         {
-            by_node.entry(self.leader_or_preferred(at)).or_default().insert(n as u32);
+            by_node.entry(self.leaders.leader_or_preferred(at)).or_default().insert(n as u32);
         }
         let one = async |(node, requested): (NodeId, BTreeSet<u32>)| {
             let reply: DisownTransactionReply = if node.0 == self.identity.node_id {
                 self.disown_transaction_here(request.clone()).await
             } else {
-                self.call_node(node, Kind::DisownTransaction, request).await?
+                self.peers.call(node, Kind::DisownTransaction, request).await?
             };
             Ok::<_, Failure>((requested, reply))
         };
@@ -522,7 +526,7 @@ impl<R: Rt> Core<R> {
                         (&topic, partition),
                         ended,
                     );
-                    core.persist_changes(&here, &handle).await?;
+                    handle.persist_changes(&here).await?;
                     Ok(number)
                 });
             async move { (n, requested.await) }
@@ -556,37 +560,6 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Returns a producer's state in partitions that this node leads.
-    pub async fn producer_in(
-        self: &Rc<Self>,
-        partitions: &[(&str, u32)],
-        producer_id: u64,
-    ) -> Vec<Result<Option<ProducerView>, Failure>> {
-        let lookup = move |partition: Rc<Partition<R>>, ()| {
-            std::future::ready(partition.producer(producer_id))
-        };
-        self.at_partitions(
-            partitions.iter().map(|(topic, partition)| (*topic, *partition, ())),
-            lookup,
-        )
-        .await
-    }
-
-    /// Returns the state of all producers in partitions that this node leads.
-    pub async fn producers_in(
-        self: &Rc<Self>,
-        partitions: &[(&str, u32)],
-    ) -> Vec<Result<Vec<(i64, ProducerView)>, Failure>> {
-        let lookup = |partition: Rc<Partition<R>>, ()| {
-            std::future::ready(partition.serves().map(|_| partition.log.producers(partition.group)))
-        };
-        self.at_partitions(
-            partitions.iter().map(|(topic, partition)| (*topic, *partition, ())),
-            lookup,
-        )
-        .await
-    }
-
     /// Describes a transactional id that this node coordinates.
     pub async fn described_transaction(
         self: &Rc<Self>,
@@ -595,7 +568,7 @@ impl<R: Rt> Core<R> {
         let name = id.clone();
         self.with_group(&name, move |core, handle, partition| async move {
             let here = core.offsets(partition)?;
-            core.wait_applied(&here, &handle).await?;
+            handle.wait_applied(&here).await?;
             Ok(handle.coordinator.borrow().described_transaction(&id))
         })
         .await
@@ -608,11 +581,10 @@ impl<R: Rt> Core<R> {
         let mut every = Vec::new();
         for core in self.core_ids() {
             let here = self.at(core, |core| async move {
-                let handles: Vec<CoordinatorRef> =
-                    core.coordinators.borrow().values().cloned().collect();
+                let handles: Vec<CoordinatorRef> = core.coordinators.handles();
                 handles
                     .iter()
-                    .flat_map(|coord| coord.coordinator.borrow().all_transactions())
+                    .flat_map(|handle| handle.coordinator.borrow().all_transactions())
                     .collect::<Vec<_>>()
             });
             every.extend(here.await?);

@@ -5,7 +5,7 @@ use millpond_log::GroupConfig;
 use millpond_metadata::catalog::{LogDirId, TopicSettings};
 use millpond_raft::Membership;
 use millpond_runtime::{NodeId, sim::Sim};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 /// The writer takes ready results without waiting. A proposal with an unknown outcome is ready, but
 /// must not be reported as a success.
@@ -15,7 +15,10 @@ fn a_batch_whose_leader_is_gone_is_not_acknowledged() {
     let results = sim.block_on(NODE, |rt| async move {
         let core = core(rt).await.expect("it starts");
         let (group, log_dir) = (GroupId(99), LogDirId(0));
-        let (log, driver) = (core.logs[&log_dir].clone(), core.drivers[&log_dir].clone());
+        let (log, driver) = (
+            core.log_dirs.log(log_dir).expect("owned").clone(),
+            core.log_dirs.driver(log_dir).expect("owned").clone(),
+        );
         let members = Membership::first(7, BTreeMap::from([(7, NodeId(1))]));
         driver.create(group, GroupConfig::default(), &members).expect("created");
         driver.campaign(group);

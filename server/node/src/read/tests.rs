@@ -60,7 +60,7 @@ async fn fetch(core: &Node, offset: u64, committed: bool) -> Result<u32, Code> {
     let part =
         FetchPartition { topic: "t".into(), offset, bytes_max: 1, ..FetchPartition::default() };
     let request = Fetch { partitions: vec![part], committed, ..Fetch::default() };
-    let mut working = core.requests.take(1000).await;
+    let mut working = core.memory.requests().take(1000).await;
     let fetched = core.fetch(&request, 1000, &mut working).await;
     let partition = fetched.reply.partitions.into_iter().next().expect("one was asked for");
     partition.failure.map_or(Ok(partition.len), |failure| Err(failure.code()))

@@ -28,12 +28,6 @@ const HEAD_BYTES: usize = 32;
 /// Maximum log directories per node.
 pub const LOG_DIRS_MAX: u16 = 1_024;
 
-/// Returns the name of a log directory.
-#[must_use]
-pub fn log_dir_name(log_dir: u16) -> String {
-    format!("core-{log_dir:02}")
-}
-
 /// Encodes the identity file.
 #[must_use]
 pub fn encode(identity: Identity) -> Vec<u8> {

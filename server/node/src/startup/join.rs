@@ -7,6 +7,7 @@
 use crate::{
     Core, NodeConfig,
     meta::Change,
+    node_info::{from_wire, to_wire},
     remote::{handshake, hello, read_frame},
     shared::{Identity, StartFailed},
 };
@@ -29,53 +30,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ROUNDS: usize = 60;
 /// Time after which startup continues even if the node has not caught up on metadata.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Converts a node to its wire format.
-#[must_use]
-pub fn to_wire(id: u64, node: &Node) -> NodeInfo {
-    NodeInfo {
-        node_id: id,
-        host: node.host.clone(),
-        ip: node.ip.to_string(),
-        port: u32::from(node.port),
-        ports: node.ports.iter().map(|port| u32::from(*port)).collect(),
-        rack: node.rack.clone(),
-        log_dirs: u32::from(node.homes),
-        state: match node.state {
-            NodeState::In => "in",
-            NodeState::Drained => "drained",
-            NodeState::Leaving => "leaving",
-        }
-        .into(),
-        disk_generation: node.age.count,
-        start: node.age.start,
-    }
-}
-
-/// Parses a node from its wire format. The sender cannot set its meta replica or state.
-pub fn from_wire(node: &NodeInfo) -> Result<Node, Failure> {
-    let bad = |what: &str| {
-        Failure::new(Code::BadRequest, format!("a node with {what}"), "report this as a bug")
-    };
-    let port = |port: &u32| u16::try_from(*port).map_err(|_| bad("an invalid port"));
-    let ports = node.ports.iter().map(port).collect::<Result<Vec<u16>, _>>()?;
-    if ports.is_empty() || ports.len() > 4_096 || node.host.len() > 255 || node.rack.len() > 255 {
-        return Err(bad("no ports, or a name that is too long"));
-    }
-    Ok(Node {
-        host: node.host.clone(),
-        ip: node.ip.parse().map_err(|_| bad("no address"))?,
-        port: port(&node.port)?,
-        ports,
-        homes: u16::try_from(node.log_dirs)
-            .map_err(|_| bad("an invalid number of log directories"))?,
-        rack: node.rack.clone(),
-        meta: 0,
-        state: NodeState::In,
-        age: DiskGeneration { count: node.disk_generation, start: node.start },
-        replaced_by: None,
-    })
-}
 
 /// Describes this node with the ports it expects to bind. The disk generation is 0: a node that has
 /// registered one is initialized and does not join again.
@@ -245,7 +199,7 @@ impl<R: Rt> Core<R> {
                     && !request.is_forwarded =>
             {
                 let forwarded = JoinCluster { is_forwarded: true, ..request };
-                return self.call_node(NodeId(failure.node_id), Kind::Join, &forwarded).await;
+                return self.peers.call(NodeId(failure.node_id), Kind::Join, &forwarded).await;
             }
             done => done?,
         };
@@ -265,7 +219,7 @@ impl<R: Rt> Core<R> {
             changed = done.changed,
             "registered node"
         );
-        let log_dirs = u32::from(self.catalog.borrow().log_dirs(self.log_dirs()));
+        let log_dirs = u32::from(self.catalog.borrow().log_dirs(self.identity.log_dirs));
         Ok(JoinReply {
             cluster_id: self.identity.cluster_id,
             node_id: done.node,
@@ -276,11 +230,26 @@ impl<R: Rt> Core<R> {
         })
     }
 
+    /// Builds this node's catalog entry.
+    #[must_use]
+    fn own_node(&self, port: u16, ports: &[u16]) -> Node {
+        Node {
+            host: self.config.advertise.clone(),
+            ip: self.config.ip,
+            port,
+            ports: ports.to_vec(),
+            homes: self.identity.log_dirs,
+            rack: self.config.rack.clone(),
+            meta: 0,
+            state: NodeState::In,
+            age: self.shared.disk_generation(),
+            replaced_by: None,
+        }
+    }
+
     /// Rejects the replacement of a node that is still reachable.
     fn check_lost(&self, node: u64) -> Result<(), Failure> {
-        if node != self.identity.node_id
-            && !self.drivers.values().any(|driver| driver.is_peer_alive(NodeId(node)))
-        {
+        if node != self.identity.node_id && !self.log_dirs.is_peer_alive(NodeId(node)) {
             return Ok(());
         }
         let advice = format!(
@@ -335,7 +304,7 @@ impl<R: Rt> Core<R> {
                         .await;
                 }
             }
-            if self.stopping.get() {
+            if self.lifecycle.is_stopping() {
                 return Ok(());
             }
         }
@@ -375,7 +344,7 @@ impl<R: Rt> Core<R> {
     pub fn spawn_generation_updates(self: &Rc<Self>, port: u16, ports: &[u16]) {
         let (core, ports) = (Rc::clone(self), ports.to_vec());
         self.rt.spawn("disk generation", SchedulingClass::Background, async move {
-            while !core.stopping.get() {
+            while !core.lifecycle.is_stopping() {
                 core.rt.sleep(DISK_GENERATION_INTERVAL).await;
                 match super::disk_generation::increment(&core.rt, &core.config.data).await {
                     Ok(counted) => core.shared.set_disk_generation(DiskGeneration {
@@ -423,13 +392,13 @@ impl<R: Rt> Core<R> {
         request: &JoinCluster,
     ) -> Result<(), Failure> {
         let mut candidates: Vec<NodeId> =
-            if leader == 0 { self.cluster.others() } else { vec![NodeId(leader)] };
+            if leader == 0 { self.peers.ids() } else { vec![NodeId(leader)] };
         let mut last = crate::not_owner(None);
         while let Some(node) = candidates.pop() {
             match timeout(
                 &self.rt,
                 JOIN_TIMEOUT,
-                self.call_node::<JoinReply>(node, Kind::Join, request),
+                self.peers.call::<JoinReply>(node, Kind::Join, request),
             )
             .await
             {
@@ -438,7 +407,11 @@ impl<R: Rt> Core<R> {
                     if failure.code() == Code::NotOwner && failure.node_id != 0 && leader == 0 =>
                 {
                     let there = NodeId(failure.node_id);
-                    return self.call_node::<JoinReply>(there, Kind::Join, request).await.map(drop);
+                    return self
+                        .peers
+                        .call::<JoinReply>(there, Kind::Join, request)
+                        .await
+                        .map(drop);
                 }
                 Ok(Err(failure)) if failure.code() == Code::InvalidArgument => return Err(failure),
                 Ok(Err(failure)) => last = failure,
@@ -464,8 +437,8 @@ impl<R: Rt> Core<R> {
             )
         };
         let driver = self
-            .drivers
-            .get(&millpond_metadata::catalog::LogDirId(0))
+            .log_dirs
+            .driver(millpond_metadata::catalog::LogDirId(0))
             .ok_or_else(|| failed("log directory 0 is not on this core".into()))?;
         let first = reply.meta_first.iter().map(|r| (r.id, NodeId(r.node_id))).collect();
         let members = millpond_raft::Membership::first(reply.meta_replica, first);

@@ -2,14 +2,12 @@
 //!
 //! The `boot` module of the binary calls them in order.
 //!
-//! wait for it.
-//!
 //! - [`atomic_file`]: atomic replacement of small files
 //! - [`identity`]: node identity
 //! - [`disk_generation`]: disk generation
 //! - [`join`]: joining a cluster
 //! - [`rejoin`]: `--join` on a previously used data directory
-//! - [`load`]: loading internal topics
+//! - [`bootstrap`]: the check before a new cluster is founded
 //! - [`recover`]: offline recovery after quorum loss
 //! - [`report`]: per-core metrics
 
@@ -18,20 +16,23 @@ pub mod bootstrap;
 pub mod disk_generation;
 pub mod identity;
 pub mod join;
-pub mod load;
 pub mod recover;
 pub mod rejoin;
 pub mod report;
 
 use crate::{
     Core, NodeConfig,
-    shared::{Identity, StartFailed},
+    config::log_dir_name,
+    core::mesh::Call,
+    groups::loading::start_coordinators,
+    internal_topic,
+    shared::{Identity, Shared, StartFailed},
 };
 use millpond_log::{GroupConfig, Log, LogConfig, LogError};
 use millpond_metadata::catalog::{Catalog, CatalogError, LogDirId, META_GROUP};
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, mailbox::Sender};
 use millpond_wire::messages::{Failure, JoinReply};
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// Opens this core's log directories sequentially.
 pub async fn open_log_dirs<R: Rt>(
@@ -44,7 +45,7 @@ pub async fn open_log_dirs<R: Rt>(
     let here = (0..identity.log_dirs)
         .filter(|log_dir| usize::from(*log_dir) % cores == usize::from(rt.core().0));
     for log_dir in here {
-        let dir = config.data.join(identity::log_dir_name(log_dir));
+        let dir = config.data.join(log_dir_name(log_dir));
         let settings = LogConfig {
             cluster_id: identity.cluster_id,
             node_id: identity.node_id,
@@ -72,6 +73,20 @@ pub async fn open_log_dirs<R: Rt>(
     Ok(logs)
 }
 
+/// Creates a core that owns `logs`, with an empty catalog, and starts to track their leaders.
+pub fn create_core<R: Rt>(
+    rt: R,
+    config: Arc<NodeConfig>,
+    shared: Arc<Shared>,
+    identity: Identity,
+    logs: BTreeMap<LogDirId, Log<R>>,
+    mesh: Vec<Sender<Call<R>>>,
+) -> Rc<Core<R>> {
+    let core = Core::new(rt, config, shared, identity, logs, mesh);
+    core.watch_leaders();
+    core
+}
+
 /// Loads the catalog and installs it on all cores. Core 0 only.
 ///
 /// `joined` is the join response, if any. If `initialized` is set, the catalog must already exist.
@@ -81,7 +96,7 @@ pub async fn load_catalog<R: Rt>(
     initialized: bool,
 ) -> Result<(), StartFailed> {
     let began = core.rt.mono();
-    let log = core.logs.get(&LogDirId(0)).ok_or_else(|| {
+    let log = core.log_dirs.log(LogDirId(0)).ok_or_else(|| {
         StartFailed::new(
             "cannot find the catalog",
             "log directory 0 is not on this core",
@@ -119,19 +134,21 @@ pub async fn load_catalog<R: Rt>(
         for id in core.core_ids() {
             let nodes = join::nodes_of(&reply);
             // A stopped core is detected below.
-            let _ = core.at(id, move |core| async move { core.set_peers(nodes) }).await;
+            let _ =
+                core.at(id, move |core| async move { core.peers.set(nodes, &core.log_dirs) }).await;
         }
     } else if log.is_replica(META_GROUP)
-        && let Some(driver) = core.drivers.get(&LogDirId(0))
+        && let Some(driver) = core.log_dirs.driver(LogDirId(0))
     {
         driver
             .open(META_GROUP)
             .map_err(|e| StartFailed::new("cannot open the catalog", e, "report this as a bug"))?;
     }
     let mut catalog = Catalog::new();
-    let end =
-        load::keyed(&core.rt, log, META_GROUP, |key, value| catalog.apply(key, value).map(drop))
-            .await?;
+    let end = internal_topic::replay(&core.rt, log, META_GROUP, |key, value| {
+        catalog.apply(key, value).map(drop)
+    })
+    .await?;
     check_disk_generation(core, &catalog)?;
     let lost = |_| {
         StartFailed::new(
@@ -162,11 +179,11 @@ pub async fn load_catalog<R: Rt>(
             StartFailed::new("cannot create the internal topics", failure.message, failure.advice)
         };
         let term = core.ensure_meta_leader().await.map_err(failed)?;
-        let plan = core.catalog.borrow().plan_bootstrap(core.log_dirs());
+        let plan = core.catalog.borrow().plan_bootstrap(core.identity.log_dirs);
         core.commit_plan(plan, term).await.map_err(failed)?;
     }
     for id in core.core_ids() {
-        core.at(id, |core| async move { load::committed_offsets(&core).await })
+        core.at(id, |core| async move { start_coordinators(&core).await })
             .await
             .map_err(lost)??;
     }

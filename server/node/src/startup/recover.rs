@@ -8,8 +8,8 @@
 //! The replica keeps its id and term and, as the only voter, leads the next term. Pending
 //! membership changes are skipped: the new membership applies as of the last entry.
 
-use super::{identity, load};
-use crate::{NodeConfig, shared::StartFailed};
+use super::identity;
+use crate::{NodeConfig, config::log_dir_name, internal_topic, shared::StartFailed};
 use millpond_log::{HardState, Log, LogConfig, LogError, Members};
 use millpond_metadata::catalog::{Catalog, LogDirId, META, META_GROUP};
 use millpond_raft::Membership;
@@ -53,7 +53,7 @@ pub async fn recover<R: Rt>(
     let node = identity::read(rt, &config.data).await?.ok_or_else(nothing)?;
     let (mut catalog, mut all) = (Catalog::new(), Vec::new());
     for log_dir in 0..node.log_dirs {
-        let dir = config.data.join(identity::log_dir_name(log_dir));
+        let dir = config.data.join(log_dir_name(log_dir));
         let settings = LogConfig {
             cluster_id: node.cluster_id,
             node_id: node.node_id,
@@ -64,8 +64,10 @@ pub async fn recover<R: Rt>(
         };
         let (log, _) = Log::open(rt.clone(), dir.clone(), settings).await.map_err(failed)?;
         if LogDirId(log_dir) == LogDirId(0) {
-            load::keyed(rt, &log, META_GROUP, |key, value| catalog.apply(key, value).map(drop))
-                .await?;
+            internal_topic::replay(rt, &log, META_GROUP, |key, value| {
+                catalog.apply(key, value).map(drop)
+            })
+            .await?;
         }
         let mut groups = log.groups();
         groups.sort_unstable();

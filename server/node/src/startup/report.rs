@@ -5,6 +5,7 @@ use crate::{
     metrics::{
         CoreSnapshot, JournalSnapshot, LagSnapshot, QueueSnapshot, TOPICS_MAX, TopicSnapshot,
     },
+    partition_info::Bounds,
 };
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::to_next};
 use millpond_wire::messages::DescribeGroup;
@@ -57,28 +58,29 @@ pub fn start<R: Rt>(core: &Rc<Core<R>>, busy: fn(&R) -> Nanos) {
 async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
     let mut snapshot = core.counters.borrow().clone();
     let (mut journal, mut tail) = (JournalSnapshot::default(), 0);
-    for log in core.logs.values() {
+    for log in core.log_dirs.logs() {
         let stats = log.stats();
         tail += stats.tail_unflushed_bytes + stats.tail_cached_bytes;
         journal.add(&JournalSnapshot::from(&stats));
     }
-    snapshot.cluster.catching_up = core.cluster.catching_up.get();
+    snapshot.cluster.catching_up = core.lifecycle.is_catching_up();
     (snapshot.cluster.clock_error_ms, snapshot.cluster.clock_uncertain) =
-        (core.clock_error_ms(), core.cluster_ms().is_none());
-    snapshot.cluster.counters = core.replica_counters();
-    snapshot.cluster.peers = core.peers();
+        (core.clock.error_ms(), core.clock.cluster_ms().is_none());
+    snapshot.cluster.counters = core.log_dirs.replica_counters();
+    snapshot.cluster.peers = core.peer_stats();
+    snapshot.refused = core.validator.refused();
     snapshot.journal = journal;
     snapshot.tail_bytes = tail;
-    snapshot.memory_bytes = tail + core.request_bytes();
-    snapshot.memory_bytes_max = core.plan.total(core.logs.len()) as u64;
+    snapshot.memory_bytes = tail + core.memory.used();
+    snapshot.memory_bytes_max = core.memory.plan().total(core.log_dirs.len()) as u64;
     snapshot.queues = vec![QueueSnapshot {
         name: "mesh",
-        depth: core.mesh_depth() as u64,
+        depth: core.mesh.depth() as u64,
         depth_max: mesh::DEPTH as u64,
     }];
-    snapshot.partitions = core.partitions.borrow().len() as u64;
+    snapshot.partitions = core.partitions.len() as u64;
     snapshot.segment_bytes = 0;
-    let names: Vec<String> = core.routes.borrow().keys().cloned().collect();
+    let names: Vec<String> = core.partitions.topics();
     let mut topics: BTreeMap<String, TopicSnapshot> = BTreeMap::new();
     for name in names {
         let Some(route) = core.route(&name) else { continue };
@@ -102,7 +104,7 @@ async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
 
 /// Returns the consumer lag of this core's groups and the number of entries omitted by the limit.
 async fn lags<R: Rt>(core: &Rc<Core<R>>) -> (Vec<LagSnapshot>, u64) {
-    let handles: Vec<_> = core.coordinators.borrow().values().cloned().collect();
+    let handles: Vec<_> = core.coordinators.handles();
     let mut offsets = Vec::new();
     let mut left_out = 0;
     for handle in handles {
@@ -126,7 +128,7 @@ async fn lags<R: Rt>(core: &Rc<Core<R>>) -> (Vec<LagSnapshot>, u64) {
     let bounds = core.bounds_of(&partitions).await;
     let lag = |((group, at), bounds): (
         &(String, millpond_wire::messages::Position),
-        Result<crate::offset_lookup::Bounds, _>,
+        Result<Bounds, _>,
     )| {
         let records = bounds.ok()?.end.saturating_sub(at.offset);
         Some(LagSnapshot {

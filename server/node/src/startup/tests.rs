@@ -48,7 +48,7 @@ pub(crate) async fn core(rt: SimRt) -> Result<Rc<Core<SimRt>>, StartFailed> {
     let (calls, called) = mailbox(crate::mesh::DEPTH);
     let identity = identity::establish(&rt, &config, 1, &mut None).await?;
     let logs = open_log_dirs(&rt, &config, identity, 1).await?;
-    let core = Core::new(rt, config, shared, identity, logs, vec![calls]);
+    let core = create_core(rt, config, shared, identity, logs, vec![calls]);
     core.serve_calls(called);
     load_catalog(&core, None, false).await?;
     Ok(core)

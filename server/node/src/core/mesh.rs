@@ -2,18 +2,18 @@
 //!
 //! A call runs to completion as its own task on the target core, even if the caller stops waiting,
 //! so state changes are never left half done. Forwarded batches are not tasks: they are appended in
-//! arrival order (see [`super::produce`]).
+//! arrival order (see [`crate::produce`]).
 
-use crate::{core::Core, produce::ForwardedAppend};
-use millpond_runtime::{CoreId, Rt, SchedulingClass, mailbox::Receiver};
-use millpond_wire::messages::{Code, Failure};
+use crate::{
+    core::{Core, append_queues::ForwardedAppend},
+    error::CoreStopped,
+};
+use millpond_runtime::{CoreId, Rt, SchedulingClass, mailbox::Sender};
 use std::{future::Future, pin::Pin, rc::Rc};
 use tokio::sync::oneshot;
 
 /// Maximum queued calls per core; further callers wait.
 pub const DEPTH: usize = 1024;
-/// Calls dequeued between yields.
-const RECV_BATCH: usize = 64;
 
 type Job<R> = Box<dyn FnOnce(Rc<Core<R>>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
@@ -25,19 +25,29 @@ pub enum Call<R: Rt> {
     Append(ForwardedAppend),
 }
 
-/// The target core did not respond because the node is stopping.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the node stopped while the request was under way")]
-pub struct CoreStopped;
+/// The senders to the call queues of all cores.
+pub(crate) struct Mesh<R: Rt> {
+    this_core: CoreId,
+    senders: Vec<Sender<Call<R>>>,
+}
 
-impl From<CoreStopped> for Failure {
-    fn from(stopped: CoreStopped) -> Self {
-        Self::new(
-            Code::MaybeDone,
-            stopped.to_string(),
-            "retry after the restart; idempotent producers do so by themselves",
-        )
-        .retry_after(500)
+impl<R: Rt> Mesh<R> {
+    pub(super) fn new(this_core: CoreId, senders: Vec<Sender<Call<R>>>) -> Self {
+        Self { this_core, senders }
+    }
+
+    pub(super) fn cores(&self) -> usize {
+        self.senders.len()
+    }
+
+    /// Number of queued calls from other cores.
+    pub(crate) fn depth(&self) -> usize {
+        self.senders[usize::from(self.this_core.0)].depth()
+    }
+
+    /// Queues a call on another core, waiting while its queue is full.
+    pub(crate) async fn send(&self, to: CoreId, call: Call<R>) -> Result<(), CoreStopped> {
+        self.senders[usize::from(to.0)].send(call).await.map_err(|_| CoreStopped)
     }
 }
 
@@ -58,7 +68,7 @@ impl<R: Rt> Core<R> {
             // The caller may have dropped the receiver.
             let _ = reply_tx.send(call(core).await);
         };
-        self.send(core, job).await?;
+        self.spawn_at(core, job).await?;
         reply_rx.await.map_err(|_| CoreStopped)
     }
 
@@ -83,11 +93,11 @@ impl<R: Rt> Core<R> {
                 let _ = reply_tx.send(outcome);
             }
         };
-        self.send(core, job).await?;
+        self.spawn_at(core, job).await?;
         reply_rx.await.map_err(|_| CoreStopped)
     }
 
-    async fn send<F>(
+    async fn spawn_at<F>(
         self: &Rc<Self>,
         core: CoreId,
         job: impl FnOnce(Rc<Self>) -> F + Send + 'static,
@@ -100,25 +110,6 @@ impl<R: Rt> Core<R> {
             return Ok(());
         }
         let call = Call::Run(Box::new(move |core| Box::pin(job(core))));
-        self.mesh[usize::from(core.0)].send(call).await.map_err(|_| CoreStopped)
-    }
-
-    /// Spawns the task that serves calls from other cores until all senders are dropped.
-    pub fn serve_calls(self: &Rc<Self>, mut calls: Receiver<Call<R>>) {
-        let core = Rc::clone(self);
-        self.rt.spawn("mesh", SchedulingClass::Serve, async move {
-            let mut received = Vec::with_capacity(RECV_BATCH);
-            while calls.recv_many(&mut received, RECV_BATCH).await > 0 {
-                for call in received.drain(..) {
-                    match call {
-                        Call::Run(job) => {
-                            core.rt.spawn("call", SchedulingClass::Serve, job(Rc::clone(&core)))
-                        }
-                        Call::Append(append) => core.accept_forwarded(append),
-                    }
-                }
-                core.rt.yield_if_needed().await;
-            }
-        });
+        self.mesh.send(core, call).await
     }
 }

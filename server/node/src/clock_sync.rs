@@ -11,7 +11,7 @@
 use crate::Core;
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
 use millpond_wire::messages::{Kind, Ping, Pong};
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
 /// How often clocks are compared.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
@@ -21,20 +21,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const SKEW_MS_MAX: i64 = 60 * 1000;
 /// How long a single node ignores a forward jump of its wall clock.
 const JUMP_GRACE: Duration = Duration::from_secs(3600);
-
-/// A core's view of cluster time.
-#[derive(Debug, Default)]
-pub struct Clock {
-    /// The time of the cluster, in milliseconds since 1970, at a time of the monotonic clock.
-    known: Cell<Option<(i64, Nanos)>>,
-}
-
-impl Clock {
-    /// The time of the cluster in milliseconds since 1970.
-    fn now_ms(&self, mono: Nanos) -> Option<i64> {
-        self.known.get().map(|(ms, at)| ms + (mono.saturating_sub(at) / 1_000_000) as i64)
-    }
-}
 
 /// Returns the offset of the median clock from the local clock, in milliseconds.
 ///
@@ -80,34 +66,15 @@ fn single_node_time(
 }
 
 impl<R: Rt> Core<R> {
-    /// The time that nodes agree on, in milliseconds since 1970; `None` until it is known after a
-    /// start.
-    pub fn cluster_ms(&self) -> Option<i64> {
-        self.clock.now_ms(self.rt.mono())
-    }
-
-    /// The time for timestamps of records: that of the cluster, or the local one where there are no
-    /// other nodes.
-    pub fn record_ms(&self) -> i64 {
-        let cluster_ms = if self.cluster.has_others() { self.cluster_ms() } else { None };
-        cluster_ms.unwrap_or_else(|| self.rt.wall_ms())
-    }
-
-    /// By how much the wall clock differs from the time of the cluster, in milliseconds; 0 while
-    /// that is not known.
-    pub fn clock_error_ms(&self) -> u64 {
-        self.cluster_ms().map_or(0, |cluster_ms| self.rt.wall_ms().abs_diff(cluster_ms))
-    }
-
     /// Spawns the task on core 0 that periodically compares node clocks and publishes the result to
     /// all cores.
     pub fn compare_clocks(self: &Rc<Self>) {
         let core = Rc::clone(self);
         self.rt.spawn("compare clocks", SchedulingClass::Background, async move {
             let (mut adopt_at, mut was_wrong) = (None, false);
-            while !core.stopping.get() {
+            while !core.lifecycle.is_stopping() {
                 core.compare_once(&mut adopt_at).await;
-                let error_ms = core.clock_error_ms();
+                let error_ms = core.clock.error_ms();
                 let is_wrong = error_ms > SKEW_MS_MAX as u64;
                 if is_wrong && !was_wrong {
                     tracing::warn!(
@@ -123,9 +90,9 @@ impl<R: Rt> Core<R> {
     }
 
     async fn compare_once(self: &Rc<Self>, adopt_at: &mut Option<Nanos>) {
-        let others = self.cluster.others();
+        let others = self.peers.ids();
         let now_ms = if others.is_empty() {
-            single_node_time(self.rt.wall_ms(), self.cluster_ms(), self.rt.mono(), adopt_at)
+            single_node_time(self.rt.wall_ms(), self.clock.cluster_ms(), self.rt.mono(), adopt_at)
         } else {
             // The wall clock may jump during the exchange, so times are compared as offsets from
             // the monotonic clock.
@@ -136,7 +103,7 @@ impl<R: Rt> Core<R> {
                 let response = timeout(
                     &self.rt,
                     PING_TIMEOUT,
-                    self.call_node::<Pong>(*node, Kind::Ping, &Ping {}),
+                    self.peers.call::<Pong>(*node, Kind::Ping, &Ping {}),
                 )
                 .await;
                 // Older versions do not report their clock.
@@ -150,31 +117,15 @@ impl<R: Rt> Core<R> {
                 }
             }
             let here = self.rt.wall_ms() - mono_ms();
-            let known = self.cluster_ms().map(|cluster_ms| cluster_ms - mono_ms() - here);
+            let known = self.clock.cluster_ms().map(|cluster_ms| cluster_ms - mono_ms() - here);
             let ahead = there.into_iter().map(|there| there - here).collect();
             let Some(median) = median_ahead(ahead, others.len(), known) else { return };
             here + median + mono_ms()
         };
-        let known = Some((now_ms, self.rt.mono()));
+        let at = self.rt.mono();
         for core in self.core_ids() {
             // Ignore cores that have stopped.
-            let _ = self.at(core, move |core| async move { core.clock.known.set(known) }).await;
-        }
-    }
-
-    /// Configures this core's logs to apply retention by cluster time, and only on the leader.
-    /// Followers adopt the leader's log start offset.
-    pub(crate) fn install_retention_rules(self: &Rc<Self>) {
-        for log in self.logs.values() {
-            let (clock, decides) = (Rc::downgrade(self), Rc::downgrade(self));
-            log.set_retention_rules(
-                move || clock.upgrade()?.cluster_ms(),
-                move |group| {
-                    let core = decides.upgrade();
-                    core.and_then(|core| core.partition(group))
-                        .is_some_and(|partition| partition.serves().is_ok())
-                },
-            );
+            let _ = self.at(core, move |core| async move { core.clock.set(now_ms, at) }).await;
         }
     }
 }

@@ -5,7 +5,7 @@
 //! batch per core may be partly decompressed. That takes at most 16 MiB from the reserve in
 //! [`MemoryPlan`](crate::config::MemoryPlan).
 
-use crate::Core;
+use crate::{metrics::RefusedRecords, partition::check_length};
 use bytes::BytesMut;
 use millpond_batch::{
     BatchError, DecompressLimits, Header, RecordError, RecordFault, Rules, Scratch, Validated,
@@ -60,27 +60,35 @@ pub(crate) struct Validator {
     scratch: RefCell<Scratch>,
     /// Held by the one batch that keeps a decompressor between its steps.
     decompress_lock: tokio::sync::Mutex<()>,
+    refused: RefCell<RefusedRecords>,
 }
 
-impl<R: Rt> Core<R> {
+impl Validator {
+    /// Counts of the records refused since startup.
+    pub(crate) fn refused(&self) -> RefusedRecords {
+        *self.refused.borrow()
+    }
+
     /// Validates a received batch and corrects its header.
-    pub(super) async fn validate(
+    pub(crate) async fn validate(
         &self,
+        rt: &impl Rt,
+        now_ms: i64,
         accepts: ProduceRules,
         batch: &mut BytesMut,
     ) -> Result<Header, Failure> {
         // First, as in Kafka: producers split a batch that is too long, whatever else is wrong with
         // it.
         check_length(batch.len(), accepts.batch_bytes_max)?;
-        let rules = accepts.rules(self.record_ms());
-        let mut scratch = self.validator.scratch.take();
-        let validated = self.validate_in_steps(rules, batch, &mut scratch).await;
+        let rules = accepts.rules(now_ms);
+        let mut scratch = self.scratch.take();
+        let validated = self.validate_in_steps(rt, rules, batch, &mut scratch).await;
         scratch.shrink();
-        self.validator.scratch.replace(scratch);
+        self.scratch.replace(scratch);
         match validated {
             Ok(validated) => Ok(validated.apply(batch)),
             Err(error) => {
-                self.counters.borrow_mut().refused.count(&error);
+                self.refused.borrow_mut().count(&error);
                 Err(refusal(&error))
             }
         }
@@ -88,6 +96,7 @@ impl<R: Rt> Core<R> {
 
     async fn validate_in_steps(
         &self,
+        rt: &impl Rt,
         rules: Rules,
         batch: &[u8],
         scratch: &mut Scratch,
@@ -100,27 +109,18 @@ impl<R: Rt> Core<R> {
                 return Ok(validated);
             }
             if validation.holds_memory() && guard.is_none() {
-                guard = self.validator.decompress_lock.try_lock().ok();
+                guard = self.decompress_lock.try_lock().ok();
                 if guard.is_none() {
                     // Release all memory while waiting for the lock, then restart.
                     drop(validation);
                     *scratch = Scratch::default();
-                    guard = Some(self.validator.decompress_lock.lock().await);
+                    guard = Some(self.decompress_lock.lock().await);
                     validation = Validation::begin(batch, rules, limits, scratch)?;
                 }
             }
-            self.rt.yield_if_needed().await;
+            rt.yield_if_needed().await;
         }
     }
-}
-
-/// Refuses a batch that is longer than its topic allows.
-pub(crate) fn check_length(len: usize, max: usize) -> Result<(), Failure> {
-    if len <= max {
-        return Ok(());
-    }
-    let message = format!("a batch of {len} bytes, max.message.bytes of the topic is {max}");
-    Err(Failure::new(Code::TooLarge, message, "send smaller batches, or raise max.message.bytes"))
 }
 
 /// Maps a validation error to the failure returned to the producer.

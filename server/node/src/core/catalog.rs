@@ -1,0 +1,88 @@
+//! A core's copy of the cluster metadata.
+
+use millpond_metadata::{
+    catalog::{Catalog, DiskGeneration, Effect, NodeState},
+    keyed::{BadRecord, Record},
+};
+use millpond_runtime::{GroupId, NodeId};
+use millpond_wire::messages::{Code, Failure};
+use std::{
+    cell::{Ref, RefCell},
+    collections::BTreeSet,
+};
+
+/// The catalog as far as this core has applied it. Only committed metadata changes it.
+pub struct LocalCatalog {
+    catalog: RefCell<Catalog>,
+}
+
+impl LocalCatalog {
+    pub(super) fn new() -> Self {
+        Self { catalog: RefCell::new(Catalog::new()) }
+    }
+
+    /// Borrows the catalog. The borrow must not be held across an await.
+    pub fn borrow(&self) -> Ref<'_, Catalog> {
+        self.catalog.borrow()
+    }
+
+    /// Applies committed records and returns their effects on logs, quotas and peers.
+    pub(crate) fn apply(&self, records: &[Record]) -> Result<Vec<Effect>, BadRecord> {
+        let mut catalog = self.catalog.borrow_mut();
+        let mut effects = Vec::new();
+        for record in records {
+            effects.extend(catalog.apply(&record.key, record.value.as_deref())?);
+        }
+        Ok(effects)
+    }
+
+    /// Replaces the catalog with one that was loaded from the metadata log.
+    pub(crate) fn replace(&self, catalog: Catalog) {
+        self.catalog.replace(catalog);
+    }
+
+    pub(crate) fn node_state(&self, node: u64) -> Option<NodeState> {
+        self.catalog.borrow().node(node).map(|n| n.state)
+    }
+
+    /// Nodes that are being taken out of the cluster.
+    pub(crate) fn leaving_nodes(&self) -> BTreeSet<u64> {
+        self.catalog
+            .borrow()
+            .nodes()
+            .filter(|(_, node)| node.state == NodeState::Leaving)
+            .map(|(id, _)| id)
+            .collect()
+    }
+
+    /// Checks a peer's disk generation against the catalog. Logs a warning and returns false if its
+    /// disk was rolled back.
+    pub fn check_disk_generation(&self, node: NodeId, age: DiskGeneration) -> bool {
+        let known =
+            self.catalog.borrow().node(node.0).map_or(DiskGeneration::default(), |node| node.age);
+        let fine = age.is_at_least(known);
+        if !fine {
+            let message = "rejecting a node with a stale disk generation: its disk was rolled back";
+            tracing::warn!(node = node.0, age = age.count, known = known.count, message);
+        }
+        fine
+    }
+
+    /// Adds the address of the leader's owning core to a `NotOwner` failure that names the leader.
+    pub(crate) fn with_leader_address(&self, failure: Failure, group: GroupId) -> Failure {
+        if failure.code() != Code::NotOwner || failure.node_id == 0 {
+            return failure;
+        }
+        let catalog = self.catalog.borrow();
+        let log_dir =
+            catalog.partition_of(group).map(|(topic, n)| topic.partitions[n as usize].log_dir);
+        match log_dir
+            .and_then(|log_dir| catalog.advertised_address(NodeId(failure.node_id), log_dir))
+        {
+            Some((host, port)) => {
+                Failure { host: host.to_owned(), port: u32::from(port), ..failure }
+            }
+            None => failure,
+        }
+    }
+}

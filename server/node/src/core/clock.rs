@@ -1,0 +1,34 @@
+//! A core's view of cluster time, which [`crate::clock_sync`] sets.
+
+use millpond_runtime::{Nanos, Rt};
+use std::cell::Cell;
+
+/// Cluster time. Advances with the monotonic clock between updates.
+pub struct Clock<R: Rt> {
+    rt: R,
+    /// The time of the cluster, in milliseconds since 1970, at a time of the monotonic clock.
+    known: Cell<Option<(i64, Nanos)>>,
+}
+
+impl<R: Rt> Clock<R> {
+    pub(super) fn new(rt: R) -> Self {
+        Self { rt, known: Cell::new(None) }
+    }
+
+    /// Records that the cluster time was `cluster_ms` at the monotonic time `at`.
+    pub(crate) fn set(&self, cluster_ms: i64, at: Nanos) {
+        self.known.set(Some((cluster_ms, at)));
+    }
+
+    /// The time that nodes agree on, in milliseconds since 1970; `None` until it is known.
+    pub fn cluster_ms(&self) -> Option<i64> {
+        let mono = self.rt.mono();
+        self.known.get().map(|(ms, at)| ms + (mono.saturating_sub(at) / 1_000_000) as i64)
+    }
+
+    /// By how much the wall clock differs from the time of the cluster, in milliseconds; 0 while
+    /// that is not known.
+    pub fn error_ms(&self) -> u64 {
+        self.cluster_ms().map_or(0, |cluster_ms| self.rt.wall_ms().abs_diff(cluster_ms))
+    }
+}

@@ -1,0 +1,154 @@
+//! The partitions that a core owns and the routes to all others, derived from the catalog.
+
+use crate::{
+    core::{log_dirs::LogDirs, validator::ProduceRules},
+    partition::Partition,
+};
+use millpond_log::Log;
+use millpond_metadata::catalog::{Hosting, LogDirId, META_GROUP, Topic};
+use millpond_runtime::{CoreId, FxHashMap, GroupId, Rt};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+
+/// Routing entry of one partition, for the hot path.
+pub struct PartitionRoute<R: Rt> {
+    /// Its log.
+    pub group: GroupId,
+    /// The core that owns it.
+    pub core: CoreId,
+    /// Whether this node has it, or a replica of it.
+    pub is_local: bool,
+    /// The partition, if this core owns it.
+    pub here: Option<Rc<Partition<R>>>,
+    /// Whether `min.insync.replicas` exceeds the replication factor.
+    pub lacks_replicas: bool,
+}
+
+/// Routing entry of one topic, for the hot path.
+pub struct Route<R: Rt> {
+    /// Whether the topic is internal, and so read-only for clients.
+    pub internal: bool,
+    /// Validation rules for produced batches.
+    pub accepts: ProduceRules,
+    /// Routing entries, indexed by partition number.
+    pub partitions: Vec<PartitionRoute<R>>,
+}
+
+/// Finds partitions by group and routes by topic name.
+pub(crate) struct PartitionTable<R: Rt> {
+    node_id: u64,
+    /// Partitions owned by this core.
+    owned: RefCell<FxHashMap<GroupId, Rc<Partition<R>>>>,
+    routes: RefCell<BTreeMap<String, Rc<Route<R>>>>,
+}
+
+impl<R: Rt> PartitionTable<R> {
+    pub(super) fn new(node_id: u64) -> Self {
+        Self { node_id, owned: RefCell::default(), routes: RefCell::default() }
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> Option<Rc<Partition<R>>> {
+        self.owned.borrow().get(&group).cloned()
+    }
+
+    pub(super) fn route(&self, topic: &str) -> Option<Rc<Route<R>>> {
+        self.routes.borrow().get(topic).cloned()
+    }
+
+    /// Names of all topics.
+    pub(crate) fn topics(&self) -> Vec<String> {
+        self.routes.borrow().keys().cloned().collect()
+    }
+
+    /// Number of owned partitions.
+    pub(crate) fn len(&self) -> usize {
+        self.owned.borrow().len()
+    }
+
+    /// Groups of all owned partitions.
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.groups_where(|_| true)
+    }
+
+    /// Groups of the owned partitions that `filter` accepts.
+    pub(crate) fn groups_where(&self, filter: impl Fn(&GroupId) -> bool) -> Vec<GroupId> {
+        self.owned.borrow().keys().copied().filter(filter).collect()
+    }
+
+    /// Bytes on disk of each owned partition.
+    pub(crate) fn sizes(&self) -> Vec<(GroupId, u64)> {
+        let owned = self.owned.borrow();
+        owned.iter().filter_map(|(group, p)| Some((*group, p.state().ok()?.bytes))).collect()
+    }
+
+    /// Wakes the tasks that wait on these partitions.
+    pub(crate) fn wake(&self, groups: impl IntoIterator<Item = GroupId>) {
+        let owned = self.owned.borrow();
+        groups.into_iter().filter_map(|group| owned.get(&group)).for_each(|p| p.wake());
+    }
+
+    /// Discards the in-memory state of a partition and wakes the tasks that wait on it.
+    pub(crate) fn remove(&self, group: GroupId) {
+        let removed = self.owned.borrow_mut().remove(&group);
+        if let Some(partition) = removed {
+            partition.wake();
+        }
+    }
+
+    /// Rebuilds the route of the topic `name`, or removes it if `topic` is `None`.
+    pub(super) fn refresh(
+        &self,
+        name: &str,
+        topic: Option<&Topic>,
+        log_dirs: &LogDirs<R>,
+        owner: impl Fn(LogDirId) -> CoreId,
+    ) {
+        let before = self.routes.borrow_mut().remove(name);
+        let route = topic.map(|topic| self.route_to(topic, log_dirs, owner));
+        let is_kept = |group| {
+            route.iter().flat_map(|r| &r.partitions).any(|p| p.group == group && p.here.is_some())
+        };
+        for place in before.iter().flat_map(|before| &before.partitions) {
+            if place.here.is_some() && !is_kept(place.group) {
+                self.remove(place.group);
+            }
+        }
+        if let Some(route) = route {
+            self.routes.borrow_mut().insert(name.to_owned(), Rc::new(route));
+        }
+    }
+
+    fn route_to(
+        &self,
+        topic: &Topic,
+        log_dirs: &LogDirs<R>,
+        owner: impl Fn(LogDirId) -> CoreId,
+    ) -> Route<R> {
+        let mut owned = self.owned.borrow_mut();
+        let places = topic.partitions.iter().map(|p| {
+            let (log, driver) = (log_dirs.log(p.log_dir), log_dirs.driver(p.log_dir));
+            let has_meta_log = |log: &Log<R>| p.group == META_GROUP && log.state(p.group).is_some();
+            let is_local =
+                p.hosting_on(self.node_id) != Hosting::Elsewhere || log.is_some_and(has_meta_log);
+            let here = log.zip(driver).filter(|_| is_local).map(|(log, driver)| {
+                let partition = owned.entry(p.group).or_insert_with(|| {
+                    Rc::new(Partition::new(p.group, log.clone(), driver.clone(), &topic.settings))
+                });
+                partition.set(&topic.settings);
+                Rc::clone(partition)
+            });
+            let lacks_replicas = topic.settings.insync_min > p.replication();
+            PartitionRoute {
+                group: p.group,
+                core: owner(p.log_dir),
+                is_local,
+                here,
+                lacks_replicas,
+            }
+        });
+        Route {
+            internal: topic.internal,
+            accepts: (&topic.settings).into(),
+            partitions: places.collect(),
+        }
+    }
+}

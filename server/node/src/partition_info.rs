@@ -1,0 +1,136 @@
+//! Queries about partitions on any core: offset ranges, sizes, producers and read replicas.
+
+use crate::{core::Core, partition::Partition};
+use millpond_log::ProducerView;
+use millpond_metadata::catalog::Replica;
+use millpond_runtime::{GroupId, NodeId, Offset, Rt};
+use millpond_wire::messages::{Failure, TopicInfo};
+use std::{collections::BTreeMap, rc::Rc};
+
+/// Offset range and size of a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Bounds {
+    /// Log start offset.
+    pub start: u64,
+    /// Offset after the last committed record.
+    pub end: u64,
+    /// Bytes on disk.
+    pub bytes: u64,
+}
+
+impl<R: Rt> Core<R> {
+    /// Returns the bounds of partitions on any core of this node.
+    pub async fn bounds_of(
+        self: &Rc<Self>,
+        partitions: &[(&str, u32)],
+    ) -> Vec<Result<Bounds, Failure>> {
+        let lookup = |partition: Rc<Partition<R>>, ()| async move {
+            let state = partition.state()?;
+            Ok(Bounds {
+                start: state.start_offset.0,
+                end: state.high_watermark.0,
+                bytes: state.bytes,
+            })
+        };
+        self.at_partitions(
+            partitions.iter().map(|(topic, partition)| (*topic, *partition, ())),
+            lookup,
+        )
+        .await
+    }
+
+    /// Fills in the offsets and sizes of the topics' partitions; those whose lookup fails are left
+    /// unchanged.
+    pub async fn fill_bounds(self: &Rc<Self>, topics: &mut [TopicInfo]) {
+        let partitions: Vec<(String, u32)> = topics
+            .iter()
+            .flat_map(|t| t.partitions.iter().map(|p| (t.name.clone(), p.partition)))
+            .collect();
+        let requested: Vec<(&str, u32)> =
+            partitions.iter().map(|(topic, partition)| (topic.as_str(), *partition)).collect();
+        let bounds = self.bounds_of(&requested).await;
+        for (info, bounds) in topics.iter_mut().flat_map(|t| &mut t.partitions).zip(bounds) {
+            if let Ok(Bounds { start, end, bytes }) = bounds {
+                (info.start_offset, info.end_offset, info.bytes) = (start, end, bytes);
+            }
+        }
+    }
+
+    /// Returns the bytes on disk of each local partition or replica. Stopped cores are skipped.
+    pub async fn sizes_here(self: &Rc<Self>) -> BTreeMap<GroupId, u64> {
+        let mut sizes = BTreeMap::new();
+        for core in self.core_ids() {
+            let there = self.at(core, |core| async move { core.partitions.sizes() });
+            sizes.extend(there.await.unwrap_or_default());
+        }
+        sizes
+    }
+
+    /// Returns the preferred read replica in `rack` for partitions that this node leads: a
+    /// responsive, in-sync replica that can serve the given offset.
+    pub async fn preferred_read_replicas(
+        self: &Rc<Self>,
+        rack: &str,
+        partitions: &[(&str, u32, Offset)],
+    ) -> Vec<Option<NodeId>> {
+        let mut requested = Vec::new();
+        for (number, (topic, partition, from)) in partitions.iter().enumerate() {
+            let catalog = self.catalog.borrow();
+            let is_in_rack = |replica: &&Replica| {
+                catalog.node(replica.node).is_some_and(|node| node.rack == rack)
+            };
+            let replicas = catalog
+                .topic(topic)
+                .and_then(|topic| topic.partitions.get(*partition as usize)?.replicas.as_ref());
+            let there: Vec<Replica> = replicas
+                .iter()
+                .flat_map(|replicas| &replicas.now)
+                .filter(is_in_rack)
+                .copied()
+                .collect();
+            if let (false, Ok((core, group))) = (there.is_empty(), self.locate(topic, *partition)) {
+                requested.push((number, core, group, (there, *from)));
+            }
+        }
+        let lookup = |partition: Rc<Partition<R>>, (there, from): (Vec<Replica>, Offset)| async move {
+            Ok(partition.preferred_read_replica(&there, from))
+        };
+        let mut found = vec![None; partitions.len()];
+        // A stopped core yields no preferred replica.
+        for (number, outcome) in self.at_owners(requested, lookup).await {
+            found[number] = outcome.ok().flatten();
+        }
+        found
+    }
+
+    /// Returns a producer's state in partitions that this node leads.
+    pub async fn producer_in(
+        self: &Rc<Self>,
+        partitions: &[(&str, u32)],
+        producer_id: u64,
+    ) -> Vec<Result<Option<ProducerView>, Failure>> {
+        let lookup = move |partition: Rc<Partition<R>>, ()| {
+            std::future::ready(partition.producer(producer_id))
+        };
+        self.at_partitions(
+            partitions.iter().map(|(topic, partition)| (*topic, *partition, ())),
+            lookup,
+        )
+        .await
+    }
+
+    /// Returns the state of all producers in partitions that this node leads.
+    pub async fn producers_in(
+        self: &Rc<Self>,
+        partitions: &[(&str, u32)],
+    ) -> Vec<Result<Vec<(i64, ProducerView)>, Failure>> {
+        let lookup = |partition: Rc<Partition<R>>, ()| {
+            std::future::ready(partition.serves().map(|_| partition.log.producers(partition.group)))
+        };
+        self.at_partitions(
+            partitions.iter().map(|(topic, partition)| (*topic, *partition, ())),
+            lookup,
+        )
+        .await
+    }
+}
