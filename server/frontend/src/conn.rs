@@ -13,10 +13,11 @@ use crate::{Frontend, fetch_session::Session, sasl::Login, signal::Signal};
 use bytes::Bytes;
 use millpond_kafka::Request;
 use millpond_node::{
-    budget::MemoryPermit, config::FETCH_BYTES_MAX, metrics::RequestKind, produce::Outcome,
+    NodeError, budget::MemoryPermit, config::FETCH_BYTES_MAX, metrics::RequestKind,
+    partition::Produced, produce::Outcome,
 };
 use millpond_runtime::{Nanos, Rt, TransportSecurity};
-use millpond_wire::messages::{Kind, ProduceResult};
+use millpond_wire::messages::Kind;
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
@@ -105,7 +106,8 @@ pub(crate) enum ProduceContext<R: Rt> {
 }
 
 /// Encodes a response frame from the results of the batches, in request order.
-type EncodeProduceResponse<R> = Box<dyn FnOnce(&Frontend<R>, &[ProduceResult]) -> Vec<Bytes>>;
+type EncodeProduceResponse<R> =
+    Box<dyn FnOnce(&Frontend<R>, &[Result<Produced, NodeError>]) -> Vec<Bytes>>;
 
 /// An entry of the response queue.
 pub(crate) enum PendingResponse<R: Rt> {
@@ -181,6 +183,17 @@ pub(crate) enum Outcomes<R: Rt> {
 }
 
 impl<R: Rt> Outcomes<R> {
+    /// Converts the result of each batch with `convert`. The outcomes must be ready.
+    pub(crate) fn into_results<T>(
+        self,
+        convert: impl Fn(Result<Produced, NodeError>) -> T,
+    ) -> Vec<T> {
+        match self {
+            Self::One(one) => vec![convert(one.into_result())],
+            Self::Many(many) => many.into_iter().map(Outcome::into_result).map(convert).collect(),
+        }
+    }
+
     fn len(&self) -> usize {
         match self {
             Self::One(_) => 1,

@@ -1,27 +1,36 @@
-//! The part of a fetch that both protocols share: the size limit and the quota.
+//! The part of a fetch that both protocols share: the size limit, the quota and the metrics.
 
 use crate::{
     Frontend,
     conn::{Conn, FETCH_BYTES_FIRST},
 };
 use millpond_metadata::quota::Direction;
-use millpond_node::{budget::RequestPermit, read::Fetched};
+use millpond_node::{
+    budget::RequestPermit,
+    failure::code_of,
+    read::{Fetched, ReadRequest},
+};
 use millpond_runtime::Rt;
-use millpond_wire::messages::Fetch;
 use std::rc::Rc;
 
-/// Executes a fetch within the connection's size limit and charges the client's quota.
+/// Executes a fetch within the connection's size limit and charges the client's quota. Also
+/// returns the throttle time, in milliseconds.
 pub(crate) async fn execute_fetch<R: Rt>(
     frontend: &Rc<Frontend<R>>,
     conn: &Conn<R>,
-    request: &Fetch,
+    request: &ReadRequest,
     request_permit: &mut RequestPermit,
-) -> Fetched {
+) -> (Fetched, u32) {
     let core = &frontend.core;
-    let mut fetched = core.fetch(request, fetch_bytes(frontend, conn), request_permit).await;
+    let fetched = core.fetch(request, fetch_bytes(frontend, conn), request_permit).await;
     let now = core.rt.mono();
-    fetched.reply.throttle_ms = frontend.charge(conn, now, Direction::Fetch, fetched.bytes as u64);
-    fetched
+    let throttle_ms = frontend.charge(conn, now, Direction::Fetch, fetched.bytes as u64);
+    let mut counters = core.counters.borrow_mut();
+    for error in fetched.partitions.iter().filter_map(|read| read.error.as_ref()) {
+        counters.count_error(code_of(error));
+    }
+    counters.records_out += fetched.records;
+    (fetched, throttle_ms)
 }
 
 /// Returns the fetch size limit: the connection's adaptive limit, or the minimum under memory

@@ -9,13 +9,15 @@
 
 use crate::{
     Frontend,
-    conn::{Conn, DeferredRequest, Outcomes, PendingResponse, ProduceContext},
+    conn::{Conn, DeferredRequest, PendingResponse, ProduceContext},
     kafka,
-    native::{Reply, estimate_memory, execute},
+    native::{Reply, estimate_memory, execute, records},
 };
 use bytes::{Bytes, BytesMut};
 use millpond_kafka::versions;
-use millpond_node::{budget::MemoryPermit, metrics::RequestKind, produce::Outcome};
+use millpond_node::{
+    NodeError, budget::MemoryPermit, failure::code_of, metrics::RequestKind, produce::Outcome,
+};
 use millpond_runtime::{ConnWrite, IoError, Nanos, Rt, SchedulingClass};
 use millpond_wire::{
     frame::{Flags, encode_as_is, encode_into},
@@ -197,7 +199,7 @@ async fn check_unacknowledged<R: Rt>(
         unless_killed(conn, outcome.wait()).await?;
         if let Outcome::Done(Err(failure)) = outcome {
             tracing::info!(
-                peer = %conn.peer, client = &*conn.client(), error = failure.message,
+                peer = %conn.peer, client = &*conn.client(), error = failure.to_string(),
                 "closing connection: a batch with acks=0 was rejected"
             );
             return Err(Ended::Killed);
@@ -280,14 +282,12 @@ fn put_ready<R: Rt>(frontend: &Frontend<R>, response: PendingResponse<R>, out: &
             out.completed.push((kind, began));
         }
         PendingResponse::Produced { context, began, outcomes, permit } => {
-            let results = match outcomes {
-                Outcomes::One(one) => vec![one.into_result()],
-                Outcomes::Many(many) => many.into_iter().map(|one| one.into_result()).collect(),
-            };
-            let failures = results.iter().filter_map(|r| r.failure.as_ref());
-            failures.for_each(|f| frontend.core.counters.borrow_mut().count_error(f.code()));
+            let count =
+                |error: &NodeError| frontend.core.counters.borrow_mut().count_error(code_of(error));
             let kind = match context {
                 ProduceContext::Native { correlation, throttle_ms } => {
+                    let results = outcomes
+                        .into_results(|result| records::produce_result(result.inspect_err(count)));
                     let reply = ProduceReply { results, throttle_ms };
                     encode_into(
                         &mut out.small,
@@ -300,6 +300,7 @@ fn put_ready<R: Rt>(frontend: &Frontend<R>, response: PendingResponse<R>, out: &
                     Kind::Produce.into()
                 }
                 ProduceContext::Kafka(encode) => {
+                    let results = outcomes.into_results(|result| result.inspect_err(count));
                     encode(frontend, &results)
                         .iter()
                         .for_each(|piece| out.small.extend_from_slice(piece));
@@ -334,18 +335,9 @@ fn put_reply<R: Rt>(
         Reply::Forwarded(frame) => {
             encode_as_is(&mut out.small, kind, frame.flags, correlation, &frame.meta);
         }
-        Reply::Fetched(fetched) => {
-            let failures = fetched.reply.partitions.iter().filter_map(|p| p.failure.as_ref());
-            failures.for_each(|f| frontend.core.counters.borrow_mut().count_error(f.code()));
-            frontend.core.counters.borrow_mut().records_out += fetched.records;
-            encode_into(
-                &mut out.small,
-                kind,
-                Flags::REPLY,
-                correlation,
-                &fetched.reply,
-                fetched.bytes,
-            );
+        Reply::Fetched { fetched, throttle_ms } => {
+            let reply = records::fetch_reply(fetched.partitions, throttle_ms);
+            encode_into(&mut out.small, kind, Flags::REPLY, correlation, &reply, fetched.bytes);
             out.close_small();
             out.pieces.extend(fetched.batches);
             out.memory.extend(fetched.memory);

@@ -17,7 +17,7 @@ mod transactions;
 use self::leadership_check::CoordinatorResponse;
 use crate::{
     core::{Core, coordinators::CoordinatorRef},
-    error::not_owner,
+    failure::not_owner,
     internal_topic::await_capacity,
     partition::{CAPACITY_WAIT, Partition},
     partition_info::Bounds,

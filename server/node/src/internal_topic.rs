@@ -1,7 +1,7 @@
 //! Reads and writes the keyed records of the internal topics `__meta` and `__consumer_offsets`.
 
 use crate::{
-    error::internal,
+    failure::internal,
     partition::{Partition, Pending},
     shared::StartFailed,
 };
@@ -108,5 +108,5 @@ pub(crate) fn append_records<R: Rt>(
     }
     let batch = builder.build(None).map_err(internal)?;
     let header = Header::parse(&batch).map_err(internal)?;
-    partition.append(batch, header, now_ms)
+    Ok(partition.append(batch, header, now_ms)?)
 }

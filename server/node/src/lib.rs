@@ -19,7 +19,7 @@
 //!
 //! **Building blocks** know nothing of `Core`: [`partition`] (one partition on its owning core),
 //! [`internal_topic`], [`remote`] (a connection to another node), [`shared`] (state of all
-//! threads), [`budget`] (memory pools), [`config`], [`metrics`] and [`error`].
+//! threads), [`budget`] (memory pools), [`config`], [`metrics`], [`error`] and [`failure`].
 
 pub mod addresses;
 mod apply_metadata;
@@ -29,6 +29,7 @@ pub mod config;
 pub mod core;
 mod disk;
 pub mod error;
+pub mod failure;
 mod groups;
 mod health;
 mod internal_topic;
@@ -56,5 +57,5 @@ mod watch;
 
 pub use config::NodeConfig;
 pub use core::{Core, mesh};
-pub use error::{catching_up, failure_of, is_final, not_owner, unknown_partition};
+pub use error::NodeError;
 pub use shared::{Shared, Stage};

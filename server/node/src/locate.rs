@@ -1,25 +1,21 @@
 //! Finds the cores that own partitions and runs calls on them.
 
-use crate::{
-    core::Core,
-    error::{failure_of, not_owner, unknown_partition},
-    partition::Partition,
-};
+use crate::{core::Core, error::NodeError, partition::Partition};
 use millpond_log::LogError;
 use millpond_runtime::{CoreId, GroupId, Rt};
-use millpond_wire::messages::Failure;
 use std::{collections::BTreeMap, rc::Rc};
 
 impl<R: Rt> Core<R> {
     /// The owner of a partition, and its group.
-    pub fn locate(&self, topic: &str, partition: u32) -> Result<(CoreId, GroupId), Failure> {
-        let route = self.route(topic).ok_or_else(|| unknown_partition(topic, partition))?;
+    pub fn locate(&self, topic: &str, partition: u32) -> Result<(CoreId, GroupId), NodeError> {
+        let route =
+            self.route(topic).ok_or_else(|| NodeError::unknown_partition(topic, partition))?;
         let place = route
             .partitions
             .get(partition as usize)
-            .ok_or_else(|| unknown_partition(topic, partition))?;
+            .ok_or_else(|| NodeError::unknown_partition(topic, partition))?;
         if !place.is_local {
-            return Err(not_owner(self.remote_leader(place.group)));
+            return Err(NodeError::not_leader(self.remote_leader(place.group)));
         }
         Ok((place.core, place.group))
     }
@@ -30,11 +26,11 @@ impl<R: Rt> Core<R> {
         self: &Rc<Self>,
         requested: impl IntoIterator<Item = (usize, CoreId, GroupId, Q)>,
         call: impl Fn(Rc<Partition<R>>, Q) -> F + Clone + Send + 'static,
-    ) -> Vec<(usize, Result<T, Failure>)>
+    ) -> Vec<(usize, Result<T, NodeError>)>
     where
         Q: Send + 'static,
         T: Send + 'static,
-        F: Future<Output = Result<T, Failure>> + 'static,
+        F: Future<Output = Result<T, NodeError>> + 'static,
     {
         let mut by_core: BTreeMap<CoreId, Vec<(usize, GroupId, Q)>> = BTreeMap::new();
         for (number, core, group, query) in requested {
@@ -49,7 +45,7 @@ impl<R: Rt> Core<R> {
                 for (number, group, query) in queries {
                     let outcome = match core.partition(group) {
                         Some(partition) => call(partition, query).await,
-                        None => Err(failure_of(&LogError::UnknownGroup { group })),
+                        None => Err(NodeError::Log(LogError::UnknownGroup { group })),
                     };
                     results.push((number, outcome));
                     core.rt.yield_if_needed().await;
@@ -59,7 +55,7 @@ impl<R: Rt> Core<R> {
             match response.await {
                 Ok(some) => results.extend(some),
                 Err(stopped) => {
-                    results.extend(numbers.into_iter().map(|n| (n, Err(Failure::from(stopped)))))
+                    results.extend(numbers.into_iter().map(|n| (n, Err(NodeError::from(stopped)))))
                 }
             }
         }
@@ -71,20 +67,20 @@ impl<R: Rt> Core<R> {
         self: &Rc<Self>,
         queries: impl IntoIterator<Item = (&'a str, u32, Q)>,
         call: impl Fn(Rc<Partition<R>>, Q) -> F + Clone + Send + 'static,
-    ) -> Vec<Result<T, Failure>>
+    ) -> Vec<Result<T, NodeError>>
     where
         Q: Send + 'static,
         T: Send + 'static,
-        F: Future<Output = Result<T, Failure>> + 'static,
+        F: Future<Output = Result<T, NodeError>> + 'static,
     {
         let (mut requested, mut results) = (Vec::new(), Vec::new());
         for (number, (topic, partition, query)) in queries.into_iter().enumerate() {
             match self.locate(topic, partition) {
                 Ok((core, group)) => {
                     requested.push((number, core, group, query));
-                    results.push(Err(not_owner(None)));
+                    results.push(Err(NodeError::NoLeader));
                 }
-                Err(failure) => results.push(Err(failure)),
+                Err(error) => results.push(Err(error)),
             }
         }
         for (number, outcome) in self.at_owners(requested, call).await {

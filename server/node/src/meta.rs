@@ -7,7 +7,7 @@
 
 use crate::{
     core::Core,
-    error::{internal, not_owner},
+    failure::{internal, not_owner},
     internal_topic::{append_records, await_capacity},
     partition::{CAPACITY_WAIT, Partition},
     shared::Stage,
@@ -181,7 +181,10 @@ impl<R: Rt> Core<R> {
         }
         let mut pending = append_records(&self.rt, &meta, &plan.records)?;
         pending.wait_durable(&meta.log).await?;
-        Ok(self.meta_log.wait_applied(pending.base_offset.plus(1), &self.lifecycle).await?)
+        Ok(self
+            .meta_log
+            .wait_applied(pending.result().base_offset.plus(1), &self.lifecycle)
+            .await?)
     }
 
     /// Waits until the local catalog includes every change acknowledged by any node before the

@@ -1,95 +1,83 @@
-//! Looks up offsets by timestamp and by leader epoch.
+//! Looks up offsets by timestamp and by leader epoch, on the cores that own the partitions.
 
 use crate::{
     core::Core,
-    partition::{Partition, VISIBLE_WAIT},
+    error::NodeError,
+    partition::{EpochEnd, FoundOffset, OffsetTarget, Partition, VISIBLE_WAIT},
 };
 use millpond_runtime::{NodeId, Offset, Rt};
-use millpond_wire::messages::{
-    Code, EpochEnd, Failure, Kind, ListOffsets, ListOffsetsReply, ListedOffset,
-};
+use millpond_wire::messages::{Kind, ListOffset, ListOffsets, ListOffsetsReply, ListedOffset};
 use std::{collections::BTreeMap, rc::Rc};
 
+/// An offset lookup in one partition.
+#[derive(Clone, Copy, Debug)]
+pub struct OffsetQuery<'a> {
+    /// Name of the topic.
+    pub topic: &'a str,
+    /// Number of the partition.
+    pub partition: u32,
+    /// The position to find.
+    pub target: OffsetTarget,
+    /// Whether the log ends at the last stable offset.
+    pub committed: bool,
+    /// The client's current leader epoch, which must match if it is given.
+    pub leader_epoch: Option<i32>,
+}
+
 impl<R: Rt> Core<R> {
-    /// Looks up offsets by timestamp. With `everywhere`, lookups for partitions led by other nodes
-    /// are forwarded.
-    pub async fn list_offsets(
+    /// Looks up offsets, forwarding the queries for partitions that other nodes lead. Results are
+    /// in query order.
+    pub async fn find_offsets(
         self: &Rc<Self>,
-        request: ListOffsets,
-        everywhere: bool,
-    ) -> Result<ListOffsetsReply, Failure> {
-        let mut reply = self.list_offsets_here(&request).await;
-        if !everywhere {
-            return Ok(reply);
-        }
-        let mut elsewhere: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
-        for (number, result) in reply.results.iter().enumerate() {
-            if let Some(failure) =
-                result.failure.as_ref().filter(|f| f.code() == Code::NotOwner && f.node_id != 0)
-            {
-                elsewhere.entry(failure.node_id).or_default().push(number);
+        queries: &[OffsetQuery<'_>],
+    ) -> Vec<Result<FoundOffset, NodeError>> {
+        let mut results = self.find_offsets_here(queries).await;
+        let mut elsewhere: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        for (number, result) in results.iter().enumerate() {
+            if let Err(NodeError::NotLeader { leader, .. }) = result {
+                elsewhere.entry(*leader).or_default().push(number);
             }
         }
         for (node, numbers) in elsewhere {
-            let requested = ListOffsets {
-                partitions: numbers.iter().map(|n| request.partitions[*n].clone()).collect(),
+            let request = ListOffsets {
+                partitions: numbers.iter().map(|n| query_to_wire(&queries[*n])).collect(),
             };
-            match self
-                .peers
-                .call::<ListOffsetsReply>(NodeId(node), Kind::ListOffsets, &requested)
-                .await
-            {
-                Ok(there) if there.results.len() == numbers.len() => {
-                    numbers
-                        .into_iter()
-                        .zip(there.results)
-                        .for_each(|(number, result)| reply.results[number] = result);
+            match self.peers.call::<ListOffsetsReply>(node, Kind::ListOffsets, &request).await {
+                Ok(reply) if reply.results.len() == numbers.len() => {
+                    for (number, listed) in numbers.into_iter().zip(reply.results) {
+                        results[number] = result_from_wire(listed);
+                    }
                 }
                 Ok(_) => {}
                 Err(failure) => {
-                    numbers.iter().for_each(|n| reply.results[*n].failure = Some(failure.clone()))
+                    for number in numbers {
+                        results[number] = Err(NodeError::Forwarded(Box::new(failure.clone())));
+                    }
                 }
             }
         }
-        Ok(reply)
+        results
     }
 
-    async fn list_offsets_here(self: &Rc<Self>, request: &ListOffsets) -> ListOffsetsReply {
-        self.wait_acknowledged(request).await;
-        let requested = request.partitions.iter().map(|requested| {
-            (
-                &*requested.topic,
-                requested.partition,
-                (requested.time_ms, requested.committed, requested.leader_epoch),
-            )
-        });
-        let lookup = |partition: Rc<Partition<R>>, (time_ms, committed, epoch)| async move {
-            partition.offset_for(time_ms, committed, epoch).await
+    /// Looks up offsets in partitions that this node leads. Results are in query order.
+    pub async fn find_offsets_here(
+        self: &Rc<Self>,
+        queries: &[OffsetQuery<'_>],
+    ) -> Vec<Result<FoundOffset, NodeError>> {
+        self.wait_acknowledged(queries).await;
+        let queries =
+            queries.iter().map(|q| (q.topic, q.partition, (q.target, q.committed, q.leader_epoch)));
+        let lookup = |partition: Rc<Partition<R>>, (target, committed, epoch)| async move {
+            partition.offset_for(target, committed, epoch).await
         };
-        let to_listed = |outcome| match outcome {
-            Ok((Offset(offset), time_ms, leader_epoch)) => {
-                ListedOffset { offset, time_ms, failure: None, leader_epoch }
-            }
-            Err(failure) => {
-                ListedOffset { time_ms: -1, failure: Some(failure), ..ListedOffset::default() }
-            }
-        };
-        ListOffsetsReply {
-            results: self
-                .at_partitions(requested, lookup)
-                .await
-                .into_iter()
-                .map(to_listed)
-                .collect(),
-        }
+        self.at_partitions(queries, lookup).await
     }
 
     /// Waits until the partitions' high watermarks cover the `acks=1` writes acknowledged before
     /// the call. Later writes are not awaited, however many partitions there are.
-    async fn wait_acknowledged(self: &Rc<Self>, request: &ListOffsets) {
+    async fn wait_acknowledged(self: &Rc<Self>, queries: &[OffsetQuery<'_>]) {
         let until = self.rt.mono() + VISIBLE_WAIT.as_nanos() as u64;
-        let partitions =
-            || request.partitions.iter().map(|requested| (&*requested.topic, requested.partition));
+        let partitions = || queries.iter().map(|query| (query.topic, query.partition));
         let lookup =
             |partition: Rc<Partition<R>>, ()| async move { Ok(partition.acknowledged_ahead()) };
         let ahead = self
@@ -110,7 +98,7 @@ impl<R: Rt> Core<R> {
     pub async fn epoch_ends(
         self: &Rc<Self>,
         requested: &[(&str, u32, i32, Option<i32>)],
-    ) -> Vec<Result<Option<EpochEnd>, Failure>> {
+    ) -> Vec<Result<Option<EpochEnd>, NodeError>> {
         let requested = requested
             .iter()
             .map(|(topic, partition, epoch, known)| (*topic, *partition, (*epoch, *known)));
@@ -118,5 +106,27 @@ impl<R: Rt> Core<R> {
             partition.epoch_end(epoch, known).await
         })
         .await
+    }
+}
+
+fn query_to_wire(query: &OffsetQuery<'_>) -> ListOffset {
+    let OffsetQuery { topic, partition, target, committed, leader_epoch } = *query;
+    ListOffset {
+        topic: topic.to_owned(),
+        partition,
+        time_ms: target.to_time_ms(),
+        committed,
+        leader_epoch,
+    }
+}
+
+fn result_from_wire(listed: ListedOffset) -> Result<FoundOffset, NodeError> {
+    match listed.failure {
+        Some(failure) => Err(NodeError::Forwarded(Box::new(failure))),
+        None => Ok(FoundOffset {
+            offset: Offset(listed.offset),
+            time_ms: Some(listed.time_ms).filter(|time_ms| *time_ms != -1),
+            leader_epoch: listed.leader_epoch,
+        }),
     }
 }

@@ -1,10 +1,10 @@
 //! Queries about partitions on any core: offset ranges, sizes, producers and read replicas.
 
-use crate::{core::Core, partition::Partition};
+use crate::{core::Core, error::NodeError, partition::Partition};
 use millpond_log::ProducerView;
 use millpond_metadata::catalog::Replica;
 use millpond_runtime::{GroupId, NodeId, Offset, Rt};
-use millpond_wire::messages::{Failure, TopicInfo};
+use millpond_wire::messages::TopicInfo;
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Offset range and size of a partition.
@@ -23,7 +23,7 @@ impl<R: Rt> Core<R> {
     pub async fn bounds_of(
         self: &Rc<Self>,
         partitions: &[(&str, u32)],
-    ) -> Vec<Result<Bounds, Failure>> {
+    ) -> Vec<Result<Bounds, NodeError>> {
         let lookup = |partition: Rc<Partition<R>>, ()| async move {
             let state = partition.state()?;
             Ok(Bounds {
@@ -108,7 +108,7 @@ impl<R: Rt> Core<R> {
         self: &Rc<Self>,
         partitions: &[(&str, u32)],
         producer_id: u64,
-    ) -> Vec<Result<Option<ProducerView>, Failure>> {
+    ) -> Vec<Result<Option<ProducerView>, NodeError>> {
         let lookup = move |partition: Rc<Partition<R>>, ()| {
             std::future::ready(partition.producer(producer_id))
         };
@@ -123,7 +123,7 @@ impl<R: Rt> Core<R> {
     pub async fn producers_in(
         self: &Rc<Self>,
         partitions: &[(&str, u32)],
-    ) -> Vec<Result<Vec<(i64, ProducerView)>, Failure>> {
+    ) -> Vec<Result<Vec<(i64, ProducerView)>, NodeError>> {
         let lookup = |partition: Rc<Partition<R>>, ()| {
             std::future::ready(partition.serves().map(|_| partition.log.producers(partition.group)))
         };

@@ -18,13 +18,12 @@ use crate::{
         append_queues::{Appended, Checked, ForwardedAppend},
         mesh::Call,
     },
-    error::{CoreStopped, catching_up, failure_of, not_owner, unknown_partition},
-    partition::{CAPACITY_WAIT, Partition, Pending},
+    error::{CoreStopped, NodeError},
+    partition::{CAPACITY_WAIT, Partition, Pending, Produced},
 };
 use bytes::BytesMut;
 use millpond_log::{Log, LogError};
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass, Term};
-use millpond_wire::messages::{Argument, Code, Failure, ProduceResult};
 use std::rc::Rc;
 use tokio::sync::oneshot;
 
@@ -34,7 +33,7 @@ const FORWARD_OVERHEAD_BYTES: usize = 512;
 /// Progress of one produced batch.
 pub enum Outcome<R: Rt> {
     /// The result is final.
-    Done(Result<ProduceResult, Failure>),
+    Done(Result<Produced, NodeError>),
     /// Appended on this core and waiting to become durable.
     Local(Log<R>, Pending),
     /// Forwarded to the owning core, which responds when the result can be returned.
@@ -66,18 +65,12 @@ impl<R: Rt> Outcome<R> {
     }
 
     /// Converts a ready outcome into the produce result.
-    #[must_use]
-    pub fn into_result(self) -> ProduceResult {
-        let result = match self {
+    pub fn into_result(self) -> Result<Produced, NodeError> {
+        match self {
             Self::Done(result) => result,
             Self::Local(_, pending) => pending.outcome(),
             Self::Forwarded(_) => Err(CoreStopped.into()),
-        };
-        result.unwrap_or_else(|failure| ProduceResult {
-            append_time_ms: -1,
-            failure: Some(failure),
-            ..ProduceResult::default()
-        })
+        }
     }
 }
 
@@ -96,34 +89,26 @@ impl<R: Rt> Core<R> {
         ended: Option<i32>,
     ) -> Outcome<R> {
         if self.lifecycle.is_catching_up() && !self.leads(topic, partition) {
-            return Outcome::Done(Err(catching_up()));
+            return Outcome::Done(Err(NodeError::CatchingUp));
         }
         let Some(route) = self.route(topic) else {
-            return Outcome::Done(Err(unknown_partition(topic, partition)));
+            return Outcome::Done(Err(NodeError::unknown_partition(topic, partition)));
         };
         let Some(place) = route.partitions.get(partition as usize) else {
-            return Outcome::Done(Err(unknown_partition(topic, partition)));
+            return Outcome::Done(Err(NodeError::unknown_partition(topic, partition)));
         };
         if route.internal {
-            let failure = Failure::new(
-                Code::InvalidArgument,
-                format!("{topic} is an internal topic"),
-                "write to another topic",
-            );
-            return Outcome::Done(Err(failure.about(Argument::Topic)));
+            return Outcome::Done(Err(NodeError::InternalTopicWrite { topic: topic.to_owned() }));
         }
         if !place.is_local {
-            return Outcome::Done(Err(self
-                .catalog
-                .with_leader_address(not_owner(self.remote_leader(place.group)), place.group)));
+            return Outcome::Done(Err(self.catalog.with_leader_address(
+                NodeError::not_leader(self.remote_leader(place.group)),
+                place.group,
+            )));
         }
         if synced && place.lacks_replicas {
-            let failure = Failure::new(
-                Code::NotEnoughReplicas,
-                format!("{topic}-{partition} has fewer replicas than min.insync.replicas requires"),
-                "give the topic more replicas, or lower min.insync.replicas",
-            );
-            return Outcome::Done(Err(failure));
+            let error = NodeError::NotEnoughReplicas { topic: topic.to_owned(), partition };
+            return Outcome::Done(Err(error));
         }
         let checked = match self
             .validator
@@ -131,7 +116,7 @@ impl<R: Rt> Core<R> {
             .await
         {
             Ok(header) => Checked { header, ended },
-            Err(failure) => return Outcome::Done(Err(failure)),
+            Err(error) => return Outcome::Done(Err(error)),
         };
         let Some(here) = &place.here else {
             return self.forward_append(place.group, place.core, batch, checked, synced).await;
@@ -143,11 +128,11 @@ impl<R: Rt> Core<R> {
             return self.queue_local_append(here, batch, checked, synced).await;
         }
         match self.append(here, batch, checked, synced) {
-            Err(failure) => match here.term_to_confirm(&failure).filter(|_| synced) {
-                None => Outcome::Done(Err(failure)),
+            Err(error) => match here.term_to_confirm(&error).filter(|_| synced) {
+                None => Outcome::Done(Err(error)),
                 Some(term) => {
                     let (reply, reply_rx) = oneshot::channel();
-                    self.confirm_and_reject(Rc::clone(here), failure, term, reply);
+                    self.confirm_and_reject(Rc::clone(here), error, term, reply);
                     Outcome::Forwarded(reply_rx)
                 }
             },
@@ -176,16 +161,16 @@ impl<R: Rt> Core<R> {
         batch: BytesMut,
         Checked { header, ended }: Checked,
         synced: bool,
-    ) -> Result<Pending, Failure> {
+    ) -> Result<Pending, NodeError> {
         let allowed = if header.is_transactional() {
             partition.check_transaction(&header, ended)
         } else {
             Ok(())
         };
         let appended = allowed.and_then(|()| partition.append(batch, header, self.record_ms()));
-        let pending = appended
-            .map_err(|failure| self.catalog.with_leader_address(failure, partition.group))?;
-        if !pending.duplicate {
+        let pending =
+            appended.map_err(|error| self.catalog.with_leader_address(error, partition.group))?;
+        if !pending.result().duplicate {
             let mut counters = self.counters.borrow_mut();
             counters.batches_in += 1;
             counters.records_in += u64::from(header.count);
@@ -200,13 +185,13 @@ impl<R: Rt> Core<R> {
     fn confirm_and_reject(
         self: &Rc<Self>,
         partition: Rc<Partition<R>>,
-        failure: Failure,
+        error: NodeError,
         term: Term,
         reply: oneshot::Sender<Appended>,
     ) {
         let core = Rc::clone(self);
         self.rt.spawn("confirm a refusal", SchedulingClass::Serve, async move {
-            let confirmed = partition.confirm_in(term).await.err().unwrap_or(failure);
+            let confirmed = partition.confirm_in(term).await.err().unwrap_or(error);
             // The caller may have dropped the receiver.
             let _ = reply.send(Err(core.catalog.with_leader_address(confirmed, partition.group)));
         });
@@ -283,7 +268,7 @@ impl<R: Rt> Core<R> {
         let Some(partition) = partition else {
             let _ = forwarded
                 .reply
-                .send(Err(failure_of(&LogError::UnknownGroup { group: forwarded.group })));
+                .send(Err(NodeError::Log(LogError::UnknownGroup { group: forwarded.group })));
             return;
         };
         match self.append(&partition, forwarded.batch, forwarded.checked, forwarded.synced) {
@@ -295,11 +280,11 @@ impl<R: Rt> Core<R> {
                     let _ = forwarded.reply.send(synced);
                 });
             }
-            Err(failure)
+            Err(error)
                 if forwarded.synced
-                    && let Some(term) = partition.term_to_confirm(&failure) =>
+                    && let Some(term) = partition.term_to_confirm(&error) =>
             {
-                self.confirm_and_reject(partition, failure, term, forwarded.reply)
+                self.confirm_and_reject(partition, error, term, forwarded.reply)
             }
             appended => {
                 let _ = forwarded.reply.send(appended);

@@ -11,20 +11,21 @@
 //! unused, released before waiting. A batch that exceeds the acquired memory is dropped and read
 //! again once enough is available.
 
+mod types;
+
+pub use types::{Fetched, PartitionRead, ReadPosition, ReadRequest};
+
 use crate::{
     budget::{MemoryPermit, RequestPermit},
     config::{FETCH_BYTES_DEFAULT, FETCH_WAIT_MS_MAX},
     core::{Core, partitions::PartitionRoute},
-    error::{CoreStopped, failure_of, not_owner, unknown_partition},
-    partition::{Partition, VISIBLE_WAIT},
+    error::{CoreStopped, NodeError},
+    partition::{EpochEnd, Partition, VISIBLE_WAIT},
 };
 use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_log::{Aborted, LogError};
 use millpond_runtime::{CoreId, GroupId, Offset, Rt, SchedulingClass};
-use millpond_wire::messages::{
-    AbortedTransaction, EpochEnd, Failure, Fetch, FetchPartition, FetchReply, FetchedPartition,
-};
 use std::{
     collections::BTreeMap,
     future::{Future, poll_fn},
@@ -34,26 +35,6 @@ use std::{
     time::Duration,
 };
 use tokio::sync::{Notify, oneshot};
-
-/// A fetch response and the memory it holds.
-#[derive(Debug)]
-pub struct Fetched {
-    /// The message.
-    pub reply: FetchReply,
-    /// The batches, in the order of the message's partitions.
-    pub batches: Vec<Bytes>,
-    /// Total size of the batches.
-    pub bytes: usize,
-    /// Number of records in the batches.
-    pub records: u64,
-    /// Permit to drop once the response is sent.
-    pub memory: Option<MemoryPermit>,
-    /// Whether the fetch returned empty because there was no memory to wait with. The client's next
-    /// fetch should be delayed.
-    pub returned_early: bool,
-    /// Whether this is a replay read, which must not delay other requests.
-    pub replay: bool,
-}
 
 /// Memory per partition of an executing fetch, in bytes, excluding the topic name.
 pub const PARTITION_BYTES: usize = 704;
@@ -79,7 +60,7 @@ struct PartitionFetch<R: Rt> {
     diverging: Option<EpochEnd>,
     /// Cached [`Partition::awaits_acked`] of a partition on another core.
     awaits_acked: bool,
-    failure: Option<Failure>,
+    error: Option<NodeError>,
 }
 
 /// A read request for one partition.
@@ -124,7 +105,7 @@ impl Budget {
 
     /// Charges batches until the budget is spent. Returns how many fit and the offset after the
     /// last.
-    fn take(&mut self, batches: &[Bytes]) -> Result<(usize, Option<u64>), Failure> {
+    fn take(&mut self, batches: &[Bytes]) -> Result<(usize, Option<u64>), NodeError> {
         let mut end = None;
         for (n, batch) in batches.iter().enumerate() {
             if self.is_spent() || (batch.len() > self.bytes && !self.first) {
@@ -132,7 +113,7 @@ impl Budget {
             }
             let damaged =
                 |e| LogError::BadBatch { what: format!("a stored batch cannot be read: {e}") };
-            let header = Header::parse(batch).map_err(|e| failure_of(&damaged(e)))?;
+            let header = Header::parse(batch).map_err(damaged)?;
             self.bytes = self.bytes.saturating_sub(batch.len());
             self.records = self.records.saturating_sub(u64::from(header.count));
             self.first = false;
@@ -145,17 +126,13 @@ impl Budget {
 /// A wait condition: group, fetch offset, `any_replica`, `committed` and leader epoch.
 type Awaited = (GroupId, Offset, bool, bool, Option<i32>);
 
-fn aborted_to_wire(aborted: Aborted) -> AbortedTransaction {
-    AbortedTransaction { producer_id: aborted.producer_id as u64, first_offset: aborted.first.0 }
-}
-
-type Outcome = (Vec<(usize, Result<Read, Failure>)>, Budget);
+type Outcome = (Vec<(usize, Result<Read, NodeError>)>, Budget);
 
 impl<R: Rt> Core<R> {
     /// Executes a fetch of at most `bytes_max` bytes; a single batch may exceed the limit.
     pub async fn fetch(
         self: &Rc<Self>,
-        request: &Fetch,
+        request: &ReadRequest,
         bytes_max: usize,
         request_permit: &mut RequestPermit,
     ) -> Fetched {
@@ -163,18 +140,11 @@ impl<R: Rt> Core<R> {
         let deadline = began + u64::from(request.wait_ms_max.min(FETCH_WAIT_MS_MAX)) * 1_000_000;
         let mut parts: Vec<PartitionFetch<R>> =
             request.partitions.iter().map(|p| self.partition_fetch(p, request)).collect();
-        let bytes_max = match request.bytes_max as usize {
-            0 => FETCH_BYTES_DEFAULT.min(bytes_max),
-            requested => requested.min(bytes_max),
-        };
-        let all = bytes_max;
-        let mut budget =
-            Budget { bytes: bytes_max, records: u64::from(request.records_max), first: true };
-        if request.records_max == 0 {
-            budget.records = u64::MAX;
-        }
-        let records_all = budget.records;
-        let bytes_min = (request.bytes_min as usize).clamp(1, all);
+        let bytes_max =
+            request.bytes_max.map_or(FETCH_BYTES_DEFAULT, |max| max.get() as usize).min(bytes_max);
+        let records_all = request.records_max.map_or(u64::MAX, |max| u64::from(max.get()));
+        let mut budget = Budget { bytes: bytes_max, records: records_all, first: true };
+        let bytes_min = (request.bytes_min as usize).clamp(1, bytes_max);
         let class =
             if request.replay { SchedulingClass::Background } else { SchedulingClass::Serve };
         let mut memory: Option<MemoryPermit> = None;
@@ -189,7 +159,7 @@ impl<R: Rt> Core<R> {
                 self.grow_permit(&mut parts, &mut budget, records_all, class, &mut memory).await;
             }
             let got: usize = parts.iter().map(|p| p.bytes).sum();
-            let failed = parts.iter().any(|p| p.failure.is_some() || p.diverging.is_some());
+            let failed = parts.iter().any(|p| p.error.is_some() || p.diverging.is_some());
             let now = self.rt.mono();
             // Read-your-writes for `acks=1`: even a fetch with a short wait time waits for the sync
             // in progress.
@@ -259,8 +229,8 @@ impl<R: Rt> Core<R> {
 
     fn partition_fetch(
         &self,
-        requested: &FetchPartition,
-        &Fetch { any_replica, committed, .. }: &Fetch,
+        requested: &ReadPosition,
+        &ReadRequest { any_replica, committed, .. }: &ReadRequest,
     ) -> PartitionFetch<R> {
         let mut reading = PartitionFetch {
             core: self.id(),
@@ -270,13 +240,9 @@ impl<R: Rt> Core<R> {
             committed,
             leader_epoch: requested.leader_epoch,
             last_epoch: requested.last_epoch,
-            fetch_offset: Offset(requested.offset),
-            next: Offset(requested.offset),
-            bytes_max: if requested.bytes_max == 0 {
-                usize::MAX
-            } else {
-                requested.bytes_max as usize
-            },
+            fetch_offset: requested.offset,
+            next: requested.offset,
+            bytes_max: requested.bytes_max.map_or(usize::MAX, |max| max.get() as usize),
             bytes: 0,
             batches: Vec::new(),
             start: Offset(0),
@@ -285,19 +251,19 @@ impl<R: Rt> Core<R> {
             aborted: Vec::new(),
             diverging: None,
             awaits_acked: false,
-            failure: None,
+            error: None,
         };
         let route = self.route(&requested.topic);
         match route.as_ref().and_then(|r| r.partitions.get(requested.partition as usize)) {
             None => {
-                reading.failure = Some(unknown_partition(&requested.topic, requested.partition))
+                reading.error =
+                    Some(NodeError::unknown_partition(&requested.topic, requested.partition))
             }
             Some(place) if !place.is_local => {
-                reading.failure =
-                    Some(self.catalog.with_leader_address(
-                        not_owner(self.remote_leader(place.group)),
-                        place.group,
-                    ));
+                reading.error = Some(self.catalog.with_leader_address(
+                    NodeError::not_leader(self.remote_leader(place.group)),
+                    place.group,
+                ));
             }
             Some(PartitionRoute { group, core, here, .. }) => {
                 (reading.group, reading.core, reading.here) = (*group, *core, here.clone());
@@ -315,7 +281,7 @@ impl<R: Rt> Core<R> {
     ) {
         let mut by_core: BTreeMap<CoreId, Vec<Slice>> = BTreeMap::new();
         let wants = |p: &PartitionFetch<R>| {
-            p.failure.is_none() && p.diverging.is_none() && p.bytes < p.bytes_max
+            p.error.is_none() && p.diverging.is_none() && p.bytes < p.bytes_max
         };
         for (number, part) in parts.iter().enumerate().filter(|(_, part)| wants(part)) {
             let slice = Slice {
@@ -345,7 +311,7 @@ impl<R: Rt> Core<R> {
                     *budget = left;
                     outs.into_iter().for_each(|(number, out)| parts[number].take(out));
                 }
-                Err(lost) => numbers.iter().for_each(|n| parts[*n].failure = Some(lost.into())),
+                Err(stopped) => numbers.iter().for_each(|n| parts[*n].error = Some(stopped.into())),
             }
         }
     }
@@ -378,9 +344,9 @@ impl<R: Rt> Core<R> {
         (outs, budget)
     }
 
-    async fn read_slice(&self, slice: &Slice, budget: &mut Budget) -> Result<Read, Failure> {
+    async fn read_slice(&self, slice: &Slice, budget: &mut Budget) -> Result<Read, NodeError> {
         let Some(partition) = self.partition(slice.group) else {
-            return Err(failure_of(&LogError::UnknownGroup { group: slice.group }));
+            return Err(NodeError::Log(LogError::UnknownGroup { group: slice.group }));
         };
         let mut read = Read {
             batches: Vec::new(),
@@ -407,8 +373,7 @@ impl<R: Rt> Core<R> {
                     slice.committed,
                 )
                 .await;
-            let out =
-                out.map_err(|failure| self.catalog.with_leader_address(failure, slice.group))?;
+            let out = out.map_err(|error| self.catalog.with_leader_address(error, slice.group))?;
             let (taken, end) = budget.take(&out.batches)?;
             read.next = if taken == out.batches.len() {
                 out.next
@@ -441,25 +406,30 @@ impl<R: Rt> Core<R> {
             self.memory.fetch_responses().shrink(permit, bytes);
         }
         let mut batches = Vec::new();
-        let mut reply = FetchReply::default();
+        let mut partitions = Vec::with_capacity(parts.len());
         for part in &mut parts {
             part.fill_offsets();
             batches.append(&mut part.batches);
-            reply.partitions.push(FetchedPartition {
-                len: part.bytes as u32,
-                next_offset: part.next.0,
-                start_offset: part.start.0,
-                end_offset: part.end.0,
-                failure: part.failure.take(),
-                stable_offset: part.stable.0,
-                aborted: std::mem::take(&mut part.aborted)
-                    .into_iter()
-                    .map(aborted_to_wire)
-                    .collect(),
+            partitions.push(PartitionRead {
+                bytes: part.bytes,
+                next_offset: part.next,
+                start_offset: part.start,
+                high_watermark: part.end,
+                stable_offset: part.stable,
+                aborted: std::mem::take(&mut part.aborted),
+                error: part.error.take(),
                 diverging: part.diverging,
             });
         }
-        Fetched { reply, batches, bytes, records, memory, returned_early: false, replay: false }
+        Fetched {
+            partitions,
+            batches,
+            bytes,
+            records,
+            memory,
+            returned_early: false,
+            replay: false,
+        }
     }
 
     /// Registers one waiter with all of the fetch's partitions on this core.
@@ -535,7 +505,7 @@ impl<R: Rt> PartitionFetch<R> {
             self.last_epoch.is_some()
                 || p.is_read_ready(self.next, self.any_replica, self.committed, self.leader_epoch)
         };
-        self.failure.is_none()
+        self.error.is_none()
             && self.diverging.is_none()
             && self.bytes < self.bytes_max
             && self.here.as_ref().is_none_or(here)
@@ -548,9 +518,9 @@ impl<R: Rt> PartitionFetch<R> {
         })
     }
 
-    fn take(&mut self, read: Result<Read, Failure>) {
+    fn take(&mut self, read: Result<Read, NodeError>) {
         match read {
-            Err(failure) => self.failure = Some(failure),
+            Err(error) => self.error = Some(error),
             Ok(read) => {
                 self.bytes += read.batches.iter().map(Bytes::len).sum::<usize>();
                 self.batches.extend(read.batches);

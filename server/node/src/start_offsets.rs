@@ -6,11 +6,7 @@
 //! A new leader adopts a follower's higher start offset, so deleted records do not reappear after a
 //! leader change.
 
-use crate::{
-    Core,
-    error::{failure_of, not_owner},
-    partition::Partition,
-};
+use crate::{Core, error::NodeError, partition::Partition};
 use millpond_metadata::catalog::LogDirId;
 use millpond_runtime::{GroupId, NodeId, Offset, Rt, SchedulingClass, Term, rt::timeout};
 use millpond_wire::messages::{Code, Failure, Kind, Starts};
@@ -94,9 +90,9 @@ impl<R: Rt> Core<R> {
     pub(crate) async fn replicate_start_offset(
         self: &Rc<Self>,
         group: GroupId,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), NodeError> {
         let Some((driver, wanted)) = self.replica_assignment(group) else { return Ok(()) };
-        let partition = self.partition(group).ok_or_else(|| not_owner(None))?;
+        let partition = self.partition(group).ok_or(NodeError::NoLeader)?;
         let (term, start) = (partition.serves()?, partition.state()?.start_offset);
         let mut trimmed = 1;
         for replica in wanted
@@ -113,10 +109,7 @@ impl<R: Rt> Core<R> {
         if trimmed * 2 > wanted.now.len() {
             return Ok(());
         }
-        let message =
-            format!("the records are deleted on {trimmed} of {} replicas", wanted.now.len());
-        Err(Failure::new(Code::MaybeDone, message, "delete them again once the others are back")
-            .retry_after(200))
+        Err(NodeError::TrimNotReplicated { trimmed, replicas: wanted.now.len() })
     }
 
     /// Applies log start offsets sent by a leader and returns the resulting local start offsets.
@@ -138,14 +131,14 @@ impl<R: Rt> Core<R> {
                 .map(|(topic, n)| topic.partitions[n as usize].log_dir);
             let here =
                 self.at(self.owner(log_dir.unwrap_or(LogDirId(0))), move |core| async move {
-                    let partition = core.partition(group).ok_or_else(|| not_owner(None))?;
+                    let partition = core.partition(group).ok_or(NodeError::NoLeader)?;
                     let leader = core
                         .log_dirs
                         .drivers()
                         .find_map(|driver| driver.status(group))
                         .and_then(|status| status.leader_node);
                     if leader.is_some_and(|leader| leader != from) {
-                        return Err(not_owner(leader));
+                        return Err(NodeError::not_leader(leader));
                     }
                     trim(&partition, offset).await?;
                     Ok(partition.state()?.start_offset)
@@ -157,12 +150,12 @@ impl<R: Rt> Core<R> {
 }
 
 /// Advances the log start offset to `start`, capped at the local high watermark.
-async fn trim<R: Rt>(partition: &Partition<R>, start: Offset) -> Result<(), Failure> {
+async fn trim<R: Rt>(partition: &Partition<R>, start: Offset) -> Result<(), NodeError> {
     let state = partition.state()?;
     let start = start.min(state.high_watermark);
     if start > state.start_offset {
-        let lsn = partition.log.trim(partition.group, start).map_err(|e| failure_of(&e))?;
-        partition.log.synced(lsn).await.map_err(|e| failure_of(&e))?;
+        let lsn = partition.log.trim(partition.group, start)?;
+        partition.log.synced(lsn).await?;
     }
     Ok(())
 }

@@ -1,35 +1,47 @@
 //! Deletes the oldest records of a partition on request.
 
-use crate::{
-    core::Core,
-    error::{CoreStopped, failure_of},
-    partition::VISIBLE_WAIT,
-};
+use crate::{core::Core, error::NodeError, partition::VISIBLE_WAIT};
 use millpond_log::LogError;
 use millpond_runtime::{Offset, Rt};
-use millpond_wire::messages::{Code, DeleteRecords, DeleteRecordsReply, Failure};
+use millpond_wire::messages::{DeleteRecords, DeleteRecordsReply, Kind};
 use std::rc::Rc;
 
 impl<R: Rt> Core<R> {
-    /// Deletes the oldest records of a partition.
-    pub async fn delete_records(
+    /// Deletes the records before an offset, forwarding the request if another node leads the
+    /// partition. Returns the new log start offset.
+    pub async fn trim(
         self: &Rc<Self>,
-        request: DeleteRecords,
-    ) -> Result<DeleteRecordsReply, Failure> {
-        let (core, group) = self.locate(&request.topic, request.partition)?;
-        if self.route(&request.topic).is_some_and(|r| r.internal) {
-            let message = format!("{} is an internal topic", request.topic);
-            return Err(Failure::new(
-                Code::InvalidArgument,
-                message,
-                "do not modify internal topics",
-            ));
+        topic: &str,
+        partition: u32,
+        before: Offset,
+    ) -> Result<Offset, NodeError> {
+        match self.trim_here(topic, partition, before).await {
+            Err(NodeError::NotLeader { leader, .. }) if leader.0 != self.identity.node_id => {
+                let request =
+                    DeleteRecords { topic: topic.to_owned(), partition, before: before.0 };
+                let reply = self.peers.call(leader, Kind::DeleteRecords, &request).await;
+                let DeleteRecordsReply { start_offset } =
+                    reply.map_err(|e| NodeError::Forwarded(Box::new(e)))?;
+                Ok(Offset(start_offset))
+            }
+            local => local,
         }
-        let before = Offset(request.before);
+    }
+
+    /// Deletes the records before an offset in a partition that this node leads. Returns the new
+    /// log start offset once a majority of the replicas has it.
+    pub async fn trim_here(
+        self: &Rc<Self>,
+        topic: &str,
+        partition: u32,
+        before: Offset,
+    ) -> Result<Offset, NodeError> {
+        let (core, group) = self.locate(topic, partition)?;
+        if self.route(topic).is_some_and(|route| route.internal) {
+            return Err(NodeError::InternalTopicTrim { topic: topic.to_owned() });
+        }
         let delete = move |core: Rc<Self>| async move {
-            let partition = core
-                .partition(group)
-                .ok_or_else(|| failure_of(&LogError::UnknownGroup { group }))?;
+            let partition = core.partition(group).ok_or(LogError::UnknownGroup { group })?;
             if let Some(end) = partition.acknowledged_ahead() {
                 partition
                     .wait_visible(end.min(before), core.rt.mono() + VISIBLE_WAIT.as_nanos() as u64)
@@ -37,12 +49,8 @@ impl<R: Rt> Core<R> {
             }
             let start = partition.delete_before(before).await?;
             core.replicate_start_offset(group).await?;
-            Ok::<Offset, Failure>(start)
+            Ok(start)
         };
-        let Offset(start_offset) = self
-            .at(core, delete)
-            .await
-            .map_err(|stopped: CoreStopped| Failure::from(stopped))??;
-        Ok(DeleteRecordsReply { start_offset })
+        self.at(core, delete).await?
     }
 }

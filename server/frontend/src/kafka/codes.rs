@@ -3,7 +3,9 @@
 
 use millpond_coordinator::classic::Refused;
 use millpond_kafka::{StrBytes, produce::RecordError};
-use millpond_wire::messages::{Argument, BadRecord, Code, Failure, TransactionRefusal as Refusal};
+use millpond_log::LogError;
+use millpond_node::NodeError;
+use millpond_wire::messages::{Argument, Code, Failure, TransactionRefusal as Refusal};
 
 pub(super) const NONE: i16 = 0;
 pub(super) const OFFSET_OUT_OF_RANGE: i16 = 1;
@@ -83,7 +85,62 @@ pub(super) fn is_stale_leader(code: i16) -> bool {
     [NOT_LEADER_OR_FOLLOWER, FENCED_LEADER_EPOCH].contains(&code)
 }
 
-/// Returns the error code for a failure.
+/// Returns the error code for a failed operation on a partition.
+pub(super) fn of_node(error: &NodeError) -> i16 {
+    match error {
+        NodeError::UnknownPartition { .. } | NodeError::NegativePartition => {
+            UNKNOWN_TOPIC_OR_PARTITION
+        }
+        NodeError::InternalTopicWrite { .. } => INVALID_TOPIC_EXCEPTION,
+        NodeError::InternalTopicTrim { .. } | NodeError::InvalidLookupTime { .. } => {
+            INVALID_REQUEST
+        }
+        NodeError::CatchingUp
+        | NodeError::NotLeader { .. }
+        | NodeError::NoLeader
+        | NodeError::ReplicaStarting
+        | NodeError::ReplicaOffline { .. }
+        | NodeError::LeaderNotReady
+        | NodeError::LeadershipUnconfirmed => NOT_LEADER_OR_FOLLOWER,
+        NodeError::StaleEpoch { .. } => FENCED_LEADER_EPOCH,
+        NodeError::FutureEpoch { .. } => UNKNOWN_LEADER_EPOCH,
+        NodeError::NotEnoughReplicas { .. } => NOT_ENOUGH_REPLICAS,
+        NodeError::BatchTooLarge { .. } => MESSAGE_TOO_LARGE,
+        NodeError::DamagedBatch(_) => CORRUPT_MESSAGE,
+        NodeError::BadTimestamp(_) => INVALID_TIMESTAMP,
+        NodeError::InvalidBatch(_)
+        | NodeError::UnverifiedTransaction
+        | NodeError::BatchRejected { .. } => INVALID_RECORD,
+        NodeError::TransactionEnded => COORDINATOR_LOAD_IN_PROGRESS,
+        NodeError::ReplicaBusy => KAFKA_STORAGE_ERROR,
+        NodeError::OutcomeUnknown(_)
+        | NodeError::TrimNotReplicated { .. }
+        | NodeError::Stopped(_) => REQUEST_TIMED_OUT,
+        NodeError::Log(error) => of_log(error),
+        NodeError::Forwarded(failure) => of(failure),
+    }
+}
+
+fn of_log(error: &LogError) -> i16 {
+    match error {
+        LogError::UnknownGroup { .. } => UNKNOWN_TOPIC_OR_PARTITION,
+        LogError::OffsetOutOfRange { .. } => OFFSET_OUT_OF_RANGE,
+        LogError::OutOfOrderSequence { .. } => OUT_OF_ORDER_SEQUENCE_NUMBER,
+        LogError::ProducerFenced { .. } => INVALID_PRODUCER_EPOCH,
+        LogError::BadBatch { .. } | LogError::DuplicateForgotten { .. } => INVALID_RECORD,
+        LogError::Full { .. } => KAFKA_STORAGE_ERROR,
+        LogError::Corrupt { .. } => CORRUPT_MESSAGE,
+        LogError::Stopped { .. } => REQUEST_TIMED_OUT,
+        // The partition has just changed from unreplicated to replicated.
+        LogError::Replica { .. } => NOT_LEADER_OR_FOLLOWER,
+        // Another replica leads soon.
+        LogError::Damaged { .. } => NOT_LEADER_OR_FOLLOWER,
+        full if full.is_disk_full() => KAFKA_STORAGE_ERROR,
+        _ => UNKNOWN_SERVER_ERROR,
+    }
+}
+
+/// Returns the error code for a failure of the catalog, of a group or on another node.
 pub(super) fn of(failure: &Failure) -> i16 {
     match failure.code() {
         Code::Ok => NONE,
@@ -188,17 +245,22 @@ pub(super) fn of_refused(refused: &Refused) -> i16 {
 }
 
 /// The records for which a batch was refused.
-pub(super) fn record_errors(failure: &Failure) -> Vec<RecordError> {
-    let error = |record: &BadRecord| RecordError {
+pub(super) fn record_errors(error: &NodeError) -> Vec<RecordError> {
+    let convert = |record: &millpond_batch::RecordError| RecordError {
         batch_index: record.index as i32,
-        message: Some(StrBytes::from_string(record.message.clone())),
+        message: Some(StrBytes::from_string(record.fault.to_string())),
     };
-    failure.bad_records.iter().map(error).collect()
+    error.bad_records().iter().map(convert).collect()
 }
 
 /// Returns the human-readable error message.
 pub(super) fn text(failure: &Failure) -> StrBytes {
     StrBytes::from_string(format!("{}: {}", failure.message, failure.advice))
+}
+
+/// Returns the human-readable message of a failed operation on a partition.
+pub(super) fn node_text(error: &NodeError) -> StrBytes {
+    StrBytes::from_string(format!("{error}: {}", error.advice()))
 }
 
 #[cfg(test)]

@@ -56,9 +56,9 @@ pub(super) async fn ends<R: Rt>(
         let response = EpochEndOffset::default().with_partition(number);
         match found.next() {
             Some(Ok(Some(end))) => {
-                response.with_leader_epoch(end.epoch).with_end_offset(end.end_offset as i64)
+                response.with_leader_epoch(end.epoch).with_end_offset(end.end_offset.0 as i64)
             }
-            Some(Err(failure)) => response.with_error_code(codes::of(&failure)),
+            Some(Err(failure)) => response.with_error_code(codes::of_node(&failure)),
             // The log has no end offset for the requested epoch.
             Some(Ok(None)) | None => response,
         }

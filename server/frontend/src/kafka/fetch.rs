@@ -19,11 +19,16 @@ use millpond_kafka::{
         FetchedPartition, FetchedTopic,
     },
 };
+use millpond_log::Aborted;
 use millpond_metadata::security::acl::Operation;
-use millpond_node::{budget::RequestPermit, read::PARTITION_BYTES};
+use millpond_node::{
+    NodeError,
+    budget::RequestPermit,
+    partition,
+    read::{PARTITION_BYTES, PartitionRead, ReadPosition, ReadRequest},
+};
 use millpond_runtime::{NodeId, Offset, Rt};
-use millpond_wire::messages::{self, Fetch};
-use std::{collections::BTreeSet, rc::Rc};
+use std::{collections::BTreeSet, num::NonZeroU32, rc::Rc};
 
 /// Minimum encoded size of a partition in a request, in bytes.
 const ENCODED_PARTITION_BYTES_MIN: usize = 16;
@@ -78,20 +83,20 @@ fn gone<R: Rt>(frontend: &Frontend<R>, wanted: &[FetchTarget]) -> BTreeSet<Topic
     topics.filter(|topic| !topic.is_current(frontend)).map(|topic| topic.key.clone()).collect()
 }
 
-/// Builds the native fetch, omitting partitions that are redirected or rejected.
-fn to_native(
+/// Builds the node's request, omitting partitions that are redirected or rejected.
+fn read_request(
     req: &FetchRequest,
     wanted: &[FetchTarget],
     any_replica: bool,
     elsewhere: &[Option<NodeId>],
     denied: &BTreeSet<String>,
-) -> Fetch {
+) -> ReadRequest {
     let mut elsewhere = elsewhere.iter();
-    let one = |wanted: &FetchTarget| messages::FetchPartition {
+    let one = |wanted: &FetchTarget| ReadPosition {
         topic: wanted.topic.name().to_owned(),
         partition: number(wanted.at.partition),
-        offset: position(&wanted.at),
-        bytes_max: u32::try_from(wanted.at.partition_max_bytes).unwrap_or(1).max(1),
+        offset: Offset(position(&wanted.at)),
+        bytes_max: Some(size_limit(wanted.at.partition_max_bytes)),
         leader_epoch: epochs::from_wire(wanted.at.current_leader_epoch),
         last_epoch: epochs::from_wire(wanted.at.last_fetched_epoch),
     };
@@ -101,12 +106,12 @@ fn to_native(
     let partitions: Vec<_> = wanted.iter().filter(|wanted| is_read_here(wanted)).map(one).collect();
     let waits = req.min_bytes > 0 && partitions.len() == wanted.len();
     let wait_ms_max = if waits { u32::try_from(req.max_wait_ms).unwrap_or(0) } else { 0 };
-    Fetch {
+    ReadRequest {
         partitions,
         bytes_min: u32::try_from(req.min_bytes).unwrap_or(0).max(1),
-        bytes_max: u32::try_from(req.max_bytes).unwrap_or(1).max(1),
+        bytes_max: Some(size_limit(req.max_bytes)),
         wait_ms_max,
-        records_max: 0,
+        records_max: None,
         replay: false,
         any_replica,
         committed: req.isolation_level != 0,
@@ -131,6 +136,11 @@ async fn preferred_replicas<R: Rt>(
 /// The position to read from; a negative one is out of range, as one beyond the end is.
 fn position(req: &FetchPartition) -> u64 {
     u64::try_from(req.fetch_offset).unwrap_or(u64::MAX)
+}
+
+/// Converts a size limit. Zero and negative limits allow one batch.
+fn size_limit(bytes: i32) -> NonZeroU32 {
+    u32::try_from(bytes).ok().and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN)
 }
 
 /// Converts a partition index; a negative one maps to an unknown partition.
@@ -174,52 +184,42 @@ pub(super) async fn execute<R: Rt>(
         Operation::Read,
         wanted.iter().filter_map(|wanted| wanted.topic.known()),
     );
-    let fetched = execute_fetch(
+    let (fetched, throttle_ms) = execute_fetch(
         frontend,
         conn,
-        &to_native(&req, &wanted, is_same_rack, &elsewhere, &denied),
+        &read_request(&req, &wanted, is_same_rack, &elsewhere, &denied),
         request_permit,
     )
     .await;
-    let mut counters = frontend.core.counters.borrow_mut();
-    fetched
-        .reply
-        .partitions
-        .iter()
-        .filter_map(|p| p.failure.as_ref())
-        .for_each(|f| counters.count_error(f.code()));
-    counters.records_out += fetched.records;
-    drop(counters);
-    let (mut results, mut batches) = (fetched.reply.partitions.iter(), fetched.batches.into_iter());
+    let (mut results, mut batches) = (fetched.partitions.iter(), fetched.batches.into_iter());
     let (mut elsewhere, mut leaders, gone) =
         (elsewhere.into_iter(), Leaders::new(frontend), gone(frontend, &wanted));
     let mut partition = |wanted: &FetchTarget| {
         let refusal = wanted.topic.refusal(&denied);
         let preferred = elsewhere.next().flatten().filter(|_| refusal.is_none());
         let result = if preferred.is_some() || refusal.is_some() { None } else { results.next() };
-        let mut records =
-            take_batches(&mut batches, result.map_or(0, |result| result.len as usize));
+        let mut records = take_batches(&mut batches, result.map_or(0, |result| result.bytes));
         let is_gone = gone.contains(&wanted.topic.key);
         let refusal = if is_gone { Some(codes::UNKNOWN_TOPIC_ID) } else { refusal };
         let result = result.filter(|_| !is_gone);
         if is_gone {
             records.clear();
         }
-        let failure = result.and_then(|result| result.failure.as_ref());
+        let failure = result.and_then(|result| result.error.as_ref());
         let behind = result
             .filter(|result| is_same_rack && is_behind(result, &wanted.at))
             .map(|_| codes::OFFSET_NOT_AVAILABLE);
         let error_code = refusal.or(failure.map(code_of)).or(behind).unwrap_or(codes::NONE);
         let (start, end) = result
             .filter(|_| failure.is_none())
-            .map_or((-1, -1), |r| (r.start_offset as i64, r.end_offset as i64));
+            .map_or((-1, -1), |r| (r.start_offset.0 as i64, r.high_watermark.0 as i64));
         FetchedPartition {
             partition_index: wanted.at.partition,
             error_code,
             high_watermark: end,
             last_stable_offset: result
                 .filter(|_| failure.is_none())
-                .map_or(-1, |r| r.stable_offset as i64),
+                .map_or(-1, |r| r.stable_offset.0 as i64),
             log_start_offset: start,
             diverging_epoch: result.and_then(|r| r.diverging).map_or(EpochEnd::UNKNOWN, diverging),
             current_leader: leaders.hint(error_code, wanted.topic.name(), wanted.at.partition),
@@ -244,7 +244,7 @@ pub(super) async fn execute<R: Rt>(
     if session.is_some() {
         *conn.session.borrow_mut() = session;
     }
-    let throttle_time_ms = fetched.reply.throttle_ms as i32;
+    let throttle_time_ms = throttle_ms as i32;
     let response = FetchResponse {
         throttle_time_ms,
         error_code: 0,
@@ -260,32 +260,32 @@ pub(super) async fn execute<R: Rt>(
     })
 }
 
-fn diverging(end: messages::EpochEnd) -> EpochEnd {
-    EpochEnd { epoch: end.epoch, end_offset: end.end_offset as i64 }
+fn diverging(end: partition::EpochEnd) -> EpochEnd {
+    EpochEnd { epoch: end.epoch, end_offset: end.end_offset.0 as i64 }
 }
 
 /// Whether this replica has not reached the reader's position. Its leader knows whether that is out
 /// of range or still to come: clients return to it on OFFSET_NOT_AVAILABLE (KIP-392).
-fn is_behind(result: &messages::FetchedPartition, req: &FetchPartition) -> bool {
-    result.failure.is_none() && result.diverging.is_none() && position(req) > result.end_offset
+fn is_behind(result: &PartitionRead, req: &FetchPartition) -> bool {
+    result.error.is_none() && result.diverging.is_none() && position(req) > result.high_watermark.0
 }
 
 /// Maps a fetch failure to its error code.
 ///
 /// An unknown epoch may belong to a deleted topic of the same name. The Java client would retry it
 /// forever, because it refreshes metadata only on a leader change.
-fn code_of(failure: &messages::Failure) -> i16 {
-    match failure.code() {
-        messages::Code::LeaderUnknown => codes::NOT_LEADER_OR_FOLLOWER,
-        _ => codes::of(failure),
+fn code_of(error: &NodeError) -> i16 {
+    match error {
+        NodeError::FutureEpoch { .. } => codes::NOT_LEADER_OR_FOLLOWER,
+        _ => codes::of_node(error),
     }
 }
 
 /// Returns the aborted transactions that the client must skip.
-fn aborted(result: Option<&messages::FetchedPartition>) -> Vec<AbortedTransaction> {
-    let convert = |aborted: &messages::AbortedTransaction| AbortedTransaction {
-        producer_id: aborted.producer_id as i64,
-        first_offset: aborted.first_offset as i64,
+fn aborted(result: Option<&PartitionRead>) -> Vec<AbortedTransaction> {
+    let convert = |aborted: &Aborted| AbortedTransaction {
+        producer_id: aborted.producer_id,
+        first_offset: aborted.first.0 as i64,
     };
     result.map_or_else(Vec::new, |result| result.aborted.iter().map(convert).collect())
 }

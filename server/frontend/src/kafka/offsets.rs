@@ -10,8 +10,8 @@ use kafka_protocol::messages::{
 };
 use millpond_kafka::{Request, WireError};
 use millpond_metadata::security::acl::{Operation, ResourceType};
+use millpond_node::{offset_lookup::OffsetQuery, partition::OffsetTarget};
 use millpond_runtime::Rt;
-use millpond_wire::messages::{ListOffset, ListOffsets};
 use std::rc::Rc;
 
 /// The earliest local offset (KIP-405); equal to the earliest offset, since there is no tiered
@@ -20,8 +20,6 @@ const EARLIEST_LOCAL: i64 = -4;
 /// The last record in remote storage: there is none.
 const LATEST_TIERED: i64 = -5;
 const NEWEST: i64 = -3;
-const EARLIEST: i64 = -2;
-const LATEST: i64 = -1;
 /// First version whose response includes leader epochs.
 const EPOCHS_SINCE: i16 = 4;
 
@@ -40,31 +38,29 @@ pub(super) async fn list<R: Rt>(
     );
     let mut partitions = Vec::new();
     for topic in &req.topics {
-        partitions.extend(topic.partitions.iter().map(|p| ListOffset {
-            topic: topic.name.to_string(),
+        partitions.extend(topic.partitions.iter().map(|p| OffsetQuery {
+            topic: topic.name.as_str(),
             partition: u32::try_from(p.partition_index).unwrap_or(u32::MAX),
-            time_ms: match p.timestamp {
-                EARLIEST_LOCAL => EARLIEST,
+            target: match p.timestamp {
+                EARLIEST_LOCAL => OffsetTarget::Earliest,
                 // Look up the end only to check the partition; no offset is returned below.
-                LATEST_TIERED => LATEST,
-                time_ms => time_ms,
+                LATEST_TIERED => OffsetTarget::Latest,
+                time_ms => OffsetTarget::from_time_ms(time_ms),
             },
             committed: req.isolation_level != 0,
             leader_epoch: epochs::from_wire(p.current_leader_epoch),
         }));
     }
-    let reply = frontend.core.list_offsets(ListOffsets { partitions }, true).await;
-    let (results, failure) = match reply {
-        Ok(reply) => (reply.results, codes::NONE),
-        Err(failure) => (Vec::new(), codes::of(&failure)),
-    };
-    let mut results = results.into_iter();
+    let mut results = frontend.core.find_offsets(&partitions).await.into_iter();
     let mut partition = |index: i32, timestamp: i64| {
         let result = results.next();
-        let failed = result.as_ref().and_then(|r| r.failure.as_ref()).map_or(failure, codes::of);
+        let failed =
+            result.as_ref().and_then(|r| r.as_ref().err()).map_or(codes::NONE, codes::of_node);
         // Like Kafka, return no offset if the lookup needs a record and none was found.
         let needs_record = timestamp >= 0 || matches!(timestamp, NEWEST | LATEST_TIERED);
-        let found = result.filter(|r| failed == codes::NONE && (!needs_record || r.time_ms >= 0));
+        let found = result
+            .and_then(Result::ok)
+            .filter(|r| !needs_record || r.time_ms.is_some_and(|time_ms| time_ms >= 0));
         let entry = ListOffsetsPartitionResponse::default()
             .with_partition_index(index)
             .with_error_code(failed);
@@ -74,8 +70,8 @@ pub(super) async fn list<R: Rt>(
             .filter(|_| request.header.version >= EPOCHS_SINCE);
         let entry = entry.with_leader_epoch(epochs::to_wire(epoch));
         entry
-            .with_timestamp(found.as_ref().map_or(-1, |r| r.time_ms))
-            .with_offset(found.map_or(-1, |r| r.offset as i64))
+            .with_timestamp(found.and_then(|r| r.time_ms).unwrap_or(-1))
+            .with_offset(found.map_or(-1, |r| r.offset.0 as i64))
     };
     let topics = req.topics.into_iter().map(|topic| {
         let partitions =

@@ -22,9 +22,8 @@ use millpond_kafka::{
 use millpond_metadata::{
     catalog::names::NAME_BYTES_MAX, quota::Direction, security::acl::Operation,
 };
-use millpond_node::{budget::MemoryPermit, produce::Outcome};
+use millpond_node::{NodeError, budget::MemoryPermit, partition::Produced, produce::Outcome};
 use millpond_runtime::{Nanos, Rt};
-use millpond_wire::messages::{Code, Failure, ProduceResult};
 use std::{collections::BTreeMap, rc::Rc};
 
 /// From this version on records may be compressed by zstd.
@@ -45,23 +44,31 @@ struct ResponseContext {
 
 impl ResponseContext {
     /// Encodes the response from the results of the batches, in request order.
-    fn encode<R: Rt>(&self, frontend: &Frontend<R>, results: &[ProduceResult]) -> Vec<Bytes> {
+    fn encode<R: Rt>(
+        &self,
+        frontend: &Frontend<R>,
+        results: &[Result<Produced, NodeError>],
+    ) -> Vec<Bytes> {
         let (mut results, mut leaders) = (results.iter().enumerate(), Leaders::new(frontend));
         let mut partition = |topic: &str, index: &i32| {
             let (number, result) = results.next().unzip();
-            let failure = result.and_then(|result| result.failure.as_ref());
+            let failure = result.and_then(|result| result.as_ref().err());
             let rejected = number.and_then(|number| self.rejected.get(&number).copied());
-            let error_code =
-                self.refused.or(rejected).unwrap_or_else(|| failure.map_or(codes::NONE, codes::of));
-            let good = result.filter(|_| error_code == codes::NONE);
+            let error_code = self
+                .refused
+                .or(rejected)
+                .unwrap_or_else(|| failure.map_or(codes::NONE, codes::of_node));
+            let good = result
+                .and_then(|result| result.as_ref().ok())
+                .filter(|_| error_code == codes::NONE);
             ProducePartitionResponse {
                 index: *index,
                 error_code,
-                base_offset: good.map_or(-1, |result| result.base_offset as i64),
-                log_append_time_ms: good.map_or(-1, |result| result.append_time_ms),
-                log_start_offset: good.map_or(-1, |result| result.start_offset as i64),
+                base_offset: good.map_or(-1, |result| result.base_offset.0 as i64),
+                log_append_time_ms: good.and_then(|result| result.append_time_ms).unwrap_or(-1),
+                log_start_offset: good.map_or(-1, |result| result.start_offset.0 as i64),
                 record_errors: failure.map_or_else(Vec::new, codes::record_errors),
-                error_message: failure.map(codes::text),
+                error_message: failure.map(codes::node_text),
                 current_leader: leaders.hint(error_code, topic, *index),
             }
         };
@@ -192,11 +199,10 @@ pub(super) async fn handle<R: Rt>(
                 }
                 Verdict::Rejected(code) => {
                     context.rejected.insert(outcomes.len(), code);
-                    outcomes.push(Outcome::Done(Err(Failure::new(
-                        Code::BadBatch,
-                        reason(code),
-                        "see the error's code",
-                    ))));
+                    outcomes.push(Outcome::Done(Err(NodeError::BatchRejected {
+                        reason: reason(code).into(),
+                        advice: "see the error's code",
+                    })));
                     continue;
                 }
             };
@@ -246,7 +252,7 @@ fn finish_unacknowledged<R: Rt>(
     }
     for outcome in &outcomes {
         if let Outcome::Done(Err(failure)) = outcome {
-            return Err(Closed::Unacknowledged(failure.message.clone()));
+            return Err(Closed::Unacknowledged(failure.to_string()));
         }
     }
     if !outcomes.iter().all(Outcome::is_ready) {
@@ -289,14 +295,13 @@ async fn append<R: Rt>(
     ended: Option<i32>,
 ) -> Outcome<R> {
     let bad = |message: &str| {
-        Outcome::Done(Err(Failure::new(Code::BadBatch, message, "correct the producer")))
+        Outcome::Done(Err(NodeError::BatchRejected {
+            reason: message.into(),
+            advice: "correct the producer",
+        }))
     };
     let Ok(partition) = u32::try_from(partition) else {
-        return Outcome::Done(Err(Failure::new(
-            Code::UnknownTopic,
-            "a partition below zero",
-            "correct the producer",
-        )));
+        return Outcome::Done(Err(NodeError::NegativePartition));
     };
     match records {
         Some(records) if !records.is_empty() => {

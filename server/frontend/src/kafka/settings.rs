@@ -43,8 +43,8 @@ use millpond_metadata::{
     },
     security::acl::{Operation, ResourceType},
 };
-use millpond_runtime::Rt;
-use millpond_wire::messages::{AlterTopic, DeleteRecords, Kind, Setting};
+use millpond_runtime::{Offset, Rt};
+use millpond_wire::messages::{AlterTopic, Setting};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 /// Config resource types.
@@ -544,20 +544,13 @@ async fn delete_before<R: Rt>(
             let bounds = frontend.core.bounds_of(&[(topic, partition)]).await.pop();
             bounds
                 .ok_or(codes::UNKNOWN_TOPIC_OR_PARTITION)?
-                .map_err(|failure| codes::of(&failure))?
+                .map_err(|error| codes::of_node(&error))?
                 .end
         }
         Err(_) => return Err(codes::OFFSET_OUT_OF_RANGE),
     };
-    let request = DeleteRecords { topic: topic.to_owned(), partition, before };
-    let here = frontend.core.delete_records(request.clone()).await;
-    frontend
-        .core
-        .peers
-        .or_forward(Kind::DeleteRecords, &request, here)
-        .await
-        .map(|reply| reply.start_offset)
-        .map_err(|failure| codes::of(&failure))
+    let trimmed = frontend.core.trim(topic, partition, Offset(before)).await;
+    trimmed.map(|start| start.0).map_err(|error| codes::of_node(&error))
 }
 
 /// Handles DescribeCluster, listing nodes as brokers.

@@ -421,9 +421,9 @@ pub(super) async fn describe_producers<R: Rt>(
             Some(Ok(producers)) => {
                 response.with_active_producers(producers.into_iter().map(producer).collect())
             }
-            Some(Err(failure)) => response
-                .with_error_code(codes::of(&failure))
-                .with_error_message(Some(codes::text(&failure))),
+            Some(Err(error)) => response
+                .with_error_code(codes::of_node(&error))
+                .with_error_message(Some(codes::node_text(&error))),
             None => response,
         }
     };
@@ -513,7 +513,7 @@ async fn write_marker<R: Rt>(
     let seen = match frontend.core.producer_in(&[(topic, partition)], producer_id).await.pop() {
         Some(Ok(Some(seen))) => seen,
         Some(Ok(None)) | None => return codes::NONE,
-        Some(Err(failure)) => return codes::of(&failure),
+        Some(Err(error)) => return codes::of_node(&error),
     };
     if marker.producer_epoch != seen.epoch {
         return codes::INVALID_PRODUCER_EPOCH;

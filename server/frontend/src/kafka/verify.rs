@@ -13,11 +13,9 @@ use kafka_protocol::messages::ProducerId;
 use millpond_batch::Header;
 use millpond_kafka::{Table, produce::ProducePartition};
 use millpond_log::ProducerView;
-use millpond_node::catching_up;
+use millpond_node::NodeError;
 use millpond_runtime::Rt;
-use millpond_wire::messages::{
-    Failure, JoinTransaction, TopicPartitions, TransactionRefusal as Refusal,
-};
+use millpond_wire::messages::{JoinTransaction, TopicPartitions, TransactionRefusal as Refusal};
 use std::{
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
@@ -30,7 +28,7 @@ const PRODUCE_KNOWS_ABORTABLE_SINCE: i16 = 11;
 const TRANSACTION_ABORTABLE: i16 = 120;
 
 /// The decision about one batch.
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 pub(super) enum Verdict {
     /// Append it: no batch of the request is transactional.
     NotTransactional,
@@ -40,7 +38,7 @@ pub(super) enum Verdict {
     /// Reject it with this error code.
     Rejected(i16),
     /// Reject it: the partition could not be queried, usually because another node leads it.
-    Failed(Failure),
+    Failed(NodeError),
 }
 
 /// The destination and producer of one batch.
@@ -82,7 +80,7 @@ impl Claim {
     fn verdict(
         &self,
         batch: &Batch<'_>,
-        view: Result<Option<ProducerView>, Failure>,
+        view: Result<Option<ProducerView>, NodeError>,
         joined: Result<(), i16>,
     ) -> Verdict {
         // A transaction has one producer, and only that one was verified.
@@ -134,8 +132,9 @@ pub(super) async fn batches<R: Rt>(
     }
     let joined = join(frontend, conn, &claim.producer, to_join, version).await;
     // A stale catalog must not make a topic appear unknown.
-    let or_catching_up =
-        |failure| if frontend.core.lifecycle.is_catching_up() { catching_up() } else { failure };
+    let or_catching_up = |failure| {
+        if frontend.core.lifecycle.is_catching_up() { NodeError::CatchingUp } else { failure }
+    };
     let views = views.into_iter().map(|view| view.map_err(or_catching_up));
     batches.iter().zip(views).map(|(batch, view)| claim.verdict(batch, view, joined)).collect()
 }
@@ -182,7 +181,7 @@ async fn join<R: Rt>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use millpond_wire::messages::Code;
+    use millpond_runtime::NodeId;
 
     #[test]
     fn batch_is_not_appended_if_its_partition_was_led_elsewhere_during_the_check() {
@@ -190,8 +189,9 @@ mod tests {
             TransactionalProducer { transactional_id: "tx".into(), producer_id: 7, epoch: 0 };
         let claim = Claim { producer, is_confirmed: false };
         let batch = Batch { topic: "t", partition: 0, producer: Some((7, 0)) };
-        let failure = Failure::new(Code::NotOwner, "another node leads", "retry");
-        assert_eq!(claim.verdict(&batch, Err(failure.clone()), Ok(())), Verdict::Failed(failure));
-        assert_eq!(claim.verdict(&batch, Ok(None), Ok(())), Verdict::Verified { ended: 0 });
+        let error = NodeError::NotLeader { leader: NodeId(2), address: None };
+        let verdict = claim.verdict(&batch, Err(error), Ok(()));
+        assert!(matches!(verdict, Verdict::Failed(NodeError::NotLeader { leader: NodeId(2), .. })));
+        assert!(matches!(claim.verdict(&batch, Ok(None), Ok(())), Verdict::Verified { ended: 0 }));
     }
 }

@@ -15,7 +15,7 @@ use crate::{
 use bytes::{Bytes, BytesMut};
 use millpond_batch::Header;
 use millpond_metadata::quota::Direction;
-use millpond_node::{catching_up, produce::Outcome};
+use millpond_node::{NodeError, produce::Outcome};
 use millpond_runtime::{Nanos, Rt};
 use millpond_wire::{
     VERSION,
@@ -147,7 +147,7 @@ pub(crate) async fn dispatch<R: Rt>(
             && kind != Kind::Produce
             && conn.from_node.get() == 0 =>
         {
-            fail(frontend, conn, &frame, now, &catching_up());
+            fail(frontend, conn, &frame, now, &NodeError::CatchingUp.into());
         }
         Kind::Produce => produce(frontend, conn, frame, now, buffer_bytes).await,
         Kind::Ping => {
@@ -269,7 +269,7 @@ async fn log_in<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, no
     };
     if frontend.core.lifecycle.is_catching_up() {
         // The user credentials may be stale too.
-        return refuse(frame, &catching_up());
+        return refuse(frame, &NodeError::CatchingUp.into());
     }
     if !mechanism.is_empty() && (mechanism == sasl::PLAIN || !login::choose(conn, &mechanism)) {
         let mechanism: String = mechanism.chars().take(64).collect();
@@ -385,12 +385,10 @@ async fn produce<R: Rt>(
             // The native protocol has no transactional id, so the batch could end up in another
             // client's transaction.
             Ok(header) if header.is_transactional() => {
-                let failure = Failure::new(
-                    Code::BadBatch,
-                    "transactions are not part of this protocol",
-                    "use a client of Kafka's protocol",
-                );
-                Outcome::Done(Err(failure))
+                Outcome::Done(Err(NodeError::BatchRejected {
+                    reason: "transactions are not part of this protocol".into(),
+                    advice: "use a client of Kafka's protocol",
+                }))
             }
             _ => core.produce(&batch.topic, batch.partition, bytes, acks == Acks::All, None).await,
         };

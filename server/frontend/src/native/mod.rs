@@ -2,12 +2,14 @@
 //!
 //! - [`dispatch`](mod@dispatch): runs in the reader; handles Hello, Login, Ping and Produce
 //! - [`requests`]: runs in the writer; executes or forwards all other requests
+//! - [`records`]: converts requests for records and offsets to the node's types, and results back
 //! - [`metadata`]: topics and endpoints
 //! - [`permissions`]: the ACLs that each request requires
 
 mod dispatch;
 mod metadata;
 mod permissions;
+pub(crate) mod records;
 mod requests;
 
 pub(crate) use dispatch::{Flow, dispatch, refusal};

@@ -6,7 +6,7 @@
 use super::{
     dispatch::parts,
     metadata::{endpoints, metadata, topic_info},
-    permissions,
+    permissions, records,
 };
 use crate::{
     Frontend,
@@ -48,7 +48,7 @@ pub(crate) enum Reply {
     /// A message to be encoded with the request's correlation id.
     Message(Encode),
     /// A fetch response with its batches.
-    Fetched(Box<Fetched>),
+    Fetched { fetched: Box<Fetched>, throttle_ms: u32 },
     /// A peer's response to a forwarded request.
     Forwarded(Frame),
     /// An error response.
@@ -212,13 +212,19 @@ async fn execute_locally<R: Rt>(
         Kind::Fetch => {
             let request = decode(kind, meta)?;
             permissions::check_fetch(conn, &request)?;
-            Reply::Fetched(Box::new(execute_fetch(frontend, conn, &request, request_permit).await))
+            let request = records::read_request(request);
+            let (fetched, throttle_ms) =
+                execute_fetch(frontend, conn, &request, request_permit).await;
+            Reply::Fetched { fetched: Box::new(fetched), throttle_ms }
         }
         Kind::Metadata => reply(kind, metadata(frontend, conn, &decode(kind, meta)?).await),
         Kind::ListOffsets => {
-            reply(kind, core.list_offsets(decode(kind, meta)?, conn.from_node.get() == 0).await)
+            let is_from_peer = conn.from_node.get() != 0;
+            reply(kind, Ok(records::list_offsets(core, decode(kind, meta)?, is_from_peer).await))
         }
-        Kind::DeleteRecords => reply(kind, core.delete_records(decode(kind, meta)?).await),
+        Kind::DeleteRecords => {
+            reply(kind, records::delete_records(core, decode(kind, meta)?).await)
+        }
         Kind::InitProducer => reply(kind, core.init_producer().await),
         Kind::CreateTopic => {
             reply(kind, change(frontend, Change::Create(decode(kind, meta)?)).await)

@@ -5,12 +5,12 @@
 
 use crate::{
     budget::MemoryPermit,
+    error::NodeError,
     partition::{Partition, Pending},
 };
 use bytes::BytesMut;
 use millpond_batch::Header;
 use millpond_runtime::{FxHashMap, GroupId, Rt};
-use millpond_wire::messages::Failure;
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
@@ -18,7 +18,7 @@ use std::{
 use tokio::sync::oneshot;
 
 /// Result of an append on the owning core.
-pub(crate) type Appended = Result<Pending, Failure>;
+pub(crate) type Appended = Result<Pending, NodeError>;
 
 /// Metadata of a validated batch.
 #[derive(Clone, Copy, Debug)]

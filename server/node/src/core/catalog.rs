@@ -1,11 +1,11 @@
 //! A core's copy of the cluster metadata.
 
+use crate::error::NodeError;
 use millpond_metadata::{
     catalog::{Catalog, DiskGeneration, Effect, NodeState},
     keyed::{BadRecord, Record},
 };
 use millpond_runtime::{GroupId, NodeId};
-use millpond_wire::messages::{Code, Failure};
 use std::{
     cell::{Ref, RefCell},
     collections::BTreeSet,
@@ -68,21 +68,16 @@ impl LocalCatalog {
         fine
     }
 
-    /// Adds the address of the leader's owning core to a `NotOwner` failure that names the leader.
-    pub(crate) fn with_leader_address(&self, failure: Failure, group: GroupId) -> Failure {
-        if failure.code() != Code::NotOwner || failure.node_id == 0 {
-            return failure;
-        }
+    /// Adds the address of the leader's owning core to [`NodeError::NotLeader`].
+    pub(crate) fn with_leader_address(&self, error: NodeError, group: GroupId) -> NodeError {
+        let NodeError::NotLeader { leader, .. } = error else { return error };
         let catalog = self.catalog.borrow();
         let log_dir =
             catalog.partition_of(group).map(|(topic, n)| topic.partitions[n as usize].log_dir);
-        match log_dir
-            .and_then(|log_dir| catalog.advertised_address(NodeId(failure.node_id), log_dir))
-        {
-            Some((host, port)) => {
-                Failure { host: host.to_owned(), port: u32::from(port), ..failure }
-            }
-            None => failure,
+        let address = log_dir.and_then(|log_dir| catalog.advertised_address(leader, log_dir));
+        NodeError::NotLeader {
+            leader,
+            address: address.map(|(host, port)| (host.to_owned(), port)),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each is the state machine of one partition of `__consumer_offsets` that the core leads.
 
-use crate::{error::not_owner, internal_topic::append_records, partition::Partition};
+use crate::{failure::not_owner, internal_topic::append_records, partition::Partition};
 use millpond_coordinator::{Commit, Coordinator};
 use millpond_metadata::keyed::Record;
 use millpond_runtime::{Offset, Rt, Term};
@@ -82,7 +82,7 @@ impl CoordinatorHandle {
         }
         // The batch is durable once the high watermark passes it within the same term.
         let pending = append_records(here.rt(), here, &records)?;
-        self.unapplied.borrow_mut().push_back((pending.base_offset, records));
+        self.unapplied.borrow_mut().push_back((pending.result().base_offset, records));
         Ok(())
     }
 

@@ -5,7 +5,7 @@
 //! batch per core may be partly decompressed. That takes at most 16 MiB from the reserve in
 //! [`MemoryPlan`](crate::config::MemoryPlan).
 
-use crate::{metrics::RefusedRecords, partition::check_length};
+use crate::{error::NodeError, metrics::RefusedRecords, partition::check_length};
 use bytes::BytesMut;
 use millpond_batch::{
     BatchError, DecompressLimits, Header, RecordError, RecordFault, Rules, Scratch, Validated,
@@ -13,7 +13,6 @@ use millpond_batch::{
 };
 use millpond_metadata::catalog::TopicSettings;
 use millpond_runtime::Rt;
-use millpond_wire::messages::{BadRecord, Code, Failure};
 use std::cell::RefCell;
 
 /// A topic's validation rules for produced batches.
@@ -76,7 +75,7 @@ impl Validator {
         now_ms: i64,
         accepts: ProduceRules,
         batch: &mut BytesMut,
-    ) -> Result<Header, Failure> {
+    ) -> Result<Header, NodeError> {
         // First, as in Kafka: producers split a batch that is too long, whatever else is wrong with
         // it.
         check_length(batch.len(), accepts.batch_bytes_max)?;
@@ -89,7 +88,7 @@ impl Validator {
             Ok(validated) => Ok(validated.apply(batch)),
             Err(error) => {
                 self.refused.borrow_mut().count(&error);
-                Err(refusal(&error))
+                Err(refusal(error))
             }
         }
     }
@@ -123,31 +122,15 @@ impl Validator {
     }
 }
 
-/// Maps a validation error to the failure returned to the producer.
-fn refusal(error: &BatchError) -> Failure {
+/// Classifies a validation error for the producer.
+fn refusal(error: BatchError) -> NodeError {
     let is_untimely = |record: &RecordError| matches!(record.fault, RecordFault::Timestamp { .. });
-    let (code, advice) = match error {
-        BatchError::Crc { .. } => (Code::DamagedBatch, "send it again"),
-        BatchError::AppendTime => {
-            (Code::BadTimestamp, "correct the producer: this batch will be refused again")
-        }
+    match &error {
+        BatchError::Crc { .. } => NodeError::DamagedBatch(error),
+        BatchError::AppendTime => NodeError::BadTimestamp(error),
         BatchError::Records { first, .. } if first.iter().any(is_untimely) => {
-            let advice = "correct the records' timestamps or the clocks, or change \
-                     message.timestamp.before.max.ms or message.timestamp.after.max.ms of the \
-                     topic";
-            (Code::BadTimestamp, advice)
+            NodeError::BadTimestamp(error)
         }
-        BatchError::Records { .. } => {
-            (Code::BadBatch, "give every record a key, or change cleanup.policy of the topic")
-        }
-        _ => (Code::BadBatch, "correct the producer: this batch will be refused again"),
-    };
-    let bad_records = match error {
-        BatchError::Records { first, .. } => first
-            .iter()
-            .map(|record| BadRecord { index: record.index, message: record.fault.to_string() })
-            .collect(),
-        _ => Vec::new(),
-    };
-    Failure { bad_records, ..Failure::new(code, error.to_string(), advice) }
+        _ => NodeError::InvalidBatch(error),
+    }
 }

@@ -4,7 +4,7 @@
 use super::Core;
 use crate::{
     core::coordinators::CoordinatorRef,
-    error::not_owner,
+    failure::not_owner,
     internal_topic::await_capacity,
     partition::{CAPACITY_WAIT, Partition},
 };

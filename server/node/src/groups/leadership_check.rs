@@ -8,7 +8,7 @@
 //! Heartbeats that succeed or make the member retry are exempt: they are frequent, and the next one
 //! reveals the new coordinator.
 
-use crate::error::is_final;
+use crate::failure::is_final;
 use millpond_coordinator::{
     classic::{self, Joined, Synced},
     consumer::{self, ConsumerHeartbeatResponse},
@@ -77,7 +77,7 @@ impl<T: CoordinatorResponse> CoordinatorResponse for Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::not_owner;
+    use crate::failure::not_owner;
     use millpond_coordinator::transactions::ProducerIdAndEpoch;
     use millpond_wire::messages::{Code, CommitFailure};
 

@@ -2,7 +2,7 @@
 
 use crate::{
     core::{Core, coordinators::CoordinatorRef},
-    error::not_owner,
+    failure::not_owner,
     internal_topic,
     partition::Partition,
     shared::StartFailed,
@@ -43,9 +43,9 @@ impl<R: Rt> Core<R> {
     pub(super) async fn load_coordinators(self: &Rc<Self>) {
         let places = self.route(OFFSETS).map_or(0, |route| route.partitions.len() as u32);
         for partition in 0..places {
-            let serves = self.offsets(partition).and_then(|here| here.serves());
+            let serves = self.offsets(partition).is_ok_and(|here| here.serves().is_ok());
             let is_loaded = self.coordinators.get(partition).is_some();
-            if serves.is_ok()
+            if serves
                 && !is_loaded
                 && let Err(failure) = self.coordinator_handle(partition).await
             {

@@ -11,7 +11,8 @@
 use super::{Core, classic::GroupResult};
 use crate::{
     core::coordinators::CoordinatorRef,
-    error::not_owner,
+    error::NodeError,
+    failure::not_owner,
     internal_topic::await_capacity,
     partition::{CAPACITY_WAIT, Partition},
 };
@@ -235,7 +236,12 @@ impl<R: Rt> Core<R> {
             .await;
         for (part, ended) in requested.into_iter().zip(ended) {
             if let Err(failure) = ended {
-                tracing::debug!(%part, producer_id, failure = failure.message, "failed to write transaction marker, will retry");
+                tracing::debug!(
+                    %part,
+                    producer_id,
+                    failure = failure.to_string(),
+                    "failed to write transaction marker, will retry"
+                );
                 left.insert(part);
             }
         }
@@ -280,7 +286,7 @@ impl<R: Rt> Core<R> {
                 super::RECORDS_PER_BATCH,
             );
             if records.is_empty() {
-                return here.confirm_in(handle.term()).await;
+                return Ok(here.confirm_in(handle.term()).await?);
             }
             handle.append(&here, records)?;
         }
@@ -460,7 +466,7 @@ impl<R: Rt> Core<R> {
             partition.abort_hanging(producer_id, seen, number).await
         };
         let ended = self.at_partitions([(&*part.topic, part.partition, ())], end).await.pop();
-        let is_ended = ended.unwrap_or_else(|| Err(not_owner(None)))?;
+        let is_ended = ended.unwrap_or(Err(NodeError::NoLeader))?;
         tracing::info!(%part, producer_id, number, is_ended, "aborting hanging transaction");
         Ok(if is_ended { Ok(()) } else { Err(Refusal::Concurrent) })
     }

@@ -1,10 +1,14 @@
 use super::*;
-use crate::startup::tests::{NODE, core};
+use crate::{
+    failure::code_of,
+    startup::tests::{NODE, core},
+};
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_log::GroupConfig;
 use millpond_metadata::catalog::{LogDirId, TopicSettings};
 use millpond_raft::Membership;
-use millpond_runtime::{NodeId, sim::Sim};
+use millpond_runtime::{NodeId, Offset, sim::Sim};
+use millpond_wire::messages::Code;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The writer takes ready results without waiting. A proposal with an unknown outcome is ready, but
@@ -45,8 +49,8 @@ fn a_batch_whose_leader_is_gone_is_not_acknowledged() {
         [kept, lost, lost_too].map(Outcome::into_result)
     });
     let [kept, lost, lost_too] = results.expect("it runs");
-    assert_eq!((kept.base_offset, kept.failure), (0, None));
+    assert_eq!(kept.expect("acknowledged").base_offset, Offset(0));
     for lost in [lost, lost_too] {
-        assert_eq!(lost.failure.map(|failure| failure.code()), Some(Code::MaybeDone));
+        assert_eq!(lost.err().map(|error| code_of(&error)), Some(Code::MaybeDone));
     }
 }

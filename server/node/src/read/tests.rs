@@ -2,12 +2,17 @@
 
 use super::*;
 use crate::{
+    failure::code_of,
     meta::Change,
+    offset_lookup::OffsetQuery,
+    partition::OffsetTarget,
+    read::{ReadPosition, ReadRequest},
     startup::tests::{NODE, core},
 };
 use millpond_batch::{Builder, Compression, Producer, builder::NO_HEADERS};
 use millpond_runtime::sim::{Sim, SimRt};
-use millpond_wire::messages::{Code, CreateTopic, ListOffset, ListOffsets};
+use millpond_wire::messages::{Code, CreateTopic};
+use std::num::NonZeroU32;
 
 type Node = Rc<Core<SimRt>>;
 
@@ -56,14 +61,18 @@ fn batch(core: &Node) -> bytes::BytesMut {
 }
 
 /// Result of a fetch from a position that does not wait: the number of bytes, or the error.
-async fn fetch(core: &Node, offset: u64, committed: bool) -> Result<u32, Code> {
-    let part =
-        FetchPartition { topic: "t".into(), offset, bytes_max: 1, ..FetchPartition::default() };
-    let request = Fetch { partitions: vec![part], committed, ..Fetch::default() };
+async fn fetch(core: &Node, offset: u64, committed: bool) -> Result<usize, Code> {
+    let part = ReadPosition {
+        topic: "t".into(),
+        offset: Offset(offset),
+        bytes_max: NonZeroU32::new(1),
+        ..ReadPosition::default()
+    };
+    let request = ReadRequest { partitions: vec![part], committed, ..ReadRequest::default() };
     let mut working = core.memory.requests().take(1000).await;
     let fetched = core.fetch(&request, 1000, &mut working).await;
-    let partition = fetched.reply.partitions.into_iter().next().expect("one was asked for");
-    partition.failure.map_or(Ok(partition.len), |failure| Err(failure.code()))
+    let partition = fetched.partitions.into_iter().next().expect("one was asked for");
+    partition.error.map_or(Ok(partition.bytes), |error| Err(code_of(&error)))
 }
 
 #[test]
@@ -106,7 +115,7 @@ fn acks_1_records_are_visible_to_the_next_read() {
     run(|core| async move {
         for offset in 0..3 {
             let acked = core.produce("t", 0, batch(&core), false, None).await;
-            assert!(acked.is_ready() && acked.into_result().failure.is_none());
+            assert!(acked.is_ready() && acked.into_result().is_ok());
             assert_eq!(
                 partition(&core).state().expect("there").high_watermark,
                 Offset(offset),
@@ -115,17 +124,15 @@ fn acks_1_records_are_visible_to_the_next_read() {
             if offset == 1 {
                 assert!(fetch(&core, offset, true).await.is_ok_and(|len| len > 0));
             }
-            let asked = ListOffset {
-                topic: "t".into(),
+            let query = OffsetQuery {
+                topic: "t",
                 partition: 0,
-                time_ms: -1,
-                ..ListOffset::default()
+                target: OffsetTarget::Latest,
+                committed: false,
+                leader_epoch: None,
             };
-            let listed = core
-                .list_offsets(ListOffsets { partitions: vec![asked] }, true)
-                .await
-                .expect("listed");
-            assert_eq!(listed.results[0].offset, offset + 1);
+            let found = core.find_offsets(&[query]).await.remove(0).expect("found");
+            assert_eq!(found.offset, Offset(offset + 1));
             assert_eq!(partition(&core).state().expect("there").high_watermark, Offset(offset + 1));
         }
     });

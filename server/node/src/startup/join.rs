@@ -6,6 +6,7 @@
 
 use crate::{
     Core, NodeConfig,
+    failure::not_owner,
     meta::Change,
     node_info::{from_wire, to_wire},
     remote::{handshake, hello, read_frame},
@@ -393,7 +394,7 @@ impl<R: Rt> Core<R> {
     ) -> Result<(), Failure> {
         let mut candidates: Vec<NodeId> =
             if leader == 0 { self.peers.ids() } else { vec![NodeId(leader)] };
-        let mut last = crate::not_owner(None);
+        let mut last = not_owner(None);
         while let Some(node) = candidates.pop() {
             match timeout(
                 &self.rt,
