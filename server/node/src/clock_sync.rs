@@ -31,13 +31,13 @@ const JUMP_GRACE: Duration = Duration::from_secs(3600);
 /// `known` is used. Without `known`, the result is `None` if they differ by more than
 /// [`SKEW_MS_MAX`].
 fn median_ahead(mut others: Vec<i64>, nodes: usize, known: Option<i64>) -> Option<i64> {
-    let answered = others.len() + 1;
-    if answered * 2 <= nodes + 1 {
+    let clocks = others.len() + 1;
+    if clocks * 2 <= nodes + 1 {
         return None;
     }
     others.push(0);
     others.sort_unstable();
-    let (earlier, later) = (others[(answered - 1) / 2], others[answered / 2]);
+    let (earlier, later) = (others[(clocks - 1) / 2], others[clocks / 2]);
     match known {
         Some(known) if later.abs_diff(known) < earlier.abs_diff(known) => Some(later),
         None if later - earlier > SKEW_MS_MAX => None,

@@ -92,7 +92,7 @@ impl<R: Rt> Core<R> {
                 requested.push((number, core, group, (there, *from)));
             }
         }
-        let lookup = |partition: Rc<Partition<R>>, (there, from): (Vec<Replica>, Offset)| async move {
+        let lookup = |partition: Rc<Partition<R>>, (there, from): (Vec<_>, _)| async move {
             Ok(partition.preferred_read_replica(&there, from))
         };
         let mut found = vec![None; partitions.len()];

@@ -197,7 +197,7 @@ impl Shared {
         });
     }
 
-    /// Asks all cores to stop.
+    /// Signals all cores to stop.
     pub fn stop(&self) {
         self.advance(Stage::Stopping);
     }

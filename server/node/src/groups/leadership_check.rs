@@ -26,9 +26,9 @@ pub(super) trait CoordinatorResponse {
     fn is_from_memory(&self) -> bool;
 }
 
-macro_rules! answers {
-    ($($answer:ty),+ $(,)? => $from_memory:expr) => {
-        $(impl CoordinatorResponse for $answer {
+macro_rules! from_memory {
+    ($($response:ty),+ $(,)? => $from_memory:expr) => {
+        $(impl CoordinatorResponse for $response {
             fn is_from_memory(&self) -> bool {
                 let is: fn(&Self) -> bool = $from_memory;
                 is(self)
@@ -37,19 +37,20 @@ macro_rules! answers {
     };
 }
 
-answers!((), Done, GroupHeartbeatReply, Joined, Synced, ConsumerHeartbeatResponse => |_| false);
+from_memory!((), Done, GroupHeartbeatReply, Joined, Synced, ConsumerHeartbeatResponse => |_| false);
 // Accepted offsets were written; rejections come from memory.
-answers!(CommitOffsetsReply => |reply| !reply.failures.is_empty());
+from_memory!(CommitOffsetsReply => |reply| !reply.failures.is_empty());
 // Deleting an unknown offset writes nothing and reports success.
-answers!(BTreeSet<String> => |_| true);
-answers!(FetchOffsetsReply, (FetchOffsetsReply, BTreeSet<(String, u32)>) => |_| true);
-answers!(DescribeGroupReply, classic::Described, consumer::Described, DescribedTransaction => |_| true);
+from_memory!(BTreeSet<String> => |_| true);
+from_memory!(FetchOffsetsReply, (FetchOffsetsReply, BTreeSet<(String, u32)>) => |_| true);
+from_memory!(DescribeGroupReply, classic::Described, consumer::Described => |_| true);
+from_memory!(DescribedTransaction => |_| true);
 // A repeated end request or an already added partition writes nothing; the transaction number comes
 // from memory.
-answers!(Step, JoinTransactionReply, u32 => |_| true);
-answers!(Failure => is_final);
-answers!(millpond_coordinator::Refused, TransactionRefusal => |_| true);
-answers!(classic::Refused => |refused| {
+from_memory!(Step, JoinTransactionReply, u32 => |_| true);
+from_memory!(Failure => is_final);
+from_memory!(millpond_coordinator::Refused, TransactionRefusal => |_| true);
+from_memory!(classic::Refused => |refused| {
     use classic::Refused::{MemberIdRequired, Rebalance, StaleEpoch};
     !matches!(refused, Rebalance | MemberIdRequired { .. } | StaleEpoch { .. })
 });

@@ -92,7 +92,7 @@ fn offset_fetch_waits_for_in_flight_commits() {
 fn native_membership_is_lost_on_restart() {
     for_seeds(20, |seed| {
         let sim = Sim::new(seed);
-        let beat = |epoch| GroupHeartbeat {
+        let heartbeat = |epoch| GroupHeartbeat {
             group: "g".into(),
             member_id: "m".into(),
             member_epoch: epoch,
@@ -107,7 +107,8 @@ fn native_membership_is_lost_on_restart() {
         let before = sim.block_on(NODE, move |rt| async move {
             let core = core(rt).await.expect("a first start");
             create(&core).await;
-            let epoch = core.heartbeat("host".into(), beat(0)).await.expect("joined").member_epoch;
+            let epoch =
+                core.heartbeat("host".into(), heartbeat(0)).await.expect("joined").member_epoch;
             core.commit_offsets(member(epoch, 15)).await.expect("kept");
             epoch
         });
@@ -116,10 +117,14 @@ fn native_membership_is_lost_on_restart() {
         sim.restart(NODE);
         let after = sim.block_on(NODE, move |rt| async move {
             let core = core(rt).await.expect("a second start");
-            let unknown = core.heartbeat("host".into(), beat(before)).await.expect_err("forgotten");
+            let unknown =
+                core.heartbeat("host".into(), heartbeat(before)).await.expect_err("forgotten");
             assert_eq!(unknown.code(), Code::UnknownMember);
-            let epoch =
-                core.heartbeat("host".into(), beat(0)).await.expect("joined again").member_epoch;
+            let epoch = core
+                .heartbeat("host".into(), heartbeat(0))
+                .await
+                .expect("joined again")
+                .member_epoch;
             assert_eq!(committed(&core).await, Some(15));
             let late = core
                 .commit_offsets(member(before, 401))
@@ -175,7 +180,7 @@ async fn append(core: &Node, producer_id: u64, sequence: i32) -> ProducerView {
         .expect("it may")
         .wait_durable(&here.log)
         .await
-        .expect("it lasts");
+        .expect("it is durable");
     here.producer(producer_id).expect("it serves").expect("known")
 }
 
@@ -286,7 +291,7 @@ fn kip848_membership_survives_restart() {
             names: Some(vec!["t".into()]),
             ..ConsumerHeartbeat::default()
         };
-        let speaker = |generation| MemberRef {
+        let member = |generation| MemberRef {
             group: "g".into(),
             member: "m".into(),
             generation,
@@ -296,7 +301,7 @@ fn kip848_membership_survives_restart() {
             let core = core(rt).await.expect("a first start");
             create(&core).await;
             let joined = core.consumer_heartbeat(join()).await.expect("it serves").expect("joined");
-            core.commit_group(speaker(joined.epoch), at(15), None)
+            core.commit_group(member(joined.epoch), at(15), None)
                 .await
                 .expect("it serves")
                 .expect("kept");
@@ -322,17 +327,17 @@ fn kip848_membership_survives_restart() {
                 (before.epoch, None),
                 "nothing has changed"
             );
-            core.commit_group(speaker(before.epoch), at(16), None)
+            core.commit_group(member(before.epoch), at(16), None)
                 .await
                 .expect("it serves")
                 .expect("kept");
             let fetched = core
-                .fetch_group(speaker(before.epoch))
+                .fetch_group(member(before.epoch))
                 .await
                 .expect("it serves")
-                .expect("a member may ask");
+                .expect("a member may fetch");
             assert_eq!(fetched.0.offsets.first().map(|p| p.offset), Some(16));
-            assert!(core.fetch_group(speaker(before.epoch + 1)).await.expect("it serves").is_err());
+            assert!(core.fetch_group(member(before.epoch + 1)).await.expect("it serves").is_err());
             let leaves = ConsumerHeartbeat {
                 group: "g".into(),
                 member: "m".into(),

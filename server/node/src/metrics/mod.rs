@@ -1,7 +1,7 @@
 //! Per-core metrics.
 //!
 //! Each core counts in its own plain integers ([`CoreSnapshot`], no atomics, no locks) and sends a
-//! copy to the control thread about once a second. [`render`] turns the latest copy of every core
+//! copy to the control thread about once a second. The binary turns the latest copy of every core
 //! into OpenMetrics text.
 //!
 //! Counters are monotonic and start at 0 with the process; gauges have their value at the time of

@@ -2,7 +2,8 @@
 //! initialized.
 //!
 //! ```text
-//!   0  8  magic "MPAGE\0\0\0"    8  8  count    16  4  begun 0 or 1    20  4  CRC-32C of bytes 0 to 20, then zeros to 4096
+//!   0  8  magic "MPAGE\0\0\0"    8  8  count    16  4  begun 0 or 1
+//!  20  4  CRC-32C of bytes 0 to 20, then zeros to 4096
 //! ```
 //!
 //! All fields are little-endian. The file is replaced atomically ([`super::atomic_file`]). A
@@ -82,8 +83,8 @@ async fn change<R: Rt>(
 ) -> Result<GenerationFile, StartFailed> {
     let path = data.join(NAME);
     let failed = |why: String| {
-        let advice = "run the server as the owner of the data directory, and check the disk; if the \
-                 file is damaged restore it from a copy";
+        let advice = "run the server as the owner of the data directory, and check the disk; \
+                 if the file is damaged restore it from a copy";
         StartFailed::new(format!("cannot change {}", path.display()), why, advice)
     };
     let before = read(rt, &path).await.map_err(failed)?;

@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!   0  8  magic "MPNODE\0\0"     8  4  version 1     12  2  log dirs  14  2  zero
-//!  16  8  cluster id           24  8  node id       32  4  CRC-32C of bytes 0 to 32, then zeros to 4096
+//!  16  8  cluster id           24  8  node id
+//!  32  4  CRC-32C of bytes 0 to 32, then zeros to 4096
 //! ```
 //!
 //! All fields are little-endian. The file is replaced atomically ([`super::atomic_file`]), and a
@@ -115,7 +116,12 @@ pub async fn establish<R: Rt>(
             }
             let identity = create(rt, config, cores, joined).await?;
             atomic_file::replace(rt, data, NAME, encode(identity)).await.map_err(failed)?;
-            tracing::info!(data = %data.display(), cluster = identity.cluster(), node = identity.node_id, "initialized a new node");
+            tracing::info!(
+                data = %data.display(),
+                cluster = identity.cluster(),
+                node = identity.node_id,
+                "initialized a new node"
+            );
             return Ok(identity);
         }
     };

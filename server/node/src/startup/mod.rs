@@ -56,7 +56,12 @@ pub async fn open_log_dirs<R: Rt>(
             StartFailed::new(format!("cannot open {}", dir.display()), &e, e.advice())
         })?;
         if let Some(torn) = &recovered.torn {
-            tracing::info!(file = %torn.file.display(), position = torn.position, bytes = torn.len, "truncated a torn write from the previous run; it was never acknowledged");
+            tracing::info!(
+                file = %torn.file.display(),
+                position = torn.position,
+                bytes = torn.len,
+                "truncated a torn write from the previous run; it was never acknowledged"
+            );
         }
         let ms = recovered.took_us / 1_000;
         tracing::info!(

@@ -39,7 +39,7 @@ pub async fn check<R: Rt>(core: &Core<R>) -> Result<(), StartFailed> {
     let others: Vec<SocketAddr> = config.join.iter().copied().filter(|at| *at != itself).collect();
     let names_itself = others.len() < config.join.len();
     // An address that the catalog has for a node of this cluster names that node, even if a node of
-    // another cluster answers there now.
+    // another cluster responds there now.
     let is_member = |at: SocketAddr| {
         core.catalog.borrow().nodes().any(|(_, node)| SocketAddr::new(node.ip, node.port) == at)
     };
@@ -47,10 +47,13 @@ pub async fn check<R: Rt>(core: &Core<R>) -> Result<(), StartFailed> {
     decide(&named, core.is_member() || names_itself).map_err(|why| {
         let data = config.data.display();
         let topics = core.catalog.borrow().topics().filter(|topic| !topic.internal).count();
-        let why = format!("{data} already belongs to node {} of cluster {own}, with {topics} topic(s); \
-                 {why}", core.identity.node_id);
-        let advice = "give an empty directory with --data DIR to join, or leave out --join to serve \
-                 what this directory holds";
+        let why = format!(
+            "{data} already belongs to node {} of cluster {own}, with {topics} topic(s); \
+             {why}",
+            core.identity.node_id
+        );
+        let advice = "give an empty directory with --data DIR to join, or leave out --join to \
+                 serve what this directory holds";
         StartFailed::new("cannot join the cluster", why, advice)
     })?;
     if named == SeedCluster::Unreachable {

@@ -196,8 +196,8 @@ fn leftover_temp_file_is_ignored() {
 
 proptest! {
     #[test]
-    fn identity_round_trips(cluster_id: u64, node_id: u64, homes in 1..=LOG_DIRS_MAX) {
-        let identity = Identity { cluster_id, node_id, log_dirs: homes };
+    fn identity_round_trips(cluster_id: u64, node_id: u64, log_dirs in 1..=LOG_DIRS_MAX) {
+        let identity = Identity { cluster_id, node_id, log_dirs };
         let bytes = encode(identity);
         prop_assert!(bytes.len() == BLOCK_BYTES && has_magic(&bytes));
         prop_assert_eq!(decode(&bytes), Ok(identity));
