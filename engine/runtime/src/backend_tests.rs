@@ -451,6 +451,29 @@ pub(crate) fn fast_sender_lets_other_tasks_run<B: Backend>() {
     });
 }
 
+/// A read stops at TCP urgent data, and no new readiness event announces the bytes after it.
+pub(crate) fn an_urgent_byte_holds_nothing_back<B: Backend>() {
+    run(1, |rt: B, _| async move {
+        let listener = rt.listen(([127, 0, 0, 1], 0).into()).await.expect("listen");
+        let peer = std::net::TcpStream::connect(listener.local()).expect("connect");
+        let peer = socket2::Socket::from(peer);
+        peer.set_tcp_nodelay(true).expect("TCP_NODELAY");
+        peer.send(b"AAAA").expect("send");
+        peer.send_out_of_band(b"U").expect("send");
+        peer.send(b"BBBB").expect("send");
+        let (mut read, _write) = listener.accept().await.expect("accept").split();
+        // Lets all readiness events arrive before the first read.
+        rt.sleep(Duration::from_millis(100)).await;
+        let mut into = BytesMut::with_capacity(4096);
+        while into.len() < 8 {
+            let received =
+                crate::rt::timeout(&rt, Duration::from_secs(5), read.recv(&mut into)).await;
+            assert!(matches!(received, Ok(Ok(1..))), "{received:?} after {into:?}");
+        }
+        assert_eq!(into, "AAAABBBB");
+    });
+}
+
 /// Instantiates the tests above for `$backend`.
 macro_rules! tests_of {
     ($backend:ty) => {
@@ -466,6 +489,7 @@ macro_rules! tests_of {
             cancelled_writes_do_not_corrupt_data
             dropped_connections_end_at_their_peers
             fast_sender_lets_other_tasks_run
+            an_urgent_byte_holds_nothing_back
         }
     };
     ($backend:ty: $($name:ident)*) => {

@@ -7,6 +7,7 @@
 use super::{
     driver::Readiness,
     executor::{Local, handle},
+    raw,
 };
 use crate::{Conn, ConnRead, ConnWrite, IoError, Listener, Result, rt::advance};
 use bytes::{Bytes, BytesMut};
@@ -87,6 +88,7 @@ fn address(of: io::Result<SockAddr>) -> io::Result<SocketAddr> {
 impl RingConn {
     fn new(local: &Rc<Local>, socket: Rc<Socket>, peer: SocketAddr) -> io::Result<Self> {
         socket.set_tcp_nodelay(true)?;
+        raw::report_unread(&socket)?;
         let here = address(socket.local_addr())?;
         let stream = Rc::new(Stream { watch: Watch::new(local, &socket), socket });
         Ok(Self { stream, peer, here })
@@ -140,15 +142,13 @@ pub struct RingRead(Rc<Stream>);
 impl ConnRead for RingRead {
     async fn recv(&mut self, into: &mut BytesMut) -> Result<usize> {
         let Stream { watch, socket, .. } = &*self.0;
-        let received = watch
-            .when_ready(|| super::raw::fill(into, |spare| socket.recv(spare)))
-            .await
-            .map_err(net_error("receive"))?;
-        // A short read means that the socket is drained, which saves another system call.
-        if !into.spare_capacity_mut().is_empty() {
+        let received =
+            watch.when_ready(|| raw::receive(socket, into)).await.map_err(net_error("receive"))?;
+        // Saves the system call that would return `WouldBlock`.
+        if received.is_drained {
             watch.readiness.emptied();
         }
-        Ok(received)
+        Ok(received.bytes)
     }
 }
 
