@@ -1,8 +1,8 @@
 //! The io_uring driver of a core: in-flight operations and their wakers.
 //!
 //! ```text
-//!   Op::start  -> entry in the ring ........ kernel ........ completion -> reap: the operation's waker
-//!   watch      -> entry in the ring ........ kernel ........ completion, again and again -> the readiness of a socket
+//!   Op::start -> submission -> kernel -> one completion   -> the waker of the operation
+//!   watch     -> submission -> kernel -> many completions -> the readiness of a socket
 //! ```
 //!
 //! One system call per loop iteration submits entries and reaps completions ([`Driver::enter`]).
@@ -115,7 +115,7 @@ impl Readiness {
     }
 
     /// Records the error with which the kernel rejected the poll.
-    pub(super) fn refuse(&self, errno: i32) {
+    fn refuse(&self, errno: i32) {
         self.refused.set(Some(errno));
     }
 
@@ -178,6 +178,11 @@ impl Driver {
             Ok(ring) => ring,
             Err(_) => plain(&mut IoUring::builder())?,
         };
+        Self::with_ring(ring, eventfd)
+    }
+
+    /// Fails if the kernel behind `ring` is too old.
+    fn with_ring(ring: IoUring, eventfd: OwnedFd) -> io::Result<Self> {
         // Multishot poll needs Linux 5.13. It has no feature flag, so check one from the same
         // release.
         if !ring.params().is_feature_resource_tagging() {
@@ -525,5 +530,35 @@ impl Drop for Op {
         if let Some(key) = self.key {
             self.driver.borrow_mut().abandon(key);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use io_uring::Parameters;
+    use std::mem::transmute;
+
+    /// Starts a driver on a real ring that reports only the first `count` feature flags.
+    fn driver_with_features(count: u32) -> io::Result<Driver> {
+        const FEATURES: usize = 5;
+        let real = IoUring::new(8)?;
+        // SAFETY: `Parameters` wraps the kernel's `io_uring_params`: 120 bytes of integers. They
+        // still describe the ring, and the new `IoUring` owns a duplicate of its descriptor.
+        let ring = unsafe {
+            let mut words = transmute::<Parameters, [u32; 30]>(real.params().clone());
+            words[FEATURES] &= (1 << count) - 1;
+            IoUring::from_fd(libc::dup(real.as_raw_fd()), transmute::<[u32; 30], Parameters>(words))
+        };
+        Driver::with_ring(ring?, std::fs::File::open("/dev/null")?.into())
+    }
+
+    #[test]
+    fn kernels_without_multishot_poll_are_refused_at_startup() {
+        for (release, features) in [("5.5", 3), ("5.10", 7), ("5.12", 10)] {
+            let error = driver_with_features(features).map(drop).expect_err(release);
+            assert!(error.to_string().contains("Linux 5.13 or newer"), "{release}: {error}");
+        }
+        driver_with_features(11).expect("Linux 5.13 is accepted");
     }
 }

@@ -229,3 +229,27 @@ impl Listener for RingListener {
         accept.await.map_err(net_error("accept"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{backend_tests::run, ring::RingRt};
+
+    /// Linux before 5.13 rejects every multishot poll. A bad descriptor has that effect on any
+    /// kernel.
+    #[test]
+    fn refused_watch_is_an_error_and_not_a_busy_loop() {
+        let errors = run(1, |rt: RingRt, _| async move {
+            let (local, readiness) = (Rc::clone(&rt.shared.local), Rc::<Readiness>::default());
+            let key = local.driver.borrow_mut().watch(i32::MAX, Rc::clone(&readiness));
+            let watch = Watch { local, readiness, key };
+            let mut attempts = 0;
+            let empty_socket = || {
+                attempts += 1;
+                if attempts < 100 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok("spinning") }
+            };
+            watch.when_ready(empty_socket).await.map_err(|error| error.raw_os_error())
+        });
+        assert_eq!(errors, [Err(Some(libc::EBADF))]);
+    }
+}

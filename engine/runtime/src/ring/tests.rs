@@ -52,13 +52,3 @@ fn dropped_ring_leaks_the_memory_of_reads_under_way() {
         );
     }
 }
-
-/// Linux before 5.13 refuses the watch of a socket with EINVAL.
-#[test]
-fn refused_watch_is_an_error_and_not_a_busy_loop() {
-    use super::driver::Readiness;
-    let readiness = Readiness::default();
-    assert!(readiness.refusal().is_none());
-    readiness.refuse(libc::EINVAL);
-    assert_eq!(readiness.refusal().and_then(|error| error.raw_os_error()), Some(libc::EINVAL));
-}
