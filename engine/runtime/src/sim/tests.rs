@@ -100,7 +100,8 @@ fn busy_run(seed: u64, faults: FaultPlan) -> (u64, Duration, BTreeMap<&'static s
     for core in [C0, C1] {
         let (answered, to) = (answered.clone(), server.addr(7400));
         client.start(core, |rt| async move {
-            answered.set(answered.get() + run_client(rt, to).await);
+            let count = run_client(rt, to).await;
+            answered.set(answered.get() + count);
         });
     }
     sim.crash_at_poll(N1, 40 + seed % 100);
@@ -128,7 +129,7 @@ fn same_seed_same_run() {
 #[test]
 fn busy_runs_make_progress() {
     let answered: usize = (0..50).map(|seed| busy_run(seed, FaultPlan::none()).3).sum();
-    assert!(answered > 300, "{answered} of 1000 answered; the rest met the crash");
+    assert!(answered > 600, "{answered} of 1000 answered; the rest met the crash");
 }
 
 #[test]
