@@ -123,7 +123,7 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
         plan.cpus.iter().copied().map(Some).collect()
     };
     let threads = cpus.len().min(work.connections());
-    let (ready, is_ready) = mpsc::channel::<bool>();
+    let (ready, is_ready) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
         let mut starts = Vec::new();
         let mut running = Vec::new();
@@ -134,12 +134,13 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
             let thread = std::thread::Builder::new().name(format!("load-{number}"));
             let body = move || {
                 configure_thread(*cpu, plan.low_priority)?;
-                on_thread(work, number, threads, plan, &ready, &started)
+                on_thread(work, number, threads, plan, ready, &started)
             };
             running.push(thread.spawn_scoped(scope, body).context("starting a thread")?);
         }
         drop(ready);
-        let all_open = is_ready.iter().take(threads).filter(|open| *open).count() == threads;
+        // Each thread drops its sender: after sending, or by failing before that.
+        let all_open = is_ready.iter().count() == threads;
         if all_open {
             let begin = Instant::now() + START_DELAY;
             let window = Window {
@@ -237,7 +238,7 @@ fn on_thread<W: Work>(
     number: usize,
     threads: usize,
     plan: &Plan,
-    ready: &mpsc::Sender<bool>,
+    ready: mpsc::Sender<()>,
     started: &mpsc::Receiver<Window>,
 ) -> Result<Option<Measured>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -248,16 +249,10 @@ fn on_thread<W: Work>(
     local.block_on(&runtime, async {
         let mut open = Vec::new();
         for connection in (number..work.connections()).step_by(threads) {
-            match work.open(connection).await {
-                Ok(one) => open.push((connection, one)),
-                Err(error) => {
-                    // The receiver is gone only if another thread has failed too.
-                    let _ = ready.send(false);
-                    return Err(error);
-                }
-            }
+            open.push((connection, work.open(connection).await?));
         }
-        let _ = ready.send(true);
+        let _ = ready.send(());
+        drop(ready);
         // Blocks this thread's runtime, which has no other tasks yet.
         let Ok(window) = started.recv() else { return Ok(None) };
         tokio::time::sleep_until(window.begin.into()).await;

@@ -196,3 +196,14 @@ fn send_times_are_dispatched_round_robin_and_never_early() {
         assert!(due.iter().all(|due| due.is_over()));
     });
 }
+
+#[test]
+fn pinning_failure_of_one_thread_fails_the_run() {
+    let mock = Mock::start();
+    let work = produce(&mock, 2, LoopMode::Closed { in_flight: 1 });
+    let cpus = vec![sys::cpus_allowed().expect("the affinity")[0], 100_000];
+    let (done, result) = mpsc::channel();
+    std::thread::spawn(move || done.send(run(&work, &Plan { cpus, ..plan(MS) }, |_| ()).map(drop)));
+    let error = result.recv_timeout(20_000 * MS).expect("no deadlock").expect_err("no such CPU");
+    assert!(error.to_string().contains("CPU 100000"), "{error}");
+}
