@@ -182,6 +182,9 @@ pub struct Row {
     pub how: String,
     /// The target.
     pub wanted: Target,
+    /// A second target, for the median of [`Turn::other`]. Ignored if that was not measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_wanted: Option<Target>,
     /// All repetitions.
     pub turns: Vec<Turn>,
     /// CPU utilization of the server during the runs, from 0 to 1.
@@ -210,10 +213,12 @@ impl Row {
         self.turns.first().map(|turn| side(turn).with(crate::measure::median(&values)))
     }
 
-    /// Returns whether the result meets the target, ignoring core saturation.
+    /// Returns whether the row meets its targets, ignoring core saturation.
     #[must_use]
     pub fn is_met(&self) -> bool {
+        let other = self.side(|turn| turn.other).map(Value::number).filter(|n| !n.is_nan());
         self.wanted.is_met(self.result())
+            && self.other_wanted.zip(other).is_none_or(|(wanted, other)| wanted.is_met(other))
     }
 
     /// Returns whether the core was saturated and this row accepts saturation.

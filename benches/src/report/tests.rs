@@ -43,6 +43,7 @@ fn row(result: f64, core: f64) -> Row {
         against: "the disk".into(),
         how: "ours / limit".into(),
         wanted: Target::AtLeast(0.8),
+        other_wanted: None,
         turns: vec![turn(result), turn(result / 2.0), turn(result * 2.0)],
         core,
         core_counts: true,
@@ -153,4 +154,13 @@ fn comparison_appears_in_text_and_html() {
             && page.contains("they were slow"),
         "{page}"
     );
+}
+
+#[test]
+fn row_must_also_meet_its_second_target() {
+    for (other, verdict) in [(0.1, "yes"), (0.2, "no"), (f64::NAN, "yes")] {
+        let mut row = Row { other_wanted: Some(Target::AtMost(0.15)), ..row(0.9, 0.1) };
+        row.turns.iter_mut().for_each(|turn| turn.other = Value::Plain(other));
+        assert_eq!(row.verdict(), verdict, "{other}");
+    }
 }

@@ -186,6 +186,7 @@ impl Suite<'_> {
             against: against.into(),
             how: how.into(),
             wanted,
+            other_wanted: None,
             turns: Vec::new(),
             core: 0.0,
             core_counts: false,
@@ -306,13 +307,15 @@ fn tail(suite: &mut Suite<'_>) -> Result<Row> {
 }
 
 fn small(suite: &mut Suite<'_>) -> Result<Row> {
+    const FLUSHES_PER_ACK_MAX: f64 = 0.15;
     let what = "records of 1 KiB one by one, 16 connections, synced before each ack";
     let mut row = suite.row(
         what,
-        "device flushes per ack, at most 0.15",
+        &format!("device flushes per ack, at most {FLUSHES_PER_ACK_MAX}"),
         "acks per second",
         Target::AtLeast(31_000.0),
     );
+    row.other_wanted = Some(Target::AtMost(FLUSHES_PER_ACK_MAX));
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
         let run = suite.produce("16 connections", &single(16, 1), CLOSED)?;
