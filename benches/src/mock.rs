@@ -43,6 +43,8 @@ pub(crate) struct State {
     pub(crate) stalls: Vec<Duration>,
     /// Number of batches still to reject as overloaded.
     pub(crate) overloaded: u32,
+    /// Number of replicas that the metadata lists for each partition.
+    pub(crate) replicas: usize,
 }
 
 /// A running mock server, stopped on drop.
@@ -134,8 +136,11 @@ async fn handle_request(frame: Frame, port: u16, state: &Mutex<State>) -> anyhow
                         ..TopicInfo::default()
                     };
                 };
-                let partitions = (0..topic.len() as u32)
-                    .map(|partition| PartitionInfo { partition, ..PartitionInfo::default() });
+                let partitions = (0..topic.len() as u32).map(|partition| PartitionInfo {
+                    partition,
+                    replicas: vec![Default::default(); state.replicas],
+                    ..PartitionInfo::default()
+                });
                 TopicInfo {
                     name: name.clone(),
                     partitions: partitions.collect(),

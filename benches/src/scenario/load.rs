@@ -1,7 +1,7 @@
 //! The single-workload scenarios: produce, consume, end-to-end, replay, and produce during a
 //! replay.
 
-use super::bench::Bench;
+use super::bench::{Bench, wait};
 use crate::{
     args::{AcksArg, Codec, LoadArgs, Payload, Rate, RateArgs, WorkArgs},
     batches::Shape,
@@ -11,7 +11,10 @@ use crate::{
         produce::{LoopMode, Produce},
     },
     results::{Results, Run},
-    system::{Acks, ReadMode, Topic, native::Native},
+    system::{
+        Acks, ReadMode, Topic,
+        native::{Coverage, Native},
+    },
     units::{show_bytes, show_count},
 };
 use anyhow::{Result, bail, ensure};
@@ -24,12 +27,25 @@ const LOAD_IN_FLIGHT: usize = 8;
 /// Default rate of the mixed scenario, as a fraction of the closed-loop rate.
 const MIXED_RATE_FRACTION: f64 = 0.3;
 
+/// Returns the report's rows on replication and on the partitions that the connections reach.
+fn coverage_settings(
+    system: &Native,
+    topics: &[Topic],
+    connections: usize,
+) -> Result<Vec<(String, String)>> {
+    let Coverage { replicas, partitions, partitions_used } =
+        wait(system.coverage(topics, connections))?;
+    let mut rows = vec![("replicas".to_owned(), replicas.to_string())];
+    if partitions_used < partitions {
+        let used = format!("only {partitions_used} of {partitions}: fewer connections than cores");
+        rows.push(("partitions used".to_owned(), used));
+    }
+    Ok(rows)
+}
+
 /// Returns the producer settings for the report.
-pub(super) fn producer_settings(
-    work: &WorkArgs,
-    shape: &Shape,
-    pace: &LoopMode,
-) -> Vec<(String, String)> {
+fn producer_settings(work: &WorkArgs, produce: &Produce<Native>) -> Result<Vec<(String, String)>> {
+    let Produce { shape, mode: pace, .. } = produce;
     let acks = match work.acks {
         AcksArg::All => "all: every replica has synced (fdatasync) before the ack",
         AcksArg::Leader => "leader: in memory, not synced",
@@ -54,9 +70,8 @@ pub(super) fn producer_settings(
         format!("{:?}", work.compression).to_lowercase()
     };
     let row = |name: &str, value: String| (name.to_owned(), value);
-    vec![
+    let mut rows = vec![
         row("acks", acks.into()),
-        row("replicas", "1".into()),
         row("load", loop_of),
         row("connections", work.connections.to_string()),
         row("topics × partitions", format!("{} × {}", work.topics, work.partitions)),
@@ -71,7 +86,9 @@ pub(super) fn producer_settings(
         ),
         row("producer's compression", codec),
         row("idempotent", work.idempotent.to_string()),
-    ]
+    ];
+    rows.extend(coverage_settings(&produce.system, &produce.topics, produce.connections)?);
+    Ok(rows)
 }
 
 /// Builds the producer workload from the command-line options.
@@ -139,7 +156,7 @@ fn run_producers(
     plan: &Plan,
 ) -> Result<Run> {
     let mut run = bench.measure(name, &produce, plan)?;
-    run.on = producer_settings(work, &produce.shape, &produce.mode);
+    run.on = producer_settings(work, &produce)?;
     run.offered_per_s = offered(&produce.mode);
     Ok(run)
 }
@@ -162,7 +179,7 @@ pub(super) fn load(bench: &Bench, work: &WorkArgs, topics: &[Topic], bytes: u64)
         run.refused,
         show_bytes(bytes)
     );
-    run.on = producer_settings(work, &produce.shape, &produce.mode);
+    run.on = producer_settings(work, &produce)?;
     Ok(run)
 }
 
@@ -221,27 +238,25 @@ pub(super) fn consume(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     let consume = consumers(&bench, &args.work, &topics, ReadMode::Repeat { background: false });
     let mut run =
         bench.measure("consume", &consume, &bench.plan(args.pace.warm_up, args.pace.duration))?;
-    run.on = consumer_settings(
-        &args.work,
-        consume.connections,
-        "from the start to the end, again and again",
-    );
+    run.on = consumer_settings(&args.work, &consume, "from the start to the end, again and again")?;
     finish(bench, args, &topics, vec![loaded, run])
 }
 
 /// Returns the consumer settings for the report.
 pub(super) fn consumer_settings(
     work: &WorkArgs,
-    connections: usize,
+    consume: &Consume<Native>,
     what: &str,
-) -> Vec<(String, String)> {
+) -> Result<Vec<(String, String)>> {
     let row = |name: &str, value: String| (name.to_owned(), value);
-    vec![
+    let mut rows = vec![
         row("reading", what.into()),
-        row("connections", connections.to_string()),
+        row("connections", consume.connections.to_string()),
         row("fetch", show_bytes(work.fetch_bytes)),
         row("checksums checked by the reader", work.verify.to_string()),
-    ]
+    ];
+    rows.extend(coverage_settings(&consume.system, &consume.topics, consume.connections)?);
+    Ok(rows)
 }
 
 pub(super) fn end_to_end(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
@@ -267,7 +282,7 @@ pub(super) fn end_to_end(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
         follow.stamps = Some((produce.shape.clone(), since));
         let both = EndToEnd { producers: produce, consumers: follow };
         let mut run = bench.measure(&format!("end to end, {name}"), &both, &plan)?;
-        run.on = producer_settings(&args.work, &both.producers.shape, &both.producers.mode);
+        run.on = producer_settings(&args.work, &both.producers)?;
         run.on.push(("followers".into(), both.consumers.connections.to_string()));
         run.offered_per_s = offered(&both.producers.mode);
         runs.push(run);
@@ -300,7 +315,7 @@ pub(super) fn replay_run(
     let consume = consumers(bench, work, topics, REPLAY);
     let mut run =
         bench.measure(name, &consume, &bench.plan(Duration::ZERO, Duration::from_secs(1)))?;
-    run.on = consumer_settings(work, consume.connections, "everything once, as a replay");
+    run.on = consumer_settings(work, &consume, "everything once, as a replay")?;
     Ok((run, consume.connections))
 }
 
@@ -355,8 +370,7 @@ pub(super) fn produce_with_replay(
         let run = produce_run(bench, "produce beside a replay", work, live, pace, plan);
         let mut replay =
             replay.join().unwrap_or_else(|_| bail!("the thread of the replay panicked"))?;
-        replay.on =
-            consumer_settings(work, consume.connections, "everything again and again, as a replay");
+        replay.on = consumer_settings(work, &consume, "everything again and again, as a replay")?;
         Ok((run?, replay))
     })
 }

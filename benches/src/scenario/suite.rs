@@ -380,9 +380,9 @@ fn recent(suite: &mut Suite<'_>) -> Result<Row> {
         )?;
         run.on = consumer_settings(
             &load_work,
-            4,
+            &consume,
             "from memory, from the start to the end, again and again",
-        );
+        )?;
         let run = suite.keep(run);
         let rate = run.bytes_per_s();
         row.turns.push(Turn {

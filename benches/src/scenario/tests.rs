@@ -81,3 +81,11 @@ fn unknown_suite_row_error_lists_valid_names() {
     let error = measure(&cli.bench, &common).expect_err("no such row");
     assert!(suite::names().iter().all(|name| error.to_string().contains(name)), "{error}");
 }
+
+#[test]
+fn results_state_the_replication_factor_of_the_topics() {
+    let mock = Mock::start();
+    mock.state().replicas = 3;
+    let results = results_of(&mock, &format!("produce {SMALL}"));
+    assert!(results.runs[0].on.contains(&("replicas".into(), "3".into())));
+}

@@ -41,6 +41,32 @@ pub(crate) struct PartitionLocation {
     pub(crate) topic: String,
     pub(crate) partition: u32,
     pub(crate) owner: String,
+    pub(crate) replicas: usize,
+}
+
+/// The part of a system that a workload exercises.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Coverage {
+    /// The smallest replication factor.
+    pub(crate) replicas: usize,
+    pub(crate) partitions: usize,
+    /// Partitions that have a connection. A connection uses one core only, so fewer connections
+    /// than cores leave partitions idle.
+    pub(crate) partitions_used: usize,
+}
+
+impl Coverage {
+    fn of(locations: &[PartitionLocation], connections: usize) -> Self {
+        let assigned = |number| {
+            let index = ConnectionIndex { number, total: connections };
+            assign_partitions(locations.to_vec(), index, false).1.len()
+        };
+        Self {
+            replicas: locations.iter().map(|location| location.replicas).min().unwrap_or(1),
+            partitions: locations.len(),
+            partitions_used: (0..connections).map(assigned).sum(),
+        }
+    }
 }
 
 impl Native {
@@ -93,11 +119,18 @@ impl Native {
                     topic: topic.name.clone(),
                     partition: partition.partition,
                     owner,
+                    // An unreplicated partition lists no replicas.
+                    replicas: partition.replicas.len().max(1),
                 });
             }
         }
         ensure!(!out.is_empty(), "the topics have no partitions");
         Ok(out)
+    }
+
+    /// Returns the part of `topics` that this number of connections exercises.
+    pub(crate) async fn coverage(&self, topics: &[Topic], connections: usize) -> Result<Coverage> {
+        Ok(Coverage::of(&self.locations(topics).await?, connections))
     }
 
     /// Returns the core address and the partitions assigned to one connection.

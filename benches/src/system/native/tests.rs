@@ -8,7 +8,7 @@ use millpond_batch::{DecompressLimits, records};
 use std::{rc::Rc, time::Instant};
 
 fn location(partition: u32, owner: &str) -> PartitionLocation {
-    PartitionLocation { topic: "t".into(), partition, owner: owner.into() }
+    PartitionLocation { topic: "t".into(), partition, owner: owner.into(), replicas: 1 }
 }
 
 #[test]
@@ -124,4 +124,10 @@ fn compressed_or_short_values_cannot_be_stamped() {
     let shape = Shape { compression: crate::args::Codec::Zstd, ..Shape::single(100) };
     assert!(producer::stamp_at(&shape).is_err());
     assert!(producer::stamp_at(&Shape::single(4)).is_err());
+}
+
+#[test]
+fn coverage_omits_the_partitions_of_cores_without_a_connection() {
+    let locations = [location(0, "a"), location(1, "b"), location(2, "a")];
+    assert_eq!([1, 2, 5].map(|n| Coverage::of(&locations, n).partitions_used), [2, 3, 3]);
 }
