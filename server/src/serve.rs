@@ -41,6 +41,8 @@ use std::{
 };
 use tokio::{net::TcpListener, sync::oneshot};
 
+/// Name of the file in the data directory that a running server locks.
+pub(crate) const LOCK_NAME: &str = "lock";
 /// Time without a metrics report after which a core is considered dead.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Readiness message of a node that is joining or rejoining its cluster, or was removed from it.
@@ -204,14 +206,14 @@ pub(crate) fn lock(data: &Path) -> Result<File, StartFailed> {
         .create(true)
         .truncate(false)
         .write(true)
-        .open(data.join("lock"))
+        .open(data.join(LOCK_NAME))
         .map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(StartFailed::new(
             format!("cannot use the data directory {}", data.display()),
-            "it is locked by another server",
-            "stop that server, or choose another directory with --data DIR",
+            "it is locked by another server, or by `millpond inspect`",
+            "stop that process, or choose another directory with --data DIR",
         )),
         Err(TryLockError::Error(e)) => Err(failed(e)),
     }

@@ -1,10 +1,13 @@
 //! `millpond inspect`: prints data files in readable form. Read-only, and needs no running server.
 
+mod contents;
+
 use super::{
     fail::{Fail, Result},
     out::Out,
 };
 use clap::Args;
+use contents::Contents;
 use millpond_node::startup::{disk_generation, identity};
 use serde_json::json;
 use std::{
@@ -41,13 +44,18 @@ impl Inspect {
         }
         let mut damaged = 0;
         for path in &files {
-            let bytes = fs::read(path).map_err(|e| reading(path, &e))?;
+            let bytes = Contents::read(path).map_err(|e| reading(path, &e))?;
             let report = describe(path, &bytes, self.entries);
+            let len = bytes.len();
+            // Output can block, for example in a pager, and must not hold the lock meanwhile.
+            drop(bytes);
             let is_corrupt = report.lines().any(|line| line.trim_start().starts_with(DAMAGED));
             damaged += u64::from(is_corrupt);
             if out.json {
                 let lines: Vec<_> = report.lines().collect();
-                out.value(&json!({ "file": path, "bytes": bytes.len(), "damaged": is_corrupt, "lines": lines }))?;
+                out.value(&json!({
+                    "file": path, "bytes": len, "damaged": is_corrupt, "lines": lines,
+                }))?;
                 continue;
             }
             if files.len() > 1 {
@@ -109,7 +117,7 @@ fn describe(path: &Path, bytes: &[u8], entries: bool) -> String {
         return "leftover of a disk probe\n".into();
     }
     if bytes.is_empty() {
-        let lock = path.file_name().is_some_and(|name| name == "lock");
+        let lock = path.file_name().is_some_and(|name| name == crate::serve::LOCK_NAME);
         return if lock { "held by a running server\n".into() } else { "empty\n".into() };
     }
     millpond_log::inspect::describe(bytes, entries)
