@@ -14,7 +14,7 @@ setup: ## Install what a Debian machine lacks (as root or with sudo), or say wha
 	@./tools/setup
 
 build: setup ## Build the server and the command, optimised
-	$(CARGO) build --release --locked -j $(JOBS) -p millpond
+	$(CARGO) build --release --locked -j $(JOBS) -p millpond -p millpond-bench
 
 demo: setup ## Write records, kill the server in the middle, restart it, check every record; then with a cluster of three: make demo [ARGS=]
 	@CARGO="$(CARGO)" JOBS="$(JOBS)" ./tools/demo $(ARGS)

@@ -1,6 +1,4 @@
 //! Command-line arguments of `millpond bench` and `millpond demo`.
-//!
-//! The global options of `millpond` (`--server`, `--json`, `--quiet`) are passed in as [`Common`].
 
 mod compare;
 mod moves;
@@ -12,7 +10,7 @@ use crate::units;
 use clap::{Args, Subcommand, ValueEnum};
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
-/// Global options of the `millpond` command.
+/// Options that the scenarios share.
 #[derive(Clone, Debug)]
 pub struct Common {
     /// Servers as `host:port`; the first is used unless the benchmark starts its own.
@@ -112,7 +110,7 @@ pub struct ServerArgs {
     /// Memory of the started server
     #[arg(long, value_name = "SIZE")]
     pub server_memory: Option<String>,
-    /// Program to start as the server [default: this one]
+    /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
 }
@@ -287,7 +285,7 @@ pub struct CrashArgs {
     /// Keep the data
     #[arg(long)]
     pub keep: bool,
-    /// Program to start as the server [default: this one]
+    /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
 }
@@ -328,7 +326,7 @@ pub struct ChaosArgs {
     /// Keep the data
     #[arg(long)]
     pub keep: bool,
-    /// Program to start as the server [default: this one]
+    /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
 }
@@ -357,7 +355,7 @@ pub struct FailoverArgs {
     /// Empty directory for data, kept after a failure [default: a new directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Program to start as the server [default: this one]
+    /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
 }
@@ -389,7 +387,7 @@ pub struct ReplicationArgs {
     /// Empty directory for data [default: a new directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Program to start as the server [default: this one]
+    /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
     /// Workload options.
@@ -424,7 +422,7 @@ pub struct DemoArgs {
     /// Cores per server, see `millpond serve --cores` [default: all; one per node in a cluster]
     #[arg(long, value_name = "N|CPUS")]
     pub server_cpus: Option<String>,
-    /// The `millpond` program to start [default: this one]
+    /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
 }

@@ -1,4 +1,12 @@
-//! The bundled harness behind `millpond bench` and `millpond demo`.
+//! The benchmark and fault-injection harness: the program `millpond-bench`, which `millpond bench`
+//! and `millpond demo` run. It starts servers as processes and uses them as a client does.
+//!
+//! - [`cli`], [`args`]: the command line.
+//! - `scenario`, `compare`, `failover`, `moves`: the benchmarks. [`limit`] measures the raw disk.
+//! - `crash`, `chaos`, `demo`: runs that inject faults and check every acknowledged record.
+//! - [`load`] sends [`batches`] to a [`system`]; [`measure`] and [`machine`] record the effect.
+//! - [`server`], `node`, `cluster`: the server processes.
+//! - [`results`], [`report`]: the output, as JSON, text and HTML.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -9,6 +17,7 @@
 pub mod args;
 pub mod batches;
 mod chaos;
+pub mod cli;
 mod cluster;
 mod compare;
 mod crash;
@@ -24,6 +33,7 @@ mod mock;
 mod moves;
 mod node;
 mod process;
+mod program;
 pub mod report;
 pub mod results;
 mod scenario;

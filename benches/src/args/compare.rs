@@ -98,7 +98,7 @@ pub struct CompareArgs {
     /// Version of the NATS client
     #[arg(long, default_value = "2.20.6", value_name = "VERSION")]
     pub nats_client_version: String,
-    /// Program to start as the server [default: this one]
+    /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
     /// Output options.

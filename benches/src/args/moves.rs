@@ -57,7 +57,7 @@ pub struct MovesArgs {
     /// Keep the data
     #[arg(long)]
     pub keep: bool,
-    /// Program to start as the server [default: this one]
+    /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
 }
@@ -122,7 +122,7 @@ pub struct GroupsArgs {
     /// Empty directory for data [default: a new directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Program to start as the server [default: this one]
+    /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
 }

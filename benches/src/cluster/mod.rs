@@ -33,7 +33,7 @@ const PORT: u16 = 7400;
 /// Configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterSpec {
-    /// The `millpond` executable; defaults to the current one.
+    /// The `millpond` executable, if `--program` names one.
     pub(crate) program: Option<PathBuf>,
     pub(crate) nodes: usize,
     /// Value of `millpond serve --cores` for each node; defaults to all.

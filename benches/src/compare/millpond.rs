@@ -60,10 +60,7 @@ impl System for Millpond {
 
     fn command(&self, instance: &Instance) -> Result<Command> {
         let mut command = Command::new(&self.program);
-        // Do not inherit settings meant for another server.
-        for (name, _) in std::env::vars_os()
-            .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_"))
-        {
+        for name in crate::program::foreign_settings() {
             command.env_remove(name);
         }
         command

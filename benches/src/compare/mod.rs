@@ -162,11 +162,7 @@ async fn systems(
         drivers.push(Driver { name: client.name(), program });
     }
     let ours = Millpond {
-        program: args
-            .program
-            .clone()
-            .map_or_else(std::env::current_exe, Ok)
-            .context("finding this program")?,
+        program: crate::program::locate(args.program.as_deref()),
         cpus: server_cpus.to_vec(),
         cpus_max,
         memory: args.server_memory.clone(),

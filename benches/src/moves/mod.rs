@@ -117,10 +117,7 @@ struct Phase {
 
 impl Test {
     async fn begin(args: &MovesArgs, common: &Common, scratch: &Scratch) -> Result<Self> {
-        let program = match &args.program {
-            Some(program) => program.clone(),
-            None => std::env::current_exe().context("finding this program")?,
-        };
+        let program = crate::program::locate(args.program.as_deref());
         let spec = ClusterSpec {
             program: args.program.clone(),
             nodes: NODES,

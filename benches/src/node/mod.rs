@@ -12,7 +12,6 @@ use anyhow::{Context, Result, bail, ensure};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use serde::Deserialize;
 use std::{
-    env,
     fs::{self, File},
     net::{SocketAddr, TcpListener},
     path::{Path, PathBuf},
@@ -57,10 +56,7 @@ impl NodeSpec {
     pub(crate) fn new(program: Option<&Path>, dir: &Path, cores: Option<&str>) -> Result<Self> {
         let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
         let count = cpus(cores.unwrap_or("all"), &allowed)?.len();
-        let program = match program {
-            Some(program) => program.to_owned(),
-            None => env::current_exe().context("finding this program")?,
-        };
+        let program = crate::program::locate(program);
         let port = free_ports(u16::try_from(count + 1).context("too many cores")?)?;
         Ok(Self {
             program,
@@ -105,10 +101,7 @@ impl NodeSpec {
                 command
             }
         };
-        // Do not inherit settings meant for another server.
-        for (name, _) in
-            env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_"))
-        {
+        for name in crate::program::foreign_settings() {
             command.env_remove(name);
         }
         command.args(["serve", "--json", "--http", "off", "--cores", &self.cores]);

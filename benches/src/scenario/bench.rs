@@ -127,10 +127,7 @@ impl Bench {
         let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
         let placement = Placement::of(args, &allowed)?;
         let scratch = Scratch::of(args.dir.as_deref())?;
-        let program = match &args.program {
-            Some(program) => program.clone(),
-            None => std::env::current_exe().context("finding this program")?,
-        };
+        let program = crate::program::locate(args.program.as_deref());
         let spec = ServerSpec {
             program,
             data: scratch.path.join("data-0"),

@@ -41,6 +41,18 @@ pub fn open_files() -> Limit {
     limit(libc::RLIMIT_NOFILE)
 }
 
+/// Sends SIGTERM to a child process, which must not have been reaped.
+pub fn terminate(pid: u32) -> io::Result<()> {
+    // Zero and negative numbers would address process groups.
+    let pid = libc::pid_t::try_from(pid)
+        .ok()
+        .filter(|pid| *pid > 0)
+        .ok_or(io::ErrorKind::InvalidInput)?;
+    // SAFETY: takes no pointers.
+    let done = unsafe { libc::kill(pid, libc::SIGTERM) };
+    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Sets the umask so that new files and directories are accessible only to their owner.
 pub fn create_private_files() {
     // SAFETY: takes no pointers and cannot fail.

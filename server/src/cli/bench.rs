@@ -1,24 +1,50 @@
-//! `millpond bench` and `millpond demo`: entry points to the benchmark crate.
+//! `millpond bench` and `millpond demo`: replace this process with the program `millpond-bench`.
 
 use super::{
     Global,
     fail::{Fail, Result},
 };
-use millpond_bench::{BenchArgs, Common, DemoArgs};
+use clap::Args;
+use std::{env, ffi::OsString, io, os::unix::process::CommandExt, process::Command};
 
-fn common(global: &Global) -> Common {
-    Common { servers: global.server.clone(), json: global.json, quiet: global.quiet }
+const HARNESS: &str = "millpond-bench";
+
+/// Arguments that the harness parses, including `--help`.
+#[derive(Args)]
+#[command(disable_help_flag = true)]
+pub(super) struct Forwarded {
+    /// Arguments for the program millpond-bench; --help lists them
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    args: Vec<OsString>,
 }
 
-pub(super) fn bench(args: &BenchArgs, global: &Global) -> Result {
-    millpond_bench::run(args, &common(global)).map_err(|e| failed(&e))
+// The harness shows `arg0` in its help and reports, so that they match the typed command.
+pub(super) fn bench(forwarded: &Forwarded, global: &Global) -> Result {
+    exec(harness(global)?.arg0("millpond bench").args(&forwarded.args))
 }
 
-pub(super) fn demo(args: &DemoArgs, global: &Global) -> Result {
-    millpond_bench::demo(args, &common(global)).map_err(|e| failed(&e))
+pub(super) fn demo(forwarded: &Forwarded, global: &Global) -> Result {
+    exec(harness(global)?.arg0("millpond").arg("demo").args(&forwarded.args))
 }
 
-/// Converts an error into a failure that shows its whole cause chain on one line.
-fn failed(error: &anyhow::Error) -> Fail {
-    Fail::new(format!("{error:#}"), "")
+/// Returns the command for the harness beside this executable, or else in `PATH`.
+fn harness(global: &Global) -> Result<Command> {
+    let this = env::current_exe().map_err(|e| Fail::io("find this program", &e))?;
+    let beside = this.with_file_name(HARNESS);
+    let mut command = Command::new(if beside.is_file() { beside } else { HARNESS.into() });
+    command.env("MILLPOND_PROGRAM", this).env("MILLPOND_SERVER", global.server.join(","));
+    command.args(global.json.then_some("--json")).args(global.quiet.then_some("--quiet"));
+    Ok(command)
+}
+
+/// Returns only on failure.
+fn exec(command: &mut Command) -> Result {
+    let error = command.exec();
+    if error.kind() != io::ErrorKind::NotFound {
+        return Err(Fail::io(format_args!("run {}", command.get_program().display()), &error));
+    }
+    Err(Fail::new(
+        format!("the program {HARNESS} was not found beside millpond or in PATH"),
+        format!("run `cargo build --release -p {HARNESS}`, and install it beside millpond"),
+    ))
 }

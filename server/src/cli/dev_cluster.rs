@@ -240,7 +240,7 @@ async fn stop(nodes: &mut [Node]) {
     for node in &*nodes {
         if node.child.id().is_some() {
             // The process may have exited in the meantime.
-            let _ = millpond_bench::sys::terminate(node.pid);
+            let _ = millpond_runtime::sys::terminate(node.pid);
         }
     }
     for node in nodes {

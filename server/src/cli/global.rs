@@ -79,12 +79,7 @@ const TAKES: &[(&str, &[&str])] = &[
     ("completions", &[]),
     ("man", &["quiet"]),
     ("demo", &["json", "quiet"]),
-    ("bench", &["json", "quiet"]),
-    ("bench produce", &["server", "json", "quiet"]),
-    ("bench consume", &["server", "json", "quiet"]),
-    ("bench end-to-end", &["server", "json", "quiet"]),
-    ("bench replay", &["server", "json", "quiet"]),
-    ("bench mixed", &["server", "json", "quiet"]),
+    ("bench", &["server", "json", "quiet"]),
 ];
 
 /// Whether a command, given by its path such as `topic create`, takes an option.

@@ -56,7 +56,6 @@ mod user;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use fail::{AFTER_HELP, Fail, Result};
 use global::Global;
-use millpond_bench::{BenchArgs, DemoArgs};
 use out::Out;
 use std::process::ExitCode;
 
@@ -100,8 +99,10 @@ enum Command {
     Certificate(certificate::Certificate),
     Doctor(doctor::Doctor),
     Inspect(inspect::Inspect),
-    Bench(BenchArgs),
-    Demo(DemoArgs),
+    /// Benchmark a server, a cluster or a disk
+    Bench(bench::Forwarded),
+    /// Load real data, kill and restart the server, and check that no record is lost
+    Demo(bench::Forwarded),
     Completions(shell::Completions),
     Man(shell::Man),
 }

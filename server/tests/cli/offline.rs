@@ -17,6 +17,8 @@ fn commands(path: &[String]) -> Vec<Vec<String>> {
         listed.filter_map(|line| line.strip_prefix("  ").filter(|line| !line.starts_with(' ')));
     let names =
         names.filter_map(|line| line.split([' ', ',']).next()).filter(|name| *name != "help");
+    // The help of these comes from `millpond-bench`, which has its own golden files.
+    let names = names.filter(|name| !["bench", "demo"].contains(name));
     let mut all = vec![path.to_vec()];
     for name in names {
         all.extend(commands(&[path, &[name.to_owned()]].concat()));
@@ -41,7 +43,7 @@ fn help_matches_golden_files() {
         }
         expected.push(path);
     }
-    assert!(expected.len() > 50, "all commands were found: {expected:?}");
+    assert!(expected.len() > 40, "all commands were found: {expected:?}");
     let files = fs::read_dir(&golden)
         .expect("it is part of the repository")
         .map(|entry| entry.expect("readable").path());
@@ -194,4 +196,33 @@ fn inspect_reports_unrecognized_files() {
     assert!(result.out.contains("not one of our files"), "{}", result.out);
     let missing = run(&["inspect", "/does/not/exist"]);
     assert_eq!((missing.code, missing.err.contains("/does/not/exist")), (1, true), "{missing:?}");
+}
+
+#[test]
+fn bench_and_demo_run_the_harness_beside_the_program_or_in_path() {
+    use std::{os::unix::fs::symlink, process::Command};
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let (program, path) = (dir.path().join("millpond"), dir.path().join("path"));
+    fs::hard_link(env!("CARGO_BIN_EXE_millpond"), &program).expect("linked");
+    fs::create_dir(&path).expect("created");
+    let run = |line: &str| {
+        let output = Command::new(&program).args(line.split(' ')).env("PATH", &path).output();
+        let output = output.expect("it starts");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        (output.status.code(), text)
+    };
+    let (code, error) = run("demo");
+    assert!(code == Some(1) && error.contains("millpond-bench was not found"), "{error}");
+
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/fake-harness");
+    symlink(&script, path.join("millpond-bench")).expect("linked");
+    for (line, expected) in [
+        ("-s a:1 bench --help", "a:1 --help\n"),
+        ("--json bench -s a:1 produce -q --rate 5", "a:1 --json produce -q --rate 5\n"),
+        ("-s a:1 demo -q --nodes 3", "a:1 --quiet demo --nodes 3\n"),
+    ] {
+        assert_eq!(run(line), (Some(3), format!("from PATH: {expected}")));
+    }
+    symlink(&script, dir.path().join("millpond-bench")).expect("linked");
+    assert_eq!(run("-s a:1 bench suite").1, "a:1 suite\n");
 }
