@@ -17,7 +17,7 @@ build: setup ## Build the server and the command, optimised
 	$(CARGO) build --release --locked -j $(JOBS) -p millpond -p millpond-bench
 
 demo: setup ## Write records, kill the server in the middle, restart it, check every record; then with a cluster of three: make demo [ARGS=]
-	@CARGO="$(CARGO)" JOBS="$(JOBS)" ./tools/demo $(ARGS)
+	@CARGO="$(CARGO)" JOBS="$(JOBS)" ./benches/scripts/demo $(ARGS)
 
 bench: build ## The table of the README: the server and the limit of the disk in turns: make bench [ARGS=]
 	target/release/millpond bench suite --report target/bench.html --results target/bench.json $(ARGS)
