@@ -474,6 +474,21 @@ pub(crate) fn an_urgent_byte_holds_nothing_back<B: Backend>() {
     });
 }
 
+pub(crate) fn exclusive_port_rejects_a_second_listener<B: Backend>() {
+    run(1, |rt: B, _| async move {
+        let first = rt.listen_exclusive(([127, 0, 0, 1], 0).into()).await.expect("listen");
+        assert!(rt.listen_exclusive(first.local()).await.is_err());
+        assert!(rt.listen(first.local()).await.is_err());
+    });
+}
+
+pub(crate) fn longest_sleep_does_not_overflow<B: Backend>() {
+    run(1, |rt: B, _| async move {
+        let forever = rt.sleep(Duration::MAX);
+        assert!(crate::rt::timeout(&rt, Duration::from_millis(5), forever).await.is_err());
+    });
+}
+
 /// Instantiates the tests above for `$backend`.
 macro_rules! tests_of {
     ($backend:ty) => {
@@ -489,6 +504,8 @@ macro_rules! tests_of {
             cancelled_writes_do_not_corrupt_data
             dropped_connections_end_at_their_peers
             fast_sender_lets_other_tasks_run
+            longest_sleep_does_not_overflow
+            exclusive_port_rejects_a_second_listener
             an_urgent_byte_holds_nothing_back
         }
     };

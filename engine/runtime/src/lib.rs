@@ -26,6 +26,7 @@
 
 #[cfg(test)]
 mod backend_tests;
+mod clock;
 pub mod codec;
 pub mod cores;
 pub mod error;
@@ -43,6 +44,7 @@ pub mod probe;
 pub mod ring;
 pub mod rt;
 pub mod sim;
+mod socket;
 pub mod sys;
 pub mod tls;
 pub mod topology;

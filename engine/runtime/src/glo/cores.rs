@@ -14,7 +14,7 @@ use std::{
     cell::{Cell, RefCell},
     future::Future,
     rc::Rc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// A task that computes this long is asked to yield.
@@ -83,17 +83,7 @@ fn new_runtime(plan: &CorePlan, pool: Pool) -> GloRt {
         executor.create_task_queue(Shares::Static(100), Latency::NotImportant, "background");
     let random = RefCell::new(SmallRng::seed_from_u64(plan.seed));
     let counted: Cell<Counted> = Cell::default();
-    GloRt {
-        shared: Rc::new(Shared {
-            core: plan.core,
-            serve,
-            background,
-            pool,
-            random,
-            started: Instant::now(),
-            counted,
-        }),
-    }
+    GloRt { shared: Rc::new(Shared { core: plan.core, serve, background, pool, random, counted }) }
 }
 
 /// Registered memory per executor, in bytes: within memlock, which each of the three rings of every

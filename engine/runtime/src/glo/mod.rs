@@ -24,9 +24,10 @@ pub use net::{GloConn, GloListener, GloRead, GloWrite};
 use crate::{
     CoreId, IoError, Nanos, Open, Result, Rt, SchedulingClass, Space, paths,
     pool::{Pool, panic_message},
+    socket::Port,
 };
 use futures_util::FutureExt;
-use glommio::{GlommioError, TaskQueueHandle, io::OpenOptions, net::TcpListener};
+use glommio::{GlommioError, TaskQueueHandle, io::OpenOptions};
 use rand::{RngCore, rngs::SmallRng};
 use std::{
     cell::{Cell, RefCell},
@@ -36,8 +37,11 @@ use std::{
     panic::AssertUnwindSafe,
     path::Path,
     rc::Rc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
+
+/// Longest sleep, 136 years. glommio panics if a deadline overflows.
+const SLEEP_MAX: Duration = Duration::from_secs(1 << 32);
 
 /// Runtime handle of one glommio core.
 #[derive(Clone)]
@@ -51,7 +55,6 @@ struct Shared {
     background: TaskQueueHandle,
     pool: Pool,
     random: RefCell<SmallRng>,
-    started: Instant,
     counted: Cell<Counted>,
 }
 
@@ -103,7 +106,7 @@ impl Rt for GloRt {
     }
 
     fn mono(&self) -> Nanos {
-        u64::try_from(self.shared.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        crate::clock::now()
     }
 
     fn wall_ms(&self) -> i64 {
@@ -121,7 +124,7 @@ impl Rt for GloRt {
     }
 
     fn sleep(&self, d: Duration) -> impl Future<Output = ()> + 'static {
-        glommio::timer::sleep(d).map(drop)
+        glommio::timer::sleep(d.min(SLEEP_MAX)).map(drop)
     }
 
     fn yield_now(&self) -> impl Future<Output = ()> + 'static {
@@ -221,10 +224,11 @@ impl Rt for GloRt {
     }
 
     async fn listen(&self, at: SocketAddr) -> Result<GloListener> {
-        let listener =
-            TcpListener::bind(at).map_err(|e| net_error(format!("listen on {at}"), e))?;
-        let local = listener.local_addr().map_err(|e| net_error(format!("listen on {at}"), e))?;
-        Ok(GloListener { listener, local })
+        GloListener::listen(at, Port::Shared)
+    }
+
+    async fn listen_exclusive(&self, at: SocketAddr) -> Result<GloListener> {
+        GloListener::listen(at, Port::Exclusive)
     }
 }
 

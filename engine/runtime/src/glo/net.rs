@@ -6,7 +6,11 @@
 //! kernel.
 
 use super::{net_error, raw};
-use crate::{Conn, ConnRead, ConnWrite, IoError, Listener, Result, rt::advance};
+use crate::{
+    Conn, ConnRead, ConnWrite, IoError, Listener, Result,
+    rt::advance,
+    socket::{self, Port},
+};
 use bytes::{Bytes, BytesMut};
 use futures_lite::{AsyncRead, AsyncWrite};
 use glommio::net::{TcpListener, TcpStream};
@@ -123,8 +127,19 @@ impl ConnWrite for GloWrite {
 /// A listening socket of one core; the kernel spreads connections over the cores that listen on the
 /// same address.
 pub struct GloListener {
-    pub(super) listener: TcpListener,
-    pub(super) local: SocketAddr,
+    listener: TcpListener,
+    local: SocketAddr,
+}
+
+impl GloListener {
+    pub(super) fn listen(at: SocketAddr, port: Port) -> Result<Self> {
+        let doing = || format!("listen on {at}");
+        let socket =
+            socket::listen(at, port).map_err(|source| IoError::Net { doing: doing(), source })?;
+        let listener = raw::listener(socket);
+        let local = listener.local_addr().map_err(|e| net_error(doing(), e))?;
+        Ok(Self { listener, local })
+    }
 }
 
 impl Listener for GloListener {

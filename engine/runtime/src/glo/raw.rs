@@ -9,7 +9,7 @@ use std::{
     io,
     mem::MaybeUninit,
     net::Shutdown,
-    os::fd::RawFd,
+    os::fd::{FromRawFd, IntoRawFd, RawFd},
     task::{Poll, ready},
 };
 
@@ -58,4 +58,10 @@ pub(super) fn shutdown(fd: RawFd, how: Shutdown) -> io::Result<()> {
     };
     // SAFETY: takes no pointers; a bad descriptor is an error.
     if unsafe { libc::shutdown(fd, how) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Passes a listening socket to glommio, whose own `bind` always shares the port.
+pub(super) fn listener(socket: socket2::Socket) -> glommio::net::TcpListener {
+    // SAFETY: the descriptor is open, and its ownership moves to the listener.
+    unsafe { glommio::net::TcpListener::from_raw_fd(socket.into_raw_fd()) }
 }

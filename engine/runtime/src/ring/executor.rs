@@ -22,7 +22,7 @@ use super::{
     tasks::{self, Inbox, Ready},
     timers::{Sleep, Timers},
 };
-use crate::SchedulingClass;
+use crate::{SchedulingClass, clock::now};
 use std::{
     any::Any,
     cell::{Cell, RefCell},
@@ -31,9 +31,9 @@ use std::{
     ops::Range,
     os::fd::{AsFd, AsRawFd, RawFd},
     rc::Rc,
-    sync::{Arc, OnceLock},
+    sync::Arc,
     task::Waker,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// Time slice of serving tasks between checks for completions, in ns.
@@ -46,12 +46,6 @@ const BACKGROUND_PART: u64 = 10;
 const CREDIT_MAX: u64 = 1_000_000;
 /// Number of tasks run between clock reads.
 const TASKS_PER_CLOCK_READ: u32 = 8;
-
-/// Returns the nanoseconds since the first call in this process.
-pub(super) fn now() -> u64 {
-    static START: OnceLock<Instant> = OnceLock::new();
-    u64::try_from(START.get_or_init(Instant::now).elapsed().as_nanos()).unwrap_or(u64::MAX)
-}
 
 /// Executor state shared by a core's tasks.
 pub(super) struct Local {

@@ -39,11 +39,13 @@ pub use net::{RingConn, RingListener, RingRead, RingWrite};
 
 use crate::{
     Backend, CoreId, Nanos, Open, Result, Rt, SchedulingClass, Space,
+    clock::now,
     cores::{CorePlan, StartError},
     paths,
     pool::{Pool, panic_message},
+    socket::Port,
 };
-use executor::{Local, now};
+use executor::Local;
 use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use std::{
     cell::RefCell,
@@ -229,11 +231,11 @@ impl Rt for RingRt {
     }
 
     async fn listen(&self, at: SocketAddr) -> Result<RingListener> {
-        RingListener::listen(&self.shared.local, at, true)
+        RingListener::listen(&self.shared.local, at, Port::Shared)
     }
 
     async fn listen_exclusive(&self, at: SocketAddr) -> Result<RingListener> {
-        RingListener::listen(&self.shared.local, at, false)
+        RingListener::listen(&self.shared.local, at, Port::Exclusive)
     }
 }
 

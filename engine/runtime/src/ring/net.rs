@@ -9,7 +9,11 @@ use super::{
     executor::{Local, handle},
     raw,
 };
-use crate::{Conn, ConnRead, ConnWrite, IoError, Listener, Result, rt::advance};
+use crate::{
+    Conn, ConnRead, ConnWrite, IoError, Listener, Result,
+    rt::advance,
+    socket::{self, Port},
+};
 use bytes::{Bytes, BytesMut};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::{
@@ -22,8 +26,6 @@ use std::{
 
 /// Maximum number of buffers per send call.
 const PIECES_PER_CALL_MAX: usize = 64;
-/// Connections that wait to be accepted.
-const BACKLOG: i32 = 4096;
 
 pub(super) fn net_error(doing: impl Into<String>) -> impl FnOnce(io::Error) -> IoError {
     move |source| IoError::Net { doing: doing.into(), source }
@@ -199,13 +201,10 @@ pub struct RingListener {
 }
 
 impl RingListener {
-    pub(super) fn listen(local: &Rc<Local>, at: SocketAddr, shared: bool) -> Result<Self> {
+    pub(super) fn listen(local: &Rc<Local>, at: SocketAddr, port: Port) -> Result<Self> {
         let listen = || {
-            let socket = open(at)?;
-            socket.set_reuse_address(true)?;
-            socket.set_reuse_port(shared)?;
-            socket.bind(&at.into())?;
-            socket.listen(BACKLOG)?;
+            let socket = socket::listen(at, port)?;
+            socket.set_nonblocking(true)?;
             let at = address(socket.local_addr())?;
             Ok(Self { watch: Watch::new(local, &socket), socket, at })
         };
