@@ -265,7 +265,14 @@ pub struct SuiteArgs {
 #[derive(Args, Clone, Debug)]
 pub struct CrashArgs {
     /// Number of rounds, each with at least one kill
-    #[arg(long, short = 'n', visible_alias = "kills", default_value = "20", value_parser = units::positive, value_name = "N")]
+    #[arg(
+        long,
+        short = 'n',
+        visible_alias = "kills",
+        default_value = "20",
+        value_parser = units::positive,
+        value_name = "N"
+    )]
     pub rounds: usize,
     /// Seed of the random choices [default: from the clock]
     #[arg(long, value_name = "N")]
@@ -335,7 +342,13 @@ pub struct ChaosArgs {
 #[derive(Args, Clone, Debug)]
 pub struct FailoverArgs {
     /// Number of leaders to kill
-    #[arg(long, short = 'n', default_value = "50", value_parser = units::positive, value_name = "N")]
+    #[arg(
+        long,
+        short = 'n',
+        default_value = "50",
+        value_parser = units::positive,
+        value_name = "N"
+    )]
     pub rounds: usize,
     /// Number of nodes
     #[arg(long, default_value = "3", value_parser = units::positive, value_name = "N")]

@@ -111,7 +111,9 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
     let mut summary = Summary::default();
     for round in 0..args.rounds {
         tokio::select! {
-            done = run_round(&mut cluster, &shared, &mut rng, &mut summary) => done.with_context(|| format!("round {}", round + 1))?,
+            done = run_round(&mut cluster, &shared, &mut rng, &mut summary) => {
+                done.with_context(|| format!("round {}", round + 1))?
+            }
             Some(ended) = writers.join_next() => ended.context("a writer")??,
         }
         if !common.quiet && (round + 1) % 10 == 0 {
@@ -282,7 +284,14 @@ impl Summary {
         let (elected, healthy) = (Percentiles::of(&self.elected), Percentiles::of(&self.healthy));
         let is_met = gaps.p50_s < TARGET.0.as_secs_f64() && gaps.p99_s < TARGET.1.as_secs_f64();
         let text = if json {
-            let value = serde_json::json!({ "rounds": self.rounds, "gap": gaps, "gap_elsewhere": others, "led": elected, "whole": healthy, "is_met": is_met });
+            let value = serde_json::json!({
+                "rounds": self.rounds,
+                "gap": gaps,
+                "gap_elsewhere": others,
+                "led": elected,
+                "whole": healthy,
+                "is_met": is_met,
+            });
             value.to_string()
         } else {
             format!(

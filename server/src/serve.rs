@@ -46,8 +46,8 @@ pub(crate) const LOCK_NAME: &str = "lock";
 /// Time without a metrics report after which a core is considered dead.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Readiness message of a node that is joining or rejoining its cluster, or was removed from it.
-const CATCHING_UP: &str = "catching up on cluster metadata: check that a majority of the nodes is running and \
-         that this node is a member";
+const CATCHING_UP: &str = "catching up on cluster metadata: \
+    check that a majority of the nodes is running and that this node is a member";
 /// Grace period for in-flight HTTP requests after the cores have stopped.
 const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -17,7 +17,10 @@ pub fn printable_name(name: &str) -> Cow<'_, str> {
 
 /// Returns whether `c` is a control, bidirectional or zero-width character.
 fn is_harmful(c: char) -> bool {
-    let is_format = matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
+    let is_format = matches!(
+        c,
+        '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}'
+    );
     c.is_control() || is_format
 }
 

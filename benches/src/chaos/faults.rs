@@ -108,7 +108,10 @@ impl Fault {
 
     fn conflicts_with(&self, other: &Self) -> bool {
         let same = self.touches(other.node)
-            || matches!((other.kind, other.destination), (Kind::Pair, Destination::Node(node)) if self.touches(node));
+            || matches!(
+                (other.kind, other.destination),
+                (Kind::Pair, Destination::Node(node)) if self.touches(node)
+            );
         same && self.overlaps(other)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   us ── mpXXXXb (bridge, 198.18.N.1) ─┬─ mpXXXXv0 ── eth0 (198.18.N.10) in namespace mpXXXXn0
-//!                                       ├─ mpXXXXv1 ── eth0 (198.18.N.11) in namespace mpXXXXn1 ...
+//!                                       ├─ mpXXXXv1 ── eth0 (198.18.N.11) in namespace mpXXXXn1
 //! ```
 //!
 //! `XXXX` is the harness's pid in hexadecimal, so concurrent runs do not collide. Neighbour entries

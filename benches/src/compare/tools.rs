@@ -173,7 +173,11 @@ impl Drop for PartialDir<'_> {
         if let Some(dir) = self.0
             && let Err(error) = fs::remove_dir_all(dir)
         {
-            tracing::warn!(path = %dir.display(), %error, "failed to remove an incomplete directory");
+            tracing::warn!(
+                path = %dir.display(),
+                %error,
+                "failed to remove an incomplete directory"
+            );
         }
     }
 }

@@ -2,7 +2,7 @@
 //! client warm-up and hidden retries.
 //!
 //! ```text
-//! frame     | len i32 | key i16 | version i16 | number i32 | client id: len i16, bytes | body ... |
+//! frame     | len i32 | key i16 | version i16 | number i32 | client id: len i16, bytes | body |
 //! response  | len i32 | number i32 | body ... |                  integers are big-endian
 //! ```
 //!

@@ -179,7 +179,10 @@ async fn load(
         killed = kill(deployment, victim, &counts, &bar, progress) => killed?,
         done = &mut loading => {
             done.context("loading")??;
-            bail!("too few records: all {} were acknowledged before the server could be killed", flights.len());
+            bail!(
+                "too few records: all {} were acknowledged before the server could be killed",
+                flights.len()
+            );
         }
     };
     // In a cluster, the write phase may finish before this server is ready again.

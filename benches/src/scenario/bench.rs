@@ -36,7 +36,11 @@ impl Drop for Scratch {
         if self.remove
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "failed to remove the benchmark directory");
+            tracing::warn!(
+                path = %self.path.display(),
+                %error,
+                "failed to remove the benchmark directory"
+            );
         }
     }
 }

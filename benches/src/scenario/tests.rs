@@ -29,8 +29,8 @@ fn results_of(mock: &Mock, command: &str) -> Results {
     serde_json::from_str(&fs::read_to_string(json).expect("results")).expect("results as written")
 }
 
-const SMALL: &str = "--partitions 3 --connections 4 --message-size 200 --batch-bytes 2KiB --warm-up 10ms \
-         --duration 150ms";
+const SMALL: &str = "--partitions 3 --connections 4 \
+    --message-size 200 --batch-bytes 2KiB --warm-up 10ms --duration 150ms";
 
 #[test]
 fn produce_in_steps_measures_the_closed_loop_first() {

@@ -245,7 +245,12 @@ fn bind_thread(plan: &CorePlan, node: Option<usize>) -> Result<(), String> {
     if let Some(node) = node
         && let Err(why) = sys::prefer_node(node)
     {
-        tracing::warn!(core = plan.core.0, node, %why, "failed to bind the core's memory to its NUMA node; performance may suffer");
+        tracing::warn!(
+            core = plan.core.0,
+            node,
+            %why,
+            "failed to bind the core's memory to its NUMA node; performance may suffer"
+        );
     }
     Ok(())
 }

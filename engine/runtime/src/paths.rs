@@ -45,8 +45,8 @@ pub(crate) async fn call<T: Send + 'static>(
         match done.await? {
             Err(error) if is_out_of_descriptors(&error) => {
                 if waits % WAITS_PER_WARNING == 0 {
-                    tracing::warn!(path = %path.display(), "{doing} waits for a file descriptor: too many files and \
-                             connections are open (see `ulimit -n`)");
+                    tracing::warn!(path = %path.display(), "{doing} waits for a file \
+                        descriptor: too many files and connections are open (see `ulimit -n`)");
                 }
             }
             done => {

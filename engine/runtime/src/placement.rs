@@ -38,7 +38,11 @@ pub struct CoreAffinity {
 #[non_exhaustive]
 pub enum PlacementError {
     /// More cores than CPUs.
-    #[error("{asked} cores requested, but only {} CPUs may be used ({})", allowed.len(), list_text(allowed))]
+    #[error(
+        "{asked} cores requested, but only {} CPUs may be used ({})",
+        allowed.len(),
+        list_text(allowed)
+    )]
     TooMany {
         /// Number of cores requested.
         asked: usize,

@@ -65,7 +65,12 @@ pub(super) struct Authority {
     #[arg(long, short = 'o', value_name = "DIR", default_value = "certificates")]
     out: PathBuf,
     /// Validity in days
-    #[arg(long, value_name = "DAYS", default_value_t = 3650, value_parser = clap::value_parser!(i64).range(1..=36_500))]
+    #[arg(
+        long,
+        value_name = "DAYS",
+        default_value_t = 3650,
+        value_parser = clap::value_parser!(i64).range(1..=36_500)
+    )]
     days: i64,
 }
 
@@ -85,7 +90,12 @@ pub(super) struct Node {
     #[arg(long, short = 'o', value_name = "DIR")]
     out: Option<PathBuf>,
     /// Validity in days
-    #[arg(long, value_name = "DAYS", default_value_t = 825, value_parser = clap::value_parser!(i64).range(1..=36_500))]
+    #[arg(
+        long,
+        value_name = "DAYS",
+        default_value_t = 825,
+        value_parser = clap::value_parser!(i64).range(1..=36_500)
+    )]
     days: i64,
 }
 
@@ -105,7 +115,12 @@ pub(super) struct Client {
     #[arg(long, short = 'o', value_name = "DIR")]
     out: Option<PathBuf>,
     /// Validity in days
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(i64).range(1..=36_500))]
+    #[arg(
+        long,
+        value_name = "DAYS",
+        default_value_t = 365,
+        value_parser = clap::value_parser!(i64).range(1..=36_500)
+    )]
     days: i64,
 }
 

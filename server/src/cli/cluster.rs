@@ -52,9 +52,16 @@ pub(super) fn to_json(cluster: &DescribeClusterReply, problems: &[String]) -> Va
     let node = |health: &NodeHealth| {
         let node = health.node.clone().unwrap_or_default();
         json!({
-            "node": node.node_id, "state": node.state, "up": health.up, "address": format!("{}:{}", node.host, node.port),
-            "rack": node.rack, "cores": node.ports.len(), "replicas": health.replicas, "leads": health.leads,
-            "disk_free_bytes": health.disk.map(|disk| disk.free_bytes), "disk_full": health.disk.map(|disk| disk.is_full),
+            "node": node.node_id,
+            "state": node.state,
+            "up": health.up,
+            "address": format!("{}:{}", node.host, node.port),
+            "rack": node.rack,
+            "cores": node.ports.len(),
+            "replicas": health.replicas,
+            "leads": health.leads,
+            "disk_free_bytes": health.disk.map(|disk| disk.free_bytes),
+            "disk_full": health.disk.map(|disk| disk.is_full),
         })
     };
     let partitions = |all: &[TopicPartitions]| {
@@ -111,10 +118,19 @@ fn status(cluster: &DescribeClusterReply, out: &mut Out) -> Result {
 
 fn rebalance(plan: &RebalanceReply, dry_run: bool, out: &mut Out) -> Result {
     if out.json {
-        let moves = |m: &millpond_wire::messages::ReplicaMove| json!({ "topic": m.topic, "partition": m.partition, "from": m.from, "to": m.to });
+        let moves = |m: &millpond_wire::messages::ReplicaMove| {
+            json!({
+                "topic": m.topic,
+                "partition": m.partition,
+                "from": m.from,
+                "to": m.to,
+            })
+        };
         let loads = |l: &millpond_wire::messages::NodeLoad| {
             json!({
-                "node": l.node_id, "replicas_before": l.replicas_before, "replicas_after": l.replicas_after,
+                "node": l.node_id,
+                "replicas_before": l.replicas_before,
+                "replicas_after": l.replicas_after,
                 "leads_before": l.leads_before, "leads_after": l.leads_after,
             })
         };

@@ -54,7 +54,12 @@ pub(super) struct DevCluster {
     )]
     listen: SocketAddr,
     /// Cores per node
-    #[arg(long, short = 'c', default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(
+        long,
+        short = 'c',
+        default_value_t = 1,
+        value_parser = clap::value_parser!(u16).range(1..=64)
+    )]
     cores: u16,
     /// Memory per node
     #[arg(long, short = 'm', default_value = "256MiB", value_name = "SIZE")]
@@ -215,7 +220,9 @@ fn print_nodes(nodes: &[Node], out: &mut Out) -> Result {
             let command: Vec<&str> =
                 std::iter::once(&program).chain(&node.args).map(String::as_str).collect();
             json!({
-                "node": ready.map(|r| r.node_id), "listen": ready.map(|r| r.listen), "pid": node.pid,
+                "node": ready.map(|r| r.node_id),
+                "listen": ready.map(|r| r.listen),
+                "pid": node.pid,
                 "command": command,
             })
         };

@@ -99,7 +99,12 @@ impl Fail {
         // A failed write to stderr cannot be reported.
         let _ = if json {
             let code = self.code.map(|c| format!("{c:?}"));
-            let body = json!({ "error": self.message, "advice": self.advice, "code": code, "exit": self.exit as u8 });
+            let body = json!({
+                "error": self.message,
+                "advice": self.advice,
+                "code": code,
+                "exit": self.exit as u8,
+            });
             writeln!(stderr, "{body}")
         } else if self.advice.is_empty() {
             writeln!(stderr, "error: {}", printable(&self.message))

@@ -12,7 +12,16 @@ const SERVER: &str = "127.0.0.1:7400";
 #[command(next_help_heading = "Common options")]
 pub(super) struct Global {
     /// Address of any node; separate several with commas
-    #[arg(long, short = 's', global = true, env = "MILLPOND_SERVER", hide_env = true, default_value = SERVER, value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(
+        long,
+        short = 's',
+        global = true,
+        env = "MILLPOND_SERVER",
+        hide_env = true,
+        default_value = SERVER,
+        value_name = "HOST:PORT",
+        value_delimiter = ','
+    )]
     pub(super) server: Vec<String>,
     /// Connect with TLS; authority of the servers, PEM
     #[arg(long, global = true, env = "MILLPOND_TLS_CA", hide_env = true, value_name = "FILE")]

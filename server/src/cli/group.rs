@@ -78,7 +78,13 @@ async fn list(remote: &Remote, out: &mut Out) -> Result {
     if out.json {
         let value = |g: &_| {
             let millpond_wire::messages::GroupListing { group, state, members, classic, sort } = g;
-            json!({ "group": group, "state": state, "members": members, "classic": classic, "type": sort })
+            json!({
+                "group": group,
+                "state": state,
+                "members": members,
+                "classic": classic,
+                "type": sort,
+            })
         };
         return groups.iter().try_for_each(|g| out.value(&value(g)));
     }
@@ -172,7 +178,10 @@ fn to_json(group: &DescribeGroupReply) -> Value {
     let position = |p: &GroupPosition| {
         let at = p.position.clone().unwrap_or_default();
         json!({
-            "topic": at.topic, "partition": at.partition, "offset": at.offset, "metadata": at.metadata,
+            "topic": at.topic,
+            "partition": at.partition,
+            "offset": at.offset,
+            "metadata": at.metadata,
             "start_offset": p.start_offset, "end_offset": p.end_offset, "lag": lag(p),
         })
     };

@@ -32,7 +32,12 @@ const NAMED_MAX: usize = 10;
 #[derive(Args)]
 pub(super) struct Health {
     /// How long a problem must persist to be reported; 0s reports the current state
-    #[arg(long, default_value = "10s", value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(
+        long,
+        default_value = "10s",
+        value_name = "TIME",
+        value_parser = humantime::parse_duration
+    )]
     wait: Duration,
     /// Minimum number of nodes
     #[arg(long, default_value_t = 1, value_name = "N")]

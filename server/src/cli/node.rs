@@ -33,7 +33,12 @@ pub(super) struct Drain {
     /// Node id, see `millpond cluster status`
     node: u64,
     /// Longest wait for the transfer
-    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = humantime::parse_duration)]
+    #[arg(
+        long,
+        value_name = "TIME",
+        default_value = "1m",
+        value_parser = humantime::parse_duration
+    )]
     wait: Duration,
 }
 
@@ -54,7 +59,12 @@ pub(super) struct Decommission {
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<u64>,
     /// Longest wait for the move, which continues after that
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
+    #[arg(
+        long,
+        value_name = "TIME",
+        default_value = "1h",
+        value_parser = humantime::parse_duration
+    )]
     wait: Duration,
 }
 

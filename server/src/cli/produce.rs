@@ -36,10 +36,21 @@ pub(super) struct Produce {
     /// File to read, plain or compressed with gzip or zstd; `-` is standard input [default: -]
     file: Option<PathBuf>,
     /// Key of all records
-    #[arg(long, short = 'k', value_name = "KEY", conflicts_with_all = ["key_delimiter", "key_field"])]
+    #[arg(
+        long,
+        short = 'k',
+        value_name = "KEY",
+        conflicts_with_all = ["key_delimiter", "key_field"]
+    )]
     key: Option<String>,
     /// Split each line at the first TEXT into key and value; `\t` is a tab
-    #[arg(long, short = 'K', value_name = "TEXT", value_parser = units::delimiter, conflicts_with = "key_field")]
+    #[arg(
+        long,
+        short = 'K',
+        value_name = "TEXT",
+        value_parser = units::delimiter,
+        conflicts_with = "key_field"
+    )]
     key_delimiter: Option<String>,
     /// Take the key from this field of the value, a JSON object
     #[arg(long, value_name = "FIELD")]
@@ -61,7 +72,12 @@ pub(super) struct Produce {
     #[arg(long, short = 'z', value_enum, default_value_t = Compression::Zstd, value_name = "CODEC")]
     compression: Compression,
     /// Longest wait for a batch to fill
-    #[arg(long, default_value = "5ms", value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(
+        long,
+        default_value = "5ms",
+        value_name = "TIME",
+        value_parser = humantime::parse_duration
+    )]
     linger: Duration,
     /// Bytes at which a batch is sent without waiting
     #[arg(long, default_value = "256KiB", value_name = "SIZE")]

@@ -44,7 +44,13 @@ pub(super) struct Recover {
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// Partition to recover; repeat the option for several
-    #[arg(long, short = 'p', value_name = "TOPIC/N", value_parser = partition, conflicts_with = "all")]
+    #[arg(
+        long,
+        short = 'p',
+        value_name = "TOPIC/N",
+        value_parser = partition,
+        conflicts_with = "all"
+    )]
     partition: Vec<(String, u32)>,
     /// Recover all partitions that have a replica on this disk
     #[arg(long)]
@@ -127,7 +133,11 @@ fn print_replicas(replicas: &[SurvivingReplica], acted: bool, out: &mut Out) -> 
     if out.json {
         let one = |l: &SurvivingReplica| {
             json!({
-                "topic": l.topic, "partition": l.partition, "voters": l.voters, "end": l.end, "committed": l.committed,
+                "topic": l.topic,
+                "partition": l.partition,
+                "voters": l.voters,
+                "end": l.end,
+                "committed": l.committed,
                 "newest_ms": l.newest_ms, "recovered": l.recovered,
             })
         };

@@ -242,7 +242,15 @@ impl Reset {
 
     fn print(&self, moved: &[OffsetChange], out: &mut Out) -> Result {
         if out.json {
-            let value = |m: &OffsetChange| json!({ "topic": m.topic, "partition": m.partition, "before": m.before, "offset": m.after, "lag": m.end.saturating_sub(m.after) });
+            let value = |m: &OffsetChange| {
+                json!({
+                    "topic": m.topic,
+                    "partition": m.partition,
+                    "before": m.before,
+                    "offset": m.after,
+                    "lag": m.end.saturating_sub(m.after),
+                })
+            };
             let positions: Vec<_> = moved.iter().map(value).collect();
             return out.value(
                 &json!({ "group": self.group, "positions": positions, "changed": !self.dry_run }),

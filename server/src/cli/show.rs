@@ -13,7 +13,13 @@ pub(super) struct Format {
     #[arg(long, conflicts_with = "json")]
     with_key: bool,
     /// Print the key and TEXT before the value
-    #[arg(long, short = 'K', value_name = "TEXT", value_parser = delimiter, conflicts_with_all = ["json", "with_key"])]
+    #[arg(
+        long,
+        short = 'K',
+        value_name = "TEXT",
+        value_parser = delimiter,
+        conflicts_with_all = ["json", "with_key"]
+    )]
     key_delimiter: Option<String>,
     /// Print partition, offset and time before the value, separated by tabs
     #[arg(long, conflicts_with = "json")]

@@ -106,7 +106,13 @@ pub(super) struct Alter {
     )]
     replication: u32,
     /// Change a setting; repeat the option for several
-    #[arg(long = "set", alias = "config", alias = "add-config", value_name = "NAME=VALUE", value_parser = assignment)]
+    #[arg(
+        long = "set",
+        alias = "config",
+        alias = "add-config",
+        value_name = "NAME=VALUE",
+        value_parser = assignment
+    )]
     set: Vec<(String, String)>,
     /// Reset a setting to its default; repeat the option for several
     #[arg(long = "unset", alias = "delete-config", value_name = "NAME")]
@@ -418,7 +424,12 @@ fn settings(out: &mut Out) -> Result {
     };
     for spec in SPECS {
         if out.json {
-            let body = json!({ "name": spec.name, "default": spec.default, "values": values(spec.values), "help": spec.help });
+            let body = json!({
+                "name": spec.name,
+                "default": spec.default,
+                "values": values(spec.values),
+                "help": spec.help,
+            });
             out.value(&body)?;
         } else {
             let text = format!(
@@ -505,6 +516,7 @@ fn to_json(topic: &TopicInfo, endpoints: &[Endpoint]) -> Value {
         "internal": topic.internal,
         "partitions": topic.partitions.iter().map(partition).collect::<Vec<_>>(),
         "settings": settings,
-        "changed_settings": topic.settings.iter().filter(|s| !s.is_default).map(|s| &s.name).collect::<Vec<_>>(),
+        "changed_settings": topic.settings.iter()
+            .filter(|s| !s.is_default).map(|s| &s.name).collect::<Vec<_>>(),
     })
 }

@@ -115,8 +115,8 @@ impl FromStr for Point {
                 .map(|ms| Self(Position::Time(ms)))
                 .map_err(|_| format!("`{ms}` is not a number of milliseconds"));
         }
-        let expected = "expected `earliest`, `latest`, an offset, a time such as 2026-01-31T12:00:00Z, \
-                 or an age such as 15m";
+        let expected = "expected `earliest`, `latest`, an \
+            offset, a time such as 2026-01-31T12:00:00Z, or an age such as 15m";
         time(text).map(|ms| Self(Position::Time(ms))).ok_or_else(|| expected.into())
     }
 }
@@ -158,7 +158,7 @@ pub(super) fn delimiter(text: &str) -> Result<String, String> {
                 Some('n') => '\n',
                 Some('0') => '\0',
                 Some('\\') => '\\',
-                _ => return Err("after a backslash, t, n, 0 or another backslash is expected".into()),
+                _ => return Err("expected t, n, 0 or a backslash after a backslash".into()),
             },
             other => other,
         });

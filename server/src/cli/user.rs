@@ -16,6 +16,9 @@ use millpond_wire::messages::{AlterUser, UserCredential, UserInfo};
 use serde_json::json;
 use std::{num::NonZeroU32, path::PathBuf};
 
+/// Valid values of `--iterations`.
+const ITERATIONS: std::ops::RangeInclusive<i64> = ITERATIONS_MIN as i64..=ITERATIONS_MAX as i64;
+
 /// Create, delete and list users that log in with a password
 #[derive(Subcommand)]
 pub(super) enum User {
@@ -40,7 +43,12 @@ pub(super) struct Create {
     #[arg(long, value_name = "MECHANISM")]
     mechanism: Vec<MechanismArg>,
     /// Iterations of the key derivation; more make guessing slower
-    #[arg(long, value_name = "COUNT", default_value_t = ITERATIONS_DEFAULT, value_parser = clap::value_parser!(u32).range(i64::from(ITERATIONS_MIN)..=i64::from(ITERATIONS_MAX)))]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = ITERATIONS_DEFAULT,
+        value_parser = clap::value_parser!(u32).range(ITERATIONS)
+    )]
     iterations: u32,
 }
 
@@ -146,8 +154,18 @@ async fn list(remote: &Remote, out: &mut Out) -> Result {
         )
     };
     if out.json {
-        let credential = |stored: &UserCredential| json!({ "mechanism": mechanism(stored), "iterations": stored.iterations });
-        let value = |user: &UserInfo| json!({ "user": user.name, "credentials": user.credentials.iter().map(credential).collect::<Vec<_>>() });
+        let credential = |stored: &UserCredential| {
+            json!({
+                "mechanism": mechanism(stored),
+                "iterations": stored.iterations,
+            })
+        };
+        let value = |user: &UserInfo| {
+            json!({
+                "user": user.name,
+                "credentials": user.credentials.iter().map(credential).collect::<Vec<_>>(),
+            })
+        };
         return users.iter().try_for_each(|user| out.value(&value(user)));
     }
     if users.is_empty() {

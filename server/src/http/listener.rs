@@ -122,33 +122,36 @@ impl axum::serve::Listener for BoundedListener {
 
     async fn accept(&mut self) -> (Connection, Peer) {
         loop {
-            tokio::select! {
+            let accepted = next(&mut self.listener, &mut self.slots, &mut self.accepted);
+            let (stream, from, mut place) = tokio::select! {
                 Some(opened) = self.handshakes.join_next() => {
                     if let Ok(Some(opened)) = opened {
                         return opened;
                     }
+                    continue;
                 }
-                (stream, from, mut place) = next(&mut self.listener, &mut self.slots, &mut self.accepted) => {
-                    let Some(tls) = self.security.tls.clone() else {
-                        let peer = Peer { is_allowed: !self.security.authenticate };
-                        return (Connection::new(Box::new(stream), self.idle_timeout, place), peer);
-                    };
-                    let (door, silence_max) = (self.security.clone(), self.idle_timeout);
-                    self.handshakes.spawn(async move {
+                accepted = accepted => accepted,
+            };
+            let Some(tls) = self.security.tls.clone() else {
+                let peer = Peer { is_allowed: !self.security.authenticate };
+                return (Connection::new(Box::new(stream), self.idle_timeout, place), peer);
+            };
+            let (security, idle_timeout) = (self.security.clone(), self.idle_timeout);
+            self.handshakes.spawn(async move {
                         let opened = tokio::select! {
-                            opened = timeout(silence_max, handshake(&door, &tls, stream)) => opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
+                            opened = timeout(idle_timeout, handshake(&security, &tls, stream)) => {
+                                opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+                            }
                             Ok(()) = &mut place.evicted => Err(io::ErrorKind::ConnectionAborted.into()),
                         };
                         match opened {
-                            Ok((stream, peer)) => Some((Connection::new(stream, silence_max, place), peer)),
+                            Ok((stream, peer)) => Some((Connection::new(stream, idle_timeout, place), peer)),
                             Err(error) => {
                                 tracing::debug!(%from, %error, "HTTP connection closed: TLS handshake failed");
                                 None
                             }
                         }
-                    });
-                }
-            }
+});
         }
     }
 

@@ -1,6 +1,6 @@
 // Load on a system, whichever client a subclass brings: as fast as it can, or so many records a second with a reader beside it.
 //
-// Arguments are NAME=VALUE. Says `measuring` and `measured` when the window begins and ends, then its figures as JSON.
+// Arguments are NAME=VALUE. Prints `measuring` and `measured` when the window begins and ends, then its figures as JSON.
 // Latency at a rate is from the moment at which a record was due, so that a system that stalls is not spared what waited meanwhile.
 
 import java.nio.ByteBuffer;
@@ -65,7 +65,7 @@ public abstract class Load {
     /** Sends a record to a partition; blocks only if the client's buffer is full. */
     abstract void send(int partition, byte[] value, Done done) throws Exception;
 
-    /** Hands what is written from now on to `received`, until it is over; says when it is ready. */
+    /** Hands what is written from now on to `received`, until it is over; reports when it is ready. */
     abstract void read(Runnable ready) throws Exception;
 
     /** Waits for the last acks, at most LAST. */

@@ -1,6 +1,6 @@
 """Load by librdkafka: as fast as it can, or so many records a second with a reader beside it.
 
-Arguments are NAME=VALUE. Says `measuring` and `measured` when the window begins and ends, then its figures as JSON. Latency at a rate is
+Arguments are NAME=VALUE. Prints `measuring` and `measured` when the window begins and ends, then its figures as JSON. Latency at a rate is
 from the moment at which a record was due. As fast as it can, only every SAMPLE-th record is followed to its ack, so that Python is not
 what is measured; the others of its partition went before it, or come with the next one.
 """

@@ -35,10 +35,10 @@ fn client_report_is_parsed() {
 
 #[test]
 fn failed_or_missing_records_fail_the_comparison() {
-    let failed = DriverReport { failed: 2, error: "no room".into(), ..sample_report() };
+    let failed = DriverReport { failed: 2, error: "disk full".into(), ..sample_report() };
     assert_eq!(
         failed.check("java").expect_err("it failed").to_string(),
-        "2 records of java failed, the last with: no room"
+        "2 records of java failed, the last with: disk full"
     );
     assert!(DriverReport { missing: 1, ..sample_report() }.check("java").is_err());
     assert!(DriverReport { records: 0, ..sample_report() }.check("java").is_err());

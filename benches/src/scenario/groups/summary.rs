@@ -81,7 +81,13 @@ impl Summary {
         let shares: Vec<serde_json::Value> = self
             .throughput_ratios()
             .into_iter()
-            .map(|(nodes, share)| serde_json::json!({ "nodes": nodes, "share": share, "is_met": share >= THROUGHPUT_RATIO_MIN }))
+            .map(|(nodes, share)| {
+                serde_json::json!({
+                    "nodes": nodes,
+                    "share": share,
+                    "is_met": share >= THROUGHPUT_RATIO_MIN,
+                })
+            })
             .collect();
         value["shares"] = shares.into();
         value["storm_is_met"] = self.storm_is_met().into();

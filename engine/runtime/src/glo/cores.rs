@@ -59,7 +59,11 @@ impl Backend for GloRt {
         main: impl FnOnce(Self) -> Fut,
     ) -> T {
         if let Err(why) = pulse.starting() {
-            tracing::warn!(core = plan.core.0, %why, "failed to install the wake-up signal; the core may hang during startup");
+            tracing::warn!(
+                core = plan.core.0,
+                %why,
+                "failed to install the wake-up signal; the core may hang during startup"
+            );
         }
         executor.run(async move {
             let rt = new_runtime(plan, pool);

@@ -154,14 +154,14 @@ mod tests {
     #[test]
     fn a_core_that_falls_asleep_before_its_first_task_is_interrupted() {
         let pulse = Pulse::start().expect("a thread");
-        let (say, said) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         thread::spawn(move || {
             let ring = io_uring::IoUring::new(8).expect("a ring");
             pulse.starting().expect("a handler");
             let waited = ring.submit_and_wait(1).map_err(|e| e.kind());
-            say.send(waited).expect("the test waits");
+            sender.send(waited).expect("the test waits");
         });
-        let waited = said.recv_timeout(Duration::from_secs(30)).expect("it was interrupted");
+        let waited = receiver.recv_timeout(Duration::from_secs(30)).expect("it was interrupted");
         assert_eq!(waited, Err(io::ErrorKind::Interrupted));
     }
 }

@@ -139,13 +139,26 @@ proptest! {
         let firsts: Vec<_> = whole[..shape.len()].iter().map(|cpu| all[*cpu]).collect();
         let mut cores: Vec<_> = firsts.iter().map(|cpu| cpu.1).collect();
         cores.sort_unstable();
-        prop_assert_eq!(cores, (0..shape.len()).collect::<Vec<_>>(), "a core is used twice before another is used once");
-        let has = |node, of: &[(usize, usize, usize)]| of.iter().filter(|cpu| cpu.2 == node).count();
+        prop_assert_eq!(
+            cores,
+            (0..shape.len()).collect::<Vec<_>>(),
+            "a core is used twice before another is used once"
+        );
+        let has = |node, of: &[(usize, usize, usize)]| {
+            of.iter().filter(|cpu| cpu.2 == node).count()
+        };
         for n in 1..=firsts.len() {
             let most = (0..6).map(|node| has(node, &firsts[..n])).max().unwrap_or(0);
             for node in 0..6 {
                 let (used, there) = (has(node, &firsts[..n]), has(node, &firsts));
-                prop_assert!(used + 1 >= most || used == there, "node {} has {} of {} where another has {}", node, used, there, most);
+                prop_assert!(
+                    used + 1 >= most || used == there,
+                    "node {} has {} of {} where another has {}",
+                    node,
+                    used,
+                    there,
+                    most
+                );
             }
         }
     }

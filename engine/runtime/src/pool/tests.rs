@@ -57,14 +57,14 @@ fn computation_without_a_caller_is_skipped() {
     let pool = Pool::new(1, 4, |_| ()).expect("threads");
     let (go, wait) = mpsc::channel::<()>();
     let (ran, runs) = mpsc::channel::<&str>();
-    let says = |what| {
+    let reports = |what| {
         let ran = ran.clone();
         move || ran.send(what).expect("the test listens")
     };
     block_on(async {
         let first = pool.compute("first", move || wait.recv().expect("the test lets it go"));
-        let dropped = pool.compute("dropped", says("dropped"));
-        let last = pool.compute("last", says("last"));
+        let dropped = pool.compute("dropped", reports("dropped"));
+        let last = pool.compute("last", reports("last"));
         let (mut first, mut dropped) = (Box::pin(first), Box::pin(dropped));
         assert!(futures_lite::future::poll_once(&mut first).await.is_none());
         assert!(futures_lite::future::poll_once(&mut dropped).await.is_none());

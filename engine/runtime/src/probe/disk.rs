@@ -208,7 +208,7 @@ pub(super) fn device(root: &Root, number: &str) -> Option<Device> {
 pub(super) fn blocks(device: &Device) -> Check {
     const NAME: &str = "disk";
     let Device { name, logical, physical, rotates, cache } = device;
-    // Virtual disks are taken for rotating ones too, unless the host says otherwise.
+    // Virtual disks are taken for rotating ones too, unless the host reports otherwise.
     let turns = if *rotates { ", rotating or virtual" } else { "" };
     let cache = if cache.is_empty() { String::new() } else { format!(", {cache} cache") };
     let found = format!("{name}: blocks of {logical} B, {physical} B physical{turns}{cache}");
@@ -358,8 +358,9 @@ pub(super) fn latency(mut took: Vec<Duration>) -> Check {
         took.len()
     );
     if median > SYNC_GOOD {
-        let advice = "every acknowledgement waits for a sync: use an NVMe disk, best with power-loss \
-                 protection; many clients or deep pipelines hide some of it";
+        let advice = "every acknowledgement waits for a \
+            sync: use an NVMe disk, best with power-loss protection; many clients or deep \
+            pipelines hide some of it";
         Check::warn(NAME, found, advice)
     } else if p99 > STALL_GOOD {
         Check::warn(

@@ -64,8 +64,9 @@ fn try_ring() -> io::Result<()> {
 /// is whether the process has a system call filter.
 pub(super) fn ring(tried: io::Result<()>, disabled: Option<&str>, seccomp: bool) -> Check {
     const NAME: &str = "io_uring";
-    const FILTER: &str = "allow io_uring_setup, io_uring_enter and io_uring_register in the seccomp profile \
-             of the container (Docker: --security-opt seccomp=PROFILE; Kubernetes: a Localhost \
+    const FILTER: &str = "allow io_uring_setup, \
+        io_uring_enter and io_uring_register in the seccomp profile of the container (Docker: \
+        --security-opt seccomp=PROFILE; Kubernetes: a Localhost \
              seccompProfile)";
     let Err(error) = tried else {
         return Check::ok(NAME, "rings can be set up");

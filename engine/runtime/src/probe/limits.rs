@@ -46,8 +46,9 @@ pub(super) fn memlock(limit: Limit, cores: usize) -> Check {
 
 pub(super) fn files(limit: Limit) -> Check {
     const NAME: &str = "open files";
-    const RAISE: &str = "raise the hard limit: `ulimit -Hn 1048576` as root, LimitNOFILE=1048576 in the \
-             unit, or --ulimit nofile=1048576 for a container";
+    const RAISE: &str = "raise the hard limit: `ulimit -Hn \
+        1048576` as root, LimitNOFILE=1048576 in the unit, or --ulimit nofile=1048576 for a \
+        container";
     let found = if limit.hard == u64::MAX {
         "no limit".to_owned()
     } else {

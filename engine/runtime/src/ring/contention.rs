@@ -136,7 +136,7 @@ mod tests {
                 std::hint::spin_loop();
             }
         }
-        let cpu = crate::sys::allowed_cpus().expect("the kernel says where we may run")[0];
+        let cpu = crate::sys::allowed_cpus().expect("the CPU affinity")[0];
         let until = Instant::now() + Duration::from_millis(200);
         let threads = [(); 2].map(|()| {
             std::thread::spawn(move || {

@@ -1,7 +1,7 @@
 //! The event loop of a core: runs tasks, enters the kernel, and sleeps when idle.
 //!
 //! ```text
-//!   inbox -> serve tasks for up to a slice -> background tasks, as much as they are due -> timers -> one call of the kernel -> ...
+//!   inbox -> serving tasks (one slice) -> background tasks -> timers -> io_uring_enter -> ...
 //! ```
 //!
 //! An iteration costs one system call, regardless of the number of tasks and operations. The call

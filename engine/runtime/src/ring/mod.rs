@@ -1,7 +1,7 @@
 //! The production backend: one io_uring and one event loop per core, with O_DIRECT files.
 //!
 //! ```text
-//!   tasks -> operations, timers, watches -> one call of the kernel per turn -> completions -> tasks
+//!   tasks -> operations, timers, watches -> one io_uring_enter per turn -> completions -> tasks
 //! ```
 //!
 //! Modules, in reading order:

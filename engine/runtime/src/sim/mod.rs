@@ -119,7 +119,10 @@ pub enum Stopped {
         tasks: Vec<String>,
     },
     /// The node died under a [`Sim::block_on`].
-    #[error("seed {seed}: node {node} went down{}", halted.as_ref().map_or(String::new(), |why| format!(": {why}")))]
+    #[error(
+        "seed {seed}: node {node} went down{}",
+        halted.as_ref().map_or(String::new(), |why| format!(": {why}"))
+    )]
     NodeDown {
         /// The seed of the run.
         seed: u64,

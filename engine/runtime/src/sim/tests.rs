@@ -395,9 +395,10 @@ fn offloaded_job_takes_time_and_may_panic() {
         .expect("a panic in a job is no panic of the task");
     assert_eq!(sum.expect("no panic"), 55);
     let broken = broken.expect_err("it panics");
-    assert!(
-        matches!(broken, IoError::JobPanicked { job: "break", ref message } if message == "no such codec")
-    );
+    assert!(matches!(
+        broken,
+        IoError::JobPanicked { job: "break", ref message } if message == "no such codec"
+    ));
 }
 
 #[test]

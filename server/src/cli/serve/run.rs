@@ -265,12 +265,18 @@ impl Settings {
 /// restart.
 async fn reload_tls(tls: Tls, mut hangup: Signal) {
     loop {
-        tokio::select! { _ = hangup.recv() => {}, () = tokio::time::sleep(TLS_RELOAD_INTERVAL) => {} }
+        tokio::select! {
+            _ = hangup.recv() => {},
+            () = tokio::time::sleep(TLS_RELOAD_INTERVAL) => {}
+        }
         match tls.reload() {
             Ok(true) => tracing::info!("TLS files reloaded; new connections use them"),
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(%error, "reloading the TLS files failed; keeping the previous configuration")
+                tracing::warn!(
+                    %error,
+                    "reloading the TLS files failed; keeping the previous configuration"
+                )
             }
         }
     }

@@ -508,7 +508,10 @@ impl Disk {
     pub(super) fn is_clean(&self) -> bool {
         let clean = |inode: &Inode| {
             matches!(inode, Inode::Dir(_))
-                || matches!(inode, Inode::File(file) if file.dirty.is_empty() && file.growths.is_empty())
+                || matches!(
+                    inode,
+                    Inode::File(file) if file.dirty.is_empty() && file.growths.is_empty()
+                )
         };
         self.names.is_empty() && self.unfinished.is_empty() && self.inodes.values().all(clean)
     }

@@ -424,12 +424,20 @@ async fn random_program(rt: SimRt, steps: Vec<Step>, allowed: Rc<RefCell<Allowed
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 2000,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     /// After a crash at any poll each byte is of the last synced write or of a later one, and
     /// nothing else.
     #[test]
-    fn crash_keeps_synced_bytes_and_invents_none(seed: u64, crash_at in 0..120_u64, steps in steps()) {
+    fn crash_keeps_synced_bytes_and_invents_none(
+        seed: u64,
+        crash_at in 0..120_u64,
+        steps in steps()
+    ) {
         let sim = Sim::new(seed);
         let node = sim.node(N1);
         let allowed = Rc::new(RefCell::new(Allowed::default()));
@@ -441,9 +449,16 @@ proptest! {
         let left = node.disk().read(path(F), 0, 8 * 4096).expect("it was synced with its name");
         prop_assert_eq!(left.len(), 8 * 4096);
         for (block, bytes) in left.chunks(4096).enumerate() {
-            let may: Vec<u8> = allowed.borrow().blocks[block].iter().map(|(byte, _)| *byte).collect();
-            let stranger = bytes.iter().find(|byte| !may.contains(byte));
-            prop_assert!(stranger.is_none(), "block {} holds {:?}, and may hold {:?}", block, stranger, may);
+            let may: Vec<u8> =
+                allowed.borrow().blocks[block].iter().map(|(byte, _)| *byte).collect();
+            let invented = bytes.iter().find(|byte| !may.contains(byte));
+            prop_assert!(
+                invented.is_none(),
+                "block {} holds {:?}, and may hold {:?}",
+                block,
+                invented,
+                may
+            );
         }
         prop_assert_eq!(node.disk().read_stable(path(F), 0, 8 * 4096).expect("it is there"), left);
     }
