@@ -15,6 +15,37 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
     ("millpond-raft", &["millpond-batch", "millpond-log", "millpond-runtime"], &[]),
     ("millpond-wire", &["millpond-batch"], &[]),
     ("millpond-client", &["millpond-batch", "millpond-wire"], &[]),
+    ("millpond-kafka", &["millpond-wire"], &[]),
+    ("millpond-metadata", &["millpond-log", "millpond-runtime", "millpond-wire"], &[]),
+    ("millpond-coordinator", &["millpond-kafka", "millpond-metadata", "millpond-wire"], &[]),
+    (
+        "millpond-node",
+        &[
+            "millpond-batch",
+            "millpond-coordinator",
+            "millpond-log",
+            "millpond-metadata",
+            "millpond-raft",
+            "millpond-runtime",
+            "millpond-wire",
+        ],
+        &[],
+    ),
+    (
+        "millpond-frontend",
+        &[
+            "millpond-batch",
+            "millpond-coordinator",
+            "millpond-kafka",
+            "millpond-log",
+            "millpond-metadata",
+            "millpond-node",
+            "millpond-raft",
+            "millpond-runtime",
+            "millpond-wire",
+        ],
+        &[],
+    ),
     // The benchmark harness accesses a server as a client does, and the disk directly.
     (
         "millpond-bench",
@@ -24,15 +55,17 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
     (
         "millpond",
         &[
-            "millpond-batch",
-            "millpond-bench",
             "millpond-client",
+            "millpond-coordinator",
+            "millpond-frontend",
             "millpond-log",
+            "millpond-metadata",
+            "millpond-node",
             "millpond-raft",
             "millpond-runtime",
             "millpond-wire",
         ],
-        &[],
+        &["millpond-batch", "millpond-bench", "millpond-kafka"],
     ),
 ];
 
@@ -45,25 +78,27 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("io-uring", &["millpond-bench", "millpond-runtime"]),
     ("libc", &["millpond-bench", "millpond-runtime"]),
     ("socket2", &["millpond-runtime"]),
-    ("memmap2", &["millpond-log"]),
+    ("memmap2", &["millpond"]),
     ("rand", &["millpond-bench", "millpond-client", "millpond-runtime"]),
     // `ring` provides `SystemRandom`: secrets must not be derived from a seed. Code on the cores
     // uses only `tokio::sync`, which needs no runtime; clippy.toml forbids the rest.
-    ("ring", &["millpond", "millpond-client"]),
+    ("ring", &["millpond", "millpond-client", "millpond-metadata"]),
     (
         "tokio",
         &[
             "millpond",
             "millpond-bench",
             "millpond-client",
+            "millpond-coordinator",
             "millpond-log",
+            "millpond-node",
             "millpond-raft",
             "millpond-runtime",
         ],
     ),
     // HTTP, on the control thread.
     ("tokio-rustls", &["millpond"]),
-    ("tokio-stream", &["millpond", "millpond-bench", "millpond-client"]),
+    ("tokio-stream", &["millpond-bench", "millpond-client"]),
     ("axum", &["millpond"]),
     ("prometheus-client", &["millpond"]),
     ("clap", &["millpond", "millpond-bench"]),
