@@ -160,7 +160,9 @@ fn keys_and_times_are_found_in_json() {
         "one field for both"
     );
     assert!(find_fields(Some("zz"), None, line).expect_err("missing").contains("no field `zz`"));
-    assert!(find_fields(None, Some("key"), line).expect_err("no time").contains("is no time"));
+    assert!(
+        find_fields(None, Some("key"), line).expect_err("no time").contains("is not a valid time")
+    );
     for bad in ["", "[]", "7", "{\"key\":1", "{\"key\":1} x"] {
         find_fields(Some("key"), None, bad).expect_err(bad);
     }

@@ -397,7 +397,7 @@ fn users_are_created_listed_and_deleted() {
     assert!(again.code == 1 && again.err.contains("no user ann"), "{again:?}");
     assert_eq!(fields(&printed(&node), "user"), [&json!("bob")]);
     let empty = at(&node).run_with(&["user", "create", "eve"], "\n");
-    assert!(empty.code == 1 && empty.err.contains("from 1 to 1024"), "{empty:?}");
+    assert!(empty.code == 1 && empty.err.contains("must be 1 to 1024"), "{empty:?}");
 }
 
 #[test]
