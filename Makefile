@@ -37,7 +37,6 @@ fmt: setup
 
 clippy: setup
 	$(CARGO) clippy --workspace --all-targets --locked -j $(JOBS) -- -D warnings
-	$(CARGO) clippy -p millpond-runtime --features glommio --all-targets --locked -j $(JOBS) -- -D warnings
 
 docs: setup
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --locked -j $(JOBS)
@@ -48,7 +47,6 @@ fuzz-check: setup
 
 unit: setup
 	$(CARGO) test --workspace --locked -j $(JOBS)
-	$(CARGO) test -p millpond-runtime --features glommio --lib --locked -j $(JOBS) glo::
 
 cluster-sim: setup ## Clusters in the simulator: make cluster-sim SEEDS=5000 [FIRST=] [JOBS=] [TABLE=docs/simulation.md], or SEED=123 [STEPS=1,4,7]
 	$(if $(SEED),SEED=$(SEED) $(if $(STEPS),STEPS=$(STEPS)),SEEDS=$(or $(SEEDS),500)) $(if $(FIRST),FIRST=$(FIRST)) JOBS=$(JOBS) $(if $(TABLE),TABLE=$(abspath $(TABLE))) \

@@ -18,9 +18,10 @@ pub(crate) fn locate(given: Option<&Path>) -> PathBuf {
 }
 
 /// Returns the environment variables that a started server must not inherit, because they are
-/// meant for another server.
+/// meant for another server. The runtime is inherited.
 pub(crate) fn foreign_settings() -> impl Iterator<Item = OsString> {
     env::vars_os()
         .map(|(name, _)| name)
         .filter(|name| name.as_encoded_bytes().starts_with(b"MILLPOND_"))
+        .filter(|name| name != "MILLPOND_RUNTIME")
 }

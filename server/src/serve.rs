@@ -21,13 +21,9 @@ use millpond_node::{
     shared::StartFailed,
     startup::recover::SurvivingReplica,
 };
-/// Runtime backend of the cores.
-#[cfg(feature = "glommio")]
-use millpond_runtime::glo::GloRt as CoreRt;
-#[cfg(not(feature = "glommio"))]
-use millpond_runtime::ring::RingRt as CoreRt;
 use millpond_runtime::{
-    Backend, Cores, CoresConfig,
+    Cores, CoresConfig,
+    any::{AnyRt, RuntimeKind},
     mailbox::{Receiver, mailbox},
     tls::{Secure, Tls},
 };
@@ -66,6 +62,8 @@ pub struct ServeConfig {
     pub pool_threads: usize,
     /// Time an idle core polls before it sleeps; see [`CoresConfig::idle_poll`].
     pub idle_poll: Duration,
+    /// Backend that runs the cores.
+    pub runtime: RuntimeKind,
 }
 
 /// Addresses and identity of a node that has started serving.
@@ -81,6 +79,8 @@ pub struct Ready {
     pub cluster_id: String,
     /// Node ID.
     pub node_id: u64,
+    /// Backend that runs the cores.
+    pub runtime: RuntimeKind,
 }
 
 type Outcome = Result<(), StartFailed>;
@@ -166,22 +166,23 @@ async fn supervise(
     let mut stop = std::pin::pin!(stop);
     // A node may be asked to stop while it starts.
     let keep_running = tokio::select! {
-        stage = shared.reached(|s| matches!(s, Stage::Serving { .. } | Stage::Stopping)) => {
-            if let Stage::Serving { identity, port, ports } = stage {
-                let at = |port| SocketAddr::new(config.node.listen.ip(), port);
-                ready(&Ready {
-                    listen: at(port),
-                    cores: ports.iter().map(|port| at(*port)).collect(),
-                    http,
-                    cluster_id: identity.cluster(),
-                    node_id: identity.node_id,
-                });
+            stage = shared.reached(|s| matches!(s, Stage::Serving { .. } | Stage::Stopping)) => {
+                if let Stage::Serving { identity, port, ports } = stage {
+                    let at = |port| SocketAddr::new(config.node.listen.ip(), port);
+                    ready(&Ready {
+                        listen: at(port),
+                        cores: ports.iter().map(|port| at(*port)).collect(),
+                        http,
+                        cluster_id: identity.cluster(),
+                        node_id: identity.node_id,
+    runtime: config.runtime,
+                    });
+                }
+                true
             }
-            true
-        }
-        () = &mut stop => false,
-        outcome = &mut *end => return outcome.unwrap_or_else(gone),
-    };
+            () = &mut stop => false,
+            outcome = &mut *end => return outcome.unwrap_or_else(gone),
+        };
     if keep_running {
         tokio::select! {
             () = stop => {}
@@ -235,7 +236,7 @@ pub fn recover(
         data_dirs: vec![data],
     };
     let (node, chosen) = (Arc::new(node), Arc::new(chosen));
-    let main = move |rt: CoreRt| {
+    let main = move |rt: AnyRt| {
         let (node, chosen) = (Arc::clone(&node), Arc::clone(&chosen));
         let rt = Secure::new(rt, None);
         async move {
@@ -252,16 +253,16 @@ pub fn recover(
             "run `millpond doctor` to check the machine and see what to fix",
         )
     };
-    let done = Cores::start(&cores, main).map_err(failed)?.join();
+    let done = RuntimeKind::default().start(&cores, main).map_err(failed)?.join();
     done.into_iter().next().map_or_else(|| Ok(Vec::new()), |core| core.map_err(failed)?)
 }
 
 /// Mesh receivers; each core takes its own at startup.
-type Mailboxes = Arc<Mutex<Vec<Option<Receiver<Call<Secure<CoreRt>>>>>>>;
+type Mailboxes = Arc<Mutex<Vec<Option<Receiver<Call<Secure<AnyRt>>>>>>>;
 
 fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, StartFailed> {
     let (senders, receivers): (Vec<_>, Vec<_>) =
-        config.cpus.iter().map(|_| mailbox::<Call<Secure<CoreRt>>>(mesh::DEPTH)).unzip();
+        config.cpus.iter().map(|_| mailbox::<Call<Secure<AnyRt>>>(mesh::DEPTH)).unzip();
     let calls: Mailboxes = Arc::new(Mutex::new(receivers.into_iter().map(Some).collect()));
     let node = Arc::new(config.node.clone());
     let (shared, tls) = (Arc::clone(shared), config.tls.clone());
@@ -272,7 +273,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
         seed: seed(),
         data_dirs: vec![config.node.data.clone()],
     };
-    let main = move |rt: CoreRt| {
+    let main = move |rt: AnyRt| {
         use millpond_runtime::Rt;
         let mine = calls
             .lock()
@@ -292,7 +293,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
             boot::run(rt, Start { config, shared, calls, mesh, busy: |rt| rt.inner().busy() }).await
         }
     };
-    Cores::start(&cores, main).map_err(|e| {
+    config.runtime.start(&cores, main).map_err(|e| {
         StartFailed::new(
             "cannot start",
             e,

@@ -79,6 +79,7 @@ fn commands_of_the_readme_work_in_order() {
         ("MILLPOND_HTTP", at(first + 80)),
         ("MILLPOND_SERVER", at(first)),
     ]);
+    shell.envs(std::env::vars_os().filter(|(name, _)| name == "MILLPOND_RUNTIME"));
     let done = shell.output().expect("timeout is there");
     let (out, err) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
     let log = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap_or_default();

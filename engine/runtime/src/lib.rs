@@ -1,8 +1,8 @@
 //! The runtime abstraction: cores, mesh, disk, network, clock and randomness.
 //!
 //! All crates above this one are generic over [`Rt`] and run unchanged on each backend. Production
-//! uses one io_uring and event loop per core with O_DIRECT ([`ring`], or glommio with the feature
-//! `glommio`). Tests use the simulator: one thread, one seed, disk and network faults. No other
+//! uses one io_uring and event loop per core with O_DIRECT ([`ring`] or [`glo`], selected at
+//! startup). Tests use the simulator: one thread, one seed, disk and network faults. No other
 //! crate accesses io_uring, clocks, randomness, threads or files directly.
 //!
 //! Modules, in reading order:
@@ -20,17 +20,19 @@
 //! - [`probe`]: checks that the machine can run a node
 //! - [`cores`]: starting the cores
 //! - [`tls`]: TLS connections
-//! - `paths`: file system metadata operations
-//! - [`ring`]: the production backend
+//! - `clock`, `paths`, `socket`: parts that the production backends share
+//! - [`ring`]: the default production backend
+//! - [`glo`]: the production backend on glommio
+//! - [`any`]: one type for both production backends
 //! - [`sim`]: the simulator
 
+pub mod any;
 #[cfg(test)]
 mod backend_tests;
 mod clock;
 pub mod codec;
 pub mod cores;
 pub mod error;
-#[cfg(feature = "glommio")]
 pub mod glo;
 pub mod halt;
 pub mod hash;

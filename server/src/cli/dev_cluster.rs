@@ -160,9 +160,10 @@ impl DevCluster {
         let log = File::options().create(true).append(true).open(&log_path);
         let log = log.map_err(|e| Fail::io(format_args!("write {}", log_path.display()), &e))?;
         let mut command = Command::new(program);
-        // Do not inherit settings that are meant for another server.
+        // Do not inherit settings that are meant for another server, except the runtime.
         for (name, _) in std::env::vars_os()
             .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_"))
+            .filter(|(name, _)| name != "MILLPOND_RUNTIME")
         {
             command.env_remove(name);
         }

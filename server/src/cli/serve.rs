@@ -14,7 +14,7 @@ use millpond_metadata::{
     security::{PrincipalRules, Rule},
 };
 use millpond_node::config::{Security, TopicDefaults};
-use millpond_runtime::tls::TlsFiles;
+use millpond_runtime::{any::RuntimeKind, tls::TlsFiles};
 use serde::Deserialize;
 use std::{
     fs,
@@ -110,6 +110,9 @@ pub(super) struct Serve {
         value_name = "N|CPUS"
     )]
     cores: Option<CoreChoice>,
+    /// Event loop of the cores; glommio is slower and ignores --idle-poll [default: io-uring]
+    #[arg(long, env = "MILLPOND_RUNTIME", hide_env_values = true, value_name = "io-uring|glommio")]
+    runtime: Option<RuntimeKind>,
     /// Do not pin cores to CPUs
     #[arg(long, env = "MILLPOND_NO_PIN", hide_env_values = true)]
     no_pin: bool,
@@ -309,6 +312,7 @@ struct File {
     auto_create_topics_enable: Option<bool>,
     http: Option<Text<Http>>,
     cores: Option<Text<CoreChoice>>,
+    runtime: Option<Text<RuntimeKind>>,
     no_pin: Option<bool>,
     idle_poll: Option<Text<IdlePoll>>,
     lease_reads: Option<bool>,
@@ -363,6 +367,7 @@ pub(super) struct Settings {
     pub(super) topics: TopicDefaults,
     pub(super) http: Option<SocketAddr>,
     pub(super) cores: CoreChoice,
+    pub(super) runtime: RuntimeKind,
     pub(super) pin: bool,
     pub(super) idle_poll: Duration,
     pub(super) lease_reads: bool,
@@ -429,6 +434,7 @@ impl Serve {
                 Http::Off => None,
             },
             cores: self.cores.or(file.cores.map(|t| t.0)).unwrap_or(CoreChoice::All),
+            runtime: self.runtime.or(file.runtime.map(|t| t.0)).unwrap_or_default(),
             pin,
             idle_poll: self
                 .idle_poll

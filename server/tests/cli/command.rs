@@ -26,12 +26,14 @@ impl CommandOutput {
     }
 }
 
-/// Builds the command without inherited `MILLPOND_*` environment variables.
+/// Builds the command without inherited `MILLPOND_*` variables, except `MILLPOND_RUNTIME`.
 pub(crate) fn millpond(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_millpond"));
     command.args(args).stdin(Stdio::null());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MILLPOND_")) {
-        command.env_remove(name);
+        if name != "MILLPOND_RUNTIME" {
+            command.env_remove(name);
+        }
     }
     command
 }

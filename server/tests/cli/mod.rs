@@ -3,4 +3,5 @@
 
 mod command;
 mod offline;
+mod runtime;
 mod served;

@@ -75,6 +75,7 @@ fn usage_errors_exit_with_2_and_a_hint() {
         (&["serve", "--server", "node1:7400"], "does not connect"),
         (&["replay", "t", "--into", "u", "--output", "f"], "cannot be used with"),
         (&["serve", "--cores", "none"], "number of cores"),
+        (&["serve", "--runtime", "epoll"], "`io-uring` or `glommio`"),
         (&["serve", "--memory", "1 parsec"], "parsec"),
         (&["serve", "--config", "/does/not/exist"], "/does/not/exist"),
         (&["completions", "cmd"], "bash"),

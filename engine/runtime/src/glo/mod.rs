@@ -1,4 +1,4 @@
-//! The glommio backend (feature `glommio`): one executor per core, io_uring, O_DIRECT.
+//! The glommio backend (`--runtime glommio`): one executor per core, io_uring, O_DIRECT.
 //!
 //! All workarounds for bugs in glommio 0.9 are here:
 //! - An executor preempted at the wrong moment parks with runnable tasks, including timers. A
@@ -82,6 +82,10 @@ fn system_error(error: GlommioError<()>) -> io::Error {
 }
 
 impl GloRt {
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.shared.pool
+    }
+
     /// Returns the cumulative statistics. Must be the only reader of glommio's statistics, because
     /// reading resets them.
     fn counted(&self) -> Counted {

@@ -1,4 +1,4 @@
-//! The production backend: one io_uring and one event loop per core, with O_DIRECT files.
+//! The default backend: one io_uring and one event loop per core, with O_DIRECT files.
 //!
 //! ```text
 //!   tasks -> operations, timers, watches -> one io_uring_enter per turn -> completions -> tasks
@@ -103,6 +103,10 @@ impl Backend for RingRt {
 }
 
 impl RingRt {
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.shared.pool
+    }
+
     /// Returns the io_uring statistics of this core.
     #[must_use]
     pub fn stats(&self) -> RingStats {

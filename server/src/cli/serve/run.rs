@@ -203,6 +203,7 @@ impl Settings {
             cpus,
             pool_threads,
             idle_poll: self.idle_poll,
+            runtime: self.runtime,
         })
     }
 
