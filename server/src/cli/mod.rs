@@ -77,7 +77,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    Serve(serve::Serve),
+    Serve(Box<serve::Serve>),
     Init(init::Init),
     #[command(subcommand)]
     Topic(topic::Topic),

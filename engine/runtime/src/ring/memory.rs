@@ -82,8 +82,8 @@ impl Memory {
             };
             KEPT.try_with(take).ok().flatten()
         });
-        // SAFETY: the layout's size is not zero.
         let at = kept.unwrap_or_else(|| {
+            // SAFETY: the layout's size is not zero.
             NonNull::new(unsafe { alloc(layout(capacity)) })
                 .unwrap_or_else(|| handle_alloc_error(layout(capacity)))
         });

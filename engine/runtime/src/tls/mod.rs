@@ -9,7 +9,7 @@
 //! In reading order:
 //! - [`Tls`]: a node's configuration
 //! - [`name`]: certificate subject names
-//! - [`stream`]: connections
+//! - [`stream`]: encrypted connections
 //! - [`runtime`]: the runtime wrapper
 
 #![expect(clippy::disallowed_methods, reason = "the files are read by the control thread")]
