@@ -53,13 +53,13 @@ impl Nodes {
 /// ahead may remove them.
 #[test]
 fn one_clock_that_is_ahead_deletes_nothing() {
-    for seed in 0..6 {
+    // A seed fixes the leader, so the leader is ahead in one of its three runs.
+    for (seed, ahead) in (0..2).flat_map(|seed| (1..=3).map(move |id| (seed, NodeId(id)))) {
         let nodes = cluster(seed);
         nodes.write();
-        let ahead = nodes.schedule.nodes[seed as usize % 3];
         nodes.sim.node(ahead).jump_wall(30 * DAY_MS);
         nodes.run_for(Duration::from_secs(100));
-        if seed >= 3 {
+        if seed == 1 {
             // After a restart, the node must determine the cluster time again.
             nodes.sim.kill(ahead);
             nodes.run_for(Duration::from_secs(2));
