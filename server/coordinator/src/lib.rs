@@ -304,6 +304,13 @@ impl Coordinator {
         expired
     }
 
+    /// Removes the members of one group whose session has expired.
+    pub fn expire_group(&mut self, now_ms: u64, group: &str) -> Vec<Expired> {
+        let mut expired = self.tick(now_ms, group);
+        expired.extend(self.expire_consumers_of(now_ms, group));
+        expired
+    }
+
     /// Writes all queued changes of Kafka groups and transactions by passing batches to `put`. A
     /// batch that `put` rejects stays queued for the next call.
     pub fn write_changed<E>(

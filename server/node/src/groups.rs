@@ -176,6 +176,9 @@ impl<R: Rt> Core<R> {
         let group = request.group.clone();
         self.with_group(&group, move |core, handle, partition| async move {
             let here = core.offsets(partition)?;
+            // A session may have ended since the last periodic check.
+            handle.coordinator.borrow_mut().expire_group(core.now_ms(), &request.group);
+            core.append_group_changes(partition, &handle);
             let mut begun = false;
             loop {
                 await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;

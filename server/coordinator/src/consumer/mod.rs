@@ -200,18 +200,16 @@ impl Coordinator {
 
     /// Removes members whose session or revocation deadline has passed.
     pub(crate) fn expire_consumers(&mut self, now_ms: u64) -> Vec<Expired> {
-        let mut expired = Vec::new();
         let names: Vec<String> = self.consumer.keys().cloned().collect();
-        for name in names {
-            let Some((group, topics)) = self.consumer_mut(&name) else { continue };
-            let overdue = group.overdue(now_ms);
-            group.remove(&overdue, topics);
-            expired.extend(
-                overdue.iter().map(|id| Expired { group: name.clone(), member: id.to_string() }),
-            );
-            self.queue_changes(&name);
-        }
-        expired
+        names.iter().flat_map(|name| self.expire_consumers_of(now_ms, name)).collect()
+    }
+
+    pub(crate) fn expire_consumers_of(&mut self, now_ms: u64, name: &str) -> Vec<Expired> {
+        let Some((group, topics)) = self.consumer_mut(name) else { return Vec::new() };
+        let overdue = group.overdue(now_ms);
+        group.remove(&overdue, topics);
+        self.queue_changes(name);
+        overdue.iter().map(|id| Expired { group: name.into(), member: id.to_string() }).collect()
     }
 
     /// Updates all KIP-848 groups after a topic change.

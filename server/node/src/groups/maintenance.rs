@@ -132,7 +132,7 @@ impl<R: Rt> Core<R> {
 
     /// Appends group changes caused by timeouts or catalog updates, without waiting for them to
     /// commit.
-    fn append_group_changes(&self, partition: u32, handle: &CoordinatorRef) {
+    pub(super) fn append_group_changes(&self, partition: u32, handle: &CoordinatorRef) {
         let Ok(here) = self.offsets(partition) else { return };
         handle.coordinator.borrow_mut().note_departures();
         if let Err(failure) =

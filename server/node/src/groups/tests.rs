@@ -350,3 +350,25 @@ fn kip848_membership_survives_restart() {
         after.expect("the simulation completes");
     });
 }
+
+#[test]
+fn group_can_be_deleted_as_soon_as_its_last_session_ends() {
+    run(1, |core| async move {
+        create(&core).await;
+        core.commit_offsets(commit(7)).await.expect("committed");
+        // The session ends halfway between two periodic checks.
+        core.rt.sleep(millpond_runtime::rt::to_next(&core.rt, EXPIRE_EVERY)).await;
+        let join = GroupHeartbeat {
+            group: "g".into(),
+            member_id: "m".into(),
+            topics: vec!["t".into()],
+            session_timeout_ms: 1_500,
+            ..GroupHeartbeat::default()
+        };
+        core.heartbeat("host".into(), join).await.expect("joined");
+        let request = || DeleteGroup { group: "g".into() };
+        core.delete_group(request()).await.expect_err("the group has a member");
+        core.rt.sleep(std::time::Duration::from_millis(1_510)).await;
+        core.delete_group(request()).await.expect("the session has ended");
+    });
+}
