@@ -15,6 +15,7 @@ mod cluster;
 mod crash;
 mod dependencies;
 mod docs;
+mod import_cycles;
 mod kafka;
 mod member;
 mod native;
