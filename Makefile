@@ -1,67 +1,97 @@
-# Millpond. `make help` lists what there is.
+# `make help` lists the targets. CONTRIBUTING.md explains the test tiers.
 
 CARGO ?= cargo
-# Two cores build and test this; more are used where they are.
 JOBS ?= $(shell nproc)
 
+TARGET = $(or $(CARGO_TARGET_DIR),target)
+FLAGS = --locked -j $(JOBS)
+OPTIMIZE = --config .cargo/optimized.toml
+# Tests always select the whole workspace: another selection enables other features of the
+# dependencies, which then compile again.
+TEST = $(CARGO) test --workspace $(FLAGS) $(if $(OPTIMIZED),$(OPTIMIZE))
+TEST_OPTIMIZED = $(CARGO) test --workspace $(FLAGS) $(OPTIMIZE)
+SIMULATE = JOBS=$(JOBS) $(TEST_OPTIMIZED) --test integration -- --nocapture
+
+LOG_SIM = crash::nothing_acked_is_lost
+CLUSTER_SIM = cluster::acknowledged_writes_are_on_every_replica_exactly_once
+NODE_SIM = simulated::client_observations_are_consistent_under_faults
+# Unit tests that take long without optimisation; `make ci` runs them.
+SLOW = ::chaos:: under_contention idle_producers_are_evicted open_transactions_are_bounded
+# The tests with real processes and real clients that `make test` runs.
+SAMPLE = cli:: native:: readme:: docs:: dependencies:: import_cycles:: cluster::join:: \
+	cluster::killing_nodes crash::kills_under_load kafka::error_codes:: kafka::kcat \
+	kafka::librdkafka_groups kafka::produced_batches
+# The tests that also run on glommio.
+ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
+	cluster::rolling_restart crash::kills_under_load kafka::kcat kafka::all_clients_support_tls
+
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo test check fmt clippy docs fuzz-check unit bench chaos-test crash-test cluster-mutants cluster-sim kafka-compat node-sim sim
+.NOTPARALLEL:
+.PHONY: help setup build demo quick test ci ci-rest lint kafka-compat sim cluster-sim node-sim \
+	cluster-mutants crash-test chaos-test bench
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
 
-setup: ## Install what a Debian machine lacks (as root or with sudo), or say what to install
-	@./tools/setup
+setup: ## Install missing Debian packages (as root or with sudo)
+	@.ci/setup
 
-build: setup ## Build the server and the command, optimised
-	$(CARGO) build --release --locked -j $(JOBS) -p millpond -p millpond-bench
+build: setup ## Build `millpond` and its benchmark harness, optimised
+	$(CARGO) build --release $(FLAGS) -p millpond -p millpond-bench
 
-demo: setup ## Write records, kill the server in the middle, restart it, check every record; then with a cluster of three: make demo [ARGS=]
-	@CARGO="$(CARGO)" JOBS="$(JOBS)" ./benches/scripts/demo $(ARGS)
+demo: setup ## Write records, kill the server, restart it and check them; then a cluster [ARGS=]
+	@CARGO="$(CARGO)" JOBS="$(JOBS)" benches/scripts/demo $(ARGS)
 
-bench: build ## The table of the README: the server and the limit of the disk in turns: make bench [ARGS=]
-	target/release/millpond bench suite --report target/bench.html --results target/bench.json $(ARGS)
-
-chaos-test: build ## Kill, pause, cut off and fill three servers under load, check after each round: make chaos-test D=10m [SEED=] (root, for links)
-	target/release/millpond bench chaos --duration $(or $(D),60s) $(if $(SEED),--seed $(SEED)) $(ARGS)
-
-crash-test: build ## Kill a server under load again and again, check after each: make crash-test N=500 [SEED=]
-	target/release/millpond bench crash --rounds $(or $(N),50) $(if $(SEED),--seed $(SEED)) $(ARGS)
-
-test: setup check unit ## Everything that must hold: lints, documentation, all tests
-
-check: fmt clippy docs fuzz-check ## Format, lints, documentation, fuzz targets
-
-fmt: setup
+quick: setup ## Format, lints of the libraries, unit tests and a few simulator seeds
 	$(CARGO) fmt --all --check
+	$(CARGO) clippy --workspace $(FLAGS) -- -D warnings
+	$(TEST) --lib -- $(addprefix --skip ,$(SLOW))
+	SEEDS=2 $(TEST) --test integration -- $(LOG_SIM) $(CLUSTER_SIM) $(NODE_SIM)
 
-clippy: setup
-	$(CARGO) clippy --workspace --all-targets --locked -j $(JOBS) -- -D warnings
+test: quick ## `quick`, plus real processes and a sample of real clients
+	$(TEST) --test mock --test process
+	$(TEST) --test integration -- $(SAMPLE)
 
-docs: setup
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --locked -j $(JOBS)
+ci: ## All checks and tests, optimised
+	.ci/run
 
-# Into the same directory, since the two share what they depend on.
-fuzz-check: setup
-	cd fuzz && CARGO_TARGET_DIR=$(abspath $(or $(CARGO_TARGET_DIR),target)) $(CARGO) check --locked --bins -j $(JOBS)
+# Everything that `make test` leaves out.
+ci-rest: lint
+	$(TEST_OPTIMIZED) --lib -- $(SLOW)
+	$(TEST_OPTIMIZED) --test integration -- $(addprefix --skip ,$(SAMPLE))
+	$(TEST_OPTIMIZED) --doc
+	MILLPOND_RUNTIME=glommio $(TEST_OPTIMIZED) --test integration -- $(ON_GLOMMIO)
+	$(CARGO) build --workspace --bins --test integration $(FLAGS) $(OPTIMIZE)
+	for runtime in io-uring glommio; do for nodes in 1 3; do \
+		MILLPOND_RUNTIME=$$runtime $(TARGET)/debug/millpond demo --nodes $$nodes \
+			--flights benches/data/flights-sample.ndjson.zst || exit; \
+	done; done
 
-unit: setup
-	$(CARGO) test --workspace --locked -j $(JOBS)
+lint: setup ## Lints of tests and benchmarks, API documentation, fuzz targets
+	$(CARGO) clippy --workspace --all-targets $(FLAGS) -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --lib $(FLAGS)
+	$(CARGO) check --manifest-path fuzz/Cargo.toml --bins $(FLAGS) --target-dir $(TARGET)
 
-cluster-sim: setup ## Clusters in the simulator: make cluster-sim SEEDS=5000 [FIRST=] [JOBS=] [TABLE=docs/simulation.md], or SEED=123 [STEPS=1,4,7]
-	$(if $(SEED),SEED=$(SEED) $(if $(STEPS),STEPS=$(STEPS)),SEEDS=$(or $(SEEDS),500)) $(if $(FIRST),FIRST=$(FIRST)) JOBS=$(JOBS) $(if $(TABLE),TABLE=$(abspath $(TABLE))) \
-		$(CARGO) test --release --locked -j $(JOBS) -p millpond-raft --test cluster -- --nocapture what_was
+kafka-compat: setup ## All scenarios of Kafka's clients and tools, and hostile requests
+	KAFKA_COMPAT=all $(TEST_OPTIMIZED) --test integration -- --nocapture kafka::
 
-node-sim: setup ## Whole nodes in the simulator: make node-sim SEEDS=5000 [FIRST=] [JOBS=], or SEED=123
-	$(if $(SEED),SEED=$(SEED),SEEDS=$(or $(SEEDS),500)) $(if $(FIRST),FIRST=$(FIRST)) JOBS=$(JOBS) \
-		$(CARGO) test --locked -j $(JOBS) -p millpond --test simulated -- --nocapture what_clients
+sim: setup ## Simulate crashes of one log [SEEDS=2000 FIRST=0, or SEED=]
+	SEEDS=$(or $(SEEDS),2000) $(SIMULATE) $(LOG_SIM)
 
-kafka-compat: setup ## Kafka's clients and tools, all that they are tested by, and hostile requests of their protocol
-	KAFKA_COMPAT=all $(CARGO) test --locked -j $(JOBS) -p millpond --test kafka -- --nocapture
-	$(CARGO) test --locked -j $(JOBS) -p millpond --test bounded kafka
+cluster-sim: setup ## Simulate replication [SEEDS=500 FIRST=0 TABLE=path, or SEED= STEPS=1,4,7]
+	SEEDS=$(or $(SEEDS),500) $(if $(TABLE),TABLE=$(abspath $(TABLE))) $(SIMULATE) $(CLUSTER_SIM)
 
-cluster-mutants: setup ## Break replication on purpose, change by change; the simulator must notice: make cluster-mutants [SEEDS=1000] [ONLY="name .."] [REPORT=path]
-	SEEDS=$(or $(SEEDS),1000) ONLY="$(ONLY)" REPORT="$(REPORT)" JOBS=$(JOBS) CARGO="$(CARGO)" ./raft/scripts/cluster-mutants
+node-sim: setup ## Simulate whole nodes and their clients [SEEDS=500 FIRST=0, or SEED=]
+	SEEDS=$(or $(SEEDS),500) $(SIMULATE) $(NODE_SIM)
 
-sim: setup ## Crash schedules of the log in the simulator: make sim SEEDS=20000
-	SEEDS=$(or $(SEEDS),2000) $(CARGO) test --locked -p millpond-log --test crash -- --nocapture
+cluster-mutants: setup ## Check that the simulators find injected bugs [SEEDS=1000 ONLY= REPORT=]
+	JOBS=$(JOBS) CARGO="$(CARGO)" raft/scripts/cluster-mutants
+
+crash-test: build ## Kill a server under load repeatedly and check its records [N=50 SEED=]
+	$(TARGET)/release/millpond bench crash --rounds $(or $(N),50) $(if $(SEED),--seed $(SEED)) $(ARGS)
+
+chaos-test: build ## Kill, pause, isolate and fill three servers under load (root) [D=60s SEED=]
+	$(TARGET)/release/millpond bench chaos --duration $(or $(D),60s) $(if $(SEED),--seed $(SEED)) $(ARGS)
+
+bench: build ## Compare the server with the limits of its disk [ARGS=]
+	$(TARGET)/release/millpond bench suite --report target/bench.html --results target/bench.json $(ARGS)

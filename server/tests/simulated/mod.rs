@@ -11,7 +11,7 @@
 //! - An acknowledged topic creation (with its ID) or deletion is visible on all nodes.
 //! - All clients make progress after the faults are healed.
 //!
-//! Run one seed with `SEED=123 cargo test -p millpond --test simulated -- --nocapture`. `SEEDS=500`
+//! Run one seed with `make node-sim SEED=123`. `SEEDS=500`
 //! runs many, starting at `FIRST` (default 0), on `JOBS` threads.
 //!
 //! Modules in reading order:
@@ -46,6 +46,8 @@ use std::{
     },
 };
 
+/// Seeds of a default run. Shorter runs need not reach all of [`REQUIRED_MARKS`].
+const DEFAULT_SEEDS: u64 = 16;
 /// Coverage marks that at least one run must hit.
 const REQUIRED_MARKS: [&str; 21] = [
     "cuts of links",
@@ -98,7 +100,7 @@ fn client_observations_are_consistent_under_faults() {
         println!("{:#?}", run(seed));
         return;
     }
-    let (first, seeds) = (env("FIRST").unwrap_or(0), env("SEEDS").unwrap_or(16));
+    let (first, seeds) = (env("FIRST").unwrap_or(0), env("SEEDS").unwrap_or(DEFAULT_SEEDS));
     let jobs = env("JOBS").map_or_else(
         || std::thread::available_parallelism().map_or(1, usize::from),
         |jobs| jobs as usize,
@@ -130,7 +132,7 @@ fn client_observations_are_consistent_under_faults() {
     assert!(failed.is_empty(), "seeds {failed:?}: SEED={} runs one again", failed[0]);
     let missing: Vec<&str> =
         REQUIRED_MARKS.into_iter().filter(|mark| !marks.contains_key(mark)).collect();
-    assert!(missing.is_empty(), "coverage marks never hit: {missing:?}");
+    assert!(missing.is_empty() || seeds < DEFAULT_SEEDS, "coverage marks never hit: {missing:?}");
 }
 
 #[test]
