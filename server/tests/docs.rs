@@ -17,7 +17,7 @@ fn root() -> &'static Path {
 
 fn documents() -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
-        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "fuzz/README.md"]
+        ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "fuzz/README.md"]
             .iter()
             .map(|f| root().join(f))
             .collect();
@@ -43,10 +43,9 @@ fn named(text: &str) -> (Vec<&str>, Vec<&str>) {
 fn is_path(text: &str) -> bool {
     let plain =
         text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "/._-".contains(c));
-    let ours =
-        ["engine/", "log/", "raft/", "client/", "server/", "benches/", "fuzz/", "docs/", "tools/"]
-            .iter()
-            .any(|prefix| text.starts_with(prefix));
+    let ours = ["engine/", "log/", "raft/", "client/", "server/", "benches/", "fuzz/", "docs/"]
+        .iter()
+        .any(|prefix| text.starts_with(prefix));
     plain && ours && !text.contains("..")
 }
 
