@@ -69,7 +69,7 @@ pub async fn run<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
 }
 
 async fn lifecycle<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
-    let Some(Started { core, front, ports, needs_bootstrap_check }) = begin(rt, start).await?
+    let Some(Started { core, frontend, ports, needs_bootstrap_check }) = begin(rt, start).await?
     else {
         return Ok(());
     };
@@ -91,7 +91,7 @@ async fn lifecycle<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
     core.write_groups(WRITE_WITHIN).await;
     core.drain_leaderships(LEAVE_WITHIN).await;
     core.begin_stop();
-    if !front.drain(DRAIN_WITHIN).await {
+    if !frontend.drain(DRAIN_WITHIN).await {
         tracing::warn!(
             core = core.id().0,
             "some requests were still under way after {DRAIN_WITHIN:?} and were cut off"
@@ -106,7 +106,7 @@ pub struct Started<R: Rt> {
     /// The core.
     pub core: Rc<Core<R>>,
     /// The core's frontend.
-    pub front: Rc<Frontend<R>>,
+    pub frontend: Rc<Frontend<R>>,
     ports: Ports,
     /// Whether the node bootstraps a cluster and must first check for an existing one.
     needs_bootstrap_check: bool,
@@ -157,7 +157,7 @@ pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Started<R>>, 
             disk_generation::mark_initialized(&core.rt, &core.config.data).await?;
         }
     }
-    let Some((front, ports)) = open_listeners(&core).await? else {
+    let Some((frontend, ports)) = open_listeners(&core).await? else {
         return close(&core).await.map(|()| None);
     };
     core.spawn_reconciler();
@@ -165,7 +165,7 @@ pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Started<R>>, 
         core.compare_clocks();
     }
     report::start(&core, busy);
-    Ok(Some(Started { core, front, ports, needs_bootstrap_check }))
+    Ok(Some(Started { core, frontend, ports, needs_bootstrap_check }))
 }
 
 /// Waits for the node's identity. Returns `None` if shutdown starts first.

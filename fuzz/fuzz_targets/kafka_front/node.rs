@@ -105,7 +105,7 @@ impl Node {
             self.begun
                 .borrow()
                 .as_ref()
-                .map(|begun| (begun.front.connections(), begun.front.memory_used()))
+                .map(|begun| (begun.frontend.connections(), begun.frontend.memory_used()))
         };
         let quiet = self.sim.run_until(|| is() == Some((0, 0)), IDLE_WITHIN);
         quiet.unwrap_or_else(|stopped| {

@@ -298,27 +298,27 @@ pub(crate) fn negative_offsets_are_kept(server: &str) {
 pub(crate) fn producer_reinitialization_matches_kafka(server: &str) {
     let mut raw = Raw::connect(server);
     let none = (-1, -1);
-    assert_eq!(init(&mut raw, "anew", (5, -1)), (INVALID_REQUEST, -1, -1));
-    assert_eq!(init(&mut raw, "anew", (-1, 5)), (INVALID_REQUEST, -1, -1));
+    assert_eq!(init(&mut raw, "recreated", (5, -1)), (INVALID_REQUEST, -1, -1));
+    assert_eq!(init(&mut raw, "recreated", (-1, 5)), (INVALID_REQUEST, -1, -1));
     // The transactional id is not known: any producer gets a new id.
-    let (code, id, epoch) = init(&mut raw, "anew", (1 << 40, 3));
+    let (code, id, epoch) = init(&mut raw, "recreated", (1 << 40, 3));
     assert_eq!((code, epoch), (NONE, 0));
     assert_eq!(
-        init(&mut raw, "anew", (1 << 40, 3)),
+        init(&mut raw, "recreated", (1 << 40, 3)),
         (PRODUCER_FENCED, -1, -1),
         "it is known by now"
     );
-    assert_eq!(init(&mut raw, "anew", (id, 0)), (NONE, id, 1));
-    assert_eq!(init(&mut raw, "anew", (id, 0)), (NONE, id, 1), "retry after a lost response");
-    assert_eq!(init(&mut raw, "anew", none), (NONE, id, 2));
-    assert_eq!(init(&mut raw, "anew", (id, 1)), (PRODUCER_FENCED, -1, -1));
+    assert_eq!(init(&mut raw, "recreated", (id, 0)), (NONE, id, 1));
+    assert_eq!(init(&mut raw, "recreated", (id, 0)), (NONE, id, 1), "retry after a lost response");
+    assert_eq!(init(&mut raw, "recreated", none), (NONE, id, 2));
+    assert_eq!(init(&mut raw, "recreated", (id, 1)), (PRODUCER_FENCED, -1, -1));
     // Reinitializing aborts an open transaction and bumps the epoch.
     let request = AddOffsetsToTxnRequest::default()
-        .with_transactional_id(TransactionalId(text("anew")))
-        .with_group_id(GroupId(text("anew")));
+        .with_transactional_id(TransactionalId(text("recreated")))
+        .with_group_id(GroupId(text("recreated")));
     let added = raw
         .call(3, &request.with_producer_id(ProducerId(id)).with_producer_epoch(2))
         .expect("a response");
     assert_eq!(added.error_code, NONE);
-    assert_eq!(init(&mut raw, "anew", (id, 2)), (NONE, id, 3));
+    assert_eq!(init(&mut raw, "recreated", (id, 2)), (NONE, id, 3));
 }

@@ -63,7 +63,12 @@ impl LocalCatalog {
         let fine = age.is_at_least(known);
         if !fine {
             let message = "rejecting a node with a stale disk generation: its disk was rolled back";
-            tracing::warn!(node = node.0, age = age.count, known = known.count, message);
+            tracing::warn!(
+                node = node.0,
+                disk_generation = age.count,
+                known = known.count,
+                message
+            );
         }
         fine
     }

@@ -109,7 +109,7 @@ impl<R: Rt> Partition<R> {
     }
 
     /// Returns the end offset of the largest epoch in the log that is at most `epoch`. See
-    /// [`Log::term_end`].
+    /// `Log::term_end`.
     pub async fn epoch_end(
         &self,
         epoch: i32,

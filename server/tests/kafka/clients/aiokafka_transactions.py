@@ -73,9 +73,9 @@ async def read(isolation, parts):
 
 async def visibility():
     topic, parts = await create("visible")
-    committed, sent, dice, p = [[] for _ in parts], [[] for _ in parts], random.Random(tag), await producer("visible")
+    committed, sent, rng, p = [[] for _ in parts], [[] for _ in parts], random.Random(tag), await producer("visible")
     for turn in range(TRANSACTIONS):
-        kept = turn == 0 or dice.random() < 0.7
+        kept = turn == 0 or rng.random() < 0.7
         await p.begin_transaction()
         for n in range(9):
             await p.send(topic, b"%d-%d" % (turn, n), partition=n % PARTITIONS)

@@ -31,7 +31,7 @@ LATER = PASSING | {
 }
 SETTINGS = {"bootstrap.servers": servers, "isolation.level": "read_committed", "auto.offset.reset": "earliest", "enable.auto.commit": False}
 
-dice = random.Random(tag)
+rng = random.Random(tag)
 parts = [TopicPartition(source, n) for n in range(PARTITIONS)]
 signalled, changes, stuck, counts = False, [], [], {"committed": 0, "aborted": 0, "failed": 0, "producers": 0}
 
@@ -110,7 +110,7 @@ def move(messages):
                 break
         positions = [TopicPartition(source, n, offset) for n, offset in then.items()]
         send_offsets(positions)
-        if dice.random() < 0.1:
+        if rng.random() < 0.1:
             producer.flush(5)
             abort()
             rewind()

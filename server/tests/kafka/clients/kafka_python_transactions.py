@@ -79,9 +79,9 @@ def failed(what):
 
 def visibility():
     topic, parts = create("visible")
-    committed, sent, dice, p = [[] for _ in parts], [[] for _ in parts], random.Random(tag), producer("visible")
+    committed, sent, rng, p = [[] for _ in parts], [[] for _ in parts], random.Random(tag), producer("visible")
     for turn in range(TRANSACTIONS):
-        kept = turn == 0 or dice.random() < 0.7
+        kept = turn == 0 or rng.random() < 0.7
         p.begin_transaction()
         for n in range(9):
             p.send(topic, b"%d-%d" % (turn, n), partition=n % PARTITIONS)

@@ -269,14 +269,14 @@ def offsets(protocol):
 
 
 def many():
-    topic, dice, sent = create("many"), random.Random(tag), 0
+    topic, rng, sent = create("many"), random.Random(tag), 0
     wanted, found = {}, {}
     p = producer("many")
     for n in range(200):
-        kept = dice.random() < 0.7
+        kept = rng.random() < 0.7
         p.begin_transaction()
-        for _ in range(dice.randint(1, 5)):
-            key, value = b"key-%d" % dice.randrange(20), f"{n}-{sent}"
+        for _ in range(rng.randint(1, 5)):
+            key, value = b"key-%d" % rng.randrange(20), f"{n}-{sent}"
             p.produce(topic, value, key)
             sent += 1
             if kept:

@@ -432,15 +432,15 @@ public class Transactions {
     static void many() throws Exception {
         String topic = topic("many", PARTITIONS);
         List<TopicPartition> parts = parts(topic, PARTITIONS);
-        Random dice = new Random(tag.hashCode());
+        Random rng = new Random(tag.hashCode());
         Map<String, List<String>> wanted = new TreeMap<>(), found = new TreeMap<>();
         int sent = 0;
         try (Producer<String, String> p = producer(tag + "-many")) {
             for (int n = 0; n < 500; n++) {
-                boolean isKept = dice.nextInt(3) > 0;
+                boolean isKept = rng.nextInt(3) > 0;
                 p.beginTransaction();
-                for (int some = 1 + dice.nextInt(5); some > 0; some--) {
-                    String key = "key-" + dice.nextInt(20), value = n + "-" + sent++;
+                for (int some = 1 + rng.nextInt(5); some > 0; some--) {
+                    String key = "key-" + rng.nextInt(20), value = n + "-" + sent++;
                     p.send(new ProducerRecord<>(topic, key, value));
                     if (isKept) wanted.computeIfAbsent(key, k -> new ArrayList<>()).add(value);
                 }

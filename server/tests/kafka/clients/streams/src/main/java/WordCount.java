@@ -56,7 +56,7 @@ public class WordCount {
         });
         streams.start();
 
-        Random dice = new Random(tag.hashCode());
+        Random rng = new Random(tag.hashCode());
         List<TopicPartition> parts = IntStream.range(0, PARTITIONS).mapToObj(n -> new TopicPartition(counts, n)).collect(Collectors.toList());
         try (Producer<String, String> producer = new KafkaProducer<>(plain, new StringSerializer(), new StringSerializer());
             Consumer<String, Long> reader = new KafkaConsumer<>(plain, new StringDeserializer(), new LongDeserializer())) {
@@ -64,7 +64,7 @@ public class WordCount {
             reader.seekToBeginning(parts);
             for (boolean isFirst : new boolean[] {true, false}) {
                 for (int n = 0; n < LINES / 2; n++) {
-                    String line = IntStream.range(0, 5).mapToObj(i -> "word-" + dice.nextInt(WORDS)).collect(Collectors.joining(" "));
+                    String line = IntStream.range(0, 5).mapToObj(i -> "word-" + rng.nextInt(WORDS)).collect(Collectors.joining(" "));
                     for (String word : line.split(" ")) wanted.merge(word, 1L, Long::sum);
                     producer.send(new ProducerRecord<>(lines, "" + n, line));
                     // The server is killed while the second half comes.
