@@ -8,8 +8,8 @@ FLAGS = --locked -j $(JOBS)
 OPTIMIZE = --config .cargo/optimized.toml
 # Tests always select the whole workspace: another selection enables other features of the
 # dependencies, which then compile again.
-TEST = $(CARGO) test --workspace $(FLAGS) $(if $(OPTIMIZED),$(OPTIMIZE))
-TEST_OPTIMIZED = $(CARGO) test --workspace $(FLAGS) $(OPTIMIZE)
+TEST = $(CARGO) test --workspace --no-fail-fast $(FLAGS) $(if $(OPTIMIZED),$(OPTIMIZE))
+TEST_OPTIMIZED = $(CARGO) test --workspace --no-fail-fast $(FLAGS) $(OPTIMIZE)
 SIMULATE = JOBS=$(JOBS) $(TEST_OPTIMIZED) --test integration -- --nocapture
 
 LOG_SIM = crash::nothing_acked_is_lost
