@@ -20,8 +20,8 @@ use std::{
 /// Create a new cluster: prepare the data directory of its first node
 #[derive(Args)]
 #[command(after_help = "\
-Run this once for a cluster, never from a start script. Other nodes use `millpond serve --join`.
-A server that listens on loopback only does not need it.")]
+Run this once for a cluster, never from a start script. Other nodes use
+`millpond serve --join`. A server on loopback does not need it.")]
 pub(super) struct Init {
     /// Data directory
     #[arg(long, short = 'd', env = "MILLPOND_DATA", hide_env_values = true)]
