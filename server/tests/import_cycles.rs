@@ -10,6 +10,11 @@ use std::{
 };
 
 const CRATES: &[&str] = &[
+    "engine/bson",
+    "engine/query",
+    "engine/store",
+    "server/shard",
+    "server/mongo",
     "log",
     "raft",
     "client",

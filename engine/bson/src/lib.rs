@@ -1,0 +1,1 @@
+//! BSON values: raw view, writer, order, keys, Extended JSON. No I/O.

@@ -1,0 +1,1 @@
+//! Filters, updates, expressions and aggregation stages. No I/O.

@@ -1,0 +1,1 @@
+//! MongoDB's wire protocol: messages, commands and replies. No I/O.

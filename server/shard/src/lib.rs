@@ -1,0 +1,1 @@
+//! Change records, commit times and requests of a document shard. No I/O.
