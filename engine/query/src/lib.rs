@@ -1,1 +1,39 @@
 //! Filters, updates, expressions and aggregation stages. No I/O.
+//!
+//! A specification is parsed once and then evaluated on raw BSON, both times with the [`Context`]
+//! of its statement. Results and error codes are those of MongoDB 8. Time and randomness come only
+//! from the context, which also bounds work and memory.
+//!
+//! A module uses only those in the rows above it.
+//!
+//! | modules | job |
+//! |---|---|
+//! | `code`, `error`, `argument` | errors, and the reading of arguments |
+//! | `collation`, `context`, `path`, `pattern` | string order, budgets, dotted paths, regexes |
+//! | `sort`, `distinct`, `storage` | sort keys, distinct values, the rules for stored documents |
+//! | `expression` | aggregation expressions |
+//! | `filter` | query operators, and the `_id` ranges that they imply |
+//! | `projection` | projections of `find`; `$project`, `$addFields`, `$unset` |
+//! | `pipeline` | aggregation stages |
+//! | `update` | replacements, update operators, pipeline updates, upserts |
+
+mod argument;
+mod code;
+mod collation;
+mod context;
+mod distinct;
+mod error;
+mod path;
+mod pattern;
+mod sort;
+mod storage;
+
+pub use code::Code;
+pub use collation::Collator;
+pub use context::Context;
+pub use distinct::Distinct;
+pub use error::{Error, Result};
+pub use path::Path;
+pub use pattern::Pattern;
+pub use sort::Sort;
+pub use storage::{STORED_DEPTH_MAX, prepare_insert};

@@ -1,0 +1,242 @@
+//! What the evaluation of one statement depends on, and its budgets.
+//!
+//! The evaluation of one document cannot yield, so its work and memory are bounded. Work is counted
+//! in steps of some 10 ns, not measured, so that a statement has the same result in every run.
+
+use std::{cell::Cell, cmp::Ordering, collections::BTreeMap};
+
+use millpond_bson::{DocumentRef, Timestamp, Value, ValueRef, compare_with, key};
+
+use crate::{Code, Collator, Error, Result, error::fail};
+
+/// The work for one document: enough for some passes over the largest document.
+const STEPS_MAX: u64 = 64 << 20;
+/// The intermediate values for one document.
+const ALLOCATED_BYTES_MAX: usize = 100 << 20;
+/// The parsed form of one statement.
+const RESERVED_BYTES_MAX: usize = 64 << 20;
+/// Up to this size, the work of finding a field is estimated instead of counted.
+const SMALL_DOCUMENT_BYTES: usize = 4096;
+
+/// The time, randomness, variables, collation and budgets of one statement.
+#[derive(Clone, Debug, Default)]
+pub struct Context {
+    now_ms: i64,
+    cluster_time: Timestamp,
+    collator: Option<Collator>,
+    variables: BTreeMap<Vec<u8>, Option<Value>>,
+    random_state: Cell<u64>,
+    steps: Cell<u64>,
+    /// The value of `steps` when the running evaluation began.
+    began_at: Cell<Option<u64>>,
+    allocated_bytes: Cell<usize>,
+    reserved_bytes: Cell<usize>,
+}
+
+impl Context {
+    /// Creates a context with the values of `$$NOW` and `$$CLUSTER_TIME`, and a seed for `$rand`.
+    pub fn new(now_ms: i64, cluster_time: Timestamp, seed: u64) -> Self {
+        Self { now_ms, cluster_time, random_state: Cell::new(seed), ..Self::default() }
+    }
+
+    /// Sets the order of strings. Without a collator, strings compare by their bytes.
+    pub fn with_collator(self, collator: Option<Collator>) -> Self {
+        Self { collator, ..self }
+    }
+
+    /// Returns the time in milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> i64 {
+        self.now_ms
+    }
+
+    /// Returns the logical time.
+    pub fn cluster_time(&self) -> Timestamp {
+        self.cluster_time
+    }
+
+    /// Sets the times that `$currentDate` writes. Parsed expressions keep the earlier ones.
+    pub fn set_time(&mut self, now_ms: i64, cluster_time: Timestamp) {
+        (self.now_ms, self.cluster_time) = (now_ms, cluster_time);
+    }
+
+    /// Defines a variable of the command's `let`. `None` is the missing value.
+    pub fn set_variable(&mut self, name: impl AsRef<[u8]>, value: Option<Value>) {
+        self.variables.insert(name.as_ref().to_vec(), value);
+    }
+
+    /// Returns a variable if it is defined. Its value may be missing.
+    pub fn variable(&self, name: impl AsRef<[u8]>) -> Option<Option<&Value>> {
+        self.variables.get(name.as_ref()).map(Option::as_ref)
+    }
+
+    /// Returns the order of strings, unless it is that of their bytes.
+    pub fn collator(&self) -> Option<&dyn millpond_bson::Collator> {
+        self.collator.as_ref().map(|collator| collator as _)
+    }
+
+    /// Compares two values in BSON order under the collation.
+    pub fn compare<'a, 'b>(
+        &self,
+        a: impl Into<ValueRef<'a>>,
+        b: impl Into<ValueRef<'b>>,
+    ) -> Ordering {
+        compare_with(a, b, self.collator())
+    }
+
+    /// Returns bytes that order as [`compare`](Self::compare) orders values.
+    pub fn key<'a>(&self, value: impl Into<ValueRef<'a>>) -> Vec<u8> {
+        let mut out = Vec::with_capacity(16);
+        key::append_with(&mut out, value, key::Direction::Ascending, self.collator());
+        out
+    }
+
+    /// Returns the next number of the seeded generator, SplitMix64.
+    pub fn random(&self) -> u64 {
+        let mut bits = self.random_state.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
+        self.random_state.set(bits);
+        bits = (bits ^ bits >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        bits = (bits ^ bits >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
+        bits ^ bits >> 31
+    }
+
+    /// Returns a random number in `0.0..1.0`.
+    pub fn random_fraction(&self) -> f64 {
+        (self.random() >> 11) as f64 / (1_u64 << 53) as f64
+    }
+
+    /// Returns the steps of all evaluations so far, by which the caller decides when to yield.
+    pub fn work_done(&self) -> u64 {
+        self.steps.get()
+    }
+
+    /// Returns an estimate of the memory of all that was parsed with this context.
+    pub fn reserved_bytes(&self) -> usize {
+        self.reserved_bytes.get()
+    }
+
+    /// Starts the evaluation of a document with full budgets, unless one is running.
+    pub(crate) fn begin(&self) -> Evaluation<'_> {
+        let enclosing = self.began_at.get();
+        if enclosing.is_none() {
+            self.began_at.set(Some(self.steps.get()));
+            self.allocated_bytes.set(0);
+        }
+        Evaluation { context: self, enclosing }
+    }
+
+    /// Counts work. Fails if the running evaluation exceeds its budget.
+    #[inline]
+    pub(crate) fn charge(&self, steps: usize) -> Result<()> {
+        self.afford(steps)?;
+        self.steps.set(self.steps.get().saturating_add(steps as u64));
+        Ok(())
+    }
+
+    /// Fails if the running evaluation has fewer than `steps` left.
+    #[inline]
+    pub(crate) fn afford(&self, steps: usize) -> Result<()> {
+        let spent = self.began_at.get().map_or(0, |began_at| self.steps.get() - began_at);
+        if spent.saturating_add(steps as u64) > STEPS_MAX {
+            let message = "the query needs too much work for a single document";
+            return Err(Error::new(Code::OPERATION_FAILED, message));
+        }
+        Ok(())
+    }
+
+    /// Counts the work of comparing `value` or making its key.
+    #[inline]
+    pub(crate) fn charge_for(&self, value: ValueRef<'_>) -> Result<()> {
+        let bytes = value.byte_len();
+        self.charge(match value {
+            _ if self.collator.is_some() => 1 + bytes,
+            ValueRef::Decimal128(_) => 16,
+            ValueRef::Document(_) | ValueRef::Array(_) | ValueRef::CodeWithScope { .. } => {
+                bytes / 4
+            }
+            _ => 1 + bytes / 32,
+        })
+    }
+
+    /// Returns the first field called `name`, and counts the work of finding it.
+    #[inline]
+    pub(crate) fn field<'a>(
+        &self,
+        document: DocumentRef<'a>,
+        name: &[u8],
+    ) -> Result<Option<ValueRef<'a>>> {
+        if document.byte_len() <= SMALL_DOCUMENT_BYTES {
+            self.charge(1 + document.byte_len() / 32)?;
+            return Ok(document.get(name));
+        }
+        for (candidate, value) in document {
+            self.charge_skip(&candidate, value)?;
+            if candidate == name {
+                return Ok(Some(value));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts the work of iterating over a field. Names and regexes have no length to skip by.
+    #[inline]
+    pub(crate) fn charge_skip(&self, name: &[u8], value: ValueRef<'_>) -> Result<()> {
+        let regex_bytes = if let ValueRef::Regex { .. } = value { value.byte_len() } else { 0 };
+        self.charge(1 + (name.len() + regex_bytes) / 64)
+    }
+
+    /// Counts the memory of an intermediate value. Fails above 100 MiB in one evaluation.
+    pub(crate) fn allocate(&self, bytes: usize) -> Result<()> {
+        add_bytes(&self.allocated_bytes, bytes, ALLOCATED_BYTES_MAX, "evaluating one document")
+    }
+
+    /// Returns memory that [`allocate`](Self::allocate) counted.
+    pub(crate) fn release(&self, bytes: usize) {
+        self.allocated_bytes.set(self.allocated_bytes.get().saturating_sub(bytes));
+    }
+
+    /// Counts memory that a parsed specification keeps. Fails above 64 MiB in one statement.
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<()> {
+        add_bytes(&self.reserved_bytes, bytes, RESERVED_BYTES_MAX, "the parsed query")
+    }
+}
+
+fn add_bytes(total: &Cell<usize>, bytes: usize, bytes_max: usize, purpose: &str) -> Result<()> {
+    let sum = total.get().saturating_add(bytes);
+    if sum > bytes_max {
+        fail!(Code::EXCEEDED_MEMORY_LIMIT, "{purpose} needs more than {} MiB", bytes_max >> 20);
+    }
+    total.set(sum);
+    Ok(())
+}
+
+/// The evaluation of one document, which ends when this is dropped.
+#[must_use]
+pub(crate) struct Evaluation<'a> {
+    context: &'a Context,
+    enclosing: Option<u64>,
+}
+
+impl Drop for Evaluation<'_> {
+    fn drop(&mut self) {
+        self.context.began_at.set(self.enclosing);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_outermost_evaluation_refills_the_budgets() {
+        let context = Context::default();
+        for _document in 0..2 {
+            let _outer = context.begin();
+            context.charge(STEPS_MAX as usize).expect("the budget is full");
+            context.allocate(ALLOCATED_BYTES_MAX).expect("the budget is full");
+            drop(context.begin());
+            assert!(context.charge(1).is_err());
+            assert!(context.allocate(1).is_err());
+        }
+        assert_eq!(context.work_done(), 2 * STEPS_MAX);
+    }
+}
