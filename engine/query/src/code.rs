@@ -54,6 +54,7 @@ codes! {
     27 INDEX_NOT_FOUND "IndexNotFound"
     28 PATH_NOT_VIABLE "PathNotViable"
     31 ROLE_NOT_FOUND "RoleNotFound"
+    34 CANNOT_BACKFILL_ARRAY "CannotBackfillArray"
     40 CONFLICTING_UPDATE_OPERATORS "ConflictingUpdateOperators"
     43 CURSOR_NOT_FOUND "CursorNotFound"
     47 NO_MATCHING_DOCUMENT "NoMatchingDocument"

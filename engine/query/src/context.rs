@@ -157,6 +157,15 @@ impl Context {
         })
     }
 
+    /// Compares two values, and counts the work.
+    #[inline]
+    pub(crate) fn compare_charged(&self, a: ValueRef<'_>, b: ValueRef<'_>) -> Result<Ordering> {
+        // A comparison ends with the shorter value, but a collator may skip all of the longer one.
+        let (short, long) = if a.byte_len() < b.byte_len() { (a, b) } else { (b, a) };
+        self.charge_for(if self.collator.is_some() { long } else { short })?;
+        Ok(self.compare(a, b))
+    }
+
     /// Returns the first field called `name`, and counts the work of finding it.
     #[inline]
     pub(crate) fn field<'a>(

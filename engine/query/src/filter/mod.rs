@@ -1,0 +1,86 @@
+//! Filters: the query operators.
+//!
+//! `parse` turns a specification into the [`Node`]s of `tree`, `evaluate` runs them on a document,
+//! and `ranges` derives the `_id` keys that a scan has to visit.
+
+mod bits;
+mod evaluate;
+mod parse;
+mod ranges;
+mod schema;
+mod set;
+mod tree;
+mod types;
+
+use millpond_bson::{Document, ValueRef};
+
+pub use self::{
+    bits::BitTest,
+    ranges::KeyRange,
+    schema::Schema,
+    set::ValueSet,
+    tree::{Comparison, Node, Predicate, RegexTest},
+    types::TypeSet,
+};
+pub(crate) use self::{
+    evaluate::Matcher,
+    parse::{Parser, is_value_condition},
+};
+use crate::{Context, Result};
+
+/// A parsed filter. The default matches every document.
+#[derive(Debug)]
+pub struct Filter {
+    root: Node,
+    is_collated: bool,
+}
+
+impl Default for Filter {
+    fn default() -> Self {
+        Self { root: Node::TRUE, is_collated: false }
+    }
+}
+
+impl Filter {
+    /// Parses a filter. Refuses `$text`, `$where` and the geospatial operators.
+    pub fn parse(spec: &Document, context: &Context) -> Result<Self> {
+        let _evaluation = context.begin();
+        let root = Parser::new(context).filter(spec.view())?;
+        Ok(Self { root, is_collated: context.collator().is_some() })
+    }
+
+    /// Returns whether `document` matches. Fails if `$expr` fails or a budget is exceeded.
+    pub fn matches(&self, document: &Document, context: &Context) -> Result<bool> {
+        let _evaluation = context.begin();
+        Matcher::new(context).matches(&self.root, document.into())
+    }
+
+    /// Returns whether the filter has no condition.
+    pub fn is_empty(&self) -> bool {
+        matches!(&self.root, Node::And(nodes) if nodes.is_empty())
+    }
+
+    /// Returns the conditions.
+    pub fn root(&self) -> &Node {
+        &self.root
+    }
+
+    /// Returns sorted, disjoint ranges that hold the `_id` key of every matching document.
+    ///
+    /// They may hold other keys too. Keys have no collation, so under a collation a condition on a
+    /// string selects all strings.
+    pub fn id_ranges(&self) -> Vec<KeyRange> {
+        ranges::of_node(&self.root, self.is_collated)
+    }
+
+    /// Returns whether the filter matches exactly the document with one `_id` key.
+    pub fn is_id_lookup(&self) -> bool {
+        let is_exact = |id: ValueRef<'_>| !(self.is_collated && ranges::may_hold_text(id));
+        self.root.as_equality().is_some_and(|(path, id)| path.is_id() && is_exact(id.view()))
+    }
+
+    /// Returns the index of the array item through which `document` matches: the positional `$`.
+    pub(crate) fn position(&self, document: &Document, context: &Context) -> Result<Option<usize>> {
+        Matcher::new(context).position(&self.root, document.into())
+    }
+}

@@ -1,0 +1,138 @@
+//! The ranges of `_id` keys that a filter implies. An `_id` is never missing and never an array.
+
+use millpond_bson::{StrRef, Type, ValueRef, key};
+
+use super::{Comparison, Node, Predicate, RegexTest};
+
+/// Further conditions of an `And` do not narrow the ranges, which keeps the work linear.
+const INTERSECTIONS_MAX: usize = 8;
+
+/// A range of keys, as [`key::encode`] makes them. The bounds need not be keys themselves.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyRange {
+    /// The inclusive lower bound.
+    pub start: Vec<u8>,
+    /// The exclusive upper bound.
+    pub end: Vec<u8>,
+}
+
+impl KeyRange {
+    /// Returns the range of all keys.
+    pub fn all() -> Self {
+        Self { start: Vec::new(), end: vec![0xFF] }
+    }
+
+    /// Returns the range that holds only `key`.
+    pub fn point(key: impl Into<Vec<u8>>) -> Self {
+        let start = key.into();
+        Self { end: [&start[..], &[0]].concat(), start }
+    }
+
+    /// Returns the key if the range holds only one.
+    pub fn as_point(&self) -> Option<&[u8]> {
+        self.end.strip_suffix(&[0]).filter(|key| *key == self.start)
+    }
+
+    /// Returns whether this is the range of all keys.
+    pub fn is_all(&self) -> bool {
+        self.start.is_empty() && self.end == [0xFF]
+    }
+
+    /// Returns whether `key` is in the range.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && *key < *self.end
+    }
+
+    fn of_type(kind: Type) -> Self {
+        let range = key::type_range(kind);
+        Self { start: range.start.into(), end: range.end.into() }
+    }
+}
+
+/// Returns whether a collation can change how `value` compares with an `_id`.
+pub(super) fn may_hold_text(value: ValueRef<'_>) -> bool {
+    matches!(value.kind(), Type::String | Type::Symbol | Type::Document | Type::CodeWithScope)
+}
+
+pub(super) fn of_node(node: &Node, is_collated: bool) -> Vec<KeyRange> {
+    let of_child = |node| of_node(node, is_collated);
+    let ranges = match node {
+        Node::And(nodes) => nodes
+            .iter()
+            .map(of_child)
+            .filter(|ranges| !ranges.first().is_some_and(KeyRange::is_all))
+            .take(INTERSECTIONS_MAX)
+            .reduce(|a, b| intersection(&a, &b)),
+        Node::Or(nodes) => Some(union(nodes.iter().flat_map(of_child).collect())),
+        Node::Field(path, predicate) if path.is_id() => of_predicate(predicate, is_collated),
+        _ => None,
+    };
+    ranges.unwrap_or_else(|| vec![KeyRange::all()])
+}
+
+fn of_predicate(predicate: &Predicate, is_collated: bool) -> Option<Vec<KeyRange>> {
+    let ranges = match predicate {
+        Predicate::Compare(comparison, value) => {
+            vec![of_comparison(*comparison, value.view(), is_collated)]
+        }
+        Predicate::In(set, regexes) => {
+            let values = set.values().iter();
+            let points = values.map(|id| of_comparison(Comparison::Eq, id.view(), is_collated));
+            points.chain(regexes.iter().map(of_regex)).collect()
+        }
+        Predicate::Regex(regex) => vec![of_regex(regex)],
+        _ => return None,
+    };
+    Some(union(ranges))
+}
+
+fn of_comparison(comparison: Comparison, value: ValueRef<'_>, is_collated: bool) -> KeyRange {
+    let comparable = || match value.kind() {
+        Type::MinKey | Type::MaxKey => KeyRange::all(),
+        kind => KeyRange::of_type(kind),
+    };
+    if is_collated && may_hold_text(value) {
+        return comparable();
+    }
+    let point = KeyRange::point(key::encode(value));
+    match comparison {
+        Comparison::Eq => point,
+        Comparison::Lt => KeyRange { end: point.start, ..comparable() },
+        Comparison::Lte => KeyRange { end: point.end, ..comparable() },
+        Comparison::Gt => KeyRange { start: point.end, ..comparable() },
+        Comparison::Gte => KeyRange { start: point.start, ..comparable() },
+    }
+}
+
+fn of_regex(regex: &RegexTest) -> KeyRange {
+    let Some((last, rest)) = regex.prefix().split_last() else {
+        return KeyRange::of_type(Type::String);
+    };
+    let key_of = |text: &[u8]| key::encode(StrRef::from(text));
+    KeyRange { start: key_of(regex.prefix()), end: key_of(&[rest, &[last + 1]].concat()) }
+}
+
+fn union(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.retain(|range| range.start < range.end);
+    ranges.sort();
+    ranges.dedup_by(|next, merged| {
+        let touches = next.start <= merged.end;
+        if touches && next.end > merged.end {
+            merged.end = std::mem::take(&mut next.end);
+        }
+        touches
+    });
+    ranges
+}
+
+fn intersection(mut left: &[KeyRange], mut right: &[KeyRange]) -> Vec<KeyRange> {
+    let mut common = Vec::new();
+    while let ([a, left_rest @ ..], [b, right_rest @ ..]) = (left, right) {
+        let (start, end) = ((&a.start).max(&b.start), (&a.end).min(&b.end));
+        if start < end {
+            common.push(KeyRange { start: start.clone(), end: end.clone() });
+        }
+        if a.end < b.end { left = left_rest } else { right = right_rest }
+    }
+    common
+}
