@@ -190,7 +190,7 @@ impl<R: Rt> Core<R> {
     /// Rebuilds the route of one topic from the catalog.
     pub(crate) fn refresh_route(&self, topic: &str) {
         let catalog = self.catalog.borrow();
-        self.partitions.refresh(topic, catalog.topic(topic), &self.log_dirs, |dir| self.owner(dir));
+        self.partitions.refresh(topic, &catalog, &self.log_dirs, |dir| self.owner(dir));
     }
 
     /// Returns the remote node to contact for a group: the cached leader, or else the preferred

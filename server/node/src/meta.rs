@@ -13,7 +13,7 @@ use crate::{
     shared::Stage,
 };
 use millpond_metadata::catalog::{
-    CatalogError, LogDirId, META_GROUP, Node, NodeState, Plan, Replica, Topic,
+    CatalogError, CollectionChange, LogDirId, META_GROUP, Node, NodeState, Plan, Replica, Topic,
 };
 use millpond_runtime::{CoreId, GroupId, Rt, Term, rt::timeout};
 use millpond_wire::messages::{
@@ -31,6 +31,8 @@ pub enum Change {
     Alter(AlterTopic),
     /// Delete a topic.
     Delete(DeleteTopic),
+    /// Create, drop or rename collections.
+    Collection(CollectionChange),
     /// Set a quota.
     Quota(AlterQuota),
     /// Alter a user's credentials.
@@ -136,6 +138,9 @@ impl<R: Rt> Core<R> {
             }
             Change::Alter(c) => catalog.plan_alter(c, log_dirs),
             Change::Delete(c) => catalog.plan_delete(c),
+            Change::Collection(c) => {
+                catalog.plan_collection(c, self.config.topics.replication.unwrap_or(0), log_dirs)
+            }
             Change::Quota(c) => catalog.plan_quota(c),
             Change::User(c) => catalog.plan_user(c),
             Change::Acls(c) => catalog.plan_acls(c),

@@ -11,7 +11,9 @@ use millpond_node::config::FETCH_BYTES_MAX;
 use millpond_runtime::Rt;
 
 /// Topic settings without a broker equivalent.
-const OF_TOPICS: [&str; 5] = [
+const OF_TOPICS: [&str; 7] = [
+    "documents.format",
+    "documents.history.ms",
     "follower.replication.throttled.replicas",
     "leader.replication.throttled.replicas",
     "remote.log.copy.disable",

@@ -166,28 +166,15 @@ impl Catalog {
 
     /// Counts the target replicas and preferred leaders on each node.
     fn load(&self) -> BTreeMap<u64, placement::NodeLoad> {
-        let mut load: BTreeMap<u64, placement::NodeLoad> = self
-            .nodes
-            .iter()
+        let load_of = |id, node: &Node| placement::NodeLoad {
+            rack: node.rack.clone(),
+            replicas: self.counts.replicas_on(id),
+            leaders: self.counts.leaders_on(id),
+        };
+        self.nodes()
             .filter(|(_, node)| node.state != NodeState::Leaving)
-            .map(|(id, node)| {
-                (*id, placement::NodeLoad { rack: node.rack.clone(), ..Default::default() })
-            })
-            .collect();
-        for partition in self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions)
-        {
-            let wanted = partition
-                .replicas
-                .as_ref()
-                .map_or_else(|| vec![FOUNDER], |r| r.wanted.iter().map(|r| r.node).collect());
-            for (n, node) in wanted.iter().enumerate() {
-                if let Some(load) = load.get_mut(node) {
-                    load.replicas += 1;
-                    load.leaders += usize::from(n == 0);
-                }
-            }
-        }
-        load
+            .map(|(id, node)| (id, load_of(id, node)))
+            .collect()
     }
 
     /// Validates an explicit replica assignment for the new partitions `numbers`: one node list per

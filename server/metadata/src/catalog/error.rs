@@ -14,6 +14,20 @@ pub enum CatalogError {
         /// The violated rule.
         why: String,
     },
+    /// The name of a database or a collection is invalid.
+    #[error("invalid name `{name}`: {why}")]
+    BadNamespace {
+        /// The name, shortened.
+        name: String,
+        /// The violated rule.
+        why: &'static str,
+    },
+    /// A plain topic has the name that a collection needs.
+    #[error("{name} exists as a topic that is not a collection")]
+    NotACollection {
+        /// The topic.
+        name: String,
+    },
     /// No such setting.
     #[error("there is no setting `{name}`")]
     UnknownSetting {
@@ -172,10 +186,11 @@ impl CatalogError {
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
-            Self::TopicExists { .. } => Code::TopicExists,
+            Self::TopicExists { .. } | Self::NotACollection { .. } => Code::TopicExists,
             Self::UnknownTopic { .. } => Code::UnknownTopic,
             Self::Outdated { .. } => Code::Outdated,
             Self::BadName { .. }
+            | Self::BadNamespace { .. }
             | Self::UnknownSetting { .. }
             | Self::BadSetting { .. }
             | Self::BadPartitions { .. }
@@ -198,7 +213,10 @@ impl CatalogError {
     /// Returns the request argument that is invalid.
     fn argument(&self) -> Argument {
         match self {
-            Self::BadName { .. } | Self::Internal { .. } => Argument::Topic,
+            Self::BadName { .. }
+            | Self::BadNamespace { .. }
+            | Self::NotACollection { .. }
+            | Self::Internal { .. } => Argument::Topic,
             Self::UnknownSetting { .. } | Self::BadSetting { .. } => Argument::Setting,
             Self::BadPartitions { requested, .. } if *requested > PARTITIONS_PER_TOPIC_MAX => {
                 Argument::Limit
@@ -226,7 +244,12 @@ impl CatalogError {
     #[must_use]
     pub fn advice(&self) -> String {
         match self {
-            Self::BadName { .. } => "choose another name".into(),
+            Self::BadName { .. } | Self::BadNamespace { .. } => "choose another name".into(),
+            Self::NotACollection { name } => format!(
+                "choose another name; or, if a Kafka consumer created the topic by subscribing \
+                 to it, set allow.auto.create.topics=false there and run `millpond topic delete \
+                 {name}`"
+            ),
             Self::UnknownSetting { name } => {
                 let similar: Vec<&str> = SPECS
                     .iter()

@@ -18,9 +18,12 @@
 
 mod acls;
 pub mod cluster;
+mod collections;
+mod counts;
 mod disk_generation;
 mod error;
 pub mod names;
+mod namespace;
 mod node;
 pub mod placement;
 mod quota_entity;
@@ -35,26 +38,31 @@ mod users;
 
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
 pub use cluster::Hosting;
+pub use collections::{CollectionChange, DROPS_PER_CHANGE_MAX, Rename};
 pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
 pub use error::CatalogError;
+pub use namespace::Namespace;
 pub use node::{Node, NodeState};
 pub use quota_entity::{Quota, QuotaEntity};
 pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX};
 pub use replicas::{Replica, Replicas};
-pub use settings::TopicSettings;
+pub use settings::{DocumentFormat, DocumentSettings, TopicSettings};
 pub use users::CREDENTIALS_MAX;
 
 use crate::{
     keyed::{BadRecord, Record},
     security::{Credential, FakeCredentials, Mechanism, acl::Acls},
 };
+use bytes::Bytes;
 use cluster::NewReplicas;
+use counts::Counts;
 use millpond_runtime::GroupId;
 use millpond_wire::messages::{AlterTopic, CreateTopic, DeleteTopic, Setting};
 use records::MetaRecord;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    sync::Arc,
 };
 
 /// The internal topic that holds the catalog.
@@ -67,8 +75,8 @@ pub const META_GROUP: GroupId = GroupId(1);
 pub const PARTITIONS_DEFAULT: u32 = 1;
 /// Maximum partition count of a topic. Its record in `__meta` must fit into a batch of 1 MiB.
 pub const PARTITIONS_PER_TOPIC_MAX: u32 = 10_000;
-/// Maximum number of partitions across all topics.
-pub const PARTITIONS_MAX: usize = 100_000;
+/// Maximum number of partitions across all topics and collections.
+pub const PARTITIONS_MAX: usize = 120_000;
 
 /// Id of the node that bootstrapped the cluster.
 pub const FOUNDER: u64 = 1;
@@ -111,6 +119,19 @@ pub struct Topic {
     pub attempt: u64,
     /// Replication factor to restore once there are enough nodes; 0 if it was not reduced.
     pub reduced_from: usize,
+    /// The collection whose changes the topic holds; `None` for a plain topic.
+    pub collection: Option<Arc<Collection>>,
+}
+
+/// A collection of documents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Collection {
+    /// Its database and name.
+    pub namespace: Namespace,
+    /// Its random id, which a rename keeps.
+    pub uuid: [u8; 16],
+    /// The options that it was created with, as a BSON document; empty for none.
+    pub options: Bytes,
 }
 
 impl Topic {
@@ -124,6 +145,7 @@ impl Topic {
             settings,
             attempt: 0,
             reduced_from: 0,
+            collection: None,
         }
     }
 
@@ -148,6 +170,13 @@ struct Ids {
     epoch: u64,
     /// Epoch of the most recent topic deletion.
     deleted: u64,
+}
+
+impl Ids {
+    /// The ids after a change that deletes a topic.
+    fn after_deletion(self) -> Self {
+        Self { epoch: self.epoch + 1, deleted: self.epoch + 1, ..self }
+    }
 }
 
 /// A validated change that has not been applied yet.
@@ -194,6 +223,7 @@ pub struct Catalog {
     /// Names of topics by their ids.
     names: BTreeMap<u64, String>,
     groups: BTreeMap<GroupId, (String, u32)>,
+    counts: Counts,
     quotas: BTreeMap<QuotaEntity, Quota>,
     users: BTreeMap<String, BTreeMap<Mechanism, Credential>>,
     fake_credentials: Option<FakeCredentials>,
@@ -223,6 +253,7 @@ impl Catalog {
             groups: BTreeMap::from([(META_GROUP, (META.to_owned(), 0))]),
             names: BTreeMap::from([(meta.topic_id, META.to_owned())]),
             topics: BTreeMap::from([(META.to_owned(), meta)]),
+            counts: Counts::default(),
             quotas: BTreeMap::new(),
             users: BTreeMap::new(),
             fake_credentials: None,
@@ -328,8 +359,11 @@ impl Catalog {
         let (mut added, moved): (Vec<_>, Vec<_>) =
             request.placements.iter().cloned().partition(|p| p.partition >= have);
         if request.partitions != 0 && request.partitions != have {
-            if request.partitions < have {
-                let why = format!("it has {have}, and the partition count cannot be reduced");
+            if request.partitions < have || topic.collection.is_some() {
+                let why = match topic.collection {
+                    Some(_) => "it is a collection, which has one partition per shard".into(),
+                    None => format!("it has {have}, and the partition count cannot be reduced"),
+                };
                 return Err(CatalogError::BadPartitions {
                     name: topic.name,
                     requested: request.partitions,
@@ -391,8 +425,7 @@ impl Catalog {
         if request.topic_id.is_some_and(|expected| expected != topic.topic_id) {
             return Err(CatalogError::Outdated { name: request.name.clone() });
         }
-        let epoch = self.ids.epoch + 1;
-        let ids = Ids { epoch, deleted: epoch, ..self.ids };
+        let ids = self.ids.after_deletion();
         Ok(Plan {
             records: vec![records::topic_tombstone(&topic.name), records::ids(ids)],
             topic: None,
@@ -508,6 +541,9 @@ impl Catalog {
         assert_eq!(self.names.len(), self.topics.len(), "no id of a deleted topic remains");
         assert!(self.quotas.values().all(|q| !q.is_unlimited()), "unlimited quotas are not stored");
         assert!(self.users.values().all(|kept| !kept.is_empty()), "every user has a credential");
+        let mut counts = Counts::default();
+        self.topics().filter(|topic| topic.name != META).for_each(|topic| counts.add(topic));
+        assert_eq!(counts, self.counts, "the counts follow every change of a topic");
         self.acls.check();
     }
 
@@ -576,16 +612,11 @@ impl Catalog {
         log_dirs: u16,
     ) -> Vec<Partition> {
         let count = replicas.partitions();
-        let log_dirs = usize::from(log_dirs.max(1));
-        let count_of = |partitions: &mut dyn Iterator<Item = &Partition>| {
-            let mut counts = vec![0; log_dirs];
-            partitions
-                .filter_map(|p| counts.get_mut(usize::from(p.log_dir.0)).map(|n| *n += 1))
-                .for_each(drop);
-            counts
-        };
-        let load = count_of(&mut self.topics.values().flat_map(|t| &t.partitions));
-        let own = count_of(&mut own.iter());
+        let log_dirs = (0..log_dirs.max(1)).map(LogDirId);
+        let mut load: Vec<_> = log_dirs.clone().map(|dir| self.counts.partitions_in(dir)).collect();
+        load[0] += 1; // `__meta`
+        let own: Vec<_> =
+            log_dirs.map(|dir| own.iter().filter(|p| p.log_dir == dir).count()).collect();
         let first = ids.group;
         ids.group += u64::from(count);
         let placed = placement::place(count, &load, &own);
@@ -607,6 +638,7 @@ impl Catalog {
         {
             return Err("two partitions share a group".into());
         }
+        let renamed = self.former_name(&topic).and_then(|former| self.remove_topic(&former));
         for (number, p) in topic.partitions.iter().enumerate() {
             match self.groups.get(&p.group) {
                 Some((other, n)) if *other != name || *n as usize != number => {
@@ -618,23 +650,21 @@ impl Catalog {
         if let Some(other) = self.names.get(&topic.topic_id).filter(|other| **other != name) {
             return Err(format!("id {} belongs to {other}", topic.topic_id));
         }
-        let old = self.topics.remove(&name);
-        if let Some(old) = &old {
-            self.names.remove(&old.topic_id);
-        }
+        let old = self.remove_topic(&name);
         let survives = |p: &Partition| {
             topic.partitions.iter().any(|is| (is.group, is.log_dir) == (p.group, p.log_dir))
         };
         let mut effects = Vec::new();
         // Compaction may have removed the tombstone between two topics of the same name.
         for p in old.iter().flat_map(|t| &t.partitions).filter(|p| !survives(p)) {
-            self.groups.remove(&p.group);
             effects.push(Effect::Drop(p.log_dir, p.group));
         }
+        let old = renamed.or(old);
         for (number, p) in topic.partitions.iter().enumerate() {
-            let known = self.groups.insert(p.group, (name.clone(), number as u32)).is_some();
+            self.groups.insert(p.group, (name.clone(), number as u32));
             let changed = old.as_ref().is_none_or(|t| t.settings != topic.settings);
             let before = old.as_ref().and_then(|t| t.partitions.get(number));
+            let known = before.is_some_and(|b| (b.group, b.log_dir) == (p.group, p.log_dir));
             if !known || before.is_none_or(|before| before.replicas != p.replicas) {
                 effects.push(Effect::Create(p.log_dir, p.group, topic.settings.clone()));
             }
@@ -643,17 +673,25 @@ impl Catalog {
             }
         }
         self.names.insert(topic.topic_id, name.clone());
+        self.counts.add(&topic);
         self.topics.insert(name, topic);
         Ok(effects)
     }
 
     fn drop_topic(&mut self, name: &str) -> Vec<Effect> {
-        let Some(topic) = self.topics.remove(name) else { return Vec::new() };
+        let Some(topic) = self.remove_topic(name) else { return Vec::new() };
+        topic.partitions.iter().map(|p| Effect::Drop(p.log_dir, p.group)).collect()
+    }
+
+    /// Removes a topic from all indexes and counts.
+    fn remove_topic(&mut self, name: &str) -> Option<Topic> {
+        let topic = self.topics.remove(name)?;
         self.names.remove(&topic.topic_id);
         for p in &topic.partitions {
             self.groups.remove(&p.group);
         }
-        topic.partitions.iter().map(|p| Effect::Drop(p.log_dir, p.group)).collect()
+        self.counts.remove(&topic);
+        Some(topic)
     }
 }
 

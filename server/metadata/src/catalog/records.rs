@@ -30,6 +30,9 @@
 //!   `[group, log directory]`, a replica `[id, node]`. `replicas` is omitted if all partitions are
 //!   unreplicated.
 //! - `attempt` is the idempotency token of the create request, if it had one.
+//! - The topic of a collection has `"v":2`, so that a node without a document store rejects it, and
+//!   `"collection":{"namespace":"shop.orders","uuid":"00ff","options":"00ff"}`. A record with the
+//!   UUID and the groups of another collection renames that collection.
 //! - `reduced_from` is the replication factor to restore once there are enough nodes.
 //! - `replaced_by` names the successor of a node that is being replaced.
 //! - `meta` lists the initial members of the catalog's Raft group.
@@ -38,8 +41,8 @@
 //! A record with an unknown version `v` is rejected.
 
 use super::{
-    CatalogError, FOUNDER, Ids, LogDirId, META, Node, Partition, Quota, QuotaEntity, Replica,
-    Replicas, Topic, TopicSettings,
+    CatalogError, Collection, FOUNDER, Ids, LogDirId, META, Namespace, Node, Partition, Quota,
+    QuotaEntity, Replica, Replicas, Topic, TopicSettings,
 };
 use crate::{
     keyed::{BadRecord, Record},
@@ -51,9 +54,11 @@ use crate::{
 use bytes::Bytes;
 use millpond_runtime::GroupId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 const VERSION: u32 = 1;
+/// Version of a topic's record if the topic is a collection.
+const COLLECTION_VERSION: u32 = 2;
 
 /// A decoded `__meta` record.
 #[derive(Debug)]
@@ -82,6 +87,15 @@ struct TopicValue {
     attempt: u64,
     #[serde(default, skip_serializing_if = "is_none")]
     reduced_from: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    collection: Option<CollectionValue>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct CollectionValue {
+    namespace: String,
+    uuid: String,
+    options: String,
 }
 
 fn is_none(number: &u64) -> bool {
@@ -158,7 +172,7 @@ struct VersionOnly {
 
 pub(super) fn topic(topic: &Topic) -> Record {
     let value = TopicValue {
-        v: VERSION,
+        v: if topic.collection.is_some() { COLLECTION_VERSION } else { VERSION },
         topic_id: topic.topic_id,
         internal: topic.internal,
         partitions: topic.partitions.iter().map(|p| (p.group.0, p.log_dir.0)).collect(),
@@ -170,6 +184,11 @@ pub(super) fn topic(topic: &Topic) -> Record {
         },
         attempt: topic.attempt,
         reduced_from: topic.reduced_from as u64,
+        collection: topic.collection.as_ref().map(|collection| CollectionValue {
+            namespace: collection.namespace.to_string(),
+            uuid: hex(&collection.uuid),
+            options: hex(&collection.options),
+        }),
     };
     Record { key: topic_key(&topic.name), value: Some(json(&value)) }
 }
@@ -298,9 +317,7 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
     let bad = |why: String| BadRecord::new(META, key, why);
     let text = std::str::from_utf8(key).map_err(|_| bad("the key is not valid UTF-8".into()))?;
     if let Some(name) = text.strip_prefix("topic/") {
-        let topic = value
-            .map(|v| read_topic(name, parse(key, v)?).map_err(|e| bad(e.to_string())))
-            .transpose()?;
+        let topic = value.map(|v| parse_topic(key, name, v)).transpose()?;
         return Ok(MetaRecord::Topic(name.to_owned(), topic));
     }
     let of_client = text.strip_prefix("quota/").map(|client| Ok(QuotaEntity::client(client)));
@@ -358,8 +375,38 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
     }
 }
 
-fn read_topic(name: &str, value: TopicValue) -> Result<Topic, CatalogError> {
+fn parse_topic(key: &[u8], name: &str, value: &[u8]) -> Result<Topic, BadRecord> {
+    let bad = |why: &str| BadRecord::new(META, key, why);
+    let value: TopicValue = parse_up_to(COLLECTION_VERSION, key, value)?;
+    let collection = match (value.v, &value.collection) {
+        (VERSION, None) => None,
+        (COLLECTION_VERSION, Some(stored)) => {
+            Some(read_collection(name, stored).ok_or_else(|| bad("invalid collection"))?)
+        }
+        _ => return Err(bad("the record version does not fit the kind of topic")),
+    };
+    read_topic(name, &value, collection).map_err(|e| bad(&e.to_string()))
+}
+
+fn read_collection(topic: &str, value: &CollectionValue) -> Option<Collection> {
+    Some(Collection {
+        namespace: Namespace::parse(&value.namespace).ok().filter(|name| name.topic() == topic)?,
+        uuid: of_hex(&value.uuid)?.try_into().ok()?,
+        options: of_hex(&value.options)?.into(),
+    })
+}
+
+fn read_topic(
+    name: &str,
+    value: &TopicValue,
+    collection: Option<Collection>,
+) -> Result<Topic, CatalogError> {
     super::names::check(name)?;
+    let defaults = if collection.is_some() {
+        TopicSettings::of_collection()
+    } else {
+        TopicSettings::default()
+    };
     Ok(Topic {
         name: name.to_owned(),
         topic_id: value.topic_id,
@@ -374,9 +421,10 @@ fn read_topic(name: &str, value: TopicValue) -> Result<Topic, CatalogError> {
                 replicas: value.replicas.get(n).cloned().flatten().map(Box::new),
             })
             .collect(),
-        settings: TopicSettings::new(value.settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))?,
+        settings: defaults.with(value.settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))?,
         attempt: value.attempt,
         reduced_from: usize::try_from(value.reduced_from).unwrap_or(0),
+        collection: collection.map(Arc::new),
     })
 }
 
@@ -389,10 +437,18 @@ fn json(value: &impl Serialize) -> Bytes {
 }
 
 fn parse<'a, T: Deserialize<'a>>(key: &[u8], value: &'a [u8]) -> Result<T, BadRecord> {
+    parse_up_to(VERSION, key, value)
+}
+
+fn parse_up_to<'a, T: Deserialize<'a>>(
+    newest: u32,
+    key: &[u8],
+    value: &'a [u8],
+) -> Result<T, BadRecord> {
     let bad = |why: String| BadRecord::new(META, key, why);
     let VersionOnly { v } = serde_json::from_slice(value).map_err(|e| bad(e.to_string()))?;
-    if v != VERSION {
-        return Err(bad(format!("unsupported record version {v}, expected {VERSION}")));
+    if !(VERSION..=newest).contains(&v) {
+        return Err(bad(format!("unsupported record version {v}, expected {newest}")));
     }
     serde_json::from_slice(value).map_err(|e| bad(e.to_string()))
 }

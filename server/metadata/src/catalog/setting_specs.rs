@@ -38,6 +38,28 @@ pub struct Spec {
     pub help: &'static str,
 }
 
+impl Spec {
+    /// Whether only collections have this setting.
+    #[must_use]
+    pub fn is_for_collections(&self) -> bool {
+        self.name.starts_with("documents.")
+    }
+}
+
+/// Settings that cannot be changed for a collection, and their values: its log must accept every
+/// document and keep the newest version of each.
+pub(super) const FIXED_FOR_COLLECTIONS: &[(&str, &str)] = &[
+    ("cleanup.policy", "compact"),
+    ("max.message.bytes", "17825792"),
+    ("message.timestamp.type", "CreateTime"),
+    ("retention.bytes", "-1"),
+    ("retention.ms", "-1"),
+];
+
+/// Defaults that differ for a collection.
+pub(super) const DEFAULTS_FOR_COLLECTIONS: &[(&str, &str)] =
+    &[("max.compaction.lag.ms", "2592000000"), ("segment.bytes", "67108864")];
+
 const WEEK_MS: &str = "604800000";
 const DAY_MS: &str = "86400000";
 const HOUR_MS: &str = "3600000";
@@ -85,6 +107,20 @@ pub const SPECS: &[Spec] = &[
         values: Values::Int { min: 0, max: i64::MAX },
         default: DAY_MS,
         help: "how long a compacted topic keeps tombstones",
+    },
+    Spec {
+        name: "documents.format",
+        values: Values::Word(&["json", "debezium", "bson"]),
+        default: "json",
+        help: "collections only: how consumers receive documents: as relaxed Extended JSON, in \
+               Debezium's envelope, or as they are stored",
+    },
+    Spec {
+        name: "documents.history.ms",
+        values: Values::Int { min: 600_000, max: i64::MAX },
+        default: WEEK_MS,
+        help: "collections only: how long replaced and deleted versions of documents stay in the \
+               topic, unless they outgrow their share of the disk",
     },
     Spec {
         name: "file.delete.delay.ms",

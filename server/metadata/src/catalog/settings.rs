@@ -7,7 +7,11 @@
 
 pub use super::setting_specs::{SPECS, Spec, Values};
 
-use super::{CatalogError, names::shorten};
+use super::{
+    CatalogError,
+    names::shorten,
+    setting_specs::{DEFAULTS_FOR_COLLECTIONS, FIXED_FOR_COLLECTIONS},
+};
 use millpond_log::GroupConfig;
 use millpond_wire::messages::Setting;
 use std::collections::BTreeMap;
@@ -54,11 +58,68 @@ pub struct TopicSettings {
     /// `min.insync.replicas`. Writes with `acks=all` always reach a majority; the catalog checks
     /// that this is sufficient.
     pub insync_min: usize,
+    /// The settings that only collections have; `None` for a plain topic.
+    pub documents: Option<DocumentSettings>,
+}
+
+/// The settings that only collections have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DocumentSettings {
+    /// How consumers of the topic receive documents.
+    pub format: DocumentFormat,
+    /// How long replaced and deleted versions stay in the log, in ms.
+    pub history_ms: u64,
+}
+
+/// The encoding in which consumers receive the records of a collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DocumentFormat {
+    /// Relaxed Extended JSON.
+    Json,
+    /// The change events of Debezium's MongoDB connector.
+    Debezium,
+    /// The stored records.
+    Bson,
+}
+
+/// The kind of topic, which decides on the settings that it has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Plain,
+    Collection,
+}
+
+impl Kind {
+    fn has(self, spec: &Spec) -> bool {
+        self == Self::Collection || !spec.is_for_collections()
+    }
+
+    /// Looks a setting up in a table that applies to collections only.
+    fn value_in(self, table: &[(&str, &'static str)], spec: &Spec) -> Option<&'static str> {
+        let found = table.iter().find(|(name, _)| self == Self::Collection && *name == spec.name);
+        found.map(|(_, value)| *value)
+    }
+
+    fn default_of(self, spec: &Spec) -> &'static str {
+        self.value_in(FIXED_FOR_COLLECTIONS, spec)
+            .or_else(|| self.value_in(DEFAULTS_FOR_COLLECTIONS, spec))
+            .unwrap_or(spec.default)
+    }
+
+    /// Returns `value` if a topic of this kind may have it.
+    fn check(self, spec: &Spec, value: String) -> Result<String, CatalogError> {
+        let why = match self.value_in(FIXED_FOR_COLLECTIONS, spec) {
+            Some(fixed) if fixed != value => format!("for a collection it is always {fixed}"),
+            _ if !self.has(spec) => "the topic is not a collection".to_owned(),
+            _ => return Ok(value),
+        };
+        Err(CatalogError::BadSetting { name: spec.name.into(), value, why })
+    }
 }
 
 impl Default for TopicSettings {
     fn default() -> Self {
-        Self::build(BTreeMap::new())
+        Self::build(Kind::Plain, BTreeMap::new())
             .expect("the defaults are within their own bounds: tests::defaults_are_valid")
     }
 }
@@ -69,6 +130,12 @@ impl TopicSettings {
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, CatalogError> {
         Self::default().with(pairs)
+    }
+
+    /// The settings of a new collection.
+    #[must_use]
+    pub fn of_collection() -> Self {
+        Self::build(Kind::Collection, BTreeMap::new()).expect("the defaults are consistent")
     }
 
     /// Returns a copy with the given settings changed. An empty value resets a setting to its
@@ -83,10 +150,10 @@ impl TopicSettings {
             if value.is_empty() {
                 overrides.remove(spec.name);
             } else {
-                overrides.insert(spec.name, canonical(spec, value)?);
+                overrides.insert(spec.name, self.kind().check(spec, canonical(spec, value)?)?);
             }
         }
-        Self::build(overrides)
+        Self::build(self.kind(), overrides)
     }
 
     /// Returns the explicitly set values, sorted by name.
@@ -99,6 +166,7 @@ impl TopicSettings {
     pub fn to_wire(&self) -> Vec<Setting> {
         SPECS
             .iter()
+            .filter(|spec| self.kind().has(spec))
             .map(|spec| Setting {
                 name: spec.name.to_owned(),
                 value: self.text(spec).to_owned(),
@@ -114,20 +182,26 @@ impl TopicSettings {
     }
 
     fn text(&self, spec: &Spec) -> &str {
-        self.overrides.get(spec.name).map_or(spec.default, String::as_str)
+        self.overrides.get(spec.name).map_or(self.kind().default_of(spec), String::as_str)
     }
 
-    fn build(overrides: BTreeMap<&'static str, String>) -> Result<Self, CatalogError> {
+    fn kind(&self) -> Kind {
+        if self.documents.is_some() { Kind::Collection } else { Kind::Plain }
+    }
+
+    fn build(kind: Kind, overrides: BTreeMap<&'static str, String>) -> Result<Self, CatalogError> {
         let text = |name: &str| -> String {
             let spec =
                 SPECS.iter().find(|s| s.name == name).expect("every field below is in SPECS");
-            overrides.get(name).cloned().unwrap_or_else(|| spec.default.to_owned())
+            overrides.get(name).cloned().unwrap_or_else(|| kind.default_of(spec).to_owned())
         };
         // Every value has been through `canonical`, so it parses; a negative one means "no limit".
         let limit = |name: &str| text(name).parse::<u64>().ok();
         let number = |name: &str| limit(name).unwrap_or(0);
         let policy = text("cleanup.policy");
-        let segment_bytes = number("segment.bytes").min(SEGMENT_BYTES_MAX);
+        let segment_bytes_min =
+            if kind == Kind::Collection { number("max.message.bytes") } else { 0 };
+        let segment_bytes = number("segment.bytes").clamp(segment_bytes_min, SEGMENT_BYTES_MAX);
         let settings = Self {
             retention_ms: limit("retention.ms"),
             retention_bytes: limit("retention.bytes"),
@@ -147,6 +221,14 @@ impl TopicSettings {
             timestamp_before_max_ms: number("message.timestamp.before.max.ms") as i64,
             timestamp_after_max_ms: number("message.timestamp.after.max.ms") as i64,
             insync_min: number("min.insync.replicas") as usize,
+            documents: (kind == Kind::Collection).then(|| DocumentSettings {
+                format: match text("documents.format").as_str() {
+                    "debezium" => DocumentFormat::Debezium,
+                    "bson" => DocumentFormat::Bson,
+                    _ => DocumentFormat::Json,
+                },
+                history_ms: number("documents.history.ms"),
+            }),
             overrides,
         };
         if settings.min_compaction_lag_ms > settings.max_compaction_lag_ms {
@@ -170,7 +252,8 @@ impl From<&TopicSettings> for GroupConfig {
             retention_bytes: s.retention_bytes,
             segment_bytes: s.segment_bytes,
             segment_ms: s.segment_ms,
-            compact: s.compact,
+            // The log of a collection is compacted by dead offsets, not by keys.
+            compact: s.compact && s.documents.is_none(),
             delete: s.delete,
             delete_retention_ms: s.delete_retention_ms,
             min_compaction_lag_ms: s.min_compaction_lag_ms,

@@ -41,7 +41,7 @@ fn with_topic(name: &str, partitions: u32, settings: &[(&str, &str)]) -> Catalog
 #[test]
 fn defaults_are_valid() {
     let all = TopicSettings::default();
-    for spec in settings::SPECS {
+    for spec in settings::SPECS.iter().filter(|spec| !spec.is_for_collections()) {
         let spelled =
             all.with([(spec.name, spec.default)]).expect("a default is within its own bounds");
         assert_eq!(

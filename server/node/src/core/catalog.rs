@@ -33,6 +33,11 @@ impl LocalCatalog {
         for record in records {
             effects.extend(catalog.apply(&record.key, record.value.as_deref())?);
         }
+        // In a compacted log, the tombstone of a renamed collection can precede its new record.
+        effects.retain(|effect| match effect {
+            Effect::Drop(_, group) => catalog.partition_of(*group).is_none(),
+            _ => true,
+        });
         Ok(effects)
     }
 

@@ -5,7 +5,7 @@ use crate::{
     partition::Partition,
 };
 use millpond_log::Log;
-use millpond_metadata::catalog::{Hosting, LogDirId, META_GROUP, Topic};
+use millpond_metadata::catalog::{Catalog, Hosting, LogDirId, META_GROUP, Topic};
 use millpond_runtime::{CoreId, FxHashMap, GroupId, Rt};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
@@ -94,21 +94,27 @@ impl<R: Rt> PartitionTable<R> {
         }
     }
 
-    /// Rebuilds the route of the topic `name`, or removes it if `topic` is `None`.
+    /// Rebuilds the route of the topic `name`, or removes it if the topic no longer exists.
     pub(super) fn refresh(
         &self,
         name: &str,
-        topic: Option<&Topic>,
+        catalog: &Catalog,
         log_dirs: &LogDirs<R>,
         owner: impl Fn(LogDirId) -> CoreId,
     ) {
         let before = self.routes.borrow_mut().remove(name);
-        let route = topic.map(|topic| self.route_to(topic, log_dirs, owner));
+        let route = catalog.topic(name).map(|topic| self.route_to(topic, log_dirs, owner));
         let is_kept = |group| {
             route.iter().flat_map(|r| &r.partitions).any(|p| p.group == group && p.here.is_some())
         };
+        let is_renamed = |group| {
+            catalog.partition_of(group).is_some_and(|(topic, number)| {
+                let hosting = topic.partitions[number as usize].hosting_on(self.node_id);
+                topic.name != name && hosting != Hosting::Elsewhere
+            })
+        };
         for place in before.iter().flat_map(|before| &before.partitions) {
-            if place.here.is_some() && !is_kept(place.group) {
+            if place.here.is_some() && !is_kept(place.group) && !is_renamed(place.group) {
                 self.remove(place.group);
             }
         }

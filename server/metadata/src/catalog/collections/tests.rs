@@ -1,0 +1,160 @@
+use super::*;
+use crate::{
+    catalog::{DocumentFormat, Effect, names},
+    keyed::Record,
+};
+use bytes::Bytes;
+use millpond_wire::messages::{AlterTopic, CreateTopic, Setting};
+use proptest::prelude::*;
+use std::collections::BTreeSet;
+
+/// A catalog and the records that it has applied.
+#[derive(Default)]
+struct Logged {
+    catalog: Catalog,
+    records: Vec<Record>,
+}
+
+impl Logged {
+    fn apply(&mut self, records: Vec<Record>) -> Vec<Effect> {
+        let apply = |r: &Record| self.catalog.apply(&r.key, r.value.as_deref()).expect("valid");
+        let effects = records.iter().flat_map(apply).collect();
+        self.catalog.check();
+        self.records.extend(records);
+        effects
+    }
+
+    fn change(&mut self, change: &CollectionChange) -> Result<Vec<Effect>, CatalogError> {
+        Ok(self.apply(self.catalog.plan_collection(change, 0, 2)?.records))
+    }
+
+    fn create(&mut self, name: &str) -> Result<Topic, CatalogError> {
+        let uuid = (self.records.len() as u128).to_be_bytes();
+        let options = Bytes::from_static(&[5, 0, 0, 0, 0]);
+        self.change(&CollectionChange::Create(Collection { namespace: ns(name), uuid, options }))?;
+        Ok(self.catalog.collection(&ns(name)).expect("created").clone())
+    }
+}
+
+fn ns(name: &str) -> Namespace {
+    Namespace::parse(name).expect("a valid namespace")
+}
+
+fn rename(topic_id: u64, to: &str, drop_target: bool) -> CollectionChange {
+    CollectionChange::Rename(Rename { topic_id, to: ns(to), drop_target, attempt: topic_id })
+}
+
+#[test]
+fn usual_names_are_not_escaped() {
+    assert_eq!(ns("my-shop.order_items.v2").topic(), "my-shop.order_items.v2");
+    assert_eq!(ns("shop.my orders").topic(), "shop.my--20orders");
+    for bad in ["shop", "shop.", ".a", "a..b", "a b.c", "a.$b", "a.b\0"] {
+        assert!(Namespace::parse(bad).is_err(), "{bad}");
+    }
+}
+
+#[test]
+fn different_namespaces_have_different_topics() {
+    let mut all = vec!["d.".to_owned()];
+    let mut topics = BTreeSet::new();
+    for _ in 0..6 {
+        all = all
+            .iter()
+            .flat_map(|name| "- 20D".chars().map(move |c| format!("{name}{c}")))
+            .collect();
+        all.iter().for_each(|name| assert!(topics.insert(ns(name).topic().into_owned()), "{name}"));
+    }
+}
+
+#[test]
+fn longest_names_are_listed_in_their_own_database() {
+    let mut logged = Logged::default();
+    let databases = ["a", "b"].map(|last| "é".repeat(31) + last);
+    for database in &databases {
+        for last in ["x", "y"] {
+            let topic = logged.create(&format!("{database}.{}{last}", "ü".repeat(95)));
+            names::check(&topic.expect("255 bytes are allowed").name).expect("a topic's name");
+        }
+    }
+    assert_eq!(logged.catalog.collections_of(&databases[0], None).count(), 2);
+    assert!(logged.catalog.databases().eq([(&*databases[0], 2), (&*databases[1], 2)]));
+}
+
+#[test]
+fn plain_topic_is_never_replaced() {
+    let mut logged = Logged::default();
+    let plain = CreateTopic { name: "shop.orders".into(), ..CreateTopic::default() };
+    logged.apply(logged.catalog.plan_create(&plain, 1).expect("valid").records);
+    let taken = Some(CatalogError::NotACollection { name: plain.name });
+    assert_eq!(logged.create("shop.orders").err(), taken);
+    let other = logged.create("shop.other").expect("valid");
+    assert_eq!(logged.change(&rename(other.topic_id, "shop.orders", true)).err(), taken);
+}
+
+#[test]
+fn rename_keeps_the_group_and_drops_only_the_target() {
+    let mut logged = Logged::default();
+    let [source, target] = ["a.x", "b.y"].map(|name| logged.create(name).expect("valid"));
+    let refused = logged.change(&rename(source.topic_id, "b.y", false));
+    assert_eq!(refused, Err(CatalogError::TopicExists { name: "b.y".into() }));
+
+    let change = rename(source.topic_id, "b.y", true);
+    let dropped = Effect::Drop(target.partitions[0].log_dir, target.partitions[0].group);
+    assert_eq!(logged.change(&change), Ok(vec![dropped]));
+    assert_eq!(
+        logged.catalog.collection(&ns("b.y")).expect("renamed").partitions,
+        source.partitions
+    );
+    assert!(logged.catalog.databases().eq([("b", 1)]));
+
+    logged.create("a.x").expect("the name is free");
+    let before = logged.catalog.clone();
+    logged.change(&change).expect("a retry succeeds");
+    logged.change(&CollectionChange::Drop(vec![source.topic_id])).expect("nothing to drop");
+    assert_eq!(logged.catalog, before, "late requests do not touch the new collection");
+}
+
+#[test]
+fn only_safe_settings_of_a_collection_can_be_altered() {
+    let mut logged = Logged::default();
+    logged.create("a.x").expect("valid");
+    assert!(logged.records[0].value.as_ref().is_some_and(|json| json.starts_with(b"{\"v\":2,")));
+    let alter = |partitions, name: &str, value: &str| {
+        let settings = vec![Setting { name: name.into(), value: value.into(), is_default: false }];
+        let request = AlterTopic { name: "a.x".into(), partitions, settings, ..Default::default() };
+        logged.catalog.plan_alter(&request, 1)
+    };
+    assert!(alter(0, "cleanup.policy", "delete").is_err());
+    assert!(alter(2, "documents.format", "bson").is_err());
+    assert!(TopicSettings::new([("documents.format", "bson")]).is_err());
+    logged.apply(alter(0, "documents.format", "bson").expect("valid").records);
+    let settings = &logged.catalog.topic("a.x").expect("it exists").settings;
+    assert_eq!(settings.documents.map(|d| d.format), Some(DocumentFormat::Bson));
+    assert!(settings.compact && !settings.delete);
+    assert_eq!(settings.message_bytes_max, 17 << 20);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn compacted_log_gives_the_same_collections(
+        steps in prop::collection::vec((0..3, 0..3, any::<bool>()), 1..20),
+        compacted in 0..60_usize,
+    ) {
+        let mut logged = Logged::default();
+        for (from, to, drops) in steps {
+            let id = logged.create(&format!("d.{from}")).expect("valid").topic_id;
+            let change = match drops {
+                true => CollectionChange::Drop(vec![id]),
+                false => rename(id, &format!("d.{to}"), true),
+            };
+            logged.change(&change).expect("valid");
+        }
+        let all = &logged.records;
+        let is_kept = |n: &usize| *n >= compacted || all[n + 1..].iter().all(|r| r.key != all[*n].key);
+        let mut replayed = Logged::default();
+        replayed.apply((0..all.len()).filter(is_kept).map(|n| all[n].clone()).collect());
+        prop_assert_eq!(replayed.catalog, logged.catalog);
+    }
+}
