@@ -198,6 +198,11 @@ impl Context {
         add_bytes(&self.allocated_bytes, bytes, ALLOCATED_BYTES_MAX, "evaluating one document")
     }
 
+    /// Returns the memory of the intermediate values of the running evaluation.
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        self.allocated_bytes.get()
+    }
+
     /// Returns memory that [`allocate`](Self::allocate) counted.
     pub(crate) fn release(&self, bytes: usize) {
         self.allocated_bytes.set(self.allocated_bytes.get().saturating_sub(bytes));
