@@ -1,0 +1,79 @@
+//! Changes that are written together.
+
+use crate::{
+    entry::{self, Entry},
+    error::{Result, check_len},
+    types::{Incarnation, KEY_BYTES_MAX, Time, Tree, VALUE_BYTES_MAX},
+};
+
+/// Changes of one incarnation that become visible, and later durable, atomically.
+///
+/// The times of one key must never decrease, or reads may return any of its versions. A change
+/// with the key and time of an earlier one replaces it.
+#[derive(Clone, Debug)]
+pub struct Batch {
+    incarnation: Incarnation,
+    encoded: Vec<u8>,
+    time_max: Time,
+}
+
+impl Batch {
+    /// Creates an empty batch.
+    #[must_use]
+    pub fn new(incarnation: Incarnation) -> Self {
+        Self { incarnation, encoded: Vec::new(), time_max: Time::ZERO }
+    }
+
+    /// Sets a key from `time` on. Fails beyond [`KEY_BYTES_MAX`] or [`VALUE_BYTES_MAX`].
+    pub fn put(&mut self, tree: Tree, key: &[u8], time: Time, value: &[u8]) -> Result<()> {
+        self.push(tree, Entry { key, time, value: Some(value) })
+    }
+
+    /// Deletes a key from `time` on. Fails beyond [`KEY_BYTES_MAX`].
+    pub fn delete(&mut self, tree: Tree, key: &[u8], time: Time) -> Result<()> {
+        self.push(tree, Entry { key, time, value: None })
+    }
+
+    /// Returns the encoded size of the changes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.encoded.len()
+    }
+
+    /// Whether the batch has no changes.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.encoded.is_empty()
+    }
+
+    /// Removes all changes and keeps the memory.
+    pub fn clear(&mut self) {
+        self.encoded.clear();
+        self.time_max = Time::ZERO;
+    }
+
+    fn push(&mut self, tree: Tree, entry: Entry<'_>) -> Result<()> {
+        check_len("key", entry.key, KEY_BYTES_MAX)?;
+        check_len("value", entry.payload(), VALUE_BYTES_MAX)?;
+        entry.encode(&entry::prefix(self.incarnation, tree), &mut self.encoded);
+        self.time_max = self.time_max.max(entry.time);
+        Ok(())
+    }
+
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    pub(crate) fn time_max(&self) -> Time {
+        self.time_max
+    }
+
+    /// Returns the bytes of each entry, in the order of the changes.
+    pub(crate) fn encoded_entries(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.encoded[..];
+        std::iter::from_fn(move || {
+            let len = (!rest.is_empty()).then(|| Entry::trusted(rest).encoded_len())?;
+            rest.split_off(..len)
+        })
+    }
+}

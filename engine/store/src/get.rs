@@ -1,0 +1,86 @@
+//! Point lookups: the memtables, then each run from the newest, until a version is found.
+
+use crate::{
+    disk::{BoxFuture, Pacer},
+    entry::{self, Entry, SortKey},
+    error::Result,
+    filter::KeyHash,
+    levels::overlapping,
+    shared::Shared,
+    types::{Incarnation, Time, Tree, Version},
+};
+use bytes::Bytes;
+use futures_lite::future::try_zip;
+use std::cell::RefCell;
+
+/// Lookups of one call that wait for the disk at the same time.
+const CONCURRENT_LOOKUPS: usize = 16;
+
+/// The tree and the time in which keys are looked up.
+#[derive(Clone, Copy)]
+pub(crate) struct Lookup<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) tree: Tree,
+    pub(crate) at: Time,
+}
+
+impl Lookup<'_> {
+    pub(crate) async fn get(self, key: &[u8]) -> Result<Option<Version>> {
+        let Self { shared, incarnation, tree, at } = self;
+        shared.status.check_open()?;
+        let now = shared.incarnations.borrow().check_readable(incarnation, at)?;
+        let key = [&entry::prefix(incarnation, tree), key].concat();
+        let found = shared.record_damage(find(shared, SortKey::new(&key, at)).await)?;
+        Ok(found.filter(|version| version.time >= shared.config.expired_before(tree, now)))
+    }
+
+    pub(crate) async fn get_many(self, keys: &[&[u8]]) -> Result<Vec<Option<Version>>> {
+        let mut versions = vec![None; keys.len()];
+        let queue = RefCell::new(keys.iter().zip(&mut versions));
+        let next = || queue.borrow_mut().next();
+        let worker = async || {
+            let mut pacer = Pacer::new(&*self.shared.disk);
+            while let Some((key, version)) = next() {
+                *version = self.get(key).await?;
+                pacer.tick(version.as_ref().map_or(0, |found| found.value.len()) + key.len()).await;
+            }
+            Ok(())
+        };
+        let mut workers: BoxFuture<'_, Result<()>> = Box::pin(worker());
+        for _ in 1..keys.len().min(CONCURRENT_LOOKUPS) {
+            let both = try_zip(workers, worker());
+            workers = Box::pin(async { both.await.map(drop) });
+        }
+        workers.await?;
+        Ok(versions)
+    }
+}
+
+async fn find(shared: &Shared, target: SortKey<'_>) -> Result<Option<Version>> {
+    let hash = KeyHash::of(target.key);
+    for memtable in shared.memtables.borrow().iter() {
+        if let Some(entry) = memtable.borrow().get(target, hash) {
+            return Ok(version_of(entry));
+        }
+    }
+    let levels = shared.levels();
+    for (_, run) in levels.runs() {
+        let tables = &run[overlapping(run, target.key, target.key)];
+        if tables.is_empty() {
+            continue;
+        }
+        let table = &tables[shared.reader.find(tables, target).await?];
+        if let Some(block) = shared.reader.candidate_block(table, target, hash).await?
+            && let Some(entry) = block.seek(target).filter(|entry| entry.key == target.key)
+        {
+            return Ok(version_of(entry));
+        }
+    }
+    Ok(None)
+}
+
+/// Copies the value, because a slice would keep a whole block alive outside the cache's budget.
+fn version_of(entry: Entry<'_>) -> Option<Version> {
+    Some(Version { time: entry.time, value: Bytes::copy_from_slice(entry.value?) })
+}

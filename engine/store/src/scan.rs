@@ -1,0 +1,263 @@
+//! Range scans, in pages of bounded work.
+
+use crate::{
+    cursor::Cursor,
+    disk::Pacer,
+    entry::{self, Entry, PREFIX_BYTES, SortKey, successor},
+    error::Result,
+    levels::{Levels, overlapping},
+    shared::Shared,
+    table::{reader::Access, run_cursor::RunCursor},
+    types::{Direction, Incarnation, Time, Tree},
+};
+use bytes::Bytes;
+use std::ops::{Bound, Range};
+
+/// Bytes of entries, returned or not, at which a page ends.
+const EXAMINED_BYTES_MAX: usize = 1 << 20;
+/// Keys, returned or not, at which a page ends.
+const EXAMINED_KEYS_MAX: usize = 4096;
+/// Versions of one key that a cursor steps over before it seeks instead.
+const STEPS_MAX: usize = 8;
+
+/// A request for one page of a range of keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Scan {
+    /// The incarnation to read.
+    pub incarnation: Incarnation,
+    /// The tree to read.
+    pub tree: Tree,
+    /// The smallest key, in either direction.
+    pub lower: Bound<Bytes>,
+    /// The largest key, in either direction.
+    pub upper: Bound<Bytes>,
+    /// The order of the rows.
+    pub direction: Direction,
+    /// The time to read at.
+    pub at: Time,
+    /// Rows at which the page ends. At least one key is examined.
+    pub rows_max: usize,
+    /// Bytes of keys and values at which the page ends. The last row may exceed them.
+    pub bytes_max: usize,
+}
+
+impl Scan {
+    /// Returns a forward scan of the newest versions of a tree, with pages of 1024 rows or 256 KiB.
+    #[must_use]
+    pub fn all(incarnation: Incarnation, tree: Tree) -> Self {
+        Self {
+            incarnation,
+            tree,
+            lower: Bound::Unbounded,
+            upper: Bound::Unbounded,
+            direction: Direction::Forward,
+            at: Time::LATEST,
+            rows_max: 1024,
+            bytes_max: 256 << 10,
+        }
+    }
+
+    /// Narrows the range to the keys that follow `key` in the scan's direction.
+    pub fn resume_after(&mut self, key: Bytes) {
+        match self.direction {
+            Direction::Forward => self.lower = Bound::Excluded(key),
+            Direction::Reverse => self.upper = Bound::Excluded(key),
+        }
+    }
+
+    /// Returns the range with prefixed keys. The incarnation must exist, so it is not `u32::MAX`.
+    fn range(&self) -> Range<Vec<u8>> {
+        let prefixed = |key: &[u8]| [&entry::prefix(self.incarnation, self.tree), key].concat();
+        let start = match &self.lower {
+            Bound::Included(key) => prefixed(key),
+            Bound::Excluded(key) => successor(&prefixed(key)),
+            Bound::Unbounded => prefixed(&[]),
+        };
+        let end = match &self.upper {
+            Bound::Included(key) => successor(&prefixed(key)),
+            Bound::Excluded(key) => prefixed(key),
+            Bound::Unbounded => {
+                let (tree, carry) = self.tree.0.overflowing_add(1);
+                let incarnation = Incarnation(self.incarnation.0 + u32::from(carry));
+                entry::prefix(incarnation, Tree(tree)).to_vec()
+            }
+        };
+        start..end
+    }
+}
+
+/// A key with its version at the time of the scan.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Row {
+    /// The key.
+    pub key: Bytes,
+    /// The time of the write.
+    pub time: Time,
+    /// The value.
+    pub value: Bytes,
+}
+
+/// The result of a [`Scan`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    /// The rows, which share one buffer. There may be none although the range continues.
+    pub rows: Vec<Row>,
+    /// The last key examined, for [`Scan::resume_after`]; `None` at the end of the range.
+    pub resume: Option<Bytes>,
+}
+
+pub(crate) async fn read_page(shared: &Shared, scan: &Scan) -> Result<Page> {
+    let _permit = shared.scans.acquire().await;
+    shared.status.check_open()?;
+    let now = shared.incarnations.borrow().check_readable(scan.incarnation, scan.at)?;
+    let (range, levels) = (scan.range(), shared.levels());
+    let mut cursors = open_cursors(shared, &levels, &range, scan.direction);
+    let start = if scan.direction == Direction::Forward { &range.start } else { &range.end };
+    for cursor in &mut cursors {
+        cursor.seek(SortKey::new(start, Time::LATEST), scan.direction).await?;
+    }
+
+    let mut page = PageBuilder::new(scan, now, shared.config.expired_before(scan.tree, now));
+    let (mut key, mut pacer) = (Vec::new(), Pacer::new(&*shared.disk));
+    let is_in_range = |key: &&[u8]| (&range.start[..]..&range.end[..]).contains(key);
+    while let Some(next) = next_key(&cursors, scan.direction).filter(is_in_range) {
+        if page.is_full() {
+            return Ok(page.finish(Some(Bytes::copy_from_slice(&key[PREFIX_BYTES..]))));
+        }
+        next.clone_into(&mut key);
+        let examined_before = page.examined_bytes;
+        for cursor in &mut cursors {
+            page.pass_key(cursor, &key).await?;
+        }
+        page.end_key();
+        pacer.tick(page.examined_bytes - examined_before).await;
+    }
+    Ok(page.finish(None))
+}
+
+/// Returns cursors for everything that may hold keys of `range`, the newest data first.
+fn open_cursors<'a>(
+    shared: &'a Shared,
+    levels: &'a Levels,
+    range: &Range<Vec<u8>>,
+    direction: Direction,
+) -> Vec<Cursor<'a>> {
+    let mut cursors: Vec<_> = shared.memtables.borrow().iter().map(Cursor::of_memtable).collect();
+    for (_, run) in levels.runs() {
+        let tables = &run[overlapping(run, &range.start, &range.end)];
+        if !tables.is_empty() {
+            let access = Access::scan(direction, shared.config.io_bytes / 2);
+            cursors.push(Cursor::of_run(RunCursor::new(&shared.reader, tables, access)));
+        }
+    }
+    cursors
+}
+
+fn next_key<'a>(cursors: &'a [Cursor<'_>], direction: Direction) -> Option<&'a [u8]> {
+    let keys = cursors.iter().filter_map(|cursor| Some(cursor.entry()?.key));
+    match direction {
+        Direction::Forward => keys.min(),
+        Direction::Reverse => keys.max(),
+    }
+}
+
+/// A version whose key and value have been copied to the page's buffer.
+struct Copied {
+    time: Time,
+    is_tombstone: bool,
+    key: Range<usize>,
+    value: Range<usize>,
+}
+
+struct PageBuilder<'a> {
+    scan: &'a Scan,
+    /// The time to read at, which hides writes that arrive during the page.
+    at: Time,
+    expired_before: Time,
+    buffer: Vec<u8>,
+    rows: Vec<Copied>,
+    /// The best version of the current key so far. It is at the end of the buffer.
+    candidate: Option<Copied>,
+    examined_keys: usize,
+    examined_bytes: usize,
+}
+
+impl<'a> PageBuilder<'a> {
+    fn new(scan: &'a Scan, now: Time, expired_before: Time) -> Self {
+        Self {
+            scan,
+            at: scan.at.min(now),
+            expired_before,
+            buffer: Vec::new(),
+            rows: Vec::new(),
+            candidate: None,
+            examined_keys: 0,
+            examined_bytes: 0,
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.rows.len() >= self.scan.rows_max.max(1)
+            || self.buffer.len() >= self.scan.bytes_max.max(1)
+            || self.examined_keys >= EXAMINED_KEYS_MAX
+            || self.examined_bytes >= EXAMINED_BYTES_MAX
+    }
+
+    /// Moves a cursor past all versions of `key`, and examines at least its visible one.
+    async fn pass_key(&mut self, cursor: &mut Cursor<'_>, key: &[u8]) -> Result<()> {
+        let direction = self.scan.direction;
+        for _ in 0..STEPS_MAX {
+            let Some(entry) = cursor.entry().filter(|entry| entry.key == key) else {
+                return Ok(());
+            };
+            self.examine(entry);
+            cursor.step(direction).await?;
+        }
+        cursor.seek(SortKey::new(key, self.at), Direction::Forward).await?;
+        if let Some(entry) = cursor.entry().filter(|entry| entry.key == key) {
+            self.examine(entry);
+        }
+        let edge = if direction == Direction::Forward { &successor(key) } else { key };
+        cursor.seek(SortKey::new(edge, Time::LATEST), direction).await
+    }
+
+    /// Makes `entry` the candidate if it is visible and newer. At equal times the first one stays.
+    fn examine(&mut self, entry: Entry<'_>) {
+        self.examined_bytes += entry.encoded_len();
+        if entry.time > self.at || self.candidate.as_ref().is_some_and(|c| c.time >= entry.time) {
+            return;
+        }
+        self.discard_candidate();
+        let (key, value) = (self.copy(&entry.key[PREFIX_BYTES..]), self.copy(entry.payload()));
+        let is_tombstone = entry.value.is_none();
+        self.candidate = Some(Copied { time: entry.time, is_tombstone, key, value });
+    }
+
+    fn copy(&mut self, bytes: &[u8]) -> Range<usize> {
+        self.buffer.extend_from_slice(bytes);
+        self.buffer.len() - bytes.len()..self.buffer.len()
+    }
+
+    fn discard_candidate(&mut self) {
+        if let Some(candidate) = self.candidate.take() {
+            self.buffer.truncate(candidate.key.start);
+        }
+    }
+
+    fn end_key(&mut self) {
+        self.examined_keys += 1;
+        let is_row = |found: &mut Copied| !found.is_tombstone && found.time >= self.expired_before;
+        self.rows.extend(self.candidate.take_if(is_row));
+        self.discard_candidate();
+    }
+
+    fn finish(self, resume: Option<Bytes>) -> Page {
+        let buffer = Bytes::from(self.buffer.into_boxed_slice());
+        let row = |Copied { time, key, value, .. }| Row {
+            key: buffer.slice(key),
+            time,
+            value: buffer.slice(value),
+        };
+        Page { rows: self.rows.into_iter().map(row).collect(), resume }
+    }
+}

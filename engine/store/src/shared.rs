@@ -1,0 +1,93 @@
+//! The components of an open store, shared by its handles and its background tasks.
+
+use crate::{
+    config::StoreConfig,
+    disk::Disk,
+    error::{Result, StoreError},
+    incarnations::Incarnations,
+    levels::Levels,
+    manifest::file::ManifestFile,
+    memtables::Memtables,
+    recovery::Recovered,
+    stats::Counters,
+    status::Status,
+    table::{self, Table, reader::TableReader},
+};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::{Rc, Weak},
+};
+use tokio::sync::{Mutex, Semaphore};
+
+pub(crate) struct Shared {
+    pub(crate) config: StoreConfig,
+    pub(crate) disk: Rc<dyn Disk>,
+    pub(crate) counters: Counters,
+    pub(crate) status: Status,
+    pub(crate) incarnations: RefCell<Incarnations>,
+    pub(crate) memtables: RefCell<Memtables>,
+    pub(crate) reader: TableReader,
+    pub(crate) scans: Semaphore,
+    /// `None` before the first flush. Tables and flushed progress change only under this lock.
+    pub(crate) manifest: Mutex<Option<ManifestFile>>,
+    /// Tables that are not in the manifest, by number. Readers may still hold them.
+    pub(crate) trash: RefCell<BTreeMap<u64, Weak<Table>>>,
+    levels: RefCell<Rc<Levels>>,
+    next_table: Cell<u64>,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        config: StoreConfig,
+        disk: Rc<dyn Disk>,
+        counters: Counters,
+        Recovered { manifest, contents, orphans, next_table }: Recovered,
+    ) -> Self {
+        let shared = Self {
+            status: Status::default(),
+            incarnations: RefCell::new(contents.incarnations),
+            memtables: RefCell::new(Memtables::new(config.memtable_bytes)),
+            reader: TableReader::new(Rc::clone(&disk), Rc::clone(&counters), &config),
+            scans: Semaphore::new(config.scans_max),
+            manifest: Mutex::new(manifest),
+            trash: RefCell::new(orphans.into_iter().map(|number| (number, Weak::new())).collect()),
+            levels: RefCell::default(),
+            next_table: Cell::new(next_table),
+            config,
+            disk,
+            counters,
+        };
+        shared.set_levels(contents.levels);
+        shared
+    }
+
+    pub(crate) fn levels(&self) -> Rc<Levels> {
+        Rc::clone(&self.levels.borrow())
+    }
+
+    /// Replaces the tables. Their list takes its memory from the cache, up to three quarters.
+    pub(crate) fn set_levels(&self, levels: Levels) {
+        let budget = self.config.cache_bytes;
+        self.reader.cache().resize(budget.saturating_sub(levels.memory_bytes()).max(budget / 4));
+        self.levels.replace(Rc::new(levels));
+    }
+
+    pub(crate) fn allocate_table_number(&self) -> u64 {
+        self.next_table.replace(self.next_table.get() + 1)
+    }
+
+    /// Passes on the result of reading tables, and marks the store as damaged if necessary.
+    pub(crate) fn record_damage<T>(&self, result: Result<T>) -> Result<T> {
+        if let Err(error @ StoreError::Corrupt { file, .. }) = &result {
+            let is_needed =
+                |table: &Rc<Table>| self.incarnations.borrow().is_any_live(table.incarnations());
+            // A read that started before a reset must not cause another reset.
+            let number = file.file_name().and_then(|name| table::number_of(name.to_str()?));
+            if self.levels().tables().find(|t| Some(t.number) == number).is_some_and(is_needed) {
+                self.status.set_damage(error);
+            }
+        }
+        result
+    }
+}

@@ -1,0 +1,94 @@
+//! Tests of whole stores in the simulator, and what they share.
+
+mod costs;
+mod faults;
+mod formats;
+mod inline_or_offset;
+mod model;
+mod picking;
+mod simulation;
+
+use crate::{Batch, Incarnation, Progress, Result, Row, Scan, Store, StoreConfig, Time, Tree};
+use millpond_runtime::{
+    NodeId, Rt,
+    sim::{ScheduleRng, Sim, SimDisk, SimRt},
+};
+use std::{path::PathBuf, time::Duration};
+
+const NODE: NodeId = NodeId(1);
+const DIR: &str = "/store";
+const TREE: Tree = Tree(0);
+
+/// A simulated node without random faults.
+struct Node {
+    rt: SimRt,
+    disk: SimDisk,
+}
+
+impl Node {
+    async fn open(&self, config: StoreConfig) -> Result<Store> {
+        Store::open(&self.rt, DIR.as_ref(), config).await
+    }
+
+    /// Lets all background work finish.
+    async fn idle(&self) {
+        self.rt.sleep(Duration::from_secs(100)).await;
+    }
+
+    fn tables(&self) -> Vec<PathBuf> {
+        let paths = self.disk.files().into_iter().map(|(path, _)| path);
+        paths.filter(|path| path.extension().is_some_and(|end| end == "tbl")).collect()
+    }
+}
+
+fn simulate<T: 'static>(test: impl AsyncFnOnce(Node) -> Result<T> + 'static) -> T {
+    let sim = Sim::new(1);
+    let disk = sim.node(NODE).disk();
+    let result = sim.block_on(NODE, |rt| async move { test(Node { rt, disk }).await });
+    result.expect("the simulation ends").expect("the store returns no error")
+}
+
+fn random_bytes(rng: &mut ScheduleRng, len: usize) -> Vec<u8> {
+    std::iter::repeat_with(|| rng.bits().to_le_bytes()).flatten().take(len).collect()
+}
+
+/// Writes or deletes each key at a new time, and keeps no history.
+async fn write_all(
+    store: &Store,
+    incarnation: Incarnation,
+    keys: impl IntoIterator<Item = u64>,
+    value: Option<&[u8]>,
+) -> Result<()> {
+    let mut time = store.incarnation(incarnation)?.progress.time;
+    for key in keys {
+        time.0 += 1;
+        let mut batch = Batch::new(incarnation);
+        match value {
+            Some(value) => batch.put(TREE, &key.to_be_bytes(), time, value)?,
+            None => batch.delete(TREE, &key.to_be_bytes(), time)?,
+        }
+        store.ready().await?;
+        store.write(&batch, Progress { horizon: time, ..Progress::default() })?;
+    }
+    Ok(())
+}
+
+async fn contains(store: &Store, incarnation: Incarnation, key: u64) -> Result<bool> {
+    Ok(store.get(incarnation, TREE, &key.to_be_bytes(), Time::LATEST).await?.is_some())
+}
+
+async fn scan_all(store: &Store, mut scan: Scan) -> Result<Vec<Row>> {
+    let mut rows = Vec::new();
+    loop {
+        let page = store.scan(&scan).await?;
+        assert!(page.rows.len() <= scan.rows_max);
+        rows.extend(page.rows);
+        let Some(key) = page.resume else { return Ok(rows) };
+        scan.resume_after(key);
+    }
+}
+
+/// Returns the numbers below `count` in a scattered order.
+fn scattered(count: u64) -> impl Iterator<Item = u64> {
+    (0..count).map(move |n| n * 2_654_435_761 % count)
+}
