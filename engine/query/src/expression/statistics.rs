@@ -2,8 +2,11 @@
 
 use millpond_bson::{Decimal128, Number, Value, ValueRef};
 
-use super::syntax::{Role, Signature, required};
-use crate::{Result, error::fail};
+use super::{
+    syntax::{Role, Signature, required},
+    writer::ArrayWriter,
+};
+use crate::{Context, Result, error::fail};
 
 /// The arguments of `$firstN` and `$lastN`.
 pub(crate) const FIRST_N: Signature =
@@ -119,9 +122,23 @@ pub(crate) fn steps(number: Number) -> usize {
     if matches!(number, Number::Decimal128(_)) { 30 } else { 1 }
 }
 
-/// Returns the index of the smallest of `count` sorted samples that covers `fraction` of them.
-pub(crate) fn percentile_rank(fraction: f64, count: usize) -> usize {
-    ((fraction * count as f64).ceil() as usize).saturating_sub(1)
+/// Returns for each of `fractions` the smallest sample that covers it; without them, the median.
+pub(crate) fn percentiles(
+    mut samples: Vec<f64>,
+    fractions: Option<&[f64]>,
+    context: &Context,
+) -> Result<Value> {
+    context.charge(2 * samples.len())?;
+    samples.retain(|sample| !sample.is_nan());
+    samples.sort_unstable_by(f64::total_cmp);
+    let select = |fraction: &f64| {
+        let rank = (fraction * samples.len() as f64).ceil() as usize;
+        samples.get(rank.saturating_sub(1)).copied().map_or(ValueRef::Null, ValueRef::Double)
+    };
+    match fractions {
+        Some(fractions) => ArrayWriter::collect(fractions.iter().map(select), context),
+        None => Ok(select(&0.5).into()),
+    }
 }
 
 /// Parses `p` of `$percentile`, which is `None` if it is not constant.

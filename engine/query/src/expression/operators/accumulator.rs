@@ -93,7 +93,8 @@ pub(super) fn top(call: &Call<'_>, direction: Direction) -> Outcome {
 
 pub(super) fn prepare_percentile(call: &Call<'_>) -> Result<Prepared> {
     if call.has(2) {
-        statistics::parse_fractions(call.operand(2).constant().and_then(Option::as_ref))?;
+        let p = if call.is_constant(2) { call.get(2)? } else { None };
+        statistics::parse_fractions(p.as_ref())?;
     }
     statistics::check_method(call.value(1)?.view()).map(|()| Prepared::Nothing)
 }
@@ -102,14 +103,6 @@ pub(super) fn prepare_percentile(call: &Call<'_>) -> Result<Prepared> {
 pub(super) fn percentile(call: &Call<'_>) -> Outcome {
     let mut samples = Vec::new();
     for_each_number(call, 1, |number| samples.push(number.to_f64()))?;
-    call.context.charge(2 * samples.len())?;
-    samples.retain(|sample| !sample.is_nan());
-    samples.sort_unstable_by(f64::total_cmp);
-    let select = |fraction| {
-        let sample = samples.get(statistics::percentile_rank(fraction, samples.len()));
-        sample.map_or(ValueRef::Null, |sample| ValueRef::Double(*sample))
-    };
-    let Some(p) = call.get(2)? else { return outcome(select(0.5)) };
-    let fractions = statistics::parse_fractions(Some(&p))?;
-    outcome(ArrayWriter::collect(fractions.into_iter().map(select), call.context)?)
+    let fractions = call.get(2)?.map(|p| statistics::parse_fractions(Some(&p))).transpose()?;
+    outcome(statistics::percentiles(samples, fractions.as_deref(), call.context)?)
 }

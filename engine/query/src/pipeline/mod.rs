@@ -1,0 +1,250 @@
+//! Aggregation pipelines, which also execute `find`.
+//!
+//! The caller pushes documents and calls [`Pipeline::step`] until it returns [`Step::Done`]. One
+//! document moves at a time, from one stage to the next. Between two moves all state is in the
+//! pipeline, so it can pause there, and the stack does not grow with the number of stages.
+
+mod accumulator;
+mod group;
+mod options;
+mod parse;
+mod ranking;
+mod sink;
+mod source;
+mod stage;
+#[cfg(test)]
+mod tests;
+mod transform;
+mod unwind;
+
+use std::collections::VecDeque;
+
+use millpond_bson::{ArrayRef, DOCUMENT_BYTES_MAX, Document, key::Direction};
+
+pub use self::{
+    parse::Find,
+    sink::{Merge, Sink, Target, WhenMatched, WhenNotMatched},
+    source::{CollStats, CurrentOp, ListLocalSessions, Source, User},
+    transform::UpdatePipeline,
+};
+use self::{
+    parse::Plan,
+    stage::{Flow, Stage},
+};
+use crate::{Context, Filter, Result, error::fail};
+
+/// The memory that the stages may hold, unless [`Pipeline::set_memory_limit`] is called.
+pub const MEMORY_BYTES_DEFAULT: usize = 100 << 20;
+
+/// The size of the largest result.
+const OUTPUT_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + (16 << 10);
+/// The work after which the pipeline pauses: about a millisecond.
+const YIELD_STEPS: u64 = 50_000;
+
+/// The result of [`Pipeline::step`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    /// The next result. It may share its buffer with an input.
+    Document(Document),
+    /// The caller has to call [`Pipeline::push`] or [`Pipeline::finish`].
+    NeedsInput,
+    /// The caller should let other tasks run before it continues.
+    Yield,
+    /// All results have been returned. Input may be left unread.
+    Done,
+}
+
+/// A running query. It cannot be continued after an error.
+#[derive(Debug)]
+pub struct Pipeline {
+    context: Context,
+    source: Source,
+    sink: Option<Sink>,
+    stages: Vec<Stage>,
+    input: Input,
+    /// The moving document, and the stage that receives it next.
+    moving: Option<(usize, Document)>,
+    /// The stages that have output pending, in ascending order. The last is drained first.
+    producers: Vec<usize>,
+    /// The number of leading stages whose input has ended.
+    ended: usize,
+    stage_bytes: usize,
+    stage_bytes_max: usize,
+    /// The work that was done at the last pause.
+    yielded_at: u64,
+}
+
+#[derive(Debug, Default)]
+struct Input {
+    queue: VecDeque<Document>,
+    bytes: usize,
+    is_closed: bool,
+}
+
+impl Pipeline {
+    /// Parses the stages of `aggregate`, of which there are at most 1000.
+    pub fn parse(stages: ArrayRef<'_>, context: Context) -> Result<Self> {
+        Ok(Self::new(Plan::aggregate(stages, &context)?, context))
+    }
+
+    /// Builds the pipeline for `find`.
+    pub fn find(find: &Find, context: Context) -> Result<Self> {
+        Ok(Self::new(Plan::find(find, &context)?, context))
+    }
+
+    fn new(Plan { source, stages, sink }: Plan, context: Context) -> Self {
+        Self {
+            input: Input { is_closed: source == Source::Documents, ..Input::default() },
+            context,
+            source,
+            sink,
+            stages,
+            moving: None,
+            producers: Vec::new(),
+            ended: 0,
+            stage_bytes: 0,
+            stage_bytes_max: MEMORY_BYTES_DEFAULT,
+            yielded_at: 0,
+        }
+    }
+
+    /// Returns the context of the statement.
+    pub fn context(&self) -> &Context {
+        &self.context
+    }
+
+    /// Returns what the caller has to push.
+    pub fn source(&self) -> &Source {
+        &self.source
+    }
+
+    /// Returns where the caller has to write the results, if not to a cursor.
+    pub fn sink(&self) -> Option<&Sink> {
+        self.sink.as_ref()
+    }
+
+    /// Returns a filter by which the caller may narrow its scan. The pipeline applies it as well.
+    pub fn leading_filter(&self) -> Option<&Filter> {
+        match self.stages.first()? {
+            Stage::Match(filter) => Some(filter),
+            _ => None,
+        }
+    }
+
+    /// Removes a sort by `_id` that only filters precede. The caller must then push the collection
+    /// in the returned direction. Call this before the first push.
+    pub fn take_id_order(&mut self) -> Option<Direction> {
+        let index = self.stages.iter().position(|stage| !matches!(stage, Stage::Match(_)))?;
+        let (Source::Collection, Stage::Sort(sort, _)) = (&self.source, &self.stages[index]) else {
+            return None;
+        };
+        let direction = sort.id_direction(&self.context)?;
+        self.stages.remove(index);
+        Some(direction)
+    }
+
+    /// Returns how many more documents are needed, if all of them pass the leading filters.
+    pub fn input_limit(&self) -> Option<u64> {
+        let index = self.stages.iter().position(|stage| !matches!(stage, Stage::Match(_)))?;
+        stage::demand(&self.stages[index..])
+    }
+
+    /// Limits the memory of all stages together. Beyond it, [`step`](Self::step) fails with 292.
+    pub fn set_memory_limit(&mut self, bytes: usize) {
+        self.stage_bytes_max = bytes;
+    }
+
+    /// Returns an estimate of all memory held: the parsed query, the queued input and the stages.
+    pub fn memory_bytes(&self) -> usize {
+        let moving_bytes = self.moving.as_ref().map_or(0, |(_, document)| document.byte_len());
+        self.context.reserved_bytes() + self.input.bytes + moving_bytes + self.stage_bytes
+    }
+
+    /// Returns whether further input can change the results.
+    pub fn needs_input(&self) -> bool {
+        !self.input.is_closed
+    }
+
+    /// Queues a document. The caller bounds the queue by pushing only after [`Step::NeedsInput`].
+    pub fn push(&mut self, document: Document) {
+        if self.needs_input() {
+            self.input.bytes += document.byte_len();
+            self.input.queue.push_back(document);
+        }
+    }
+
+    /// Marks the end of the input.
+    pub fn finish(&mut self) {
+        self.input.is_closed = true;
+    }
+
+    /// Works until there is a result, the input runs out, or it is time to pause.
+    ///
+    /// # Errors
+    /// A stage fails or exceeds the memory limit, or a result is too large for a reply.
+    pub fn step(&mut self) -> Result<Step> {
+        while self.context.work_done() - self.yielded_at < YIELD_STEPS {
+            if let Some((index, document)) = self.moving.take() {
+                if index == self.stages.len() {
+                    self.context.charge(4)?;
+                    return output(document);
+                }
+                self.deliver(index, document)?;
+            } else if let Some(&index) = self.producers.last() {
+                match self.with_stage(index, |stage, _, context| stage.pull(context))? {
+                    Some(document) => self.moving = Some((index + 1, document)),
+                    None => _ = self.producers.pop(),
+                }
+            } else if let Some(document) = self.input.queue.pop_front() {
+                self.input.bytes -= document.byte_len();
+                self.moving = Some((0, document));
+            } else if self.needs_input() {
+                return Ok(Step::NeedsInput);
+            } else if self.ended < self.stages.len() {
+                self.producers.push(self.ended);
+                self.ended += 1;
+            } else {
+                return Ok(Step::Done);
+            }
+        }
+        self.yielded_at = self.context.work_done();
+        Ok(Step::Yield)
+    }
+
+    fn deliver(&mut self, index: usize, document: Document) -> Result<()> {
+        match self.with_stage(index, |stage, room, context| stage.push(document, room, context))? {
+            Flow::Consumed => {}
+            Flow::Pending => self.producers.push(index),
+            Flow::Next(document) => self.moving = Some((index + 1, document)),
+            Flow::Last(document) => {
+                self.moving = document.map(|document| (index + 1, document));
+                self.input = Input { is_closed: true, ..Input::default() };
+                self.producers.clear();
+                self.ended = index + 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `action` with the budget of one document and the memory that the other stages leave.
+    fn with_stage<T>(
+        &mut self,
+        index: usize,
+        action: impl FnOnce(&mut Stage, usize, &Context) -> Result<T>,
+    ) -> Result<T> {
+        let _evaluation = self.context.begin();
+        self.context.charge(2)?;
+        let stage = &mut self.stages[index];
+        let other_bytes = self.stage_bytes - stage.memory_bytes();
+        let result = action(stage, self.stage_bytes_max.saturating_sub(other_bytes), &self.context);
+        self.stage_bytes = other_bytes + stage.memory_bytes();
+        result
+    }
+}
+
+fn output(document: Document) -> Result<Step> {
+    if document.byte_len() > OUTPUT_BYTES_MAX {
+        fail!(10334, "a result of {} bytes is larger than a document may be", document.byte_len());
+    }
+    Ok(Step::Document(document))
+}

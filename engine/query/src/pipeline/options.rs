@@ -1,0 +1,79 @@
+//! Checks the form of a pipeline and the types of the options of its stages.
+
+use millpond_bson::{ArrayRef, Document, StrRef, ValueRef};
+
+use crate::{
+    Context, Error, Result, Sort,
+    error::fail,
+    expression::syntax::{Parameter, Signature},
+};
+
+const STAGES_MAX: usize = 1000;
+
+/// The stages that MongoDB has, whether or not they are supported.
+#[rustfmt::skip]
+const STAGE_NAMES: &[&str] = &[
+    "$addFields", "$bucket", "$bucketAuto", "$changeStream", "$changeStreamSplitLargeEvent",
+    "$collStats", "$count", "$currentOp", "$densify", "$documents", "$facet", "$fill", "$geoNear",
+    "$graphLookup", "$group", "$indexStats", "$limit", "$listCatalog", "$listClusterCatalog",
+    "$listLocalSessions", "$listSampledQueries", "$listSearchIndexes", "$listSessions", "$lookup",
+    "$match", "$merge", "$out", "$planCacheStats", "$project", "$querySettings", "$queryStats",
+    "$rankFusion", "$redact", "$replaceRoot", "$replaceWith", "$sample", "$score", "$scoreFusion",
+    "$search", "$searchMeta", "$set", "$setWindowFields", "$shardedDataDistribution", "$skip",
+    "$sort", "$sortByCount", "$unionWith", "$unset", "$unwind", "$vectorSearch",
+];
+
+/// Returns the name and the argument of each stage.
+pub(super) fn stages(specs: ArrayRef<'_>) -> Result<Vec<(StrRef<'_>, ValueRef<'_>)>> {
+    let mut stages = Vec::new();
+    for spec in specs {
+        let mut fields =
+            spec.as_document().ok_or_else(|| mismatch("a stage", "an object", spec))?.iter();
+        let (Some((name, argument)), None) = (fields.next(), fields.next()) else {
+            fail!(40323, "a pipeline stage must have exactly one field, found {spec}");
+        };
+        if !STAGE_NAMES.iter().any(|known| name == *known) {
+            fail!(40324, "Unrecognized pipeline stage name: '{name}'");
+        } else if stages.len() == STAGES_MAX {
+            fail!(7749501, "a pipeline can have at most {STAGES_MAX} stages");
+        }
+        stages.push((name, argument));
+    }
+    Ok(stages)
+}
+
+/// Parses a sort and accounts for its memory, since a pipeline can have many.
+pub(super) fn parse_sort(spec: &Document, context: &Context) -> Result<Sort> {
+    let sort = Sort::parse(spec)?;
+    context.reserve(sort.fields().iter().map(|(path, _)| path.memory_bytes()).sum())?;
+    Ok(sort)
+}
+
+/// Describes options that have the generic error codes.
+pub(super) const fn signature(parameters: &'static [Parameter]) -> Signature {
+    Signature::new(14, 40415, parameters)
+}
+
+/// Treats null as absent.
+pub(super) fn present(option: Option<ValueRef<'_>>) -> Option<ValueRef<'_>> {
+    option.filter(|value| !value.is_nullish())
+}
+
+pub(super) fn boolean(name: &str, option: Option<ValueRef<'_>>, default: bool) -> Result<bool> {
+    let Some(value) = option else { return Ok(default) };
+    value.as_bool().ok_or_else(|| mismatch(name, "a boolean", value))
+}
+
+pub(super) fn string<'a>(name: &str, option: Option<ValueRef<'a>>) -> Result<Option<&'a str>> {
+    let Some(value) = present(option) else { return Ok(None) };
+    value.as_str().map(Some).ok_or_else(|| mismatch(name, "a string", value))
+}
+
+pub(super) fn required_string(name: &str, option: Option<ValueRef<'_>>) -> Result<String> {
+    let Some(text) = string(name, option)? else { fail!(40414, "{name} is required") };
+    Ok(text.into())
+}
+
+pub(super) fn mismatch(name: &str, expected: &str, found: ValueRef<'_>) -> Error {
+    Error::type_mismatch(format!("{name} must be {expected}, found {found}"))
+}

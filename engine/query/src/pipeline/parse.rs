@@ -1,0 +1,171 @@
+//! Turns the arguments of `aggregate` and `find` into stages.
+
+use millpond_bson::{ArrayRef, Document, StrRef, Value, ValueRef, doc};
+
+use super::{
+    group::Group,
+    options,
+    ranking::Ranking,
+    sink::Sink,
+    source::Source,
+    stage::{self, Stage},
+    transform::Transform,
+    unwind::Unwind,
+};
+use crate::{
+    Context, Error, Expression, Filter, Projection, Result, Sort,
+    argument::lenient_integer,
+    error::fail,
+    expression::syntax::{self, Signature, required},
+};
+
+/// The arguments of `find`. An empty document means that the argument is not given.
+#[derive(Clone, Debug, Default)]
+pub struct Find {
+    /// The condition on the documents.
+    pub filter: Document,
+    /// The order of the results.
+    pub sort: Document,
+    /// The fields of the results.
+    pub projection: Document,
+    /// The number of results to skip.
+    pub skip: u64,
+    /// The largest number of results after those skipped.
+    pub limit: Option<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) source: Source,
+    pub(super) stages: Vec<Stage>,
+    pub(super) sink: Option<Sink>,
+}
+
+impl Plan {
+    pub(super) fn find(find: &Find, context: &Context) -> Result<Self> {
+        let _evaluation = context.begin();
+        let filter = Filter::parse(&find.filter, context)?;
+        let projection = Projection::parse_find(&find.projection, &find.filter, context)?;
+        let stages = [
+            (!filter.is_empty()).then_some(Stage::Match(filter)),
+            Sort::parse_find(&find.sort)?.map(Stage::sort),
+            (find.skip > 0).then_some(Stage::Skip(find.skip)),
+            find.limit.map(Stage::Limit),
+            projection.map(|projection| Stage::Transform(Transform::Project(projection))),
+        ];
+        Ok(Self { stages: stages.into_iter().flatten().collect(), ..Self::default() }.optimize())
+    }
+
+    pub(super) fn aggregate(specs: ArrayRef<'_>, context: &Context) -> Result<Self> {
+        let _evaluation = context.begin();
+        let mut plan = Self::default();
+        for (position, (name, spec)) in options::stages(specs)?.into_iter().enumerate() {
+            if plan.sink.is_some() {
+                fail!(40601, "$out and $merge can only be the last stage of a pipeline");
+            } else if let Some(source) = Source::parse(&name, spec)? {
+                if position > 0 {
+                    fail!(40602, "{name} can only be the first stage of a pipeline");
+                } else if source == Source::Documents {
+                    plan.stages.push(documents(spec, context)?);
+                }
+                plan.source = source;
+            } else if let Some(sink) = Sink::parse(&name, spec, context)? {
+                plan.sink = Some(sink);
+            } else if name == "$sortByCount" {
+                plan.stages.extend(sort_by_count(spec, context)?);
+            } else {
+                plan.stages.push(stage(name, spec, context)?);
+            }
+        }
+        Ok(plan.optimize())
+    }
+
+    /// Moves filters before sorts, and lets a sort keep only what a later limit passes.
+    fn optimize(mut self) -> Self {
+        for index in 0..self.stages.len() {
+            match &mut self.stages[index..] {
+                [Stage::Sort(..), Stage::Match(_), ..] => self.stages.swap(index, index + 1),
+                [Stage::Sort(_, ranking), later @ ..] => {
+                    *ranking = Ranking::smallest(stage::demand(later).unwrap_or(u64::MAX))
+                }
+                _ => {}
+            }
+        }
+        self
+    }
+}
+
+fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
+    let refuse =
+        |code, expected| Error::new(code, format!("{name} requires {expected}, found {spec}"));
+    let document = |code: i32| match spec {
+        ValueRef::Document(fields) => Ok(fields.to_document()),
+        _ => Err(refuse(code, "an object")),
+    };
+    let number = |code: i32| match spec.as_i64() {
+        Some(count @ 0..) => Ok(count as u64),
+        _ => Err(refuse(code, "an integer that is not negative")),
+    };
+    Ok(match name.as_bytes() {
+        b"$match" => Stage::Match(Filter::parse(&document(15959)?, context)?),
+        b"$sort" => Stage::sort(options::parse_sort(&document(15973)?, context)?),
+        b"$group" => Stage::Group(Box::new(Group::parse(&document(15947)?, context)?)),
+        b"$skip" => Stage::Skip(number(5107200)?),
+        b"$limit" if spec.as_i64() == Some(0) => return Err(refuse(15958, "a positive number")),
+        b"$limit" => Stage::Limit(number(5107201)?),
+        b"$unwind" => Stage::Unwind(Box::new(Unwind::parse(spec)?)),
+        b"$count" => count(spec)?,
+        b"$sample" => sample(spec)?,
+        _ => match Transform::parse(&name, spec, context)? {
+            Some(transform) => Stage::Transform(transform),
+            None => fail!(115, "the stage {name} is not supported yet"),
+        },
+    })
+}
+
+fn documents(spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
+    let expression = Expression::compile(spec, context)?;
+    let Some(Value::Array(items)) = expression.evaluate(&Document::new(), context)? else {
+        fail!(5858203, "$documents requires an array, found {spec}");
+    };
+    if expression.as_constant().is_none() {
+        context.reserve(items.byte_len())?;
+    }
+    Ok(Stage::Documents(items.into_iter()))
+}
+
+fn count(spec: ValueRef<'_>) -> Result<Stage> {
+    let code = match spec.as_string() {
+        None => 40156,
+        Some(name) if name.is_empty() => 40157,
+        Some(name) if name.starts_with(b"$") => 40158,
+        Some(name) if name.contains(&0) => 40159,
+        Some(name) if name.contains(&b'.') => 40160,
+        Some(name) if name == "_id" => 9039800,
+        Some(name) => return Ok(Stage::Count(name.into(), 0)),
+    };
+    fail!(code, "$count requires a plain field name other than _id, found {spec}")
+}
+
+fn sample(spec: ValueRef<'_>) -> Result<Stage> {
+    const SAMPLE: Signature = Signature::new(28745, 28748, &[required("size", 28749)]);
+    let [size] = SAMPLE.arguments("$sample", spec)?;
+    match size.and_then(lenient_integer) {
+        Some(size @ 1..) => Ok(Stage::Sample(Ranking::smallest(size as u64))),
+        Some(_) => fail!(28747, "the size of $sample must be positive"),
+        None => fail!(28746, "the size of $sample must be a number"),
+    }
+}
+
+fn sort_by_count(spec: ValueRef<'_>, context: &Context) -> Result<[Stage; 2]> {
+    let (is_valid, code) = match spec {
+        ValueRef::Document(_) => (syntax::is_call(spec), 40147),
+        ValueRef::String(path) => (path.starts_with(b"$"), 40148),
+        _ => (false, 40149),
+    };
+    if !is_valid {
+        fail!(code, "$sortByCount requires a field path or an operator, found {spec}");
+    }
+    let group = Group::parse(&doc! {"_id": spec, "count": {"$sum": 1}}, context)?;
+    Ok([Stage::Group(Box::new(group)), Stage::sort(Sort::parse(&doc! {"count": -1})?)])
+}

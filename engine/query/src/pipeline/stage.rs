@@ -1,0 +1,136 @@
+//! The stages of a running pipeline.
+
+use std::mem;
+
+use millpond_bson::{Document, IntoItems, Number, Str, Value, doc};
+
+use super::{
+    group::Group,
+    ranking::{Ranking, check_memory},
+    transform::{Transform, into_document},
+    unwind::Unwind,
+};
+use crate::{Context, Filter, Result, Sort};
+
+#[derive(Debug)]
+pub(super) enum Stage {
+    Documents(IntoItems),
+    Match(Filter),
+    Transform(Transform),
+    /// Holds the number of documents that remain to be skipped.
+    Skip(u64),
+    /// Holds the number of documents that remain to be passed.
+    Limit(u64),
+    Unwind(Box<Unwind>),
+    Count(Str, i64),
+    Sort(Sort, Ranking),
+    /// Keeps the documents with the smallest random keys.
+    Sample(Ranking),
+    Group(Box<Group>),
+}
+
+/// What a stage has done with a document.
+pub(super) enum Flow {
+    /// Dropped, or kept until the input ends.
+    Consumed,
+    /// The stage has output to pull before it takes the next document.
+    Pending,
+    Next(Document),
+    /// The stage needs no more input.
+    Last(Option<Document>),
+}
+
+impl Stage {
+    pub(super) fn sort(sort: Sort) -> Self {
+        Self::Sort(sort, Ranking::smallest(u64::MAX))
+    }
+
+    /// Takes a document. Fails if the stage would hold more than `bytes_max`.
+    pub(super) fn push(
+        &mut self,
+        document: Document,
+        bytes_max: usize,
+        context: &Context,
+    ) -> Result<Flow> {
+        match self {
+            Self::Match(filter) if filter.matches(&document, context)? => {
+                return Ok(Flow::Next(document));
+            }
+            Self::Match(_) | Self::Documents(_) => {}
+            Self::Transform(transform) => {
+                return transform.apply(&document, context).map(Flow::Next);
+            }
+            Self::Skip(0) => return Ok(Flow::Next(document)),
+            Self::Skip(remaining) => *remaining -= 1,
+            Self::Limit(0) => return Ok(Flow::Last(None)),
+            Self::Limit(remaining) => {
+                *remaining -= 1;
+                return Ok(if *remaining > 0 {
+                    Flow::Next(document)
+                } else {
+                    Flow::Last(Some(document))
+                });
+            }
+            Self::Unwind(unwind) => {
+                let single = unwind.push(document, context)?;
+                check_memory("$unwind", unwind.memory_bytes(), bytes_max)?;
+                return Ok(single.map_or(Flow::Pending, Flow::Next));
+            }
+            Self::Count(_, count) => *count += 1,
+            Self::Sort(sort, ranking) => {
+                ranking.insert(sort.key(&document, context)?, (&document).into(), context)?;
+                check_memory("Sort", ranking.memory_bytes(), bytes_max)?;
+            }
+            Self::Sample(ranking) => {
+                ranking.insert(
+                    context.random().to_be_bytes().into(),
+                    (&document).into(),
+                    context,
+                )?;
+                check_memory("$sample", ranking.memory_bytes(), bytes_max)?;
+            }
+            Self::Group(group) => group.push(&document, bytes_max, context)?,
+        }
+        Ok(Flow::Consumed)
+    }
+
+    /// Returns the next output, after [`Flow::Pending`] or after the end of the input.
+    pub(super) fn pull(&mut self, context: &Context) -> Result<Option<Document>> {
+        let document = |value: Value| into_document(Some(value));
+        match self {
+            Self::Documents(items) => items.next().map(document).transpose(),
+            Self::Sort(_, ranking) | Self::Sample(ranking) => {
+                ranking.pop().map(document).transpose()
+            }
+            Self::Unwind(unwind) => unwind.pull(context),
+            Self::Group(group) => group.pull(context),
+            Self::Count(name, count @ 1..) => {
+                Ok(Some(doc! {(name.view()): Number::narrowest(mem::take(count))}))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Sort(_, ranking) | Self::Sample(ranking) => ranking.memory_bytes(),
+            Self::Unwind(unwind) => unwind.memory_bytes(),
+            Self::Group(group) => group.memory_bytes(),
+            _ => 0,
+        }
+    }
+}
+
+/// Returns the number of documents after which `stages` need no more, if that is known.
+pub(super) fn demand(stages: &[Stage]) -> Option<u64> {
+    let mut skipped = 0u64;
+    for stage in stages {
+        match stage {
+            Stage::Transform(_) => {}
+            Stage::Skip(count) => skipped = skipped.checked_add(*count)?,
+            Stage::Limit(count) => return skipped.checked_add(*count),
+            _ => break,
+        }
+    }
+    None
+}

@@ -1,0 +1,133 @@
+use millpond_bson::{Array, Value, array, doc, json};
+
+use super::*;
+
+fn parse(stages: Array) -> Pipeline {
+    Pipeline::parse(stages.view(), Context::default()).expect("the pipeline is valid")
+}
+
+/// Pushes the input one document at a time, and returns the results or the error code.
+fn run(pipeline: &mut Pipeline, mut input: impl Iterator<Item = Document>) -> Result<Array, i32> {
+    let mut results = Vec::new();
+    loop {
+        match pipeline.step().map_err(|error| error.code.0)? {
+            Step::Document(document) => results.push(document),
+            Step::NeedsInput => match input.next() {
+                Some(document) => pipeline.push(document),
+                None => pipeline.finish(),
+            },
+            Step::Yield => {}
+            Step::Done => return Ok(results.into_iter().collect()),
+        }
+    }
+}
+
+fn numbers() -> impl Iterator<Item = Document> {
+    (0..5000).map(|n| doc! {"n": n})
+}
+
+#[test]
+fn pipelines_give_the_listed_results() {
+    let array = |text| match json::parse(text) {
+        Ok(Value::Array(items)) => items,
+        other => panic!("{text}: {other:?}"),
+    };
+    let (mut input, mut failures) = (Vec::new(), String::new());
+    for line in include_str!("cases.txt").lines().filter(|line| line.starts_with(['{', '['])) {
+        let Some((stages, expected)) = line.split_once(" => ") else {
+            input.push(json::parse_document(line).expect("the input is a document"));
+            continue;
+        };
+        let expected = match expected.strip_prefix("error ") {
+            Some(code) => Err(code.parse().expect("the code is a number")),
+            None => Ok(array(expected)),
+        };
+        let actual = Pipeline::parse(array(stages).view(), Context::default())
+            .map_err(|error| error.code.0)
+            .and_then(|mut pipeline| run(&mut pipeline, input.iter().cloned()));
+        if actual != expected {
+            failures += &format!("{line}\n  found {actual:?}\n");
+        }
+    }
+    assert!(failures.is_empty(), "{failures}");
+}
+
+#[test]
+fn limit_ends_the_input_early() {
+    let (mut pipeline, mut input) = (parse(array![{"$limit": 3}, {"$count": "c"}]), numbers());
+    assert_eq!(run(&mut pipeline, &mut input), Ok(array![{"c": 3}]));
+    assert_eq!(input.next(), Some(doc! {"n": 3}));
+}
+
+#[test]
+fn blocking_stages_keep_to_the_memory_limit_and_return_their_memory() {
+    for stage in [
+        doc! {"$sort": {"n": -1}},
+        doc! {"$sample": {"size": 4000}},
+        doc! {"$group": {"_id": "$n"}},
+        doc! {"$group": {"_id": null, "all": {"$push": "$n"}}},
+        doc! {"$group": {"_id": null, "all": {"$setUnion": {"$range": ["$n", 5000, 2500]}}}},
+    ] {
+        let mut limited = parse(array![stage]);
+        limited.set_memory_limit(10_000);
+        assert_eq!(run(&mut limited, numbers()), Err(292), "{stage}");
+        assert!((10_000..12_000).contains(&limited.memory_bytes()), "{stage}");
+
+        let mut unlimited = parse(array![stage]);
+        let before = unlimited.memory_bytes();
+        assert!(run(&mut unlimited, numbers()).is_ok(), "{stage}");
+        assert_eq!(unlimited.memory_bytes(), before, "{stage}");
+    }
+}
+
+#[test]
+fn sort_before_a_limit_holds_only_the_best_documents() {
+    let find = Find { sort: doc! {"n": -1}, skip: 2, limit: Some(1), ..Find::default() };
+    let mut pipeline = Pipeline::find(&find, Context::default()).expect("the query is valid");
+    pipeline.set_memory_limit(1000);
+    assert_eq!(run(&mut pipeline, numbers()), Ok(array![{"n": 4997}]));
+}
+
+#[test]
+fn cross_product_yields_after_bounded_work() {
+    let range = doc! {"$range": [0, 1000]};
+    let mut pipeline = parse(array![
+        {"$documents": [{"a": range, "b": range, "c": range}]},
+        {"$unwind": "$a"}, {"$unwind": "$b"}, {"$unwind": "$c"}, {"$count": "n"},
+    ]);
+    for round in 1..5 {
+        assert_eq!(pipeline.step(), Ok(Step::Yield));
+        assert!(pipeline.context().work_done() < round * (YIELD_STEPS + 1000));
+    }
+}
+
+#[test]
+fn filter_and_id_order_are_pushed_down() {
+    let mut pipeline =
+        parse(array![{"$sort": {"_id": -1}}, {"$match": {"_id": 4}}, {"$skip": 2}, {"$limit": 3}]);
+    assert!(pipeline.leading_filter().is_some_and(Filter::is_id_lookup));
+    assert_eq!(pipeline.input_limit(), None);
+    assert_eq!(pipeline.take_id_order(), Some(Direction::Descending));
+    assert_eq!(pipeline.input_limit(), Some(5));
+    for first in [doc! {"$limit": 1}, doc! {"$set": {"_id": "$n"}}, doc! {"$indexStats": {}}] {
+        assert_eq!(parse(array![first, {"$sort": {"_id": 1}}]).take_id_order(), None);
+    }
+}
+
+#[test]
+fn results_are_limited_in_size_and_depth() {
+    let input = std::iter::once(doc! {"text": "x".repeat(9 << 20)});
+    assert_eq!(run(&mut parse(array![{"$set": {"copy": "$text"}}]), input), Err(10334));
+    for stage in [doc! {"$project": {"a": "$$ROOT"}}, doc! {"$group": {"_id": "$$ROOT"}}] {
+        let mut pipeline = parse(std::iter::repeat_n(stage, 1000).collect());
+        assert_eq!(run(&mut pipeline, numbers().take(1)), Err(15));
+    }
+}
+
+#[test]
+fn merge_passes_its_variables_as_literals() {
+    let pipeline = parse(array![{"$merge": {"into": "t", "let": {"v": "$a"}, "whenMatched": []}}]);
+    let Some(Sink::Merge(merge)) = pipeline.sink() else { panic!("the sink is not a merge") };
+    let expected = doc! {"new": {"$literal": {"a": "$b"}}, "v": {"$literal": "$b"}};
+    assert_eq!(merge.variables(&doc! {"a": "$b"}, pipeline.context()), Ok(expected));
+}

@@ -1,0 +1,97 @@
+//! Stages that turn each document into exactly one. Only these may be part of an update.
+
+use millpond_bson::{ArrayRef, Document, Value, ValueRef};
+
+use super::options;
+use crate::{
+    Context, Expression, Projection, Result,
+    error::fail,
+    expression::{
+        syntax::{Signature, required},
+        writer::check_depth,
+    },
+};
+
+const REPLACE_ROOT: Signature = Signature::new(40229, 40415, &[required("newRoot", 40414)]);
+
+#[derive(Debug)]
+pub(super) enum Transform {
+    Project(Projection),
+    Replace(Expression),
+}
+
+impl Transform {
+    /// Returns `None` if `name` is another kind of stage.
+    pub(super) fn parse(
+        name: &[u8],
+        spec: ValueRef<'_>,
+        context: &Context,
+    ) -> Result<Option<Self>> {
+        Ok(Some(match name {
+            b"$project" => Self::Project(Projection::project(spec, context)?),
+            b"$addFields" | b"$set" => Self::Project(Projection::add_fields(spec, context)?),
+            b"$unset" => Self::Project(Projection::unset(spec, context)?),
+            b"$replaceWith" => Self::Replace(Expression::compile(spec, context)?),
+            b"$replaceRoot" => {
+                let [root] = REPLACE_ROOT.arguments("$replaceRoot", spec)?;
+                Self::Replace(Expression::compile(root.unwrap_or_default(), context)?)
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    pub(super) fn apply(&self, document: &Document, context: &Context) -> Result<Document> {
+        match self {
+            Self::Project(projection) => {
+                let result = projection.apply(document, context)?;
+                check_depth((&result).into(), context).map(|()| result)
+            }
+            Self::Replace(root) => {
+                let result = into_document(root.evaluate(document, context)?)?;
+                // A small part would keep all of `document` in memory, unaccounted for.
+                Ok(if 2 * result.byte_len() < document.byte_len() {
+                    result.detach()
+                } else {
+                    result
+                })
+            }
+        }
+    }
+}
+
+pub(super) fn into_document(value: Option<Value>) -> Result<Document> {
+    match value {
+        Some(Value::Document(document)) => Ok(document),
+        Some(other) => fail!(40228, "the new document must be an object, found {other}"),
+        None => fail!(40228, "the new document must be an object, but it is missing"),
+    }
+}
+
+/// The stages of an update.
+#[derive(Debug)]
+pub struct UpdatePipeline(Vec<Transform>);
+
+impl UpdatePipeline {
+    /// Parses `stages`, which may only project or replace the document.
+    pub fn parse(stages: ArrayRef<'_>, context: &Context) -> Result<Self> {
+        let _evaluation = context.begin();
+        let mut transforms = Vec::new();
+        for (name, spec) in options::stages(stages)? {
+            let Some(transform) = Transform::parse(&name, spec, context)? else {
+                fail!(72, "{name} is not allowed within an update");
+            };
+            transforms.push(transform);
+        }
+        Ok(Self(transforms))
+    }
+
+    /// Applies all stages, within the budget of one document.
+    pub fn apply(&self, document: &Document, context: &Context) -> Result<Document> {
+        let _evaluation = context.begin();
+        let before = context.allocated_bytes();
+        self.0.iter().try_fold(document.clone(), |document, transform| {
+            context.release(context.allocated_bytes().saturating_sub(before));
+            transform.apply(&document, context)
+        })
+    }
+}
