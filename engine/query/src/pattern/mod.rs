@@ -65,7 +65,7 @@ impl Pattern {
     /// Returns an estimate of the memory of the pattern and its caches.
     pub fn memory_bytes(&self) -> usize {
         let automata = if self.linear.is_some() { 1 } else { self.translation.pieces };
-        (3 + automata) * self.automaton_bytes
+        (3 + automata + self.translation.captures) * self.automaton_bytes
     }
 
     /// Returns whether the pattern occurs in `text`. Fails if the search takes too much work.
@@ -105,7 +105,7 @@ impl Pattern {
         if self.translation.needs_backtracking {
             return self.program(0, context).map(drop);
         }
-        context.charge(self.automaton_bytes / 2)?;
+        context.charge(self.compile_steps(1))?;
         let mut builder = regex::bytes::RegexBuilder::new(linear);
         builder.size_limit(self.automaton_bytes).dfa_size_limit(2 * self.automaton_bytes);
         // The lines before the last one quote the translation, which the client has not seen.
@@ -123,7 +123,7 @@ impl Pattern {
         if let Some(regex) = self.backtracking[attempt].get() {
             return Ok(regex);
         }
-        context.charge(self.automaton_bytes / 2 * self.translation.pieces)?;
+        context.charge(self.compile_steps(self.translation.pieces))?;
         let regex = fancy_regex::RegexBuilder::new(&self.translation.source)
             .bytes_mode(BytesMode::UnicodeBytes)
             .backtrack_limit(BACKTRACK_LIMITS[attempt])
@@ -149,6 +149,12 @@ impl Pattern {
             }
         }
         fail!(51156, "the regular expression exceeds the limit of backtracking")
+    }
+
+    fn compile_steps(&self, automata: usize) -> usize {
+        let Translation { captures, ignores_case, class_chars, .. } = *self.translation;
+        let folded_chars = if ignores_case { class_chars } else { 0 };
+        (self.automaton_bytes * (automata + captures) + folded_chars) / 2
     }
 
     /// Estimates one pass over a text.

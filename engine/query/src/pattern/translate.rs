@@ -52,6 +52,12 @@ pub(super) struct Translation {
     pub(super) atoms: usize,
     /// An estimate of the automata into which the backtracking engine splits the pattern.
     pub(super) pieces: usize,
+    /// The groups that capture. A search keeps their positions for each state of the automaton.
+    pub(super) captures: usize,
+    /// Whether any part may ignore case.
+    pub(super) ignores_case: bool,
+    /// An upper bound of the characters in classes. Ignoring case visits each of them.
+    pub(super) class_chars: usize,
 }
 
 /// Returns the error for a pattern that cannot be compiled.
@@ -72,7 +78,11 @@ pub(super) fn translate(pattern: &str, options: &[u8], engine: Engine) -> Result
         },
         enclosing: Vec::new(),
         repeatable: None,
-        out: Translation { pieces: 1, ..Translation::default() },
+        out: Translation {
+            pieces: 1,
+            ignores_case: options.contains(&b'i'),
+            ..Translation::default()
+        },
     };
     for option in b"is".iter().filter(|option| options.contains(option)) {
         translator.out.source += &format!("(?{})", char::from(*option));
@@ -218,6 +228,7 @@ impl<'a> Translator<'a> {
             self.backtracking(&format!("({kind}"));
         } else if let Some(opening) = self.eat_any(&["?<", "?P<", "?'"]) {
             let name = self.name(if opening == "?'" { '\'' } else { '>' })?;
+            self.out.captures += 1;
             self.syntax(&format!("(?P<{name}>"));
         } else if self.eat("?(") {
             let group = self.name(')')?;
@@ -230,6 +241,7 @@ impl<'a> Translator<'a> {
             }
             self.syntax(&format!("(?{flags}:"));
         } else {
+            self.out.captures += 1;
             self.syntax("(");
         }
         self.enclosing.push(enclosing);
@@ -248,6 +260,7 @@ impl<'a> Translator<'a> {
                 other => return Err(invalid(format!("(?{other} is not supported"))),
             }
         }
+        self.out.ignores_case |= flags.contains('i');
         Ok(flags.trim_end_matches('-').to_owned())
     }
 
@@ -350,6 +363,7 @@ impl<'a> Translator<'a> {
     }
 
     fn property(&mut self, negated: bool) -> Result<Member> {
+        self.out.class_chars += char::MAX as usize;
         let (negated, name) = match self.next()? {
             '{' => (negated != self.eat("^"), self.name('}')?.to_owned()),
             letter => (negated, letter.into()),
@@ -365,18 +379,28 @@ impl<'a> Translator<'a> {
                 members.extend(self.until_or_end(r"\E").chars().map(|c| Member::Char(c).source()));
                 continue;
             }
-            let member = self.class_member()?;
-            let can_start_range = matches!(member, Member::Char(_)) && !self.rest.starts_with("-]");
-            members += &member.source();
-            if can_start_range && self.eat("-") {
-                let last @ Member::Char(_) = self.class_member()? else {
-                    return Err(invalid("a range ends with a class"));
-                };
-                members += &format!("-{}", last.source());
-            }
+            members += &self.class_item()?;
         }
         self.atom(&Member::class(&members, negated).source());
         Ok(())
+    }
+
+    /// Translates a member of a class, or a range.
+    fn class_item(&mut self) -> Result<String> {
+        match self.class_member()? {
+            Member::Char(first) if !self.rest.starts_with("-]") && self.eat("-") => {
+                let Member::Char(last) = self.class_member()? else {
+                    return Err(invalid("a range ends with a class"));
+                };
+                self.out.class_chars += (last as usize).saturating_sub(first as usize);
+                Ok([first, last].map(|c| Member::Char(c).source()).join("-"))
+            }
+            Member::Class(source) if source.starts_with("[^") => {
+                self.out.class_chars += char::MAX as usize;
+                Ok(source)
+            }
+            member => Ok(member.source()),
+        }
     }
 
     fn class_member(&mut self) -> Result<Member> {
