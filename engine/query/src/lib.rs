@@ -32,6 +32,8 @@ pub mod pipeline;
 mod projection;
 mod sort;
 mod storage;
+#[cfg(test)]
+mod tests;
 mod update;
 
 pub use code::Code;

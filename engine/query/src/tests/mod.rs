@@ -1,0 +1,5 @@
+//! Tests of filters, sorts, projections and updates through the public API.
+
+mod limits;
+mod ranges;
+mod tables;
