@@ -39,6 +39,11 @@ impl Context {
         Self { now_ms, cluster_time, random_state: Cell::new(seed), ..Self::default() }
     }
 
+    /// Returns a copy with random numbers of its own, for one statement of a command.
+    pub fn fork(&self) -> Self {
+        Self { random_state: Cell::new(self.random()), ..self.clone() }
+    }
+
     /// Sets the order of strings. Without a collator, strings compare by their bytes.
     pub fn with_collator(self, collator: Option<Collator>) -> Self {
         Self { collator, ..self }

@@ -1,1 +1,38 @@
-//! Change records, commit times and requests of a document shard. No I/O.
+//! The formats and decisions of a shard: a partition whose log also drives a store. No I/O.
+//!
+//! The leader decides everything about a change and writes the resulting document to the log.
+//! Applying a record never reads the store, so every replica, and every replay, stores the same
+//! bytes. The `shard` module of `millpond-node` does the I/O around this crate.
+//!
+//! ```text
+//!   request -> evaluate -> pending -> record in the log -> entry and session in the store
+//! ```
+//!
+//! Modules, in reading order:
+//! - [`time`]: commit times and the hybrid clock
+//! - [`request`], [`response`], [`error`]: what a shard executes; [`wire`] encodes them
+//! - [`record`]: a change in the log
+//! - [`entry`], [`session`], [`state`]: what applying a change puts into the store
+//! - [`evaluate`]: what a statement does to a document
+//! - [`pending`]: a leader's changes that are not applied yet
+
+pub mod entry;
+pub mod error;
+pub mod evaluate;
+pub mod pending;
+pub mod record;
+pub mod request;
+pub mod response;
+pub mod session;
+pub mod state;
+pub mod time;
+pub mod wire;
+
+pub use error::{Error, ErrorKind, Malformed};
+pub use request::{
+    Action, Image, Modify, Operation, ReadConcern, Request, Scan, ScanFilter, SessionId, Statement,
+    Transaction, Write,
+};
+pub use response::{Outcome, Response, Scanned, Totals, Written};
+pub use time::{CommitTime, HybridClock};
+pub use wire::Wire;

@@ -1,0 +1,289 @@
+//! Parses statements, and decides what they do to a document.
+
+use crate::{
+    record::{Change, ChangeKind},
+    request::{Action, Image, Modify, ScanFilter, Statement, Write},
+    response::Outcome,
+    time::CommitTime,
+};
+use bytes::Bytes;
+use millpond_bson::{
+    Document, ObjectId, ValueRef, doc,
+    key::{self, Direction},
+};
+use millpond_query::{
+    Code, Collator, Context, Error, Filter, KeyRange, Result, Sort, Update, bind_variables,
+    prepare_insert,
+};
+
+/// The largest encoded `_id`, in bytes. The indexes of tables hold keys in memory.
+pub const KEY_BYTES_MAX: usize = 16 * 1024;
+/// MongoDB's `KeyTooLong`.
+const KEY_TOO_LONG: i32 = 17280;
+
+/// Returns the context of a command, with its `let` evaluated.
+pub fn context(
+    variables: Option<&Document>,
+    now_ms: i64,
+    time: CommitTime,
+    seed: u64,
+) -> Result<Context> {
+    let mut context = Context::new(now_ms, time.into(), seed);
+    if let Some(variables) = variables {
+        bind_variables(variables, &mut context)?;
+    }
+    Ok(context)
+}
+
+/// A parsed filter with its context.
+#[derive(Debug)]
+pub struct Matcher {
+    filter: Filter,
+    context: Context,
+}
+
+impl Matcher {
+    /// Parses the filter of a scan that reads at `time`.
+    pub fn for_scan(scan: &ScanFilter, time: CommitTime, seed: u64) -> Result<Self> {
+        let context = context(scan.variables.as_ref(), scan.now_ms, time, seed)?;
+        Self::parse(&scan.filter, scan.collation.as_ref(), context)
+    }
+
+    fn parse(filter: &Document, collation: Option<&Document>, context: Context) -> Result<Self> {
+        let context = context.with_collator(collation.map(Collator::parse).transpose()?.flatten());
+        Ok(Self { filter: Filter::parse(filter, &context)?, context })
+    }
+
+    /// Whether the filter accepts a document.
+    pub fn matches(&self, document: &Document) -> Result<bool> {
+        self.filter.matches(document, &self.context)
+    }
+}
+
+/// What a statement does to a document that it examines.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
+pub enum Verdict {
+    /// The document does not match.
+    NoMatch,
+    /// The document matches, and the update leaves it as it is.
+    Unchanged,
+    /// The document changes.
+    Changed(Change),
+}
+
+/// A parsed [`Modify`].
+#[derive(Debug)]
+pub struct Plan {
+    matcher: Matcher,
+    /// `None` for a delete.
+    update: Option<Update>,
+    sort: Option<Sort>,
+    /// Whether all matches change.
+    pub multi: bool,
+    /// Whether a document is inserted if none matches.
+    pub upsert: bool,
+    /// The version that the statement returns.
+    pub returns: Option<Image>,
+}
+
+impl Plan {
+    /// Parses a statement of `write`, in a copy of the write's [`context`].
+    pub fn parse(modify: &Modify, write: &Write, mut context: Context) -> Result<Self> {
+        let Modify { multi, returns, .. } = *modify;
+        if multi && write.transaction.is_some() {
+            let message = "a retryable write cannot change more than one document per statement";
+            return Err(Error::new(Code::INVALID_OPTIONS, message));
+        }
+        if multi && (modify.sort.is_some() || returns.is_some()) {
+            return Err(Error::failed_to_parse("a sort or a returned document excludes multi"));
+        }
+        if let Action::Update { constants: Some(constants), .. } = &modify.action {
+            for (name, value) in constants {
+                context.set_variable(name, Some(value.to_value()));
+            }
+        }
+        let matcher = Matcher::parse(&modify.filter, modify.collation.as_ref(), context)?;
+        let (update, upsert) = match &modify.action {
+            Action::Update { update, array_filters, upsert, .. } => {
+                (Some(Update::parse(update.view(), array_filters, &matcher.context)?), *upsert)
+            }
+            Action::Delete => (None, false),
+        };
+        if multi && update.as_ref().is_some_and(Update::is_replacement) {
+            return Err(Error::failed_to_parse("a replacement cannot be combined with multi"));
+        }
+        let sort = modify.sort.as_ref().map(Sort::parse_find).transpose()?.flatten();
+        Ok(Self { matcher, update, sort, multi, upsert, returns })
+    }
+
+    /// Returns ranges that contain the keys of all matches.
+    #[must_use]
+    pub fn ranges(&self) -> Vec<KeyRange> {
+        self.matcher.filter.id_ranges()
+    }
+
+    /// Returns the direction in which a scan meets the matches in the statement's order, or `None`
+    /// if their [ranks](Plan::rank) must be compared.
+    #[must_use]
+    pub fn direction(&self) -> Option<Direction> {
+        let of_sort = |sort: &Sort| sort.id_direction(&self.matcher.context);
+        self.sort.as_ref().map_or(Some(Direction::Ascending), of_sort)
+    }
+
+    /// Returns the sort key of a match, or `None` if the document does not match.
+    pub fn rank(&self, document: &Document) -> Result<Option<Vec<u8>>> {
+        match &self.sort {
+            _ if !self.matcher.matches(document)? => Ok(None),
+            Some(sort) => sort.key(document, &self.matcher.context).map(Some),
+            None => Ok(Some(Vec::new())),
+        }
+    }
+
+    /// Sets the times that `$currentDate` writes.
+    pub fn set_time(&mut self, now_ms: i64, time: CommitTime) {
+        self.matcher.context.set_time(now_ms, time.into());
+    }
+
+    /// Evaluates the statement on the newest version of the document with `key`.
+    pub fn evaluate(&self, key: &Bytes, document: &Document) -> Result<Verdict> {
+        if !self.matcher.matches(document)? {
+            return Ok(Verdict::NoMatch);
+        }
+        let Some(update) = &self.update else {
+            return Ok(Verdict::Changed(Change {
+                deleted_id: Some(doc! { "_id": id_of(document) }),
+                ..Change::new(ChangeKind::Delete, key.clone())
+            }));
+        };
+        let kind = if update.is_replacement() { ChangeKind::Replace } else { ChangeKind::Update };
+        let updated = update.apply(document, &self.matcher.filter, &self.matcher.context)?;
+        Ok(updated.map_or(Verdict::Unchanged, |updated| {
+            Verdict::Changed(Change {
+                document: Some(updated.document),
+                description: updated.description,
+                ..Change::new(kind, key.clone())
+            })
+        }))
+    }
+
+    /// Returns the insert of an upsert. It uses `new_id` if the statement determines no `_id`.
+    pub fn upserted(&self, new_id: ObjectId) -> Result<Change> {
+        let update = self.update.as_ref().ok_or_else(|| Error::bad_value("a delete cannot upsert"));
+        insertion(update?.upsert(&self.matcher.filter, new_id, &self.matcher.context)?)
+    }
+}
+
+/// Returns the change of an insert statement.
+pub fn insert(
+    document: &Document,
+    new_id: impl FnOnce() -> ObjectId,
+    time: CommitTime,
+) -> Result<Change> {
+    insertion(prepare_insert(document, new_id, time.into())?)
+}
+
+fn insertion(document: Document) -> Result<Change> {
+    let key = key::encode(id_of(&document));
+    if key.len() > KEY_BYTES_MAX {
+        let message = format!("the _id has {} bytes, and the limit is {KEY_BYTES_MAX}", key.len());
+        return Err(Error::new(KEY_TOO_LONG, message));
+    }
+    Ok(Change { document: Some(document), ..Change::new(ChangeKind::Insert, key.into()) })
+}
+
+fn id_of(document: &Document) -> ValueRef<'_> {
+    document.get("_id").unwrap_or(ValueRef::Null)
+}
+
+/// Returns the error for an insert whose `_id` exists. Drivers and applications parse its message.
+#[must_use]
+pub fn duplicate_key(namespace: &str, insert: &Change) -> Error {
+    let key = doc! { "_id": insert.document.as_ref().map(id_of) };
+    let message =
+        format!("E11000 duplicate key error collection: {namespace} index: _id_ dup key: {key}");
+    Error::new(Code::DUPLICATE_KEY, message)
+        .with_details(doc! { "keyPattern": { "_id": 1 }, "keyValue": key })
+}
+
+/// Adds a change of a [`Modify`] to its outcome. The versions matter only if they are returned, and
+/// `after` also for an upsert.
+pub fn count_change(
+    outcome: &mut Outcome,
+    kind: ChangeKind,
+    returns: Option<Image>,
+    before: Option<&Document>,
+    after: Option<&Document>,
+) {
+    outcome.count += 1;
+    match kind {
+        ChangeKind::Insert => outcome.upserted = after.map(|new| Box::new(id_of(new).detach())),
+        ChangeKind::Update | ChangeKind::Replace => outcome.modified += 1,
+        ChangeKind::Delete | ChangeKind::Ceiling => {}
+    }
+    outcome.document = returns.and_then(|image| match image {
+        Image::Before => before.cloned(),
+        Image::After => after.cloned(),
+    });
+}
+
+/// Returns the outcomes of updates and deletes on a collection that does not exist.
+pub fn check(write: &Write, now_ms: i64) -> Result<Vec<Outcome>> {
+    let context = context(write.variables.as_ref(), now_ms, CommitTime::from_ms(now_ms), 0)?;
+    let mut outcomes = Outcomes::default();
+    for statement in &write.statements {
+        let error = match statement {
+            Statement::Insert(_) => None,
+            Statement::Modify(modify) => Plan::parse(modify, write, context.clone()).err(),
+        };
+        let ends = write.ordered && error.is_some();
+        outcomes.push(Outcome { error: error.map(Box::new), ..Outcome::default() });
+        if ends {
+            break;
+        }
+    }
+    Ok(outcomes.finish())
+}
+
+/// Collects the outcomes of a write in bounded memory.
+#[derive(Debug, Default)]
+pub struct Outcomes {
+    all: Vec<Outcome>,
+    error_bytes: usize,
+    result_bytes: usize,
+}
+
+impl Outcomes {
+    /// Size of the errors after which further ones keep only their code.
+    const ERROR_BYTES_MAX: usize = 1 << 20;
+    /// Size of the returned ids and documents after which further statements fail.
+    const RESULT_BYTES_MAX: usize = 12 << 20;
+
+    /// Fails if the response has no space for the result of another statement.
+    pub fn check_space(&self) -> Result<()> {
+        if self.result_bytes <= Self::RESULT_BYTES_MAX {
+            return Ok(());
+        }
+        Err(Error::new(Code::BSON_OBJECT_TOO_LARGE, "the results of the write are too large"))
+    }
+
+    /// Adds the outcome of the next statement.
+    pub fn push(&mut self, mut outcome: Outcome) {
+        let size = |document: &Option<Document>| document.as_ref().map_or(0, Document::byte_len);
+        if let Some(error) = &mut outcome.error {
+            if self.error_bytes > Self::ERROR_BYTES_MAX {
+                **error = Error::new(error.code, "");
+            }
+            self.error_bytes += error.message.len() + size(&error.details);
+        }
+        self.result_bytes += size(&outcome.document);
+        self.result_bytes += outcome.upserted.as_ref().map_or(0, |id| id.byte_len());
+        self.all.push(outcome);
+    }
+
+    /// Returns the outcomes.
+    #[must_use]
+    pub fn finish(self) -> Vec<Outcome> {
+        self.all
+    }
+}

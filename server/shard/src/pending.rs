@@ -1,0 +1,251 @@
+//! The changes that a leader has decided and not applied yet.
+//!
+//! *Staging* a change gives it the next offset and time, makes it visible to later writes, and adds
+//! it to a batch that all writes of the shard share. A change may rest on any change before it, so
+//! the batches must reach the log in order, at their offsets and in one term. If one does not, the
+//! leader discards its whole [`Pending`].
+
+use crate::{
+    entry::{Entry, INLINE_BYTES_MAX},
+    record::{Change, ChangeKind},
+    request::SessionId,
+    response::Totals,
+    state::State,
+    time::CommitTime,
+};
+use bytes::Bytes;
+use millpond_batch::{Builder, Compression, HEADER_BYTES};
+use millpond_query::KeyRange;
+use millpond_runtime::Offset;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Bound,
+};
+
+/// Size limit of a batch with more than one record.
+const BATCH_BYTES_MAX: usize = 64 * 1024;
+/// The same, if the batch has a large document: each read of that document reads the whole batch.
+const SHARED_BYTES_MAX: usize = 16 * 1024;
+
+/// Staged changes for one log entry.
+#[derive(Debug)]
+pub struct Batch {
+    /// The records.
+    pub records: Builder,
+    /// The offset that the first record must get.
+    pub base_offset: Offset,
+    /// Whether a record carries a document. Otherwise the batch may use the reserve of a full disk.
+    pub has_documents: bool,
+    bytes_max: usize,
+}
+
+#[derive(Debug)]
+struct Staged<M> {
+    offset: Offset,
+    key: Bytes,
+    session: Option<SessionId>,
+    _memory: M,
+}
+
+/// The staged changes of one leader. Each holds an `M`, the caller's permit for its memory.
+#[derive(Debug)]
+pub struct Pending<M> {
+    state: State,
+    /// No further change gets this time or an earlier one.
+    closed: CommitTime,
+    staged: VecDeque<Staged<M>>,
+    /// The last change of each key: its offset, and the version unless it is a delete.
+    versions: BTreeMap<Bytes, (Offset, Option<Entry>)>,
+    /// The last change of each session.
+    sessions: BTreeMap<SessionId, Offset>,
+    batches: VecDeque<Batch>,
+}
+
+impl<M> Pending<M> {
+    /// Begins after `state`, which must be that of the leader's whole log.
+    #[must_use]
+    pub fn new(state: State) -> Self {
+        Self {
+            state,
+            closed: state.time.max(state.ceiling),
+            staged: VecDeque::new(),
+            versions: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            batches: VecDeque::new(),
+        }
+    }
+
+    /// The state after all staged changes.
+    #[must_use]
+    pub fn state(&self) -> State {
+        self.state
+    }
+
+    /// Returns the time that the next change gets if the clock shows `now`.
+    #[must_use]
+    pub fn next_time(&self, now: CommitTime) -> CommitTime {
+        now.max(self.closed.next())
+    }
+
+    /// Returns the newest version of a key that has a staged change; `Some(None)` after a delete.
+    #[must_use]
+    pub fn version(&self, key: &[u8]) -> Option<Option<Entry>> {
+        self.versions.get(key).map(|(_, version)| version.clone())
+    }
+
+    /// Returns the keys in `range` that have a staged change, in ascending order.
+    pub fn keys<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = &'a Bytes> {
+        let from = (Bound::Included(&range.start[..]), Bound::Unbounded);
+        let keys = self.versions.range::<[u8], _>(from).map(|(key, _)| key);
+        keys.take_while(|key| range.contains(key))
+    }
+
+    /// Returns the offset after the last staged change of a session.
+    #[must_use]
+    pub fn session_end(&self, session: &SessionId) -> Option<Offset> {
+        self.sessions.get(session).map(|offset| offset.plus(1))
+    }
+
+    /// Stages the change of a document whose newest version is `replaced`. Returns its offset.
+    pub fn stage(
+        &mut self,
+        mut change: Change,
+        replaced: Option<&Entry>,
+        now: CommitTime,
+        memory: M,
+    ) -> Offset {
+        let offset = self.state.end;
+        let version = change.document.clone().map(|document| Entry {
+            offset,
+            bytes: document.byte_len(),
+            document: Some(document),
+        });
+        change.time = self.next_time(now);
+        change.previous = replaced.map(|entry| entry.offset);
+        change.totals = replace(self.state.totals, replaced, version.as_ref());
+        self.push(&change);
+        let session = change.origin.map(|origin| origin.transaction.session);
+        self.sessions.extend(session.map(|session| (session, offset)));
+        self.versions.insert(change.key.clone(), (offset, version));
+        self.staged.push_back(Staged { offset, key: change.key, session, _memory: memory });
+        offset
+    }
+
+    /// Gives all further changes a time after `time`, and stages a ceiling if the log would not
+    /// bind later leaders to that. The state at `time` is final once all staged changes commit.
+    pub fn close_time(&mut self, time: CommitTime) {
+        self.closed = self.closed.max(time);
+        if time > self.state.time.max(self.state.ceiling) {
+            self.push(&Change {
+                time: self.closed.next(),
+                previous: self.state.ceiling_offset,
+                totals: self.state.totals,
+                ..Change::new(ChangeKind::Ceiling, Bytes::new())
+            });
+        }
+    }
+
+    fn push(&mut self, change: &Change) {
+        let (offset, bytes) = (self.state.end, change.bytes_max());
+        let has_documents = change.document.is_some();
+        let is_large = change.document.as_ref().is_some_and(|d| d.byte_len() > INLINE_BYTES_MAX);
+        let bytes_max = if is_large { SHARED_BYTES_MAX } else { BATCH_BYTES_MAX };
+        let fits =
+            |batch: &mut Batch| batch.records.len() + bytes <= batch.bytes_max.min(bytes_max);
+        let mut batch = self.batches.pop_back_if(fits).unwrap_or_else(|| Batch {
+            records: Builder::new(Compression::None, HEADER_BYTES + bytes),
+            base_offset: offset,
+            has_documents,
+            bytes_max,
+        });
+        change.append_to(&mut batch.records);
+        batch.has_documents |= has_documents;
+        batch.bytes_max = batch.bytes_max.min(bytes_max);
+        self.batches.push_back(batch);
+        self.closed = change.time;
+        self.state.advance(offset, change);
+    }
+
+    /// Returns the oldest batch that is not in the log yet.
+    #[must_use]
+    pub fn next_batch(&self) -> Option<&Batch> {
+        self.batches.front()
+    }
+
+    /// Removes and returns [`Pending::next_batch`].
+    pub fn take_batch(&mut self) -> Option<Batch> {
+        self.batches.pop_front()
+    }
+
+    /// Forgets the changes before `applied`, which the store now has.
+    pub fn release(&mut self, applied: Offset) {
+        while let Some(staged) = self.staged.pop_front_if(|staged| staged.offset < applied) {
+            if self.versions.get(&staged.key).is_some_and(|(last, _)| *last == staged.offset) {
+                self.versions.remove(&staged.key);
+            }
+            if let Some(session) = staged.session
+                && self.sessions.get(&session) == Some(&staged.offset)
+            {
+                self.sessions.remove(&session);
+            }
+        }
+    }
+}
+
+/// Returns the totals after `new` has replaced `old`.
+fn replace(totals: Totals, old: Option<&Entry>, new: Option<&Entry>) -> Totals {
+    let size = |entry: Option<&Entry>| entry.map_or(0, |entry| entry.bytes as u64);
+    Totals {
+        documents: (totals.documents + u64::from(new.is_some()))
+            .saturating_sub(u64::from(old.is_some())),
+        bytes: (totals.bytes + size(new)).saturating_sub(size(old)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use millpond_bson::doc;
+
+    fn put(pending: &mut Pending<()>, key: &'static str, bytes: usize) {
+        let document = Some(doc! { "a": "x".repeat(bytes - 13) });
+        let change = Change { document, ..Change::new(ChangeKind::Replace, key.into()) };
+        let replaced = pending.version(key.as_bytes()).flatten();
+        pending.stage(change, replaced.as_ref(), CommitTime::default(), ());
+    }
+
+    #[test]
+    fn version_stays_until_its_own_change_is_applied() {
+        let mut pending = Pending::new(State::default());
+        put(&mut pending, "a", 100);
+        put(&mut pending, "a", 30);
+        assert_eq!(pending.state().totals, Totals { documents: 1, bytes: 30 });
+        pending.release(Offset(1));
+        assert_eq!(pending.version(b"a").flatten().map(|entry| entry.offset), Some(Offset(1)));
+        pending.release(Offset(2));
+        assert_eq!(pending.version(b"a"), None);
+    }
+
+    #[test]
+    fn large_documents_get_small_batches() {
+        let mut pending = Pending::new(State::default());
+        let sizes = [[4_000; 10].as_slice(), &[7_000, 7_000, 4_000, 1 << 20, 20]].concat();
+        sizes.into_iter().for_each(|bytes| put(&mut pending, "a", bytes));
+        let batches = std::iter::from_fn(|| pending.take_batch());
+        assert_eq!(
+            batches.map(|batch| batch.records.count()).collect::<Vec<_>>(),
+            [10, 2, 1, 1, 1]
+        );
+    }
+
+    #[test]
+    fn one_ceiling_covers_a_second_and_binds_the_next_leader() {
+        let (mut pending, slow_clock) = (Pending::<()>::new(State::default()), CommitTime(0));
+        let [first, last] = [5_000, 5_900].map(CommitTime::from_ms);
+        pending.close_time(first);
+        pending.close_time(last);
+        assert_eq!(pending.state().end, Offset(1));
+        assert_eq!(pending.next_time(slow_clock), last.next());
+        assert!(Pending::<()>::new(pending.state()).next_time(slow_clock) > last);
+    }
+}

@@ -1,0 +1,249 @@
+//! A change as a record of the log.
+//!
+//! The key is the order-preserving encoding of `_id`. The value is the document after the change,
+//! and null after a delete. The header `m` has the rest, little-endian:
+//!
+//! ```text
+//!   | version u8 | kind u8 | flags u16 | time u64 | previous offset u64 | collection u32 |
+//!   | documents u64 | bytes u64 |
+//!   flag 1: | {_id: ...} |
+//!   flag 2: | session 24 | txnNumber u64 | statement u32 |     flag 4: first of its txnNumber
+//!   flag 8: | update description |
+//! ```
+
+use crate::{
+    error::Malformed,
+    request::Transaction,
+    response::Totals,
+    time::CommitTime,
+    wire::{Wire, wire_enum},
+};
+use bytes::Bytes;
+use millpond_batch::{Builder, Record};
+use millpond_bson::Document;
+use millpond_runtime::Offset;
+
+/// Name of the record header.
+pub const HEADER: &[u8] = b"m";
+const VERSION: u8 = 1;
+const NO_PREVIOUS: Offset = Offset(u64::MAX);
+/// Reserved for logs with several collections.
+const COLLECTION: u32 = 0;
+/// Bytes of a record besides its key and its documents, at most.
+const OVERHEAD_BYTES_MAX: usize = 128;
+
+const HAS_ID: u16 = 1;
+const HAS_ORIGIN: u16 = 2;
+const IS_FIRST: u16 = 4;
+const HAS_DESCRIPTION: u16 = 8;
+
+/// What a record does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// Adds a document.
+    Insert,
+    /// Changes fields of a document.
+    Update,
+    /// Replaces a document.
+    Replace,
+    /// Removes a document.
+    Delete,
+    /// Changes no document: later leaders commit only after [`Change::ceiling`]. The key and the
+    /// value are empty, and consumers do not receive the record.
+    Ceiling,
+}
+
+wire_enum!(ChangeKind { 1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling });
+
+/// The statement of a retryable write that made a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The write.
+    pub transaction: Transaction,
+    /// The id of the statement.
+    pub statement: u32,
+    /// Whether this is the first change of the write in this shard.
+    pub is_first: bool,
+}
+
+/// The contents of a record.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Change {
+    /// What the record does.
+    pub kind: ChangeKind,
+    /// The encoded `_id`.
+    pub key: Bytes,
+    /// The document after the change.
+    pub document: Option<Document>,
+    /// The commit time.
+    pub time: CommitTime,
+    /// The record that this one makes obsolete.
+    pub previous: Option<Offset>,
+    /// The totals of the shard after the change. Differences would not survive log compaction.
+    pub totals: Totals,
+    /// For a delete: `{_id: ...}` with the exact type, which the key does not keep.
+    pub deleted_id: Option<Document>,
+    /// For a retryable write: the statement.
+    pub origin: Option<Origin>,
+    /// For an update: `{updatedFields, removedFields, truncatedArrays}`, unless that is too large.
+    pub description: Option<Document>,
+}
+
+impl Change {
+    /// Returns a change that has neither a document nor a place in the log yet.
+    #[must_use]
+    pub fn new(kind: ChangeKind, key: Bytes) -> Self {
+        Self {
+            kind,
+            key,
+            document: None,
+            time: CommitTime::default(),
+            previous: None,
+            totals: Totals::default(),
+            deleted_id: None,
+            origin: None,
+            description: None,
+        }
+    }
+
+    /// Returns the time that a [`ChangeKind::Ceiling`] reserves: one second after its own.
+    #[must_use]
+    pub fn ceiling(&self) -> Option<CommitTime> {
+        (self.kind == ChangeKind::Ceiling).then(|| CommitTime(self.time.0.saturating_add(1 << 32)))
+    }
+
+    /// An upper bound of the record's size.
+    #[must_use]
+    pub fn bytes_max(&self) -> usize {
+        let documents = [&self.document, &self.deleted_id, &self.description];
+        let bytes: usize = documents.into_iter().flatten().map(Document::byte_len).sum();
+        OVERHEAD_BYTES_MAX + self.key.len() + bytes
+    }
+
+    /// Appends the record to a batch.
+    pub fn append_to(&self, batch: &mut Builder) {
+        let value = match self.kind {
+            ChangeKind::Ceiling => Some(&[][..]),
+            _ => self.document.as_ref().map(Document::as_bytes),
+        };
+        batch.append(self.time.ms(), Some(&self.key), value, &[(HEADER, Some(self.header()))]);
+    }
+
+    fn header(&self) -> Vec<u8> {
+        let flag = |flag, is_set| if is_set { flag } else { 0 };
+        let flags: u16 = flag(HAS_ID, self.deleted_id.is_some())
+            | flag(HAS_ORIGIN, self.origin.is_some())
+            | flag(IS_FIRST, self.origin.is_some_and(|origin| origin.is_first))
+            | flag(HAS_DESCRIPTION, self.description.is_some());
+        let mut out = Vec::with_capacity(2 * OVERHEAD_BYTES_MAX);
+        VERSION.put(&mut out);
+        self.kind.put(&mut out);
+        flags.put(&mut out);
+        self.time.put(&mut out);
+        self.previous.unwrap_or(NO_PREVIOUS).put(&mut out);
+        COLLECTION.put(&mut out);
+        self.totals.put(&mut out);
+        if let Some(id) = &self.deleted_id {
+            id.put(&mut out);
+        }
+        if let Some(origin) = &self.origin {
+            origin.transaction.put(&mut out);
+            origin.statement.put(&mut out);
+        }
+        if let Some(description) = &self.description {
+            description.put(&mut out);
+        }
+        out
+    }
+
+    /// Decodes a record without copying. The document is not validated again.
+    ///
+    /// # Errors
+    /// If the record is not a change, or has a version or a flag that this program does not know.
+    pub fn decode(record: &Record) -> Result<Self, Malformed> {
+        let header = record.headers().find(|header| header.key == HEADER);
+        let input =
+            &mut header.and_then(|header| header.value).ok_or(Malformed("change header"))?;
+        if u8::take(input)? != VERSION {
+            return Err(Malformed("change: unknown version"));
+        }
+        let (kind, flags) = (ChangeKind::take(input)?, u16::take(input)?);
+        let (time, previous) = (CommitTime::take(input)?, Offset::take(input)?);
+        if u32::take(input)? != COLLECTION || flags >= 2 * HAS_DESCRIPTION {
+            return Err(Malformed("change: unknown collection or flag"));
+        }
+        if record.value.is_none() != (kind == ChangeKind::Delete) {
+            return Err(Malformed("change: the value contradicts the kind"));
+        }
+        let has = |flag| flags & flag != 0;
+        let origin = |input: &mut Bytes| {
+            let (transaction, statement) = (Wire::take(input)?, Wire::take(input)?);
+            Ok::<_, Malformed>(Origin { transaction, statement, is_first: has(IS_FIRST) })
+        };
+        let value = record.value.clone().filter(|_| kind != ChangeKind::Ceiling);
+        Ok(Self {
+            kind,
+            key: record.key.clone().ok_or(Malformed("change: no key"))?,
+            document: value.map(Document::from_trusted),
+            time,
+            previous: (previous != NO_PREVIOUS).then_some(previous),
+            totals: Totals::take(input)?,
+            deleted_id: has(HAS_ID).then(|| Document::take(input)).transpose()?,
+            origin: has(HAS_ORIGIN).then(|| origin(input)).transpose()?,
+            description: has(HAS_DESCRIPTION).then(|| Document::take(input)).transpose()?,
+        })
+    }
+}
+
+/// Returns the offset of the record that `record` makes obsolete, for log compaction.
+pub fn previous_version(record: &Record) -> Result<Option<Offset>, String> {
+    Change::decode(record).map(|change| change.previous).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::SessionId;
+    use millpond_batch::{Compression, DecompressLimits, HEADER_BYTES, records};
+    use millpond_bson::doc;
+
+    fn only_record(batch: Builder) -> Record {
+        let batch = batch.build(None).expect("it is not compressed").freeze();
+        let mut records = records(&batch, DecompressLimits::default()).expect("a valid batch");
+        records.next().expect("one record").expect("a valid record")
+    }
+
+    #[test]
+    fn changes_round_trip_within_their_size_bound() {
+        let session = SessionId { uuid: [1; 16], user: [2; 8] };
+        let transaction = Transaction { session, number: 3 };
+        let update = Change {
+            document: Some(doc! { "_id": 1, "a": 2 }),
+            time: CommitTime::from_ms(5_000),
+            previous: Some(Offset(0)),
+            totals: Totals { documents: 6, bytes: 7 },
+            origin: Some(Origin { transaction, statement: 4, is_first: true }),
+            description: Some(doc! { "updatedFields": { "a": 2 } }),
+            ..Change::new(ChangeKind::Update, "key".into())
+        };
+        let deleted_id = Some(doc! { "_id": 1.0 });
+        let delete = Change { deleted_id, ..Change::new(ChangeKind::Delete, "key".into()) };
+        for change in [update, delete, Change::new(ChangeKind::Ceiling, Bytes::new())] {
+            let mut batch = Builder::new(Compression::None, 0);
+            change.append_to(&mut batch);
+            assert!(batch.len() <= HEADER_BYTES + change.bytes_max());
+            assert_eq!(Change::decode(&only_record(batch)), Ok(change));
+        }
+    }
+
+    #[test]
+    fn unknown_version_kind_flag_and_collection_are_refused() {
+        for at in [0, 1, 2, 3, 20] {
+            let mut header = Change::new(ChangeKind::Delete, Bytes::new()).header();
+            header[at] ^= 0x10;
+            let mut batch = Builder::new(Compression::None, 0);
+            batch.append(0, Some(b"key"), None, &[(HEADER, Some(header))]);
+            assert!(Change::decode(&only_record(batch)).is_err(), "byte {at}");
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Requests to the leader of a shard. Filters and updates travel as BSON and are parsed there.
+
+use crate::time::CommitTime;
+use bytes::Bytes;
+use millpond_bson::{Document, Value, key::Direction};
+use millpond_query::KeyRange;
+
+/// A request to one shard.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Request {
+    /// What to execute.
+    pub operation: Operation,
+    /// Time from the arrival at the shard until the request fails.
+    pub timeout_ms: u32,
+    /// The latest time that the sender has seen. A time too far ahead is ignored.
+    pub cluster_time: CommitTime,
+}
+
+/// What a request executes. Each variant has its variant of [`crate::Response`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Operation {
+    /// Changes documents.
+    Write(Write),
+    /// Reads documents in the order of their `_id`.
+    Scan(Scan),
+    /// Returns the number and the size of the documents, without a scan.
+    Stats(ReadConcern),
+}
+
+/// Statements that execute one after the other. The change of each document is atomic.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Write {
+    /// The statements.
+    pub statements: Vec<Statement>,
+    /// Whether the first failed statement ends the write.
+    pub ordered: bool,
+    /// The command's `let`.
+    pub variables: Option<Document>,
+    /// Makes the write retryable: each statement changes a document at most once.
+    pub transaction: Option<Transaction>,
+    /// Id of the first statement within the transaction; the others follow.
+    pub first_statement: u32,
+}
+
+/// A session of one user. Users that choose the same UUID do not share a session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SessionId {
+    /// The `id` of the `lsid`.
+    pub uuid: [u8; 16],
+    /// The first bytes of a cryptographic hash of the user's name.
+    pub user: [u8; 8],
+}
+
+/// The identity of a retryable write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Transaction {
+    /// The session.
+    pub session: SessionId,
+    /// The `txnNumber`, which increases within the session.
+    pub number: u64,
+}
+
+/// One statement of a write.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Statement {
+    /// Inserts a document. The shard validates it and adds a missing `_id`.
+    Insert(Document),
+    /// Updates, replaces or deletes the documents that match a filter.
+    Modify(Box<Modify>),
+}
+
+/// An update, a delete or a findAndModify.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Modify {
+    /// Selects the documents.
+    pub filter: Document,
+    /// What happens to them.
+    pub action: Action,
+    /// Whether all matches change, or only the first.
+    pub multi: bool,
+    /// Decides which match is the first. The default is the order of `_id`.
+    pub sort: Option<Document>,
+    /// The collation of the statement, or else that of the collection.
+    pub collation: Option<Document>,
+    /// For a findAndModify: the version to return.
+    pub returns: Option<Image>,
+}
+
+impl Modify {
+    /// Returns a statement that changes the first match and returns no document.
+    #[must_use]
+    pub fn new(filter: Document, action: Action) -> Self {
+        Self { filter, action, multi: false, sort: None, collation: None, returns: None }
+    }
+}
+
+impl From<Modify> for Statement {
+    fn from(modify: Modify) -> Self {
+        Self::Modify(Box::new(modify))
+    }
+}
+
+/// What a statement does to a match.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// Updates or replaces it.
+    Update {
+        /// A document of operators, a replacement, or a pipeline.
+        update: Value,
+        /// The `arrayFilters`.
+        array_filters: Vec<Document>,
+        /// The statement's own variables (`c`). They are values, not expressions.
+        constants: Option<Document>,
+        /// Whether to insert a document if none matches.
+        upsert: bool,
+    },
+    /// Deletes it.
+    Delete,
+}
+
+/// A version of a document, relative to a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Image {
+    /// The version that the change replaced.
+    Before,
+    /// The version that the change wrote.
+    After,
+}
+
+/// One page of a scan. A page is a consistent view at one time.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Scan {
+    /// Keys of `_id`: ascending and disjoint, whatever the direction.
+    pub ranges: Vec<KeyRange>,
+    /// The order of the documents.
+    pub direction: Direction,
+    /// [`crate::Scanned::resume_after`] of the previous page.
+    pub resume_after: Option<Bytes>,
+    /// Leaves out the documents that do not match.
+    pub filter: Option<ScanFilter>,
+    /// The page ends at this many documents; 0 counts as 1.
+    pub documents_max: u32,
+    /// The page ends with the document that reaches this size.
+    pub bytes_max: u32,
+    /// The state to read.
+    pub concern: ReadConcern,
+}
+
+/// A filter that the shard evaluates.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ScanFilter {
+    /// The filter.
+    pub filter: Document,
+    /// Its collation.
+    pub collation: Option<Document>,
+    /// The command's `let`.
+    pub variables: Option<Document>,
+    /// The value of `$$NOW`, which is the same for all pages.
+    pub now_ms: i64,
+}
+
+/// The state that a read sees. No read sees an uncommitted change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReadConcern {
+    /// `local`, `available` and `majority`: the state of the leader, which may just be deposed.
+    #[default]
+    Committed,
+    /// Includes every write that was acknowledged before the read began.
+    Linearizable,
+    /// `afterClusterTime`: includes every acknowledged write up to this time.
+    After(CommitTime),
+    /// Like `Linearizable`, at a time that [`ReadConcern::At`] can read again.
+    Snapshot,
+    /// `atClusterTime`: the state at this time, which is the same whenever it is read.
+    At(CommitTime),
+}

@@ -1,0 +1,62 @@
+//! Responses of a shard. Everything that they report is committed.
+
+use crate::time::CommitTime;
+use bytes::Bytes;
+use millpond_bson::{Document, Value};
+
+/// The response to a [`crate::Request`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Response {
+    /// The response to a write.
+    Written(Written),
+    /// The response to a scan.
+    Scanned(Scanned),
+    /// The totals of the shard, and the time at which they were read.
+    Stats(Totals, CommitTime),
+}
+
+/// The results of a write.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Written {
+    /// One for each statement. An ordered write has none after the first error.
+    pub outcomes: Vec<Outcome>,
+    /// The `operationTime`: at or after every change that the write made or saw.
+    pub time: CommitTime,
+}
+
+/// The result of one statement.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Outcome {
+    /// MongoDB's `n`: documents inserted, deleted, matched by an update, or upserted.
+    pub count: u64,
+    /// Existing documents that an update changed.
+    pub modified: u64,
+    /// The `_id` of the document that an upsert inserted.
+    pub upserted: Option<Box<Value>>,
+    /// The whole document that a findAndModify returns.
+    pub document: Option<Document>,
+    /// Why the statement failed. One with `multi` keeps the changes that it had made.
+    pub error: Option<Box<millpond_query::Error>>,
+}
+
+/// A page of a scan.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Scanned {
+    /// The matches. With a filter, there may be none although the scan is not finished.
+    pub documents: Vec<Document>,
+    /// The key of the last document examined; `None` if the scan is finished.
+    pub resume_after: Option<Bytes>,
+    /// Documents read, whether or not they matched.
+    pub examined: u64,
+    /// The time of the state that was read.
+    pub time: CommitTime,
+}
+
+/// The number and the size of a shard's documents.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Documents.
+    pub documents: u64,
+    /// Bytes of their BSON.
+    pub bytes: u64,
+}

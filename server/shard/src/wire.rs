@@ -1,0 +1,237 @@
+//! The encoding of requests, responses and errors between nodes, and of the parts of stored values.
+//!
+//! Integers are little-endian. Fields follow each other without names. An enum or an option begins
+//! with a tag byte, and a list or a byte string with its length as `u32`. Decoding validates
+//! documents, shares their bytes with the input, and allocates only for items that are present.
+
+use crate::{
+    error::{Error, ErrorKind, Malformed},
+    request::{
+        Action, Image, Modify, Operation, ReadConcern, Request, Scan, ScanFilter, SessionId,
+        Statement, Transaction, Write,
+    },
+    response::{Outcome, Response, Scanned, Totals, Written},
+    time::CommitTime,
+};
+use bytes::{Buf, Bytes};
+use millpond_bson::{Document, Value, doc, key::Direction};
+use millpond_query::{Code, Error as QueryError, KeyRange};
+use millpond_runtime::{NodeId, Offset};
+
+const TRUNCATED: Malformed = Malformed("value: it ends too early");
+
+/// A type with a checked binary encoding.
+pub trait Wire: Sized {
+    /// Appends the encoding to `out`.
+    fn put(&self, out: &mut Vec<u8>);
+
+    /// Removes a value from the front of `input`.
+    fn take(input: &mut Bytes) -> Result<Self, Malformed>;
+
+    /// Returns the encoding.
+    fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(128);
+        self.put(&mut out);
+        out.into()
+    }
+
+    /// Decodes a value that fills all of `input`.
+    fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let value = Self::take(&mut input)?;
+        if input.is_empty() { Ok(value) } else { Err(Malformed("value: bytes follow its end")) }
+    }
+}
+
+/// Encodes a struct as the listed fields.
+#[macro_export]
+macro_rules! wire_struct {
+    ($name:ty { $($field:tt),+ }) => {
+        impl $crate::wire::Wire for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                $($crate::wire::Wire::put(&self.$field, out);)+
+            }
+
+            fn take(input: &mut bytes::Bytes) -> Result<Self, $crate::error::Malformed> {
+                Ok(Self { $($field: $crate::wire::Wire::take(input)?),+ })
+            }
+        }
+    };
+}
+
+/// Encodes an enum as a tag and the fields of the variant.
+#[macro_export]
+macro_rules! wire_enum {
+    ($name:ident $(<$($param:ident),+>)? {
+        $($tag:literal => $variant:ident $(($($item:ident),+))? $({$($field:ident),+})?),+ $(,)?
+    }) => {
+        impl $(<$($param: Wire),+>)? $crate::wire::Wire for $name $(<$($param),+>)? {
+            fn put(&self, out: &mut Vec<u8>) {
+                match self {
+                    $(Self::$variant $(($($item),+))? $({$($field),+})? => {
+                        out.push($tag);
+                        $($($crate::wire::Wire::put($item, out);)+)?
+                        $($($crate::wire::Wire::put($field, out);)+)?
+                    })+
+                }
+            }
+
+            fn take(input: &mut bytes::Bytes) -> Result<Self, $crate::error::Malformed> {
+                match <u8 as $crate::wire::Wire>::take(input)? {
+                    $($tag => {
+                        $($(let $item = $crate::wire::Wire::take(input)?;)+)?
+                        $($(let $field = $crate::wire::Wire::take(input)?;)+)?
+                        Ok(Self::$variant $(($($item),+))? $({$($field),+})?)
+                    })+
+                    _ => Err($crate::error::Malformed(stringify!($name))),
+                }
+            }
+        }
+    };
+}
+
+pub use {wire_enum, wire_struct};
+
+wire_struct!(Request { timeout_ms, cluster_time, operation });
+wire_enum!(Operation { 1 => Write(write), 2 => Scan(scan), 3 => Stats(concern) });
+wire_struct!(Write { ordered, variables, transaction, first_statement, statements });
+wire_struct!(Transaction { session, number });
+wire_struct!(SessionId { uuid, user });
+wire_enum!(Statement { 1 => Insert(document), 2 => Modify(modify) });
+wire_struct!(Modify { filter, action, multi, sort, collation, returns });
+wire_enum!(Action { 1 => Update { update, array_filters, constants, upsert }, 2 => Delete });
+wire_enum!(Image { 1 => Before, 2 => After });
+wire_struct!(Scan { ranges, direction, resume_after, filter, documents_max, bytes_max, concern });
+wire_struct!(ScanFilter { filter, collation, variables, now_ms });
+wire_struct!(KeyRange { start, end });
+wire_enum!(Direction { 1 => Ascending, 2 => Descending });
+wire_enum!(ReadConcern {
+    1 => Committed, 2 => Linearizable, 3 => After(time), 4 => Snapshot, 5 => At(time)
+});
+
+wire_enum!(Response { 1 => Written(written), 2 => Scanned(page), 3 => Stats(totals, time) });
+wire_struct!(Written { time, outcomes });
+wire_struct!(Outcome { count, modified, upserted, document, error });
+wire_struct!(Scanned { time, examined, resume_after, documents });
+wire_struct!(Totals { documents, bytes });
+
+wire_struct!(Error { maybe_applied, kind });
+wire_enum!(ErrorKind {
+    1 => UnknownShard, 2 => NotLeader(node), 3 => Unavailable(why), 4 => TimedOut, 5 => Failed(why)
+});
+wire_struct!(QueryError { code, message, details });
+
+wire_struct!(Code { 0 });
+wire_struct!(CommitTime { 0 });
+wire_struct!(NodeId { 0 });
+wire_struct!(Offset { 0 });
+wire_enum!(Option<T> { 0 => None, 1 => Some(value) });
+wire_enum!(Result<T, E> { 0 => Ok(value), 1 => Err(error) });
+
+macro_rules! wire_integers {
+    ($($name:ty),+) => {
+        $(impl Wire for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                out.extend_from_slice(&self.to_le_bytes());
+            }
+
+            fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+                Wire::take(input).map(Self::from_le_bytes)
+            }
+        })+
+    };
+}
+
+wire_integers!(u8, u16, u32, u64, i32, i64);
+
+impl<const N: usize> Wire for [u8; N] {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let array = *input.first_chunk().ok_or(TRUNCATED)?;
+        input.advance(N);
+        Ok(array)
+    }
+}
+
+impl Wire for bool {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(*self));
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        match u8::take(input)? {
+            byte @ 0..=1 => Ok(byte == 1),
+            _ => Err(Malformed("boolean")),
+        }
+    }
+}
+
+impl Wire for Bytes {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.len() as u32).put(out);
+        out.extend_from_slice(self);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let len = u32::take(input)? as usize;
+        if len <= input.len() { Ok(input.split_to(len)) } else { Err(TRUNCATED) }
+    }
+}
+
+impl Wire for String {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.len() as u32).put(out);
+        out.extend_from_slice(self.as_bytes());
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        Self::from_utf8(<Bytes as Wire>::take(input)?.to_vec()).map_err(|_| Malformed("text"))
+    }
+}
+
+impl Wire for Document {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.as_bytes());
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        Self::split_from(input).map_err(|_| Malformed("document"))
+    }
+}
+
+/// A value is encoded as a document with one field that has an empty name.
+impl Wire for Value {
+    fn put(&self, out: &mut Vec<u8>) {
+        doc! { "": self }.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        Document::take(input)?.get("").map(|value| value.to_value()).ok_or(Malformed("BSON value"))
+    }
+}
+
+impl<T: Wire> Wire for Box<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        T::put(self, out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        T::take(input).map(Self::new)
+    }
+}
+
+impl<T: Wire> Wire for Vec<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.len() as u32).put(out);
+        self.iter().for_each(|item| item.put(out));
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        (0..u32::take(input)?).map(|_| T::take(input)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

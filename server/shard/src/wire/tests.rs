@@ -1,0 +1,57 @@
+use super::*;
+use std::fmt::Debug;
+
+/// Checks the round trip, that no prefix decodes, and that no damaged byte goes unnoticed.
+fn check<T: Wire + PartialEq + Debug>(value: &T) {
+    let bytes = value.encode();
+    assert_eq!(T::decode(bytes.clone()).as_ref(), Ok(value));
+    for at in 0..bytes.len() {
+        assert!(T::decode(bytes.slice(..at)).is_err(), "a prefix of {at} bytes");
+        let mut damaged = bytes.to_vec();
+        damaged[at] ^= 0xff;
+        assert_ne!(T::decode(damaged.into()).as_ref(), Ok(value), "byte {at}");
+    }
+}
+
+#[test]
+fn requests_round_trip() {
+    let action = Action::Update {
+        update: doc! { "$set": { "a.$[x]": 1 } }.into(),
+        array_filters: vec![doc! { "x": 2 }],
+        constants: None,
+        upsert: true,
+    };
+    let modify = Modify { returns: Some(Image::After), ..Modify::new(doc! { "a": 2 }, action) };
+    let write = Write {
+        statements: vec![Statement::Insert(doc! { "_id": 1 }), modify.into()],
+        transaction: Some(Transaction { session: SessionId::default(), number: 7 }),
+        ..Write::default()
+    };
+    let scan = Scan {
+        ranges: vec![KeyRange::all()],
+        direction: Direction::Descending,
+        resume_after: Some(Bytes::from_static(b"key")),
+        filter: Some(ScanFilter::default()),
+        documents_max: 1,
+        bytes_max: 2,
+        concern: ReadConcern::At(CommitTime(3)),
+    };
+    for operation in [Operation::Write(write), Operation::Scan(scan)] {
+        check(&Request { operation, timeout_ms: 5, cluster_time: CommitTime(6) });
+    }
+}
+
+#[test]
+fn responses_and_errors_round_trip() {
+    let outcome = Outcome {
+        upserted: Some(Box::new("id".into())),
+        error: Some(Box::new(QueryError::bad_value("why").with_details(doc! { "a": 1 }))),
+        ..Outcome::default()
+    };
+    let results = [
+        Ok(Response::Written(Written { outcomes: vec![outcome], time: CommitTime(1) })),
+        Ok(Response::Scanned(Scanned { documents: vec![doc! { "a": 1 }], ..Scanned::default() })),
+        Err(Error { kind: ErrorKind::NotLeader(Some(NodeId(2))), maybe_applied: true }),
+    ];
+    results.iter().for_each(check);
+}
