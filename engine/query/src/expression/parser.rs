@@ -134,6 +134,9 @@ impl<'a> Parser<'a> {
         let Some(operator) = operators::find(&name) else {
             fail!(168, "Unrecognized expression '{name}'");
         };
+        if matches!(operator.name, "$literal" | "$const") {
+            return Ok(literal(argument));
+        }
         let operands = self.operands(operator, argument)?;
         self.context.reserve(size_of::<Operation>() + size_of_val(operands.as_slice()))?;
         Ok(Node::Operation(Box::new(Operation { operator, operands, prepared: Prepared::Nothing })))
@@ -155,6 +158,7 @@ impl<'a> Parser<'a> {
             Syntax::DatePart => check_count(name, self.list(spec)?, 1, 1, 40536),
             Syntax::GetField if is_named => self.named(name, &GET_FIELD, spec),
             Syntax::GetField => Ok(vec![self.parse(spec)?, self.field(b"CURRENT", &[])?]),
+            Syntax::Single => Ok(vec![self.parse(spec)?]),
             Syntax::Let => self.let_operands(spec),
             Syntax::Switch => self.switch_operands(spec),
             Syntax::Literal => Ok(vec![literal(spec)]),
@@ -180,6 +184,7 @@ impl<'a> Parser<'a> {
                     fail!(code, "'{}' of {name} must be an array, found {spec}", parameter.name)
                 }
                 (Some(spec), Role::Expression | Role::Array(_)) => self.parse(spec)?,
+                (Some(spec), Role::FieldName) => self.field_name(name, spec)?,
                 (Some(spec), Role::Literal) => literal(spec),
                 (Some(spec), Role::VariableName) => {
                     let variable = spec.as_string().unwrap_or_default();
@@ -194,6 +199,18 @@ impl<'a> Parser<'a> {
             });
         }
         Ok(operands)
+    }
+
+    fn field_name(&mut self, owner: &str, spec: ValueRef<'_>) -> Result<Node> {
+        let code = match self.parse(spec)? {
+            Node::Constant(Some(Value::String(name))) if name.contains(&0) => 9534700,
+            name @ Node::Constant(Some(Value::String(_))) => return Ok(name),
+            Node::Constant(_) => 4161107,
+            Node::Document(fields) if fields.is_empty() => 4161107,
+            Node::Field(..) => 4161108,
+            _ => 4161106,
+        };
+        fail!(code, "'field' of {owner} must be a constant string without null bytes")
     }
 
     fn body(&mut self, spec: ValueRef<'_>, variables: BTreeMap<Str, usize>) -> Result<Node> {

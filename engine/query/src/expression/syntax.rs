@@ -9,6 +9,8 @@ use crate::{Result, error::fail};
 pub(super) enum Syntax {
     /// An array of `min..=max` operands, else error `code`. A single operand needs no array.
     List { min: usize, max: usize, code: i32 },
+    /// One operand, even if it is an array.
+    Single,
     /// A document. The operands are in the order of the parameters.
     Named(&'static Signature),
     /// A document, or an array with all parameters in their order.
@@ -105,6 +107,8 @@ pub(super) enum Role {
     Array(i32),
     /// A value that is taken as it is.
     Literal,
+    /// A string that is not computed.
+    FieldName,
     /// Another name for the first variable of the body, which follows.
     VariableName,
     /// An expression that sees these variables.

@@ -41,6 +41,12 @@ fn operands_count_as_memory_until_their_operation_ends() {
 }
 
 #[test]
+fn nested_constant_counts_as_memory_once() {
+    let spec = (0..80).fold(Value::from("x".repeat(1 << 20)), |inner, _| value!([inner]));
+    assert!(evaluate(&spec, &Document::new()) == Ok(Some(spec)));
+}
+
+#[test]
 fn nested_loops_run_out_of_work() {
     let mut spec = value!({"$binarySize": "$text"});
     for _ in 0..4 {
@@ -82,7 +88,8 @@ fn extreme_operands_give_an_error_or_valid_bson() {
         r#"[null, "$none", 0, -1, 2147483647, -2147483648, 9223372036854775807,
         -9223372036854775808, 1e308, {"$numberDouble": "NaN"}, {"$numberDecimal": "-Infinity"},
         {"$numberDecimal": "9E+6144"}, {"$numberDecimal": "1E-6176"}, "", "é", "%", "year", "week",
-        "hour", "-99:99", [], [[], [1]], {"a": 1}, {"$date": {"$numberLong": "9223372036854775807"}},
+        "hour", "-99:99", [], [[], [1]], {"a": 1},
+        {"$date": {"$numberLong": "9223372036854775807"}},
         {"$date": {"$numberLong": "-9223372036854775808"}}]"#,
     ) else {
         panic!("the values are not an array");

@@ -143,9 +143,6 @@ impl Accumulator {
         bytes_max: usize,
         context: &Context,
     ) -> Result<()> {
-        if matches!((&self.kind, &state), (Kind::First, State::Single(Some(_)))) {
-            return context.charge(1);
-        }
         match (&self.kind, self.input.evaluate(document, context)?) {
             (Kind::Push | Kind::AddToSet | Kind::ConcatArrays | Kind::SetUnion, None) => Ok(()),
             (Kind::ConcatArrays | Kind::SetUnion, Some(input)) => {
@@ -186,6 +183,7 @@ impl Accumulator {
                     *best = value.detach();
                 }
             }
+            (State::Single(Some(_)), Kind::First) => {}
             (State::Single(kept), _) => *kept = Some(value.detach()),
             (State::Items(items), _) => _ = items.push(value),
             (State::Ranked(ranking), Kind::Select { order, .. }) => {

@@ -27,6 +27,10 @@ pub(super) const CONVERT: Signature = Signature::new(
     ],
 );
 
+/// Positions in [`CONVERT`].
+const ON_NULL: usize = 4;
+const ON_ERROR: usize = 5;
+
 /// The deprecated binary subtype whose data starts with its own length.
 const SUBTYPE_OLD_BINARY: u8 = 2;
 
@@ -48,12 +52,15 @@ pub(super) fn to(call: &Call<'_>, kind: Type) -> Outcome {
 pub(super) fn convert(call: &Call<'_>) -> Outcome {
     let to = call.value(1)?;
     let (kind, subtype) = match &to {
+        Value::Document(to) if to.get("type").is_none_or(ValueRef::is_nullish) => {
+            fail!(9, "'to' of $convert requires a type, found {to}")
+        }
         Value::Document(to) => (to.get("type").unwrap_or_default(), to.get("subtype")),
         _ => (to.view(), None),
     };
     let kind = parse_type(kind)?;
     let Some(input) = call.present(0)? else {
-        return if call.has(4) { call.peek(4) } else { NULL };
+        return if call.has(ON_NULL) { call.peek(ON_NULL) } else { NULL };
     };
     let Some(kind) = kind else { return NULL };
     let target = Target {
@@ -64,7 +71,7 @@ pub(super) fn convert(call: &Call<'_>) -> Outcome {
     };
     match target.convert(call, &input)? {
         Some(value) => outcome(value),
-        None if call.has(5) => call.peek(5),
+        None if call.has(ON_ERROR) => call.peek(ON_ERROR),
         None => Err(failure(&input, kind)),
     }
 }
@@ -117,6 +124,9 @@ impl Target {
         call.context.charge(12)?;
         Ok(match (self.kind, input) {
             (Type::Bool, _) => Some(input.is_truthy().into()),
+            (Type::String, Value::DateTime(date)) if call.has(ON_ERROR) => {
+                format::iso_date(*date).ok().map(Value::String)
+            }
             (Type::String, _) => self.to_string(input)?,
             (Type::Binary, _) => self.to_binary(input)?,
             (Type::DateTime, _) => to_date(input).map(Value::DateTime),
@@ -196,8 +206,10 @@ impl Target {
 
     fn parse_number(&self, text: &str) -> Option<Number> {
         match self.kind {
-            Type::Decimal128 => Decimal128::parse_rounded(text).ok().map(Number::Decimal128),
-            Type::Double => parse_double(text).map(Number::Double),
+            Type::Decimal128 => parse_decimal(text).map(Number::Decimal128),
+            Type::Double => {
+                parse_double(text).or_else(|| parse_hex_double(text)).map(Number::Double)
+            }
             _ => text.parse().ok().map(Number::Int64),
         }
     }
@@ -220,6 +232,27 @@ fn parse_double(text: &str) -> Option<f64> {
     let number: f64 = text.parse().ok()?;
     let is_nonzero = text.split(['e', 'E']).next()?.contains(|digit| matches!(digit, '1'..='9'));
     (!is_nonzero || number.is_finite() && number != 0.0).then_some(number)
+}
+
+/// Parses C's hexadecimal notation, such as `-0x1.8p3`. MongoDB refuses only a leading `0x`.
+fn parse_hex_double(text: &str) -> Option<f64> {
+    let rest = ["0X", "+0x", "+0X", "-0x", "-0X"].iter().find_map(|it| text.strip_prefix(it))?;
+    let (digits, exponent) = rest.split_once(['p', 'P']).unwrap_or((rest, "0"));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let mantissa = u128::from_str_radix(&[whole, fraction].concat(), 16).ok()?;
+    let exponent = exponent.parse::<i32>().ok()?.checked_sub(4 * fraction.len() as i32)?;
+    let number = mantissa as f64 * 2f64.powi(exponent);
+    let is_valid = !digits.contains('+') && (number.is_normal() || mantissa == 0 && number == 0.0);
+    is_valid.then_some(if text.starts_with('-') { -number } else { number })
+}
+
+/// Parses a decimal. Digits after the 34th are dropped, not rounded.
+fn parse_decimal(text: &str) -> Option<Decimal128> {
+    let mut bytes = text.as_bytes().to_vec();
+    let mantissa = bytes.iter_mut().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+    let digits = mantissa.filter(|byte| byte.is_ascii_digit()).skip_while(|byte| **byte == b'0');
+    digits.skip(34).for_each(|digit| *digit = b'0');
+    Decimal128::parse_rounded(str::from_utf8(&bytes).ok()?).ok()
 }
 
 fn to_date(input: &Value) -> Option<i64> {

@@ -108,7 +108,7 @@ pub(super) static OPERATORS: &[Operator] = &[
     row("$ln", ONE, power::ln),
     row("$log", TWO, power::log),
     row("$log10", ONE, power::log10),
-    row("$sigmoid", ONE, power::sigmoid),
+    row("$sigmoid", Syntax::Single, power::sigmoid),
     // Trigonometry
     row("$sin", ONE, |call| trig::apply(call, Domain::Angle, f64::sin, Wide::sin)),
     row("$cos", ONE, |call| trig::apply(call, Domain::Angle, f64::cos, Wide::cos)),
@@ -174,8 +174,8 @@ pub(super) static OPERATORS: &[Operator] = &[
     row("$setDifference", TWO, set::difference),
     // Objects
     row("$getField", Syntax::GetField, object::get_field),
-    row("$setField", Named(&object::SET), object::set_field).prepare(object::prepare_name),
-    row("$unsetField", Named(&object::UNSET), object::unset_field).prepare(object::prepare_name),
+    row("$setField", Named(&object::SET), object::set_field),
+    row("$unsetField", Named(&object::UNSET), object::unset_field),
     row("$mergeObjects", ANY, object::merge),
     row("$objectToArray", ONE, object::to_array),
     row("$arrayToObject", ONE, object::from_array),
@@ -238,7 +238,7 @@ pub(super) static OPERATORS: &[Operator] = &[
     row("$const", Syntax::Literal, |call| call.peek(0)),
     row("$binarySize", ONE, misc::binary_size),
     row("$bsonSize", ONE, misc::bson_size),
-    row("$toHashedIndexKey", ONE, hash::hashed_index_key),
+    row("$toHashedIndexKey", Syntax::Single, hash::hashed_index_key),
     row("$rand", Syntax::Random, |call| outcome(call.context.random_fraction())),
     row("$meta", Syntax::Literal, misc::meta),
     row("$function", Syntax::Unsupported, |_| NULL),

@@ -5,21 +5,22 @@ use millpond_bson::{StrRef, Type, Value, ValueRef, doc};
 use super::accumulator::for_each_input;
 use crate::{
     Result,
-    error::fail,
     expression::{
-        syntax::{Signature, required},
-        tree::{self, Call, NULL, Node, Outcome, Prepared, outcome},
+        syntax::{Parameter, Role, Signature, required},
+        tree::{self, Call, NULL, Outcome, outcome},
         writer::{ArrayWriter, DocumentWriter, MergedFields},
     },
 };
 
+const FIELD: Parameter = required("field", 4161102).with(Role::FieldName);
+
 pub(super) const SET: Signature = Signature::new(
     4161100,
     4161101,
-    &[required("field", 4161102), required("value", 4161103), required("input", 4161109)],
+    &[FIELD, required("value", 4161103), required("input", 4161109)],
 );
 pub(super) const UNSET: Signature =
-    Signature::new(4161100, 4161101, &[required("field", 4161102), required("input", 4161109)]);
+    Signature::new(4161100, 4161101, &[FIELD, required("input", 4161109)]);
 
 pub(super) fn get_field(call: &Call<'_>) -> Outcome {
     let name = call.to_string(call.value(0)?, 3041704)?;
@@ -28,19 +29,6 @@ pub(super) fn get_field(call: &Call<'_>) -> Outcome {
         Some(input @ Value::Document(_)) => tree::follow(Some(input.view()), &[name], call.context),
         _ => Ok(None),
     }
-}
-
-/// Checks the name of the field that is set or removed.
-pub(super) fn prepare_name(call: &Call<'_>) -> Result<Prepared> {
-    let code = match call.operand(0) {
-        Node::Constant(Some(Value::String(name))) if name.contains(&0) => 9534700,
-        Node::Constant(Some(Value::String(_))) => return Ok(Prepared::Nothing),
-        Node::Constant(Some(Value::Document(_) | Value::Array(_))) => 4161106,
-        Node::Constant(_) => 4161107,
-        Node::Field(..) => 4161108,
-        _ => 4161106,
-    };
-    fail!(code, "'field' of {} must be a constant string without null bytes", call.name())
 }
 
 pub(super) fn set_field(call: &Call<'_>) -> Outcome {

@@ -67,7 +67,9 @@ fn occurrences<'a>(
     needle: &'a [u8],
 ) -> Result<Box<dyn Iterator<Item = usize> + 'a>> {
     if needle.is_empty() {
-        return Ok(Box::new(0..=text.len()));
+        return Ok(Box::new(
+            (0..=text.len()).filter(|at| *at == 0 || !text.get(*at).is_some_and(is_continuation)),
+        ));
     }
     if let (Ok(text), Ok(needle)) = (str::from_utf8(text), str::from_utf8(needle)) {
         return Ok(Box::new(text.match_indices(needle).map(|(at, _)| at)));
@@ -149,13 +151,12 @@ pub(super) fn index_in_bytes(call: &Call<'_>) -> Outcome {
 pub(super) fn index_in_code_points(call: &Call<'_>) -> Outcome {
     let Some(text) = call.string(0, 40093)? else { return NULL };
     let needle = call.to_string(call.value(1)?, 40094)?;
-    let Range { start, end } = search_range(call, count_code_points(&text))?;
-    if start > end {
-        return outcome(-1);
-    }
-    let window = &text[byte_offset(&text, start)..byte_offset(&text, end)];
-    let found = occurrences(call, window, &needle)?.next();
-    outcome(found.map_or(-1, |at| (start + count_code_points(&window[..at])) as i32))
+    // The match must start within the range, but may end after it.
+    let range = search_range(call, count_code_points(&text).max(1))?;
+    let rest = &text[byte_offset(&text, range.start)..];
+    let found = occurrences(call, rest, &needle)?.next();
+    let index = found.map(|at| range.start + count_code_points(&rest[..at]));
+    outcome(index.filter(|index| range.contains(index)).map_or(-1, |index| index as i32))
 }
 
 pub(super) fn split(call: &Call<'_>) -> Outcome {
