@@ -10,11 +10,13 @@ use crate::{
     types::{Incarnation, Time, Tree, Version},
 };
 use bytes::Bytes;
-use futures_lite::future::try_zip;
-use std::cell::RefCell;
+use futures_lite::future::poll_once;
+use std::{future::poll_fn, task::Poll};
 
 /// Lookups of one call that wait for the disk at the same time.
 const CONCURRENT_LOOKUPS: usize = 16;
+/// The cost of a cached lookup, in bytes that take as long to process.
+const LOOKUP_WORK: usize = 1024;
 
 /// The tree and the time in which keys are looked up.
 #[derive(Clone, Copy)]
@@ -37,24 +39,34 @@ impl Lookup<'_> {
 
     pub(crate) async fn get_many(self, keys: &[&[u8]]) -> Result<Vec<Option<Version>>> {
         let mut versions = vec![None; keys.len()];
-        let queue = RefCell::new(keys.iter().zip(&mut versions));
-        let next = || queue.borrow_mut().next();
-        let worker = async || {
-            let mut pacer = Pacer::new(&*self.shared.disk);
-            while let Some((key, version)) = next() {
-                *version = self.get(key).await?;
-                pacer.tick(version.as_ref().map_or(0, |found| found.value.len()) + key.len()).await;
+        let (mut waiting, mut pacer) = (Vec::new(), Pacer::new(&*self.shared.disk));
+        for (key, version) in keys.iter().zip(&mut versions) {
+            let mut lookup: BoxFuture<'_, Result<()>> =
+                Box::pin(async move { self.get(key).await.map(|found| *version = found) });
+            match poll_once(&mut lookup).await {
+                Some(result) => result?,
+                None => waiting.push(lookup),
             }
-            Ok(())
-        };
-        let mut workers: BoxFuture<'_, Result<()>> = Box::pin(worker());
-        for _ in 1..keys.len().min(CONCURRENT_LOOKUPS) {
-            let both = try_zip(workers, worker());
-            workers = Box::pin(async { both.await.map(drop) });
+            finish_until(&mut waiting, CONCURRENT_LOOKUPS - 1).await?;
+            pacer.tick(LOOKUP_WORK + key.len()).await;
         }
-        workers.await?;
+        finish_until(&mut waiting, 0).await?;
+        drop(waiting);
         Ok(versions)
     }
+}
+
+/// Polls all lookups until at most `left` of them are unfinished.
+async fn finish_until(lookups: &mut Vec<BoxFuture<'_, Result<()>>>, left: usize) -> Result<()> {
+    poll_fn(|context| {
+        for index in (0..lookups.len()).rev() {
+            if lookups[index].as_mut().poll(context)?.is_ready() {
+                drop(lookups.swap_remove(index));
+            }
+        }
+        if lookups.len() <= left { Poll::Ready(Ok(())) } else { Poll::Pending }
+    })
+    .await
 }
 
 async fn find(shared: &Shared, target: SortKey<'_>) -> Result<Option<Version>> {

@@ -12,7 +12,6 @@ use crate::{
 };
 use std::{collections::BTreeMap, rc::Rc};
 
-const LEAF_SLOTS: usize = if cfg!(test) { 16 } else { 256 };
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// The entry size that the filter is dimensioned for.
 const SMALL_ENTRY_BYTES: usize = 64;
@@ -170,15 +169,21 @@ impl Memtable {
             self.bytes += self.filter.len();
         }
         self.leaves[leaf].insert(index, slot);
-        if self.leaves[leaf].len() == LEAF_SLOTS {
+        let len = self.leaves[leaf].len();
+        if len == self.leaf_slots() {
             let mut upper = self.new_leaf();
-            upper.extend(self.leaves[leaf].drain(LEAF_SLOTS / 2..));
+            upper.extend(self.leaves[leaf].drain(len / 2..));
             self.leaves.insert(leaf + 1, upper);
         }
     }
 
+    /// Returns the capacity of a leaf, which is small only in the tiny memtables of simulations.
+    fn leaf_slots(&self) -> usize {
+        (self.bytes_max >> 10).clamp(16, 256)
+    }
+
     fn new_leaf(&mut self) -> Vec<Slot> {
-        self.bytes += LEAF_SLOTS * size_of::<Slot>() + size_of::<Vec<Slot>>();
-        Vec::with_capacity(LEAF_SLOTS)
+        self.bytes += self.leaf_slots() * size_of::<Slot>() + size_of::<Vec<Slot>>();
+        Vec::with_capacity(self.leaf_slots())
     }
 }

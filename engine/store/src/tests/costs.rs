@@ -217,3 +217,24 @@ fn longest_keys_and_values_are_stored_and_longer_ones_refused() {
         Ok(())
     });
 }
+
+#[test]
+fn lookups_of_a_batch_wait_for_the_disk_together() {
+    let duration = |batch_len: usize| {
+        simulate(async move |node| {
+            let store = node.open(StoreConfig { cache_bytes: 0, ..smallest() }).await?;
+            let shard = store.create(b"a")?;
+            write_all(&store, shard, 0..100, Some(b"value")).await?;
+            store.flush().await?;
+            let keys: Vec<_> = (0..100).map(u64::to_be_bytes).collect();
+            let keys: Vec<_> = keys.iter().map(|key| &key[..]).collect();
+            let (mut found, start) = (Vec::new(), node.rt.mono());
+            for batch in keys.chunks(batch_len) {
+                found.extend(store.get_many(shard, TREE, batch, Time::LATEST).await?);
+            }
+            assert!(found.iter().flatten().map(|version| version.time.0).eq(1..=100));
+            Ok(node.rt.mono() - start)
+        })
+    };
+    assert!(duration(100) * 8 < duration(1));
+}
