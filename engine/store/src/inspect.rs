@@ -15,6 +15,8 @@ use crate::{
     types::{Incarnation, IncarnationInfo},
 };
 
+/// The file name of the manifest in the directory of a store.
+pub const MANIFEST_NAME: &str = manifest::NAME;
 /// Bytes of a key or a state that are printed.
 const PRINTED_BYTES_MAX: usize = 48;
 

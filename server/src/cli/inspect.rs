@@ -1,6 +1,7 @@
 //! `millpond inspect`: prints data files in readable form. Read-only, and needs no running server.
 
 mod contents;
+mod stores;
 
 use super::{
     fail::{Fail, Result},
@@ -18,7 +19,7 @@ use std::{
 /// Prefix of the output lines that report corruption.
 const DAMAGED: &str = "DAMAGED";
 
-/// Print the contents of journal and segment files, and find corruption
+/// Print journal, segment and store files, and find corruption
 #[derive(Args)]
 #[command(after_help = "\
 The exit code is 1 if a file is corrupt. Files of a running server may look
@@ -42,10 +43,12 @@ impl Inspect {
         for path in &self.paths {
             collect_files(path, &mut files)?;
         }
-        let mut damaged = 0;
+        let (mut damaged, mut stores) = (0, stores::Stores::default());
         for path in &files {
             let bytes = Contents::read(path).map_err(|e| reading(path, &e))?;
-            let report = describe(path, &bytes, self.entries);
+            let report = stores
+                .describe(path, &bytes, self.entries)
+                .unwrap_or_else(|| describe(path, &bytes, self.entries));
             let len = bytes.len();
             // Output can block, for example in a pager, and must not hold the lock meanwhile.
             drop(bytes);
