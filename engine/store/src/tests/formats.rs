@@ -56,7 +56,8 @@ proptest! {
         let (address, mut bytes) = (Address { file_id: 1, position }, Vec::new());
         frame::encode(address, Kind::Data, &raw, &mut bytes);
         prop_assert_eq!(frame::decode(address, &bytes)?.raw, raw);
-        for other in [Address { file_id: 2, position }, Address { position: !position, ..address }] {
+        let moved = Address { position: !position, ..address };
+        for other in [moved, Address { file_id: 2, position }] {
             prop_assert!(frame::decode(other, &bytes).is_err());
         }
     }
