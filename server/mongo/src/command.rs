@@ -1,0 +1,13 @@
+//! Typed commands. Each parser checks the arguments of a [`crate::Request`] other than the common
+//! ones and the collection's name. Filters, updates and pipelines stay BSON.
+
+pub mod collection;
+pub mod connection;
+pub mod cursor;
+pub mod diagnostic;
+pub mod explain;
+pub mod hint;
+pub mod index;
+pub mod read;
+pub mod session;
+pub mod write;

@@ -1,0 +1,168 @@
+//! The arguments that every command accepts: database, session, concerns and the Stable API.
+
+use crate::{
+    Request,
+    concern::{ReadConcern, WriteConcern},
+    ensure,
+    fields::{Argument, Field, Ignored, Uuid, one_of, read_fields, refuse},
+};
+use millpond_bson::{ArrayRef, DocumentRef, Number, Timestamp, ValueRef};
+use millpond_query::{Code, Error, Result};
+use millpond_shard::CommitTime;
+
+/// A property of a command that decides which common arguments are valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trait {
+    /// Runs only on the database `admin`.
+    Admin,
+    /// Belongs to version 1 of the Stable API.
+    Stable,
+    /// Accepts every level of read concern but `snapshot`.
+    Reads,
+    /// Accepts the read concern `snapshot`.
+    Snapshot,
+    /// Accepts a write concern.
+    Writes,
+    /// Accepts a `txnNumber`, which makes it a retryable write.
+    Retryable,
+}
+
+/// The common arguments of a command.
+#[derive(Clone, Copy, Debug)]
+pub struct Common<'a> {
+    /// The database. Its name is not validated.
+    pub database: &'a str,
+    /// The UUID of the session.
+    pub session: Option<[u8; 16]>,
+    /// The number of a retryable write within the session.
+    pub txn_number: Option<u64>,
+    /// The latest time that the client has seen.
+    pub cluster_time: Option<CommitTime>,
+    /// The `maxTimeMS`, unless it is 0.
+    pub time_ms_max: Option<u64>,
+    /// The read concern.
+    pub read_concern: ReadConcern,
+    /// The write concern.
+    pub write_concern: Option<WriteConcern>,
+    /// Whether only the Stable API may be used.
+    pub is_strict: bool,
+}
+
+impl<'a> Common<'a> {
+    /// Reads the common arguments of a command that has these traits.
+    pub fn parse(request: &'a Request, traits: &[Trait]) -> Result<Self> {
+        read_fields!(request.arguments().lenient(), {
+            "$db" => database: &str,
+            "lsid" => session: Option<Session>,
+            "$clusterTime" => cluster_time: Option<ClusterTime>,
+            "txnNumber" => txn_number: Option<u64>,
+            "$readPreference" => _: Option<ReadPreference>,
+            "readConcern" => read_concern: Option<ReadConcern>,
+            "writeConcern" => write_concern: Option<WriteConcern>,
+            "maxTimeMS" => time_max: Option<Milliseconds>,
+            "apiVersion" => version: Option<&str>,
+            "apiStrict" => is_strict: Option<bool>,
+            "apiDeprecationErrors" => deprecation_errors: Option<bool>,
+            "autocommit" => autocommit: Option<bool>,
+            "startTransaction" => starts: Option<bool>,
+        });
+        refuse(autocommit.or(starts).is_some(), "a multi-document transaction")?;
+        ensure!(
+            version.is_some() || is_strict.or(deprecation_errors).is_none(),
+            4_886_600,
+            "'apiStrict' and 'apiDeprecationErrors' require 'apiVersion'"
+        );
+        let is_known = matches!(version, None | Some("1"));
+        ensure!(is_known, Code::API_VERSION_ERROR, "'apiVersion' must be \"1\"");
+        let common = Self {
+            database,
+            session: session.map(|session| session.0),
+            txn_number,
+            cluster_time: cluster_time.map(|time| time.0.into()),
+            time_ms_max: time_max.map(|ms| ms.0).filter(|ms| *ms > 0),
+            read_concern: read_concern.unwrap_or_default(),
+            write_concern,
+            is_strict: is_strict == Some(true),
+        };
+        common.check(request.name(), traits)?;
+        Ok(common)
+    }
+
+    fn check(&self, name: &str, traits: &[Trait]) -> Result<()> {
+        let invalid = Code::INVALID_OPTIONS;
+        let uses = [
+            (self.is_strict, Trait::Stable, Code::API_STRICT_ERROR, "apiStrict"),
+            (self.read_concern.has_level, Trait::Reads, invalid, "this read concern"),
+            (self.read_concern.is_snapshot(), Trait::Snapshot, invalid, "read concern snapshot"),
+            (self.write_concern.is_some(), Trait::Writes, invalid, "a write concern"),
+            (self.txn_number.is_some(), Trait::Retryable, Code(50768), "a txnNumber"),
+        ];
+        for (is_used, needed, code, argument) in uses {
+            ensure!(
+                !is_used || traits.contains(&needed),
+                code,
+                "{name} does not accept {argument}"
+            );
+        }
+        let has_session = self.txn_number.is_none() || self.session.is_some();
+        ensure!(has_session, invalid, "'txnNumber' requires 'lsid'");
+        ensure!(
+            self.database == "admin" || !traits.contains(&Trait::Admin),
+            Code::UNAUTHORIZED,
+            "{name} must be run on the database admin"
+        );
+        Ok(())
+    }
+}
+
+/// The id of a session.
+pub(crate) struct Session(pub(crate) Uuid);
+
+impl<'a> Argument<'a> for Session {
+    fn read(field: Field<'a>, value: ValueRef<'a>) -> Result<Self> {
+        // A session always belongs to the connection's user, whatever `uid` claims.
+        read_fields!(field.nested(value)?, { "id" => id: Uuid, "uid" => _: Option<&[u8]> });
+        Ok(Self(id))
+    }
+}
+
+struct ClusterTime(Timestamp);
+
+impl<'a> Argument<'a> for ClusterTime {
+    fn read(field: Field<'a>, value: ValueRef<'a>) -> Result<Self> {
+        read_fields!(field.nested(value)?, {
+            "clusterTime" => time: Timestamp,
+            "signature" => _: Ignored<'_>,
+        });
+        Ok(Self(time))
+    }
+}
+
+/// A valid read preference. The leader serves every read.
+struct ReadPreference;
+
+impl<'a> Argument<'a> for ReadPreference {
+    fn read(field: Field<'a>, value: ValueRef<'a>) -> Result<Self> {
+        read_fields!(field.nested(value)?, {
+            "mode" => mode: &str,
+            "tags" => _: Option<ArrayRef<'_>>,
+            "maxStalenessSeconds" => _: Option<Number>,
+            "hedge" => _: Option<DocumentRef<'_>>,
+        });
+        let modes = ["primary", "primaryPreferred", "secondary", "secondaryPreferred", "nearest"];
+        one_of("mode", Some(mode), &modes).map(|()| Self)
+    }
+}
+
+/// A whole number of milliseconds that fits 31 bits.
+pub(crate) struct Milliseconds(pub(crate) u64);
+
+impl<'a> Argument<'a> for Milliseconds {
+    fn read(field: Field<'a>, value: ValueRef<'a>) -> Result<Self> {
+        let ms = Number::read(field, value)?.as_i64();
+        let ms = ms.ok_or_else(|| Error::failed_to_parse(format!("{field} must be an integer")))?;
+        let max = i64::from(i32::MAX);
+        ensure!((0..=max).contains(&ms), Code::BAD_VALUE, "{field} must be from 0 to {max}");
+        Ok(Self(ms as u64))
+    }
+}
