@@ -23,6 +23,7 @@ use crate::{
     lsn::Lsn,
     producers::check_producer,
     tail::ENTRY_OVERHEAD_BYTES,
+    types::DiskUse,
 };
 use bytes::{Bytes, BytesMut};
 use millpond_batch::Header;
@@ -55,9 +56,21 @@ impl<R: Rt> Log<R> {
     pub fn append(
         &self,
         group: GroupId,
+        batch: BytesMut,
+        header: &Header,
+        now_ms: i64,
+    ) -> Result<Appended> {
+        self.append_with(group, batch, header, now_ms, DiskUse::Normal)
+    }
+
+    /// Appends like [`Log::append`], within the disk space of `disk`.
+    pub fn append_with(
+        &self,
+        group: GroupId,
         mut batch: BytesMut,
         header: &Header,
         now_ms: i64,
+        disk: DiskUse,
     ) -> Result<Appended> {
         let log_dir = &self.log_dir;
         let base_offset = {
@@ -85,7 +98,7 @@ impl<R: Rt> Log<R> {
                 what: format!("{} bytes, its header says {}", batch.len(), header.batch_len),
             });
         }
-        self.admit(batch.len())?;
+        self.admit_with(batch.len(), disk)?;
         millpond_batch::stamp(&mut batch, base_offset.0, epoch_of(TERM));
         let lsn = self.reserve_and_put(group, TERM, batch.freeze(), Some(header), now_ms)?;
         Ok(Appended::New { base_offset, lsn })
@@ -106,7 +119,7 @@ impl<R: Rt> Log<R> {
         // Truncate first: the replaced entries may be the only space that can be freed.
         self.truncate(group, Index(entry.index.0 - 1))?;
         if entry.kind == EntryKind::Batch {
-            self.admit(entry.payload.len())?;
+            self.admit_with(entry.payload.len(), self.replica_disk_use(group))?;
         }
         self.reserve_and_put(group, entry.term, entry.payload, header.as_ref(), now_ms)
     }
@@ -147,7 +160,7 @@ impl<R: Rt> Log<R> {
     ) -> Result<Lsn> {
         let log_dir = &self.log_dir;
         let class = if header.is_some() { Class::Entry } else { Class::Control };
-        log_dir.journal.reserve(payload.len(), class, || log_dir.groups.borrow().checkpoint())?;
+        log_dir.reserve(group, payload.len(), class)?;
         log_dir.put_entry(group, term, payload, header, now_ms, None)
     }
 

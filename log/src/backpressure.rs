@@ -3,8 +3,9 @@
 use crate::{
     error::{LogError, Result},
     log::Log,
+    types::DiskUse,
 };
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::{GroupId, Rt, rt::timeout};
 use std::time::Duration;
 
 /// Interval at which a waiting producer checks for a full disk, which ends the wait.
@@ -13,6 +14,11 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 impl<R: Rt> Log<R> {
     /// Fails if a batch of `len` bytes would exceed a limit; the error names the limit.
     pub fn admit(&self, len: usize) -> Result<()> {
+        self.admit_with(len, DiskUse::Normal)
+    }
+
+    /// Checks like [`Log::admit`], within the disk space of `disk`.
+    pub fn admit_with(&self, len: usize, disk: DiskUse) -> Result<()> {
         let config = self.log_dir.config();
         let max = config.entry_bytes_max();
         if len > max {
@@ -28,14 +34,14 @@ impl<R: Rt> Log<R> {
         if state.closing {
             return Err(LogError::Stopped { why: "closing".into() });
         }
-        if let Some(free) = state.disk_low {
+        if let Some(free) = state.too_low_for(disk, config) {
             return Err(LogError::DiskFull {
                 dir: self.log_dir.dir.clone(),
                 free,
                 reserve: config.disk_reserve_bytes,
             });
         }
-        if used + len > config.tail_bytes_max {
+        if used + len.min(config.tail_spare_bytes()) > config.tail_bytes_max {
             return Err(LogError::Full {
                 what: "tail",
                 used: used as u64,
@@ -49,16 +55,39 @@ impl<R: Rt> Log<R> {
         Ok(())
     }
 
+    /// Returns the size of the largest batch that the log accepts.
+    #[must_use]
+    pub fn entry_bytes_max(&self) -> usize {
+        self.log_dir.config().entry_bytes_max()
+    }
+
     /// Whether the log can accept another batch.
     #[must_use]
     pub fn has_capacity(&self) -> bool {
         self.log_dir.has_capacity()
     }
 
-    /// Whether the log can accept another batch after `entries` more entries totalling `bytes`.
+    /// Whether the log can accept another batch within the disk space of `disk`.
     #[must_use]
-    pub fn has_capacity_after(&self, entries: usize, bytes: usize) -> bool {
-        self.log_dir.has_capacity_after(entries, bytes)
+    pub fn has_capacity_for(&self, disk: DiskUse) -> bool {
+        self.log_dir.has_capacity_after(0, 0, disk)
+    }
+
+    /// Whether a replica can accept another batch after `entries` more entries totalling `bytes`.
+    #[must_use]
+    pub fn has_capacity_after(&self, group: GroupId, entries: usize, bytes: usize) -> bool {
+        self.log_dir.has_capacity_after(entries, bytes, self.replica_disk_use(group))
+    }
+
+    /// Returns the disk space for entries that a leader has admitted. A replica of a collection
+    /// uses the reserve for all of them, because a delete needs the entries before it.
+    #[must_use]
+    pub fn replica_disk_use(&self, group: GroupId) -> DiskUse {
+        if self.log_dir.is_disk_full() && self.is_collection(group) {
+            DiskUse::Reserve
+        } else {
+            DiskUse::Normal
+        }
     }
 
     /// Waits until the log has capacity or the journal stops.

@@ -1,8 +1,19 @@
 //! Settings of a log directory and of a group, with their units, bounds and constraints.
 
 use crate::error::{LogError, Result};
-use millpond_runtime::limits::{BATCH_BYTES_LIMIT, BLOCK_BYTES, block_up};
+use millpond_runtime::limits::{BATCH_BYTES_LIMIT, BLOCK_BYTES, ENTRY_BYTES_MAX, block_up};
 use std::time::Duration;
+
+/// Default history of a collection, in milliseconds: seven days.
+pub const HISTORY_MS_DEFAULT: u64 = 7 * 24 * 3600 * 1000;
+/// A block of a topic is closed once it holds this many raw bytes.
+pub const TOPIC_BLOCK_BYTES: usize = 128 << 10;
+/// A block of a collection is closed once it holds this many raw bytes.
+pub(crate) const COLLECTION_BLOCK_BYTES: usize = 16 << 10;
+/// A segment of a collection is sealed at this many records, which bounds compaction's memory.
+pub(crate) const COLLECTION_SEGMENT_RECORDS: u64 = 1 << 18;
+/// A segment of a collection is sealed at this many blocks, which bounds its index.
+pub(crate) const COLLECTION_SEGMENT_BLOCKS: usize = 4096;
 
 /// Settings of one log directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +59,12 @@ pub struct LogConfig {
     pub maintain_every: Duration,
     /// Open segment files in all groups; the least recently used are closed past it.
     pub open_segments_max: usize,
+    /// Maximum groups whose checkpoint is written at once; that of more is written in steps.
+    pub checkpoint_groups_max: usize,
+    /// Shortest history of a collection, whatever its settings and the free disk space.
+    pub history_min: Duration,
+    /// Share of the disk for the histories of this directory's collections, in millionths.
+    pub history_disk_millionths: u32,
 }
 
 impl Default for LogConfig {
@@ -69,16 +86,26 @@ impl Default for LogConfig {
             mark_after: Duration::from_millis(5),
             maintain_every: Duration::from_secs(1),
             open_segments_max: 256,
+            checkpoint_groups_max: 4096,
+            history_min: Duration::from_secs(600),
+            history_disk_millionths: 100_000,
         }
     }
 }
 
 impl LogConfig {
     /// The largest entry payload, in bytes, that a journal of this configuration takes: a quarter
-    /// of a file, and at most [`BATCH_BYTES_LIMIT`].
+    /// of a file, or [`ENTRY_BYTES_MAX`] from the default file size on.
     #[must_use]
     pub fn entry_bytes_max(&self) -> usize {
-        (self.journal_file_bytes as usize / 4).min(BATCH_BYTES_LIMIT)
+        let quarter = self.journal_file_bytes as usize / 4;
+        if quarter < BATCH_BYTES_LIMIT { quarter } else { ENTRY_BYTES_MAX }
+    }
+
+    /// Returns the tail memory that must be free to admit an entry of any size. A larger entry
+    /// exceeds the limit until it is flushed.
+    pub(crate) fn tail_spare_bytes(&self) -> usize {
+        self.entry_bytes_max().min(self.tail_bytes_max / 4)
     }
 
     /// Returns the journal bytes reserved for flush control frames, so that a full journal can
@@ -162,6 +189,48 @@ pub struct GroupConfig {
     pub min_dirty_millionths: u32,
     /// Idle time after which a producer's state expires.
     pub producer_expiry_ms: u64,
+    /// For a collection, how long replaced versions are kept; `None` for a topic.
+    pub history_ms: Option<u64>,
+}
+
+impl GroupConfig {
+    /// Returns the settings for the log of a collection, which has no retention and is compacted
+    /// by dead offsets once its owner calls [`crate::Log::set_floor`].
+    ///
+    /// A deleted document is removed at the latest `max_compaction_lag_ms` after its tombstone left
+    /// the history. The tombstone stays for another `delete_retention_ms`, or for the length of the
+    /// history if that is shorter.
+    #[must_use]
+    pub fn collection(history_ms: u64) -> Self {
+        Self {
+            retention_ms: None,
+            delete: false,
+            segment_bytes: 64 << 20,
+            max_compaction_lag_ms: 30 * 24 * 3600 * 1000,
+            history_ms: Some(history_ms),
+            ..Self::default()
+        }
+    }
+
+    /// Whether the group is the log of a collection.
+    #[must_use]
+    pub fn is_collection(&self) -> bool {
+        self.history_ms.is_some()
+    }
+
+    /// Returns the raw bytes at which a segment block is closed.
+    pub(crate) fn block_bytes(&self) -> usize {
+        if self.is_collection() { COLLECTION_BLOCK_BYTES } else { TOPIC_BLOCK_BYTES }
+    }
+
+    /// Validates the settings.
+    pub(crate) fn check(&self) -> Result<()> {
+        if self.is_collection() && (self.compact || self.delete) {
+            let what = "a collection has neither retention nor key compaction".into();
+            return Err(LogError::Config { what });
+        }
+        Ok(())
+    }
 }
 
 impl Default for GroupConfig {
@@ -178,6 +247,7 @@ impl Default for GroupConfig {
             max_compaction_lag_ms: i64::MAX as u64,
             min_dirty_millionths: 500_000,
             producer_expiry_ms: 24 * 3600 * 1000,
+            history_ms: None,
         }
     }
 }

@@ -85,7 +85,9 @@ pub(crate) async fn flush_upto<R: Rt>(
     let Some(last) = entries.last() else { return Ok(false) };
     let (index, term, next_offset) = (last.entry.index, last.entry.term, last.next_offset);
     let now_ms = log_dir.clock.now(&log_dir.rt).estimate_ms();
-    let first_ms = entries.first().map_or(now_ms, |first| first.arrived_ms.min(now_ms));
+    // The creation time of a collection's segment is the seal time of the one before it.
+    let first = entries.first().filter(|_| !config.is_collection());
+    let first_ms = first.map_or(now_ms, |first| first.arrived_ms.min(now_ms));
     let times = Times { now_ms, first_ms, last_ms: log_dir.clock.arrival_ms(now_ms) };
     let bytes: usize = entries.iter().map(|e| e.entry.payload.len()).sum();
     let batch: Vec<Entry> = entries.into_iter().map(|e| e.entry).collect();

@@ -62,6 +62,8 @@ pub struct Group {
     pub tail: Tail,
     /// The journal batch that last touched this group, and the group's position in it.
     pub slot: (u64, usize),
+    /// The last journal file known to hold the group's state, for checkpoints in steps; or 0.
+    pub listed_in: u64,
     /// Whether the group is in the flush queue.
     pub queued: bool,
     /// Time of the next retention check, in Unix milliseconds. See [`crate::deadlines`].
@@ -94,6 +96,7 @@ impl Group {
             producers: Producers::default(),
             tail: Tail::default(),
             slot: (0, 0),
+            listed_in: 0,
             queued: false,
             retain_at_ms: NEVER,
             compact_at_ms: NEVER,

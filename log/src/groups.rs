@@ -17,6 +17,7 @@ use crate::{
     retention,
     segment::compact::seal_after_ms,
     tail::{MemoryDelta, TailEntry},
+    types::Floor,
 };
 use millpond_runtime::{FxHashMap, GroupId, Index, Offset};
 use std::{
@@ -45,6 +46,8 @@ pub struct Groups {
     retention: Deadlines,
     /// Next compaction check of each group.
     compaction: Deadlines,
+    /// The collections that may be compacted.
+    floors: BTreeMap<GroupId, Floor>,
     /// Seed for `flush_threshold`.
     node_id: u64,
 }
@@ -87,9 +90,43 @@ impl Groups {
     /// The ids of all groups, in order.
     #[must_use]
     pub fn ids(&self) -> Vec<GroupId> {
-        let mut ids: Vec<GroupId> = self.groups.keys().copied().collect();
+        let mut ids = self.unordered_ids();
         ids.sort_unstable();
         ids
+    }
+
+    /// The ids of all groups, in no order.
+    pub(crate) fn unordered_ids(&self) -> Vec<GroupId> {
+        self.groups.keys().copied().collect()
+    }
+
+    /// Returns the floor of a collection, if its owner has set one.
+    pub(crate) fn floor(&self, id: GroupId) -> Option<Floor> {
+        self.floors.get(&id).copied()
+    }
+
+    /// Sets the floor of a collection, unless it has a higher one.
+    pub(crate) fn raise_floor(&mut self, id: GroupId, floor: Floor) {
+        if self.get(id).is_some_and(|g| g.config.is_collection())
+            && self.floor(id).is_none_or(|before| before.offset <= floor.offset)
+        {
+            self.floors.insert(id, floor);
+        }
+    }
+
+    /// Removes the floor of a collection.
+    pub(crate) fn clear_floor(&mut self, id: GroupId) {
+        self.floors.remove(&id);
+    }
+
+    /// Whether any collection has a floor.
+    pub(crate) fn has_floors(&self) -> bool {
+        !self.floors.is_empty()
+    }
+
+    /// Returns the collections that have a floor.
+    pub(crate) fn with_floors(&self) -> Vec<GroupId> {
+        self.floors.keys().copied().collect()
     }
 
     /// Returns the number of groups.
@@ -124,6 +161,7 @@ impl Groups {
     /// Removes a group. Its journal files stay pinned until [`Groups::forget`].
     pub fn remove(&mut self, id: GroupId) -> Option<Group> {
         let mut group = self.groups.remove(&id)?;
+        self.clear_floor(id);
         self.retention.set(id, &mut group.retain_at_ms, NEVER);
         self.compaction.set(id, &mut group.compact_at_ms, NEVER);
         self.unflushed_bytes -= group.tail.unflushed_bytes();
@@ -255,6 +293,7 @@ impl Groups {
     pub fn install(&mut self, id: GroupId, new: Group, file: Option<u64>) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let moved = group.apply_install(new).expect("the new state was derived from this group");
+        self.clear_floor(id);
         if let Some(file) = file {
             *self.pinned.entry(file).or_default() += 1;
         }
@@ -415,16 +454,13 @@ impl Groups {
     /// Expires the longest-idle producers of all groups until the rest fit in `bytes_max`. Keeps
     /// clients from growing the checkpoint until it fills a journal file.
     pub(crate) fn bound_producers(&mut self, now_ms: i64, bytes_max: usize) {
-        let ids = self.ids();
         let mut idle_ms = 24 * 3600 * 1000;
         while self.iter().map(|g| g.producers.len()).sum::<usize>() * PRODUCER_BYTES > bytes_max
             && idle_ms > 0
         {
             idle_ms /= 2;
-            for id in &ids {
-                if let Some(group) = self.get_mut(*id) {
-                    group.producers.expire(now_ms, idle_ms);
-                }
+            for group in self.groups.values_mut() {
+                group.producers.expire(now_ms, idle_ms);
             }
         }
     }

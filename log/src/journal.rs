@@ -44,11 +44,12 @@ use crate::{
     error::{LogError, Result},
     lsn::Lsn,
     stats::LogStats,
+    types::DiskUse,
 };
 use batch::{AfterSync, JournalBatch, Touched};
 use commit_delay::CommitDelay;
 use file::JournalFile;
-use format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FrameHead, commit_disk_len};
+use format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FrameHead, FrameKind, commit_disk_len};
 use layout::{Class, Fit, Layout};
 use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
 use recovery::RecoveredJournal;
@@ -113,6 +114,10 @@ pub(crate) struct State<R: Rt> {
     pub(crate) unsynced_bytes: usize,
     /// On-disk size of the last checkpoint, as an estimate for the next one.
     pub(crate) checkpoint_bytes: u64,
+    /// Whether the current file has its checkpoint in steps.
+    pub(crate) in_steps: bool,
+    /// Whether the disk has no space for the next file.
+    pub(crate) lacks_file: bool,
     /// Buffer size hint for the next batch: the size of the last one.
     pub(crate) capacity_hint: usize,
     pub(crate) waiters: Waiters,
@@ -162,6 +167,8 @@ impl<R: Rt> State<R> {
             batch_no: 0,
             unsynced_bytes: 0,
             checkpoint_bytes: 0,
+            in_steps: found.in_steps,
+            lacks_file: false,
             capacity_hint: 0,
             waiters: Waiters::default(),
             commit_delay: CommitDelay::default(),
@@ -172,6 +179,12 @@ impl<R: Rt> State<R> {
             disk_low: None,
             stats: LogStats::default(),
         }
+    }
+
+    /// Returns the free disk bytes if they are too few for an append.
+    pub(crate) fn too_low_for(&self, disk: DiskUse, config: &LogConfig) -> Option<u64> {
+        self.disk_low
+            .filter(|free| disk == DiskUse::Normal || *free < config.disk_reserve_bytes / 2)
     }
 
     /// Journal files in all.
@@ -230,6 +243,8 @@ impl<R: Rt> State<R> {
         self.file_len = file.header.file_len;
         self.position = FIRST_COMMIT;
         self.live.push_back(Live { file, checkpointed: false });
+        self.in_steps =
+            checkpoint.first().is_some_and(|(head, _)| head.kind == FrameKind::StepsBegin);
         let last_lsn = self.last_lsn;
         for (head, payload) in checkpoint {
             let need = FRAME_HEAD_BYTES + payload.len();
@@ -244,7 +259,7 @@ impl<R: Rt> State<R> {
             self.put_frame(&head, &payload, last_lsn);
         }
         let file_seq = self.file_seq;
-        if let Some(open) = &mut self.open {
+        if let Some(open) = self.open.as_mut().filter(|_| !self.in_steps) {
             open.after_sync.push(AfterSync::Checkpointed(file_seq));
         }
         self.checkpoint_bytes =
@@ -408,7 +423,7 @@ impl<R: Rt> Journal<R> {
 
     /// Whether the journal could take an entry of the maximum size after `entries` more entries
     /// totalling `bytes`.
-    pub(crate) fn has_capacity_after(&self, entries: usize, bytes: usize) -> bool {
+    pub(crate) fn has_capacity_after(&self, entries: usize, bytes: usize, disk: DiskUse) -> bool {
         let state = self.state.borrow();
         let layout = state.layout(&self.config);
         let position =
@@ -418,7 +433,7 @@ impl<R: Rt> Journal<R> {
         );
         state.stopped.is_some()
             || (state.unsynced_bytes + bytes < self.config.unsynced_bytes_max
-                && state.disk_low.is_none()
+                && state.too_low_for(disk, &self.config).is_none()
                 && (Layout { position, ..layout }).fit(need, Class::Entry) != Fit::No)
     }
 

@@ -17,10 +17,10 @@
 //! Each layer uses only itself and the layers after it.
 //!
 //! 1. Startup and background work: [`open`], [`tasks`].
-//! 2. Operations: [`append`], [`read`], [`lookup`], [`trim`], [`flush`], [`lifecycle`],
+//! 2. Operations: [`append`], [`read`], [`lookup`], [`trim`], [`flush`], [`lifecycle`], [`collection`],
 //!    [`replication`], [`snapshot`], [`backpressure`], [`verify`], [`rewrite_uncommitted`].
 //! 3. The open directory: the [`log`] handle and the [`log_dir`] behind it, which owns the
-//!    in-memory [`groups`] and the segment [`store`]; the [`retention`] policy.
+//!    in-memory [`groups`] and the segment [`store`]; the [`retention`] and [`history`] policies.
 //! 4. Files: [`journal`], [`segment`], [`trash`]. [`inspect`] dumps them offline.
 //! 5. State of one [`group`], without I/O: [`tail`], [`producers`], [`replica`].
 //! 6. Shared values: [`types`], [`entry`], [`lsn`], [`clock`], [`config`], [`error`], [`stats`].
@@ -29,6 +29,7 @@ mod append;
 mod backpressure;
 mod capacity_queue;
 mod clock;
+mod collection;
 pub mod config;
 mod damage;
 pub mod deadlines;
@@ -37,6 +38,7 @@ pub mod error;
 mod flush;
 pub mod group;
 pub mod groups;
+mod history;
 pub mod inspect;
 mod join_all;
 pub mod journal;
@@ -64,7 +66,7 @@ mod types;
 mod verify;
 
 pub use append::Appended;
-pub use config::{GroupConfig, LogConfig};
+pub use config::{GroupConfig, HISTORY_MS_DEFAULT, LogConfig};
 pub use entry::{Entry, EntryKind};
 pub use error::LogError;
 pub use group::{TERM as UNREPLICATED_TERM, epoch_of};
@@ -77,4 +79,4 @@ pub use replica::{HardState, Members};
 pub use replication::ReplicaState;
 pub use snapshot::{Manifest, Received, Receiving, Snapshot};
 pub use stats::LogStats;
-pub use types::{Advance, ReadLimits, ReadOut};
+pub use types::{Advance, DiskUse, Floor, PreviousVersion, ReadLimits, ReadOut};

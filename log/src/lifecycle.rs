@@ -15,6 +15,7 @@ impl<R: Rt> Log<R> {
     /// Creates a group. Reusing an id fails with [`LogError::Dropping`] until the previous group's
     /// files are deleted.
     pub fn create_group(&self, group: GroupId, config: GroupConfig) -> Result<Lsn> {
+        config.check()?;
         self.ensure_id_free(group)?;
         let lsn = self.log_dir.put_control(
             Class::Control,
@@ -27,9 +28,14 @@ impl<R: Rt> Log<R> {
         Ok(lsn)
     }
 
-    /// Changes a group's settings.
+    /// Changes a group's settings. A topic cannot become a collection, nor the reverse.
     pub fn alter_group(&self, group: GroupId, config: GroupConfig) -> Result<Lsn> {
         self.ensure_exists(group)?;
+        config.check()?;
+        if self.is_collection(group) != config.is_collection() {
+            let what = format!("group {group} cannot change between topic and collection");
+            return Err(LogError::Config { what });
+        }
         let lsn = self.log_dir.put_control(
             Class::Control,
             FrameKind::GroupAlter,

@@ -85,6 +85,11 @@ impl<R: Rt> Log<R> {
         self.log_dir.groups.borrow().get(group).map(|g| g.config.clone())
     }
 
+    /// Whether the group exists and is the log of a collection.
+    pub(crate) fn is_collection(&self, group: GroupId) -> bool {
+        self.log_dir.groups.borrow().get(group).is_some_and(|g| g.config.is_collection())
+    }
+
     /// Registers a callback that runs when a high watermark advances, before sync waiters wake. It
     /// must not call into the log except to read state.
     pub fn on_advance(&self, callback: impl Fn(&[Advance]) + 'static) {

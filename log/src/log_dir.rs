@@ -9,12 +9,13 @@ use crate::{
     journal::{
         Journal,
         batch::AfterSync,
-        format::{FrameHead, FrameKind},
+        checkpoint::encode_group,
+        format::{FRAME_HEAD_BYTES, FrameHead, FrameKind},
         layout::Class,
     },
     lsn::Lsn,
     store::Store,
-    types::Advance,
+    types::{Advance, DiskUse},
 };
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use std::{
@@ -39,6 +40,8 @@ pub(crate) struct LogDir<R: Rt> {
     pub(crate) store: Rc<Store<R>>,
     /// Wakes the flusher.
     pub(crate) wake_flusher: Notify,
+    /// Wakes the task that writes checkpoints in steps.
+    pub(crate) wake_checkpointer: Notify,
     capacity: Notify,
     pub(crate) capacity_queue: CapacityQueue,
     callbacks: RefCell<Vec<OnAdvance>>,
@@ -65,6 +68,7 @@ impl<R: Rt> LogDir<R> {
             groups: RefCell::new(groups),
             store,
             wake_flusher: Notify::new(),
+            wake_checkpointer: Notify::new(),
             capacity: Notify::new(),
             capacity_queue: CapacityQueue::default(),
             callbacks: RefCell::default(),
@@ -153,23 +157,26 @@ impl<R: Rt> LogDir<R> {
     /// Returns the reasons to flush groups below their threshold.
     pub(crate) fn pressure(&self) -> Pressure {
         let config = self.config();
+        let (groups, journal) = (self.groups.borrow(), self.journal.state.borrow());
+        // Deletes in collections continue on a full disk, with the journal files that exist.
+        let must_recycle = journal.lacks_file && journal.live.len() > 1 && groups.has_floors();
         Pressure {
-            memory: self.groups.borrow().unflushed_bytes() > config.tail_bytes_max / 2,
-            files: self.journal.state.borrow().live.len() > config.journal_files_max / 2,
+            memory: groups.unflushed_bytes() > config.tail_bytes_max / 2,
+            files: must_recycle || journal.live.len() > config.journal_files_max / 2,
         }
     }
 
     /// Whether a batch of the maximum size would be accepted.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.has_capacity_after(0, 0)
+        self.has_capacity_after(0, 0, DiskUse::Normal)
     }
 
     /// Whether a batch of the maximum size would be accepted after `entries` more entries totalling
     /// `bytes`.
-    pub(crate) fn has_capacity_after(&self, entries: usize, bytes: usize) -> bool {
+    pub(crate) fn has_capacity_after(&self, entries: usize, bytes: usize, disk: DiskUse) -> bool {
         let config = self.config();
-        let spare = config.entry_bytes_max().min(config.tail_bytes_max / 4);
-        self.journal.has_capacity_after(entries, bytes)
+        let spare = config.tail_spare_bytes();
+        self.journal.has_capacity_after(entries, bytes, disk)
             && self.groups.borrow().unflushed_bytes() + bytes + spare <= config.tail_bytes_max
     }
 
@@ -209,6 +216,55 @@ impl<R: Rt> LogDir<R> {
         })
     }
 
+    /// Returns the frames that a new journal file begins with.
+    pub(crate) fn opening_frames(&self) -> Vec<(FrameHead, Vec<u8>)> {
+        let groups = self.groups.borrow();
+        if groups.len() <= self.config().checkpoint_groups_max {
+            return groups.checkpoint();
+        }
+        vec![(FrameHead::control(FrameKind::StepsBegin, GroupId(0)), Vec::new())]
+    }
+
+    /// Reserves journal space for a frame of `group` with `len` bytes of payload. If the file has
+    /// its checkpoint in steps, first adds the group's state unless the file has it.
+    pub(crate) fn reserve(&self, group: GroupId, len: usize, class: Class) -> Result<()> {
+        let list = || {
+            let in_steps = self.journal.state.borrow().in_steps;
+            if !in_steps {
+                return Ok(false);
+            }
+            self.list_group(group, self.journal.file_seq(), FRAME_HEAD_BYTES + len, class)
+        };
+        if !list()? {
+            self.journal.reserve(len, class, || self.opening_frames())?;
+            // That may have started a new file.
+            list()?;
+        }
+        Ok(())
+    }
+
+    /// Adds a group's state to the journal and reserves `more` bytes after it. Returns false and
+    /// does neither if the group is unknown, or has its state in `first_file` or a later one.
+    pub(crate) fn list_group(
+        &self,
+        group: GroupId,
+        first_file: u64,
+        more: usize,
+        class: Class,
+    ) -> Result<bool> {
+        let mut state = Vec::new();
+        match self.groups.borrow().get(group) {
+            Some(g) if g.listed_in < first_file => encode_group(g, &mut state),
+            _ => return Ok(false),
+        }
+        self.journal.reserve(state.len() + more, class, || self.opening_frames())?;
+        self.journal.put(&FrameHead::control(FrameKind::CheckpointGroup, group), &state, None);
+        if let Some(g) = self.groups.borrow_mut().get_mut(group) {
+            g.listed_in = self.journal.file_seq();
+        }
+        Ok(true)
+    }
+
     /// Appends a control frame to the journal.
     pub(crate) fn put_control(
         &self,
@@ -232,7 +288,7 @@ impl<R: Rt> LogDir<R> {
         if self.journal.state.borrow().closing {
             return Err(LogError::Stopped { why: "closing".into() });
         }
-        self.journal.reserve(payload.len(), class, || self.groups.borrow().checkpoint())?;
+        self.reserve(head.group, payload.len(), class)?;
         Ok(self.journal.put(&head, payload, then))
     }
 
@@ -243,6 +299,7 @@ impl<R: Rt> LogDir<R> {
         self.journal.files.notify_one();
         self.journal.idle.notify_one();
         self.wake_flusher.notify_one();
+        self.wake_checkpointer.notify_one();
         self.closing.notify_waiters();
         self.capacity.notify_waiters();
         self.join(0).await;

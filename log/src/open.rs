@@ -73,8 +73,8 @@ impl<R: Rt> Log<R> {
         }
         found.spares = usable_spares(&rt, &journal_dir, &found.spares, &config).await?;
         assert!(
-            found.live.iter().all(|(_, checkpointed)| *checkpointed),
-            "recovery leaves no file without a checkpoint"
+            found.live.first().is_none_or(|(_, checkpointed)| *checkpointed),
+            "recovery can begin with the oldest file"
         );
         invalidate_torn(&found).await?;
         let last = found.live.last().map(|(file, _)| file.clone());
@@ -203,17 +203,11 @@ async fn begin_writing<R: Rt>(log_dir: &LogDir<R>, fresh: bool) -> Result<()> {
             };
             log_dir.journal.prepare_next(&log_dir.rt, spare).await?;
         }
-        let frames = log_dir.groups.borrow().checkpoint();
+        let frames = log_dir.opening_frames();
         log_dir.journal.begin_first(frames);
     }
     let checkpoint_bytes = commit_disk_len(
-        log_dir
-            .groups
-            .borrow()
-            .checkpoint()
-            .iter()
-            .map(|(_, payload)| FRAME_HEAD_BYTES + payload.len())
-            .sum(),
+        log_dir.opening_frames().iter().map(|(_, payload)| FRAME_HEAD_BYTES + payload.len()).sum(),
     );
     log_dir.journal.state.borrow_mut().checkpoint_bytes = checkpoint_bytes;
     tasks::journal_writer::write_pending(log_dir).await;

@@ -45,6 +45,7 @@ impl<R: Rt> Log<R> {
         config: GroupConfig,
         members: Bytes,
     ) -> Result<Lsn> {
+        config.check()?;
         self.ensure_id_free(group)?;
         let replica = Replica::new(check_members(group, members)?);
         let mut payload = config_bytes(&config);

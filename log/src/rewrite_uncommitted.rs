@@ -42,9 +42,7 @@ pub(crate) fn rewrite_uncommitted<R: Rt>(log_dir: &LogDir<R>, group: GroupId) ->
     let mut payload = Vec::with_capacity(64);
     truncation.encode(&mut payload);
     let frames: usize = entries.iter().map(|entry| FRAME_HEAD_BYTES + entry.payload.len()).sum();
-    log_dir
-        .journal
-        .reserve(payload.len() + frames, Class::Reclaim, || log_dir.groups.borrow().checkpoint())?;
+    log_dir.reserve(group, payload.len() + frames, Class::Reclaim)?;
     log_dir.journal.put(&FrameHead::control(FrameKind::Truncate, group), &payload, None);
     log_dir.groups.borrow_mut().truncate(group, &truncation, file);
     let (last, now_ms) = (entries.len() - 1, log_dir.rt.wall_ms());

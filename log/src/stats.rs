@@ -30,6 +30,10 @@ pub struct LogStats {
     pub seals_for_compaction: u64,
     /// Compaction runs that rewrote something.
     pub compactions: u64,
+    /// Bytes of segments written by the compaction of collections.
+    pub bytes_rewritten: u64,
+    /// Checkpoints that were written in steps.
+    pub checkpoints_in_steps: u64,
     /// Compaction runs that discarded work because an input was trimmed or dropped.
     pub compactions_interrupted: u64,
     /// Histogram of commit latency (write and sync); bounds in [`SYNC_BUCKETS_US`].

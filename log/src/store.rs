@@ -256,6 +256,13 @@ impl<R: Rt> Store<R> {
         self.claim_to(group, ClaimKind::Compact)
     }
 
+    /// Waits until no compaction of the group runs.
+    pub(crate) async fn wait_for_compaction(&self, group: GroupId) {
+        while self.claimed.borrow().contains(&(group, ClaimKind::Compact)) {
+            self.released.notified().await;
+        }
+    }
+
     fn claim_to(self: &Rc<Self>, group: GroupId, kind: ClaimKind) -> Option<Claim<R>> {
         self.claimed.borrow_mut().insert((group, kind)).then(|| Claim {
             store: self.clone(),

@@ -2,11 +2,14 @@
 //!
 //! - [`journal_writer`]: writes and syncs appends
 //! - [`journal_files`]: prepares and recycles journal files
+//! - [`checkpoint`]: writes the checkpoint of many groups in steps; started on first need
 //! - [`flusher`]: moves entries from memory to segments
 //! - [`retention`]: trims groups by age and size
-//! - [`compaction`]: keeps the newest record of each key
+//! - [`compaction`]: keeps the newest record of each key, and runs [`collections`]
 //! - [`trash`]: frees the space of deleted files
 
+mod checkpoint;
+mod collections;
 mod compaction;
 mod flusher;
 pub(crate) mod journal_files;

@@ -15,8 +15,12 @@ use millpond_runtime::{GroupId, Offset, Rt};
 
 impl<R: Rt> Log<R> {
     /// Advances the log start offset to `before`, at most to the high watermark. Never moves it
-    /// back.
+    /// back. Fails for a collection, whose log must suffice to rebuild its store.
     pub fn trim(&self, group: GroupId, before: Offset) -> Result<Lsn> {
+        if before > Offset(0) && self.is_collection(group) {
+            let what = format!("group {group} is a collection and cannot be trimmed");
+            return Err(LogError::Config { what });
+        }
         if let Some(g) = self.log_dir.groups.borrow_mut().get_mut(group) {
             g.former_start = None;
         }

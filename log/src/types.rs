@@ -2,6 +2,7 @@
 
 use crate::error::{FormatError, Result};
 use bytes::{BufMut, Bytes};
+use millpond_batch::Record;
 use millpond_runtime::{GroupId, Index, Offset, Term, codec::Reader};
 
 /// Limits of a read.
@@ -21,6 +22,31 @@ pub struct ReadOut {
     pub batches: Vec<Bytes>,
     /// Offset for the next read.
     pub next: Offset,
+}
+
+/// The disk space that an append may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskUse {
+    /// The space above [`crate::LogConfig::disk_reserve_bytes`].
+    Normal,
+    /// Also half of that reserve: for deletes in collections, which free space later. The other
+    /// half remains for flushes and compaction.
+    Reserve,
+}
+
+/// Returns the offset of the version that a record of a collection replaces, if any. An error stops
+/// the compaction of that collection.
+pub type PreviousVersion = fn(&Record) -> Result<Option<Offset>, String>;
+
+/// The part of a collection's log that its store does not need to replay.
+#[derive(Clone, Copy, Debug)]
+pub struct Floor {
+    /// The store durably holds all records before this offset.
+    pub offset: Offset,
+    /// The value of [`crate::Log::installs`] while the store read these records.
+    pub installs: u32,
+    /// The decoder for the collection's records.
+    pub previous: PreviousVersion,
 }
 
 /// A group's high watermark has moved.

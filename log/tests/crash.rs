@@ -89,8 +89,9 @@ fn nothing_acked_is_lost() {
 }
 
 /// Events that a run of many seeds must cover.
-const EXPECTED: [&str; 27] = [
+const EXPECTED: [&str; 28] = [
     "acks",
+    "checkpoints_in_steps",
     "closed",
     "compactions",
     "compactions_interrupted",

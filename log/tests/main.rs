@@ -4,6 +4,8 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
 mod age;
+mod checkpoint;
+mod collection;
 mod crash;
 mod damage;
 mod disk;

@@ -86,6 +86,7 @@ fn config(sim: &Sim) -> LogConfig {
         compression_level: sim.below(2) as i32,
         trash_step_bytes: 8 << 10,
         disk_reserve_bytes: 0,
+        checkpoint_groups_max: 4096 * sim.below(2) as usize,
         mark_after: Duration::from_micros(500),
         ..LogConfig::default()
     }

@@ -43,6 +43,7 @@ fn config(sim: &Sim) -> LogConfig {
         compression_level: sim.below(2) as i32,
         trash_step_bytes: 8 << 10,
         disk_reserve_bytes: 0,
+        checkpoint_groups_max: 4096 * sim.below(2) as usize,
         mark_after: Duration::from_micros(500),
         maintain_every: Duration::from_millis(20),
         open_segments_max: 1 + sim.below(8) as usize,

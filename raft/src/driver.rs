@@ -36,6 +36,7 @@ pub use crate::{
 
 use crate::{
     callbacks::Callbacks,
+    early_votes::EarlyVotes,
     health::Health,
     logger::logger,
     peers::{Peers, new_incarnation},
@@ -47,7 +48,7 @@ use crate::{
     wire::{Envelope, Payload},
 };
 use millpond_log::Log;
-use millpond_runtime::{FxHashMap, GroupId, Index, NodeId, Rt, SchedulingClass, Term};
+use millpond_runtime::{FxHashMap, FxHashSet, GroupId, Index, NodeId, Rt, SchedulingClass, Term};
 use raft::eraftpb::Entry;
 use std::{
     cell::{Cell, RefCell},
@@ -71,6 +72,9 @@ struct Inner<R: Rt> {
 
     replicas: RefCell<Replicas<R>>,
     health: RefCell<Health>,
+    /// The groups whose store is building. Outlives restarts of their replicas.
+    building: RefCell<FxHashSet<GroupId>>,
+    early_votes: RefCell<EarlyVotes>,
     peers: RefCell<Peers>,
     queues: SendQueues,
     syncs: SyncQueue,
@@ -103,6 +107,8 @@ impl<R: Rt> Driver<R> {
             counters: Cell::default(),
             replicas: RefCell::default(),
             health: RefCell::default(),
+            building: RefCell::default(),
+            early_votes: RefCell::default(),
             peers: RefCell::new(Peers::new(config.election_ticks as u64)),
             queues: SendQueues::new(config.queue_bytes_max),
             syncs: SyncQueue::default(),

@@ -10,7 +10,7 @@
 //! - One group: `replica`, and [`storage`], Raft's view of the log, with `catch_up`.
 //! - Components shared by the groups of a core: `queue` (messages to send), `peers` (failure
 //!   detection), `pending` (syncs and commit announcements), `snapshot` (transfers), `throttle`
-//!   (rate limits), `health` (broken replicas) and `callbacks`.
+//!   (rate limits), `health` (broken replicas), `early_votes` and `callbacks`.
 //! - [`driver`]: the public API, and the operations that combine the components. Start here.
 //! - [`link`](mod@link): connections between nodes.
 //!
@@ -29,6 +29,7 @@ mod catch_up;
 pub mod change;
 mod config;
 pub mod driver;
+mod early_votes;
 mod health;
 pub mod link;
 mod logger;

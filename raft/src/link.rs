@@ -1,14 +1,17 @@
 //! Connections between nodes.
 //!
 //! Each node dials every other node and sends only on its outgoing connections, so messages stay
-//! ordered within a connection. The accepting side sends only the handshake response.
+//! ordered within a connection. The accepting side sends only the handshake response. Heartbeats
+//! and votes may overtake a large frame, which is sent in pieces.
 
 use crate::{
     driver::Driver,
     queue::Queue,
     wire::{
         HANDSHAKE_BYTES, HANDSHAKE_REPLY_BYTES, Handshake, HandshakeReply, Versions, WireError,
-        encode, frame_len, version_mismatch,
+        encode, frame_len,
+        pieces::{self, Assembler},
+        version_mismatch,
     },
 };
 use bytes::{Bytes, BytesMut};
@@ -19,7 +22,7 @@ use std::{net::SocketAddr, rc::Rc, time::Duration};
 
 /// Timeout for connecting and for the handshake.
 const DIAL_MAX: Duration = Duration::from_secs(2);
-/// Timeout for sending a frame; the connection is closed when it expires.
+/// Timeout for sending a frame or a piece; the connection is closed when it expires.
 const SEND_MAX: Duration = Duration::from_secs(5);
 /// How long to wait before dialling again.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
@@ -109,10 +112,6 @@ impl<R: Rt> Link<R> {
             doing: doing.to_owned(),
             source: std::io::ErrorKind::UnexpectedEof.into(),
         };
-        let timed_out = |doing: &str| IoError::Net {
-            doing: doing.to_owned(),
-            source: std::io::ErrorKind::TimedOut.into(),
-        };
         let Some(mut envelopes) = self.queue.take().await else { return Ok(()) };
         let conn = timeout(rt, DIAL_MAX, rt.dial(at))
             .await
@@ -138,9 +137,11 @@ impl<R: Rt> Link<R> {
         self.queue.set_connected(true);
         while !self.driver.is_stopping() {
             let frame = encode(self.driver.incarnation(), &envelopes);
-            timeout(rt, SEND_MAX, write.send(&frame))
-                .await
-                .map_err(|_| timed_out("send to a peer"))??;
+            if pieces::needs_pieces(&frame, version) {
+                self.send_in_pieces(&mut write, frame).await?;
+            } else {
+                self.send(&mut write, &frame).await?;
+            }
             envelopes = loop {
                 let next = async { Ok(self.queue.take().await) };
                 // The peer sends nothing more, so any read result means that it closed the
@@ -161,6 +162,31 @@ impl<R: Rt> Link<R> {
         }
         Ok(())
     }
+
+    /// Sends a large frame, with the urgent messages of all groups between its pieces.
+    async fn send_in_pieces(
+        &self,
+        write: &mut impl ConnWrite,
+        frame: Vec<Bytes>,
+    ) -> Result<(), IoError> {
+        for piece in pieces::cut(frame) {
+            self.send(write, &piece).await?;
+            if let Some(urgent) = self.queue.take_urgent() {
+                self.send(write, &encode(self.driver.incarnation(), &urgent)).await?;
+            }
+            self.driver.rt().yield_if_needed().await;
+        }
+        Ok(())
+    }
+
+    async fn send(&self, write: &mut impl ConnWrite, buffers: &[Bytes]) -> Result<(), IoError> {
+        let sent = timeout(self.driver.rt(), SEND_MAX, write.send(buffers)).await;
+        sent.map_err(|_| timed_out("send to a peer"))?
+    }
+}
+
+fn timed_out(doing: &str) -> IoError {
+    IoError::Net { doing: doing.to_owned(), source: std::io::ErrorKind::TimedOut.into() }
 }
 
 /// Serves an incoming peer connection until it closes or violates the protocol.
@@ -192,6 +218,7 @@ pub async fn accept<R: Rt>(
     if response.version.is_none() {
         return Err(version_mismatch(versions, Versions::OURS).into());
     }
+    let mut assembler = Assembler::default();
     while !driver.is_stopping() {
         if !fill(read, &mut buf, 4).await? {
             return Ok(());
@@ -203,7 +230,9 @@ pub async fn accept<R: Rt>(
         let frame = buf.split_to(len);
         let frame =
             if len < OWN_BYTES_MIN { Bytes::copy_from_slice(&frame) } else { frame.freeze() };
-        driver.receive(handshake.from, &frame)?;
+        if let Some(frame) = assembler.add(frame)? {
+            driver.receive(handshake.from, &frame)?;
+        }
         driver.rt().yield_if_needed().await;
     }
     Ok(())

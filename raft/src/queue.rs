@@ -106,6 +106,23 @@ impl Queue {
         (beat || !taken.is_empty()).then_some(taken)
     }
 
+    /// Takes the urgent messages, for a frame between the pieces of another. Returns `None` if no
+    /// frame is due.
+    pub(crate) fn take_urgent(&self) -> Option<Vec<Envelope>> {
+        let (waiting, bytes) = &mut *self.waiting.borrow_mut();
+        let (mut taken, mut len) = (Vec::new(), 0);
+        waiting.retain(|envelope| {
+            let takes = len < CUT_BYTES && envelope.is_urgent();
+            if takes {
+                len += envelope.frame_bytes();
+                taken.push(envelope.clone());
+            }
+            !takes
+        });
+        *bytes -= len;
+        (self.heartbeat_due.take() || !taken.is_empty()).then_some(taken)
+    }
+
     /// Returns the number and total bytes of queued messages.
     pub(crate) fn waiting(&self) -> (usize, usize) {
         let (waiting, bytes) = &*self.waiting.borrow();

@@ -9,6 +9,7 @@
 //!   never older than the commit index.
 //! - Election timeouts are a function of seed, replica and term.
 
+mod building;
 mod heartbeats;
 mod lease;
 mod propose;
@@ -77,6 +78,10 @@ pub(crate) struct Replica<R: Rt> {
     lease: Lease,
     /// Time of the restart, or `None` for a newly created replica.
     restarted_at: Option<Nanos>,
+    /// Whether the local store is building; see `replica/building.rs`.
+    is_building: bool,
+    /// The members whose last response reported that they are building.
+    building_peers: Vec<RaftId>,
     was_leader: bool,
     /// The leader last reported to the driver.
     reported_leader: Option<LeaderInfo>,
@@ -117,6 +122,8 @@ impl<R: Rt> Replica<R> {
             heartbeat_filter: HeartbeatFilter::default(),
             lease: Lease::default(),
             restarted_at,
+            is_building: false,
+            building_peers: Vec::new(),
             was_leader: false,
             reported_leader: None,
             timeout_override: None,
@@ -139,7 +146,7 @@ impl<R: Rt> Replica<R> {
     pub(crate) fn tick(&mut self, config: &RaftConfig, now: Nanos) -> bool {
         self.reads.expire(now.saturating_sub(2 * config.election_timeout_ns()));
         self.expire_transfer(2 * config.election_ticks);
-        self.with_raft(|raw| raw.tick());
+        self.tick_raft();
         self.idle_ticks += 1;
         self.idle_ticks >= config.quiesce_ticks
     }
@@ -242,7 +249,8 @@ impl<R: Rt> Replica<R> {
         messages: Vec<Message>,
     ) -> impl Iterator<Item = (NodeId, Envelope)> {
         let group = self.group;
-        messages.into_iter().filter_map(move |message| {
+        messages.into_iter().filter_map(move |mut message| {
+            self.mark_building(&mut message);
             let node = self.node_of(message.to)?;
             Some((node, Envelope { group, payload: Payload::Raft(message) }))
         })

@@ -24,9 +24,11 @@
 //! propose) are rejected. `MsgSnapshot` offers a snapshot: `index` and `log term` identify its last
 //! entry, and `reject hint` holds its number. The follower then requests its chunks; see
 //! [`Payload`]. `MsgBeat`, local-only in the `raft` crate, here means that the leader quiesces; see
-//! `replica/quiesce.rs`.
+//! `replica/quiesce.rs`. In a response, `priority` -1 means that the sender's store is building;
+//! see `replica/building.rs`. Since version 4, large frames are sent in [`pieces`].
 
 mod handshake;
+pub(crate) mod pieces;
 mod snapshot;
 pub(crate) use handshake::version_mismatch;
 pub use handshake::{
@@ -38,7 +40,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use millpond_runtime::{
     GroupId,
     codec::{Reader, UnexpectedEof},
-    limits::{BATCH_BYTES_LIMIT, FRAME_BYTES_MAX},
+    limits::{ENTRY_BYTES_MAX, FRAME_BYTES_MAX},
 };
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use snapshot::Head;
@@ -101,6 +103,26 @@ pub struct Frame {
 }
 
 impl Envelope {
+    /// Whether delaying the message could cause or prolong an election. Raft tolerates that such a
+    /// message overtakes others.
+    pub(crate) fn is_urgent(&self) -> bool {
+        use MessageType::{
+            MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse, MsgRequestPreVote,
+            MsgRequestPreVoteResponse, MsgRequestVote, MsgRequestVoteResponse,
+        };
+        let Payload::Raft(message) = &self.payload else { return false };
+        matches!(
+            message.get_msg_type(),
+            MsgHeartbeat
+                | MsgHeartbeatResponse
+                | MsgAppendResponse
+                | MsgRequestPreVote
+                | MsgRequestPreVoteResponse
+                | MsgRequestVote
+                | MsgRequestVoteResponse
+        )
+    }
+
     /// Returns the encoded size in bytes.
     #[must_use]
     pub fn frame_bytes(&self) -> usize {
@@ -382,7 +404,7 @@ fn entry(r: &mut Reader<'_>, frame: &Bytes) -> Result<Entry, WireError> {
         other => return Err(WireError::Malformed(format!("an entry of type {other}"))),
     });
     let len = r.u32()? as usize;
-    if len > BATCH_BYTES_LIMIT {
+    if len > ENTRY_BYTES_MAX {
         return Err(WireError::Malformed(format!("an entry of {len} bytes")));
     }
     entry.data = frame.slice_ref(r.take(len)?);

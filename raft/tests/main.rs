@@ -5,6 +5,7 @@
 
 mod catch_up;
 mod cluster;
+mod collections;
 mod full_disk;
 mod leases;
 mod mutants;

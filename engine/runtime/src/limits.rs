@@ -12,12 +12,17 @@ pub const BATCH_BYTES_MAX: usize = 1024 * 1024 + 12;
 /// The largest record batch that a topic may be configured to accept, in bytes.
 pub const BATCH_BYTES_LIMIT: usize = 16 * 1024 * 1024;
 
+/// The largest entry of a log, in bytes: a batch with a document of 16 MiB, its key and headers.
+pub const ENTRY_BYTES_MAX: usize = 17 * 1024 * 1024;
+
 /// The largest frame of the native protocol, in bytes: a full batch of the largest size and its
 /// envelope.
 pub const FRAME_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 const _: () = assert!(
-    BATCH_BYTES_MAX <= BATCH_BYTES_LIMIT && BATCH_BYTES_LIMIT + 64 * 1024 <= FRAME_BYTES_MAX
+    BATCH_BYTES_MAX <= BATCH_BYTES_LIMIT
+        && BATCH_BYTES_LIMIT <= ENTRY_BYTES_MAX
+        && ENTRY_BYTES_MAX + 2 * BATCH_BYTES_MAX <= FRAME_BYTES_MAX
 );
 const _: () = assert!(BLOCK_BYTES.is_power_of_two());
 

@@ -5,6 +5,7 @@
 //!              | segment_ms u64 | flags u8 (1 compact, 2 delete) | delete_retention_ms u64 |
 //!              | min_compaction_lag_ms u64 | producer_expiry_ms u64 |
 //!              | since version 2: max_compaction_lag_ms u64 | min_dirty_millionths u32 |
+//!              | version 3, only for collections: history_ms u64 |
 //! opt          | u8 0 |  or  | u8 1 | u64 |
 //! group        | settings | start_offset u64 | last_index u64 | end_offset u64 |
 //!              | max_timestamp i64 (i64::MIN none) | flushed | producers |
@@ -19,6 +20,12 @@
 //! A journal file begins with a checkpoint: one frame per group with its state before the file's
 //! first entry, then `CheckpointEnd` with the group count. Recovery uses only the checkpoint of the
 //! oldest file.
+//!
+//! With many groups that would delay appends, so the file begins with `StepsBegin` instead. The
+//! state of a group then precedes its first other frame in that file. A background task adds the
+//! idle groups, possibly in later files, and then `StepsEnd`, which names the file in which it
+//! started. Recovery can begin with that file or any earlier one, and takes the first state of
+//! each group that it finds.
 
 use super::format::{Flushed, FormatError};
 use crate::{config::GroupConfig, group::Group, producers::Producers, replica::Replica};
@@ -28,6 +35,8 @@ use millpond_runtime::{GroupId, Index, Offset, codec::Reader};
 const SETTINGS_VERSION: u8 = 2;
 /// Version without `max_compaction_lag_ms` and `min_dirty_millionths`.
 const SETTINGS_VERSION_1: u8 = 1;
+/// Version with `history_ms`, so that an older build refuses a collection.
+const SETTINGS_VERSION_COLLECTION: u8 = 3;
 const COMPACT: u8 = 1;
 const DELETE: u8 = 2;
 
@@ -50,7 +59,7 @@ fn read_opt(r: &mut Reader<'_>) -> Result<Option<u64>, FormatError> {
 
 /// Appends a group's settings.
 pub fn encode_config(config: &GroupConfig, out: &mut Vec<u8>) {
-    out.put_u8(SETTINGS_VERSION);
+    out.put_u8(if config.is_collection() { SETTINGS_VERSION_COLLECTION } else { SETTINGS_VERSION });
     put_opt(out, config.retention_ms);
     put_opt(out, config.retention_bytes);
     out.put_u64_le(config.segment_bytes);
@@ -61,6 +70,9 @@ pub fn encode_config(config: &GroupConfig, out: &mut Vec<u8>) {
     out.put_u64_le(config.producer_expiry_ms);
     out.put_u64_le(config.max_compaction_lag_ms);
     out.put_u32_le(config.min_dirty_millionths);
+    if let Some(history_ms) = config.history_ms {
+        out.put_u64_le(history_ms);
+    }
 }
 
 /// Returns a group's encoded settings.
@@ -73,9 +85,11 @@ pub(crate) fn config_bytes(config: &GroupConfig) -> Vec<u8> {
 /// Reads a group's settings.
 pub fn decode_config(r: &mut Reader<'_>) -> Result<GroupConfig, FormatError> {
     let version = r.u8()?;
-    if version != SETTINGS_VERSION && version != SETTINGS_VERSION_1 {
+    if !(SETTINGS_VERSION_1..=SETTINGS_VERSION_COLLECTION).contains(&version) {
         return Err(FormatError::Invalid {
-            what: format!("settings of version {version}, this build reads {SETTINGS_VERSION}"),
+            what: format!(
+                "settings of version {version}, this build reads {SETTINGS_VERSION_COLLECTION}"
+            ),
         });
     }
     let (retention_ms, retention_bytes) = (read_opt(r)?, read_opt(r)?);
@@ -95,7 +109,12 @@ pub fn decode_config(r: &mut Reader<'_>) -> Result<GroupConfig, FormatError> {
     if version == SETTINGS_VERSION_1 {
         return Ok(config);
     }
-    Ok(GroupConfig { max_compaction_lag_ms: r.u64()?, min_dirty_millionths: r.u32()?, ..config })
+    Ok(GroupConfig {
+        max_compaction_lag_ms: r.u64()?,
+        min_dirty_millionths: r.u32()?,
+        history_ms: (version == SETTINGS_VERSION_COLLECTION).then(|| r.u64()).transpose()?,
+        ..config
+    })
 }
 
 /// Encodes a group's state.

@@ -246,7 +246,7 @@ pub enum FrameKind {
     Trim = 5,
     /// A group's entries up to `index` are in synced segments. Payload: `Flushed`.
     Flushed = 6,
-    /// A group as it was when the file began. Payload: see `checkpoint`.
+    /// The state of a group at this frame. Payload: see `checkpoint`.
     CheckpointGroup = 7,
     /// The checkpoint is complete. Payload: number of groups.
     CheckpointEnd = 8,
@@ -260,6 +260,11 @@ pub enum FrameKind {
     Replicate = 12,
     /// A snapshot replaced a replica's state. Payload: the new state, encoded as in a checkpoint.
     Install = 13,
+    /// First frame of a file whose checkpoint is written in steps.
+    StepsBegin = 14,
+    /// Every group has its state in the file numbered `index` or a later one. Payload: number of
+    /// groups.
+    StepsEnd = 15,
 }
 
 impl FrameKind {
@@ -278,6 +283,8 @@ impl FrameKind {
             11 => Self::Members,
             12 => Self::Replicate,
             13 => Self::Install,
+            14 => Self::StepsBegin,
+            15 => Self::StepsEnd,
             _ => return invalid(format!("frame kind {kind} is not known")),
         })
     }

@@ -36,6 +36,15 @@ impl<R: Rt> Journal<R> {
         None
     }
 
+    /// Whether only the lack of a newer checkpoint keeps the oldest file live.
+    pub(crate) fn wants_checkpoint(&self, needed: Option<u64>) -> bool {
+        let state = self.state.borrow();
+        let oldest = state.live.front().map_or(state.file_seq, |live| live.file.header.file_seq);
+        state.in_steps
+            && oldest < needed.unwrap_or(state.file_seq)
+            && !state.live.iter().skip(1).any(|live| live.checkpointed)
+    }
+
     /// Prepares the next file from a spare one.
     pub(crate) async fn prepare_next(&self, rt: &R, spare: u64) -> Result<()> {
         let file_seq = self.state.borrow().next_file_seq;
@@ -51,6 +60,7 @@ impl<R: Rt> Journal<R> {
         let mut state = self.state.borrow_mut();
         state.spares.remove(&spare);
         state.next_file_seq += 1;
+        state.lacks_file = false;
         state.prepared.push_back(Rc::new(file));
         Ok(())
     }

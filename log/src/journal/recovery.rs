@@ -5,10 +5,11 @@
 //! `invalidate_torn` then discards a torn commit. The commit stays recognizably torn until it is
 //! erased, so recovery can crash at any point and run again.
 //!
-//! Live files have consecutive numbers and each begins with a complete checkpoint. File 1 may be
-//! empty if the journal was never synced, and the last file is discarded if its checkpoint is
-//! incomplete. Commit numbers continue across files. The journal ends where the next number is
-//! missing and no later commit proves that it was synced.
+//! Live files have consecutive numbers. Each begins with a complete checkpoint or announces one in
+//! steps ([`super::checkpoint`]), and at least one checkpoint is complete. File 1 may be empty if
+//! the journal was never synced, and the last file is discarded if its opening is incomplete.
+//! Commit numbers continue across files. The journal ends where the next number is missing and no
+//! later commit proves that it was synced.
 
 use super::{
     file::{JournalFile, Name, journal_path, parse_name, retire, spare_path},
@@ -48,7 +49,7 @@ pub struct TornTail {
 
 /// Result of journal recovery.
 pub struct RecoveredJournal<R: Rt> {
-    /// Files that hold commits, oldest first, each with whether its checkpoint is complete.
+    /// Files that hold commits, oldest first, each with whether recovery can begin with it.
     pub live: Vec<(Rc<JournalFile<R>>, bool)>,
     /// Later files without commits.
     pub prepared: Vec<Rc<JournalFile<R>>>,
@@ -64,6 +65,8 @@ pub struct RecoveredJournal<R: Rt> {
     pub torn: Option<TornTail>,
     /// Whether the last file was discarded for an incomplete checkpoint.
     pub discarded_file: bool,
+    /// Whether the last live file has its checkpoint in steps.
+    pub in_steps: bool,
     /// Commits read.
     pub commits: u64,
     /// Bytes read.
@@ -134,6 +137,7 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Re
         replay: Replay::default(),
         torn: None,
         discarded_file: false,
+        in_steps: false,
         commits: 0,
         bytes: 0,
     };
@@ -145,7 +149,9 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Re
     ensure_no_later_commit(&files, &end, &found.chain).await?;
     let without = found.live.iter().position(|(_, checkpointed)| !checkpointed);
     let cut_short = without.is_some_and(|i| i > 0 && i + 1 == found.live.len());
-    if (without.is_some() && !cut_short) || (found.live.is_empty() && base.header.file_seq > 1) {
+    let is_new = found.live.is_empty() && base.header.file_seq <= 1;
+    let newest_checkpoint = found.replay.newest_checkpoint();
+    if (without.is_some() && !cut_short) || (newest_checkpoint.is_none() && !is_new) {
         let file = &files[without.unwrap_or(0)];
         let what = "the checkpoint is damaged or missing; it was synced, since later data exists \
                  or the previous file was retired";
@@ -165,6 +171,10 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Re
     if cut_short {
         discard_last_file(rt, dir, &mut found, before_last).await?;
     }
+    for (file, checkpointed) in &mut found.live {
+        *checkpointed = Some(file.header.file_seq) <= newest_checkpoint;
+    }
+    found.in_steps = found.replay.in_steps();
     Ok(found)
 }
 

@@ -28,9 +28,14 @@ pub struct Replay {
     /// Entries read.
     pub entries: u64,
     file_seq: u64,
-    is_base: bool,
+    /// The oldest file.
+    base_seq: u64,
     parts: u64,
+    /// Whether the frames that open the current file have been read.
     complete: bool,
+    /// The newest file in which a complete checkpoint starts. Until then, groups may be missing.
+    newest_checkpoint: Option<u64>,
+    in_steps: bool,
 }
 
 fn invalid<T>(what: String) -> Result<T, FormatError> {
@@ -41,15 +46,27 @@ impl Replay {
     /// Starts a file; `is_base` is set for the oldest one.
     pub fn begin_file(&mut self, file_seq: u64, is_base: bool) {
         self.file_seq = file_seq;
-        self.is_base = is_base;
+        if is_base {
+            self.base_seq = file_seq;
+        }
         self.parts = 0;
         self.complete = false;
     }
 
-    /// Whether the checkpoint of the current file is complete.
+    /// Whether the checkpoint of the current file is complete, or is written in steps.
     #[must_use]
     pub fn checkpointed(&self) -> bool {
         self.complete
+    }
+
+    /// Returns the newest file that recovery could begin with.
+    pub(crate) fn newest_checkpoint(&self) -> Option<u64> {
+        self.newest_checkpoint
+    }
+
+    /// Whether the last opened file has its checkpoint in steps.
+    pub(crate) fn in_steps(&self) -> bool {
+        self.in_steps
     }
 
     /// Applies the next frame.
@@ -57,7 +74,10 @@ impl Replay {
         let head = frame.head;
         let mut r = Reader::new(frame.payload);
         if !self.complete
-            && !matches!(head.kind, FrameKind::CheckpointGroup | FrameKind::CheckpointEnd)
+            && !matches!(
+                head.kind,
+                FrameKind::CheckpointGroup | FrameKind::CheckpointEnd | FrameKind::StepsBegin
+            )
         {
             return invalid(format!("{:?} before the end of the file's checkpoint", head.kind));
         }
@@ -71,9 +91,15 @@ impl Replay {
                         self.parts
                     ));
                 }
-                self.complete = true;
+                (self.complete, self.in_steps) = (true, false);
+                self.newest_checkpoint = Some(self.file_seq);
                 return Ok(());
             }
+            FrameKind::StepsBegin => {
+                (self.complete, self.in_steps) = (true, true);
+                return Ok(());
+            }
+            FrameKind::StepsEnd => return self.end_steps(head.index.0, r.u64()?),
             FrameKind::GroupCreate => {
                 let mut group = Group::new(head.group, decode_config(&mut r)?);
                 if head.variant != 0 {
@@ -140,15 +166,34 @@ impl Replay {
                 let _ = group.tail.release(index);
                 let _ = group.tail.evict(index);
             }
-            FrameKind::CheckpointGroup | FrameKind::CheckpointEnd | FrameKind::GroupCreate => {}
+            FrameKind::CheckpointGroup
+            | FrameKind::CheckpointEnd
+            | FrameKind::StepsBegin
+            | FrameKind::StepsEnd
+            | FrameKind::GroupCreate => {}
         }
+        Ok(())
+    }
+
+    /// Completes a checkpoint in steps, unless its first file is already retired.
+    fn end_steps(&mut self, first_file: u64, groups: u64) -> Result<(), FormatError> {
+        if first_file < self.base_seq {
+            return Ok(());
+        }
+        let found = self.groups.len() as u64;
+        if groups != found || first_file > self.file_seq {
+            return invalid(format!(
+                "checkpoint of {found} groups from file {first_file} on ends with {groups}"
+            ));
+        }
+        self.newest_checkpoint = self.newest_checkpoint.max(Some(first_file));
         Ok(())
     }
 
     fn checkpoint_group(&mut self, id: GroupId, r: &mut Reader<'_>) -> Result<(), FormatError> {
         self.parts += 1;
         let read = decode_group(id, r)?;
-        if self.is_base {
+        if self.newest_checkpoint.is_none() && !self.groups.contains_key(&id) {
             self.groups.insert(id, read);
         } else if cfg!(debug_assertions) {
             self.compare(&read)?;

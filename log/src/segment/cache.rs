@@ -103,6 +103,16 @@ impl<R: Rt> SegmentCache<R> {
         self.work_bytes / 4 / KEY_BYTES
     }
 
+    /// Returns the number of dead offsets that a compaction collects at once.
+    pub(super) fn offsets_max(&self) -> usize {
+        self.work_bytes / 4 / size_of::<u64>()
+    }
+
+    /// Whether the index of a sealed segment is cached.
+    pub(super) fn has_index(&self, key: Key) -> bool {
+        self.indexes.borrow().peek(&key).is_some()
+    }
+
     /// A segment's file, opened if it is not.
     pub async fn file(
         &self,
@@ -180,9 +190,13 @@ impl<R: Rt> SegmentCache<R> {
         if block.len() > self.cache_bytes_max / 4 {
             return;
         }
-        let position = index.position;
         // Copy an uncompressed block, which would otherwise pin the whole read buffer.
         let block = if index.is_raw() { Bytes::copy_from_slice(block) } else { block.clone() };
+        self.insert_bytes(key, index.position, block);
+    }
+
+    /// Caches a block or a page of the footer under its file position.
+    pub(super) fn insert_bytes(&self, key: Key, position: u64, block: Bytes) {
         let cache = &mut *self.cache.borrow_mut();
         cache.bytes += block.len();
         cache.bytes -= cache.blocks.insert((key, position), block).map_or(0, |before| before.len());

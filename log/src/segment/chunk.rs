@@ -4,7 +4,10 @@ use super::{
     format::{BLOCK_HEADER_BYTES, BlockHeader, BlockIndex, Codec, Damage, ENTRY_HEADER_BYTES},
     list::{end_chunk, unpadded_len},
 };
-use crate::entry::{Entry, EntryKind};
+use crate::{
+    config::TOPIC_BLOCK_BYTES,
+    entry::{Entry, EntryKind},
+};
 use bytes::Bytes;
 use millpond_batch::{Compression, Header, scan::batch_max_timestamp};
 use millpond_runtime::{
@@ -13,9 +16,6 @@ use millpond_runtime::{
     limits::BLOCK_BYTES,
 };
 use zstd::bulk::Compressor;
-
-/// A block is closed once it holds this many raw bytes.
-pub const BLOCK_RAW_BYTES: usize = 128 * 1024;
 
 /// Position and compression of a chunk.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +26,16 @@ pub struct ChunkOptions {
     pub position: u64,
     /// zstd level; 0 stores blocks raw.
     pub level: i32,
+    /// A block is closed once it holds this many raw bytes.
+    pub block_bytes: usize,
+}
+
+impl ChunkOptions {
+    /// Whether an entry gets a block of its own. Small blocks are for reads of single records,
+    /// which must not pay for a large neighbour.
+    fn isolates(&self, entry: &Entry) -> bool {
+        self.block_bytes < TOPIC_BLOCK_BYTES && entry.payload.len() >= self.block_bytes
+    }
 }
 
 /// Consecutive blocks, ready to be written.
@@ -58,9 +68,9 @@ pub fn encode_chunk(
     options: ChunkOptions,
     before: &[BlockIndex],
 ) -> Chunk {
-    let most = chunk_bytes_max(entries);
+    let most = chunk_bytes_max(entries, options);
     // Assume 4:1 compression.
-    let likely = if options.level > 0 { (most / 4 + BLOCK_RAW_BYTES).min(most) } else { most };
+    let likely = if options.level > 0 { (most / 4 + options.block_bytes).min(most) } else { most };
     let mut packer = Packer::new(options, Vec::with_capacity(likely));
     for entry in entries {
         packer.push(entry);
@@ -70,11 +80,12 @@ pub fn encode_chunk(
 
 /// Returns an upper bound on the chunk size for these entries.
 #[must_use]
-pub fn chunk_bytes_max(entries: &[Entry]) -> usize {
+pub fn chunk_bytes_max(entries: &[Entry], options: ChunkOptions) -> usize {
     let raw: usize = entries.iter().map(|entry| ENTRY_HEADER_BYTES + entry.payload.len()).sum();
     // A block ends because it is full, or because the term does, or with the chunk.
     let terms = entries.windows(2).filter(|pair| pair[0].term != pair[1].term).count();
-    let blocks = raw / BLOCK_RAW_BYTES + terms + 1;
+    let isolated = entries.iter().filter(|entry| options.isolates(entry)).count();
+    let blocks = raw / options.block_bytes + isolated + terms + 1;
     unpadded_len(raw + blocks * BLOCK_HEADER_BYTES, blocks).next_multiple_of(BLOCK_BYTES)
 }
 
@@ -102,9 +113,11 @@ impl<B: IoBuf> Packer<B> {
     /// Adds an entry. Returns whether that closed a block.
     pub fn push(&mut self, entry: &Entry) -> bool {
         let bytes = &mut self.chunk.bytes;
-        let full = self
-            .open
-            .take_if(|o| o.raw_len(bytes) >= BLOCK_RAW_BYTES || o.header.term != entry.term);
+        let full = self.open.take_if(|o| {
+            o.raw_len(bytes) >= self.options.block_bytes
+                || self.options.isolates(entry)
+                || o.header.term != entry.term
+        });
         let ended = full.is_some();
         if let Some(full) = full {
             self.close(full, entry.index, entry.base_offset);

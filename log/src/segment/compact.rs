@@ -22,29 +22,26 @@
 //! continues with the remaining segments.
 
 use super::{
-    chunk::{Chunk, ChunkOptions, encode_chunk, entries},
-    file::SegmentFile,
-    format::{BlockIndex, HEADER_BYTES, SegmentHeader, SegmentName},
+    chunk::entries,
+    format::BlockIndex,
     group::{GroupSegments, Sealed, Unsealed},
     key_offset_map::{KEYS_MAX, KeyOffsetMap, READ_BYTES},
-    list::last_blocks,
     outcomes::{Outcome, Outcomes},
+    output::{self, Output},
     readahead::run_len,
 };
 use crate::{
     clock::millis,
-    config::GroupConfig,
+    config::{GroupConfig, TOPIC_BLOCK_BYTES},
     deadlines::NEVER,
-    entry::{Entry, EntryKind},
+    entry::EntryKind,
     error::Result,
 };
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, Header, Record, filter};
-use millpond_runtime::{GroupId, Offset, Rt, limits::BLOCK_BYTES};
-use std::{path::Path, slice};
+use millpond_runtime::{Offset, Rt, limits::BLOCK_BYTES};
+use std::slice;
 
-/// Bytes of entries buffered before a chunk is encoded.
-const PACK_BYTES: usize = 1024 * 1024;
 /// Fixed overhead of a small compacted segment: header, footer and padding. Excluded from the dirty
 /// ratio, or a tiny log would need thousands of new records to be compacted again.
 const OVERHEAD_BYTES: u64 = 3 * BLOCK_BYTES as u64;
@@ -258,7 +255,8 @@ pub async fn run_within<R: Rt>(
         });
         let n = fits.count().max(1);
         let (inputs, behind) = rest.split_at(n);
-        let bytes = match rewrite(group, inputs, &rules, &mut ordinal, level).await {
+        let written = write(group, inputs, &rules, &mut ordinal, level).await;
+        let bytes = match output::replace(group, inputs, written).await {
             Ok(Some(bytes)) => bytes,
             Err(error) if group.has(inputs) => return Err(error),
             Ok(None) | Err(_) => {
@@ -340,37 +338,6 @@ impl Rules<'_> {
     }
 }
 
-/// Buffers kept entries and writes them as chunks.
-struct Output<R: Rt> {
-    file: SegmentFile<R>,
-    position: u64,
-    index: Vec<BlockIndex>,
-    pending: Vec<Entry>,
-    pending_bytes: usize,
-    /// End offset of the blocks written so far.
-    next_offset: Offset,
-}
-
-impl<R: Rt> Output<R> {
-    /// Writes the pending entries as blocks that cover the offsets up to `next`.
-    async fn flush(&mut self, rt: &R, group: GroupId, level: i32, next: Offset) -> Result<()> {
-        let Some(first) = self.pending.first_mut() else { return Ok(()) };
-        // Start where the previous block ended: an offset gap belongs to the following block.
-        first.base_offset = self.next_offset;
-        let batch = std::mem::take(&mut self.pending);
-        self.pending_bytes = 0;
-        let options = ChunkOptions { group, position: self.position, level };
-        let before = last_blocks(&self.index);
-        let chunk: Chunk =
-            rt.offload("pack blocks", move || encode_chunk(&batch, next, options, &before)).await?;
-        self.file.write_chunk(self.position, &chunk).await?;
-        self.position += chunk.bytes.len() as u64;
-        self.index.extend(chunk.index);
-        self.next_offset = next;
-        Ok(())
-    }
-}
-
 /// Adds the surviving batches of a block to the output.
 fn filter_block<R: Rt>(
     out: &mut Output<R>,
@@ -383,70 +350,20 @@ fn filter_block<R: Rt>(
     // Drop Raft entries, which have already been applied.
     for (_, payload) in entries(raw).flatten().filter(|(kind, _)| *kind == EntryKind::Batch) {
         let Some(kept) = rules.apply(payload, clean, ordinal) else { continue };
-        let base_offset =
-            Header::parse(&kept).map_or(block.first_offset, |h| Offset(h.base_offset));
-        out.pending_bytes += kept.len();
-        out.pending.push(Entry {
-            index: block.first_index,
-            term: block.term,
-            kind: EntryKind::Batch,
-            base_offset,
-            payload: kept,
-        });
+        out.push(block, EntryKind::Batch, kept);
     }
 }
 
-/// Replaces `inputs` with their compacted form. Returns its size, or `None` if they were trimmed
-/// concurrently.
-async fn rewrite<R: Rt>(
-    group: &GroupSegments<R>,
-    inputs: &[Sealed],
-    rules: &Rules<'_>,
-    ordinal: &mut u64,
-    level: i32,
-) -> Result<Option<u64>> {
-    let generation = inputs.iter().map(|s| s.name.generation).max().unwrap_or(0) + 1;
-    let name = SegmentName { base_offset: inputs[0].name.base_offset, generation };
-    let temporary = group.dir().join(format!("{name}.tmp"));
-    let rt = group.cache().rt();
-    let written = match write(group, inputs, rules, ordinal, level, (name, &temporary)).await {
-        Ok(new) if group.has(inputs) => new,
-        abandoned => {
-            // The file may be large and the disk full. If removal fails, the next startup removes
-            // it.
-            let _ = group.cache().trash().take_all(group.dir(), [format!("{name}.tmp")]).await;
-            return abandoned.map(|_| None);
-        }
-    };
-    rt.rename(&temporary, &group.path(name)).await?;
-    rt.sync_dir(group.dir()).await?;
-    Ok(group.replace(inputs, written).await?.then_some(written.bytes))
-}
-
-/// Writes the surviving records of `inputs` to a sealed and synced file at `temporary`, to be
-/// renamed to `name`.
+/// Writes the surviving records of `inputs` to a sealed and synced temporary file.
 async fn write<R: Rt>(
     group: &GroupSegments<R>,
     inputs: &[Sealed],
     rules: &Rules<'_>,
     ordinal: &mut u64,
     level: i32,
-    (name, temporary): (SegmentName, &Path),
 ) -> Result<Sealed> {
     let rt = group.cache().rt();
-    let (first, last) = (inputs[0], inputs[inputs.len() - 1]);
-    let header = SegmentHeader {
-        generation: name.generation,
-        ..group.open_sealed(&first).await?.file.header
-    };
-    let mut out = Output {
-        file: SegmentFile::create(rt, temporary.to_path_buf(), header).await?,
-        position: HEADER_BYTES,
-        index: Vec::new(),
-        pending: Vec::new(),
-        pending_bytes: 0,
-        next_offset: first.name.base_offset,
-    };
+    let mut out = Output::create(group, inputs, level, TOPIC_BLOCK_BYTES).await?;
     for sealed in inputs {
         let opened = group.open_sealed(sealed).await?;
         let mut rest = &opened.index[..];
@@ -455,24 +372,13 @@ async fn write<R: Rt>(
             group.must_have(inputs)?;
             for (block, raw) in run.iter().zip(opened.file.read_blocks(rt, run).await?) {
                 filter_block(&mut out, sealed.is_clean(), block, &raw, rules, ordinal);
-                if out.pending_bytes >= PACK_BYTES {
-                    out.flush(rt, group.group(), level, block.next_offset).await?;
+                if out.is_full() {
+                    out.flush(rt, block.next_offset).await?;
                 }
                 rt.yield_now().await;
             }
             rest = behind;
         }
     }
-    out.flush(rt, group.group(), level, last.next_offset).await?;
-    let bytes = out.file.seal(out.position, &out.index, last.next_offset, last.last_index).await?;
-    let max_timestamp = out.index.iter().map(|b| b.max_timestamp).max().unwrap_or(i64::MIN);
-    Ok(Sealed {
-        name,
-        next_offset: last.next_offset,
-        last_index: last.last_index,
-        bytes,
-        max_timestamp,
-        created_ms: first.created_ms,
-        arrived_ms: last.arrived_ms,
-    })
+    out.seal(rt, inputs).await
 }

@@ -17,6 +17,7 @@ use crate::{
 use bytes::Bytes;
 use millpond_runtime::{File, GroupId, Index, IoBuf, Offset, Open, Rt, limits::BLOCK_BYTES};
 use std::{
+    cell::Cell,
     ops::Range,
     path::{Path, PathBuf},
     rc::Rc,
@@ -45,6 +46,8 @@ pub struct SegmentFile<R: Rt> {
     read_limiter: Rc<ReadLimiter<R>>,
     /// Keeps the trash from truncating the file after it is deleted.
     _guard: Option<Rc<FileGuard>>,
+    /// See [`SegmentFile::cached_tail`].
+    tail: Cell<Option<Tail>>,
     /// Its path.
     pub path: PathBuf,
     /// Its header.
@@ -71,6 +74,7 @@ impl<R: Rt> SegmentFile<R> {
             file,
             read_limiter: Rc::new(ReadLimiter::new(rt.clone())),
             _guard: None,
+            tail: Cell::new(None),
             path,
             header,
         };
@@ -96,6 +100,7 @@ impl<R: Rt> SegmentFile<R> {
             file,
             read_limiter: Rc::new(ReadLimiter::new(rt.clone())),
             _guard: None,
+            tail: Cell::new(None),
             path,
             header,
         })
@@ -180,6 +185,16 @@ impl<R: Rt> SegmentFile<R> {
         let tail = decode_tail(&last, len)
             .map_err(|d| corrupt(&self.path, len - TAIL_BYTES as u64, TAIL_BYTES as u64, d))?;
         Ok((tail, len))
+    }
+
+    /// The tail of a sealed segment's footer, read only once.
+    pub(super) async fn cached_tail(&self) -> Result<Tail> {
+        if let Some(tail) = self.tail.get() {
+            return Ok(tail);
+        }
+        let (tail, _) = self.tail().await?;
+        self.tail.set(Some(tail));
+        Ok(tail)
     }
 
     /// The index: from the footer, or from the chunks' lists up to the bound.

@@ -99,7 +99,15 @@ impl fmt::Display for SegmentName {
     }
 }
 
+/// Appended to a segment's name for the file that caches its summary.
+pub(super) const SUMMARY_SUFFIX: &str = ".summary";
+
 impl SegmentName {
+    /// Returns the name of the file that caches the summary of a collection's segment.
+    pub(super) fn summary_file(self) -> String {
+        format!("{self}{SUMMARY_SUFFIX}")
+    }
+
     /// Reads a file name; `None` if it is not a segment's.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {

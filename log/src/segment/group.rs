@@ -11,13 +11,13 @@ use super::{
     cache::SegmentCache,
     chunk::{ChunkOptions, Packer, chunk_bytes_max, encode_chunk},
     file::{Bound, SegmentFile, corrupt},
-    format::{BlockIndex, Damage, HEADER_BYTES, SegmentHeader, SegmentName},
+    format::{BlockIndex, Damage, HEADER_BYTES, SUMMARY_SUFFIX, SegmentHeader, SegmentName},
     list::last_blocks,
     opened::{Key, Opened},
 };
 use crate::{
     clock::UNKNOWN_MS,
-    config::GroupConfig,
+    config::{COLLECTION_SEGMENT_BLOCKS, COLLECTION_SEGMENT_RECORDS, GroupConfig},
     entry::Entry,
     error::{LogError, Result},
     types::Part,
@@ -134,6 +134,19 @@ fn estimate_arrivals(sealed: &mut [Sealed]) {
     }
 }
 
+/// Whether a collection's segment has reached its limit of blocks or records.
+fn fills_collection_segment(index: &[BlockIndex]) -> bool {
+    let (Some(first), Some(last)) = (index.first(), index.last()) else { return false };
+    index.len() >= COLLECTION_SEGMENT_BLOCKS
+        || last.next_offset >= first.first_offset.plus(COLLECTION_SEGMENT_RECORDS)
+}
+
+/// Whether the file `name` caches the summary of one of `sealed`.
+fn is_summary_of(name: &str, sealed: &[Sealed]) -> bool {
+    let segment = name.strip_suffix(SUMMARY_SUFFIX).and_then(SegmentName::parse);
+    segment.is_some_and(|segment| sealed.binary_search_by_key(&segment, |s| s.name).is_ok())
+}
+
 impl<R: Rt> GroupSegments<R> {
     /// Creates the state for a group that has never been flushed.
     #[must_use]
@@ -151,6 +164,16 @@ impl<R: Rt> GroupSegments<R> {
     /// Marks the group as deleted, which stops compaction.
     pub fn mark_deleted(&self) {
         self.deleted.set(true);
+    }
+
+    /// Whether the group was dropped, or a snapshot has replaced these segments.
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.deleted.get()
+    }
+
+    /// Returns an id, never 0, that differs from that of the group's earlier and later segments.
+    pub(crate) fn set_id(&self) -> u64 {
+        self.set_id
     }
 
     /// Opens a group's segments at startup. `mark` is the active segment according to the journal,
@@ -184,7 +207,9 @@ impl<R: Rt> GroupSegments<R> {
                     found.push(segment)
                 }
                 Some(_) => leftover.push(name),
-                None if name.ends_with(".tmp") => leftover.push(name),
+                None if name.ends_with(".tmp") || name.ends_with(SUMMARY_SUFFIX) => {
+                    leftover.push(name)
+                }
                 None => {
                     tracing::warn!(
                         file = %dir.join(&name).display(),
@@ -222,6 +247,7 @@ impl<R: Rt> GroupSegments<R> {
                 sealed.push(facts)
             }
         }
+        leftover.retain(|name| !is_summary_of(name, &sealed));
         estimate_arrivals(&mut sealed);
         this.check_contiguous(&sealed, mark, start)?;
         this.cache.trash().take_all(&this.dir, leftover).await?;
@@ -459,7 +485,8 @@ impl<R: Rt> GroupSegments<R> {
         };
         let place = self.active_len_and_created();
         if let (Some(opened), Some((position, created_ms))) = (&active_file, place)
-            && full(position, created_ms)
+            && (full(position, created_ms)
+                || (config.is_collection() && fills_collection_segment(&opened.index)))
             && !self.is_without_records()
         {
             self.seal(opened).await?;
@@ -486,7 +513,8 @@ impl<R: Rt> GroupSegments<R> {
                 active.loaded.as_ref().map_or_else(Vec::new, |loaded| last_blocks(&loaded.index)),
             )
         };
-        let options = ChunkOptions { group: self.group, position, level };
+        let options =
+            ChunkOptions { group: self.group, position, level, block_bytes: config.block_bytes() };
         let (len, blocks) = self.write(&file, batch, next_offset, options, before).await?;
         let mut state = self.state.borrow_mut();
         let active =
@@ -519,7 +547,7 @@ impl<R: Rt> GroupSegments<R> {
             file.sync().await?;
             return Ok((chunk.bytes.len(), chunk.index));
         }
-        let mut packer = Packer::new(options, file.buf(chunk_bytes_max(&batch)));
+        let mut packer = Packer::new(options, file.buf(chunk_bytes_max(&batch, options)));
         for entry in batch {
             if packer.push(&entry) {
                 rt.yield_if_needed().await;
@@ -536,7 +564,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Returns the active segment's length and creation time, if loaded.
-    fn active_len_and_created(&self) -> Option<(u64, i64)> {
+    pub(crate) fn active_len_and_created(&self) -> Option<(u64, i64)> {
         let state = self.state.borrow();
         let active = state.active.as_ref()?;
         Some((active.position, active.loaded.as_ref()?.created_ms))

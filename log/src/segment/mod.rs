@@ -18,11 +18,15 @@
 //! - [`group`]: all segments of a group
 //! - `read`, `indexed`, `terms`: lookup by offset or time, by Raft index and by term
 //! - [`compact`], `key_offset_map`, `outcomes`: key compaction
+//! - `dead`: compaction of collections
+//! - `output`: the segment that either compaction writes
+//! - `point`: reading one batch
 //! - [`inspect`]: human-readable dumps
 
 pub mod cache;
 pub mod chunk;
 pub mod compact;
+pub(crate) mod dead;
 pub mod file;
 pub mod format;
 pub mod group;
@@ -33,6 +37,8 @@ pub mod list;
 mod lru;
 pub mod opened;
 mod outcomes;
+mod output;
+mod point;
 mod read;
 pub(crate) mod read_limiter;
 mod readahead;

@@ -182,7 +182,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// The raw entries of one block, which is kept for the next reader.
-    async fn block(&self, opened: &Opened<R>, block: &BlockIndex) -> Result<Bytes> {
+    pub(super) async fn block(&self, opened: &Opened<R>, block: &BlockIndex) -> Result<Bytes> {
         if let Some(raw) = self.cache().cached(opened.key, block.position) {
             return Ok(raw);
         }

@@ -144,7 +144,7 @@ fn single_record_batches_have_low_overhead() {
     let chunk = encode_chunk(
         &entries,
         Offset(1000),
-        ChunkOptions { group: GROUP, position: 4096, level: 0 },
+        ChunkOptions { group: GROUP, position: 4096, level: 0, block_bytes: 128 << 10 },
         &[],
     );
     let index = chunk.index.len() * format::INDEX_ENTRY_BYTES;
@@ -365,7 +365,12 @@ fn corruption_is_reported_and_never_served() {
 fn misdirected_block_is_rejected() {
     let entries = make_entries(0, 10, 50);
     let chunk = |position| {
-        encode_chunk(&entries, Offset(10), ChunkOptions { group: GROUP, position, level: 1 }, &[])
+        encode_chunk(
+            &entries,
+            Offset(10),
+            ChunkOptions { group: GROUP, position, level: 1, block_bytes: 128 << 10 },
+            &[],
+        )
     };
     assert!(format::check_block(GROUP, 4096, &chunk(4096).bytes).is_ok());
     assert!(format::check_block(GROUP, 8192, &chunk(4096).bytes).is_err());
@@ -422,10 +427,10 @@ proptest! {
             all.append(&mut one);
         }
         let next = Offset(sizes.len() as u64);
-        let chunk =
-            encode_chunk(&all, next, ChunkOptions { group: GROUP, position: 4096, level }, &[]);
+        let options = ChunkOptions { group: GROUP, position: 4096, level, block_bytes: 128 << 10 };
+        let chunk = encode_chunk(&all, next, options, &[]);
         prop_assert_eq!(chunk.bytes.len() % 4096, 0);
-        prop_assert!(chunk.bytes.len() <= chunk::chunk_bytes_max(&all));
+        prop_assert!(chunk.bytes.len() <= chunk::chunk_bytes_max(&all, options));
         let mut back = Vec::new();
         for block in &chunk.index {
             let at = (block.position - 4096) as usize;

@@ -11,20 +11,19 @@
 //!
 //! Each replica compacts independently.
 
-use super::maintenance::{handle_result, load_active_index, retry_after_ms};
+use super::{
+    collections::Collections,
+    maintenance::{compaction_inputs, handle_result, load_active_index, retry_after_ms},
+};
 use crate::{
     clock::Now,
     deadlines::NEVER,
-    error::{LogError, Result},
+    error::Result,
     flush::flush_and_seal,
     group::Group,
     groups::Groups,
     log_dir::LogDir,
-    segment::{
-        Outcomes, compact,
-        group::{Sealed, Unsealed},
-    },
-    store::Store,
+    segment::{Outcomes, compact, group::Sealed},
 };
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
@@ -35,6 +34,7 @@ const TRANSACTION_POLL_MS: i64 = 1000;
 /// Compacts groups as they become due, until the log stops. Runs as a separate task because one
 /// group may take minutes and must not delay retention.
 pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+    let mut collections = Collections::default();
     while !log_dir.stopping() {
         log_dir.sleep_or_close(to_next(&log_dir.rt, log_dir.config().maintain_every)).await;
         // Groups that become due during this pass wait for the next one.
@@ -53,6 +53,7 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
             }
             log_dir.rt.yield_if_needed().await;
         }
+        collections.sweep(&log_dir).await;
     }
 }
 
@@ -86,33 +87,6 @@ async fn maybe_compact<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now_ms: i64) 
     let poll_ms =
         if is_waiting(&sealed) { now_ms.saturating_add(TRANSACTION_POLL_MS) } else { NEVER };
     Ok(compact::next_check_ms(&sealed, unsealed, &config, now_ms).min(poll_ms))
-}
-
-/// Returns the sealed segments of a group and a summary of its committed, unsealed records.
-fn compaction_inputs<R: Rt>(
-    store: &Store<R>,
-    groups: &Groups,
-    group: GroupId,
-) -> Result<(Vec<Sealed>, Option<Unsealed>)> {
-    let segments = store.get(group)?;
-    let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-    let in_memory = g
-        .tail
-        .from(g.flushed.next_offset)
-        .next()
-        .filter(|first| first.next_offset <= g.high_watermark());
-    let in_memory = in_memory.map(|first| Unsealed {
-        bytes: g.tail.unflushed_bytes() as u64,
-        since_ms: first.arrived_ms,
-    });
-    let active = segments.as_ref().and_then(|s| s.unsealed());
-    let unsealed = match (active, in_memory) {
-        (Some(a), Some(b)) => {
-            Some(Unsealed { bytes: a.bytes + b.bytes, since_ms: a.since_ms.min(b.since_ms) })
-        }
-        (a, b) => a.or(b),
-    };
-    Ok((segments.map_or_else(Vec::new, |s| s.sealed()), unsealed))
 }
 
 /// Compacts a group's sealed segments if worthwhile, or all eligible ones if `force` is set.

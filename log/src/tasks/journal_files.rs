@@ -5,12 +5,14 @@
 //! throttled to a low rate or to the fill rate of the current file, to limit its effect on write
 //! latency. The throttle is lifted when the journal is out of space.
 
+use super::checkpoint;
 use crate::{
     error::Result,
     journal::{file, prepare::Want},
     log_dir::LogDir,
+    types::DiskUse,
 };
-use millpond_runtime::{Nanos, Rt, limits::block_up};
+use millpond_runtime::{Nanos, Rt, SchedulingClass, limits::block_up};
 use std::{rc::Rc, time::Duration};
 
 /// Base zero-fill rate, in bytes per second.
@@ -24,11 +26,20 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Retires and prepares files until the journal stops.
 pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+    let mut checkpointer = Some(checkpoint::run(log_dir.clone()));
     while !log_dir.stopping() {
+        if log_dir.journal.wants_checkpoint(log_dir.groups.borrow().needed_file()) {
+            match checkpointer.take() {
+                Some(task) => log_dir.start("checkpoint", SchedulingClass::Background, task),
+                None => log_dir.wake_checkpointer.notify_one(),
+            }
+        }
         match step(&log_dir).await {
             Ok(true) => log_dir.rt.yield_if_needed().await,
             Ok(false) => log_dir.journal.files.notified().await,
             Err(error) if error.is_disk_full() => {
+                log_dir.journal.state.borrow_mut().lacks_file = true;
+                log_dir.wake_flusher.notify_one();
                 log_dir.check_disk_space().await;
                 log_dir.rt.sleep(RETRY_AFTER).await;
             }
@@ -98,7 +109,7 @@ async fn throttle_fill<R: Rt>(log_dir: &LogDir<R>, began: Nanos, made: u64) {
         let due = Nanos::try_from(due).unwrap_or(Nanos::MAX);
         if due <= passed
             || made <= written.saturating_mul(FILL_AHEAD_FACTOR)
-            || !log_dir.journal.has_capacity_after(0, 0)
+            || !log_dir.journal.has_capacity_after(0, 0, DiskUse::Normal)
             || log_dir.stopping()
         {
             return;

@@ -2,9 +2,14 @@
 
 use crate::{
     error::{LogError, Result},
+    groups::Groups,
     log_dir::LogDir,
     retention::RETRY_MS,
-    segment::GroupSegments,
+    segment::{
+        GroupSegments,
+        group::{Sealed, Unsealed},
+    },
+    store::Store,
 };
 use millpond_runtime::{GroupId, Rt};
 
@@ -56,4 +61,31 @@ pub(crate) async fn handle_result<R: Rt>(
         Err(error) => log_dir.fail(&format!("{what} of group {group}: {error}")),
     }
     false
+}
+
+/// Returns the sealed segments of a group and a summary of its committed, unsealed records.
+pub(crate) fn compaction_inputs<R: Rt>(
+    store: &Store<R>,
+    groups: &Groups,
+    group: GroupId,
+) -> Result<(Vec<Sealed>, Option<Unsealed>)> {
+    let segments = store.get(group)?;
+    let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
+    let in_memory = g
+        .tail
+        .from(g.flushed.next_offset)
+        .next()
+        .filter(|first| first.next_offset <= g.high_watermark());
+    let in_memory = in_memory.map(|first| Unsealed {
+        bytes: g.tail.unflushed_bytes() as u64,
+        since_ms: first.arrived_ms,
+    });
+    let active = segments.as_ref().and_then(|s| s.unsealed());
+    let unsealed = match (active, in_memory) {
+        (Some(a), Some(b)) => {
+            Some(Unsealed { bytes: a.bytes + b.bytes, since_ms: a.since_ms.min(b.since_ms) })
+        }
+        (a, b) => a.or(b),
+    };
+    Ok((segments.map_or_else(Vec::new, |s| s.sealed()), unsealed))
 }

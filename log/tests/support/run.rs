@@ -82,6 +82,8 @@ pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
         mark_after: [Duration::from_micros(500), Duration::from_secs(3600)][sim.below(2) as usize],
         maintain_every: Duration::from_millis(5),
         open_segments_max: 4,
+        checkpoint_groups_max: [0, 3, 4096, 4096][sim.below(4) as usize],
+        ..LogConfig::default()
     };
     let plan = WorkloadPlan {
         think_us: 50 << sim.below(6),
@@ -340,6 +342,7 @@ impl Runner {
             ("files_made", stats.files_made),
             ("files_extra", stats.files_extra),
             ("files_recycled", stats.files_recycled),
+            ("checkpoints_in_steps", stats.checkpoints_in_steps),
             ("flushes", stats.flushes),
             ("compactions", stats.compactions),
             ("seals_for_compaction", stats.seals_for_compaction),

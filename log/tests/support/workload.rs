@@ -258,6 +258,7 @@ fn random_config(rt: &impl Rt) -> GroupConfig {
         max_compaction_lag_ms: 50 + rt.rand() % 500,
         min_dirty_millionths: (rt.rand() % 1_000_001) as u32,
         producer_expiry_ms: 24 * 3600 * 1000,
+        history_ms: None,
     }
 }
 

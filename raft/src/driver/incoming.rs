@@ -3,6 +3,7 @@
 
 use super::Driver;
 use crate::{
+    early_votes::EarlyVotes,
     members::RaftId,
     replica::Replica,
     wire::{self, Envelope, Frame, Payload, WireError},
@@ -25,6 +26,10 @@ impl<R: Rt> Driver<R> {
                 Payload::Raft(message) => {
                     check_batches(&message)?;
                     self.0.health.borrow_mut().note_addressed(group, message.to);
+                    if EarlyVotes::is_first_request(&message) && !self.0.log.is_replica(group) {
+                        self.0.early_votes.borrow_mut().keep(group, (from, incarnation), message);
+                        continue;
+                    }
                     self.with(group, |replica| self.step(replica, (from, incarnation), message));
                 }
                 Payload::Request(request) => self.serve_chunk(group, from, request),
@@ -55,7 +60,7 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Passes a message to Raft if Raft can handle it safely.
-    fn step(
+    pub(super) fn step(
         &self,
         replica: &mut Replica<R>,
         (from, incarnation): (NodeId, u64),
@@ -71,6 +76,11 @@ impl<R: Rt> Driver<R> {
         }
         if message.get_msg_type() == MessageType::MsgTransferLeader {
             replica.revoke_lease();
+        }
+        replica.note_building(&message);
+        if message.get_msg_type() == MessageType::MsgTimeoutNow && replica.avoids_leading() {
+            // The transfer times out, and the leader continues.
+            return;
         }
         if message.get_msg_type() == MessageType::MsgBeat {
             if replica.quiesce_follower(&message, incarnation) {
@@ -107,7 +117,7 @@ impl<R: Rt> Driver<R> {
         let (log, raft_log) = (&self.0.log, &replica.raft().raft_log);
         let all_but_last =
             entries.split_last().map_or(0, |(_, before)| before.iter().map(|e| e.data.len()).sum());
-        if log.has_capacity_after(entries.len() - 1, all_but_last) {
+        if log.has_capacity_after(replica.group(), entries.len() - 1, all_but_last) {
             return entries.len();
         }
         let (mut taken, mut bytes) = (0, 0);
@@ -119,7 +129,7 @@ impl<R: Rt> Driver<R> {
                 continue;
             }
             let replaces = taken == 0 && entry.index <= raft_log.last_index();
-            if !replaces && !log.has_capacity_after(taken, bytes) {
+            if !replaces && !log.has_capacity_after(replica.group(), taken, bytes) {
                 return kept;
             }
             (taken, bytes) = (taken + 1, bytes + entry.data.len());

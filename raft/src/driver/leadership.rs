@@ -13,10 +13,12 @@ const STAGGER_TICKS: usize = 4;
 
 impl<R: Rt> Driver<R> {
     /// Starts an election without waiting for the election timeout. Has no effect if the other
-    /// replicas have a live leader, or if it could violate a lease.
+    /// replicas have a live leader, if it could violate a lease, or if the store is building.
     pub fn campaign(&self, group: GroupId) {
         self.with(group, |replica| {
-            if replica.must_not_campaign(&self.0.config, || self.0.rt.mono()) {
+            if replica.avoids_leading()
+                || replica.must_not_campaign(&self.0.config, || self.0.rt.mono())
+            {
                 return;
             }
             replica.wake();
@@ -36,6 +38,34 @@ impl<R: Rt> Driver<R> {
     #[must_use]
     pub fn is_transferring(&self, group: GroupId) -> bool {
         self.0.replicas.borrow().get(&group).is_some_and(|replica| replica.is_transferring())
+    }
+
+    /// Sets whether the store of the local replica is still building, until [`Driver::close`].
+    ///
+    /// A building replica does not campaign and is no target of a leadership transfer. It still
+    /// becomes leader if it is the only voter, or after five election timeouts without a leader.
+    pub fn set_building(&self, group: GroupId, is_building: bool) {
+        let mut building = self.0.building.borrow_mut();
+        let changed = if is_building { building.insert(group) } else { building.remove(&group) };
+        drop(building);
+        if changed {
+            self.with(group, |replica| {
+                let report = replica.set_building(is_building);
+                self.post(replica, report.into_iter().collect());
+            });
+        }
+    }
+
+    /// Returns whether the store of the local replica is building.
+    #[must_use]
+    pub fn is_building(&self, group: GroupId) -> bool {
+        self.0.building.borrow().contains(&group)
+    }
+
+    /// Returns whether replica `id` has reported to the local leader that its store is building.
+    #[must_use]
+    pub fn is_peer_building(&self, group: GroupId, id: RaftId) -> bool {
+        self.0.replicas.borrow().get(&group).is_some_and(|replica| replica.is_peer_building(id))
     }
 
     /// Returns the current incarnation.

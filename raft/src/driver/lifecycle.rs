@@ -18,7 +18,12 @@ impl<R: Rt> Driver<R> {
     ) -> Result<(), LogError> {
         self.0.log.create_replica(group, config, members.encode())?;
         self.start_replica(group, None)
-            .map_err(|e| LogError::Replica { group, what: e.to_string() })
+            .map_err(|e| LogError::Replica { group, what: e.to_string() })?;
+        let early = self.0.early_votes.borrow_mut().take(group);
+        if let Some((sender, request)) = early {
+            self.with(group, |replica| self.step(replica, sender, request));
+        }
+        Ok(())
     }
 
     /// Opens a replica that exists in the log. All its data must be durable, as it is after
@@ -44,6 +49,7 @@ impl<R: Rt> Driver<R> {
             restarted_at,
         )?;
         replica.with_raft(|raw| raw.raft.skip_bcast_commit(!self.0.config.has_eager_commit(group)));
+        replica.set_building(self.is_building(group));
         for node in replica.members().nodes.values() {
             self.queue(*node);
         }
@@ -67,6 +73,7 @@ impl<R: Rt> Driver<R> {
         let gone = self.remove_replica(&mut replicas, group, false);
         drop(replicas);
         self.0.health.borrow_mut().forget(group);
+        self.0.building.borrow_mut().remove(&group);
         if let Some(mut replica) = gone {
             replica.fail_waiters();
         }

@@ -8,6 +8,7 @@ use crate::{
 };
 use bytes::BytesMut;
 use millpond_batch::Header;
+use millpond_log::DiskUse;
 use millpond_runtime::{GroupId, Rt};
 use tokio::sync::oneshot;
 
@@ -17,10 +18,23 @@ impl<R: Rt> Driver<R> {
     pub fn propose(
         &self,
         group: GroupId,
-        mut batch: BytesMut,
+        batch: BytesMut,
         header: &Header,
     ) -> Result<Proposed, ProposeError> {
+        self.propose_with(group, batch, header, DiskUse::Normal)
+    }
+
+    /// Proposes like [`Driver::propose`], within the disk space of `disk`. Only collections can use
+    /// the reserve.
+    pub fn propose_with(
+        &self,
+        group: GroupId,
+        mut batch: BytesMut,
+        header: &Header,
+        disk: DiskUse,
+    ) -> Result<Proposed, ProposeError> {
         let log = &self.0.log;
+        let disk = if disk == DiskUse::Reserve { log.replica_disk_use(group) } else { disk };
         self.with(group, |replica| {
             replica.require_leader()?;
             replica.wake();
@@ -37,8 +51,8 @@ impl<R: Rt> Driver<R> {
                 self.complete_proposals(replica);
                 return Ok(Proposed { offset, duplicate: true, committed });
             }
-            if !log.has_capacity() {
-                log.admit(batch.len())?;
+            if !log.has_capacity_for(disk) || batch.len() > log.entry_bytes_max() {
+                log.admit_with(batch.len(), disk)?;
                 return Err(ProposeError::Busy);
             }
             let (_, offset) = log.end_of(group).ok_or(ProposeError::Unknown(group))?;

@@ -90,6 +90,7 @@ impl<R: Rt> Replica<R> {
             && self.is_idle()
             && (raft.raft_log.committed, self.applied.0) == (last, last)
             && membership_stable
+            && !self.members.nodes.keys().any(|id| self.is_peer_building(*id))
             && raft.lead_transferee.is_none()
             && raft.pending_read_count() == 0
             && !raft.has_pending_conf()

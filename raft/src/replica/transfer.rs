@@ -49,7 +49,7 @@ impl<R: Rt> Replica<R> {
                 || (progress.state == ProgressState::Replicate
                     && progress.next_idx + UNSENT_MAX > last)
         };
-        self.is_leader() && raft.prs().get(to).is_some_and(caught_up)
+        self.is_leader() && !self.is_peer_building(to) && raft.prs().get(to).is_some_and(caught_up)
     }
 
     /// Clears the transfer state once the transfer has ended. Called after processing `Ready`.

@@ -26,7 +26,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions this build supports.
-    pub const OURS: Self = Self { oldest: 3, newest: 3 };
+    pub const OURS: Self = Self { oldest: 3, newest: 4 };
 
     /// Returns the newest version that both sides support.
     #[must_use]

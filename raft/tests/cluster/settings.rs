@@ -33,6 +33,7 @@ impl Settings {
             compression_level: rng.below(2) as i32,
             trash_step_bytes: 8 << 10,
             disk_reserve_bytes: 0,
+            checkpoint_groups_max: 4096 * rng.below(2) as usize,
             mark_after: Duration::from_micros(500),
             maintain_every: Duration::from_millis(500),
             ..LogConfig::default()

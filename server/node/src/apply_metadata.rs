@@ -180,6 +180,12 @@ impl<R: Rt> Core<R> {
                 );
                 if !there {
                     driver.create(group, config, &members)?;
+                    // The preferred leader of a new group does not wait for the reconciler.
+                    if replicas.wanted.first().is_some_and(|preferred| preferred.id == id)
+                        && members.conf.voters.contains(&id)
+                    {
+                        driver.campaign(group);
+                    }
                 } else if !log.is_replica(group) {
                     driver.adopt(group, &members).await?;
                 } else if group != META_GROUP

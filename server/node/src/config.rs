@@ -244,6 +244,7 @@ impl NodeConfig {
             commit_bytes_max: self.log.commit_bytes_max.min(unsynced),
             flush_threshold_bytes: self.log.flush_threshold_bytes.min(tail / 4),
             open_segments_max: self.open_segments_max(log_dirs),
+            history_disk_millionths: self.log.history_disk_millionths / log_dirs.max(1) as u32,
             ..self.log.clone()
         }
     }

@@ -5,6 +5,9 @@
 //! and removals happen together through a joint configuration. Leadership then moves to the
 //! preferred leader. A leader transfers leadership before it is removed. The leader of the meta
 //! group keeps the target assignments in the catalog up to date.
+//!
+//! A replica whose store is building is neither promoted nor made leader. If it leads, because no
+//! other replica could, it transfers leadership as soon as one can.
 
 use crate::{Core, core::reconcile_queue::ReconcileQueue, meta::Change};
 use millpond_metadata::catalog::{META_GROUP, NodeState, Partition, Replica, Replicas};
@@ -118,7 +121,7 @@ impl<R: Rt> Core<R> {
                 continue;
             }
             if driver.is_transferring(group)
-                || (self.is_draining()
+                || ((self.is_draining() || driver.is_building(group))
                     && transfers < TRANSFERS_MAX
                     && self.transfer_leadership(&driver, group, &replicas, &status))
             {
@@ -377,7 +380,11 @@ fn step<R: Rt>(
         .collect();
     if !missing.is_empty() {
         let enough = queue.promotion_target(group, status.applied);
-        if !missing.iter().all(|r| matched.get(&r.id).is_some_and(|has| *has >= enough)) {
+        let is_ready = |id: RaftId| {
+            matched.get(&id).is_some_and(|has| *has >= enough)
+                && !driver.is_peer_building(group, id)
+        };
+        if !missing.iter().all(|r| is_ready(r.id)) {
             return Step::Change(Vec::new());
         }
     }

@@ -19,6 +19,7 @@ fn config() -> impl Strategy<Value = GroupConfig> {
             max_compaction_lag_ms: n[5],
             min_dirty_millionths,
             producer_expiry_ms: n[4],
+            history_ms: (!compact && !delete).then_some(!n[0]),
         },
     )
 }

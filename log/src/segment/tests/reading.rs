@@ -138,7 +138,7 @@ fn inconsistent_blocks_are_rejected() {
     let chunk = encode_chunk(
         &entries,
         Offset(4),
-        ChunkOptions { group: GROUP, position: 4096, level: 0 },
+        ChunkOptions { group: GROUP, position: 4096, level: 0, block_bytes: 128 << 10 },
         &[],
     );
     let (header, data) = format::check_block(GROUP, 4096, &chunk.bytes).expect("sound");
@@ -224,7 +224,8 @@ fn every_byte_is_guarded() {
     // Checksums cover two 48-byte headers, two blocks, the 4 KiB footer and the active segment's
     // list. The rest is padding and the sealed segment's list, which the footer supersedes.
     let block = |base| {
-        let options = ChunkOptions { group: GROUP, position: 4096, level: 0 };
+        let options =
+            ChunkOptions { group: GROUP, position: 4096, level: 0, block_bytes: 128 << 10 };
         encode_chunk(&make_entries(base, 3, 40), Offset(base + 3), options, &[]).index[0].len
     };
     assert_eq!(

@@ -260,6 +260,7 @@ impl From<&TopicSettings> for GroupConfig {
             max_compaction_lag_ms: s.max_compaction_lag_ms,
             min_dirty_millionths: s.min_dirty_millionths,
             producer_expiry_ms: s.producer_expiry_ms,
+            history_ms: s.documents.map(|d| d.history_ms),
         }
     }
 }
