@@ -27,6 +27,8 @@ pub struct Builder {
     base_timestamp: i64,
     max_timestamp: i64,
     count: u32,
+    /// Offsets in the batch's range that have no record.
+    skipped: u32,
     transactional: bool,
 }
 
@@ -42,6 +44,7 @@ impl Builder {
             base_timestamp: 0,
             max_timestamp: i64::MIN,
             count: 0,
+            skipped: 0,
             transactional: false,
         }
     }
@@ -97,8 +100,14 @@ impl Builder {
         }
         self.max_timestamp = self.max_timestamp.max(timestamp);
         let delta = timestamp.wrapping_sub(self.base_timestamp);
-        put_record(&mut self.bytes, delta, self.count, key, value, headers);
+        put_record(&mut self.bytes, delta, self.count + self.skipped, key, value, headers);
         self.count += 1;
+    }
+
+    /// Leaves the next `count` offsets without a record, as compaction does. A batch spans fewer
+    /// than 2^31 offsets. Consumers accept such gaps; a produced batch must not have any.
+    pub fn skip_offsets(&mut self, count: u32) {
+        self.skipped += count;
     }
 
     /// The finished batch, with base offset 0.
@@ -112,7 +121,7 @@ impl Builder {
             leader_epoch: -1,
             crc: 0,
             attributes: self.compression as u16 | if self.transactional { 0x10 } else { 0 },
-            last_offset_delta: self.count.saturating_sub(1),
+            last_offset_delta: (self.count + self.skipped).saturating_sub(1),
             base_timestamp: self.base_timestamp,
             max_timestamp: if self.count == 0 { -1 } else { self.max_timestamp },
             producer_id: producer.map_or(-1, |p| p.id),

@@ -15,6 +15,7 @@
 //! - [`entry`], [`session`], [`state`]: what applying a change puts into the store
 //! - [`evaluate`]: what a statement does to a document
 //! - [`pending`]: a leader's changes that are not applied yet
+//! - [`view`]: the changes as consumers of the collection's topic receive them
 
 pub mod entry;
 pub mod error;
@@ -26,6 +27,7 @@ pub mod response;
 pub mod session;
 pub mod state;
 pub mod time;
+pub mod view;
 pub mod wire;
 
 pub use error::{Error, ErrorKind, Malformed};
