@@ -37,6 +37,12 @@ pub enum NodeError {
         /// Name of the topic.
         topic: String,
     },
+    /// A client tried to append to the topic of a collection, or to delete its records.
+    #[error("{topic} is the topic of a collection and is read-only")]
+    CollectionTopicWrite {
+        /// Name of the topic.
+        topic: String,
+    },
     /// The node's metadata may be stale.
     #[error("this node is catching up on cluster metadata")]
     CatchingUp,
@@ -179,6 +185,7 @@ impl NodeError {
             Self::NegativePartition => "correct the producer",
             Self::InternalTopicWrite { .. } => "write to another topic",
             Self::InternalTopicTrim { .. } => "do not modify internal topics",
+            Self::CollectionTopicWrite { .. } => "change its documents with a MongoDB driver",
             Self::CatchingUp => "retry, or use another node",
             Self::NotLeader { .. } => "refresh the metadata and retry on the leader",
             Self::NoLeader | Self::ReplicaStarting | Self::ReplicaOffline { .. } => {

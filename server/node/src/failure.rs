@@ -16,6 +16,7 @@ pub fn code_of(error: &NodeError) -> Code {
         NodeError::UnknownPartition { .. } | NodeError::NegativePartition => Code::UnknownTopic,
         NodeError::InternalTopicWrite { .. }
         | NodeError::InternalTopicTrim { .. }
+        | NodeError::CollectionTopicWrite { .. }
         | NodeError::InvalidLookupTime { .. } => Code::InvalidArgument,
         NodeError::CatchingUp | NodeError::LeaderNotReady | NodeError::LeadershipUnconfirmed => {
             Code::Unavailable
@@ -78,7 +79,9 @@ impl From<NodeError> for Failure {
                 let (host, port) = address.unwrap_or_default();
                 Self { node_id: leader.0, host, port: u32::from(port), ..failure }
             }
-            NodeError::InternalTopicWrite { .. } => failure.about(Argument::Topic),
+            NodeError::InternalTopicWrite { .. } | NodeError::CollectionTopicWrite { .. } => {
+                failure.about(Argument::Topic)
+            }
             NodeError::Forwarded(original) => *original,
             _ => failure,
         }

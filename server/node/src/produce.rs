@@ -100,6 +100,9 @@ impl<R: Rt> Core<R> {
         if route.internal {
             return Outcome::Done(Err(NodeError::InternalTopicWrite { topic: topic.to_owned() }));
         }
+        if route.collection.is_some() {
+            return Outcome::Done(Err(NodeError::CollectionTopicWrite { topic: topic.to_owned() }));
+        }
         if !place.is_local {
             return Outcome::Done(Err(self.catalog.with_leader_address(
                 NodeError::not_leader(self.remote_leader(place.group)),

@@ -9,8 +9,9 @@
 //! pool for waiting requests has capacity; otherwise it returns immediately
 //! ([`Fetched::returned_early`]). Response memory is acquired when data may be available and, if
 //! unused, released before waiting. A batch that exceeds the acquired memory is dropped and read
-//! again once enough is available.
+//! again once enough is available. The batches of [`collections`] are rewritten at the end.
 
+mod collections;
 mod types;
 
 pub use types::{Fetched, PartitionRead, ReadPosition, ReadRequest};
@@ -18,7 +19,10 @@ pub use types::{Fetched, PartitionRead, ReadPosition, ReadRequest};
 use crate::{
     budget::{MemoryPermit, RequestPermit},
     config::{FETCH_BYTES_DEFAULT, FETCH_WAIT_MS_MAX},
-    core::{Core, partitions::PartitionRoute},
+    core::{
+        Core,
+        partitions::{CollectionRoute, PartitionRoute},
+    },
     error::{CoreStopped, NodeError},
     partition::{EpochEnd, Partition, VISIBLE_WAIT},
 };
@@ -37,13 +41,14 @@ use std::{
 use tokio::sync::{Notify, oneshot};
 
 /// Memory per partition of an executing fetch, in bytes, excluding the topic name.
-pub const PARTITION_BYTES: usize = 704;
+pub const PARTITION_BYTES: usize = 720;
 
 /// One partition of a fetch.
 struct PartitionFetch<R: Rt> {
     core: CoreId,
     group: GroupId,
     here: Option<Rc<Partition<R>>>,
+    collection: Option<CollectionRoute>,
     any_replica: bool,
     committed: bool,
     leader_epoch: Option<i32>,
@@ -142,8 +147,10 @@ impl<R: Rt> Core<R> {
             request.partitions.iter().map(|p| self.partition_fetch(p, request)).collect();
         let bytes_max =
             request.bytes_max.map_or(FETCH_BYTES_DEFAULT, |max| max.get() as usize).min(bytes_max);
+        let bytes_max = bytes_max.min(collections::bytes_max(&parts, &self.memory.plan()));
         let records_all = request.records_max.map_or(u64::MAX, |max| u64::from(max.get()));
-        let mut budget = Budget { bytes: bytes_max, records: records_all, first: true };
+        let whole = Budget { bytes: bytes_max, records: records_all, first: true };
+        let mut budget = whole;
         let bytes_min = (request.bytes_min as usize).clamp(1, bytes_max);
         let class =
             if request.replay { SchedulingClass::Background } else { SchedulingClass::Serve };
@@ -153,10 +160,11 @@ impl<R: Rt> Core<R> {
             let waiter = self.wait_on(&parts);
             if parts.iter().any(PartitionFetch::should_read) {
                 if memory.is_none() {
-                    memory = Some(self.memory.fetch_responses().take(bytes_max).await);
+                    let bytes = bytes_max + collections::memory_needed(&parts, bytes_max);
+                    memory = Some(self.memory.fetch_responses().take(bytes).await);
                 }
                 self.read_round(&mut parts, &mut budget, class).await;
-                self.grow_permit(&mut parts, &mut budget, records_all, class, &mut memory).await;
+                self.grow_permit(&mut parts, &mut budget, whole, class, &mut memory).await;
             }
             let got: usize = parts.iter().map(|p| p.bytes).sum();
             let failed = parts.iter().any(|p| p.error.is_some() || p.diverging.is_some());
@@ -188,14 +196,14 @@ impl<R: Rt> Core<R> {
             }
             self.wait_growth(&parts, &waiter, Duration::from_nanos(until - now)).await;
         }
-        Fetched {
-            returned_early,
-            replay: request.replay,
-            ..self.fetched(parts, records_all - budget.records, memory)
+        let mut records = records_all - budget.records;
+        if parts.iter().any(|part| part.collection.is_some() && part.bytes > 0) {
+            records = Box::pin(collections::rewrite(&self.rt, &mut parts, bytes_max, class)).await;
         }
+        Fetched { returned_early, replay: request.replay, ..self.fetched(parts, records, memory) }
     }
 
-    /// Acquires extra memory when a single batch exceeds the response's permit.
+    /// Acquires extra memory when a single batch, or rewriting it, exceeds the response's permit.
     ///
     /// If none is available immediately, drops the batch and the permit and reads again later: a
     /// task must not hold memory while waiting for more.
@@ -203,25 +211,28 @@ impl<R: Rt> Core<R> {
         self: &Rc<Self>,
         parts: &mut [PartitionFetch<R>],
         budget: &mut Budget,
-        records: u64,
+        whole: Budget,
         class: SchedulingClass,
         memory: &mut Option<MemoryPermit>,
     ) {
         let got: usize = parts.iter().map(|p| p.bytes).sum();
+        let needed = got + collections::memory_needed(parts, whole.bytes);
         let missing =
-            got.saturating_sub(memory.as_ref().map_or(0, |permit| permit.num_permits() * 1024));
+            needed.saturating_sub(memory.as_ref().map_or(0, |permit| permit.num_permits() * 1024));
         if missing == 0 {
             return;
         }
         if let (Some(permit), Some(more)) =
             (memory.as_mut(), self.memory.fetch_responses().try_take(missing))
         {
+            // The fetch does not wait for more records with this much memory.
+            budget.bytes = 0;
             return permit.merge(more);
         }
         parts.iter_mut().for_each(PartitionFetch::reset);
         *memory = None;
-        *memory = Some(self.memory.fetch_responses().take(got).await);
-        *budget = Budget { bytes: got, records, first: true };
+        *memory = Some(self.memory.fetch_responses().take(needed).await);
+        *budget = Budget { bytes: got, ..whole };
         self.read_round(parts, budget, class).await;
         // Nothing is read beyond it.
         budget.bytes = 0;
@@ -236,6 +247,7 @@ impl<R: Rt> Core<R> {
             core: self.id(),
             group: GroupId(0),
             here: None,
+            collection: None,
             any_replica,
             committed,
             leader_epoch: requested.leader_epoch,
@@ -254,6 +266,7 @@ impl<R: Rt> Core<R> {
             error: None,
         };
         let route = self.route(&requested.topic);
+        reading.collection = route.as_ref().and_then(|route| route.collection.clone());
         match route.as_ref().and_then(|r| r.partitions.get(requested.partition as usize)) {
             None => {
                 reading.error =

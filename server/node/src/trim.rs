@@ -36,6 +36,9 @@ impl<R: Rt> Core<R> {
         partition: u32,
         before: Offset,
     ) -> Result<Offset, NodeError> {
+        if self.route(topic).is_some_and(|route| route.collection.is_some()) {
+            return Err(NodeError::CollectionTopicWrite { topic: topic.to_owned() });
+        }
         let (core, group) = self.locate(topic, partition)?;
         if self.route(topic).is_some_and(|route| route.internal) {
             return Err(NodeError::InternalTopicTrim { topic: topic.to_owned() });

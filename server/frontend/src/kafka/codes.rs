@@ -91,7 +91,9 @@ pub(super) fn of_node(error: &NodeError) -> i16 {
         NodeError::UnknownPartition { .. } | NodeError::NegativePartition => {
             UNKNOWN_TOPIC_OR_PARTITION
         }
-        NodeError::InternalTopicWrite { .. } => INVALID_TOPIC_EXCEPTION,
+        NodeError::InternalTopicWrite { .. } | NodeError::CollectionTopicWrite { .. } => {
+            INVALID_TOPIC_EXCEPTION
+        }
         NodeError::InternalTopicTrim { .. } | NodeError::InvalidLookupTime { .. } => {
             INVALID_REQUEST
         }

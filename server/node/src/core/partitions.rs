@@ -5,9 +5,11 @@ use crate::{
     partition::Partition,
 };
 use millpond_log::Log;
-use millpond_metadata::catalog::{Catalog, Hosting, LogDirId, META_GROUP, Topic};
+use millpond_metadata::catalog::{
+    Catalog, Collection, Hosting, LogDirId, META_GROUP, Topic, settings::DocumentFormat,
+};
 use millpond_runtime::{CoreId, FxHashMap, GroupId, Rt};
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// Routing entry of one partition, for the hot path.
 pub struct PartitionRoute<R: Rt> {
@@ -23,10 +25,21 @@ pub struct PartitionRoute<R: Rt> {
     pub lacks_replicas: bool,
 }
 
+/// What a fetch needs to know about the topic of a collection.
+#[derive(Clone)]
+pub struct CollectionRoute {
+    /// The collection.
+    pub collection: Arc<Collection>,
+    /// How consumers receive its changes.
+    pub format: DocumentFormat,
+}
+
 /// Routing entry of one topic, for the hot path.
 pub struct Route<R: Rt> {
     /// Whether the topic is internal, and so read-only for clients.
     pub internal: bool,
+    /// Set if the topic is a collection's, to which only its shards append.
+    pub collection: Option<CollectionRoute>,
     /// Validation rules for produced batches.
     pub accepts: ProduceRules,
     /// Routing entries, indexed by partition number.
@@ -153,6 +166,9 @@ impl<R: Rt> PartitionTable<R> {
         });
         Route {
             internal: topic.internal,
+            collection: topic.collection.clone().zip(topic.settings.documents).map(
+                |(collection, settings)| CollectionRoute { collection, format: settings.format },
+            ),
             accepts: (&topic.settings).into(),
             partitions: places.collect(),
         }

@@ -222,7 +222,10 @@ impl<R: Rt> Core<R> {
         let EndTransaction { producer_id, epoch, number, commit, partitions, groups } = request;
         let epoch = i16::try_from(epoch).unwrap_or(i16::MAX);
         let marker = Marker { commit, number: i32::try_from(number).unwrap_or(i32::MAX) };
-        let all: Vec<Part> = partitions.iter().flat_map(from_wire).collect();
+        // A collection has refused the transaction's batches, so there is nothing to end in it.
+        let is_plain =
+            |part: &Part| self.route(&part.topic).is_none_or(|route| route.collection.is_none());
+        let all: Vec<Part> = partitions.iter().flat_map(from_wire).filter(is_plain).collect();
         // Transactions never write to internal topics, whatever the request claims.
         let is_internal = |topic: &str| self.route(topic).is_some_and(|route| route.internal);
         let mut left: BTreeSet<&Part> =
