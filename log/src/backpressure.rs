@@ -41,11 +41,11 @@ impl<R: Rt> Log<R> {
                 reserve: config.disk_reserve_bytes,
             });
         }
-        if used + len.min(config.tail_spare_bytes()) > config.tail_bytes_max {
+        if used + len.min(config.tail_spare_bytes()) > self.log_dir.tail_bytes_max.get() {
             return Err(LogError::Full {
                 what: "tail",
                 used: used as u64,
-                bound: config.tail_bytes_max as u64,
+                bound: self.log_dir.tail_bytes_max.get() as u64,
             });
         }
         if state.unsynced_bytes > config.unsynced_bytes_max {
@@ -53,6 +53,12 @@ impl<R: Rt> Log<R> {
             return Err(LogError::Full { what: "disk write queue", used, bound });
         }
         Ok(())
+    }
+
+    /// Limits the tail to half of its configured memory, so that the owner can use the other half.
+    pub fn halve_tail(&self) {
+        self.log_dir.tail_bytes_max.set(self.log_dir.config().tail_bytes_max / 2);
+        self.log_dir.wake_flusher.notify_one();
     }
 
     /// Returns the size of the largest batch that the log accepts.

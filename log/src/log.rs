@@ -86,7 +86,8 @@ impl<R: Rt> Log<R> {
     }
 
     /// Whether the group exists and is the log of a collection.
-    pub(crate) fn is_collection(&self, group: GroupId) -> bool {
+    #[must_use]
+    pub fn is_collection(&self, group: GroupId) -> bool {
         self.log_dir.groups.borrow().get(group).is_some_and(|g| g.config.is_collection())
     }
 

@@ -38,6 +38,8 @@ pub(crate) struct LogDir<R: Rt> {
     pub(crate) journal: Journal<R>,
     pub(crate) groups: RefCell<Groups>,
     pub(crate) store: Rc<Store<R>>,
+    /// The memory limit of the tail; at most the configured one.
+    pub(crate) tail_bytes_max: Cell<usize>,
     /// Wakes the flusher.
     pub(crate) wake_flusher: Notify,
     /// Wakes the task that writes checkpoints in steps.
@@ -64,6 +66,7 @@ impl<R: Rt> LogDir<R> {
         Self {
             rt,
             dir,
+            tail_bytes_max: Cell::new(journal.config.tail_bytes_max),
             journal,
             groups: RefCell::new(groups),
             store,
@@ -161,7 +164,7 @@ impl<R: Rt> LogDir<R> {
         // Deletes in collections continue on a full disk, with the journal files that exist.
         let must_recycle = journal.lacks_file && journal.live.len() > 1 && groups.has_floors();
         Pressure {
-            memory: groups.unflushed_bytes() > config.tail_bytes_max / 2,
+            memory: groups.unflushed_bytes() > self.tail_bytes_max.get() / 2,
             files: must_recycle || journal.live.len() > config.journal_files_max / 2,
         }
     }
@@ -177,7 +180,7 @@ impl<R: Rt> LogDir<R> {
         let config = self.config();
         let spare = config.tail_spare_bytes();
         self.journal.has_capacity_after(entries, bytes, disk)
-            && self.groups.borrow().unflushed_bytes() + bytes + spare <= config.tail_bytes_max
+            && self.groups.borrow().unflushed_bytes() + bytes + spare <= self.tail_bytes_max.get()
     }
 
     pub(crate) fn capacity_changed(&self) {

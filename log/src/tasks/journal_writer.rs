@@ -69,8 +69,7 @@ fn complete<R: Rt>(log_dir: &LogDir<R>, done: Completion) {
                 AfterSync::Checkpointed(file_seq) => log_dir.journal.checkpointed(file_seq),
             }
         }
-        let cache_max =
-            log_dir.journal.config.tail_bytes_max.saturating_sub(groups.unflushed_bytes());
+        let cache_max = log_dir.tail_bytes_max.get().saturating_sub(groups.unflushed_bytes());
         groups.evict_to(cache_max);
         advances
     };
