@@ -249,6 +249,7 @@ async fn close<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFailed> {
     core.shared.core_drained();
     core.shared.all_drained(core.cores()).await;
     core.log_dirs.drivers().for_each(millpond_raft::Driver::stop);
+    core.shards.close().await;
     for log in core.log_dirs.logs() {
         log.close().await;
     }

@@ -56,6 +56,7 @@ fn config() -> NodeConfig {
         memory_bytes: MEMORY_BYTES,
         retention: millpond_coordinator::Retention::default(),
         topics: TopicDefaults::default(),
+        documents: millpond_node::config::DocumentConfig::default(),
         connections_max: 10,
         security: Security::default(),
     }

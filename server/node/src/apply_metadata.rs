@@ -234,6 +234,6 @@ impl<R: Rt> Core<R> {
         if let Some(driver) = self.log_dirs.driver(log_dir) {
             driver.close(group);
         }
-        log.drop_group(group)
+        log.drop_group(group).inspect(|_| self.shards.remove(group))
     }
 }

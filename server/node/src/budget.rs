@@ -14,10 +14,10 @@ const KIB: usize = 1024;
 /// Requests with a memory estimate up to this size, in bytes, do not queue behind larger ones.
 const SMALL_BYTES: usize = 16 * KIB;
 
-/// A fixed memory budget that grants permits in FIFO order.
+/// A memory budget that grants permits in FIFO order.
 #[derive(Debug)]
 pub struct Pool {
-    capacity_kib: usize,
+    capacity_kib: Cell<usize>,
     free: Arc<Semaphore>,
     waiting: Rc<Cell<usize>>,
 }
@@ -36,12 +36,16 @@ impl Pool {
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         let capacity_kib = (bytes / KIB).clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
-        Self { capacity_kib, free: Arc::new(Semaphore::new(capacity_kib)), waiting: Rc::default() }
+        Self {
+            capacity_kib: Cell::new(capacity_kib),
+            free: Arc::new(Semaphore::new(capacity_kib)),
+            waiting: Rc::default(),
+        }
     }
 
     /// Rounds `bytes` up to whole KiB, capped at the pool's capacity.
     fn kib(&self, bytes: usize) -> usize {
-        bytes.div_ceil(KIB).min(self.capacity_kib)
+        bytes.div_ceil(KIB).min(self.capacity_kib.get())
     }
 
     /// Acquires memory, waiting until it is available.
@@ -72,6 +76,25 @@ impl Pool {
         drop(permit.split(spare));
     }
 
+    /// Changes `permit` to `bytes` if that needs no wait. Returns whether it did.
+    pub(crate) fn try_resize(&self, permit: &mut MemoryPermit, bytes: usize) -> bool {
+        self.shrink(permit, bytes);
+        let missing_kib = self.kib(bytes) - permit.num_permits();
+        missing_kib == 0
+            || self.try_take(missing_kib * KIB).map(|more| permit.merge(more)).is_some()
+    }
+
+    /// Halves the capacity. The returned future removes the memory, after earlier waiters.
+    pub(crate) fn halve(&self) -> impl Future<Output = ()> + use<> {
+        let (removed_kib, free) = (self.capacity_kib.get() / 2, Arc::clone(&self.free));
+        self.capacity_kib.set(self.capacity_kib.get() - removed_kib);
+        async move {
+            if let Ok(removed) = free.acquire_many(removed_kib as u32).await {
+                removed.forget();
+            }
+        }
+    }
+
     /// Whether any task is waiting for memory.
     #[must_use]
     pub fn has_waiters(&self) -> bool {
@@ -81,7 +104,7 @@ impl Pool {
     /// Bytes in use.
     #[must_use]
     pub fn used(&self) -> usize {
-        (self.capacity_kib - self.free.available_permits().min(self.capacity_kib)) * KIB
+        (self.capacity_kib.get() - self.free.available_permits().min(self.capacity_kib.get())) * KIB
     }
 }
 
@@ -188,6 +211,18 @@ mod tests {
     }
 
     #[test]
+    fn halved_pool_still_serves_oversized_requests() {
+        let pool = Pool::new(10 * KIB);
+        let all = pool.try_take(10 * KIB);
+        let mut halving = pin!(pool.halve());
+        assert!(poll(halving.as_mut()).is_pending());
+        drop(all);
+        assert!(poll(halving).is_ready());
+        let all = pool.try_take(10 * KIB).expect("an oversized request takes the whole pool");
+        assert!(all.num_permits() == 5 && pool.try_take(1).is_none());
+    }
+
+    #[test]
     fn cancelled_waiter_is_not_counted() {
         let pool = Pool::new(KIB);
         let _all = pool.try_take(5 * KIB).expect("an oversized request takes the whole pool");
@@ -200,18 +235,7 @@ mod tests {
 
     #[test]
     fn blocked_requests_do_not_starve_runnable_ones() {
-        let plan = MemoryPlan {
-            tail: 0,
-            connections: 0,
-            receiving: 0,
-            forwarding: 0,
-            fetch_responses: 0,
-            requests: 64 * KIB,
-            waits: 16 * KIB,
-            queued: 0,
-            groups: 0,
-            sessions: 0,
-        };
+        let plan = MemoryPlan { requests: 64 * KIB, waits: 16 * KIB, ..MemoryPlan::default() };
         let requests = RequestPools::new(&plan);
         let mut waiting = Vec::new();
         let mut refused = 0;

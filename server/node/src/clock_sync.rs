@@ -15,6 +15,8 @@ use std::{rc::Rc, time::Duration};
 
 /// How often clocks are compared.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
+/// The same while the cluster time is unknown. Writes of documents wait for it.
+const FIRST_INTERVAL: Duration = Duration::from_millis(250);
 /// A node that does not respond within this time is left out.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Clock skew above which a warning is logged, in milliseconds.
@@ -84,7 +86,8 @@ impl<R: Rt> Core<R> {
                     );
                 }
                 was_wrong = is_wrong;
-                core.rt.sleep(COMPARE_INTERVAL).await;
+                let is_known = core.clock.cluster_ms().is_some();
+                core.rt.sleep(if is_known { COMPARE_INTERVAL } else { FIRST_INTERVAL }).await;
             }
         });
     }

@@ -8,9 +8,11 @@ use millpond_metadata::{
 };
 use millpond_raft::RaftConfig;
 use millpond_runtime::{limits::FRAME_BYTES_MAX, sys, tls::SESSION_BYTES};
+use millpond_store::StoreConfig;
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
+    time::Duration,
 };
 
 /// Minimum memory per core, in bytes.
@@ -28,6 +30,8 @@ const OPEN_SEGMENTS_MAX: u64 = 4096;
 /// Open files per log directory besides cached segments: journal files and segments being written,
 /// compacted or deleted.
 const OTHER_FILES_PER_LOG_DIR: usize = 64;
+/// Open files of a log directory's store.
+const STORE_FILES: usize = 128;
 /// File descriptors outside log directories: rings, HTTP, connections between nodes.
 const OTHER_FILES: usize = 256;
 /// Connections allowed per core however low the open file limit is.
@@ -73,10 +77,28 @@ pub struct NodeConfig {
     pub retention: Retention,
     /// Defaults for new topics.
     pub topics: TopicDefaults,
+    /// Settings of collections.
+    pub documents: DocumentConfig,
     /// Maximum connections per core.
     pub connections_max: usize,
     /// Authorization settings.
     pub security: Security,
+}
+
+/// Settings of the shards of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DocumentConfig {
+    /// How long a replaced version stays readable by snapshots. It should not exceed the log's
+    /// shortest history, because large documents are read from the log.
+    pub snapshot_window: Duration,
+    /// Settings of each store, in place of those that follow from the memory plan.
+    pub store: Option<StoreConfig>,
+}
+
+impl Default for DocumentConfig {
+    fn default() -> Self {
+        Self { snapshot_window: Duration::from_secs(60), store: None }
+    }
 }
 
 /// Defaults for values omitted when a topic is created.
@@ -108,13 +130,17 @@ pub struct Security {
     pub principals: PrincipalRules,
 }
 
-/// Division of a core's memory, in bytes. All budgets are per core except the tail, which is per
-/// log directory.
+/// Division of a core's memory, in bytes. All budgets are per core except the tail and the store,
+/// which are per log directory.
 ///
 /// Each budget has an owner that tracks usage and defines the behaviour at the limit. The
 /// remainder, 9/64, is a reserve for untracked memory: journal commits, segment reads and
 /// compaction, the one batch being decompressed for validation, tables, and allocator overhead.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+///
+/// The budgets from `store` on are for documents, and cost a cluster without collections nothing.
+/// With the first collection, they get half of `tail`, `forwarding` and `fetch_responses`, and
+/// 2/64 from the reserve.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryPlan {
     /// Tail of each log directory. At the limit, producers wait.
     pub tail: usize,
@@ -137,6 +163,16 @@ pub struct MemoryPlan {
     pub groups: usize,
     /// Kafka fetch sessions. At the limit, clients fall back to full fetch requests.
     pub sessions: usize,
+    /// Memtables and cache of each log directory's store. At the limit, writes wait for a flush.
+    pub store: usize,
+    /// Changes of documents that are not applied yet. At the limit, writes wait.
+    pub pending_writes: usize,
+    /// Large documents that scans are reading from the log. At the limit, scans wait.
+    pub document_loads: usize,
+    /// Sorts, groups and cursors.
+    pub queries: usize,
+    /// Requests and responses of calls between nodes.
+    pub calls: usize,
 }
 
 /// Memory of an idle connection, in bytes: its two tasks, its socket and the uncharged part of its
@@ -144,7 +180,7 @@ pub struct MemoryPlan {
 pub const CONNECTION_BYTES: usize = 8 * 1024;
 
 impl MemoryPlan {
-    /// Sum of all budgets, including the tails of `log_dirs` log directories.
+    /// Sum of the budgets without collections, including the tails of `log_dirs` log directories.
     #[must_use]
     pub fn total(&self, log_dirs: usize) -> usize {
         let Self {
@@ -158,6 +194,7 @@ impl MemoryPlan {
             queued,
             groups,
             sessions,
+            ..
         } = *self;
         tail * log_dirs
             + connections
@@ -169,6 +206,14 @@ impl MemoryPlan {
             + queued
             + groups
             + sessions
+    }
+
+    /// Sum of the budgets once a collection exists, for `log_dirs` log directories.
+    #[must_use]
+    pub fn total_with_documents(&self, log_dirs: usize) -> usize {
+        let halved = self.tail * log_dirs + self.forwarding + self.fetch_responses;
+        let per_core = self.pending_writes + self.document_loads + self.queries + self.calls;
+        self.total(log_dirs) - halved / 2 + self.store * log_dirs + per_core
     }
 
     /// Maximum frame size, excluding the length prefix. Half of the receive budget is reserved for
@@ -204,6 +249,12 @@ impl NodeConfig {
             queued: core / 32,
             groups: core / 32,
             sessions: core / 64,
+            store: memory / 8 / log_dirs,
+            // Raft would refuse more.
+            pending_writes: (core / 128 * 3).min(self.raft.uncommitted_bytes_max),
+            document_loads: core / 128,
+            queries: core / 64 * 5,
+            calls: core / 64,
         }
     }
 
@@ -218,8 +269,9 @@ impl NodeConfig {
     /// for storage and peer links are reserved first.
     #[must_use]
     pub fn connections_per_core(&self, cores: usize, log_dirs: usize) -> usize {
-        let other_files =
-            log_dirs * (self.open_segments_max(log_dirs) + OTHER_FILES_PER_LOG_DIR) + OTHER_FILES;
+        let other_files = log_dirs
+            * (self.open_segments_max(log_dirs) + STORE_FILES + OTHER_FILES_PER_LOG_DIR)
+            + OTHER_FILES;
         let by_files = (sys::open_files().soft as usize).saturating_sub(other_files) / cores.max(1);
         let by_memory = self.memory_plan(cores, log_dirs).connections / self.connection_bytes();
         self.connections_max.min(by_memory).min(by_files.max(CONNECTIONS_MIN))
@@ -229,6 +281,15 @@ impl NodeConfig {
     #[must_use]
     pub fn connection_bytes(&self) -> usize {
         CONNECTION_BYTES + if self.tls { SESSION_BYTES } else { 0 }
+    }
+
+    /// Settings of the store of one log directory.
+    #[must_use]
+    pub fn store_config(&self, cores: usize, log_dirs: usize) -> StoreConfig {
+        self.documents.store.clone().unwrap_or_else(|| StoreConfig {
+            open_files_max: STORE_FILES,
+            ..StoreConfig::with_memory(self.memory_plan(cores, log_dirs).store)
+        })
     }
 
     /// Settings of one log directory.

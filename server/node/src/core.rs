@@ -21,6 +21,7 @@ pub mod validator;
 
 use crate::{
     NodeConfig, Shared,
+    config::log_dir_name,
     core::{
         append_queues::{ForwardedQueue, TransferQueues},
         catalog::LocalCatalog,
@@ -40,6 +41,10 @@ use crate::{
     },
     metrics::CoreSnapshot,
     partition::Partition,
+    shard::{
+        Shards,
+        directory::{self, Directory},
+    },
     shared::Identity,
 };
 use millpond_log::Log;
@@ -49,6 +54,7 @@ use millpond_metadata::{
 };
 use millpond_raft::Driver;
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, mailbox::Sender};
+use millpond_store::Store;
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// State owned by one core. Cells are borrowed only briefly, never across an await.
@@ -74,6 +80,8 @@ pub struct Core<R: Rt> {
     /// Logs and Raft drivers.
     pub log_dirs: LogDirs<R>,
     pub(crate) partitions: PartitionTable<R>,
+    /// The partitions of collections, and their stores.
+    pub shards: Shards<R>,
     pub(crate) validator: Validator,
     pub(crate) forwarded: ForwardedQueue,
     pub(crate) transfer_queues: TransferQueues,
@@ -100,16 +108,31 @@ impl<R: Rt> Core<R> {
         config: Arc<NodeConfig>,
         shared: Arc<Shared>,
         identity: Identity,
-        logs: BTreeMap<LogDirId, Log<R>>,
+        logs: BTreeMap<LogDirId, (Log<R>, Store)>,
         mesh: Vec<Sender<Call<R>>>,
     ) -> Rc<Self> {
+        let (logs, stores): (_, Vec<Store>) =
+            logs.into_iter().map(|(id, (log, store))| ((id, log), store)).unzip();
+        let log_dirs = LogDirs::start(&rt, logs, &config.raft);
+        let plan = config.memory_plan(mesh.len(), usize::from(identity.log_dirs));
+        let store_config = config.store_config(mesh.len(), usize::from(identity.log_dirs));
+        let directories = log_dirs.iter().zip(stores).map(|((id, log, driver), store)| {
+            let settings = directory::Settings {
+                path: config.data.join(log_dir_name(id.0)),
+                snapshot_window: config.documents.snapshot_window,
+                disk_reserve_bytes: config.log.disk_reserve_bytes,
+                working_disk_bytes: store_config.working_disk_bytes(),
+            };
+            Directory::start(log.clone(), driver.clone(), store, settings)
+        });
         let core = Rc::new(Self {
             lifecycle: Lifecycle::default(),
-            memory: Memory::new(config.memory_plan(mesh.len(), usize::from(identity.log_dirs))),
+            memory: Memory::new(plan),
             quotas: RefCell::new(Quotas::new()),
             counters: RefCell::new(CoreSnapshot::new(rt.core().0)),
             mesh: Mesh::new(rt.core(), mesh),
-            log_dirs: LogDirs::start(&rt, logs, &config.raft),
+            shards: Shards::new(rt.clone(), directories.collect(), &plan),
+            log_dirs,
             partitions: PartitionTable::new(identity.node_id),
             validator: Validator::default(),
             forwarded: ForwardedQueue::default(),
@@ -133,7 +156,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Wakes the tasks that wait on a partition when it grows, and the task that applies metadata
-    /// when a snapshot replaces its log.
+    /// or documents when a snapshot replaces a log.
     fn install_wakeups(self: &Rc<Self>) {
         for (_, log, driver) in self.log_dirs.iter() {
             let core = Rc::downgrade(self);
@@ -144,7 +167,10 @@ impl<R: Rt> Core<R> {
             });
             let core = Rc::downgrade(self);
             driver.on_installed(move |group, _| {
-                if let Some(core) = core.upgrade().filter(|_| group == META_GROUP) {
+                let Some(core) = core.upgrade() else { return };
+                if let Some(directory) = core.shards.directory(group) {
+                    directory.wake(group);
+                } else if group == META_GROUP {
                     core.meta_log.note_replaced();
                     core.partitions.wake([group]);
                 }
@@ -190,6 +216,9 @@ impl<R: Rt> Core<R> {
     /// Rebuilds the route of one topic from the catalog.
     pub(crate) fn refresh_route(&self, topic: &str) {
         let catalog = self.catalog.borrow();
+        if catalog.topic(topic).is_some_and(|topic| topic.collection.is_some()) {
+            self.memory.share_with_documents(&self.rt, self.log_dirs.logs());
+        }
         self.partitions.refresh(topic, &catalog, &self.log_dirs, |dir| self.owner(dir));
     }
 

@@ -9,6 +9,7 @@
 //!
 //! **Operations** are what the frontend and the binary call. Each has a module:
 //! - records: [`produce`], [`read`], [`offset_lookup`], [`trim`], [`partition_info`], [`locate`]
+//! - a collection on its owning core: [`shard_requests`]
 //! - consumer groups and transactions: [`groups`], [`producer_ids`]
 //! - metadata: [`meta`] changes the catalog, [`apply_metadata`] applies committed changes
 //! - background work: [`reconcile`], [`rebuild`], [`start_offsets`], [`leader_updates`],
@@ -18,6 +19,7 @@
 //! **State** is in [`core`]: a [`Core`] is made of components that each own their part.
 //!
 //! **Building blocks** know nothing of `Core`: [`partition`] (one partition on its owning core),
+//! [`shard`] (the partitions that drive a store),
 //! [`internal_topic`], [`remote`] (a connection to another node), [`shared`] (state of all
 //! threads), [`budget`] (memory pools), [`config`], [`metrics`], [`error`] and [`failure`].
 
@@ -49,6 +51,8 @@ mod reconcile;
 pub mod remote;
 mod replica_stats;
 mod serve_calls;
+pub mod shard;
+mod shard_requests;
 pub mod shared;
 mod start_offsets;
 pub mod startup;

@@ -124,6 +124,7 @@ fn config(data: PathBuf) -> NodeConfig {
         memory_bytes: usize::try_from(machine_memory() / 4).unwrap_or(usize::MAX),
         retention: millpond_coordinator::Retention::default(),
         topics: TopicDefaults::default(),
+        documents: millpond_node::config::DocumentConfig::default(),
         connections_max: 1,
         security: Security::default(),
     }

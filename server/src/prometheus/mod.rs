@@ -1,6 +1,7 @@
 //! Snapshots as OpenMetrics text.
 
 mod cluster;
+mod documents;
 #[cfg(test)]
 mod tests;
 
@@ -58,6 +59,7 @@ impl Collector for Cores {
         self.core_counters(e)?;
         self.core_gauges(e)?;
         self.journal(e)?;
+        self.documents(e)?;
         self.requests(e)?;
         self.queues(e)?;
         self.topics(e)?;

@@ -129,6 +129,7 @@ impl Nodes {
             memory_bytes: 128 << 20,
             retention: Retention::default(),
             topics: TopicDefaults::default(),
+            documents: millpond_node::config::DocumentConfig::default(),
             connections_max: 1_000,
             security: Security::default(),
         }

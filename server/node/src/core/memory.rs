@@ -4,11 +4,15 @@ use crate::{
     budget::{Pool, RequestPools},
     config::MemoryPlan,
 };
+use millpond_log::Log;
+use millpond_runtime::{Rt, SchedulingClass};
+use std::cell::Cell;
 
 /// Memory for in-flight requests, divided according to a [`MemoryPlan`].
 #[derive(Debug)]
 pub struct Memory {
     plan: MemoryPlan,
+    has_documents: Cell<bool>,
     forwarding: Pool,
     fetch_responses: Pool,
     requests: RequestPools,
@@ -18,6 +22,7 @@ impl Memory {
     pub(super) fn new(plan: MemoryPlan) -> Self {
         Self {
             plan,
+            has_documents: Cell::new(false),
             forwarding: Pool::new(plan.forwarding),
             fetch_responses: Pool::new(plan.fetch_responses),
             requests: RequestPools::new(&plan),
@@ -27,6 +32,29 @@ impl Memory {
     /// How the core's memory is divided.
     pub fn plan(&self) -> MemoryPlan {
         self.plan
+    }
+
+    /// Gives documents their memory, as [`MemoryPlan`] describes. Only the first call has an effect.
+    pub(super) fn share_with_documents<'a, R: Rt>(
+        &self,
+        rt: &R,
+        logs: impl Iterator<Item = &'a Log<R>>,
+    ) {
+        if !self.has_documents.replace(true) {
+            logs.for_each(Log::halve_tail);
+            for pool in [&self.forwarding, &self.fetch_responses] {
+                rt.spawn("halve pool", SchedulingClass::Serve, pool.halve());
+            }
+        }
+    }
+
+    /// Sum of the budgets in force on a core with `log_dirs` log directories, in bytes.
+    pub(crate) fn total(&self, log_dirs: usize) -> usize {
+        if self.has_documents.get() {
+            self.plan.total_with_documents(log_dirs)
+        } else {
+            self.plan.total(log_dirs)
+        }
     }
 
     /// Memory for batches on their way to other cores.

@@ -10,11 +10,13 @@
 //! [`CoreSnapshot::topics_left_out`].
 
 mod cluster;
+mod documents;
 mod latency;
 mod refused;
 mod requests;
 
 pub use cluster::{ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot};
+pub use documents::DocumentSnapshot;
 pub use latency::{BOUNDS_NS, Latency};
 pub use refused::RefusedRecords;
 pub use requests::{RequestKind, Requests};
@@ -46,6 +48,8 @@ pub struct CoreSnapshot {
     pub queues: Vec<QueueSnapshot>,
     /// Sum over the core's journals: `JournalSnapshot::from(&log.stats())`.
     pub journal: JournalSnapshot,
+    /// Its shards and their stores.
+    pub documents: DocumentSnapshot,
     /// Bytes in segments of its partitions.
     pub segment_bytes: u64,
     /// Segments of its partitions.

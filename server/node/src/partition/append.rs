@@ -6,7 +6,7 @@
 use crate::{error::NodeError, partition::Partition};
 use bytes::BytesMut;
 use millpond_batch::{Header, stamp_append_time};
-use millpond_log::{Appended, Log, LogError, Lsn};
+use millpond_log::{Appended, DiskUse, Log, LogError, Lsn};
 use millpond_raft::{ProposeError, Proposed};
 use millpond_runtime::{Offset, Rt, Term};
 
@@ -77,23 +77,34 @@ impl<R: Rt> Partition<R> {
     /// capacity.
     pub fn append(
         &self,
-        mut batch: BytesMut,
-        mut header: Header,
+        batch: BytesMut,
+        header: Header,
         now_ms: i64,
     ) -> Result<Pending, NodeError> {
         // Markers are exempt from the size limit; otherwise a transaction could stay open forever.
         if !header.is_control() {
             check_length(batch.len(), self.message_bytes_max.get())?;
         }
+        self.append_with(batch, header, now_ms, DiskUse::Normal)
+    }
+
+    /// Appends a batch of any size that the log accepts, within the disk space of `disk`.
+    pub(crate) fn append_with(
+        &self,
+        mut batch: BytesMut,
+        mut header: Header,
+        now_ms: i64,
+        disk: DiskUse,
+    ) -> Result<Pending, NodeError> {
         if self.append_time.get() {
             stamp_append_time(&mut batch, now_ms);
             header = Header::parse(&batch).map_err(NodeError::InvalidBatch)?;
         }
         let append_time_ms = self.append_time.get().then_some(now_ms);
         if self.is_replica() {
-            return self.propose(batch, &header, append_time_ms);
+            return self.propose(batch, &header, append_time_ms, disk);
         }
-        let appended = self.log.append(self.group, batch, &header, now_ms)?;
+        let appended = self.log.append_with(self.group, batch, &header, now_ms, disk)?;
         let (base_offset, lsn, duplicate) = match appended {
             Appended::New { base_offset, lsn } => (base_offset, lsn, false),
             Appended::Duplicate { base_offset, lsn } => (base_offset, lsn, true),
@@ -108,14 +119,16 @@ impl<R: Rt> Partition<R> {
         batch: BytesMut,
         header: &Header,
         append_time_ms: Option<i64>,
+        disk: DiskUse,
     ) -> Result<Pending, NodeError> {
-        let proposed =
-            self.driver.propose(self.group, batch, header).map_err(|error| match error {
+        let proposed = self.driver.propose_with(self.group, batch, header, disk).map_err(
+            |error| match error {
                 ProposeError::Log(error) => error.into(),
                 ProposeError::NotLeader { leader } => NodeError::not_leader(leader),
                 ProposeError::Unknown(_) => self.serves().err().unwrap_or(NodeError::NoLeader),
                 ProposeError::Busy => NodeError::ReplicaBusy,
-            })?;
+            },
+        )?;
         let (base_offset, duplicate) = (proposed.offset, proposed.duplicate);
         let produced =
             Produced { base_offset, duplicate, append_time_ms, start_offset: self.start_offset() };

@@ -9,6 +9,7 @@
 //! - [`rejoin`]: `--join` on a previously used data directory
 //! - [`bootstrap`]: the check before a new cluster is founded
 //! - [`recover`]: offline recovery after quorum loss
+//! - [`stores`]: the document stores
 //! - [`report`]: per-core metrics
 
 mod atomic_file;
@@ -19,6 +20,7 @@ pub mod join;
 pub mod recover;
 pub mod rejoin;
 pub mod report;
+mod stores;
 
 use crate::{
     Core, NodeConfig,
@@ -31,16 +33,17 @@ use crate::{
 use millpond_log::{GroupConfig, Log, LogConfig, LogError};
 use millpond_metadata::catalog::{Catalog, CatalogError, LogDirId, META_GROUP};
 use millpond_runtime::{Rt, mailbox::Sender};
+use millpond_store::Store;
 use millpond_wire::messages::{Failure, JoinReply};
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
-/// Opens this core's log directories sequentially.
+/// Opens this core's log directories sequentially: the log of each, and then its store.
 pub async fn open_log_dirs<R: Rt>(
     rt: &R,
     config: &NodeConfig,
     identity: Identity,
     cores: usize,
-) -> Result<BTreeMap<LogDirId, Log<R>>, StartFailed> {
+) -> Result<BTreeMap<LogDirId, (Log<R>, Store)>, StartFailed> {
     let mut logs = BTreeMap::new();
     let here = (0..identity.log_dirs)
         .filter(|log_dir| usize::from(*log_dir) % cores == usize::from(rt.core().0));
@@ -73,7 +76,8 @@ pub async fn open_log_dirs<R: Rt>(
             ms,
             "journal recovered"
         );
-        logs.insert(LogDirId(log_dir), log);
+        let settings = config.store_config(cores, usize::from(identity.log_dirs));
+        logs.insert(LogDirId(log_dir), (log, stores::open(rt, &dir, settings).await?));
     }
     Ok(logs)
 }
@@ -84,7 +88,7 @@ pub fn create_core<R: Rt>(
     config: Arc<NodeConfig>,
     shared: Arc<Shared>,
     identity: Identity,
-    logs: BTreeMap<LogDirId, Log<R>>,
+    logs: BTreeMap<LogDirId, (Log<R>, Store)>,
     mesh: Vec<Sender<Call<R>>>,
 ) -> Rc<Core<R>> {
     let core = Core::new(rt, config, shared, identity, logs, mesh);

@@ -71,8 +71,9 @@ async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
     snapshot.refused = core.validator.refused();
     snapshot.journal = journal;
     snapshot.tail_bytes = tail;
-    snapshot.memory_bytes = tail + core.memory.used();
-    snapshot.memory_bytes_max = core.memory.plan().total(core.log_dirs.len()) as u64;
+    snapshot.documents = core.shards.snapshot();
+    snapshot.memory_bytes = tail + core.memory.used() + snapshot.documents.memory_bytes;
+    snapshot.memory_bytes_max = core.memory.total(core.log_dirs.len()) as u64;
     snapshot.queues = vec![QueueSnapshot {
         name: "mesh",
         depth: core.mesh.depth() as u64,

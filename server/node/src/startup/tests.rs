@@ -37,6 +37,7 @@ pub(crate) fn config() -> NodeConfig {
         memory_bytes: 64 << 20,
         retention: millpond_coordinator::Retention::default(),
         topics: crate::config::TopicDefaults::default(),
+        documents: crate::config::DocumentConfig::default(),
         connections_max: 10,
         security: crate::config::Security::default(),
     }

@@ -192,6 +192,7 @@ impl Settings {
             memory_bytes: usize::try_from(memory).unwrap_or(usize::MAX),
             retention: self.retention,
             topics: self.topics,
+            documents: millpond_node::config::DocumentConfig::default(),
             connections_max: CONNECTIONS_PER_CORE_MAX,
             security: self.security,
         };

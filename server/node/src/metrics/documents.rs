@@ -1,0 +1,49 @@
+//! Metrics of a core's shards and stores.
+
+use millpond_store::StoreStats;
+
+/// The shards of a core and their stores, added up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DocumentSnapshot {
+    /// Write requests executed as leader.
+    pub writes: u64,
+    /// Read requests executed as leader; each page of a scan counts.
+    pub reads: u64,
+    /// Documents that reads and writes have examined.
+    pub examined: u64,
+    /// Records applied to the stores, also by followers and rebuilds.
+    pub records_applied: u64,
+    /// Shards used in the last seconds.
+    pub shards_active: u64,
+    /// Memory of the stores and of pending writes, in bytes.
+    pub memory_bytes: u64,
+    /// Syncs of the stores. No request waits for one, unless the memtables are full.
+    pub store_syncs: u64,
+    /// Bytes written by flushes and compactions.
+    pub store_written_bytes: u64,
+    /// Bytes read from tables.
+    pub store_read_bytes: u64,
+    /// Bytes in tables now.
+    pub store_bytes: u64,
+    /// Memtables flushed.
+    pub store_flushes: u64,
+    /// Compactions of tables.
+    pub store_compactions: u64,
+    /// Times that applying records waited for a flush.
+    pub store_stalls: u64,
+    /// Times that a running store was found damaged and rebuilt.
+    pub store_rebuilds: u64,
+}
+
+impl DocumentSnapshot {
+    pub(crate) fn add_store(&mut self, store: &StoreStats) {
+        self.memory_bytes += store.memory_bytes;
+        self.store_syncs += store.syncs;
+        self.store_written_bytes += store.bytes_written;
+        self.store_read_bytes += store.bytes_read;
+        self.store_bytes += store.disk_bytes;
+        self.store_flushes += store.flushes;
+        self.store_compactions += store.compactions;
+        self.store_stalls += store.write_stalls;
+    }
+}

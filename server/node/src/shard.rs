@@ -1,0 +1,93 @@
+//! The shards of one core: partitions whose logs also drive a store.
+//!
+//! Every replica applies the committed records of its log to the store of its log directory. The
+//! leader also executes requests. The log is the only write-ahead log: a store that is behind,
+//! damaged or missing is brought up to date from it.
+//!
+//! ```text
+//!   write: lock key -> newest version -> evaluate -> stage -> unlock ......... wait -> respond
+//!                                                      |                        ^
+//!                                                      '-> append -> commit -> apply
+//! ```
+//!
+//! Each layer uses only those listed after it:
+//! 1. Requests: [`mod@write`] with [`candidates`], and [`read`], on an [`execution`].
+//! 2. The shards of a log directory: [`directory`], and its background tasks.
+//! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`] and the task in [`append`].
+//! 4. The shard's part of the store: [`storage`] and [`cursor`]. [`failure`] converts errors.
+
+mod append;
+mod candidates;
+mod cursor;
+pub(crate) mod directory;
+pub(crate) mod execution;
+pub(crate) mod failure;
+mod leader;
+mod locks;
+pub(crate) mod read;
+mod replica;
+mod storage;
+pub(crate) mod write;
+
+pub use storage::Contents;
+pub(crate) use storage::session_expiry;
+
+use crate::{config::MemoryPlan, metrics::DocumentSnapshot};
+use directory::Directory;
+use execution::Resources;
+use millpond_runtime::{GroupId, Rt, rt::timeout};
+use std::{rc::Rc, time::Duration};
+
+/// Time allowed for the last flush of a store, which only shortens the next start.
+const FLUSH_WITHIN: Duration = Duration::from_secs(2);
+
+/// The shards of all log directories of a core.
+pub struct Shards<R: Rt> {
+    rt: R,
+    directories: Vec<Rc<Directory<R>>>,
+    resources: Resources,
+}
+
+impl<R: Rt> Shards<R> {
+    pub(crate) fn new(rt: R, directories: Vec<Rc<Directory<R>>>, plan: &MemoryPlan) -> Self {
+        Self { rt, directories, resources: Resources::new(plan) }
+    }
+
+    pub(crate) fn resources(&self) -> &Resources {
+        &self.resources
+    }
+
+    /// Returns the log directory that holds a shard; `None` if the group is not a local shard.
+    pub(crate) fn directory(&self, group: GroupId) -> Option<&Rc<Directory<R>>> {
+        self.directories.iter().find(|directory| directory.holds(group))
+    }
+
+    /// Drops the documents of a group whose log was dropped.
+    pub(crate) fn remove(&self, group: GroupId) {
+        self.directories.iter().for_each(|directory| directory.remove(group));
+    }
+
+    /// Returns the metrics of the shards and their stores.
+    #[must_use]
+    pub fn snapshot(&self) -> DocumentSnapshot {
+        let mut snapshot = self.resources.snapshot();
+        self.directories.iter().for_each(|directory| directory.report(&mut snapshot));
+        snapshot
+    }
+
+    /// Copies all that the local replica of a shard stores; `None` if it cannot be read.
+    /// The memory is not bounded: this is for tests and simulation.
+    pub async fn contents(&self, group: GroupId) -> Option<Contents> {
+        let replica = self.directory(group)?.replica(group).ok()?;
+        replica.storage().contents().await.ok()
+    }
+
+    /// Flushes and closes the stores.
+    pub async fn close(&self) {
+        for store in self.directories.iter().map(|directory| directory.store()) {
+            // The next start replays whatever is not flushed.
+            let _ = timeout(&self.rt, FLUSH_WITHIN, store.flush()).await;
+            store.close().await;
+        }
+    }
+}

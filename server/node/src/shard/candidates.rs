@@ -1,0 +1,100 @@
+//! Finds the documents that a filtered write may change, among stored and staged versions.
+//!
+//! The search takes no document locks. Each version that it sees was the newest at some moment
+//! after it began, so the write evaluates a candidate again under its lock.
+
+use super::{cursor::Cursor, execution::Execution, failure::Result};
+use bytes::Bytes;
+use millpond_bson::key::Direction;
+use millpond_query::KeyRange;
+use millpond_runtime::Rt;
+use millpond_shard::{entry::Entry, evaluate::Plan};
+use millpond_store::Time;
+
+/// Rows of the first page that a search reads.
+const ROWS_EXPECTED: usize = 16;
+
+/// A document that matched. The derived order is that of the statement's sort.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Candidate {
+    rank: Vec<u8>,
+    pub(super) key: Bytes,
+}
+
+/// Returns the newest version of a document, which is stable while its lock is held.
+pub(super) async fn newest<R: Rt>(shard: &Execution<'_, R>, key: &[u8]) -> Result<Option<Entry>> {
+    match shard.leader.pending(|pending| pending.version(key))? {
+        Some(staged) => Ok(staged),
+        None => shard.replica.storage().get(key, Time::LATEST).await,
+    }
+}
+
+/// A search in the order of the keys.
+pub(super) struct Candidates<'a, R: Rt> {
+    shard: &'a Execution<'a, R>,
+    direction: Direction,
+    stored: Cursor<'a>,
+    next_stored: Option<(Bytes, Entry)>,
+    /// The keys that had staged changes when the search began, the next one last.
+    staged: Vec<Bytes>,
+}
+
+impl<'a, R: Rt> Candidates<'a, R> {
+    pub(super) fn new(
+        shard: &'a Execution<'a, R>,
+        ranges: Vec<KeyRange>,
+        direction: Direction,
+    ) -> Result<Self> {
+        let mut staged: Vec<Bytes> = shard.leader.pending(|pending| {
+            ranges.iter().flat_map(|range| pending.keys(range)).cloned().collect()
+        })?;
+        if direction == Direction::Ascending {
+            staged.reverse();
+        }
+        let storage = shard.replica.storage();
+        let stored = Cursor::new(storage, ranges, direction, Time::LATEST, ROWS_EXPECTED);
+        Ok(Self { shard, direction, stored, next_stored: None, staged })
+    }
+
+    /// Returns the next match.
+    pub(super) async fn next(&mut self, plan: &Plan) -> Result<Option<Candidate>> {
+        while let Some((key, version)) = self.next_key().await? {
+            if let Some(entry) = version
+                && let Some(rank) = plan.rank(&self.shard.examine(&entry).await?)?
+            {
+                // The key must not keep the store's page in memory.
+                return Ok(Some(Candidate { rank, key: Bytes::copy_from_slice(&key) }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the match that is first in the order of the statement's sort.
+    pub(super) async fn best(mut self, plan: &Plan) -> Result<Option<Candidate>> {
+        let mut best: Option<Candidate> = None;
+        while let Some(candidate) = self.next(plan).await? {
+            best = best.into_iter().chain([candidate]).min();
+        }
+        Ok(best)
+    }
+
+    /// Returns the next key that is stored or staged, with its version unless it is deleted.
+    async fn next_key(&mut self) -> Result<Option<(Bytes, Option<Entry>)>> {
+        if self.next_stored.is_none() {
+            self.next_stored = self.stored.next(self.shard.rt()).await?;
+        }
+        let is_next = |staged: &mut Bytes| {
+            self.next_stored.as_ref().is_none_or(|(stored, _)| match self.direction {
+                Direction::Ascending => *staged <= *stored,
+                Direction::Descending => *staged >= *stored,
+            })
+        };
+        let Some(key) = self.staged.pop_if(is_next) else {
+            return Ok(self.next_stored.take().map(|(key, entry)| (key, Some(entry))));
+        };
+        self.next_stored.take_if(|(stored, _)| *stored == key);
+        self.shard.rt().yield_if_needed().await;
+        let version = newest(self.shard, &key).await?;
+        Ok(Some((key, version)))
+    }
+}

@@ -1,0 +1,107 @@
+//! Iterates over the stored documents of several key ranges.
+
+use super::{
+    failure::{Result, unavailable},
+    storage::Storage,
+};
+use bytes::Bytes;
+use millpond_bson::key::Direction;
+use millpond_query::KeyRange;
+use millpond_runtime::Rt;
+use millpond_shard::entry::Entry;
+use millpond_store::{Row, Scan, Time};
+use std::vec;
+
+/// Limits of a page of the store, which is all that a cursor holds in memory.
+const PAGE_ROWS_MAX: usize = 1024;
+const PAGE_BYTES_MAX: usize = 64 * 1024;
+
+/// A position in the documents of a shard.
+pub(super) struct Cursor<'a> {
+    storage: &'a Storage,
+    direction: Direction,
+    at: Time,
+    /// Rows of the next page. Pages grow, because most callers stop early.
+    page_rows: usize,
+    /// What remains: the rest of a page, the rest of a range, and further ranges.
+    rows: vec::IntoIter<Row>,
+    scan: Option<Scan>,
+    ranges: vec::IntoIter<KeyRange>,
+}
+
+impl<'a> Cursor<'a> {
+    /// Creates a cursor over ascending, disjoint `ranges` for a caller that expects to need
+    /// `rows_expected` documents.
+    pub(super) fn new(
+        storage: &'a Storage,
+        mut ranges: Vec<KeyRange>,
+        direction: Direction,
+        at: Time,
+        rows_expected: usize,
+    ) -> Self {
+        ranges.retain(|range| range.start < range.end);
+        if direction == Direction::Descending {
+            ranges.reverse();
+        }
+        Self {
+            storage,
+            direction,
+            at,
+            page_rows: rows_expected.clamp(1, PAGE_ROWS_MAX),
+            rows: vec::IntoIter::default(),
+            scan: None,
+            ranges: ranges.into_iter(),
+        }
+    }
+
+    /// Whether it is known, without a read, that no document remains.
+    pub(super) fn is_finished(&self) -> bool {
+        self.rows.len() == 0 && self.scan.is_none() && self.ranges.len() == 0
+    }
+
+    /// Returns the next key with its version.
+    pub(super) async fn next(&mut self, rt: &impl Rt) -> Result<Option<(Bytes, Entry)>> {
+        while !self.is_finished() {
+            rt.yield_if_needed().await;
+            if let Some(row) = self.rows.next() {
+                return Ok(Some((row.key, Entry::decode(row.value).map_err(unavailable)?)));
+            } else if let Some(scan) = self.scan.take() {
+                self.read_page(scan).await?;
+            } else if let Some(range) = self.ranges.next() {
+                let Some(key) = range.as_point() else {
+                    self.scan = Some(self.scan_of(range));
+                    continue;
+                };
+                if let Some(entry) = self.storage.get(key, self.at).await? {
+                    return Ok(Some((range.start.into(), entry)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn scan_of(&self, range: KeyRange) -> Scan {
+        let direction = match self.direction {
+            Direction::Ascending => millpond_store::Direction::Forward,
+            Direction::Descending => millpond_store::Direction::Reverse,
+        };
+        Scan {
+            direction,
+            at: self.at,
+            bytes_max: PAGE_BYTES_MAX,
+            ..self.storage.documents_in(range)
+        }
+    }
+
+    async fn read_page(&mut self, mut scan: Scan) -> Result<()> {
+        scan.rows_max = self.page_rows;
+        self.page_rows = (4 * self.page_rows).min(PAGE_ROWS_MAX);
+        let page = self.storage.page(&scan).await?;
+        self.rows = page.rows.into_iter();
+        if let Some(key) = page.resume {
+            scan.resume_after(key);
+            self.scan = Some(scan);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,230 @@
+//! The shards of one log directory, which share a log, a Raft driver and a store.
+//!
+//! A directory has four tasks, whatever the number of its shards, and none before the first one:
+//! two in [`apply`] and two in [`maintain`].
+
+mod apply;
+mod maintain;
+mod owner;
+mod queue;
+
+use super::{
+    failure::{Result, of_store, unavailable},
+    replica::Replica,
+    storage::Storage,
+};
+use crate::metrics::DocumentSnapshot;
+use millpond_log::Log;
+use millpond_raft::Driver;
+use millpond_runtime::{FxHashMap, GroupId, Offset, Rt, SchedulingClass};
+use millpond_shard::{ErrorKind, Wire};
+use millpond_store::{Incarnation, IncarnationInfo, Store};
+use owner::Owner;
+use queue::GroupQueue;
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    path::PathBuf,
+    rc::Rc,
+    time::Duration,
+};
+use tokio::sync::Notify;
+
+/// Settings of a [`Directory`].
+pub(crate) struct Settings {
+    /// The path of the log directory.
+    pub(crate) path: PathBuf,
+    /// How long the store keeps replaced versions.
+    pub(crate) snapshot_window: Duration,
+    /// The free disk space at which the log stops inserts.
+    pub(crate) disk_reserve_bytes: u64,
+    /// The disk space that the compaction of a large store needs.
+    pub(crate) working_disk_bytes: u64,
+}
+
+/// The shards of one log directory.
+pub(crate) struct Directory<R: Rt> {
+    log: Log<R>,
+    driver: Driver<R>,
+    store: Store,
+    settings: Settings,
+    /// The shards that have been used.
+    incarnations: RefCell<FxHashMap<GroupId, Incarnation>>,
+    /// The shards that are in use.
+    active: RefCell<BTreeMap<GroupId, Rc<Replica>>>,
+    activated: Notify,
+    /// Shards with records to apply, and those of them whose records are no longer in memory.
+    advanced: GroupQueue,
+    behind: GroupQueue,
+    has_tasks: Cell<bool>,
+    /// Whether the store is damaged and not reset yet.
+    is_damaged: Cell<bool>,
+    is_disk_low: Cell<bool>,
+    records_applied: Cell<u64>,
+    rebuilds: Cell<u64>,
+}
+
+impl<R: Rt> Directory<R> {
+    /// Matches a recovered store with its log, and starts to apply the records that it lacks.
+    pub(crate) fn start(
+        log: Log<R>,
+        driver: Driver<R>,
+        store: Store,
+        settings: Settings,
+    ) -> Rc<Self> {
+        let this = Rc::new(Self {
+            log,
+            driver,
+            store,
+            settings,
+            incarnations: RefCell::default(),
+            active: RefCell::default(),
+            activated: Notify::new(),
+            advanced: GroupQueue::default(),
+            behind: GroupQueue::default(),
+            has_tasks: Cell::new(false),
+            is_damaged: Cell::new(false),
+            is_disk_low: Cell::new(false),
+            records_applied: Cell::new(0),
+            rebuilds: Cell::new(0),
+        });
+        this.store.incarnations().iter().for_each(|found| this.recover(found));
+        this.log.groups().into_iter().for_each(|group| this.resume(group));
+        let weak = Rc::downgrade(&this);
+        this.log.on_advance(move |advances| {
+            let Some(this) = weak.upgrade() else { return };
+            advances.iter().for_each(|advance| this.wake(advance.group));
+        });
+        this
+    }
+
+    /// Keeps an incarnation if it was built from the log that its group has now.
+    fn recover(self: &Rc<Self>, found: &IncarnationInfo) {
+        let is_current = |owner: &Owner| {
+            self.owner(owner.group) == Some(*owner)
+                && self
+                    .log
+                    .end_of(owner.group)
+                    .is_some_and(|(_, end)| found.progress.applied <= end)
+        };
+        let Some(owner) = Owner::decode(found.owner.clone()).ok().filter(is_current) else {
+            return self.store.drop_incarnation(found.incarnation);
+        };
+        self.remove(owner.group);
+        self.incarnations.borrow_mut().insert(owner.group, found.incarnation);
+        self.raise_floor(found);
+        self.spawn_tasks();
+    }
+
+    /// Starts to apply the committed records that the store lacks. Until then the shard is building.
+    fn resume(self: &Rc<Self>, group: GroupId) {
+        let applied = self.stored(group).map_or(Offset(0), |stored| stored.progress.applied);
+        if self.holds(group) && applied < self.high_watermark(group) {
+            self.driver.set_building(group, true);
+            self.wake(group);
+        }
+    }
+
+    /// Queues a group whose log has changed, if it is a shard. Does not call the Raft driver.
+    pub(crate) fn wake(self: &Rc<Self>, group: GroupId) {
+        if self.holds(group) {
+            self.spawn_tasks();
+            self.advanced.push(group);
+        }
+    }
+
+    fn spawn_tasks(self: &Rc<Self>) {
+        if !self.has_tasks.replace(true) {
+            let (rt, class) = (self.rt(), SchedulingClass::Serve);
+            rt.spawn("apply documents", class, Rc::clone(self).apply_from_memory());
+            rt.spawn("replay documents", class, Rc::clone(self).apply_from_segments());
+            rt.spawn("watch store", class, Rc::clone(self).watch_store());
+            rt.spawn("maintain shards", class, Rc::clone(self).maintain());
+        }
+    }
+
+    fn rt(&self) -> &R {
+        self.driver.rt()
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Whether a group is a shard in this directory.
+    pub(super) fn holds(&self, group: GroupId) -> bool {
+        self.log.is_collection(group)
+    }
+
+    /// Whether the remaining disk space is reserved for deletes, flushes and compactions.
+    pub(super) fn is_disk_low(&self) -> bool {
+        self.is_disk_low.get() || self.log.admit(0).is_err_and(|error| error.is_disk_full())
+    }
+
+    fn high_watermark(&self, group: GroupId) -> Offset {
+        self.log.state(group).map_or(Offset(0), |state| state.high_watermark)
+    }
+
+    fn owner(&self, group: GroupId) -> Option<Owner> {
+        Some(Owner::new(group, self.log.installs(group)?, || self.driver.stored_replica_id(group)))
+    }
+
+    fn stored(&self, group: GroupId) -> Option<IncarnationInfo> {
+        self.store.incarnation(*self.incarnations.borrow().get(&group)?).ok()
+    }
+
+    /// Returns the replica of a shard. After a snapshot has replaced the log, that is an empty one.
+    pub(super) fn replica(self: &Rc<Self>, group: GroupId) -> Result<Rc<Replica>> {
+        if self.is_damaged.get() {
+            return Err(unavailable("its store is damaged, and is about to be rebuilt"));
+        }
+        if let Some(replica) = self.active.borrow().get(&group)
+            && self.log.installs(group) == Some(replica.installs())
+        {
+            replica.note_used();
+            return Ok(Rc::clone(replica));
+        }
+        let owner = self.owner(group).ok_or(ErrorKind::UnknownShard)?;
+        let incarnation = match self.stored(group) {
+            Some(stored) if stored.owner == owner.encode() => stored.incarnation,
+            _ => self.create(owner)?,
+        };
+        let storage =
+            Storage::open(self.store.clone(), incarnation, self.settings.snapshot_window)?;
+        let replica = Rc::new(Replica::new(storage, owner.installs));
+        self.active.borrow_mut().insert(group, Rc::clone(&replica));
+        self.spawn_tasks();
+        self.activated.notify_one();
+        Ok(replica)
+    }
+
+    /// Gives a shard an empty incarnation in place of the one that it has.
+    fn create(&self, owner: Owner) -> Result<Incarnation> {
+        self.remove(owner.group);
+        let incarnation = self.store.create(&owner.encode()).map_err(of_store)?;
+        self.incarnations.borrow_mut().insert(owner.group, incarnation);
+        if owner.installs > 0 {
+            self.driver.set_building(owner.group, true);
+            self.advanced.push(owner.group);
+        }
+        Ok(incarnation)
+    }
+
+    /// Drops what the store has of a group, and fails the requests that are under way.
+    pub(super) fn remove(&self, group: GroupId) {
+        if let Some(replica) = self.active.borrow_mut().remove(&group) {
+            replica.note_term(None);
+        }
+        if let Some(incarnation) = self.incarnations.borrow_mut().remove(&group) {
+            self.store.drop_incarnation(incarnation);
+        }
+    }
+
+    /// Adds this directory's metrics to those of the core.
+    pub(super) fn report(&self, snapshot: &mut DocumentSnapshot) {
+        snapshot.records_applied += self.records_applied.get();
+        snapshot.store_rebuilds += self.rebuilds.get();
+        snapshot.shards_active += self.active.borrow().len() as u64;
+        snapshot.add_store(&self.store.stats());
+    }
+}

@@ -1,0 +1,177 @@
+//! What a request works with at the leader of a shard.
+
+use super::{
+    directory::Directory,
+    failure::{Result, of_log, of_partition, unavailable},
+    leader::Leader,
+    replica::Replica,
+};
+use crate::{
+    budget::Pool, config::MemoryPlan, error::NodeError, metrics::DocumentSnapshot,
+    partition::Partition,
+};
+use millpond_bson::{Document, ObjectId};
+use millpond_runtime::{GroupId, Nanos, Offset, Rt};
+use millpond_shard::{CommitTime, HybridClock, entry::Entry};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
+
+/// How long a request waits for a leader that is about to be ready.
+const READY_WITHIN: Duration = Duration::from_secs(2);
+const READY_POLL: Duration = Duration::from_millis(5);
+/// How long a core waits for the cluster time before it commits by its own clock.
+const CLOCK_WITHIN: Duration = Duration::from_secs(5);
+
+/// What the shards need to know of their node.
+pub(crate) trait Host {
+    /// The time that the nodes agree on, in milliseconds since 1970, if it is known.
+    fn agreed_ms(&self) -> Option<i64>;
+    /// The time for dates in documents, in milliseconds since 1970.
+    fn now_ms(&self) -> i64;
+    /// The name of a shard's collection, for messages.
+    fn namespace(&self, group: GroupId) -> String;
+
+    /// The physical part of commit times.
+    fn physical_ms(&self) -> i64 {
+        self.agreed_ms().unwrap_or_else(|| self.now_ms())
+    }
+}
+
+/// What the requests of all shards of a core share.
+pub(crate) struct Resources {
+    pub(crate) clock: HybridClock,
+    /// Memory for changes, from before their document is read until they are applied.
+    pub(super) pending: Pool,
+    /// Memory for documents that scans are reading from the log.
+    loads: Pool,
+    counters: RefCell<DocumentSnapshot>,
+    last_object_id: Cell<Option<u64>>,
+    clock_awaited_since: Cell<Option<Nanos>>,
+}
+
+impl Resources {
+    pub(super) fn new(plan: &MemoryPlan) -> Self {
+        Self {
+            clock: HybridClock::default(),
+            pending: Pool::new(plan.pending_writes),
+            loads: Pool::new(plan.document_loads),
+            counters: RefCell::default(),
+            last_object_id: Cell::new(None),
+            clock_awaited_since: Cell::new(None),
+        }
+    }
+
+    pub(super) fn count(&self, count: impl FnOnce(&mut DocumentSnapshot)) {
+        count(&mut self.counters.borrow_mut());
+    }
+
+    pub(super) fn snapshot(&self) -> DocumentSnapshot {
+        let memory_bytes = (self.pending.used() + self.loads.used()) as u64;
+        DocumentSnapshot { memory_bytes, ..*self.counters.borrow() }
+    }
+
+    /// Whether the wait for the cluster time, which begins with the first call, has ended.
+    fn has_awaited_clock(&self, now: Nanos) -> bool {
+        let since = self.clock_awaited_since.get().unwrap_or(now);
+        self.clock_awaited_since.set(Some(since));
+        Duration::from_nanos(now - since) >= CLOCK_WITHIN
+    }
+}
+
+/// A request at the leader of a shard.
+pub(crate) struct Execution<'a, R: Rt> {
+    pub(super) host: &'a dyn Host,
+    pub(super) resources: &'a Resources,
+    pub(super) directory: &'a Directory<R>,
+    pub(super) partition: Rc<Partition<R>>,
+    pub(super) replica: Rc<Replica>,
+    pub(super) leader: Rc<Leader>,
+}
+
+impl<'a, R: Rt> Execution<'a, R> {
+    /// Fails unless this replica leads. Waits briefly during a leadership transfer, and while the
+    /// store lacks records of earlier leaders.
+    pub(crate) async fn begin(
+        host: &'a dyn Host,
+        resources: &'a Resources,
+        directory: &'a Rc<Directory<R>>,
+        partition: Rc<Partition<R>>,
+    ) -> Result<Self> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let has_clock =
+                || host.agreed_ms().is_some() || resources.has_awaited_clock(partition.rt().mono());
+            let obstacle = match partition.serves() {
+                _ if partition.is_transferring() => "its leadership is being transferred",
+                Err(NodeError::LeaderNotReady) => "its leader was just elected",
+                Err(error) => return Err(of_partition(error)),
+                Ok(_) if !has_clock() => "its leader does not know the cluster time yet",
+                Ok(term) => {
+                    let replica = directory.replica(partition.group)?;
+                    let log_end = partition.state().map_err(of_partition)?.end_offset;
+                    if let Some(leader) = replica.lead(term, log_end)? {
+                        return Ok(Self { host, resources, directory, partition, replica, leader });
+                    }
+                    "its store is catching up on the log"
+                }
+            };
+            if waited >= READY_WITHIN {
+                return Err(unavailable(obstacle));
+            }
+            let pause = READY_POLL.max(waited / 4);
+            partition.rt().sleep(pause).await;
+            waited += pause;
+        }
+    }
+
+    pub(super) fn rt(&self) -> &R {
+        self.partition.rt()
+    }
+
+    /// The time of the core's hybrid clock.
+    pub(super) fn now(&self) -> CommitTime {
+        self.resources.clock.now(self.host.physical_ms())
+    }
+
+    /// Returns an `_id` for a document without one.
+    pub(super) fn new_object_id(&self) -> ObjectId {
+        let last = &self.resources.last_object_id;
+        let unique = last.get().map_or_else(|| self.rt().rand(), |last| last.wrapping_add(1));
+        last.set(Some(unique));
+        ObjectId::new((self.host.now_ms() / 1000) as u32, unique)
+    }
+
+    /// Confirms with a quorum that no other leader has acknowledged a write.
+    pub(super) async fn confirm_leadership(&self) -> Result<()> {
+        self.partition.confirm_in(self.leader.term()).await.map_err(of_partition)
+    }
+
+    /// Returns the document of a version, for which the caller has the memory.
+    pub(super) async fn load(&self, entry: &Entry) -> Result<Document> {
+        self.resources.count(|counters| counters.examined += 1);
+        if let Some(document) = &entry.document {
+            return Ok(document.clone());
+        }
+        let document = self.read_from_log(entry.offset).await?;
+        document.ok_or_else(|| unavailable("its log no longer has the version that was read"))
+    }
+
+    /// Returns the document of a version during a scan.
+    pub(super) async fn examine(&self, entry: &Entry) -> Result<Document> {
+        let _memory = match entry.document {
+            Some(_) => None,
+            None => Some(self.resources.loads.take(entry.bytes).await),
+        };
+        self.load(entry).await
+    }
+
+    /// Returns the document of a record, unless log compaction has removed it.
+    pub(super) async fn read_from_log(&self, offset: Offset) -> Result<Option<Document>> {
+        let read = Box::pin(self.partition.log.read_record(self.partition.group, offset));
+        let value = read.await.map_err(of_log)?.and_then(|record| record.value);
+        Ok(value.map(Document::from_trusted))
+    }
+}

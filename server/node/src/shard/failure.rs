@@ -1,0 +1,54 @@
+//! Converts the errors of partitions, logs and stores to those of a shard.
+
+use crate::error::NodeError;
+use millpond_log::LogError;
+use millpond_query::Error;
+use millpond_shard::ErrorKind;
+use millpond_store::StoreError;
+use std::fmt::Display;
+
+pub(crate) type Result<T, E = ErrorKind> = std::result::Result<T, E>;
+
+// MongoDB's codes.
+const SNAPSHOT_TOO_OLD: i32 = 239;
+const OUT_OF_DISK_SPACE: i32 = 14031;
+
+pub(crate) fn unavailable(why: impl Display) -> ErrorKind {
+    ErrorKind::Unavailable(why.to_string())
+}
+
+pub(super) fn snapshot_too_old() -> ErrorKind {
+    Error::new(SNAPSHOT_TOO_OLD, "the versions of the requested time are no longer kept").into()
+}
+
+pub(super) fn disk_full() -> ErrorKind {
+    Error::new(OUT_OF_DISK_SPACE, "the disk is full: free space, or drop a collection").into()
+}
+
+pub(super) fn of_store(error: StoreError) -> ErrorKind {
+    match error {
+        StoreError::TooOld { .. } => snapshot_too_old(),
+        error => unavailable(error),
+    }
+}
+
+pub(super) fn of_log(error: LogError) -> ErrorKind {
+    match error {
+        LogError::UnknownGroup { .. } => ErrorKind::UnknownShard,
+        error if error.is_disk_full() => disk_full(),
+        error => unavailable(error),
+    }
+}
+
+pub(super) fn of_partition(error: NodeError) -> ErrorKind {
+    match error {
+        NodeError::NotLeader { leader, .. } => ErrorKind::NotLeader(Some(leader)),
+        NodeError::NoLeader
+        | NodeError::ReplicaStarting
+        | NodeError::ReplicaOffline { .. }
+        | NodeError::LeadershipUnconfirmed
+        | NodeError::OutcomeUnknown(_) => ErrorKind::NotLeader(None),
+        NodeError::Log(error) => of_log(error),
+        error => unavailable(error),
+    }
+}

@@ -1,0 +1,132 @@
+//! The state that a shard has while it leads: its staged changes, and how far they have come.
+//!
+//! ```text
+//!   ... applied | committed | appended | staged |
+//! ```
+//!
+//! A [`Leader`] begins when the store has applied the whole log. It *ends* when the term changes or
+//! a batch cannot be appended; the changes that were not appended by then never take effect.
+
+use super::{failure::Result, locks::Locks};
+use crate::budget::MemoryPermit;
+use millpond_runtime::{Offset, Term};
+use millpond_shard::{ErrorKind, pending::Pending, state::State};
+use std::cell::{Cell, RefCell};
+use tokio::sync::Notify;
+
+/// A shard's leadership in one term.
+pub(super) struct Leader {
+    term: Term,
+    locks: Locks,
+    /// The staged changes, or why the leadership has ended.
+    pending: RefCell<Result<Pending<MemoryPermit>>>,
+    is_appending: Cell<bool>,
+    appended: Cell<Offset>,
+    /// Appended batches whose outcome is still to come.
+    undecided: Cell<usize>,
+    committed: Cell<Offset>,
+    applied: Cell<Offset>,
+    changed: Notify,
+}
+
+impl Leader {
+    /// Begins after `state`, which must be that of the whole log.
+    pub(super) fn new(term: Term, state: State) -> Self {
+        Self {
+            term,
+            locks: Locks::default(),
+            pending: RefCell::new(Ok(Pending::new(state))),
+            is_appending: Cell::new(false),
+            appended: Cell::new(state.end),
+            undecided: Cell::new(0),
+            committed: Cell::new(state.end),
+            applied: Cell::new(state.end),
+            changed: Notify::new(),
+        }
+    }
+
+    pub(super) fn term(&self) -> Term {
+        self.term
+    }
+
+    pub(super) fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
+    /// Calls `access` with the staged changes. Fails once the leadership has ended.
+    pub(super) fn pending<T>(
+        &self,
+        access: impl FnOnce(&mut Pending<MemoryPermit>) -> T,
+    ) -> Result<T> {
+        self.pending.borrow_mut().as_mut().map(access).map_err(|cause| cause.clone())
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.pending.borrow().is_err()
+    }
+
+    /// Discards the staged changes, and fails the writes that need those not yet appended.
+    pub(super) fn end(&self, cause: ErrorKind) {
+        if !self.has_ended() {
+            *self.pending.borrow_mut() = Err(cause);
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// Sets whether a task appends the staged batches, and returns whether one did before.
+    pub(super) fn set_appending(&self, is_appending: bool) -> bool {
+        self.is_appending.replace(is_appending)
+    }
+
+    /// Records that the batch that ends at `end` is in the log.
+    pub(super) fn note_appended(&self, end: Offset) {
+        self.appended.set(end);
+        self.undecided.set(self.undecided.get() + 1);
+    }
+
+    /// Records the outcome of the batch that ends at `end`.
+    pub(super) fn note_decided(&self, end: Offset, outcome: Result<()>) {
+        self.undecided.set(self.undecided.get() - 1);
+        match outcome {
+            Ok(()) => self.committed.set(self.committed.get().max(end)),
+            Err(cause) => self.end(cause),
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// Records that the store has the records before `end`. They may be those of a later leader.
+    pub(super) fn note_applied(&self, end: Offset) {
+        self.applied.set(end);
+        if self.pending(|pending| pending.release(end)).is_ok() {
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// Whether the change that was staged at `offset` is in the log, or may still get there.
+    pub(super) fn may_commit(&self, offset: Offset) -> bool {
+        offset < self.appended.get() || !self.has_ended()
+    }
+
+    /// Waits until the changes staged before `end` are committed, and visible to all later reads.
+    ///
+    /// They are visible once they are applied, or once the leadership has ended, because the next
+    /// [`Leader`] applies them first. The batches of a leadership transfer commit that way.
+    pub(super) async fn wait_visible(&self, end: Offset) -> Result<()> {
+        loop {
+            let changed = self.changed.notified();
+            if self.committed.get() >= end && (self.applied.get() >= end || self.has_ended()) {
+                return Ok(());
+            }
+            if self.appended.get() < end || self.undecided.get() == 0 {
+                self.pending(|_| ())?;
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until the store has the changes staged before `end`.
+    pub(super) async fn wait_applied(&self, end: Offset) -> Result<()> {
+        self.wait_visible(end).await?;
+        self.pending(|_| ())
+    }
+}

@@ -1,0 +1,58 @@
+//! The locks of a leader. They cover evaluation only: no write holds one until its own commit.
+//!
+//! A write takes at most one lock of each kind, in the order of [`Resource`], so it cannot deadlock.
+
+use bytes::Bytes;
+use millpond_shard::SessionId;
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+/// What a lock protects.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Resource {
+    /// A session, so that a retry waits for the original write.
+    Session(SessionId),
+    /// The search for the first of all matches, which concurrent writes would all find.
+    Search,
+    /// The document with this key.
+    Document(Bytes),
+}
+
+/// Exclusive locks that are granted in FIFO order. Only locks in use take memory.
+#[derive(Default)]
+pub(super) struct Locks {
+    /// Each mutex, with the number of its guards.
+    used: RefCell<BTreeMap<Resource, (Arc<Mutex<()>>, usize)>>,
+}
+
+/// A lock that is held or requested.
+pub(super) struct Guard<'a> {
+    locks: &'a Locks,
+    resource: Resource,
+    held: Option<OwnedMutexGuard<()>>,
+}
+
+impl Locks {
+    /// Waits for the lock of a resource.
+    pub(super) async fn lock(&self, resource: Resource) -> Guard<'_> {
+        let mutex = {
+            let mut used = self.used.borrow_mut();
+            let (mutex, guards) = used.entry(resource.clone()).or_default();
+            *guards += 1;
+            Arc::clone(mutex)
+        };
+        let mut guard = Guard { locks: self, resource, held: None };
+        guard.held = Some(mutex.lock_owned().await);
+        guard
+    }
+}
+
+impl Drop for Guard<'_> {
+    fn drop(&mut self) {
+        let mut used = self.locks.used.borrow_mut();
+        match used.get_mut(&self.resource) {
+            Some((_, guards)) if *guards > 1 => *guards -= 1,
+            _ => drop(used.remove(&self.resource)),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Scans and totals, and the time at which each read concern reads.
+//!
+//! The store holds committed records only, and their times increase with their offsets. So the
+//! state at any time up to that of the last applied record is final. A later time must be closed
+//! first: see [`millpond_shard::pending::Pending::close_time`].
+
+use super::{
+    append,
+    cursor::Cursor,
+    execution::Execution,
+    failure::{Result, of_partition},
+};
+use bytes::Bytes;
+use millpond_bson::key::Direction;
+use millpond_query::{Code, Error, KeyRange};
+use millpond_runtime::Rt;
+use millpond_shard::{
+    CommitTime, ReadConcern, Response, Scan, Scanned, evaluate::Matcher, time::AHEAD_MS_MAX,
+};
+use std::time::Duration;
+
+/// Size at which a page ends, whatever the request allows.
+const PAGE_BYTES_MAX: usize = 16 << 20;
+/// Documents and bytes examined at which a page ends.
+const EXAMINED_MAX: u64 = 100_000;
+const EXAMINED_BYTES_MAX: usize = 64 << 20;
+/// How far ahead of the clock a snapshot time may be. The read waits for the clock. A new leader of
+/// another shard is ahead by up to the length of a ceiling.
+const FUTURE_MS_MAX: i64 = 3_000;
+
+/// Reads one page.
+pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Result<Response> {
+    let (time, storage) = (read_time(shard, scan.concern).await?, shard.replica.storage());
+    let snapshot = storage.pin(time)?;
+    let parse = |filter| Matcher::for_scan(filter, time, shard.rt().rand());
+    let matcher = scan.filter.as_ref().map(parse).transpose()?;
+    if let Some(key) = &scan.resume_after {
+        skip_through(&mut scan.ranges, key, scan.direction);
+    }
+    let documents_max = scan.documents_max.max(1) as usize;
+    let bytes_max = (scan.bytes_max as usize).clamp(1, PAGE_BYTES_MAX);
+    // One more row shows whether the scan is finished.
+    let mut cursor =
+        Cursor::new(storage, scan.ranges, scan.direction, snapshot.time(), documents_max + 1);
+    let (mut page, mut bytes, mut examined_bytes) = (Scanned { time, ..Scanned::default() }, 0, 0);
+    while let Some((key, entry)) = cursor.next(shard.rt()).await? {
+        let document = shard.examine(&entry).await?;
+        page.examined += 1;
+        examined_bytes += entry.bytes;
+        if matcher.as_ref().map_or(Ok(true), |matcher| matcher.matches(&document))? {
+            bytes += entry.bytes;
+            // Rare matches, and those of point reads, would each keep a whole block in memory.
+            let is_shared = entry.document.is_some() && !page.documents.is_empty();
+            page.documents.push(if is_shared { document.detach() } else { document });
+        }
+        let is_full = page.documents.len() >= documents_max || bytes >= bytes_max;
+        if is_full || page.examined >= EXAMINED_MAX || examined_bytes >= EXAMINED_BYTES_MAX {
+            page.resume_after = (!cursor.is_finished()).then(|| Bytes::copy_from_slice(&key));
+            break;
+        }
+    }
+    Ok(Response::Scanned(page))
+}
+
+/// Returns the number and the size of the documents.
+pub(crate) async fn stats<R: Rt>(
+    shard: &Execution<'_, R>,
+    concern: ReadConcern,
+) -> Result<Response> {
+    if matches!(concern, ReadConcern::Snapshot | ReadConcern::At(_)) {
+        let message = "the statistics of a collection cannot be read from a snapshot";
+        return Err(Error::new(Code::INVALID_OPTIONS, message).into());
+    }
+    let time = read_time(shard, concern).await?;
+    Ok(Response::Stats(shard.replica.storage().state().totals, time))
+}
+
+/// Removes `key`, and the keys that a scan meets before it, from `ranges`.
+fn skip_through(ranges: &mut Vec<KeyRange>, key: &[u8], direction: Direction) {
+    ranges.retain_mut(|range| {
+        match direction {
+            Direction::Ascending if range.contains(key) => range.start = [key, &[0]].concat(),
+            Direction::Descending if range.contains(key) => range.end = key.to_vec(),
+            Direction::Ascending => return key < &range.start[..],
+            Direction::Descending => return &range.end[..] <= key,
+        }
+        true
+    });
+}
+
+/// Waits until the store satisfies a read concern, and returns the time to read at.
+async fn read_time<R: Rt>(shard: &Execution<'_, R>, concern: ReadConcern) -> Result<CommitTime> {
+    shard.resources.count(|counters| counters.reads += 1);
+    let applied = || shard.replica.storage().state().time;
+    match concern {
+        ReadConcern::Committed => {}
+        ReadConcern::After(time) if time <= applied() => {}
+        // A later time is that of another shard, or of a newer leader.
+        ReadConcern::After(_) | ReadConcern::Linearizable => catch_up(shard).await?,
+        ReadConcern::Snapshot => {
+            catch_up(shard).await?;
+            return close(shard, shard.now().max(applied())).await;
+        }
+        ReadConcern::At(time) => return close(shard, time).await,
+    }
+    Ok(applied())
+}
+
+/// Waits until the store has every change that a client or a consumer may have seen.
+async fn catch_up<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
+    shard.confirm_leadership().await?;
+    shard.leader.wait_applied(shard.partition.state().map_err(of_partition)?.high_watermark).await
+}
+
+/// Waits until the state at `time` is final, under this leader and all later ones.
+async fn close<R: Rt>(shard: &Execution<'_, R>, time: CommitTime) -> Result<CommitTime> {
+    let state = shard.replica.storage().state();
+    if time <= state.time {
+        return Ok(time);
+    }
+    while time > state.ceiling && !shard.resources.clock.observe(time, shard.host.physical_ms()) {
+        let ahead_ms = time.ms() - shard.host.physical_ms();
+        if ahead_ms > FUTURE_MS_MAX {
+            let message = format!("atClusterTime {time} is later than the cluster time");
+            return Err(Error::new(Code::INVALID_OPTIONS, message).into());
+        }
+        shard.rt().sleep(Duration::from_millis((ahead_ms - AHEAD_MS_MAX).max(1) as u64)).await;
+    }
+    let end = shard.leader.pending(|pending| {
+        pending.close_time(time);
+        pending.state().end
+    })?;
+    append::start(&shard.partition, &shard.leader);
+    shard.leader.wait_applied(end).await?;
+    Ok(time)
+}

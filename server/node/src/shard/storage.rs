@@ -1,0 +1,227 @@
+//! One shard's part of a store: its documents, its sessions, and how far they reflect the log.
+
+use super::failure::{Result, of_store, unavailable};
+use bytes::Bytes;
+use millpond_batch::{DecompressLimits, records};
+use millpond_query::KeyRange;
+use millpond_runtime::Offset;
+use millpond_shard::{
+    CommitTime, Malformed, Transaction, Wire,
+    entry::Entry,
+    record::{Change, ChangeKind},
+    session::{self, History, Run},
+    state::State,
+};
+use millpond_store::{
+    Batch, Expiry, Incarnation, Page, Progress, Row, Scan, Snapshot, Store, StoreError, Time, Tree,
+};
+use std::{
+    cell::Cell,
+    ops::{Bound, Range},
+    time::Duration,
+};
+
+const DOCUMENTS: Tree = Tree(0);
+const SESSIONS: Tree = Tree(1);
+/// One second of commit time.
+const SECOND: u64 = 1 << 32;
+/// The times of sessions are rounded down to this, so that a write replaces the entry of the one
+/// before instead of adding a version.
+const SESSION_TIME_STEP: u64 = 64 * SECOND;
+
+/// Returns the lifetime of sessions: the 30 minutes that drivers expect, and a margin for commit
+/// times that jump because a clock was wrong.
+pub(crate) fn session_expiry() -> Expiry {
+    Expiry { tree: SESSIONS, after: 3 * 3600 * SECOND }
+}
+
+/// All that a replica stores, without older versions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contents {
+    /// The state after the applied records.
+    pub state: State,
+    /// The entries of the documents.
+    pub documents: Vec<Row>,
+    /// The runs of the sessions.
+    pub sessions: Vec<Row>,
+}
+
+/// The incarnation of one shard.
+pub(super) struct Storage {
+    store: Store,
+    incarnation: Incarnation,
+    snapshot_window: Duration,
+    state: Cell<State>,
+    /// Whether log compaction had removed a record, and its successor may not be applied yet. The
+    /// states that the store then passes through never existed, so it keeps no history.
+    has_gap: Cell<bool>,
+}
+
+impl Storage {
+    pub(super) fn open(
+        store: Store,
+        incarnation: Incarnation,
+        snapshot_window: Duration,
+    ) -> Result<Self> {
+        let progress = store.incarnation(incarnation).map_err(of_store)?.progress;
+        let (state, has_gap) = decode_progress(progress.state).map_err(unavailable)?;
+        let (state, has_gap) = (Cell::new(state), Cell::new(has_gap));
+        Ok(Self { store, incarnation, snapshot_window, state, has_gap })
+    }
+
+    /// The state after the applied records.
+    pub(super) fn state(&self) -> State {
+        self.state.get()
+    }
+
+    /// Applies the new records of a committed batch atomically. Returns their number.
+    pub(super) fn apply(&self, batch: &Bytes) -> Result<usize> {
+        let (mut state, mut changes) = (self.state(), Vec::new());
+        for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
+            let record = record.map_err(unavailable)?;
+            let offset = Offset(record.offset);
+            if offset >= state.end {
+                let change = Change::decode(&record).map_err(unavailable)?;
+                self.has_gap.set(self.has_gap.get() || offset > state.end);
+                state.advance(offset, &change);
+                changes.push((offset, change));
+            }
+        }
+        self.write(&self.entries(&changes).map_err(of_store)?, state)?;
+        Ok(changes.len())
+    }
+
+    /// Passes over the offsets before `end`, whose records log compaction has removed.
+    pub(super) fn skip_to(&self, end: Offset) -> Result<()> {
+        if end <= self.state().end {
+            return Ok(());
+        }
+        self.has_gap.set(true);
+        self.write(&Batch::new(self.incarnation), State { end, ..self.state() })
+    }
+
+    /// Notes that every committed record is applied, so that history is kept from here on.
+    pub(super) fn note_complete(&self) {
+        self.has_gap.set(false);
+    }
+
+    fn entries(&self, changes: &[(Offset, Change)]) -> Result<Batch, StoreError> {
+        let (mut batch, mut value) = (Batch::new(self.incarnation), Vec::new());
+        for (offset, change) in changes {
+            if let Some(document) = &change.document {
+                value.clear();
+                Entry::encode(*offset, document, &mut value);
+                batch.put(DOCUMENTS, &change.key, Time(change.time.0), &value)?;
+            } else if change.kind == ChangeKind::Delete {
+                batch.delete(DOCUMENTS, &change.key, Time(change.time.0))?;
+            }
+        }
+        for (key, run, first) in session::runs(changes) {
+            value.clear();
+            run.put(&mut value);
+            let time = Time(first.time.0 - first.time.0 % SESSION_TIME_STEP);
+            batch.put(SESSIONS, &key, time, &value)?;
+        }
+        Ok(batch)
+    }
+
+    fn write(&self, batch: &Batch, state: State) -> Result<()> {
+        let window = if self.has_gap.get() { 0 } else { self.snapshot_window.as_secs() };
+        let mut encoded = Vec::with_capacity(size_of::<State>());
+        state.put(&mut encoded);
+        self.has_gap.get().put(&mut encoded);
+        let progress = Progress {
+            applied: state.end,
+            time: Time(state.time.0),
+            horizon: Time(state.time.0.saturating_sub(window.saturating_mul(SECOND))),
+            state: encoded.into(),
+        };
+        self.store.write(batch, progress).map_err(of_store)?;
+        self.state.set(state);
+        Ok(())
+    }
+
+    /// Keeps the versions of a time readable.
+    pub(super) fn pin(&self, time: CommitTime) -> Result<Snapshot> {
+        self.store.snapshot(self.incarnation, Time(time.0)).map_err(of_store)
+    }
+
+    /// Returns the version of a document at a time.
+    pub(super) async fn get(&self, key: &[u8], at: Time) -> Result<Option<Entry>> {
+        let found = self.store.get(self.incarnation, DOCUMENTS, key, at).await.map_err(of_store)?;
+        found.map(|version| Entry::decode(version.value)).transpose().map_err(unavailable)
+    }
+
+    /// Returns a forward scan of the newest documents in a range.
+    pub(super) fn documents_in(&self, range: KeyRange) -> Scan {
+        self.scan_of(DOCUMENTS, range)
+    }
+
+    fn scan_of(&self, tree: Tree, range: KeyRange) -> Scan {
+        Scan {
+            lower: Bound::Included(range.start.into()),
+            upper: Bound::Excluded(range.end.into()),
+            ..Scan::all(self.incarnation, tree)
+        }
+    }
+
+    pub(super) async fn page(&self, scan: &Scan) -> Result<Page> {
+        self.store.scan(scan).await.map_err(of_store)
+    }
+
+    async fn for_each(
+        &self,
+        mut scan: Scan,
+        mut visit: impl FnMut(Row) -> Result<()>,
+    ) -> Result<()> {
+        loop {
+            let page = self.page(&scan).await?;
+            page.rows.into_iter().try_for_each(&mut visit)?;
+            let Some(key) = page.resume else { return Ok(()) };
+            scan.resume_after(key);
+        }
+    }
+
+    /// Returns what `statements` of a write have changed. Fails if its session has a newer write.
+    pub(super) async fn history(
+        &self,
+        transaction: &Transaction,
+        statements: Range<u32>,
+    ) -> Result<History> {
+        let decode = |value| Run::decode(value).map_err(unavailable);
+        let (key, mut history) = (session::first_key(&transaction.session), History::default());
+        let first = self.store.get(self.incarnation, SESSIONS, &key, Time::LATEST).await;
+        if let Some(first) =
+            first.map_err(of_store)?.map(|first| decode(first.value)).transpose()?
+            && first.is_retried_by(transaction)?
+        {
+            history.add(transaction, first);
+            let runs =
+                self.scan_of(SESSIONS, session::later_keys(&transaction.session, statements));
+            let add = |row: Row| decode(row.value).map(|run| history.add(transaction, run));
+            self.for_each(runs, add).await?;
+        }
+        Ok(history)
+    }
+
+    pub(super) async fn contents(&self) -> Result<Contents> {
+        let (state, mut documents, mut sessions) = (self.state(), Vec::new(), Vec::new());
+        for (tree, rows) in [(DOCUMENTS, &mut documents), (SESSIONS, &mut sessions)] {
+            let scan = Scan { at: Time(state.time.0), ..Scan::all(self.incarnation, tree) };
+            let add = |row| {
+                rows.push(row);
+                Ok(())
+            };
+            self.for_each(scan, add).await?;
+        }
+        Ok(Contents { state, documents, sessions })
+    }
+}
+
+/// Decodes what [`Storage::write`] keeps with the progress. A new incarnation has nothing there.
+fn decode_progress(mut encoded: Bytes) -> Result<(State, bool), Malformed> {
+    if encoded.is_empty() {
+        return Ok((State::default(), false));
+    }
+    Ok((State::take(&mut encoded)?, bool::decode(encoded)?))
+}

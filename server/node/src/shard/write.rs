@@ -1,0 +1,312 @@
+//! Executes the statements of a write.
+//!
+//! A statement stages its changes and does not wait for them, so the next statement, and other
+//! writes to the same document, continue at once. The response waits until all that the write
+//! changed or saw is committed.
+
+use super::{
+    append,
+    candidates::{Candidates, newest},
+    execution::Execution,
+    failure::{Result, disk_full},
+    locks::Resource,
+};
+use crate::budget::MemoryPermit;
+use bytes::Bytes;
+use millpond_batch::HEADER_BYTES;
+use millpond_bson::{Document, key::Direction};
+use millpond_query::{Code, Context, Error, KeyRange};
+use millpond_runtime::{Offset, Rt};
+use millpond_shard::{
+    CommitTime, ErrorKind, Image, Modify, Outcome, Response, Statement, Write, Written,
+    entry::Entry,
+    evaluate::{self, Outcomes, Plan, Verdict, count_change},
+    record::{Change, ChangeKind, Origin},
+    session::{Executed, History},
+    state::State,
+};
+
+/// MongoDB's `IncompleteTransactionHistory`.
+const INCOMPLETE_TRANSACTION_HISTORY: i32 = 217;
+
+/// Returns the memory of a staged change of `bytes`: its version, its record and their index.
+fn memory_for(bytes: usize) -> usize {
+    2 * bytes + 384
+}
+
+/// What a statement found under the lock of a document.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Nothing,
+    NoMatch,
+    Match,
+}
+
+/// One attempt of a write.
+pub(crate) struct Writer<'a, R: Rt> {
+    shard: &'a Execution<'a, R>,
+    write: &'a Write,
+    /// What earlier attempts have changed.
+    history: History,
+    /// The first change that this attempt has staged.
+    first_staged: Option<Offset>,
+    /// The id and the outcome of the running statement.
+    statement: u32,
+    outcome: Outcome,
+}
+
+impl<'a, R: Rt> Writer<'a, R> {
+    pub(crate) fn new(shard: &'a Execution<'a, R>, write: &'a Write) -> Self {
+        Self {
+            shard,
+            write,
+            history: History::default(),
+            first_staged: None,
+            statement: write.first_statement,
+            outcome: Outcome::default(),
+        }
+    }
+
+    /// Whether a write that failed or was cancelled may take effect nevertheless.
+    pub(crate) fn maybe_applied(&self) -> bool {
+        self.first_staged.is_some_and(|offset| self.shard.leader.may_commit(offset))
+    }
+
+    /// Executes the write. If this future is dropped, the staged changes still commit.
+    pub(crate) async fn run(&mut self) -> Result<Response> {
+        let shard = self.shard;
+        shard.resources.count(|counters| counters.writes += 1);
+        let (outcomes, seen) = self.execute_all().await?;
+        shard.leader.wait_visible(seen.end).await?;
+        if self.first_staged.is_none() {
+            // Without a commit of its own, nothing shows that the write saw the newest versions.
+            shard.confirm_leadership().await?;
+        }
+        shard.resources.clock.observe(seen.time, shard.host.physical_ms());
+        Ok(Response::Written(Written { outcomes, time: seen.time }))
+    }
+
+    /// Executes the statements. Returns their outcomes, and the state that these rest on.
+    async fn execute_all(&mut self) -> Result<(Vec<Outcome>, State)> {
+        let (shard, write, leader) = (self.shard, self.write, &self.shard.leader);
+        let _session;
+        if let Some(transaction) = &write.transaction {
+            _session = leader.locks().lock(Resource::Session(transaction.session)).await;
+            if let Some(end) = leader.pending(|p| p.session_end(&transaction.session))? {
+                leader.wait_applied(end).await?;
+            }
+            let ids = self.statement..self.statement.saturating_add(write.statements.len() as u32);
+            self.history = shard.replica.storage().history(transaction, ids).await?;
+        }
+        let (now_ms, seed) = (shard.host.now_ms(), shard.rt().rand());
+        let context = evaluate::context(write.variables.as_ref(), now_ms, self.next_time()?, seed)?;
+        let mut outcomes = Outcomes::default();
+        for statement in &write.statements {
+            shard.rt().yield_if_needed().await;
+            match self.execute(statement, &context, &outcomes).await {
+                Err(ErrorKind::Failed(error)) => self.outcome.error = Some(Box::new(error)),
+                result => result?,
+            }
+            let is_last = write.ordered && self.outcome.error.is_some();
+            outcomes.push(std::mem::take(&mut self.outcome));
+            self.statement = self.statement.wrapping_add(1);
+            if is_last || leader.has_ended() {
+                break;
+            }
+        }
+        Ok((outcomes.finish(), leader.pending(|pending| pending.state())?))
+    }
+
+    async fn execute(
+        &mut self,
+        statement: &Statement,
+        context: &Context,
+        outcomes: &Outcomes,
+    ) -> Result<()> {
+        outcomes.check_space()?;
+        match (statement, self.history.find(self.statement)) {
+            (Statement::Insert(document), None) => self.insert(document).await,
+            (Statement::Insert(_), Some(_)) => {
+                self.outcome.count = 1;
+                Ok(())
+            }
+            (Statement::Modify(modify), None) => {
+                self.modify(&mut Plan::parse(modify, self.write, context.fork())?).await
+            }
+            (Statement::Modify(modify), Some(executed)) => self.recall(modify, executed).await,
+        }
+    }
+
+    /// Reports a statement as the earlier attempt that executed it did.
+    async fn recall(&mut self, modify: &Modify, executed: Executed) -> Result<()> {
+        let shard = self.shard;
+        let read = async |offset: Option<Offset>| -> Result<Option<Document>> {
+            let Some(offset) = offset else { return Ok(None) };
+            let message = "the statement was executed, and its result is no longer kept";
+            let missing = || Error::new(INCOMPLETE_TRANSACTION_HISTORY, message);
+            Ok(Some(shard.read_from_log(offset).await?.ok_or_else(missing)?))
+        };
+        let (kind, returns) = (executed.kind, modify.returns);
+        let needs_after = match kind {
+            ChangeKind::Insert => true,
+            ChangeKind::Update | ChangeKind::Replace => returns == Some(Image::After),
+            ChangeKind::Delete | ChangeKind::Ceiling => false,
+        };
+        let before = read(executed.previous.filter(|_| returns == Some(Image::Before))).await?;
+        let after = read(needs_after.then_some(executed.offset)).await?;
+        count_change(&mut self.outcome, kind, returns, before.as_ref(), after.as_ref());
+        Ok(())
+    }
+
+    async fn insert(&mut self, document: &Document) -> Result<()> {
+        let change = evaluate::insert(document, || self.shard.new_object_id(), self.next_time()?)?;
+        if !self.insert_if_absent(&change).await? {
+            return Err(self.duplicate_key(&change));
+        }
+        self.outcome.count = 1;
+        Ok(())
+    }
+
+    async fn modify(&mut self, plan: &mut Plan) -> Result<()> {
+        let (shard, ranges) = (self.shard, plan.ranges());
+        let _search;
+        if let [range] = &ranges[..]
+            && let Some(key) = range.as_point()
+        {
+            self.modify_document(plan, &Bytes::copy_from_slice(key)).await?;
+        } else {
+            // Concurrent upserts would each insert, and sorted searches would each find the same
+            // document and have to start again.
+            if plan.upsert || plan.direction().is_none() {
+                _search = shard.leader.locks().lock(Resource::Search).await;
+            }
+            Box::pin(self.modify_matches(plan, ranges)).await?;
+        }
+        if plan.upsert && self.outcome.count == 0 {
+            Box::pin(self.upsert(plan)).await?;
+        }
+        Ok(())
+    }
+
+    async fn modify_matches(&mut self, plan: &mut Plan, ranges: Vec<KeyRange>) -> Result<()> {
+        let shard = self.shard;
+        if let Some(direction) = plan.direction() {
+            let mut candidates = Candidates::new(shard, ranges, direction)?;
+            while (plan.multi || self.outcome.count == 0)
+                && let Some(candidate) = candidates.next(plan).await?
+            {
+                self.modify_document(plan, &candidate.key).await?;
+            }
+        } else {
+            let search = || Candidates::new(shard, ranges.clone(), Direction::Ascending);
+            while self.outcome.count == 0
+                && let Some(candidate) = search()?.best(plan).await?
+            {
+                self.modify_document(plan, &candidate.key).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Inserts the document of an upsert. If a match with its `_id` has appeared, updates that.
+    async fn upsert(&mut self, plan: &mut Plan) -> Result<()> {
+        plan.set_time(self.shard.host.now_ms(), self.next_time()?);
+        let change = plan.upserted(self.shard.new_object_id())?;
+        while !self.insert_if_absent(&change).await? {
+            match self.modify_document(plan, &change.key).await? {
+                Found::Nothing => {}
+                Found::NoMatch => return Err(self.duplicate_key(&change)),
+                Found::Match => return Ok(()),
+            }
+        }
+        count_change(&mut self.outcome, change.kind, plan.returns, None, change.document.as_ref());
+        Ok(())
+    }
+
+    /// Stages an insert atomically, unless its key exists. Returns whether it did.
+    async fn insert_if_absent(&mut self, change: &Change) -> Result<bool> {
+        let shard = self.shard;
+        let _document = shard.leader.locks().lock(Resource::Document(change.key.clone())).await;
+        if newest(shard, &change.key).await?.is_some() {
+            return Ok(false);
+        }
+        let memory = shard.resources.pending.take(memory_for(change.bytes_max())).await;
+        self.stage(change.clone(), None, memory)?;
+        Ok(true)
+    }
+
+    /// Evaluates the statement on the newest version of a document, and stages the change atomically.
+    async fn modify_document(&mut self, plan: &mut Plan, key: &Bytes) -> Result<Found> {
+        let (shard, pool) = (self.shard, &self.shard.resources.pending);
+        let _document = shard.leader.locks().lock(Resource::Document(key.clone())).await;
+        let Some(entry) = newest(shard, key).await? else { return Ok(Found::Nothing) };
+        // A write never waits for memory while it holds a document. If the change is larger than
+        // expected and the pool is empty, it evaluates again.
+        let mut bytes = memory_for(entry.bytes + 512);
+        loop {
+            let mut memory = pool.take(bytes).await;
+            let before = shard.load(&entry).await?;
+            plan.set_time(shard.host.now_ms(), self.next_time()?);
+            match plan.evaluate(key, &before)? {
+                Verdict::NoMatch => return Ok(Found::NoMatch),
+                Verdict::Unchanged => {
+                    self.outcome.count += 1;
+                    self.outcome.document = plan.returns.map(|_| before);
+                }
+                Verdict::Changed(change) => {
+                    bytes = memory_for(change.bytes_max());
+                    if !pool.try_resize(&mut memory, bytes) {
+                        continue;
+                    }
+                    let (kind, after) = (change.kind, change.document.clone());
+                    self.stage(change, Some(&entry), memory)?;
+                    count_change(
+                        &mut self.outcome,
+                        kind,
+                        plan.returns,
+                        Some(&before),
+                        after.as_ref(),
+                    );
+                }
+            }
+            return Ok(Found::Match);
+        }
+    }
+
+    /// Stages a change. One that the log would refuse fails here, where it harms no other write.
+    fn stage(
+        &mut self,
+        mut change: Change,
+        replaced: Option<&Entry>,
+        memory: MemoryPermit,
+    ) -> Result<()> {
+        let shard = self.shard;
+        if change.document.is_some() && shard.directory.is_disk_low() {
+            return Err(disk_full());
+        }
+        if HEADER_BYTES + change.bytes_max() > shard.partition.log.entry_bytes_max() {
+            let message = "the document is too large for the journal files of this server";
+            return Err(Error::new(Code::BSON_OBJECT_TOO_LARGE, message).into());
+        }
+        change.origin = self.write.transaction.map(|transaction| Origin {
+            transaction,
+            statement: self.statement,
+            is_first: self.history.is_empty() && self.first_staged.is_none(),
+        });
+        let now = shard.now();
+        let offset =
+            shard.leader.pending(|pending| pending.stage(change, replaced, now, memory))?;
+        self.first_staged.get_or_insert(offset);
+        append::start(&shard.partition, &shard.leader);
+        Ok(())
+    }
+
+    fn next_time(&self) -> Result<CommitTime> {
+        self.shard.leader.pending(|pending| pending.next_time(self.shard.now()))
+    }
+
+    fn duplicate_key(&self, insert: &Change) -> ErrorKind {
+        let namespace = self.shard.host.namespace(self.shard.partition.group);
+        evaluate::duplicate_key(&namespace, insert).into()
+    }
+}

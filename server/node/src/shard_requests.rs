@@ -1,0 +1,90 @@
+//! Executes requests for a shard on its owning core. [`crate::shard`] has the parts.
+
+use crate::{
+    core::Core,
+    shard::{
+        execution::{Execution, Host},
+        read,
+        write::Writer,
+    },
+};
+use futures_lite::future::or;
+use millpond_runtime::{GroupId, Rt};
+use millpond_shard::{CommitTime, Error, ErrorKind, Operation, Request, Response};
+use std::{
+    pin::{Pin, pin},
+    time::Duration,
+};
+
+impl<R: Rt> Core<R> {
+    /// Executes a request for a shard that this core owns and leads.
+    ///
+    /// The future may be dropped at any time. A write may then take effect in part.
+    pub fn execute_on_shard(
+        &self,
+        group: GroupId,
+        request: Request,
+    ) -> Pin<Box<dyn Future<Output = Result<Response, Error>> + '_>> {
+        Box::pin(execute(self, group, request))
+    }
+
+    /// Returns the time of this core's hybrid clock.
+    #[must_use]
+    pub fn cluster_time(&self) -> CommitTime {
+        self.shards.resources().clock.now(self.physical_ms())
+    }
+
+    /// Advances the hybrid clock to a time from a client or a peer, unless that is too far ahead.
+    pub fn observe_cluster_time(&self, time: CommitTime) {
+        self.shards.resources().clock.observe(time, self.physical_ms());
+    }
+}
+
+async fn execute<R: Rt>(
+    core: &Core<R>,
+    group: GroupId,
+    request: Request,
+) -> Result<Response, Error> {
+    core.observe_cluster_time(request.cluster_time);
+    let found = core.shards.directory(group).zip(core.partition(group));
+    let (directory, partition) = found.ok_or(ErrorKind::UnknownShard)?;
+    // A request that never waits starts no timer.
+    let timeout = Duration::from_millis(request.timeout_ms.into());
+    let mut timer = pin!(async { core.rt.sleep(timeout).await });
+    let begin = Execution::begin(core, core.shards.resources(), directory, partition);
+    let shard = or(begin, expire(&mut timer)).await?;
+    match request.operation {
+        Operation::Scan(scan) => Ok(or(read::scan(&shard, scan), expire(timer)).await?),
+        Operation::Stats(concern) => Ok(or(read::stats(&shard, concern), expire(timer)).await?),
+        Operation::Write(write) => {
+            let mut writer = Writer::new(&shard, &write);
+            let result = or(writer.run(), expire(timer)).await;
+            result.map_err(|kind| Error { kind, maybe_applied: writer.maybe_applied() })
+        }
+    }
+}
+
+async fn expire<T>(timer: impl Future<Output = ()>) -> Result<T, ErrorKind> {
+    timer.await;
+    Err(ErrorKind::TimedOut)
+}
+
+impl<R: Rt> Host for Core<R> {
+    fn agreed_ms(&self) -> Option<i64> {
+        self.clock.cluster_ms().or_else(|| self.peers.is_empty().then(|| self.rt.wall_ms()))
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.record_ms()
+    }
+
+    fn namespace(&self, group: GroupId) -> String {
+        let catalog = self.catalog.borrow();
+        let collection =
+            catalog.partition_of(group).and_then(|(topic, _)| topic.collection.as_ref());
+        collection.map(|collection| collection.namespace.to_string()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests;

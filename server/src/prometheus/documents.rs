@@ -1,0 +1,37 @@
+//! Metrics of shards and their stores.
+
+use super::{Column, Cores, counter, gauge};
+use prometheus_client::{encoding::DescriptorEncoder, metrics::MetricType};
+use std::fmt;
+
+const COUNTERS: &[Column] = &[
+    ("document_writes", "Write requests executed by shard leaders", |c| c.documents.writes),
+    ("document_reads", "Read requests executed by shard leaders", |c| c.documents.reads),
+    ("documents_examined", "Documents examined by reads and writes", |c| c.documents.examined),
+    ("store_records_applied", "Records applied to stores", |c| c.documents.records_applied),
+    ("store_syncs", "Disk syncs of stores, all in the background", |c| c.documents.store_syncs),
+    ("store_written_bytes", "Bytes written by stores", |c| c.documents.store_written_bytes),
+    ("store_read_bytes", "Bytes read from tables", |c| c.documents.store_read_bytes),
+    ("store_flushes", "Memtables flushed", |c| c.documents.store_flushes),
+    ("store_compactions", "Compactions of tables", |c| c.documents.store_compactions),
+    ("store_stalls", "Times that writes waited for a flush", |c| c.documents.store_stalls),
+    ("store_rebuilds", "Running stores rebuilt after damage", |c| c.documents.store_rebuilds),
+];
+
+const GAUGES: &[Column] = &[
+    ("store_bytes", "Bytes in tables", |c| c.documents.store_bytes),
+    ("store_memory_bytes", "Memory of stores and pending writes", |c| c.documents.memory_bytes),
+    ("shards_active", "Shards used in the last seconds", |c| c.documents.shards_active),
+];
+
+impl Cores {
+    pub(super) fn documents(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        for (name, help, of) in COUNTERS {
+            self.per_core(e, name, help, MetricType::Counter, *of, counter)?;
+        }
+        for (name, help, of) in GAUGES {
+            self.per_core(e, name, help, MetricType::Gauge, *of, gauge)?;
+        }
+        Ok(())
+    }
+}
