@@ -13,7 +13,7 @@ use crate::{Frontend, fetch_session::Session, sasl::Login, signal::Signal};
 use bytes::Bytes;
 use millpond_kafka::Request;
 use millpond_node::{
-    NodeError, budget::MemoryPermit, config::FETCH_BYTES_MAX, metrics::RequestKind,
+    NodeError, budget::MemoryPermit, calls::Channel, config::FETCH_BYTES_MAX, metrics::RequestKind,
     partition::Produced, produce::Outcome,
 };
 use millpond_runtime::{Nanos, Rt, TransportSecurity};
@@ -139,6 +139,8 @@ pub(crate) enum PendingResponse<R: Rt> {
         /// Memory permit, if the request has many batches.
         permit: Option<MemoryPermit>,
     },
+    /// The connection is a call link: from now on the writer sends the messages of this channel.
+    CallLink(Rc<Channel>),
     /// A request that has not executed yet.
     Deferred {
         /// The request.
@@ -168,7 +170,10 @@ impl<R: Rt> PendingResponse<R> {
             Self::Produced { outcomes, permit: None, .. } => outcomes.len() * OUTCOME_BYTES,
             Self::Deferred { request, permit: None, .. } => request.bytes(),
             Self::Unacknowledged { outcomes, permit: None } => outcomes.len() * OUTCOME_BYTES,
-            Self::Produced { .. } | Self::Unacknowledged { .. } | Self::Deferred { .. } => 0,
+            Self::Produced { .. }
+            | Self::Unacknowledged { .. }
+            | Self::Deferred { .. }
+            | Self::CallLink(_) => 0,
         };
         RESPONSE_OVERHEAD_BYTES + more
     }

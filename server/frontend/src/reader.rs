@@ -10,7 +10,7 @@ use crate::{
 };
 use bytes::BytesMut;
 use millpond_metadata::catalog::{DiskGeneration, LogDirId};
-use millpond_node::shared::ForeignContact;
+use millpond_node::{calls, shared::ForeignContact};
 use millpond_raft::{LinkError, wire::Handshake};
 use millpond_runtime::{ConnRead, Rt};
 use millpond_wire::{
@@ -37,7 +37,7 @@ enum End {
     Ended,
     /// The node stops.
     Stopping,
-    /// The connection is a Raft link from a peer; holds the bytes received so far.
+    /// The connection is a Raft link or a call link from a peer; holds the bytes received so far.
     Peer(BytesMut),
 }
 
@@ -55,6 +55,9 @@ pub(crate) async fn run<R: Rt>(
     conn.receiving.set(0);
     match end {
         End::Eof => {}
+        End::Peer(buf) if buf.starts_with(&calls::MAGIC) => {
+            Box::pin(serve_call_link(frontend, conn, &mut socket, buf)).await;
+        }
         End::Peer(buf) => serve_raft_link(frontend, conn, &mut socket, buf).await,
         End::Broken => conn.kill(),
         End::Ended => {
@@ -168,13 +171,13 @@ async fn dispatch_frames<R: Rt>(
     let mut took = false;
     loop {
         let decoder = Decoder { frame_bytes_max: frontend.frame_bytes_max_of(conn) };
-        if !conn.handshake_done.get() && receive.buf.starts_with(&millpond_raft::wire::MAGIC) {
+        if !conn.handshake_done.get() && is_link(&receive.buf) {
             if may_be_node(frontend, conn) {
                 return Err(End::Peer(receive.buf.split()));
             }
             tracing::warn!(
                 peer = %conn.peer,
-                "closing connection: Raft link without a node certificate"
+                "closing connection: link between nodes without a node certificate"
             );
             return Err(End::Ended);
         }
@@ -255,6 +258,33 @@ fn detect_protocol(buf: &BytesMut) -> Option<Protocol> {
     let is_kafka =
         (kafka::REQUEST_BYTES_MIN..1 << 24).contains(&len) && high == 0 && kafka::is_known(low);
     Some(if is_kafka { Protocol::Kafka } else { Protocol::Native })
+}
+
+/// Whether a connection's first bytes are those of a link between nodes.
+fn is_link(buf: &[u8]) -> bool {
+    buf.starts_with(&millpond_raft::wire::MAGIC) || buf.starts_with(&calls::MAGIC)
+}
+
+/// Executes the calls of a peer until the link closes.
+async fn serve_call_link<R: Rt>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+    socket: &mut impl ConnRead,
+    buf: BytesMut,
+) {
+    conn.handshake_done.set(true);
+    let channel = Rc::default();
+    conn.push(PendingResponse::CallLink(Rc::clone(&channel)));
+    let ended = async {
+        while !frontend.core.lifecycle.is_stopping() && !conn.dead.get() {
+            conn.wake_reader.wait().await;
+        }
+        "this node closed it".to_owned()
+    };
+    let served = frontend.core.serve_call_link(&channel, socket, buf);
+    let why = futures_lite::future::or(served, ended).await;
+    tracing::debug!(peer = %conn.peer, why, "a call link ended");
+    conn.kill();
 }
 
 /// Receives Raft messages from a peer until the link closes.

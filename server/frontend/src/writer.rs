@@ -185,6 +185,11 @@ async fn write<R: Rt>(
                 // The outbox is empty, so this releases only this entry.
                 conn.sent();
             }
+            Some(PendingResponse::CallLink(channel)) => {
+                let error = unless_killed(conn, Box::pin(channel.send_to(socket))).await?;
+                tracing::debug!(peer = %conn.peer, error, "a call link broke");
+                return Err(Ended::Killed);
+            }
             Some(ready @ PendingResponse::Ready { .. }) => put_ready(frontend, ready, out),
         }
     }
@@ -270,7 +275,9 @@ fn next_ready<R: Rt>(conn: &Conn<R>) -> Option<PendingResponse<R>> {
     let ready = match conn.responses.borrow().front()? {
         PendingResponse::Ready { .. } => true,
         PendingResponse::Produced { outcomes, .. } => outcomes.is_ready(),
-        PendingResponse::Deferred { .. } | PendingResponse::Unacknowledged { .. } => false,
+        PendingResponse::Deferred { .. }
+        | PendingResponse::Unacknowledged { .. }
+        | PendingResponse::CallLink(_) => false,
     };
     if ready { conn.pop() } else { None }
 }
@@ -310,7 +317,9 @@ fn put_ready<R: Rt>(frontend: &Frontend<R>, response: PendingResponse<R>, out: &
             out.memory.extend(permit);
             out.completed.push((kind, began));
         }
-        PendingResponse::Deferred { .. } | PendingResponse::Unacknowledged { .. } => {
+        PendingResponse::Deferred { .. }
+        | PendingResponse::Unacknowledged { .. }
+        | PendingResponse::CallLink(_) => {
             unreachable!("only entries with a complete response are encoded")
         }
     }

@@ -70,6 +70,14 @@ impl Pool {
         Arc::clone(&self.free).try_acquire_many_owned(self.kib(bytes) as u32).ok()
     }
 
+    /// Grows `permit` to at least `bytes`, as [`Pool::try_take`] would. Returns whether it did.
+    pub fn try_grow(&self, permit: &mut MemoryPermit, bytes: usize) -> bool {
+        match self.kib(bytes).saturating_sub(permit.num_permits()) {
+            0 => true,
+            missing => self.try_take(missing * KIB).map(|more| permit.merge(more)).is_some(),
+        }
+    }
+
     /// Releases the part of `permit` that exceeds `bytes`.
     pub fn shrink(&self, permit: &mut MemoryPermit, bytes: usize) {
         let spare = permit.num_permits().saturating_sub(self.kib(bytes));
@@ -79,9 +87,7 @@ impl Pool {
     /// Changes `permit` to `bytes` if that needs no wait. Returns whether it did.
     pub(crate) fn try_resize(&self, permit: &mut MemoryPermit, bytes: usize) -> bool {
         self.shrink(permit, bytes);
-        let missing_kib = self.kib(bytes) - permit.num_permits();
-        missing_kib == 0
-            || self.try_take(missing_kib * KIB).map(|more| permit.merge(more)).is_some()
+        self.try_grow(permit, bytes)
     }
 
     /// Halves the capacity. The returned future removes the memory, after earlier waiters.

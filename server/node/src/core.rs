@@ -17,6 +17,7 @@ pub(crate) mod meta_log;
 pub mod partitions;
 pub mod peers;
 pub(crate) mod reconcile_queue;
+pub(crate) mod router;
 pub mod validator;
 
 use crate::{
@@ -37,6 +38,7 @@ use crate::{
         partitions::{PartitionTable, Route},
         peers::Peers,
         reconcile_queue::ReconcileQueue,
+        router::Router,
         validator::Validator,
     },
     metrics::CoreSnapshot,
@@ -99,6 +101,7 @@ pub struct Core<R: Rt> {
     pub clock: Clock<R>,
     pub(crate) reconcile_queue: ReconcileQueue,
     pub(crate) follower_starts: FollowerStarts,
+    pub(crate) router: Router,
 }
 
 impl<R: Rt> Core<R> {
@@ -145,6 +148,7 @@ impl<R: Rt> Core<R> {
             clock: Clock::new(rt.clone()),
             reconcile_queue: ReconcileQueue::default(),
             follower_starts: FollowerStarts::default(),
+            router: Router::new(identity.cluster_id, &plan),
             rt,
             config,
             shared,

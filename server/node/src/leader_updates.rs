@@ -26,6 +26,20 @@ impl<R: Rt> Core<R> {
     /// Refreshes possibly stale leaders of `groups` from the nodes with replicas, waiting briefly
     /// for those that are unknown.
     pub async fn refresh_leaders(self: &Rc<Self>, groups: BTreeMap<GroupId, Vec<u64>>) {
+        let until = self.rt.mono() + LEADER_WAIT_NS;
+        let unknown = self.query_leaders(groups);
+        while unknown.iter().any(|group| self.leaders.led_by(*group).is_none())
+            && self.rt.mono() < until
+        {
+            self.rt.sleep(LEADER_POLL).await;
+        }
+    }
+
+    /// Starts to refresh possibly stale leaders, and returns the groups whose leader is unknown.
+    pub(crate) fn query_leaders(
+        self: &Rc<Self>,
+        groups: BTreeMap<GroupId, Vec<u64>>,
+    ) -> Vec<GroupId> {
         let now = self.rt.mono().max(1);
         let Refresh { queries, unknown } = self.leaders.begin_refresh(now, groups);
         for (node, groups) in queries {
@@ -45,11 +59,7 @@ impl<R: Rt> Core<R> {
                 }
             });
         }
-        while unknown.iter().any(|group| self.leaders.led_by(*group).is_none())
-            && self.rt.mono() < now + LEADER_WAIT_NS
-        {
-            self.rt.sleep(LEADER_POLL).await;
-        }
+        unknown
     }
 
     /// Responds to a leader query from the local cache.

@@ -10,6 +10,7 @@
 //! **Operations** are what the frontend and the binary call. Each has a module:
 //! - records: [`produce`], [`read`], [`offset_lookup`], [`trim`], [`partition_info`], [`locate`]
 //! - a collection on its owning core: [`shard_requests`]
+//! - commands on collections, routed to their shards: [`documents`]
 //! - consumer groups and transactions: [`groups`], [`producer_ids`]
 //! - metadata: [`meta`] changes the catalog, [`apply_metadata`] applies committed changes
 //! - background work: [`reconcile`], [`rebuild`], [`start_offsets`], [`leader_updates`],
@@ -21,15 +22,19 @@
 //! **Building blocks** know nothing of `Core`: [`partition`] (one partition on its owning core),
 //! [`shard`] (the partitions that drive a store),
 //! [`internal_topic`], [`remote`] (a connection to another node), [`shared`] (state of all
-//! threads), [`budget`] (memory pools), [`config`], [`metrics`], [`error`] and [`failure`].
+//! threads), [`budget`] (memory pools), [`config`], [`metrics`], [`error`], [`failure`], [`calls`]
+//! (pipelined calls between nodes) and [`cursors`] (the state of queries).
 
 pub mod addresses;
 mod apply_metadata;
 pub mod budget;
+pub mod calls;
 mod clock_sync;
 pub mod config;
 pub mod core;
+mod cursors;
 mod disk;
+pub mod documents;
 pub mod error;
 pub mod failure;
 mod groups;

@@ -44,6 +44,13 @@ pub fn random<const N: usize>() -> [u8; N] {
     bytes
 }
 
+/// Returns the first bytes of the SHA-256 of a principal, which stand for it in stored sessions.
+#[must_use]
+pub fn fingerprint(principal: &str) -> [u8; 8] {
+    let hash = ring::digest::digest(&ring::digest::SHA256, principal.as_bytes());
+    std::array::from_fn(|n| hash.as_ref()[n])
+}
+
 /// Returns a fresh Base64-encoded SCRAM nonce.
 #[must_use]
 pub fn nonce() -> String {

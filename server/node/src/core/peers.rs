@@ -144,7 +144,7 @@ impl<R: Rt> Peers<R> {
     /// Returns the least busy connection to a peer, opening another if all are busy.
     fn remote_to(&self, node: NodeId) -> Result<Rc<Remote>, Failure> {
         let at =
-            self.address_of(node).ok_or_else(|| unreachable(node, "its address is unknown"))?;
+            self.address_of(node, 0).ok_or_else(|| unreachable(node, "its address is unknown"))?;
         let mut remotes = self.remotes.borrow_mut();
         let all = remotes.entry(node).or_default();
         all.retain(|remote| !remote.is_closed());
@@ -158,7 +158,13 @@ impl<R: Rt> Peers<R> {
         best.cloned().ok_or_else(|| unreachable(node, "there is no connection"))
     }
 
-    fn address_of(&self, node: NodeId) -> Option<SocketAddr> {
-        self.shared.addresses.find(node.0, self.nodes.borrow().get(&node.0)?, 0, self.rt.mono())
+    /// The address of the core of a peer that owns a log directory.
+    pub(crate) fn address_of(&self, node: NodeId, log_dir: u16) -> Option<SocketAddr> {
+        self.shared.addresses.find(
+            node.0,
+            self.nodes.borrow().get(&node.0)?,
+            log_dir.into(),
+            self.rt.mono(),
+        )
     }
 }

@@ -1,0 +1,37 @@
+//! What a core keeps to execute commands on documents; see [`crate::documents`].
+
+use crate::{
+    calls::{Links, ServingPools},
+    config::MemoryPlan,
+    cursors::{Budget, CursorTable},
+};
+use millpond_runtime::Nanos;
+use std::{cell::Cell, rc::Rc};
+
+/// A core's cursors, call links and lease on the catalog.
+pub(crate) struct Router {
+    pub(crate) cursors: CursorTable,
+    /// Whether the task that expires cursors is running.
+    pub(crate) expires_cursors: Cell<bool>,
+    pub(crate) query_memory: Rc<Budget>,
+    pub(crate) links: Links,
+    pub(crate) serving: ServingPools,
+    /// Until when the local catalog may be used to find a collection.
+    pub(crate) lease_end: Cell<Nanos>,
+    /// When the lease is next renewed in the background, if it is in use.
+    pub(crate) lease_renewal: Cell<Nanos>,
+}
+
+impl Router {
+    pub(super) fn new(cluster: u64, plan: &MemoryPlan) -> Self {
+        Self {
+            cursors: CursorTable::default(),
+            expires_cursors: Cell::new(false),
+            query_memory: Budget::new(plan.queries),
+            links: Links::new(cluster, plan.calls / 4),
+            serving: ServingPools::new(plan.calls / 4 * 3),
+            lease_end: Cell::new(0),
+            lease_renewal: Cell::new(0),
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! A query in progress: its input, its pipeline, and the memory of both.
+
+use super::{
+    budget::{Activity, Charge},
+    position::Position,
+};
+use millpond_bson::Document;
+use millpond_query::{Error, Pipeline, pipeline::Step};
+use millpond_runtime::Nanos;
+use millpond_shard::{CommitTime, Scanned};
+use std::collections::VecDeque;
+
+/// Memory of an idle cursor without a pipeline, with its entry in the table.
+const CURSOR_BYTES: usize = 1 << 10;
+/// Memory of a pipeline, besides what grows with its specification.
+const PIPELINE_BYTES: usize = 2 << 10;
+/// Memory of a document besides its bytes.
+const DOCUMENT_OVERHEAD_BYTES: usize = 64;
+/// A smaller document is copied out of its page or block, which it would otherwise keep alive.
+const DETACH_BELOW_BYTES: usize = 1 << 20;
+
+/// Returns the memory that a document takes.
+pub(crate) fn bytes_of(document: &Document) -> usize {
+    document.byte_len() + DOCUMENT_OVERHEAD_BYTES
+}
+
+/// Documents that do not come from a collection, such as the description of each collection.
+pub struct List {
+    documents: Box<dyn Iterator<Item = Document>>,
+    retained_bytes: usize,
+}
+
+impl List {
+    /// A list whose documents are made on demand, by an iterator that holds `retained_bytes`.
+    pub fn lazy(
+        documents: impl Iterator<Item = Document> + 'static,
+        retained_bytes: usize,
+    ) -> Self {
+        Self { documents: Box::new(documents), retained_bytes }
+    }
+}
+
+impl From<Vec<Document>> for List {
+    fn from(documents: Vec<Document>) -> Self {
+        let bytes = documents.iter().map(bytes_of).sum();
+        Self::lazy(documents.into_iter(), bytes)
+    }
+}
+
+/// Where the documents of a query come from.
+pub(crate) enum Input {
+    Nothing,
+    List(List),
+    Shard(Position),
+}
+
+/// A query in progress.
+pub(crate) struct Cursor {
+    pub(crate) input: Input,
+    /// The time that a snapshot read sees.
+    pub(crate) snapshot: Option<CommitTime>,
+    /// What remains of the first command's time limit.
+    pub(crate) time_left: Option<Nanos>,
+    /// `None` if the input is the result.
+    pipeline: Option<Box<Pipeline>>,
+    /// Memory of the pipeline that it does not report itself.
+    parsed_bytes: usize,
+    /// Results that precede those of the pipeline.
+    ready: VecDeque<Document>,
+    /// Memory of the last page, less that of the results since.
+    page_bytes: usize,
+    charge: Charge,
+}
+
+impl Cursor {
+    /// A cursor that returns its input as it is.
+    pub(crate) fn new(input: Input, charge: Charge) -> Self {
+        Self {
+            input,
+            snapshot: None,
+            time_left: None,
+            pipeline: None,
+            parsed_bytes: 0,
+            ready: VecDeque::new(),
+            page_bytes: 0,
+            charge,
+        }
+    }
+
+    /// Passes the input through a pipeline that was parsed from `spec_bytes` bytes.
+    pub(crate) fn through(mut self, pipeline: Pipeline, spec_bytes: usize) -> Result<Self, Error> {
+        self.parsed_bytes = PIPELINE_BYTES + spec_bytes;
+        self.pipeline = Some(Box::new(pipeline));
+        self.charge_running()?;
+        Ok(self)
+    }
+
+    pub(crate) fn pipeline(&self) -> Option<&Pipeline> {
+        self.pipeline.as_deref()
+    }
+
+    pub(crate) fn position(&self) -> Option<&Position> {
+        if let Input::Shard(position) = &self.input { Some(position) } else { None }
+    }
+
+    /// Computes the next result. [`Step::NeedsInput`] requests a page from the shard.
+    pub(crate) fn step(&mut self) -> Result<Step, Error> {
+        let step = match (self.ready.pop_front(), &mut self.pipeline) {
+            (Some(document), _) => Step::Document(document),
+            (None, Some(pipeline)) => pipeline.step()?,
+            (None, None) => Step::NeedsInput,
+        };
+        match &step {
+            Step::Document(result) => {
+                self.page_bytes = self.page_bytes.saturating_sub(bytes_of(result));
+            }
+            Step::NeedsInput => return Ok(self.pull_input()),
+            Step::Yield | Step::Done => {}
+        }
+        Ok(step)
+    }
+
+    fn pull_input(&mut self) -> Step {
+        self.page_bytes = 0;
+        let next = match &mut self.input {
+            Input::Shard(position) if !position.is_finished() => return Step::NeedsInput,
+            Input::List(list) => list.documents.next(),
+            Input::Shard(_) | Input::Nothing => None,
+        };
+        match (&mut self.pipeline, next) {
+            (None, next) => return next.map_or(Step::Done, Step::Document),
+            (Some(pipeline), Some(document)) => pipeline.push(document),
+            (Some(pipeline), None) => pipeline.finish(),
+        }
+        Step::Yield
+    }
+
+    /// Takes in the page that the position requested.
+    pub(crate) fn push_page(&mut self, page: Scanned) {
+        if let Input::Shard(position) = &mut self.input {
+            position.advance(&page);
+        }
+        for document in page.documents {
+            self.page_bytes += bytes_of(&document);
+            let is_small = document.byte_len() < DETACH_BELOW_BYTES;
+            let document = if is_small { document.detach() } else { document };
+            match &mut self.pipeline {
+                Some(pipeline) => pipeline.push(document),
+                None => self.ready.push_back(document),
+            }
+        }
+    }
+
+    /// Makes a result the next one again.
+    pub(crate) fn put_back(&mut self, result: Document) {
+        self.page_bytes += bytes_of(&result);
+        self.ready.push_front(result);
+    }
+
+    /// Memory of the unprocessed input. While the cursor runs, its caller accounts for this.
+    pub(crate) fn page_bytes(&self) -> usize {
+        self.page_bytes
+    }
+
+    /// Charges what the pipeline holds, and limits it to what is available. Call it before awaits.
+    pub(crate) fn charge_running(&mut self) -> Result<(), Error> {
+        let fixed = self.parsed_bytes + self.input_bytes();
+        let Some(pipeline) = &mut self.pipeline else { return Ok(()) };
+        let stages = pipeline.memory_bytes().saturating_sub(self.page_bytes);
+        self.charge.resize(fixed + stages, Activity::Running)?;
+        pipeline.set_memory_limit(self.charge.limit(Activity::Running) - fixed);
+        Ok(())
+    }
+
+    /// Charges everything that the cursor keeps until its next batch.
+    pub(crate) fn charge_idle(&mut self) -> Result<(), Error> {
+        self.ready.shrink_to(2 * self.ready.len());
+        let unread = match &self.pipeline {
+            Some(pipeline) => {
+                pipeline.memory_bytes() + self.ready.iter().map(bytes_of).sum::<usize>()
+            }
+            None => self.page_bytes,
+        };
+        let bytes = CURSOR_BYTES + self.parsed_bytes + self.input_bytes() + unread;
+        self.charge.resize(bytes, Activity::Idle)
+    }
+
+    fn input_bytes(&self) -> usize {
+        match &self.input {
+            Input::Nothing => 0,
+            Input::List(list) => list.retained_bytes,
+            Input::Shard(position) => position.memory_bytes(),
+        }
+    }
+}

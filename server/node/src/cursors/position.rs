@@ -1,0 +1,115 @@
+//! How far the scan of a shard has come, and the request for its next page.
+
+use bytes::Bytes;
+use millpond_bson::key::Direction;
+use millpond_metadata::catalog::Collection;
+use millpond_query::KeyRange;
+use millpond_shard::{CommitTime, ReadConcern, Scan, Scanned};
+use std::sync::Arc;
+
+/// A page ends with the document that reaches this size.
+const PAGE_BYTES: u32 = 512 << 10;
+const PAGE_DOCUMENTS_MAX: u64 = 4096;
+/// Maximum key ranges in one request, so that a huge `$in` is not sent again with every page.
+pub(super) const PAGE_RANGES_MAX: usize = 256;
+
+/// The position of a scan.
+#[derive(Debug)]
+pub(crate) struct Position {
+    pub(crate) collection: Arc<Collection>,
+    /// The id of the collection's topic, which a rename or a drop ends.
+    pub(crate) topic_id: u64,
+    /// The unfinished ranges; the next is the last.
+    ranges: Vec<KeyRange>,
+    ranges_bytes: usize,
+    direction: Direction,
+    resume_after: Option<Bytes>,
+    concern: ReadConcern,
+    time: Option<CommitTime>,
+    examined: u64,
+}
+
+impl Position {
+    /// The start of a scan of `ranges`, which are ascending and disjoint.
+    pub(crate) fn new(
+        collection: Arc<Collection>,
+        topic_id: u64,
+        mut ranges: Vec<KeyRange>,
+        direction: Direction,
+        concern: ReadConcern,
+    ) -> Self {
+        if direction == Direction::Ascending {
+            ranges.reverse();
+        }
+        let bytes_of =
+            |range: &KeyRange| 2 * size_of_val(range) + range.start.len() + range.end.len();
+        let ranges_bytes = ranges.iter().map(bytes_of).sum();
+        let (resume_after, time, examined) = (None, None, 0);
+        Self {
+            collection,
+            topic_id,
+            ranges,
+            ranges_bytes,
+            direction,
+            resume_after,
+            concern,
+            time,
+            examined,
+        }
+    }
+
+    /// Returns the request for a page of at most `documents` documents.
+    pub(crate) fn next_page(&self, documents: u64) -> Scan {
+        let mut ranges = self.ranges[self.first_of_page()..].to_vec();
+        if self.direction == Direction::Ascending {
+            ranges.reverse();
+        }
+        Scan {
+            ranges,
+            direction: self.direction,
+            resume_after: self.resume_after.clone(),
+            filter: None,
+            documents_max: documents.clamp(1, PAGE_DOCUMENTS_MAX) as u32,
+            bytes_max: PAGE_BYTES,
+            concern: self.concern,
+        }
+    }
+
+    /// Moves behind a page that [`Position::next_page`] requested.
+    pub(super) fn advance(&mut self, page: &Scanned) {
+        self.resume_after = page.resume_after.as_deref().map(Bytes::copy_from_slice);
+        if self.resume_after.is_none() {
+            self.ranges.truncate(self.first_of_page());
+        }
+        // No later page reads an older state, whichever replica serves it.
+        self.concern = match self.concern {
+            ReadConcern::Snapshot => ReadConcern::At(page.time),
+            ReadConcern::At(time) => ReadConcern::At(time),
+            _ => ReadConcern::After(page.time),
+        };
+        self.time = Some(page.time);
+        self.examined += page.examined;
+    }
+
+    fn first_of_page(&self) -> usize {
+        self.ranges.len().saturating_sub(PAGE_RANGES_MAX)
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// The time of the last page; `None` before the first.
+    pub(crate) fn time(&self) -> Option<CommitTime> {
+        self.time
+    }
+
+    /// Documents read so far.
+    pub(crate) fn examined(&self) -> u64 {
+        self.examined
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.ranges_bytes + self.resume_after.as_ref().map_or(0, Bytes::len)
+    }
+}

@@ -1,0 +1,123 @@
+//! Commands on documents, for any protocol: every core routes them to the leaders of the shards.
+//!
+//! ```text
+//!   namespace -> catalog -> leader of the shard -> this core, the mesh, or a call link
+//! ```
+//!
+//! A write is evaluated at the shard. A query runs on the caller's core, which reads pages from the
+//! shard. The caller checks permissions. Decision 0025 gives the reasons.
+//!
+//! - collections: [`resolve`] finds them, [`ddl`] changes them, [`stats`] describes them
+//! - writes: [`mod@write`]; [`output`] for `$out` and `$merge`
+//! - reads: [`query`] plans, [`batch`] executes, [`cursor`] continues, [`summaries`] reduces
+//! - other cores and nodes: [`routing`] calls, [`serve`] responds, with the types of [`messages`]
+//! - [`retry`], [`reservation`] and [`error`] are shared by all of these
+
+mod batch;
+mod cursor;
+mod ddl;
+mod error;
+mod messages;
+mod output;
+mod query;
+mod reservation;
+mod resolve;
+mod retry;
+mod routing;
+mod serve;
+mod stats;
+mod summaries;
+mod write;
+
+pub use crate::cursors::List;
+pub use batch::Batch;
+pub use cursor::{CursorOptions, Sessions};
+pub use ddl::Created;
+pub use error::DocumentError;
+pub use query::{Access, Explained, Query, ReadOptions};
+pub use resolve::options_of;
+pub use stats::storage_stats;
+pub use summaries::Computed;
+pub use write::Written;
+
+use crate::{core::Core, cursors::Charge};
+use error::Result;
+use millpond_metadata::security::fingerprint;
+use millpond_runtime::{Nanos, NodeId, Rt, rt::timeout};
+use millpond_shard::{SessionId, Transaction};
+use std::{rc::Rc, time::Duration};
+
+/// The client for which a command executes.
+#[derive(Clone, Debug, Default)]
+pub struct Caller {
+    /// The principal. It owns the cursors, and is charged for the memory of queries.
+    pub user: Rc<str>,
+    /// The id of the client's session.
+    pub session: Option<[u8; 16]>,
+    /// The monotonic time at which the command fails with [`DocumentError::TimedOut`].
+    pub deadline: Option<Nanos>,
+}
+
+impl Caller {
+    /// Returns the identity of a retryable write; `None` without a session.
+    #[must_use]
+    pub fn transaction(&self, number: u64) -> Option<Transaction> {
+        let session = SessionId { uuid: self.session?, user: fingerprint(&self.user) };
+        Some(Transaction { session, number })
+    }
+}
+
+/// The documents of the cluster, as one caller uses them.
+///
+/// Operations wait through elections. Their futures may be dropped; a change may then still happen.
+#[derive(Clone)]
+pub struct Documents<'a, R: Rt> {
+    core: &'a Rc<Core<R>>,
+    caller: &'a Caller,
+}
+
+impl<R: Rt> Copy for Documents<'_, R> {}
+
+impl<R: Rt> Core<R> {
+    /// Returns the operations on documents for a caller.
+    pub fn documents<'a>(self: &'a Rc<Self>, caller: &'a Caller) -> Documents<'a, R> {
+        Documents { core: self, caller }
+    }
+
+    /// The number of open cursors on this core.
+    #[must_use]
+    pub fn open_cursors(&self) -> usize {
+        self.router.cursors.count()
+    }
+}
+
+impl<R: Rt> Documents<'_, R> {
+    fn this_node(self) -> NodeId {
+        NodeId(self.core.identity.node_id)
+    }
+
+    fn charge(self) -> Charge {
+        self.core.router.query_memory.charge(&self.caller.user)
+    }
+
+    fn time_left(self) -> Option<Nanos> {
+        self.caller.deadline.map(|deadline| deadline.saturating_sub(self.core.rt.mono()))
+    }
+
+    /// Runs `work` until the caller's deadline. Boxes it, which keeps the callers' futures small.
+    fn until_deadline<T>(
+        self,
+        work: impl Future<Output = Result<T>>,
+    ) -> impl Future<Output = Result<T>> {
+        let work = Box::pin(work);
+        async move {
+            match self.time_left() {
+                None => work.await,
+                Some(0) => Err(DocumentError::TimedOut),
+                Some(left) => timeout(&self.core.rt, Duration::from_nanos(left), work)
+                    .await
+                    .unwrap_or(Err(DocumentError::TimedOut)),
+            }
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Runs a cursor until it has a batch of results, and reads the pages that this takes.
+
+use super::{
+    Documents,
+    error::{DocumentError, Result},
+    reservation::Reservation,
+};
+use crate::{
+    budget::MemoryPermit,
+    cursors::{Activity, Cursor, CursorId, Input, bytes_of},
+    error::CoreStopped,
+};
+use millpond_bson::{DOCUMENT_BYTES_MAX, Document};
+use millpond_query::{Code, Pipeline, pipeline::Step};
+use millpond_runtime::Rt;
+use millpond_shard::{CommitTime, Operation, Response, Scanned};
+
+/// Bytes that an array adds to an element, at most: its type, and its index as text.
+const ELEMENT_BYTES: usize = 9;
+/// A batch ends at this much memory, which millions of tiny documents reach before its size limit.
+const BATCH_MEMORY_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
+/// Factor by which each page of a batch may have more documents than the one before.
+const PAGE_GROWTH: u64 = 4;
+
+/// Results of a query.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// The id of the cursor that has the further results; 0 if there are none.
+    pub cursor: i64,
+    /// One document, or as many as fit into an array of 16 MiB.
+    pub documents: Vec<Document>,
+    /// The time of the state that was read last.
+    pub time: CommitTime,
+    /// The time that a snapshot read sees.
+    pub snapshot: Option<CommitTime>,
+    /// Memory of the documents, to be held until the response is sent.
+    pub permit: Option<MemoryPermit>,
+}
+
+/// When a batch ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) documents_max: u64,
+    pub(super) bytes_max: usize,
+    /// Whether no batch follows. Any other batch ends early rather than wait for memory.
+    pub(super) is_last: bool,
+    /// The id by which the cursor can be killed.
+    pub(super) id: Option<CursorId>,
+}
+
+impl Limits {
+    /// For results that the server itself consumes.
+    pub(super) const INTERNAL: Self = Self { bytes_max: 1 << 20, ..Self::of_client(1024) };
+
+    pub(super) const fn of_client(documents_max: u64) -> Self {
+        Self { documents_max, bytes_max: DOCUMENT_BYTES_MAX, is_last: false, id: None }
+    }
+}
+
+/// The state of a cursor after a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    Open,
+    Exhausted,
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Computes the next batch, without its cursor id. After an error the cursor is unusable.
+    pub(super) async fn next_batch(
+        self,
+        cursor: &mut Cursor,
+        limits: Limits,
+    ) -> Result<(Batch, Progress)> {
+        let needed = cursor.pipeline().and_then(Pipeline::input_limit).unwrap_or(u64::MAX);
+        let mut builder = BatchBuilder {
+            docs: self,
+            cursor,
+            limits,
+            memory: Reservation::new(self.core.memory.fetch_responses()),
+            results: Vec::new(),
+            array_bytes: 0,
+            memory_bytes: 0,
+            page_documents: needed.min(limits.documents_max).max(1),
+            last_page_bytes: 0,
+        };
+        let progress = self.until_deadline(builder.fill()).await?;
+        Ok((builder.finish(), progress))
+    }
+
+    /// Reads the page at the cursor's position, without moving it.
+    async fn read_page(self, cursor: &mut Cursor, documents_max: u64) -> Result<Scanned> {
+        while let Input::Shard(position) = &mut cursor.input {
+            let scan = Operation::Scan(position.next_page(documents_max));
+            match self.at_shard(position.topic_id, &scan).await? {
+                Some(Response::Scanned(page)) => return Ok(page),
+                Some(_) => return Err(DocumentError::unexpected_response()),
+                None if position.time().is_some() => return Err(DocumentError::collection_gone()),
+                None => {}
+            }
+            // Nothing was read yet, so the query can take place after the drop or the rename.
+            match self.resolve(&position.collection.namespace).await? {
+                Some(now) if now.collection.options == position.collection.options => {
+                    position.topic_id = now.topic_id;
+                }
+                Some(_) => return Err(DocumentError::collection_gone()),
+                None => cursor.input = Input::Nothing,
+            }
+        }
+        Ok(Scanned::default())
+    }
+}
+
+struct BatchBuilder<'a, R: Rt> {
+    docs: Documents<'a, R>,
+    cursor: &'a mut Cursor,
+    limits: Limits,
+    /// Covers the results and the cursor's page.
+    memory: Reservation<'a>,
+    results: Vec<Document>,
+    /// Size of the results as a BSON array.
+    array_bytes: usize,
+    /// Memory of the results.
+    memory_bytes: usize,
+    /// Documents to request next. Starts small, so that an idle cursor holds little input.
+    page_documents: u64,
+    last_page_bytes: usize,
+}
+
+impl<R: Rt> BatchBuilder<'_, R> {
+    async fn fill(&mut self) -> Result<Progress> {
+        // A list is read one result ahead, so that its last batch closes the cursor.
+        let reads_ahead = self.cursor.position().is_none() && self.limits.documents_max > 0;
+        while reads_ahead || !self.has_all_documents() {
+            let has_room = match self.cursor.step()? {
+                Step::Document(result) => self.add(result).await?,
+                Step::NeedsInput => self.add_input().await?,
+                Step::Yield => self.pause().await.map(|()| true)?,
+                Step::Done => return Ok(Progress::Exhausted),
+            };
+            if !has_room {
+                break;
+            }
+        }
+        self.fix_snapshot().await?;
+        Ok(Progress::Open)
+    }
+
+    fn has_all_documents(&self) -> bool {
+        self.results.len() as u64 >= self.limits.documents_max
+    }
+
+    fn may_end_early(&self) -> bool {
+        !self.results.is_empty() && !self.limits.is_last
+    }
+
+    /// Adds a result. Returns false, and leaves it to the next batch, if this one is full.
+    async fn add(&mut self, result: Document) -> Result<bool> {
+        let array_bytes = self.array_bytes + result.byte_len() + ELEMENT_BYTES;
+        let memory_bytes = self.memory_bytes + bytes_of(&result);
+        let needed = memory_bytes + self.cursor.page_bytes();
+        let is_full = self.has_all_documents()
+            || (array_bytes > self.limits.bytes_max && !self.results.is_empty())
+            || (memory_bytes > BATCH_MEMORY_MAX && self.may_end_early());
+        if is_full || !self.memory.try_cover(needed) {
+            if is_full || self.may_end_early() {
+                self.cursor.put_back(result);
+                return Ok(false);
+            }
+            self.cursor.charge_running()?;
+            self.memory.cover(needed, self.docs.charge()).await?;
+        }
+        self.results.push(result);
+        (self.array_bytes, self.memory_bytes) = (array_bytes, memory_bytes);
+        Ok(true)
+    }
+
+    /// Gives the cursor its next page. Returns false if the batch should end instead.
+    async fn add_input(&mut self) -> Result<bool> {
+        self.memory.shrink(self.memory_bytes);
+        self.pause().await?;
+        let is_nearly_full = self.array_bytes + self.last_page_bytes > self.limits.bytes_max;
+        if self.may_end_early() && (is_nearly_full || self.memory.is_contended()) {
+            return Ok(false);
+        }
+        loop {
+            let page = self.docs.read_page(self.cursor, self.page_documents).await?;
+            self.last_page_bytes = page.documents.iter().map(bytes_of).sum();
+            let needed = self.memory_bytes + self.last_page_bytes;
+            if self.memory.try_cover(needed) {
+                self.cursor.push_page(page);
+                self.cursor.charge_running()?;
+                self.page_documents = self.page_documents.saturating_mul(PAGE_GROWTH);
+                return Ok(true);
+            }
+            if self.may_end_early() {
+                return Ok(false);
+            }
+            drop(page);
+            let mut results = self.docs.charge();
+            results.resize(self.memory_bytes, Activity::Running)?;
+            self.memory.wait_for(needed).await;
+        }
+    }
+
+    /// Reads the first page of a snapshot read whose first batch is empty: that decides its time.
+    async fn fix_snapshot(&mut self) -> Result<()> {
+        let is_unread = self.cursor.position().is_some_and(|position| position.time().is_none());
+        if self.cursor.snapshot.is_some() && is_unread {
+            self.add_input().await?;
+        }
+        Ok(())
+    }
+
+    /// Lets other tasks run. Fails if the query must not continue.
+    async fn pause(&mut self) -> Result<()> {
+        let core = self.docs.core;
+        self.cursor.charge_running()?;
+        core.rt.yield_if_needed().await;
+        if self.limits.id.is_some_and(|id| !core.router.cursors.contains(id)) {
+            return Err(DocumentError::failed(Code::CURSOR_KILLED, "the cursor was killed"));
+        }
+        if core.lifecycle.is_stopping() {
+            return Err(CoreStopped.into());
+        }
+        self.cursor.charge_running()?;
+        Ok(())
+    }
+
+    fn finish(mut self) -> Batch {
+        self.memory.shrink(self.memory_bytes);
+        let read_at = self.cursor.position().and_then(|position| position.time());
+        Batch {
+            cursor: 0,
+            documents: self.results,
+            time: read_at.unwrap_or_else(|| self.docs.core.cluster_time()),
+            snapshot: self.cursor.snapshot.map(|planned| read_at.unwrap_or(planned)),
+            permit: self.memory.into_permit(),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Why a command on documents fails.
+
+use crate::{calls::CallError, error::CoreStopped, failure::is_final};
+use millpond_metadata::catalog::{CatalogError, Namespace};
+use millpond_query::{Code, Error as QueryError};
+use millpond_shard::ErrorKind;
+use millpond_wire::messages::{Code as NativeCode, Failure};
+
+pub(super) type Result<T, E = DocumentError> = std::result::Result<T, E>;
+
+/// Failure of a command. The failure of one statement of a write is in its outcome instead.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum DocumentError {
+    /// The command failed for a reason that an immediate retry does not change.
+    #[error(transparent)]
+    Failed(#[from] QueryError),
+    /// A node that the command needs did not serve it.
+    #[error("{why}")]
+    Unavailable {
+        /// The last failure.
+        why: String,
+        /// Whether some of a change may have taken effect, or still may.
+        maybe_applied: bool,
+    },
+    /// The caller's deadline has passed. A change may still take effect.
+    #[error("operation exceeded time limit")]
+    TimedOut,
+}
+
+impl DocumentError {
+    pub(super) fn failed(code: Code, message: impl Into<String>) -> Self {
+        QueryError::new(code, message).into()
+    }
+
+    pub(super) fn not_found(namespace: &Namespace) -> Self {
+        Self::failed(Code::NAMESPACE_NOT_FOUND, format!("collection {namespace} does not exist"))
+    }
+
+    pub(super) fn collection_gone() -> Self {
+        let message = "the collection was dropped or renamed during the operation";
+        Self::failed(Code::QUERY_PLAN_KILLED, message)
+    }
+
+    pub(super) fn unexpected_response() -> Self {
+        Self::failed(Code::INTERNAL_ERROR, "the shard's response does not fit the request")
+    }
+
+    /// Adds whether an earlier attempt or part of the command may have taken effect.
+    pub(super) fn or_applied(mut self, earlier: bool) -> Self {
+        if let Self::Unavailable { maybe_applied, .. } = &mut self {
+            *maybe_applied |= earlier;
+        }
+        self
+    }
+}
+
+impl From<CatalogError> for DocumentError {
+    fn from(error: CatalogError) -> Self {
+        match error {
+            CatalogError::BadNamespace { .. } => {
+                Self::failed(Code::INVALID_NAMESPACE, error.to_string())
+            }
+            _ => error.failure().into(),
+        }
+    }
+}
+
+/// Converts the failure of an operation on the catalog.
+impl From<Failure> for DocumentError {
+    fn from(failure: Failure) -> Self {
+        let code = match failure.code() {
+            NativeCode::DiskFull => Code::OUT_OF_DISK_SPACE,
+            code if !is_final(&failure) => {
+                let maybe_applied = code == NativeCode::MaybeDone;
+                return Self::Unavailable { why: failure.message, maybe_applied };
+            }
+            NativeCode::TopicExists => Code::NAMESPACE_EXISTS,
+            NativeCode::UnknownTopic => Code::NAMESPACE_NOT_FOUND,
+            _ => Code::OPERATION_FAILED,
+        };
+        Self::failed(code, format!("{}: {}", failure.message, failure.advice))
+    }
+}
+
+impl From<millpond_shard::Error> for DocumentError {
+    fn from(error: millpond_shard::Error) -> Self {
+        match error.kind {
+            ErrorKind::Failed(error) => Self::Failed(error),
+            ErrorKind::TimedOut => Self::TimedOut,
+            kind => Self::Unavailable { why: kind.to_string(), maybe_applied: error.maybe_applied },
+        }
+    }
+}
+
+impl From<CallError> for DocumentError {
+    fn from(error: CallError) -> Self {
+        Self::Unavailable { why: error.to_string(), maybe_applied: error.was_sent }
+    }
+}
+
+impl From<CoreStopped> for DocumentError {
+    fn from(stopped: CoreStopped) -> Self {
+        Self::Unavailable { why: stopped.to_string(), maybe_applied: true }
+    }
+}

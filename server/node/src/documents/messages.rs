@@ -1,0 +1,123 @@
+//! The bodies of the messages on call links, in the encoding of [`millpond_shard::wire`].
+
+use super::{batch::Batch, error::DocumentError};
+use crate::cursors::{CursorId, Owner};
+use bytes::Bytes;
+use millpond_metadata::catalog::{Collection, CollectionChange, Namespace, Rename};
+use millpond_runtime::Nanos;
+use millpond_shard::{Malformed, Request, Wire, wire_enum, wire_struct};
+
+/// A request to another node, which does not forward it.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Call {
+    /// Executes on the shard with this topic id. Returns `Result<Response, millpond_shard::Error>`.
+    Shard(u64, Request),
+    /// Returns `Result<Batch>`.
+    GetMore(GetMore),
+    /// Returns `Result<bool>`.
+    Control(Control),
+}
+
+/// A request for the next batch of a cursor.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct GetMore {
+    pub(super) id: CursorId,
+    pub(super) owner: Owner,
+    pub(super) documents_max: u64,
+    pub(super) bytes_max: u32,
+    pub(super) time_left: Option<Nanos>,
+}
+
+/// An idempotent request whose response holds no documents.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Control {
+    /// Changes the catalog, at its leader.
+    Change(CatalogChange),
+    /// Waits until the node's catalog is current.
+    CatchUp,
+    /// Closes a cursor of this user. Returns whether it existed.
+    KillCursor(CursorId, String),
+    /// Closes the cursors of sessions. Both lists are sorted, and an empty one matches everything.
+    KillSessions { users: Vec<String>, sessions: Vec<[u8; 16]> },
+}
+
+/// A [`CollectionChange`] with an encoding.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct CatalogChange(pub(super) CollectionChange);
+
+wire_enum!(Call { 1 => Shard(topic_id, request), 2 => GetMore(request), 3 => Control(request) });
+wire_enum!(Control {
+    1 => Change(change), 2 => CatchUp, 3 => KillCursor(id, user),
+    4 => KillSessions { users, sessions }
+});
+wire_enum!(DocumentError {
+    1 => Failed(error), 2 => Unavailable { why, maybe_applied }, 3 => TimedOut
+});
+wire_struct!(GetMore { id, owner, documents_max, bytes_max, time_left });
+wire_struct!(Owner { user, session, namespace });
+wire_struct!(CursorId { 0 });
+
+impl Wire for Batch {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.cursor.put(out);
+        self.time.put(out);
+        self.snapshot.put(out);
+        self.documents.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self {
+            cursor: Wire::take(input)?,
+            time: Wire::take(input)?,
+            snapshot: Wire::take(input)?,
+            documents: Wire::take(input)?,
+            permit: None,
+        })
+    }
+}
+
+impl Wire for CatalogChange {
+    fn put(&self, out: &mut Vec<u8>) {
+        match &self.0 {
+            CollectionChange::Create(Collection { namespace, uuid, options }) => {
+                out.push(1);
+                namespace.to_string().put(out);
+                uuid.put(out);
+                options.put(out);
+            }
+            CollectionChange::Drop(topic_ids) => {
+                out.push(2);
+                topic_ids.put(out);
+            }
+            CollectionChange::Rename(Rename { topic_id, to, drop_target, attempt }) => {
+                out.push(3);
+                topic_id.put(out);
+                to.to_string().put(out);
+                drop_target.put(out);
+                attempt.put(out);
+            }
+        }
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self(match u8::take(input)? {
+            1 => CollectionChange::Create(Collection {
+                namespace: take_namespace(input)?,
+                uuid: Wire::take(input)?,
+                options: Wire::take(input)?,
+            }),
+            2 => CollectionChange::Drop(Wire::take(input)?),
+            3 => CollectionChange::Rename(Rename {
+                topic_id: Wire::take(input)?,
+                to: take_namespace(input)?,
+                drop_target: Wire::take(input)?,
+                attempt: Wire::take(input)?,
+            }),
+            _ => return Err(Malformed("change of the catalog")),
+        }))
+    }
+}
+
+fn take_namespace(input: &mut Bytes) -> Result<Namespace, Malformed> {
+    Namespace::parse(&String::take(input)?).map_err(|_| Malformed("namespace"))
+}

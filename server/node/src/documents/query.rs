@@ -1,0 +1,269 @@
+//! Parses and plans queries: which keys to scan, in which order, and through which pipeline.
+
+use super::{Documents, error::Result, resolve::Target};
+use crate::cursors::{Cursor, Input, List, Position};
+use millpond_bson::{
+    ArrayRef, Document, ValueRef,
+    key::{self, Direction},
+};
+use millpond_metadata::catalog::Namespace;
+use millpond_query::{
+    Collator, Context, Filter, KeyRange, Pipeline, bind_variables,
+    pipeline::{Find, Source},
+};
+use millpond_runtime::Rt;
+use millpond_shard::{CommitTime, ReadConcern};
+
+/// Options of every read.
+#[derive(Clone, Debug, Default)]
+pub struct ReadOptions {
+    /// The collation, instead of the collection's.
+    pub collation: Option<Document>,
+    /// The command's `let`.
+    pub variables: Option<Document>,
+    /// The state to read.
+    pub concern: ReadConcern,
+    /// Whether to scan in descending order of `_id`, unless a sort decides.
+    pub reverse: bool,
+}
+
+impl ReadOptions {
+    /// Whether there is nothing to parse.
+    pub(super) fn is_plain(&self) -> bool {
+        self.collation.is_none() && self.variables.is_none()
+    }
+}
+
+/// How a query gets its input.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Access {
+    /// The collection is missing, or no `_id` can match.
+    #[default]
+    Nothing,
+    /// One `_id`.
+    IdLookup,
+    /// Ranges of `_id`.
+    IdRanges,
+    /// All documents.
+    CollectionScan,
+    /// Documents that are not stored.
+    List,
+}
+
+/// The plan of a query and, if it was executed, its counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Explained {
+    /// How the query gets its input.
+    pub access: Access,
+    /// Whether the scan is in descending order.
+    pub reverse: bool,
+    /// Whether the order of the scan replaces a sort.
+    pub sorted_by_scan: bool,
+    /// Documents read from the shard.
+    pub examined: u64,
+    /// Results.
+    pub returned: u64,
+}
+
+/// A query that is parsed and planned, and has not started.
+pub struct Query {
+    pub(super) namespace: String,
+    pub(super) cursor: Box<Cursor>,
+    pub(super) plan: Explained,
+    pub(super) output: Option<Namespace>,
+}
+
+impl Query {
+    /// The namespace of the query's cursor.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    /// The collection that `$out` or `$merge` writes to, and creates if it is missing.
+    #[must_use]
+    pub fn output(&self) -> Option<&Namespace> {
+        self.output.as_ref()
+    }
+
+    /// The source of the query's pipeline, if it has one.
+    #[must_use]
+    pub fn source(&self) -> Option<&Source> {
+        self.cursor.pipeline().map(Pipeline::source)
+    }
+
+    /// Sets the input, for a source that only the protocol knows, such as `$currentOp`.
+    pub fn feed(&mut self, list: List) {
+        (self.cursor.input, self.plan.access) = (Input::List(list), Access::List);
+    }
+
+    fn through(mut self, pipeline: Pipeline, spec_bytes: usize) -> Result<Self> {
+        *self.cursor = self.cursor.through(pipeline, spec_bytes)?;
+        Ok(self)
+    }
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Plans a find. A missing collection is empty.
+    pub async fn find(
+        self,
+        namespace: &Namespace,
+        find: &Find,
+        options: &ReadOptions,
+    ) -> Result<Query> {
+        let target = self.resolve(namespace).await?;
+        let name = namespace.as_str().to_owned();
+        let is_plain = options.is_plain() && target.as_ref().and_then(Target::collation).is_none();
+        if is_plain && let Some(range) = exact_range(find) {
+            return Ok(self.scan(name, target, vec![range], None, options));
+        }
+        let natural = natural_order(&find.sort);
+        // The copies keep the cursor from holding on to the whole request.
+        let find = Find {
+            filter: find.filter.detach(),
+            sort: if natural.is_some() { Document::new() } else { find.sort.detach() },
+            projection: find.projection.detach(),
+            ..*find
+        };
+        let mut pipeline = Pipeline::find(&find, self.context(target.as_ref(), options)?)?;
+        let order = natural.or_else(|| pipeline.take_id_order());
+        let specs =
+            [&find.filter, &find.sort, &find.projection].into_iter().chain(&options.variables);
+        self.scan(name, target, ranges_of(&pipeline), order, options)
+            .through(pipeline, specs.map(Document::byte_len).sum())
+    }
+
+    /// Plans an aggregation of a collection or, without one, of a source such as `$documents`.
+    pub async fn aggregate(
+        self,
+        database: &str,
+        namespace: Option<&Namespace>,
+        stages: ArrayRef<'_>,
+        options: &ReadOptions,
+    ) -> Result<Query> {
+        let (name, target) = match namespace {
+            Some(namespace) => (namespace.to_string(), self.resolve(namespace).await?),
+            None => (format!("{database}.$cmd.aggregate"), None),
+        };
+        let stages = stages.to_array().detach();
+        let mut pipeline = Pipeline::parse(stages.view(), self.context(target.as_ref(), options)?)?;
+        let source = pipeline.source().clone();
+        source.check_namespace(database, namespace.is_some())?;
+        let mut query = if matches!(source, Source::Collection) {
+            let order = pipeline.take_id_order();
+            self.scan(name, target, ranges_of(&pipeline), order, options)
+        } else {
+            self.scan(name, None, Vec::new(), None, options)
+        };
+        if let Some(into) = pipeline.sink().map(|sink| sink.target()) {
+            let database = into.database.as_deref().unwrap_or(database);
+            query.output = Some(Namespace::new(database, &into.collection)?);
+        }
+        let spec_bytes =
+            stages.byte_len() + options.variables.as_ref().map_or(0, Document::byte_len);
+        let mut query = query.through(pipeline, spec_bytes)?;
+        match (source, namespace) {
+            (Source::CollStats(wanted), Some(of)) => {
+                query.feed(self.collection_stats(of, &wanted).await?)
+            }
+            (Source::IndexStats, Some(of)) => query.feed(self.index_stats(of).await?),
+            (Source::Documents, _) => query.plan.access = Access::List,
+            _ => {}
+        }
+        Ok(query)
+    }
+
+    /// Plans a query for the documents of a list that match a filter.
+    pub fn list(self, cursor_namespace: String, list: List, filter: &Document) -> Result<Query> {
+        let options = ReadOptions::default();
+        let mut query = self.scan(cursor_namespace, None, Vec::new(), None, &options);
+        query.feed(list);
+        let find = Find { filter: filter.detach(), ..Find::default() };
+        query.through(Pipeline::find(&find, self.context(None, &options)?)?, filter.byte_len())
+    }
+
+    pub(super) fn context(self, target: Option<&Target>, options: &ReadOptions) -> Result<Context> {
+        let own = options.collation.as_ref().filter(|spec| !spec.is_empty()).map(Document::detach);
+        let collation = own.or_else(|| target?.collation());
+        let collator = collation.as_ref().map(Collator::parse).transpose()?.flatten();
+        let core = self.core;
+        let mut context =
+            Context::new(core.record_ms(), core.cluster_time().into(), core.rt.rand())
+                .with_collator(collator);
+        if let Some(variables) = &options.variables {
+            bind_variables(&variables.detach(), &mut context)?;
+        }
+        Ok(context)
+    }
+
+    /// Returns the time of a snapshot read; the current one unless the caller has chosen it.
+    pub(super) fn snapshot_time(self, concern: ReadConcern) -> Option<CommitTime> {
+        match concern {
+            ReadConcern::Snapshot => Some(self.core.cluster_time()),
+            ReadConcern::At(time) => Some(time),
+            _ => None,
+        }
+    }
+
+    /// Plans a query that returns the documents in `ranges` as they are.
+    fn scan(
+        self,
+        namespace: String,
+        target: Option<Target>,
+        ranges: Vec<KeyRange>,
+        order: Option<Direction>,
+        options: &ReadOptions,
+    ) -> Query {
+        let reverse = order.map_or(options.reverse, |order| order == Direction::Descending);
+        let access = if target.is_some() { access_to(&ranges) } else { Access::Nothing };
+        let plan =
+            Explained { access, reverse, sorted_by_scan: order.is_some(), ..Explained::default() };
+        let input = target.map_or(Input::Nothing, |Target { topic_id, collection }| {
+            let direction = if reverse { Direction::Descending } else { Direction::Ascending };
+            Input::Shard(Position::new(collection, topic_id, ranges, direction, options.concern))
+        });
+        let mut cursor = Box::new(Cursor::new(input, self.charge()));
+        cursor.snapshot = self.snapshot_time(options.concern);
+        Query { namespace, cursor, plan, output: None }
+    }
+}
+
+/// Returns the range whose documents are exactly the result, for the two finds that need no
+/// pipeline: that of one `_id`, and that of everything.
+fn exact_range(find: &Find) -> Option<KeyRange> {
+    use ValueRef::{Binary, Int32, Int64, ObjectId, String};
+    if !find.sort.is_empty() || !find.projection.is_empty() || find.skip > 0 {
+        return None;
+    }
+    let mut fields = find.filter.iter();
+    match (fields.next(), fields.next()) {
+        (None, _) => find.limit.is_none().then(KeyRange::all),
+        (
+            Some((name, id @ (ObjectId(_) | String(_) | Int32(_) | Int64(_) | Binary { .. }))),
+            None,
+        ) => (name == "_id" && find.limit != Some(0)).then(|| KeyRange::point(key::encode(id))),
+        _ => None,
+    }
+}
+
+/// Recognises `{$natural: ±1}`: the order of the keys, which no collation changes.
+fn natural_order(sort: &Document) -> Option<Direction> {
+    match sort.get("$natural").filter(|_| sort.len() == 1)?.as_i32()? {
+        1 => Some(Direction::Ascending),
+        -1 => Some(Direction::Descending),
+        _ => None,
+    }
+}
+
+fn ranges_of(pipeline: &Pipeline) -> Vec<KeyRange> {
+    pipeline.leading_filter().map_or_else(|| vec![KeyRange::all()], Filter::id_ranges)
+}
+
+fn access_to(ranges: &[KeyRange]) -> Access {
+    match ranges {
+        [] => Access::Nothing,
+        [one] if one.as_point().is_some() => Access::IdLookup,
+        [one] if one.is_all() => Access::CollectionScan,
+        _ => Access::IdRanges,
+    }
+}

@@ -1,0 +1,159 @@
+//! Finds collections in the local catalog, which may be behind the cluster's.
+//!
+//! A collection is reported as missing only after the catalog has caught up. One that is found is
+//! used only under a lease, which lasts for [`LEASE`] from the start of the last catch-up. A drop or
+//! a rename is acknowledged once every node has applied it or has lost its lease.
+
+use super::{
+    Caller, Documents,
+    error::{DocumentError, Result},
+    retry::Retries,
+};
+use millpond_bson::Document;
+use millpond_metadata::catalog::{Collection, Namespace};
+use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
+use std::{rc::Rc, sync::Arc, time::Duration};
+
+/// Length of a lease on the catalog. It outlasts a usual election of the catalog's leader.
+pub(super) const LEASE: Duration = Duration::from_secs(2);
+/// Interval between renewals of a lease that is in use.
+const RENEWAL_NS: Nanos = 250_000_000;
+/// Collections listed between yields.
+const LISTED_AT_ONCE: usize = 1024;
+
+/// A collection under the name that it had when it was looked up.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    /// The id of its topic, which a rename or a drop ends.
+    pub(super) topic_id: u64,
+    pub(super) collection: Arc<Collection>,
+}
+
+impl Target {
+    /// The collation of statements that name none.
+    pub(super) fn collation(&self) -> Option<Document> {
+        Some(options_of(&self.collection).get("collation")?.as_document()?.to_document())
+    }
+}
+
+/// Returns the options that a collection was created with.
+#[must_use]
+pub fn options_of(collection: &Collection) -> Document {
+    match &collection.options {
+        options if options.is_empty() => Document::new(),
+        options => Document::from_trusted(options.clone()),
+    }
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Returns the collection of this name, if it exists.
+    pub async fn collection(self, namespace: &Namespace) -> Result<Option<Arc<Collection>>> {
+        Ok(self.resolve(namespace).await?.map(|target| target.collection))
+    }
+
+    /// Returns the names of the databases, in order. A database exists while it has a collection.
+    pub async fn databases(self) -> Result<Vec<String>> {
+        self.catch_up().await?;
+        Ok(self.core.catalog.borrow().databases().map(|(name, _)| name.to_owned()).collect())
+    }
+
+    /// Returns the collections of a database.
+    pub async fn collections(self, database: &str) -> Result<Vec<Arc<Collection>>> {
+        Ok(self.resolve_all(database).await?.into_iter().map(|target| target.collection).collect())
+    }
+
+    pub(super) async fn resolve(self, namespace: &Namespace) -> Result<Option<Target>> {
+        if self.use_lease()
+            && let Some(target) = self.lookup(namespace)
+        {
+            return Ok(Some(target));
+        }
+        self.catch_up().await?;
+        Ok(self.lookup(namespace))
+    }
+
+    pub(super) async fn resolve_all(self, database: &str) -> Result<Vec<Target>> {
+        self.catch_up().await?;
+        let mut all: Vec<Target> = Vec::new();
+        loop {
+            let after = all.last().map(|last| last.collection.namespace.topic().into_owned());
+            let before = all.len();
+            for (topic, collection) in self
+                .core
+                .catalog
+                .borrow()
+                .collections_of(database, after.as_deref())
+                .take(LISTED_AT_ONCE)
+            {
+                all.push(Target { topic_id: topic.topic_id, collection: Arc::clone(collection) });
+            }
+            if all.len() < before + LISTED_AT_ONCE {
+                return Ok(all);
+            }
+            self.core.rt.yield_if_needed().await;
+        }
+    }
+
+    /// Fails if the collection that had this topic id was dropped or renamed.
+    pub(super) async fn check_exists(self, topic_id: u64) -> Result<()> {
+        if !self.use_lease() {
+            self.catch_up().await?;
+        }
+        let exists = self.core.catalog.borrow().topic_by_id(topic_id).is_some();
+        if exists { Ok(()) } else { Err(DocumentError::collection_gone()) }
+    }
+
+    /// Looks a collection up in the local catalog, however old that is.
+    pub(super) fn lookup(self, namespace: &Namespace) -> Option<Target> {
+        let catalog = self.core.catalog.borrow();
+        let topic = catalog.collection(namespace)?;
+        Some(Target { topic_id: topic.topic_id, collection: topic.collection.clone()? })
+    }
+
+    /// Waits until the local catalog has every change that was acknowledged before the call.
+    pub(super) async fn catch_up(self) -> Result<()> {
+        if self.is_single_node() {
+            return Ok(());
+        }
+        self.until_deadline(async {
+            let mut retries = Retries::default();
+            while let Err(why) = self.renew_lease().await {
+                let why = format!("the cluster's metadata is unavailable: {why}");
+                let error = DocumentError::Unavailable { why, maybe_applied: false };
+                retries.pause(self.core, error).await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    fn is_single_node(self) -> bool {
+        self.core.peers.is_empty() && !self.core.lifecycle.is_catching_up()
+    }
+
+    /// Returns whether the lease is valid, and renews it in the background from time to time.
+    fn use_lease(self) -> bool {
+        if self.is_single_node() {
+            return true;
+        }
+        let (router, now) = (&self.core.router, self.core.rt.mono());
+        let is_valid = now < router.lease_end.get();
+        if is_valid && now >= router.lease_renewal.get() {
+            router.lease_renewal.set(now + RENEWAL_NS);
+            let core = Rc::clone(self.core);
+            self.core.rt.spawn("renew catalog lease", SchedulingClass::Serve, async move {
+                // Once the lease has ended, commands renew it and report the failure.
+                let _ = core.documents(&Caller::default()).renew_lease().await;
+            });
+        }
+        is_valid
+    }
+
+    async fn renew_lease(self) -> Result<(), String> {
+        let end = self.core.rt.mono() + LEASE.as_nanos() as Nanos;
+        let caught_up = timeout(&self.core.rt, LEASE, self.core.catch_up()).await;
+        caught_up.map_err(|late| late.to_string())?.map_err(|failure| failure.message)?;
+        self.core.router.lease_end.update(|known| known.max(end));
+        Ok(())
+    }
+}

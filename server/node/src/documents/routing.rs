@@ -1,0 +1,167 @@
+//! Brings a request to the leader of a shard, and repeats it while that is safe.
+
+use super::{
+    Documents,
+    error::{DocumentError, Result},
+    messages::{Call, Control},
+    retry::Retries,
+};
+use crate::{
+    calls::{CallError, Destination},
+    core::Core,
+};
+use millpond_metadata::catalog::{Hosting, Partition};
+use millpond_runtime::{NodeId, Rt};
+use millpond_shard::{Error as ShardError, ErrorKind, Operation, Request, Response, Wire};
+use std::rc::Rc;
+
+impl<R: Rt> Documents<'_, R> {
+    /// Executes an operation at the leader of a collection's shard. Returns `None` if the collection
+    /// was dropped or renamed before the operation had any effect.
+    ///
+    /// The caller accounts for the memory of the response before its next await.
+    pub(super) async fn at_shard(
+        self,
+        topic_id: u64,
+        operation: &Operation,
+    ) -> Result<Option<Response>> {
+        self.until_deadline(self.attempt_until_served(topic_id, operation)).await
+    }
+
+    async fn attempt_until_served(
+        self,
+        topic_id: u64,
+        operation: &Operation,
+    ) -> Result<Option<Response>> {
+        let write = if let Operation::Write(write) = operation { Some(write) } else { None };
+        let (mut retries, mut failed, mut hint) = (Retries::default(), Vec::new(), None);
+        while let Some(to) = self.core.with_shard(topic_id, |shard| Destination {
+            node: hint.unwrap_or_else(|| self.likely_leader(shard, &mut failed)),
+            log_dir: shard.log_dir.0,
+        }) {
+            let mut error = match self.attempt(to, topic_id, operation).await {
+                Ok(response) => {
+                    if hint.is_some() || !failed.is_empty() {
+                        self.refresh_leader(topic_id);
+                    }
+                    return Ok(Some(response));
+                }
+                Err(error) => error,
+            };
+            error.maybe_applied &= write.is_some();
+            if error.maybe_applied && write.is_some_and(|write| write.transaction.is_none()) {
+                return Err(error.into());
+            }
+            failed.push(to.node);
+            hint = match error.kind {
+                ErrorKind::NotLeader(leader) => leader.filter(|node| !failed.contains(node)),
+                _ => None,
+            };
+            retries.pause(self.core, error.into()).await?;
+        }
+        if retries.maybe_applied() { Err(DocumentError::collection_gone()) } else { Ok(None) }
+    }
+
+    /// Returns the last known leader or, if that has failed, each other replica in turn.
+    fn likely_leader(self, shard: &Partition, failed: &mut Vec<NodeId>) -> NodeId {
+        let known = self.core.leaders.leader_or_preferred(shard);
+        if !failed.contains(&known) {
+            return known;
+        }
+        let untried = shard.nodes().into_iter().map(NodeId).find(|node| !failed.contains(node));
+        untried.unwrap_or_else(|| {
+            failed.clear();
+            known
+        })
+    }
+
+    /// Corrects the leader cache of a node without a replica, which can miss an election.
+    fn refresh_leader(self, topic_id: u64) {
+        let shard = self.core.with_shard(topic_id, Partition::clone);
+        if let Some(shard) =
+            shard.filter(|s| s.hosting_on(self.this_node().0) == Hosting::Elsewhere)
+        {
+            self.core.query_leaders([(shard.group, shard.nodes())].into());
+        }
+    }
+
+    async fn attempt(
+        self,
+        to: Destination,
+        topic_id: u64,
+        operation: &Operation,
+    ) -> Result<Response, ShardError> {
+        let left_ms =
+            self.time_left().and_then(|left| u32::try_from(left.div_ceil(1_000_000)).ok());
+        let request = Request {
+            operation: operation.clone(),
+            timeout_ms: left_ms.unwrap_or(u32::MAX),
+            cluster_time: self.core.cluster_time(),
+        };
+        let response = if to.node == self.this_node() {
+            self.core.execute_on_this_node(topic_id, request).await?
+        } else {
+            let called =
+                self.call::<Result<_, ShardError>>(to, Call::Shard(topic_id, request)).await;
+            called.map_err(|error| unavailable(&error, error.was_sent))??
+        };
+        self.core.observe_cluster_time(match &response {
+            Response::Written(written) => written.time,
+            Response::Scanned(page) => page.time,
+            Response::Stats(_, time) => *time,
+        });
+        Ok(response)
+    }
+
+    /// Executes a request on any node, once.
+    pub(super) async fn control(self, node: NodeId, request: Control) -> Result<bool> {
+        self.until_deadline(async {
+            if node == self.this_node() {
+                return self.execute_control(request).await;
+            }
+            self.call(Destination { node, log_dir: 0 }, Call::Control(request)).await?
+        })
+        .await
+    }
+
+    /// Calls another node. The caller accounts for the response's memory before its next await.
+    pub(super) async fn call<T: Wire>(self, to: Destination, call: Call) -> Result<T, CallError> {
+        let address = || self.core.peers.address_of(to.node, to.log_dir);
+        let response =
+            self.core.router.links.call(&self.core.rt, to, address, call.encode()).await?;
+        T::decode(response.body).map_err(|error| CallError {
+            node: to.node,
+            why: error.to_string(),
+            was_sent: true,
+        })
+    }
+}
+
+impl<R: Rt> Core<R> {
+    /// Executes a request on this node's replica, on the core that owns it.
+    pub(super) async fn execute_on_this_node(
+        self: &Rc<Self>,
+        topic_id: u64,
+        request: Request,
+    ) -> Result<Response, ShardError> {
+        let place = self.with_shard(topic_id, |shard| (self.owner(shard.log_dir), shard.group));
+        let (owner, group) = place.ok_or(ErrorKind::UnknownShard)?;
+        if owner == self.id() {
+            return self.execute_on_shard(group, request).await;
+        }
+        self.watch_at(owner, move |core| async move { core.execute_on_shard(group, request).await })
+            .await
+            .map_err(|stopped| unavailable(&stopped, true))?
+    }
+
+    /// Reads the placement of a collection's only shard.
+    fn with_shard<T>(&self, topic_id: u64, read: impl FnOnce(&Partition) -> T) -> Option<T> {
+        let catalog = self.catalog.borrow();
+        let topic = catalog.topic_by_id(topic_id).filter(|topic| topic.collection.is_some())?;
+        topic.partitions.first().map(read)
+    }
+}
+
+fn unavailable(why: &dyn std::fmt::Display, maybe_applied: bool) -> ShardError {
+    ShardError { kind: ErrorKind::Unavailable(why.to_string()), maybe_applied }
+}

@@ -1,0 +1,123 @@
+//! The called end of a call link: one task for each request.
+
+use super::{
+    Caller, Documents,
+    error::Result,
+    messages::{Call, Control},
+    reservation::Reservation,
+};
+use crate::{
+    budget::MemoryPermit,
+    calls::{CALL_BYTES, Channel, Inbox, Message, handshake},
+    core::Core,
+    meta::Change,
+};
+use bytes::{Bytes, BytesMut};
+use millpond_runtime::{ConnRead, NodeId, Rt, SchedulingClass, rt::timeout};
+use millpond_shard::{Error as ShardError, ErrorKind, Operation, Request, Response, Wire};
+use std::{convert::Infallible, rc::Rc, time::Duration};
+
+/// Time within which the rest of a handshake must arrive.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl<R: Rt> Core<R> {
+    /// Executes the requests of a call link until it ends, and returns the reason. `received` holds
+    /// its first bytes. The caller has authenticated the peer, and runs [`Channel::send_to`].
+    pub async fn serve_call_link(
+        self: &Rc<Self>,
+        channel: &Rc<Channel>,
+        socket: &mut impl ConnRead,
+        received: BytesMut,
+    ) -> String {
+        let mut inbox = Inbox::new(channel, socket, received);
+        let expected = handshake(self.identity.cluster_id, NodeId(self.identity.node_id));
+        let first = timeout(&self.rt, HANDSHAKE_TIMEOUT, inbox.bytes(expected.len())).await;
+        if !matches!(first, Ok(Ok(first)) if first == expected) {
+            return "it sent no handshake for this node of this cluster".into();
+        }
+        let stalled = async { Err(channel.keep_alive(&self.rt).await) };
+        let Err(why) = futures_lite::future::or(stalled, self.receive_calls(channel, inbox)).await;
+        why
+    }
+
+    async fn receive_calls(
+        self: &Rc<Self>,
+        channel: &Rc<Channel>,
+        mut inbox: Inbox<'_, impl ConnRead>,
+    ) -> Result<Infallible, String> {
+        loop {
+            let head = inbox.next_head().await?;
+            let pool = self.router.serving.for_request(head.body_bytes);
+            let request_permit = pool.take(head.body_bytes + CALL_BYTES).await;
+            let call =
+                Call::decode(inbox.bytes(head.body_bytes).await?).map_err(|e| e.to_string())?;
+            let (core, channel) = (Rc::clone(self), Rc::downgrade(channel));
+            self.rt.spawn("peer call", SchedulingClass::Serve, async move {
+                let (body, permit) = core.documents(&Caller::default()).respond(call).await;
+                if let Some(channel) = channel.upgrade() {
+                    channel.push(Message {
+                        id: head.id,
+                        body,
+                        permit: permit.or(Some(request_permit)),
+                    });
+                }
+            });
+            self.rt.yield_if_needed().await;
+        }
+    }
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Returns the encoded response and, if that is large, its memory.
+    async fn respond(self, call: Call) -> (Bytes, Option<MemoryPermit>) {
+        match call {
+            Call::Shard(topic_id, request) => self.respond_for_shard(topic_id, request).await,
+            Call::GetMore(request) => {
+                let batch = Box::pin(self.get_more_on_this_node(request)).await;
+                (batch.encode(), batch.ok().and_then(|batch| batch.permit))
+            }
+            Call::Control(request) => {
+                (Box::pin(self.execute_control(request)).await.encode(), None)
+            }
+        }
+    }
+
+    async fn respond_for_shard(
+        self,
+        topic_id: u64,
+        request: Request,
+    ) -> (Bytes, Option<MemoryPermit>) {
+        let mut memory = Reservation::new(self.core.router.serving.responses());
+        if matches!(request.operation, Operation::Write(_)) {
+            let mut body = self.core.execute_on_this_node(topic_id, request).await.encode();
+            if memory.cover(body.len(), self.charge()).await.is_err() {
+                let kind =
+                    ErrorKind::Unavailable("its leader has no memory for the response".into());
+                body = Err::<Response, _>(ShardError { kind, maybe_applied: true }).encode();
+            }
+            return (body, memory.into_permit());
+        }
+        loop {
+            let body = self.core.execute_on_this_node(topic_id, request.clone()).await.encode();
+            let bytes = body.len();
+            if memory.try_cover(bytes) {
+                return (body, memory.into_permit());
+            }
+            drop(body);
+            memory.wait_for(bytes).await;
+        }
+    }
+
+    pub(super) async fn execute_control(self, request: Control) -> Result<bool> {
+        match request {
+            Control::Change(change) => {
+                Ok(self.core.change(Change::Collection(change.0)).await?.changed)
+            }
+            Control::CatchUp => self.catch_up().await.map(|()| true),
+            Control::KillCursor(id, user) => self.kill_on_this_node(id, user).await,
+            Control::KillSessions { users, sessions } => {
+                self.kill_sessions_on_this_node(users, sessions).await.map(|()| true)
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The size of a collection, and the stages `$collStats` and `$indexStats`.
+
+use super::{
+    Documents,
+    error::{DocumentError, Result},
+};
+use crate::cursors::List;
+use millpond_bson::{Document, DocumentBuilder, Number, Value, doc};
+use millpond_metadata::catalog::Namespace;
+use millpond_query::{Error as QueryError, pipeline::CollStats};
+use millpond_runtime::Rt;
+use millpond_shard::{CommitTime, Operation, ReadConcern, Response, Totals};
+
+impl<R: Rt> Documents<'_, R> {
+    /// Returns the number and the size of a collection's documents; `None` if it does not exist.
+    pub async fn totals(self, namespace: &Namespace) -> Result<Option<Totals>> {
+        Ok(self.read_totals(namespace, ReadConcern::Committed).await?.map(|(totals, _)| totals))
+    }
+
+    pub(super) async fn read_totals(
+        self,
+        namespace: &Namespace,
+        concern: ReadConcern,
+    ) -> Result<Option<(Totals, CommitTime)>> {
+        while let Some(target) = self.resolve(namespace).await? {
+            match self.at_shard(target.topic_id, &Operation::Stats(concern)).await? {
+                Some(Response::Stats(totals, time)) => return Ok(Some((totals, time))),
+                Some(_) => return Err(DocumentError::unexpected_response()),
+                None => {}
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn collection_stats(
+        self,
+        namespace: &Namespace,
+        wanted: &CollStats,
+    ) -> Result<List> {
+        if wanted.latency_stats || wanted.query_exec_stats {
+            return Err(
+                QueryError::unsupported("$collStats with latencyStats or queryExecStats").into()
+            );
+        }
+        let mut stats = DocumentBuilder::new();
+        stats.append("ns", namespace.as_str()).append("host", self.host());
+        stats.append("localTime", Value::DateTime(self.core.record_ms()));
+        if wanted.storage_stats || wanted.count {
+            let totals =
+                self.totals(namespace).await?.ok_or_else(|| DocumentError::not_found(namespace))?;
+            stats.append_some(
+                "storageStats",
+                wanted.storage_stats.then(|| storage_stats(totals, wanted.scale)),
+            );
+            stats.append_some("count", wanted.count.then(|| number(totals.documents)));
+        }
+        Ok(vec![stats.finish()].into())
+    }
+
+    /// Describes the index on `_id`. Accesses are not counted: their period begins with the call.
+    pub(super) async fn index_stats(self, namespace: &Namespace) -> Result<List> {
+        let since = Value::DateTime(self.core.record_ms());
+        let index = self.resolve(namespace).await?.map(|_| {
+            doc! {
+                "name": "_id_",
+                "key": { "_id": 1 },
+                "host": self.host(),
+                "accesses": { "ops": 0_i64, "since": since },
+                "spec": { "v": 2, "key": { "_id": 1 }, "name": "_id_" }
+            }
+        });
+        Ok(Vec::from_iter(index).into())
+    }
+
+    fn host(self) -> String {
+        let config = &self.core.config;
+        let port = self.core.catalog.borrow().node(self.this_node().0).map(|node| node.port);
+        format!("{}:{}", config.advertise, port.unwrap_or(config.listen.port()))
+    }
+}
+
+/// Returns MongoDB's `storageStats`, with sizes in units of `scale` bytes.
+///
+/// All sizes are those of the BSON. Documents are stored by `_id`, so that index takes no space.
+#[must_use]
+pub fn storage_stats(totals: Totals, scale: i32) -> Document {
+    let size = number(totals.bytes / scale.max(1) as u64);
+    let mut stats = DocumentBuilder::new();
+    stats.append("size", size).append("count", number(totals.documents));
+    stats.append_some("avgObjSize", totals.bytes.checked_div(totals.documents).map(number));
+    stats.append_all(&doc! {
+        "numOrphanDocs": 0,
+        "storageSize": size,
+        "freeStorageSize": 0,
+        "capped": false,
+        "nindexes": 1,
+        "indexBuilds": [],
+        "totalIndexSize": 0,
+        "indexSizes": { "_id_": 0 },
+        "totalSize": size,
+        "scaleFactor": scale
+    });
+    stats.finish()
+}
+
+fn number(count: u64) -> Number {
+    Number::narrowest(i64::try_from(count).unwrap_or(i64::MAX))
+}

@@ -1,0 +1,110 @@
+//! Reads that reduce a whole query to one value: count, distinct and explain.
+
+use super::{
+    Documents,
+    batch::{Limits, Progress},
+    error::Result,
+    query::{Explained, Query, ReadOptions},
+    reservation::Reservation,
+};
+use crate::{
+    budget::MemoryPermit,
+    cursors::{Activity, Cursor},
+};
+use millpond_bson::{Array, Document};
+use millpond_metadata::catalog::Namespace;
+use millpond_query::{Distinct, pipeline::Find};
+use millpond_runtime::Rt;
+use millpond_shard::CommitTime;
+
+/// The result of a read that has no cursor.
+#[derive(Debug)]
+pub struct Computed<T> {
+    /// The result.
+    pub value: T,
+    /// The time of the state that was read last.
+    pub time: CommitTime,
+    /// The time that a snapshot read sees.
+    pub snapshot: Option<CommitTime>,
+    /// Memory of the result, to be held until the response is sent.
+    pub permit: Option<MemoryPermit>,
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Counts the results of a find. Without a filter this reads no documents.
+    pub async fn count(
+        self,
+        namespace: &Namespace,
+        find: &Find,
+        options: &ReadOptions,
+    ) -> Result<Computed<u64>> {
+        if find.filter.is_empty()
+            && options.is_plain()
+            && self.snapshot_time(options.concern).is_none()
+            && let Some((totals, time)) = self.read_totals(namespace, options.concern).await?
+        {
+            let value =
+                totals.documents.saturating_sub(find.skip).min(find.limit.unwrap_or(u64::MAX));
+            return Ok(Computed { value, time, snapshot: None, permit: None });
+        }
+        let mut query = self.find(namespace, find, options).await?;
+        self.drain(&mut query.cursor, &mut |_| Ok(())).await
+    }
+
+    /// Returns the different values that the matching documents have at the path `key`, in order.
+    pub async fn distinct(
+        self,
+        namespace: &Namespace,
+        key: &[u8],
+        filter: &Document,
+        options: &ReadOptions,
+    ) -> Result<Computed<Array>> {
+        let (mut values, mut charge) = (Distinct::new(key)?, self.charge());
+        let context = self.context(self.resolve(namespace).await?.as_ref(), options)?;
+        let find = Find { filter: filter.clone(), ..Find::default() };
+        let mut query = self.find(namespace, &find, options).await?;
+        let mut add = |document: &Document| {
+            values.add(document, &context)?;
+            Ok(charge.resize(values.memory_bytes(), Activity::Running)?)
+        };
+        let Computed { time, snapshot, .. } = self.drain(&mut query.cursor, &mut add).await?;
+        let value = values.finish();
+        let mut memory = Reservation::new(self.core.memory.fetch_responses());
+        memory.cover(value.byte_len(), charge).await?;
+        Ok(Computed { value, time, snapshot, permit: memory.into_permit() })
+    }
+
+    /// Returns the plan of a query and, with `execute`, its counts. Writes no output.
+    pub async fn explain(self, mut query: Query, execute: bool) -> Result<Explained> {
+        if execute {
+            query.plan.returned = self.drain(&mut query.cursor, &mut |_| Ok(())).await?.value;
+            query.plan.examined = query.cursor.position().map_or(0, |position| position.examined());
+        }
+        Ok(query.plan)
+    }
+
+    /// Passes all results to `visit`, and returns their number.
+    async fn drain(
+        self,
+        cursor: &mut Cursor,
+        visit: &mut dyn FnMut(&Document) -> Result<()>,
+    ) -> Result<Computed<u64>> {
+        let mut value = 0;
+        loop {
+            let (batch, progress) = self.next_batch(cursor, Limits::INTERNAL).await?;
+            for document in &batch.documents {
+                visit(document)?;
+                self.core.rt.yield_if_needed().await;
+            }
+            value += batch.documents.len() as u64;
+            if progress == Progress::Exhausted {
+                return Ok(Computed {
+                    value,
+                    time: batch.time,
+                    snapshot: batch.snapshot,
+                    permit: None,
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Inserts, updates and deletes: sends the statements to the shard in requests of bounded size.
+
+use super::{
+    Documents,
+    error::{DocumentError, Result},
+    query::ReadOptions,
+    reservation::Reservation,
+    resolve::Target,
+};
+use crate::{budget::MemoryPermit, cursors::Activity};
+use millpond_bson::Document;
+use millpond_metadata::catalog::Namespace;
+use millpond_query::{Code, Projection};
+use millpond_runtime::Rt;
+use millpond_shard::{
+    Action, CommitTime, Operation, Outcome, Response, Statement, Write, evaluate,
+};
+
+/// Maximum size of the statements of one request; a larger statement travels alone.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+const REQUEST_STATEMENTS_MAX: usize = 2048;
+/// Size of a write's errors after which the further ones keep only their codes.
+const ERRORS_BYTES_MAX: usize = 1 << 20;
+
+/// The results of a write. Everything that they report is committed.
+#[derive(Debug, Default)]
+pub struct Written {
+    /// One for each statement. An ordered write has none after the first error.
+    pub outcomes: Vec<Outcome>,
+    /// A time at or after every change that the write made or saw.
+    pub time: CommitTime,
+    /// Memory of the results, to be held until the response is sent.
+    pub permit: Option<MemoryPermit>,
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Executes any number of statements in order. An insert or an upsert creates a missing
+    /// collection if `may_create` is set, and fails otherwise.
+    ///
+    /// A request whose outcome is unknown is repeated only if the write has a transaction.
+    pub async fn write(
+        self,
+        namespace: &Namespace,
+        write: Write,
+        may_create: bool,
+    ) -> Result<Written> {
+        let written = self.write_to(Recipient::Named { namespace, may_create }, write).await?;
+        self.with_permit(written).await
+    }
+
+    /// Executes a write of one statement that returns a document, and projects that to `fields`.
+    pub async fn find_and_modify(
+        self,
+        namespace: &Namespace,
+        write: Write,
+        fields: &Document,
+        may_create: bool,
+    ) -> Result<Written> {
+        let ([Statement::Modify(modify)], false) = (&write.statements[..], fields.is_empty())
+        else {
+            return self.write(namespace, write, may_create).await;
+        };
+        let (collation, variables) = (modify.collation.clone(), write.variables.clone());
+        let options = ReadOptions { collation, variables, ..ReadOptions::default() };
+        let context = self.context(self.resolve(namespace).await?.as_ref(), &options)?;
+        let projection = Projection::parse_find(fields, &modify.filter, &context)?;
+        let mut parsed = self.charge();
+        parsed.resize(context.reserved_bytes(), Activity::Running)?;
+        let mut written = self.write_to(Recipient::Named { namespace, may_create }, write).await?;
+        let returned = written.outcomes.first_mut().and_then(|outcome| outcome.document.as_mut());
+        if let Some((projection, document)) = projection.zip(returned) {
+            *document = projection.apply(document, &context)?;
+        }
+        self.with_permit(written).await
+    }
+
+    async fn with_permit(self, written: Written) -> Result<Written> {
+        let mut memory = Reservation::new(self.core.memory.fetch_responses());
+        let bytes = written.outcomes.iter().map(outcome_bytes).sum();
+        if memory.cover(bytes, self.charge()).await.is_err() {
+            let why = "the write is committed, but there is no memory for its response".into();
+            return Err(DocumentError::Unavailable { why, maybe_applied: true });
+        }
+        Ok(Written { permit: memory.into_permit(), ..written })
+    }
+
+    pub(super) async fn write_to(
+        self,
+        recipient: Recipient<'_>,
+        mut write: Write,
+    ) -> Result<Written> {
+        let mut statements = std::mem::take(&mut write.statements).into_iter();
+        let (mut all, mut errors_bytes) = (Written::default(), 0);
+        while !statements.as_slice().is_empty() {
+            let count = statements_of_request(statements.as_slice());
+            let part =
+                Write { statements: statements.by_ref().take(count).collect(), ..write.clone() };
+            let sent = self.write_part(recipient, Operation::Write(part)).await;
+            let mut written = sent.map_err(|error| error.or_applied(!all.outcomes.is_empty()))?;
+            written.outcomes.iter_mut().for_each(|outcome| bound_error(outcome, &mut errors_bytes));
+            all.time = all.time.max(written.time);
+            all.outcomes.append(&mut written.outcomes);
+            if write.ordered && all.outcomes.last().is_some_and(|last| last.error.is_some()) {
+                break;
+            }
+            write.first_statement = write.first_statement.saturating_add(count as u32);
+        }
+        Ok(all)
+    }
+
+    async fn write_part(
+        self,
+        recipient: Recipient<'_>,
+        part: Operation,
+    ) -> Result<millpond_shard::Written> {
+        let Operation::Write(write) = &part else { unreachable!("the caller passes a write") };
+        // Each further round follows a drop or a rename of the collection.
+        loop {
+            let Some(target) = self.target_of(recipient, write).await? else {
+                self.core.rt.yield_if_needed().await;
+                let outcomes = evaluate::check(write, self.core.record_ms())?;
+                return Ok(millpond_shard::Written { outcomes, time: self.core.cluster_time() });
+            };
+            let collated = target.collation().map(|collation| with_collation(write, &collation));
+            match self.at_shard(target.topic_id, collated.as_ref().unwrap_or(&part)).await? {
+                Some(Response::Written(written)) => return Ok(written),
+                Some(_) => return Err(DocumentError::unexpected_response()),
+                None => {}
+            }
+        }
+    }
+
+    /// Returns the collection to write to; `None` if it is missing and the write inserts nothing.
+    async fn target_of(self, recipient: Recipient<'_>, write: &Write) -> Result<Option<Target>> {
+        let (namespace, may_create) = match recipient {
+            Recipient::Named { namespace, may_create } => (namespace, may_create),
+            Recipient::Exactly(target) => {
+                return self.check_exists(target.topic_id).await.map(|()| Some(target.clone()));
+            }
+        };
+        let found = self.resolve(namespace).await?;
+        if found.is_some() || !write.statements.iter().any(may_insert) {
+            return Ok(found);
+        }
+        if !may_create {
+            let message = format!("not authorized to create the collection {namespace}");
+            return Err(DocumentError::failed(Code::UNAUTHORIZED, message));
+        }
+        Box::pin(self.create_with(namespace, self.new_uuid(), &Document::new())).await.map(Some)
+    }
+}
+
+/// The collection that a write goes to.
+#[derive(Clone, Copy)]
+pub(super) enum Recipient<'a> {
+    /// The one that has this name at the time.
+    Named { namespace: &'a Namespace, may_create: bool },
+    /// This one; the write fails once it is dropped or renamed.
+    Exactly(&'a Target),
+}
+
+fn may_insert(statement: &Statement) -> bool {
+    match statement {
+        Statement::Insert(_) => true,
+        Statement::Modify(modify) => matches!(modify.action, Action::Update { upsert: true, .. }),
+    }
+}
+
+fn with_collation(write: &Write, default: &Document) -> Operation {
+    let mut write = write.clone();
+    for statement in &mut write.statements {
+        if let Statement::Modify(modify) = statement
+            && modify.collation.as_ref().is_none_or(Document::is_empty)
+        {
+            modify.collation = Some(default.clone());
+        }
+    }
+    Operation::Write(write)
+}
+
+/// Returns how many of the statements the next request takes: at least one.
+fn statements_of_request(statements: &[Statement]) -> usize {
+    let mut bytes = 0;
+    let fits = |statement: &&Statement| {
+        bytes += statement_bytes(statement);
+        bytes <= REQUEST_BYTES_MAX
+    };
+    statements.iter().take(REQUEST_STATEMENTS_MAX).take_while(fits).count().max(1)
+}
+
+fn statement_bytes(statement: &Statement) -> usize {
+    let modify = match statement {
+        Statement::Insert(document) => return document.byte_len(),
+        Statement::Modify(modify) => modify,
+    };
+    let action = match &modify.action {
+        Action::Update { update, array_filters, constants, .. } => {
+            update.byte_len() + total_bytes(array_filters.iter().chain(constants))
+        }
+        Action::Delete => 0,
+    };
+    action + modify.filter.byte_len() + total_bytes(modify.sort.iter().chain(&modify.collation))
+}
+
+fn total_bytes<'a>(documents: impl IntoIterator<Item = &'a Document>) -> usize {
+    documents.into_iter().map(Document::byte_len).sum()
+}
+
+/// Memory of an outcome that does not follow from the number of statements.
+fn outcome_bytes(outcome: &Outcome) -> usize {
+    total_bytes(&outcome.document)
+        + outcome.upserted.as_ref().map_or(0, |id| id.byte_len())
+        + outcome.error.as_ref().map_or(0, |e| e.message.len() + total_bytes(&e.details))
+}
+
+/// Keeps only the code of an error once the earlier ones have reached [`ERRORS_BYTES_MAX`].
+fn bound_error(outcome: &mut Outcome, errors_bytes: &mut usize) {
+    let Some(error) = &mut outcome.error else { return };
+    if *errors_bytes >= ERRORS_BYTES_MAX {
+        (error.message, error.details) = (String::new(), None);
+    }
+    *errors_bytes += error.message.len() + total_bytes(&error.details);
+}
