@@ -17,8 +17,9 @@
 //! Each layer uses only itself and the layers after it.
 //!
 //! 1. Startup and background work: [`open`], [`tasks`].
-//! 2. Operations: [`append`], [`read`], [`lookup`], [`trim`], [`flush`], [`lifecycle`], [`collection`],
-//!    [`replication`], [`snapshot`], [`backpressure`], [`verify`], [`rewrite_uncommitted`].
+//! 2. Operations: [`append`], [`read`], [`lookup`], [`trim`], [`flush`], [`lifecycle`],
+//!    [`replication`], [`snapshot`], [`backpressure`], [`verify`], [`rewrite_uncommitted`],
+//!    [`collection`].
 //! 3. The open directory: the [`log`] handle and the [`log_dir`] behind it, which owns the
 //!    in-memory [`groups`] and the segment [`store`]; the [`retention`] and [`history`] policies.
 //! 4. Files: [`journal`], [`segment`], [`trash`]. [`inspect`] dumps them offline.

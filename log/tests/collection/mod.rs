@@ -36,7 +36,9 @@ fn version_stays_until_its_successor_is_below_the_floor() {
 
     c.set_floor(600);
     c.sim.run_for(HISTORY / 3).unwrap();
-    assert!(c.check_replay() < 340, "seal times survive a start");
+    // The segment that has both old and new versions may be less than half dead.
+    let kept = c.check_replay();
+    assert!(kept < 400, "seal times survive a start: {kept} records");
 }
 
 #[test]

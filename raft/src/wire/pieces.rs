@@ -97,7 +97,7 @@ mod tests {
         let (mut assembler, mut joined) = (Assembler::default(), Vec::new());
         let heartbeat = Bytes::from(encode(1, &[]).concat());
         for piece in cut(frame()) {
-            joined.extend(assembler.add(piece.concat().into()).unwrap());
+            joined.extend(assembler.add(piece.concat().into()).expect("a valid piece"));
             assert_eq!(assembler.add(heartbeat.clone()), Ok(Some(heartbeat.clone())));
         }
         assert!(joined == [frame().concat()]);
