@@ -10,7 +10,7 @@ use super::{
 };
 use clap::{Args, Subcommand, ValueEnum};
 use millpond_metadata::security::{
-    Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism,
+    Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, normalize_password,
 };
 use millpond_wire::messages::{AlterUser, UserCredential, UserInfo};
 use serde_json::json;
@@ -105,9 +105,17 @@ impl Create {
         }
         mechanisms.sort_unstable();
         mechanisms.dedup();
+        let normalized = normalize_password(&password);
+        if normalized.is_some() && mechanisms.contains(&Mechanism::ScramSha256) {
+            out.note(
+                "SCRAM-SHA-256 uses the normalized password (SASLprep), as MongoDB clients do; \
+                 with this password, Kafka clients must use SCRAM-SHA-512",
+            );
+        }
         let keep = mechanisms.iter().map(|mechanism| {
+            let normalized = normalized.as_ref().filter(|_| *mechanism == Mechanism::ScramSha256);
             let Credential { salt, iterations, stored_key, server_key } =
-                Credential::of_password(*mechanism, &password, iterations);
+                Credential::of_password(*mechanism, normalized.unwrap_or(&password), iterations);
             UserCredential {
                 mechanism: mechanism.number() as u32,
                 iterations,

@@ -27,7 +27,9 @@ pub const USER_BYTES_MAX: usize = 255;
 pub const PASSWORD_BYTES_MAX: usize = 1_024;
 
 /// Length of a server-generated salt, in bytes.
-pub(super) const SALT_BYTES: usize = 24;
+///
+/// MongoDB's C driver accepts no other length for SCRAM-SHA-256.
+pub(super) const SALT_BYTES: usize = 28;
 
 /// A SCRAM mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,6 +38,13 @@ pub enum Mechanism {
     ScramSha256,
     /// SCRAM with SHA-512.
     ScramSha512,
+}
+
+/// Returns the form of a password that MongoDB's drivers use (SASLprep, RFC 4013), if it differs.
+#[must_use]
+pub fn normalize_password(password: &[u8]) -> Option<Vec<u8>> {
+    let prepared = stringprep::saslprep(std::str::from_utf8(password).ok()?).ok()?;
+    (!prepared.is_empty() && prepared.as_bytes() != password).then(|| prepared.as_bytes().to_vec())
 }
 
 impl Mechanism {

@@ -20,7 +20,7 @@ mod scram;
 
 pub use credential::{
     Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, PASSWORD_BYTES_MAX,
-    SALT_BYTES_MAX, USER_BYTES_MAX, check_password,
+    SALT_BYTES_MAX, USER_BYTES_MAX, check_password, normalize_password,
 };
 pub use fake::FakeCredentials;
 pub use principal::{PrincipalRules, Rule};
