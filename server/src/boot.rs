@@ -224,7 +224,7 @@ async fn open_listeners<R: Rt>(
     let own =
         if listen.port() == 0 { 0 } else { listen.port().saturating_add(1).saturating_add(me) };
     let at = |port| SocketAddr::new(listen.ip(), port);
-    let bound = Listeners::bind(&core.rt, at(all), at(own)).await.map_err(|e| {
+    let mut bound = Listeners::bind(&core.rt, at(all), at(own)).await.map_err(|e| {
         StartFailed::new(
             "cannot listen",
             &e,
@@ -232,6 +232,11 @@ async fn open_listeners<R: Rt>(
              ADDR:PORT; core N listens on PORT + 1 + N as well",
         )
     })?;
+    if let Some(at) = core.config.mongo.listen {
+        let advice = "stop what listens there, or choose another address with --mongo-listen";
+        let failed = |e| StartFailed::new("cannot listen for MongoDB clients", e, advice);
+        bound.bind_mongo(&core.rt, at).await.map_err(failed)?;
+    }
     let (all, own) = bound.ports();
     shared.publish_ports(core.cores(), me, all, own);
     let ports = shared

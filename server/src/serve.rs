@@ -75,6 +75,8 @@ pub struct Ready {
     pub cores: Vec<SocketAddr>,
     /// HTTP address.
     pub http: Option<SocketAddr>,
+    /// Connection string for MongoDB clients.
+    pub mongodb: String,
     /// Cluster ID.
     pub cluster_id: String,
     /// Node ID.
@@ -166,23 +168,24 @@ async fn supervise(
     let mut stop = std::pin::pin!(stop);
     // A node may be asked to stop while it starts.
     let keep_running = tokio::select! {
-            stage = shared.reached(|s| matches!(s, Stage::Serving { .. } | Stage::Stopping)) => {
-                if let Stage::Serving { identity, port, ports } = stage {
-                    let at = |port| SocketAddr::new(config.node.listen.ip(), port);
-                    ready(&Ready {
-                        listen: at(port),
-                        cores: ports.iter().map(|port| at(*port)).collect(),
-                        http,
-                        cluster_id: identity.cluster(),
-                        node_id: identity.node_id,
-    runtime: config.runtime,
-                    });
-                }
-                true
+        stage = shared.reached(|s| matches!(s, Stage::Serving { .. } | Stage::Stopping)) => {
+            if let Stage::Serving { identity, port, ports } = stage {
+                let at = |port| SocketAddr::new(config.node.listen.ip(), port);
+                ready(&Ready {
+                    listen: at(port),
+                    cores: ports.iter().map(|port| at(*port)).collect(),
+                    http,
+                    mongodb: connection_string(&config.node, at(port)),
+                    cluster_id: identity.cluster(),
+                    node_id: identity.node_id,
+                    runtime: config.runtime,
+                });
             }
-            () = &mut stop => false,
-            outcome = &mut *end => return outcome.unwrap_or_else(gone),
-        };
+            true
+        }
+        () = &mut stop => false,
+        outcome = &mut *end => return outcome.unwrap_or_else(gone),
+    };
     if keep_running {
         tokio::select! {
             () = stop => {}
@@ -191,6 +194,15 @@ async fn supervise(
     }
     shared.stop();
     end.await.unwrap_or_else(gone)
+}
+
+/// Returns the connection string for MongoDB clients of a node that listens on `listen`.
+fn connection_string(node: &NodeConfig, listen: SocketAddr) -> String {
+    let at = node.mongo.listen.unwrap_or(listen);
+    let is_advertised = at.ip() == listen.ip() || at.ip().is_unspecified();
+    let host = if is_advertised { node.advertise.clone() } else { at.ip().to_string() };
+    let host = if host.contains(':') { format!("[{host}]") } else { host };
+    format!("mongodb://{host}:{}{}", at.port(), if node.tls { "/?tls=true" } else { "" })
 }
 
 /// Locks the data directory exclusively. The lock is released when the process exits or crashes.

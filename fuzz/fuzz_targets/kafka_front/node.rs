@@ -58,6 +58,7 @@ fn config() -> NodeConfig {
         topics: TopicDefaults::default(),
         documents: millpond_node::config::DocumentConfig::default(),
         connections_max: 10,
+        mongo: Default::default(),
         security: Security::default(),
     }
 }

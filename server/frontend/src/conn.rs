@@ -9,7 +9,9 @@
 //! request above [`LONG_BYTES`] acquires its own permit. That permit is acquired only once no
 //! deferred request is ahead, so its holder executes soon.
 
-use crate::{Frontend, fetch_session::Session, sasl::Login, signal::Signal};
+use crate::{
+    Frontend, fetch_session::Session, limits::CLIENT_ID_BYTES_MAX, sasl::Login, signal::Signal,
+};
 use bytes::Bytes;
 use millpond_kafka::Request;
 use millpond_node::{
@@ -75,6 +77,8 @@ pub(crate) enum Protocol {
     Native,
     /// The Kafka protocol.
     Kafka,
+    /// MongoDB's protocol.
+    Mongo,
 }
 
 /// A request that executes when it reaches the head of the queue.
@@ -90,6 +94,8 @@ pub(crate) enum DeferredRequest {
     },
     /// A Kafka request whose body is not decoded yet.
     Kafka(Box<Request>),
+    /// A MongoDB message that is not decoded yet.
+    Mongo(Box<millpond_mongo::frame::Frame>),
 }
 
 /// Protocol-specific data needed to encode a produce response.
@@ -158,6 +164,8 @@ impl DeferredRequest {
         match self {
             Self::Native { meta, .. } => meta.len(),
             Self::Kafka(request) => request.body.len(),
+            // A long message is charged as part of the receive buffer.
+            Self::Mongo(frame) => frame.received_bytes().min(LONG_BYTES),
         }
     }
 }
@@ -229,6 +237,10 @@ pub(crate) struct Conn<R: Rt> {
     pub(crate) transport_security: Cell<TransportSecurity>,
     /// Authentication progress.
     pub(crate) login: RefCell<Login>,
+    /// Whether SASL ends with an empty round, as with older MongoDB drivers.
+    pub(crate) sasl_empty_round: Cell<bool>,
+    /// When the last MongoDB `hello` arrived.
+    pub(crate) heartbeat: Cell<Nanos>,
     /// The principal; `User:ANONYMOUS` if unauthenticated.
     pub(crate) principal: RefCell<Rc<str>>,
     /// When it was accepted.
@@ -263,6 +275,8 @@ pub(crate) struct Conn<R: Rt> {
     pub(crate) killed: Signal,
     /// Set once the reader queues no more responses.
     pub(crate) ended: Cell<bool>,
+    /// Set once the client has closed its side.
+    pub(crate) eof: Cell<bool>,
     /// Set once the connection is closed or broken.
     pub(crate) dead: Cell<bool>,
     /// Wakes the writer when the reader has finished discarding input.
@@ -304,6 +318,8 @@ impl<R: Rt> Conn<R> {
             peer,
             transport_security: Cell::new(TransportSecurity::Plain),
             login: RefCell::default(),
+            sasl_empty_round: Cell::new(false),
+            heartbeat: Cell::new(0),
             opened: now,
             handshake_done: Cell::new(false),
             from_node: Cell::new(0),
@@ -322,6 +338,7 @@ impl<R: Rt> Conn<R> {
             wake_reader: Signal::default(),
             killed: Signal::default(),
             ended: Cell::new(false),
+            eof: Cell::new(false),
             dead: Cell::new(false),
             lingered: Signal::default(),
             lingering: Cell::new(false),
@@ -369,6 +386,18 @@ impl<R: Rt> Conn<R> {
     /// Whether no deferred request is queued or executing.
     pub(crate) fn has_no_deferred(&self) -> bool {
         self.deferred.get() == 0
+    }
+
+    /// Whether all responses have been sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.cost.get() == 0
+    }
+
+    /// Waits until the client has closed its side or the connection is dead. Only for the writer.
+    pub(crate) async fn client_gone(&self) {
+        while !self.dead.get() && !self.eof.get() {
+            futures_lite::future::or(self.work.wait(), self.killed.wait()).await;
+        }
     }
 
     /// Blocks the reader until `ready` returns true or the connection is dead.
@@ -456,6 +485,14 @@ impl<R: Rt> Conn<R> {
     /// Returns the client id.
     pub(crate) fn client(&self) -> Rc<str> {
         Rc::clone(&self.client_id.borrow())
+    }
+
+    /// Stores the client id, cut to its maximum length, for quotas and logs.
+    pub(crate) fn set_client(&self, name: &str) {
+        let name = &name[..name.floor_char_boundary(CLIENT_ID_BYTES_MAX)];
+        if *self.client() != *name {
+            self.client_id.replace(name.into());
+        }
     }
 
     /// Pauses reading for `ms` milliseconds.

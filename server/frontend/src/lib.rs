@@ -1,5 +1,5 @@
-//! The frontend: connections, framing and limits for the native and Kafka protocols, which share
-//! the same ports.
+//! The frontend: connections, framing and limits for the native, Kafka and MongoDB protocols, which
+//! share the same ports.
 //!
 //! A connection is two tasks and a queue between them:
 //!
@@ -18,8 +18,8 @@
 //!
 //! Modules, from the top down; each layer uses only those below it:
 //!
-//! - Tasks: [`reader`], [`writer`], [`timeouts`].
-//! - Protocols, which do not use each other: [`native`], [`kafka`].
+//! - Tasks: [`reader`] with [`detect`], [`writer`], [`timeouts`].
+//! - Protocols, which do not use each other: [`native`], [`kafka`], [`mongo`].
 //! - Shared by the protocols: [`login`], [`authorization`], [`redact`], [`fetch`], [`catalog`],
 //!   [`limits`].
 //! - Connection state: [`receive_buffer`], [`overflow`], [`conn`], [`sasl`], [`fetch_session`],
@@ -28,11 +28,13 @@
 mod authorization;
 mod catalog;
 mod conn;
+mod detect;
 mod fetch;
 mod fetch_session;
 mod kafka;
 mod limits;
 mod login;
+mod mongo;
 mod native;
 mod overflow;
 mod reader;
@@ -43,7 +45,7 @@ mod signal;
 mod timeouts;
 mod writer;
 
-use conn::{Conn, Queued};
+use conn::{Conn, Protocol, Queued};
 use millpond_metadata::quota::Direction;
 use millpond_node::{Core, budget::Pool};
 use millpond_runtime::{Conn as _, ConnWrite as _, IoError, Listener, Nanos, Rt, SchedulingClass};
@@ -100,10 +102,11 @@ pub struct Frontend<R: Rt> {
     queued: Rc<Queued>,
 }
 
-/// The two sockets of a core, bound and not yet served.
+/// The sockets of a core, bound and not yet served.
 pub struct Listeners<R: Rt> {
     all: R::Listener,
     own: R::Listener,
+    mongo: Option<R::Listener>,
 }
 
 impl<R: Rt> Listeners<R> {
@@ -112,7 +115,18 @@ impl<R: Rt> Listeners<R> {
     /// The dedicated socket is exclusive, which detects a second server: both could bind the shared
     /// port and would split the clients.
     pub async fn bind(rt: &R, all: SocketAddr, own: SocketAddr) -> Result<Self, IoError> {
-        Ok(Self { all: rt.listen(all).await?, own: rt.listen_exclusive(own).await? })
+        Ok(Self { all: rt.listen(all).await?, own: rt.listen_exclusive(own).await?, mongo: None })
+    }
+
+    /// Binds a further socket that all cores share, and that serves only MongoDB's protocol.
+    ///
+    /// Core 0 must call this first. It fails if another server listens there.
+    pub async fn bind_mongo(&mut self, rt: &R, at: SocketAddr) -> Result<(), IoError> {
+        if rt.core().0 == 0 {
+            drop(rt.listen_exclusive(at).await?);
+        }
+        self.mongo = Some(rt.listen(at).await?);
+        Ok(())
     }
 
     /// Returns the shared port and the dedicated port.
@@ -141,19 +155,19 @@ impl<R: Rt> Frontend<R> {
             sessions: Pool::new(plan.sessions),
             queued: Rc::new(Queued::new(plan.queued / 2)),
         });
-        for listener in [bound.all, bound.own] {
+        let mongo = bound.mongo.map(|listener| (listener, Some(Protocol::Mongo)));
+        for (listener, protocol) in [(bound.all, None), (bound.own, None)].into_iter().chain(mongo)
+        {
             let here = Rc::clone(&frontend);
-            core.rt.spawn(
-                "accept",
-                SchedulingClass::Serve,
-                async move { here.accept(listener).await },
-            );
+            core.rt.spawn("accept", SchedulingClass::Serve, async move {
+                here.accept(listener, protocol).await
+            });
         }
         timeouts::start(&frontend);
         frontend
     }
 
-    async fn accept(self: Rc<Self>, listener: R::Listener) {
+    async fn accept(self: Rc<Self>, listener: R::Listener, protocol: Option<Protocol>) {
         while !self.core.lifecycle.is_stopping() {
             let stopping = async {
                 self.core.shared.reached(|stage| *stage == millpond_node::Stage::Stopping).await;
@@ -163,7 +177,7 @@ impl<R: Rt> Frontend<R> {
                 futures_lite::future::or(stopping, async { Some(listener.accept().await) }).await;
             match accepted {
                 None => return,
-                Some(Ok(conn)) => self.add_connection(conn),
+                Some(Ok(conn)) => self.add_connection(conn, protocol),
                 Some(Err(error)) => {
                     tracing::warn!(
                         core = self.core.id().0, %error,
@@ -175,11 +189,14 @@ impl<R: Rt> Frontend<R> {
         }
     }
 
-    fn add_connection(self: &Rc<Self>, socket: R::Conn) {
+    fn add_connection(self: &Rc<Self>, socket: R::Conn, protocol: Option<Protocol>) {
         let peer = socket.peer();
         if self.conns.borrow().len() >= self.connections_max && !self.close_oldest_unauthenticated()
         {
             self.core.counters.borrow_mut().connections_refused += 1;
+            if protocol == Some(Protocol::Mongo) {
+                return;
+            }
             let message =
                 format!("this core has reached its limit of {} connections", self.connections_max);
             let failure = Failure::new(
@@ -213,7 +230,7 @@ impl<R: Rt> Frontend<R> {
                 Some(socket) => {
                     let (read, write) = socket.split();
                     frontend.spawn_writer(Rc::clone(&shared), Writer::new(write));
-                    reader::run(&frontend, &shared, read).await;
+                    reader::run(&frontend, &shared, read, protocol).await;
                 }
                 // No writer task was started; count it as ended.
                 None => frontend.task_ended(&shared),

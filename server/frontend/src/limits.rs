@@ -1,4 +1,4 @@
-//! Request limits and memory estimates that both protocols use.
+//! Request limits and memory estimates that the protocols share.
 
 /// Maximum batches per request.
 pub(crate) const BATCHES_MAX: usize = 1_024;

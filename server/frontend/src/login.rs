@@ -1,4 +1,4 @@
-//! SASL authentication for both protocols: SCRAM, or PLAIN on encrypted Kafka connections.
+//! SASL authentication for all protocols: SCRAM, or PLAIN on encrypted connections.
 //!
 //! ```text
 //!   Initial ──choose──▶ Chosen ──advance──▶ Challenged ──advance──▶ Done     Refused is final

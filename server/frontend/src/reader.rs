@@ -4,7 +4,8 @@ use crate::{
     Frontend, LEN_BYTES,
     authorization::may_be_node,
     conn::{Conn, PendingResponse, Protocol},
-    kafka,
+    detect::detect_protocol,
+    kafka, mongo,
     native::{Flow, dispatch, refusal},
     receive_buffer::ReceiveBuffer,
 };
@@ -12,12 +13,12 @@ use bytes::BytesMut;
 use millpond_metadata::catalog::{DiskGeneration, LogDirId};
 use millpond_node::{calls, shared::ForeignContact};
 use millpond_raft::{LinkError, wire::Handshake};
-use millpond_runtime::{ConnRead, Rt};
+use millpond_runtime::{ConnRead, Nanos, Rt};
 use millpond_wire::{
     frame::{Decoder, HEAD_BYTES},
     messages::Kind,
 };
-use std::{rc::Rc, time::Duration};
+use std::{fmt::Display, rc::Rc, time::Duration};
 
 /// Maximum time to discard input after the last response. Closing a socket with unread bytes sends
 /// a reset, which can overtake the response.
@@ -44,17 +45,18 @@ enum End {
 /// The final response: its kind and frame.
 type FinalResponse = (Kind, bytes::Bytes);
 
-/// Reads until the client or the node ends it.
+/// Reads until the client or the node ends it. `protocol` is that of the listener, if it has one.
 pub(crate) async fn run<R: Rt>(
     frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     mut socket: <R::Conn as millpond_runtime::Conn>::Read,
+    protocol: Option<Protocol>,
 ) {
-    let end = read(frontend, conn, &mut socket).await;
+    let end = read(frontend, conn, &mut socket, protocol).await;
     conn.partial.set((0, 0));
     conn.receiving.set(0);
     match end {
-        End::Eof => {}
+        End::Eof => conn.eof.set(true),
         End::Peer(buf) if buf.starts_with(&calls::MAGIC) => {
             Box::pin(serve_call_link(frontend, conn, &mut socket, buf)).await;
         }
@@ -88,9 +90,11 @@ async fn read<R: Rt>(
     frontend: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
     socket: &mut impl ConnRead,
+    protocol: Option<Protocol>,
 ) -> End {
     let core = &frontend.core;
     let mut receive = ReceiveBuffer::new();
+    receive.protocol = protocol;
     loop {
         if let Err(end) = dispatch_frames(frontend, conn, &mut receive).await {
             return end;
@@ -167,11 +171,11 @@ async fn dispatch_frames<R: Rt>(
     conn: &Rc<Conn<R>>,
     receive: &mut ReceiveBuffer,
 ) -> Result<(), End> {
-    let now = frontend.core.rt.mono();
+    let mut now = frontend.core.rt.mono();
     let mut took = false;
     loop {
-        let decoder = Decoder { frame_bytes_max: frontend.frame_bytes_max_of(conn) };
-        if !conn.handshake_done.get() && is_link(&receive.buf) {
+        let may_be_link = !conn.handshake_done.get() && receive.protocol != Some(Protocol::Mongo);
+        if may_be_link && is_link(&receive.buf) {
             if may_be_node(frontend, conn) {
                 return Err(End::Peer(receive.buf.split()));
             }
@@ -187,7 +191,8 @@ async fn dispatch_frames<R: Rt>(
         let len = receive.partial();
         // A frame that is still arriving is not given to the decoder, which would reserve memory
         // for it uncharged.
-        let arriving = len > receive.buf.len() && len <= LEN_BYTES + decoder.frame_bytes_max;
+        let arriving =
+            len > receive.buf.len() && len <= LEN_BYTES + frontend.frame_bytes_max_of(conn);
         if arriving || receive.buf.len() < HEAD_BYTES.min(len) {
             let (began, _) = conn.partial.get();
             let is_new = took || began == 0;
@@ -198,47 +203,14 @@ async fn dispatch_frames<R: Rt>(
             conn.partial.set(if receive.buf.is_empty() { (0, 0) } else { (began, len) });
             return Ok(());
         }
-        if receive.protocol == Some(Protocol::Kafka) {
-            match kafka::dispatch_frame(frontend, conn, receive, now).await {
-                Ok(true) => took = true,
-                Ok(false) => {
-                    conn.partial.set((0, 0));
-                    return Ok(());
-                }
-                Err(error) => {
-                    tracing::info!(
-                        peer = %conn.peer, client = &*conn.client(), %error,
-                        "closing connection: invalid Kafka request"
-                    );
-                    return Err(End::Ended);
-                }
-            }
-            conn.wait_for_capacity(now, |conn| !conn.is_full()).await;
-            if conn.dead.get() {
-                return Err(End::Broken);
-            }
-            continue;
+        if !dispatch_frame(frontend, conn, receive, now).await? {
+            conn.partial.set((0, 0));
+            return Ok(());
         }
-        match decoder.decode(&mut receive.buf) {
-            Ok(None) => {
-                conn.partial.set((0, 0));
-                return Ok(());
-            }
-            Ok(Some(frame)) => {
-                took = true;
-                if let Flow::Refuse(kind, last) =
-                    dispatch(frontend, conn, frame, now, receive.size()).await
-                {
-                    return Err(End::Refused(Box::new((kind, last))));
-                }
-            }
-            Err(error) => {
-                tracing::info!(
-                    peer = %conn.peer, client = &*conn.client(), %error,
-                    "closing connection: invalid native protocol frame"
-                );
-                return Err(End::Refused(Box::new((Kind::Unknown, refusal(&receive.buf, &error)))));
-            }
+        took = true;
+        if receive.protocol == Some(Protocol::Mongo) {
+            // A long message has executed in the meantime.
+            now = frontend.core.rt.mono();
         }
         conn.wait_for_capacity(now, |conn| !conn.is_full()).await;
         if conn.dead.get() {
@@ -247,17 +219,40 @@ async fn dispatch_frames<R: Rt>(
     }
 }
 
-/// Detects the protocol from a connection's first bytes.
-///
-/// A native connection starts with a Hello, whose kind is 1, little-endian. A Kafka request has a
-/// big-endian length below 16 MiB and, in place of the kind, a big-endian API key below 256.
-/// Anything else is treated as native.
-fn detect_protocol(buf: &BytesMut) -> Option<Protocol> {
-    let [len @ .., high, low] = *buf.first_chunk::<{ LEN_BYTES + 2 }>()?;
-    let len = u32::from_be_bytes(len);
-    let is_kafka =
-        (kafka::REQUEST_BYTES_MIN..1 << 24).contains(&len) && high == 0 && kafka::is_known(low);
-    Some(if is_kafka { Protocol::Kafka } else { Protocol::Native })
+/// Dispatches the first frame. Returns false if it is incomplete.
+async fn dispatch_frame<R: Rt>(
+    frontend: &Rc<Frontend<R>>,
+    conn: &Rc<Conn<R>>,
+    receive: &mut ReceiveBuffer,
+    now: Nanos,
+) -> Result<bool, End> {
+    let invalid = |what: &str, error: &dyn Display, end: End| {
+        tracing::info!(
+            peer = %conn.peer, client = &*conn.client(), %error,
+            "closing connection: invalid {what}"
+        );
+        end
+    };
+    match receive.protocol {
+        Some(Protocol::Kafka) => kafka::dispatch_frame(frontend, conn, receive, now)
+            .await
+            .map_err(|error| invalid("Kafka request", &error, End::Ended)),
+        Some(Protocol::Mongo) => mongo::dispatch_frame(frontend, conn, receive, now)
+            .await
+            .map_err(|error| invalid("MongoDB message", &error, End::Ended)),
+        Some(Protocol::Native) | None => {
+            let decoder = Decoder { frame_bytes_max: frontend.frame_bytes_max_of(conn) };
+            let decoded = decoder.decode(&mut receive.buf).map_err(|error| {
+                let last = Box::new((Kind::Unknown, refusal(&receive.buf, &error)));
+                invalid("native protocol frame", &error, End::Refused(last))
+            });
+            let Some(frame) = decoded? else { return Ok(false) };
+            match dispatch(frontend, conn, frame, now, receive.size()).await {
+                Flow::Continue => Ok(true),
+                Flow::Refuse(kind, last) => Err(End::Refused(Box::new((kind, last)))),
+            }
+        }
+    }
 }
 
 /// Whether a connection's first bytes are those of a link between nodes.

@@ -48,6 +48,7 @@ fn frame_len(buf: &BytesMut, protocol: Option<Protocol>) -> Option<usize> {
     let len: [u8; 4] = buf.get(..4)?.try_into().ok()?;
     Some(match protocol? {
         Protocol::Native => 4 + u32::from_le_bytes(len) as usize,
+        Protocol::Mongo => u32::from_le_bytes(len) as usize,
         // A negative length is rejected when the frame is parsed.
         Protocol::Kafka => 4 + usize::try_from(i32::from_be_bytes(len)).unwrap_or(0),
     })

@@ -13,6 +13,8 @@ use std::{rc::Rc, time::Duration};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The first frame must come within this time.
 pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(10);
+/// Maximum silence of a MongoDB driver's monitoring connection, which never authenticates.
+const HEARTBEAT_WITHIN: Duration = Duration::from_secs(120);
 /// Maximum stall in the middle of a frame.
 pub(crate) const FRAME_WITHIN: Duration = Duration::from_secs(30);
 /// Minimum receive rate: a frame must complete within [`FRAME_WITHIN`] plus its size at this rate.
@@ -102,7 +104,8 @@ fn overdue<R: Rt>(conn: &Conn<R>, now: Nanos, needs_authentication: bool) -> Opt
         if !conn.handshake_done.get() {
             return Some("handshake timed out");
         }
-        if needs_authentication {
+        let heartbeat = conn.heartbeat.get();
+        if needs_authentication && (heartbeat == 0 || since(heartbeat, now) > HEARTBEAT_WITHIN) {
             return Some("authentication timed out");
         }
     }

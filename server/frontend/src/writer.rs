@@ -10,7 +10,7 @@
 use crate::{
     Frontend,
     conn::{Conn, DeferredRequest, PendingResponse, ProduceContext},
-    kafka,
+    kafka, mongo,
     native::{Reply, estimate_memory, execute, records},
 };
 use bytes::{Bytes, BytesMut};
@@ -239,6 +239,7 @@ async fn execute_deferred<R: Rt>(
                 frontend.core.memory.requests().shrink_to_response(request_permit, out.small.len()),
             );
         }
+        DeferredRequest::Mongo(frame) => execute_mongo(frontend, conn, frame, began, out).await?,
         DeferredRequest::Kafka(request) => {
             let (kind, estimate, is_cancellable) = (
                 kafka::request_kind(request.api),
@@ -267,6 +268,34 @@ async fn execute_deferred<R: Rt>(
             );
         }
     }
+    Ok(())
+}
+
+/// Executes a MongoDB message and adds its reply, if it has one, to the empty outbox.
+async fn execute_mongo<R: Rt>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+    frame: Box<millpond_mongo::frame::Frame>,
+    began: Nanos,
+    out: &mut Outbox,
+) -> Result<(), Ended> {
+    let (core, requests) = (&frontend.core, frontend.core.memory.requests());
+    let mut memory = unless_killed(conn, requests.take(mongo::estimate_memory(&frame))).await?;
+    let response = Box::pin(mongo::respond(frontend, conn, *frame, began, &mut memory)).await;
+    conn.finish_deferred();
+    let response = response.ok_or(Ended::Killed)?;
+    if let Some(pieces) = response.pieces {
+        let uncharged = if response.permit.is_some() { 0 } else { pieces[1].len() };
+        out.memory.push(requests.shrink_to_response(memory, uncharged));
+        out.memory.extend(response.permit);
+        out.pieces.extend(pieces);
+        out.completed.push((response.kind, began));
+    } else {
+        core.counters.borrow_mut().count_request(response.kind, core.rt.mono() - began);
+        conn.sent();
+    }
+    // Pipelined commands may all complete without waiting.
+    core.rt.yield_if_needed().await;
     Ok(())
 }
 

@@ -83,6 +83,17 @@ pub struct NodeConfig {
     pub connections_max: usize,
     /// Authorization settings.
     pub security: Security,
+    /// Settings of MongoDB's protocol.
+    pub mongo: MongoConfig,
+}
+
+/// Settings of MongoDB's protocol, which every port serves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MongoConfig {
+    /// A further address that serves only this protocol.
+    pub listen: Option<SocketAddr>,
+    /// Whether clients may inject failures with `configureFailPoint`.
+    pub test_commands: bool,
 }
 
 /// Settings of the shards of a node.

@@ -214,6 +214,8 @@ async fn ready(node: &mut Node, n: usize) -> Result {
 fn print_nodes(nodes: &[Node], out: &mut Out) -> Result {
     let ready = || nodes.iter().filter_map(|node| node.ready.as_ref());
     let cluster = ready().next().map_or_else(String::new, |ready| ready.cluster_id.clone());
+    let servers: Vec<String> = ready().map(|ready| ready.listen.to_string()).collect();
+    let mongodb = format!("mongodb://{}", servers.join(","));
     if out.json {
         let program = std::env::current_exe().map(|p| p.display().to_string()).unwrap_or_default();
         let node = |node: &Node| {
@@ -227,16 +229,15 @@ fn print_nodes(nodes: &[Node], out: &mut Out) -> Result {
                 "command": command,
             })
         };
-        return out.value(
-            &json!({ "cluster_id": cluster, "nodes": nodes.iter().map(node).collect::<Vec<_>>() }),
-        );
+        let nodes: Vec<Value> = nodes.iter().map(node).collect();
+        return out.value(&json!({ "cluster_id": cluster, "nodes": nodes, "mongodb": mongodb }));
     }
     for node in nodes {
         if let Some(Ready { listen, node_id, .. }) = &node.ready {
             out.line(format!("node {node_id} serves on {listen}, process {}", node.pid))?;
         }
     }
-    let servers: Vec<String> = ready().map(|ready| ready.listen.to_string()).collect();
+    out.line(format!("for documents: {mongodb}"))?;
     out.line(format!(
         "cluster {cluster}; for all commands: export MILLPOND_SERVER={}",
         servers.join(",")

@@ -126,6 +126,7 @@ fn config(data: PathBuf) -> NodeConfig {
         topics: TopicDefaults::default(),
         documents: millpond_node::config::DocumentConfig::default(),
         connections_max: 1,
+        mongo: Default::default(),
         security: Security::default(),
     }
 }

@@ -13,7 +13,7 @@ use millpond_metadata::{
     catalog::{PARTITIONS_PER_TOPIC_MAX, cluster::REPLICATION_MAX},
     security::{PrincipalRules, Rule},
 };
-use millpond_node::config::{Security, TopicDefaults};
+use millpond_node::config::{MongoConfig, Security, TopicDefaults};
 use millpond_runtime::{any::RuntimeKind, tls::TlsFiles};
 use serde::Deserialize;
 use std::{
@@ -53,6 +53,13 @@ pub(super) struct Serve {
         value_name = "ADDR:PORT"
     )]
     listen: Option<SocketAddr>,
+    /// Further address and port for MongoDB clients, such as 127.0.0.1:27017; they can also use
+    /// that of --listen
+    #[arg(long, env = "MILLPOND_MONGO_LISTEN", hide_env_values = true, value_name = "ADDR:PORT")]
+    mongo_listen: Option<SocketAddr>,
+    /// Let MongoDB clients inject failures with configureFailPoint; only for tests
+    #[arg(long, env = "MILLPOND_ENABLE_TEST_COMMANDS", hide_env_values = true)]
+    enable_test_commands: bool,
     /// Host name or address that clients use to connect [default: the address of --listen]
     #[arg(long, env = "MILLPOND_ADVERTISE", hide_env_values = true, value_name = "HOST")]
     advertise: Option<String>,
@@ -303,6 +310,8 @@ impl FromStr for CoreChoice {
 struct File {
     data: Option<PathBuf>,
     listen: Option<SocketAddr>,
+    mongo_listen: Option<SocketAddr>,
+    enable_test_commands: Option<bool>,
     advertise: Option<String>,
     join: Option<Vec<String>>,
     replace: Option<u64>,
@@ -359,6 +368,7 @@ impl<'de, T: FromStr<Err = String>> Deserialize<'de> for Text<T> {
 pub(super) struct Settings {
     pub(super) data: PathBuf,
     pub(super) listen: SocketAddr,
+    pub(super) mongo: MongoConfig,
     pub(super) advertise: Option<String>,
     pub(super) join: Vec<String>,
     pub(super) replace: Option<u64>,
@@ -413,6 +423,11 @@ impl Serve {
         let settings = Settings {
             data: self.data.or(file.data).unwrap_or_else(|| "./data".into()),
             listen: self.listen.or(file.listen).unwrap_or(local(7400)),
+            mongo: MongoConfig {
+                listen: self.mongo_listen.or(file.mongo_listen),
+                test_commands: self.enable_test_commands
+                    || file.enable_test_commands.unwrap_or(false),
+            },
             advertise: self.advertise.or(file.advertise),
             join: if self.join.is_empty() { file.join.unwrap_or_default() } else { self.join },
             replace: self.replace.or(file.replace),
@@ -463,6 +478,9 @@ impl Serve {
             settings.topics.replication.unwrap_or(1),
             REPLICATION_MAX,
         )?;
+        if let Some(at) = settings.mongo.listen {
+            check_range("the port of mongo-listen", at.port().into(), u16::MAX.into())?;
+        }
         if settings.replace.is_some() && settings.join.is_empty() {
             return Err(Fail::usage(
                 "--replace requires a cluster to join",
@@ -484,7 +502,7 @@ impl Serve {
                 "also give --tls-node-ca FILE, the CA that signed all node certificates",
             ));
         }
-        let open = [Some(settings.listen), settings.http]
+        let open = [Some(settings.listen), settings.mongo.listen, settings.http]
             .into_iter()
             .flatten()
             .find(|at| !at.ip().is_loopback());

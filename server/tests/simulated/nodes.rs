@@ -131,6 +131,7 @@ impl Nodes {
             topics: TopicDefaults::default(),
             documents: millpond_node::config::DocumentConfig::default(),
             connections_max: 1_000,
+            mongo: Default::default(),
             security: Security::default(),
         }
     }

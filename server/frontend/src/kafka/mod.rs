@@ -60,7 +60,6 @@ mod verify;
 use crate::{
     Frontend,
     conn::{Conn, DeferredRequest, LONG_BYTES, PendingResponse},
-    limits::CLIENT_ID_BYTES_MAX,
     receive_buffer::ReceiveBuffer,
 };
 use bytes::Bytes;
@@ -158,7 +157,7 @@ pub(crate) async fn dispatch_frame<R: Rt>(
     };
     let request = Request::read(frame)?;
     conn.handshake_done.set(true);
-    set_client_id(conn, request.header.client_id.as_deref().unwrap_or_default());
+    conn.set_client(request.header.client_id.as_deref().unwrap_or_default());
     let row = apis::find(request.api.key).ok_or(Closed::Unadvertised(request.api.name))?;
     let request = Request { api: &row.api, ..request };
     let version = request.header.version;
@@ -193,14 +192,6 @@ pub(crate) async fn dispatch_frame<R: Rt>(
 /// Returns the label under which metrics count requests of this API.
 pub(crate) fn request_kind(api: &Api) -> RequestKind {
     RequestKind::Kafka { key: api.key as u16, name: api.name }
-}
-
-/// Stores the client id, which every request carries, for quotas and metrics.
-fn set_client_id<R: Rt>(conn: &Conn<R>, name: &str) {
-    let end = name.floor_char_boundary(CLIENT_ID_BYTES_MAX);
-    if *conn.client() != name[..end] {
-        *conn.client_id.borrow_mut() = Rc::from(&name[..end]);
-    }
 }
 
 /// Estimates the memory needed to execute a request and build its response, in bytes.

@@ -20,6 +20,7 @@ fn config(memory_bytes: usize) -> NodeConfig {
         topics: TopicDefaults::default(),
         documents: DocumentConfig::default(),
         connections_max: 100_000,
+        mongo: Default::default(),
         security: Security::default(),
     }
 }

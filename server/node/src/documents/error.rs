@@ -46,7 +46,8 @@ impl DocumentError {
     }
 
     /// Adds whether an earlier attempt or part of the command may have taken effect.
-    pub(super) fn or_applied(mut self, earlier: bool) -> Self {
+    #[must_use]
+    pub fn or_applied(mut self, earlier: bool) -> Self {
         if let Self::Unavailable { maybe_applied, .. } = &mut self {
             *maybe_applied |= earlier;
         }

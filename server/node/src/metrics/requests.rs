@@ -6,7 +6,7 @@ use millpond_wire::messages::Kind;
 /// Number of request kinds in the native protocol, including [`Kind::Unknown`].
 const NATIVE: usize = Kind::Login as usize + 1;
 
-/// Request type in either protocol.
+/// Request type in any protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// In the native protocol.
@@ -16,6 +16,13 @@ pub enum RequestKind {
         /// The API key.
         key: u16,
         /// The API's name, which labels its metrics.
+        name: &'static str,
+    },
+    /// In MongoDB's protocol.
+    Mongo {
+        /// The position of the command in the table of commands.
+        key: u16,
+        /// The command's name, which labels its metrics.
         name: &'static str,
     },
 }
@@ -32,29 +39,34 @@ pub struct Requests {
     native: Box<[Latency; NATIVE]>,
     /// Name and latency by API key, up to the largest key seen.
     kafka: Vec<(&'static str, Latency)>,
+    /// The same for the commands of MongoDB.
+    mongo: Vec<(&'static str, Latency)>,
 }
 
 impl Default for Requests {
     fn default() -> Self {
-        Self { native: Box::new([Latency::default(); NATIVE]), kafka: Vec::new() }
+        Self {
+            native: Box::new([Latency::default(); NATIVE]),
+            kafka: Vec::new(),
+            mongo: Vec::new(),
+        }
     }
 }
 
 impl Requests {
     /// Counts a request that took `ns`.
     pub fn observe(&mut self, kind: RequestKind, ns: u64) {
-        match kind {
-            RequestKind::Native(kind) => self.native[kind as usize].observe(ns),
-            RequestKind::Kafka { key, name } => {
-                let key = usize::from(key);
-                if key >= self.kafka.len() {
-                    self.kafka.resize(key + 1, Default::default());
-                }
-                let (label, latency) = &mut self.kafka[key];
-                *label = name;
-                latency.observe(ns);
-            }
+        let (table, key, name) = match kind {
+            RequestKind::Native(kind) => return self.native[kind as usize].observe(ns),
+            RequestKind::Kafka { key, name } => (&mut self.kafka, usize::from(key), name),
+            RequestKind::Mongo { key, name } => (&mut self.mongo, usize::from(key), name),
+        };
+        if key >= table.len() {
+            table.resize(key + 1, Default::default());
         }
+        let (label, latency) = &mut table[key];
+        *label = name;
+        latency.observe(ns);
     }
 
     /// Protocol, name and latency of each kind that was requested.
@@ -64,6 +76,7 @@ impl Requests {
             Some(("native", format!("{kind:?}"), latency))
         });
         let kafka = self.kafka.iter().map(|(name, latency)| ("kafka", (*name).to_owned(), latency));
-        native.chain(kafka).filter(|(.., latency)| latency.count() > 0)
+        let mongo = self.mongo.iter().map(|(name, latency)| ("mongo", (*name).to_owned(), latency));
+        native.chain(kafka).chain(mongo).filter(|(.., latency)| latency.count() > 0)
     }
 }

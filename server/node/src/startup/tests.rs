@@ -39,6 +39,7 @@ pub(crate) fn config() -> NodeConfig {
         topics: crate::config::TopicDefaults::default(),
         documents: crate::config::DocumentConfig::default(),
         connections_max: 10,
+        mongo: Default::default(),
         security: crate::config::Security::default(),
     }
 }

@@ -91,9 +91,10 @@ impl Settings {
             let http = ready.http.map_or_else(String::new, |at| format!(", HTTP on {at}"));
             let cores = ready.cores.len();
             let text = format!(
-                "Millpond serves on {}, {cores} {}{http}, data in {data}",
+                "Millpond serves on {}, {cores} {}{http}, data in {data}; for documents: {}",
                 ready.listen,
-                if cores == 1 { "core" } else { "cores" }
+                if cores == 1 { "core" } else { "cores" },
+                ready.mongodb
             );
             // Keep serving even if standard output is closed.
             let _ = out.either(ready, text).and_then(|()| out.flush());
@@ -195,6 +196,7 @@ impl Settings {
             documents: millpond_node::config::DocumentConfig::default(),
             connections_max: CONNECTIONS_PER_CORE_MAX,
             security: self.security,
+            mongo: self.mongo,
         };
         let pool_threads = cpus.len().div_ceil(2);
         Ok(ServeConfig {

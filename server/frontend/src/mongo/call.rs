@@ -1,0 +1,194 @@
+//! The argument and the result of a command's handler.
+
+use crate::{Frontend, conn::Conn};
+use millpond_bson::{Document, DocumentBuilder};
+use millpond_metadata::{
+    catalog::Namespace,
+    security::acl::{Operation, ResourceType},
+};
+use millpond_mongo::{
+    Common, Request,
+    command::cursor::Cursor,
+    ensure,
+    reply::{CursorBatch, with_fields},
+};
+use millpond_node::{
+    budget::MemoryPermit,
+    documents::{Batch, Caller, CursorOptions, DocumentError, Documents, List, Query},
+};
+use millpond_query::{Code, Error};
+use millpond_runtime::{Nanos, Rt};
+use millpond_shard::CommitTime;
+use std::{cell::Cell, rc::Rc};
+
+pub(super) type Result<T = Reply> = std::result::Result<T, DocumentError>;
+
+/// Size from which a message is decoded, parsed or compressed on the thread pool.
+const OFFLOAD_BYTES_MIN: usize = 128 * 1024;
+
+/// The result of a successful command.
+#[derive(Default)]
+pub(super) struct Reply {
+    pub(super) fields: DocumentBuilder,
+    /// The time of the state that was read or written.
+    pub(super) time: Option<CommitTime>,
+    /// Memory of the documents among the fields.
+    pub(super) permit: Option<MemoryPermit>,
+}
+
+impl From<DocumentBuilder> for Reply {
+    fn from(fields: DocumentBuilder) -> Self {
+        Self { fields, time: None, permit: None }
+    }
+}
+
+impl From<Document> for Reply {
+    fn from(fields: Document) -> Self {
+        with_fields(&fields).into()
+    }
+}
+
+impl Reply {
+    pub(super) fn of_batch(batch: Batch, namespace: &str, is_first: bool) -> Self {
+        let Batch { cursor: id, documents, time, snapshot, permit } = batch;
+        let fields = CursorBatch { is_first, id, namespace, documents, snapshot }.into_reply();
+        Self { fields, time: Some(time), permit }
+    }
+}
+
+/// A command that is being executed.
+pub(super) struct Call<'a, R: Rt> {
+    pub(super) frontend: &'a Frontend<R>,
+    pub(super) conn: &'a Conn<R>,
+    pub(super) request: &'a Request,
+    pub(super) common: Common<'a>,
+    pub(super) caller: Caller,
+    /// The fewest replicas of any collection that the command wrote to.
+    replicas: Cell<Option<usize>>,
+}
+
+impl<'a, R: Rt> Call<'a, R> {
+    pub(super) fn new(
+        frontend: &'a Frontend<R>,
+        conn: &'a Conn<R>,
+        request: &'a Request,
+        common: Common<'a>,
+        began: Nanos,
+    ) -> Self {
+        let caller = Caller {
+            user: Rc::clone(&conn.principal.borrow()),
+            session: common.session,
+            deadline: common.time_ms_max.map(|ms| began + ms * 1_000_000),
+        };
+        Self { frontend, conn, request, common, caller, replicas: Cell::new(None) }
+    }
+
+    pub(super) fn rt(&self) -> &R {
+        &self.frontend.core.rt
+    }
+
+    pub(super) fn documents(&self) -> Documents<'_, R> {
+        self.frontend.core.documents(&self.caller)
+    }
+
+    /// Returns the database, whose name must be valid.
+    pub(super) fn database(&self) -> Result<&str> {
+        Namespace::check_database(self.common.database)?;
+        Ok(self.common.database)
+    }
+
+    /// Returns the collection that the first field names.
+    pub(super) fn namespace(&self) -> Result<Namespace> {
+        Ok(Namespace::new(self.common.database, self.request.collection()?)?)
+    }
+
+    /// Runs a parser whose time grows with the size of the command.
+    pub(super) async fn parse<T: Send + 'static>(
+        &self,
+        parser: fn(&Request) -> millpond_query::Result<T>,
+    ) -> Result<T> {
+        let request = self.request.clone();
+        Ok(compute(self.rt(), request.byte_len(), move || parser(&request)).await??)
+    }
+
+    /// Whether ACLs allow an operation on the topic of a collection.
+    pub(super) fn may(&self, operation: Operation, namespace: &Namespace) -> bool {
+        let Self { frontend, conn, .. } = self;
+        match operation {
+            _ if !frontend.core.config.security.authorize => true,
+            Operation::Create => frontend.may_create(conn, &namespace.topic()),
+            _ => frontend.may(conn, operation, ResourceType::Topic, &namespace.topic()),
+        }
+    }
+
+    /// Fails unless ACLs allow all of these operations on the topic of a collection.
+    pub(super) fn authorize(&self, operations: &[Operation], namespace: &Namespace) -> Result<()> {
+        for operation in operations {
+            ensure!(
+                self.may(*operation, namespace),
+                Code::UNAUTHORIZED,
+                "not authorized: {} needs the right '{}' on the topic {}",
+                self.caller.user,
+                operation.name(),
+                namespace.topic()
+            );
+        }
+        Ok(())
+    }
+
+    /// Opens a cursor and returns its first batch.
+    pub(super) async fn open(&self, query: Query, cursor: Cursor) -> Result {
+        let Cursor { batch_size, single_batch, no_timeout } = cursor;
+        let namespace = query.namespace().to_owned();
+        let options = CursorOptions { batch_size, single_batch, no_timeout };
+        Ok(Reply::of_batch(self.documents().open(query, options).await?, &namespace, true))
+    }
+
+    /// Opens a cursor over the entries of `list` that match `filter`.
+    pub(super) async fn open_list(&self, list: List, filter: &Document, cursor: Cursor) -> Result {
+        let namespace = format!("{}.$cmd.{}", self.common.database, self.request.name());
+        self.open(self.documents().list(namespace, list, filter)?, cursor).await
+    }
+
+    /// Records a collection against whose replicas the write concern is checked.
+    pub(super) fn note_write(&self, namespace: &Namespace) {
+        if self.common.write_concern.is_some() {
+            let catalog = self.frontend.core.catalog.borrow();
+            let shards = catalog.collection(namespace).into_iter().flat_map(|t| &t.partitions);
+            let counts = shards.map(|shard| shard.replicas.as_ref().map_or(1, |all| all.now.len()));
+            self.replicas.set(counts.chain(self.replicas.get()).min());
+        }
+    }
+
+    /// Returns the reason why the write concern of the finished command is not confirmed.
+    pub(super) fn write_concern_error(&self) -> Option<Error> {
+        let default = || self.frontend.core.catalog.borrow().replication_default();
+        self.common.write_concern?.check(|| self.replicas.get().unwrap_or_else(default)).err()
+    }
+}
+
+/// Fails for the names that MongoDB reserves. Writing users or views there would have no effect.
+pub(super) fn check_writable(namespace: &Namespace) -> Result<()> {
+    let name = namespace.collection();
+    let is_reserved = name.starts_with("system.") && name != "system.js";
+    ensure!(!is_reserved, Code::INVALID_NAMESPACE, "the name {namespace} is reserved");
+    Ok(())
+}
+
+pub(super) fn not_found(namespace: &Namespace) -> DocumentError {
+    // Some tools look for these words instead of the code.
+    Error::new(Code::NAMESPACE_NOT_FOUND, format!("ns does not exist: {namespace}")).into()
+}
+
+/// Runs a job that processes `bytes` bytes: on the core if they are few, or else on the pool.
+pub(super) async fn compute<R: Rt, T: Send + 'static>(
+    rt: &R,
+    bytes: usize,
+    job: impl FnOnce() -> T + Send + 'static,
+) -> millpond_query::Result<T> {
+    if bytes < OFFLOAD_BYTES_MIN {
+        return Ok(job());
+    }
+    let done = Box::pin(rt.offload("process a MongoDB message", job)).await;
+    done.map_err(|error| Error::new(Code::INTERNAL_ERROR, error.to_string()))
+}

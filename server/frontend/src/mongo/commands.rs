@@ -1,0 +1,184 @@
+//! The table of commands. To add one, write its parser in `millpond_mongo`, its handler, and a row.
+
+use super::{
+    call::{Call, Result},
+    collections, diagnostics, fail_point, handshake, indexes, listings, reads, sessions, writes,
+};
+use Right::{Anonymous, Cluster, Collection, InHandler, User};
+use millpond_bson::{DocumentBuilder, doc};
+use millpond_metadata::security::acl::Operation::{
+    self, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write,
+};
+use millpond_mongo::Trait::{self, Admin, Reads, Retryable, Snapshot, Stable, Writes};
+use millpond_node::metrics::RequestKind;
+use millpond_query::Error;
+use millpond_runtime::Rt;
+use std::pin::Pin;
+
+/// What a client needs to run a command. All but the first include a login, if one is required.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Right {
+    /// Nothing.
+    Anonymous,
+    /// Only the login.
+    User,
+    /// This operation on the cluster.
+    Cluster(Operation),
+    /// These operations on the topic of the collection that the first field names.
+    Collection(&'static [Operation]),
+    /// Rights that depend on the arguments, and that the handler checks.
+    InHandler,
+}
+
+/// A command.
+pub(super) struct Row {
+    id: Id,
+    /// The name, followed by its aliases.
+    pub(super) names: &'static [&'static str],
+    pub(super) right: Right,
+    pub(super) traits: &'static [Trait],
+}
+
+macro_rules! commands {
+    ($($name:ident $(| $alias:ident)* => $handler:path, $right:expr, $traits:expr;)+) => {
+        #[derive(Clone, Copy)]
+        #[expect(non_camel_case_types, reason = "the variants are the names of the commands")]
+        enum Id { $($name),+ }
+
+        const ROWS: &[Row] = &[$(Row {
+            id: Id::$name,
+            names: &[stringify!($name) $(, stringify!($alias))*],
+            right: $right,
+            traits: &$traits,
+        }),+];
+
+        impl Row {
+            /// Runs the handler.
+            pub(super) fn handle<'a, R: Rt>(
+                &self,
+                call: &'a Call<'a, R>,
+            ) -> Pin<Box<dyn Future<Output = Result> + 'a>> {
+                match self.id { $(Id::$name => Box::pin($handler(call))),+ }
+            }
+        }
+    };
+}
+
+// A filter reveals documents through counts and errors, so updates and deletes need `Read`.
+commands! {
+    find => reads::find, Collection(&[Read]), [Stable, Reads, Snapshot];
+    insert => writes::insert, Collection(&[Write]), [Stable, Writes, Retryable];
+    update => writes::update, Collection(&[Read, Write]), [Stable, Writes, Retryable];
+    delete => writes::delete, Collection(&[Read, Write]), [Stable, Writes, Retryable];
+    findAndModify | findandmodify =>
+        writes::find_and_modify, Collection(&[Read, Write]), [Stable, Writes, Retryable];
+    bulkWrite => writes::bulk_write, InHandler, [Admin, Stable, Writes, Retryable];
+    aggregate => reads::aggregate, InHandler, [Stable, Reads, Snapshot, Writes];
+    count => reads::count, Collection(&[Read]), [Stable, Reads];
+    distinct => reads::distinct, Collection(&[Read]), [Reads, Snapshot];
+    getMore => reads::get_more, InHandler, [Stable];
+    killCursors => reads::kill_cursors, User, [Stable];
+    explain => reads::explain, InHandler, [Stable];
+
+    hello => handshake::hello, Anonymous, [Stable];
+    isMaster | ismaster => handshake::hello, Anonymous, [];
+    saslStart => handshake::sasl_start, Anonymous, [Stable];
+    saslContinue => handshake::sasl_continue, Anonymous, [Stable];
+    authenticate => handshake::authenticate, Anonymous, [Stable];
+    logout => handshake::logout, Anonymous, [];
+
+    create => collections::create, Collection(&[Create]), [Stable, Writes];
+    collMod => collections::coll_mod, Collection(&[AlterConfigs]), [Stable, Writes];
+    drop => collections::drop_collection, Collection(&[Delete]), [Stable, Writes];
+    dropDatabase => collections::drop_database, InHandler, [Stable, Writes];
+    renameCollection => collections::rename, InHandler, [Admin, Writes];
+    createIndexes => indexes::create, Collection(&[Alter]), [Stable, Writes];
+    dropIndexes | deleteIndexes => indexes::drop, Collection(&[Alter]), [Stable, Writes];
+    listIndexes => indexes::list, Collection(&[Describe]), [Stable];
+    listCollections => listings::collections, InHandler, [Stable];
+    listDatabases => listings::databases, InHandler, [Admin, Stable];
+    dbStats | dbstats => listings::database_stats, InHandler, [];
+    collStats | collstats => listings::collection_stats, Collection(&[Describe]), [];
+
+    startSession => sessions::start, User, [];
+    refreshSessions => sessions::refresh, User, [Stable];
+    endSessions => sessions::end, User, [Stable];
+    killSessions => sessions::kill, User, [];
+    killAllSessions => sessions::kill_all, Cluster(Alter), [];
+
+    ping => diagnostics::ping, Anonymous, [Stable];
+    buildInfo | buildinfo => diagnostics::build_info, Anonymous, [];
+    connectionStatus => diagnostics::connection_status, Anonymous, [];
+    whatsmyuri => diagnostics::client_address, Anonymous, [];
+    isdbgrid => diagnostics::is_router, User, [];
+    listCommands => list_commands, User, [];
+    getParameter => diagnostics::get_parameter, User, [Admin];
+    getDefaultRWConcern => diagnostics::default_concerns, User, [Admin];
+    getCmdLineOpts => diagnostics::options, Cluster(DescribeConfigs), [Admin];
+    getLog => diagnostics::get_log, Cluster(Describe), [Admin];
+    hostInfo => diagnostics::host_info, Cluster(Describe), [];
+    serverStatus => diagnostics::server_status, Cluster(Describe), [];
+    configureFailPoint => fail_point::configure, Cluster(Alter), [Admin];
+}
+
+/// Commands of MongoDB that are refused by name, with the feature that they belong to.
+const UNSUPPORTED: [(&str, &[&str]); 6] = [
+    ("a multi-document transaction", &["commitTransaction", "abortTransaction"]),
+    ("a capped collection", &["convertToCapped", "cloneCollectionAsCapped"]),
+    ("sharding a collection", &["enableSharding", "shardCollection", "reshardCollection"]),
+    ("server-side JavaScript", &["mapReduce", "mapreduce"]),
+    ("inspecting operations", &["currentOp", "killOp", "top", "profile"]),
+    (
+        "managing users other than with `millpond user`",
+        &["createUser", "updateUser", "dropUser", "usersInfo"],
+    ),
+];
+
+/// The label under which metrics count invalid messages and unknown commands.
+pub(super) const UNKNOWN: RequestKind =
+    RequestKind::Mongo { key: ROWS.len() as u16, name: "unknown" };
+
+impl Row {
+    /// Returns the command of this name.
+    pub(super) fn find(name: &str) -> millpond_query::Result<&'static Self> {
+        ROWS.iter().find(|row| row.names.contains(&name)).ok_or_else(|| {
+            match UNSUPPORTED.iter().find(|(_, names)| names.contains(&name)) {
+                Some((feature, _)) => Error::unsupported(feature),
+                None => Error::new(
+                    millpond_query::Code::COMMAND_NOT_FOUND,
+                    format!("no such command: '{name}'"),
+                ),
+            }
+        })
+    }
+
+    /// Returns the label under which metrics count the command.
+    pub(super) fn kind(&self) -> RequestKind {
+        RequestKind::Mongo { key: self.id as u16, name: self.names[0] }
+    }
+
+    pub(super) fn has(&self, property: Trait) -> bool {
+        self.traits.contains(&property)
+    }
+
+    /// Whether the command runs a query, which may take long and ends when its client is gone.
+    pub(super) fn is_query(&self) -> bool {
+        self.has(Reads) || matches!(self.id, Id::getMore | Id::explain)
+    }
+}
+
+async fn list_commands<R: Rt>(_: &Call<'_, R>) -> Result {
+    let describe = |row: &Row| {
+        doc! {
+            "requiresAuth": row.right != Anonymous,
+            "adminOnly": row.has(Admin),
+            "apiVersions": Vec::from_iter(row.has(Stable).then_some("1")),
+            "deprecatedApiVersions": [],
+        }
+    };
+    let mut reply = DocumentBuilder::new();
+    reply.document("commands", |all| {
+        all.extend(ROWS.iter().map(|row| (row.names[0], describe(row))))
+    });
+    Ok(reply.into())
+}

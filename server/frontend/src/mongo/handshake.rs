@@ -1,0 +1,96 @@
+//! `hello` and authentication. Users belong to the cluster, so `authSource` has no effect.
+
+use super::call::{Call, Reply, Result};
+use crate::{conn::ANONYMOUS, login, sasl::Login};
+use millpond_bson::{Document, Value, doc};
+use millpond_mongo::{
+    Request,
+    command::connection,
+    ensure,
+    reply::describe::{self, SCRAM},
+};
+use millpond_query::{Code, Error};
+use millpond_runtime::Rt;
+
+pub(super) async fn hello<R: Rt>(call: &Call<'_, R>) -> Result {
+    let Call { frontend, conn, .. } = call;
+    let hello = connection::hello(call.request)?;
+    conn.heartbeat.set(call.rt().mono().max(1));
+    if let Some(name) = hello.application {
+        conn.set_client(name);
+    }
+    // Unique in the node. Some drivers read it as a positive 32-bit number.
+    let id = conn.id * frontend.core.cores() as u64 + u64::from(frontend.core.id().0);
+    let id = id % i32::MAX as u64 + 1;
+    let mut reply = describe::hello(&hello, id, call.rt().wall_ms(), frontend.frame_bytes_max);
+    if let Some(request) = hello.speculative.filter(|request| request.name() == "saslStart") {
+        // Without this field the driver sends the same command again, and receives its error.
+        reply.append_some("speculativeAuthenticate", start(call, &request).await.ok());
+    }
+    Ok(reply.into())
+}
+
+pub(super) async fn sasl_start<R: Rt>(call: &Call<'_, R>) -> Result {
+    Ok(start(call, call.request).await?.into())
+}
+
+async fn start<R: Rt>(call: &Call<'_, R>, request: &Request) -> Result<Document> {
+    let start = connection::sasl_start(request)?;
+    ensure!(
+        login::choose(call.conn, start.mechanism),
+        Code::MECHANISM_UNAVAILABLE,
+        "this mechanism is not available: use {SCRAM}"
+    );
+    call.conn.principal.replace(ANONYMOUS.into());
+    let has_empty_round = start.mechanism.starts_with("SCRAM") && !start.skips_empty_round;
+    call.conn.sasl_empty_round.set(has_empty_round);
+    advance(call, start.payload).await
+}
+
+pub(super) async fn sasl_continue<R: Rt>(call: &Call<'_, R>) -> Result {
+    let payload = connection::sasl_continue(call.request)?;
+    if !is_done(call) {
+        return Ok(advance(call, payload).await?.into());
+    }
+    let is_expected = call.conn.sasl_empty_round.take();
+    ensure!(is_expected, Code::PROTOCOL_ERROR, "no authentication is in progress");
+    Ok(sasl_reply(true, Vec::new()).into())
+}
+
+/// Processes a SASL message. After a failure the connection cannot authenticate any more.
+async fn advance<R: Rt>(call: &Call<'_, R>, payload: &[u8]) -> Result<Document> {
+    let response = login::advance(call.frontend, call.conn, payload).await;
+    let response = response.map_err(|_| authentication_failed())?;
+    Ok(sasl_reply(is_done(call) && !call.conn.sasl_empty_round.get(), response))
+}
+
+fn is_done<R: Rt>(call: &Call<'_, R>) -> bool {
+    matches!(*call.conn.login.borrow(), Login::Done)
+}
+
+fn sasl_reply(done: bool, payload: Vec<u8>) -> Document {
+    doc! {"conversationId": 1, "done": done, "payload": Value::binary(0, payload)}
+}
+
+fn authentication_failed() -> Error {
+    Error::new(Code::AUTHENTICATION_FAILED, "Authentication failed.")
+}
+
+/// Confirms the user of a client certificate, whom the TLS handshake has authenticated.
+pub(super) async fn authenticate<R: Rt>(call: &Call<'_, R>) -> Result {
+    let expected = connection::authenticate(call.request)?;
+    let rules = &call.frontend.core.config.security.principals;
+    let is_expected = |user: &String| {
+        expected.is_none_or(|name| name == user || rules.user(name).as_deref() == Some(user))
+    };
+    let user = call.conn.user().filter(is_expected).ok_or_else(authentication_failed)?;
+    Ok(doc! {"dbname": "$external", "user": user}.into())
+}
+
+pub(super) async fn logout<R: Rt>(call: &Call<'_, R>) -> Result {
+    if is_done(call) {
+        call.conn.login.replace(Login::Initial);
+        call.conn.principal.replace(ANONYMOUS.into());
+    }
+    Ok(Reply::default())
+}

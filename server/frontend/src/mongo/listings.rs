@@ -1,0 +1,108 @@
+//! Lists and sizes of databases and collections. They include only what the client may describe.
+
+use super::call::{Call, Reply, Result, not_found};
+use millpond_bson::{ArrayBuilder, Document, doc};
+use millpond_metadata::{catalog::Collection, security::acl::Operation::Describe};
+use millpond_mongo::{
+    command::{collection, diagnostic},
+    reply::{describe, with_fields},
+};
+use millpond_node::documents::{List, options_of, storage_stats};
+use millpond_query::{Context, Filter};
+use millpond_runtime::Rt;
+use millpond_shard::Totals;
+use std::sync::Arc;
+
+/// Memory of one database while `listDatabases` executes, in bytes.
+const DATABASE_BYTES: usize = 256;
+
+async fn visible<R: Rt>(call: &Call<'_, R>, database: &str) -> Result<Vec<Arc<Collection>>> {
+    let mut visible = Vec::new();
+    for collection in call.documents().collections(database).await? {
+        if call.may(Describe, &collection.namespace) {
+            visible.push(collection);
+        }
+        call.rt().yield_if_needed().await;
+    }
+    Ok(visible)
+}
+
+async fn totals<R: Rt>(call: &Call<'_, R>, collections: &[Arc<Collection>]) -> Result<Totals> {
+    let mut sum = Totals::default();
+    for collection in collections {
+        let totals = call.documents().totals(&collection.namespace).await?.unwrap_or_default();
+        sum.documents += totals.documents;
+        sum.bytes += totals.bytes;
+        call.rt().yield_if_needed().await;
+    }
+    Ok(sum)
+}
+
+pub(super) async fn collections<R: Rt>(call: &Call<'_, R>) -> Result {
+    let listing = collection::list_collections(call.request)?;
+    let (collections, name_only) = (visible(call, call.database()?).await?, listing.name_only);
+    let bytes = collections.capacity() * size_of::<Arc<Collection>>();
+    let entries = collections.into_iter().map(move |collection| {
+        let name = collection.namespace.collection();
+        if name_only {
+            return doc! {"name": name, "type": "collection"};
+        }
+        describe::collection(name, collection.uuid, &options_of(&collection))
+    });
+    call.open_list(List::lazy(entries, bytes), &listing.filter, listing.cursor).await
+}
+
+pub(super) async fn databases<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (core, listing) = (&call.frontend.core, collection::list_databases(call.request)?);
+    let context = Context::new(core.rt.wall_ms(), core.cluster_time().into(), core.rt.rand());
+    let filter = Filter::parse(&listing.filter, &context)?;
+    // The names are listed twice, so that none are held while waiting for memory.
+    let bytes = call.documents().databases().await?.len() * DATABASE_BYTES;
+    let permit = core.memory.fetch_responses().take(bytes + context.reserved_bytes()).await;
+    let (mut entries, mut total) = (ArrayBuilder::new(), 0);
+    for name in call.documents().databases().await? {
+        if let Some(entry) = database_entry(call, &name, listing.name_only).await?
+            && filter.matches(&entry, &context)?
+        {
+            total += entry.get("sizeOnDisk").and_then(|size| size.as_i64()).unwrap_or(0);
+            entries.push(entry);
+        }
+    }
+    let mut fields = with_fields(&doc! {"databases": entries.finish()});
+    if !listing.name_only {
+        fields.append("totalSize", total).append("totalSizeMb", total >> 20);
+    }
+    Ok(Reply { fields, time: None, permit: Some(permit) })
+}
+
+/// Returns the entry of a database, unless the client may see none of its collections.
+async fn database_entry<R: Rt>(
+    call: &Call<'_, R>,
+    name: &str,
+    name_only: bool,
+) -> Result<Option<Document>> {
+    let collections = visible(call, name).await?;
+    if collections.is_empty() {
+        return Ok(None);
+    }
+    if name_only {
+        return Ok(Some(doc! {"name": name}));
+    }
+    let bytes = totals(call, &collections).await?.bytes as i64;
+    Ok(Some(doc! {"name": name, "sizeOnDisk": bytes, "empty": false}))
+}
+
+pub(super) async fn database_stats<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (name, scale) = (call.database()?, diagnostic::scale(call.request)?);
+    let collections = visible(call, name).await?;
+    Ok(describe::database(name, collections.len(), totals(call, &collections).await?, scale).into())
+}
+
+pub(super) async fn collection_stats<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (namespace, scale) = (call.namespace()?, diagnostic::scale(call.request)?);
+    let totals = call.documents().totals(&namespace).await?;
+    let totals = totals.ok_or_else(|| not_found(&namespace))?;
+    let mut reply = with_fields(&doc! {"ns": namespace.as_str(), "sharded": false});
+    reply.append_all(&storage_stats(totals, scale));
+    Ok(reply.into())
+}

@@ -1,0 +1,173 @@
+//! Queries and their cursors.
+
+use super::call::{Call, Reply, Result, check_writable};
+use millpond_bson::{DocumentBuilder, Timestamp, ValueRef, doc};
+use millpond_metadata::{
+    catalog::Namespace,
+    security::acl::Operation::{Create, Delete, Read, Write},
+};
+use millpond_mongo::{
+    command::{
+        cursor,
+        explain::{self, Explain, Subject},
+        hint::Hint,
+        read::{self, Aggregate, Find, Options},
+    },
+    ensure, reply,
+};
+use millpond_node::documents::{DocumentError, Query, ReadOptions};
+use millpond_query::{Code, pipeline::Source};
+use millpond_runtime::Rt;
+use millpond_shard::ReadConcern;
+
+pub(super) async fn find<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (namespace, find) = (call.namespace()?, read::find(call.request)?);
+    let cursor = find.cursor;
+    call.open(plan_find(call, &namespace, find).await?, cursor).await
+}
+
+async fn plan_find<R: Rt>(call: &Call<'_, R>, namespace: &Namespace, find: Find) -> Result<Query> {
+    let options = read_options(call, Some(namespace), find.options).await?;
+    call.documents().find(namespace, &find.query, &options).await
+}
+
+async fn read_options<R: Rt>(
+    call: &Call<'_, R>,
+    namespace: Option<&Namespace>,
+    options: Options,
+) -> Result<ReadOptions> {
+    let Options { collation, variables, hint } = options;
+    // A missing collection is empty, whatever the hint.
+    if let (Err(error), Some(namespace)) = (hint.check(), namespace)
+        && call.documents().collection(namespace).await?.is_some()
+    {
+        return Err(error.into());
+    }
+    let concern = call.common.read_concern.state;
+    Ok(ReadOptions { collation, variables, concern, reverse: hint == Hint::Reverse })
+}
+
+pub(super) async fn count<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (namespace, find) = (call.namespace()?, read::count(call.request)?);
+    let options = read_options(call, Some(&namespace), find.options).await?;
+    let counted = call.documents().count(&namespace, &find.query, &options).await?;
+    Ok(Reply { time: Some(counted.time), ..doc! {"n": reply::count(counted.value)}.into() })
+}
+
+pub(super) async fn distinct<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (namespace, (key, find)) = (call.namespace()?, read::distinct(call.request)?);
+    let options = read_options(call, Some(&namespace), find.options).await?;
+    let found =
+        call.documents().distinct(&namespace, key.as_bytes(), &find.query.filter, &options).await?;
+    let mut fields = DocumentBuilder::with_capacity(found.value.byte_len() + reply::ENVELOPE_BYTES);
+    fields
+        .append("values", found.value)
+        .append_some("atClusterTime", found.snapshot.map(Timestamp::from));
+    Ok(Reply { fields, time: Some(found.time), permit: found.permit })
+}
+
+pub(super) async fn aggregate<R: Rt>(call: &Call<'_, R>) -> Result {
+    let aggregate = read::aggregate(call.request)?;
+    let (cursor, explains) = (aggregate.cursor, aggregate.explain);
+    ensure!(cursor.is_some() || explains, Code::FAILED_TO_PARSE, "'cursor' is required");
+    let query = plan_aggregate(call, aggregate).await?;
+    if explains {
+        return super::explain::describe(call, query, false).await;
+    }
+    let output = query.output().cloned();
+    let reply = call.open(query, cursor.unwrap_or_default()).await?;
+    if let Some(namespace) = &output {
+        call.note_write(namespace);
+    }
+    Ok(reply)
+}
+
+/// Plans an aggregation, and checks the rights on its input and its output.
+async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Result<Query> {
+    let (database, stages) = (call.database()?, aggregate.stages.view());
+    let input = aggregate.collection.map(|name| Namespace::new(database, &name)).transpose()?;
+    input.iter().try_for_each(|input| call.authorize(&[Read], input))?;
+    let options = read_options(call, input.as_ref(), aggregate.options).await?;
+    let query = call.documents().aggregate(database, input.as_ref(), stages, &options).await?;
+    ensure!(
+        !call.common.is_strict || (!aggregate.explain && query.source().is_none_or(is_stable)),
+        Code::API_STRICT_ERROR,
+        "this aggregation is not part of the Stable API"
+    );
+    if let Some(output) = query.output() {
+        let is_linearizable = options.concern == ReadConcern::Linearizable;
+        ensure!(!is_linearizable, Code::INVALID_OPTIONS, "$out and $merge cannot be linearizable");
+        authorize_output(call, output, stages.iter().last()).await?;
+    }
+    Ok(query)
+}
+
+fn is_stable(source: &Source) -> bool {
+    match source {
+        Source::Collection | Source::Documents => true,
+        Source::CollStats(stats) => !stats.storage_stats,
+        _ => false,
+    }
+}
+
+async fn authorize_output<R: Rt>(
+    call: &Call<'_, R>,
+    output: &Namespace,
+    stage: Option<ValueRef<'_>>,
+) -> Result<()> {
+    check_writable(output)?;
+    if !stage
+        .and_then(|stage| stage.as_document())
+        .is_some_and(|stage| stage.contains_key("$merge"))
+    {
+        return call.authorize(&[Write, Create, Delete], output);
+    }
+    call.authorize(&[Read, Write], output)?;
+    match call.documents().collection(output).await? {
+        Some(_) => Ok(()),
+        None => call.authorize(&[Create], output),
+    }
+}
+
+pub(super) async fn explain<R: Rt>(call: &Call<'_, R>) -> Result {
+    let Explain { command, subject, execute } = call.parse(explain::explain).await?;
+    let query = match subject {
+        Subject::Aggregate(aggregate) => plan_aggregate(call, aggregate).await?,
+        Subject::Find(find) => {
+            let namespace = Namespace::new(call.common.database, command.collection()?)?;
+            call.authorize(&[Read], &namespace)?;
+            plan_find(call, &namespace, find).await?
+        }
+    };
+    super::explain::describe(call, query, execute).await
+}
+
+pub(super) async fn get_more<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (database, request) = (call.database()?, cursor::get_more(call.request)?);
+    // The node checks the cursor's owner and namespace. The right may have been revoked since.
+    if !request.collection.starts_with("$cmd.") {
+        call.authorize(&[Read], &Namespace::new(database, request.collection)?)?;
+    }
+    let namespace = format!("{database}.{}", request.collection);
+    let batch = call.documents().get_more(request.id, &namespace, request.batch_size).await?;
+    Ok(Reply::of_batch(batch, &namespace, false))
+}
+
+pub(super) async fn kill_cursors<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (mut killed, mut not_found, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+    for id in cursor::kill_cursors(call.request)? {
+        match call.documents().kill_cursor(id).await {
+            Ok(true) => killed.push(id),
+            Ok(false) => not_found.push(id),
+            Err(DocumentError::Unavailable { .. }) => unknown.push(id),
+            Err(error) => return Err(error),
+        }
+        call.rt().yield_if_needed().await;
+    }
+    Ok(Reply::from(doc! {
+        "cursorsKilled": killed,
+        "cursorsNotFound": not_found,
+        "cursorsAlive": [],
+        "cursorsUnknown": unknown,
+    }))
+}

@@ -1,0 +1,43 @@
+//! Sessions. There is no registry of them: a session exists in its cursors, and in the shards that
+//! remember its last retryable write. Both expire by themselves.
+
+use super::call::{Call, Reply, Result};
+use millpond_bson::{Value, doc};
+use millpond_metadata::security;
+use millpond_mongo::{command::session, reply::describe::SESSION_MINUTES};
+use millpond_node::documents::Sessions;
+use millpond_runtime::{Rt, rt::timeout};
+use std::time::Duration;
+
+/// Maximum time that a closing client waits for other nodes.
+const END_WITHIN: Duration = Duration::from_secs(1);
+
+pub(super) async fn start<R: Rt>(_: &Call<'_, R>) -> Result {
+    let id = uuid::Builder::from_random_bytes(security::random()).into_uuid().into_bytes();
+    Ok(doc! {"id": {"id": Value::uuid(id)}, "timeoutMinutes": SESSION_MINUTES}.into())
+}
+
+pub(super) async fn refresh<R: Rt>(call: &Call<'_, R>) -> Result {
+    call.parse(session::sessions).await?;
+    Ok(Reply::default())
+}
+
+pub(super) async fn end<R: Rt>(call: &Call<'_, R>) -> Result {
+    let sessions = call.parse(session::sessions).await?;
+    if !sessions.is_empty() {
+        let closed = call.documents().kill_sessions(Sessions::Own(sessions));
+        timeout(call.rt(), END_WITHIN, closed).await.unwrap_or(Ok(()))?;
+    }
+    Ok(Reply::default())
+}
+
+pub(super) async fn kill<R: Rt>(call: &Call<'_, R>) -> Result {
+    call.documents().kill_sessions(Sessions::Own(call.parse(session::sessions).await?)).await?;
+    Ok(Reply::default())
+}
+
+pub(super) async fn kill_all<R: Rt>(call: &Call<'_, R>) -> Result {
+    let principals = session::users(call.request)?.into_iter().map(|name| format!("User:{name}"));
+    call.documents().kill_sessions(Sessions::OfUsers(principals.collect())).await?;
+    Ok(Reply::default())
+}

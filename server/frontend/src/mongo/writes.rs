@@ -1,0 +1,167 @@
+//! `insert`, `update`, `delete`, `findAndModify` and `bulkWrite`.
+
+use super::call::{Call, Reply, Result, check_writable, compute};
+use millpond_bson::{Document, doc};
+use millpond_metadata::{
+    catalog::Namespace,
+    security::acl::Operation::{Create, Read, Write},
+};
+use millpond_mongo::{
+    command::write::{self, BulkWrite, Kind, Operation, Writes},
+    reply::write as reply,
+};
+use millpond_node::documents::Written;
+use millpond_query::{Code, Error};
+use millpond_runtime::{Rt, rt::timeout};
+use millpond_shard::Outcome;
+use std::time::Duration;
+
+/// The usual size of a statement's result in a reply, in bytes.
+const RESULT_BYTES: usize = 64;
+
+pub(super) async fn insert<R: Rt>(call: &Call<'_, R>) -> Result {
+    batch(call, Kind::Insert, call.parse(write::insert).await?).await
+}
+
+pub(super) async fn update<R: Rt>(call: &Call<'_, R>) -> Result {
+    batch(call, Kind::Update, call.parse(write::update).await?).await
+}
+
+pub(super) async fn delete<R: Rt>(call: &Call<'_, R>) -> Result {
+    batch(call, Kind::Delete, call.parse(write::delete).await?).await
+}
+
+async fn batch<R: Rt>(call: &Call<'_, R>, kind: Kind, writes: Writes) -> Result {
+    let namespace = call.namespace()?;
+    check_writable(&namespace)?;
+    let Written { outcomes, time, permit } = execute(call, &[namespace], writes, None).await?;
+    let bytes = outcomes.len() * RESULT_BYTES;
+    let fields = compute(call.rt(), bytes, move || reply::batch(kind, &outcomes)).await??;
+    Ok(Reply { fields, time: Some(time), permit })
+}
+
+pub(super) async fn find_and_modify<R: Rt>(call: &Call<'_, R>) -> Result {
+    let namespace = call.namespace()?;
+    check_writable(&namespace)?;
+    let (writes, projection) = write::find_and_modify(call.request)?;
+    let kind = writes.operations[0].kind();
+    let mut written = execute(call, &[namespace], writes, Some(&projection)).await?;
+    let fields = reply::find_and_modify(kind, written.outcomes.pop().unwrap_or_default())?;
+    Ok(Reply { fields, time: Some(written.time), permit: written.permit })
+}
+
+pub(super) async fn bulk_write<R: Rt>(call: &Call<'_, R>) -> Result {
+    let BulkWrite { writes, namespaces, errors_only, cursor } =
+        call.parse(write::bulk_write).await?;
+    let targets = authorize_targets(call, namespaces, &writes).await?;
+    let kinds: Vec<Kind> = writes.operations.iter().map(Operation::kind).collect();
+    // The permit is released here: the cursor charges the results.
+    let Written { outcomes, time, .. } = execute(call, &targets, writes, None).await?;
+    let (totals, bytes) = (reply::bulk_totals(&kinds, &outcomes), outcomes.len() * RESULT_BYTES);
+    let describe = move || reply::bulk_results(&kinds, &outcomes, errors_only);
+    let results = compute(call.rt(), bytes, describe).await?;
+    let opened = call.open_list(results.into(), &Document::new(), cursor).await;
+    let mut reply = opened.map_err(|error| error.or_applied(true))?;
+    reply.fields.append_all(&totals);
+    Ok(Reply { time: Some(time), ..reply })
+}
+
+/// Checks the names of a `bulkWrite` and the rights on them, before anything is written.
+async fn authorize_targets<R: Rt>(
+    call: &Call<'_, R>,
+    names: Vec<String>,
+    writes: &Writes,
+) -> Result<Vec<Namespace>> {
+    let mut is_read = vec![false; names.len()];
+    for operation in &writes.operations {
+        is_read[operation.target] |= operation.kind() != Kind::Insert;
+    }
+    let mut targets = Vec::with_capacity(names.len());
+    for (name, is_read) in names.into_iter().zip(is_read) {
+        let namespace = Namespace::parse(&name)?;
+        call.authorize(if is_read { &[Read, Write] } else { &[Write] }, &namespace)?;
+        check_writable(&namespace)?;
+        targets.push(namespace);
+        call.rt().yield_if_needed().await;
+    }
+    Ok(targets)
+}
+
+/// Executes the statements of a command. `projection` is that of a `findAndModify`.
+///
+/// Execution and replication overlap, so `wtimeout` can limit only both together. It is applied to
+/// writes of one document; it would abandon a longer write halfway.
+async fn execute<R: Rt>(
+    call: &Call<'_, R>,
+    targets: &[Namespace],
+    writes: Writes,
+    projection: Option<&Document>,
+) -> Result<Written> {
+    let limit = call.common.write_concern.and_then(|concern| concern.timeout_ms);
+    let limit = limit.filter(|_| writes.is_single()).map(Duration::from_millis);
+    let work = Box::pin(execute_runs(call, targets, writes, projection));
+    let Some(limit) = limit else { return work.await };
+    timeout(call.rt(), limit, work).await.unwrap_or_else(|_| {
+        let message = "waiting for replication timed out; the write may still take effect";
+        let error = Error::new(Code::WRITE_CONCERN_FAILED, message);
+        Err(error.with_details(doc! {"errInfo": {"wtimeout": true}}).into())
+    })
+}
+
+/// Sends each run of consecutive statements for the same collection as one write.
+async fn execute_runs<R: Rt>(
+    call: &Call<'_, R>,
+    targets: &[Namespace],
+    writes: Writes,
+    projection: Option<&Document>,
+) -> Result<Written> {
+    let Writes { operations, ordered, variables } = writes;
+    let transaction = call.common.txn_number.and_then(|number| call.caller.transaction(number));
+    let (mut operations, mut all) = (operations.into_iter().peekable(), Written::default());
+    while let Some(Operation { target, statement, hint }) = operations.next() {
+        if let Err(error) = hint.check() {
+            all.outcomes.push(Outcome { error: Some(error.into()), ..Outcome::default() });
+        } else {
+            let joins = |next: &Operation| next.target == target && next.hint == hint;
+            let others =
+                std::iter::from_fn(|| operations.next_if(joins)).map(|next| next.statement);
+            let statements = [statement].into_iter().chain(others).collect();
+            let (first_statement, variables) = (all.outcomes.len() as u32, variables.clone());
+            let run = millpond_shard::Write {
+                statements,
+                ordered,
+                variables,
+                transaction,
+                first_statement,
+            };
+            // Waiting for a pool while holding its memory could deadlock.
+            all.permit = None;
+            let written = write_to(call, &targets[target], run, projection).await;
+            let mut written = written.map_err(|error| error.or_applied(first_statement > 0))?;
+            all.outcomes.append(&mut written.outcomes);
+            (all.time, all.permit) = (all.time.max(written.time), written.permit);
+        }
+        if ordered && all.outcomes.last().is_some_and(|last| last.error.is_some()) {
+            break;
+        }
+        call.rt().yield_if_needed().await;
+    }
+    Ok(all)
+}
+
+async fn write_to<R: Rt>(
+    call: &Call<'_, R>,
+    namespace: &Namespace,
+    write: millpond_shard::Write,
+    projection: Option<&Document>,
+) -> Result<Written> {
+    let (documents, may_create) = (call.documents(), call.may(Create, namespace));
+    let written = match projection {
+        None => documents.write(namespace, write, may_create).await?,
+        Some(fields) => {
+            Box::pin(documents.find_and_modify(namespace, write, fields, may_create)).await?
+        }
+    };
+    call.note_write(namespace);
+    Ok(written)
+}
