@@ -90,7 +90,10 @@ fn commands_of_the_readme_work_in_order() {
         log("server.log"),
         log("cluster.log")
     );
-    for expected in ["hello\n", "hello from kcat\n", "hello from Python\n", "healthy: 3 node(s)"] {
+    let updated = r#"{"_id":1,"item":"apples","count":5}"#;
+    for expected in
+        ["hello\n", "hello from kcat\n", "hello from Python\n", updated, "healthy: 3 node(s)"]
+    {
         assert!(out.contains(expected), "{expected:?} is missing:\n{out}\n{err}");
     }
 }
