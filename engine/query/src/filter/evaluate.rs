@@ -1,4 +1,6 @@
-//! Evaluation of a filter on raw BSON. Only `$expr` and `$jsonSchema` allocate.
+//! Evaluation of a filter on raw BSON. Only `$expr`, `$jsonSchema` and a long `$all` allocate.
+
+use std::{cell::RefCell, collections::BTreeSet};
 
 use millpond_bson::{ArrayRef, Number, Str, ValueRef};
 
@@ -17,11 +19,13 @@ pub(crate) struct Matcher<'a> {
     bound_names: usize,
     /// The index of the matching item in the outermost array.
     position: Option<usize>,
+    /// The members of a [`Predicate::All`] that were found so far.
+    found: Option<&'a RefCell<BTreeSet<usize>>>,
 }
 
 impl<'a> Matcher<'a> {
     pub(crate) fn new(context: &'a Context) -> Self {
-        Self { context, bound_names: 0, position: None }
+        Self { context, bound_names: 0, position: None, found: None }
     }
 
     /// Returns a matcher for paths whose first name stands for the subject, as in array filters.
@@ -45,6 +49,13 @@ impl<'a> Matcher<'a> {
             // These two evaluate on a copy of the matcher, so they give no position.
             Node::Or(nodes) => any(nodes, |node| self.matches(node, subject)),
             Node::Not(node) => Ok(!self.matches(node, subject)?),
+            Node::Field(path, predicate @ Predicate::All(_)) => {
+                let found = RefCell::default();
+                let mut matcher = Matcher { found: Some(&found), ..*self };
+                let matches = matcher.follow(subject, &path.parts()[self.bound_names..], predicate);
+                self.position = matcher.position;
+                matches
+            }
             Node::Field(path, predicate) => {
                 self.follow(subject, &path.parts()[self.bound_names..], predicate)
             }
@@ -118,7 +129,7 @@ impl<'a> Matcher<'a> {
     ) -> Result<bool> {
         for (index, (name, item)) in items.as_document().iter().enumerate() {
             self.context.charge_skip(&name, item)?;
-            if accepts(Self::new(self.context), item)? {
+            if accepts(Self { bound_names: 0, ..*self }, item)? {
                 self.position = Some(index);
                 return Ok(true);
             }
@@ -127,7 +138,8 @@ impl<'a> Matcher<'a> {
     }
 
     fn test_missing(&mut self, predicate: &Predicate) -> Result<bool> {
-        let compares = matches!(predicate, Predicate::Compare(..) | Predicate::In(..));
+        let compares =
+            matches!(predicate, Predicate::Compare(..) | Predicate::In(..) | Predicate::All(_));
         Ok(compares && self.test(predicate, ValueRef::Null)?)
     }
 
@@ -140,6 +152,11 @@ impl<'a> Matcher<'a> {
             Predicate::In(set, regexes) => {
                 set.find(value, self.context)?.is_some()
                     || any(regexes, |regex| self.search(regex, value))?
+            }
+            Predicate::All(set) => {
+                let mut found = self.found.expect("a long $all has a path").borrow_mut();
+                found.extend(set.find(value, self.context)?);
+                found.len() == set.values().len()
             }
             Predicate::Regex(regex) => self.search(regex, value)?,
             Predicate::Exists => true,

@@ -7,6 +7,9 @@ use crate::{
     Code, Context, Error, Expression, Path, Pattern, Result, error::fail, path::is_operator,
 };
 
+/// Up to this length, `$all` searches for each of its values in turn.
+const SHORT_ALL_LEN_MAX: usize = 16;
+
 /// Operators that stand in place of a field name.
 #[derive(Clone, Copy)]
 enum Clause {
@@ -256,7 +259,12 @@ impl<'a> Parser<'a> {
             };
             self.leaf(path.cloned(), predicate?)
         });
-        nodes.collect::<Result<_>>().map(Node::all)
+        let nodes = nodes.collect::<Result<Vec<_>>>()?;
+        if nodes.len() > SHORT_ALL_LEN_MAX && nodes.iter().all(|node| node.as_equality().is_some())
+        {
+            return self.leaf(path.cloned(), Predicate::All(ValueSet::new(items, self.context)?));
+        }
+        Ok(Node::all(nodes))
     }
 
     fn elem_match(self, argument: ValueRef<'_>) -> Result<Predicate> {

@@ -1,7 +1,7 @@
 //! The parsed form of a filter.
 //!
 //! The tree is normalized: an `And` or `Or` has no child of its own kind and never exactly one
-//! child; `$ne`, `$nin`, `$nor` and `$exists: false` are a `Not`; `$all` is an `And`.
+//! child; `$ne`, `$nin`, `$nor` and `$exists: false` are a `Not`; a short `$all` is an `And`.
 
 use std::cmp::Ordering;
 
@@ -38,6 +38,8 @@ pub enum Predicate {
     Compare(Comparison, Value),
     /// `$in`: the value is in the set or matches one of the regular expressions.
     In(ValueSet, Vec<RegexTest>),
+    /// A long `$all`: this value and the earlier ones at the path include the whole set.
+    All(ValueSet),
     /// `$regex`.
     Regex(Box<RegexTest>),
     /// `$exists`.

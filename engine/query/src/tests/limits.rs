@@ -28,6 +28,14 @@ fn large_in_takes_logarithmic_work() -> Result<()> {
 }
 
 #[test]
+fn large_all_takes_one_pass() {
+    let spec = doc! {"a.b": {"$all": Vec::from_iter(0..20_000)}};
+    let with = |last: i32| doc! {"a": [{"b": Vec::from_iter(1..20_000)}, {"b": last}]};
+    assert_eq!(matches(&spec, &with(0)), Ok(true));
+    assert_eq!(matches(&spec, &with(1)), Ok(false));
+}
+
+#[test]
 fn catastrophic_patterns_end() {
     let document = doc! {"a": "x".repeat(64)};
     assert_eq!(matches(&doc! {"a": {"$regex": "(x+x+)+y"}}, &document), Ok(false));
