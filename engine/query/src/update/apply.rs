@@ -179,6 +179,11 @@ impl<'a> Applier<'a> {
             (Change::Set(_), Operator::RenameFrom(_), _) if self.enclosing_arrays > 0 => {
                 Err(self.error(Code::BAD_VALUE, "the target of $rename is inside an array"))
             }
+            (Change::Set(_), Operator::RenameFrom(_), Target::Present(_))
+                if self.path == b"._id" =>
+            {
+                Err(self.error(Code::IMMUTABLE_FIELD, "the field is immutable"))
+            }
             (Change::Set(new), ..) => self.input.context.allocate(new.byte_len()).map(|()| change),
             _ => Ok(change),
         }

@@ -97,10 +97,16 @@ impl Operator {
             Self::Unset => return Ok(current.map_or(Change::Keep, |_| Change::Remove)),
             Self::Set(value) => Some(value.clone()),
             Self::SetOnInsert(value) => input.is_insert.then(|| value.clone()),
-            Self::RenameFrom(source) => renamed_value(source, input)?,
+            Self::RenameFrom(source) => {
+                return Ok(renamed_value(source, input)?.map_or(Change::Keep, Change::Set));
+            }
             Self::Inc(amount) if current.is_none() => Some((*amount).into()),
-            Self::Inc(amount) => Some(fitting(number("$inc", or_zero)?.checked_add(*amount))?),
-            Self::Mul(factor) => Some(fitting(number("$mul", or_zero)?.checked_mul(*factor))?),
+            Self::Inc(amount) => {
+                calculated(current, number("$inc", or_zero)?.checked_add(*amount))?
+            }
+            Self::Mul(factor) => {
+                calculated(current, number("$mul", or_zero)?.checked_mul(*factor))?
+            }
             Self::SetIf(order, value) => match current {
                 Some(current) if context.compare_charged(value.view(), current)? != *order => None,
                 _ => Some(value.clone()),
@@ -156,8 +162,12 @@ fn number(operator: &str, value: ValueRef<'_>) -> Result<Number> {
     value.as_number().ok_or_else(mismatch)
 }
 
-fn fitting(result: Option<Number>) -> Result<Value> {
-    result.map(Value::from).ok_or_else(|| Error::bad_value("the result overflows a long"))
+/// Returns the result of `$inc` or `$mul`, unless it has the type and numeric value of `current`.
+fn calculated(current: Option<ValueRef<'_>>, result: Option<Number>) -> Result<Option<Value>> {
+    let result = result.ok_or_else(|| Error::bad_value("the result overflows a long"))?;
+    let differs =
+        |old: ValueRef<'_>| old.kind() != result.kind() || old.as_number() != Some(result);
+    Ok(current.is_none_or(differs).then(|| result.into()))
 }
 
 /// Returns the value at the source of `$rename`, which must not be inside an array.
