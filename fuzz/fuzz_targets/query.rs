@@ -80,7 +80,7 @@ fn as_document(value: ValueRef<'_>) -> Document {
 }
 
 fn stored(document: &Document) -> Result<Document> {
-    prepare_insert(document, || NEW_ID, Timestamp::default())
+    prepare_insert(document, || NEW_ID, Some(Timestamp::default()))
 }
 
 fn id_key(document: &Document) -> Vec<u8> {

@@ -23,6 +23,7 @@ const SMALL_DOCUMENT_BYTES: usize = 4096;
 pub struct Context {
     now_ms: i64,
     cluster_time: Timestamp,
+    keep_empty_timestamps: bool,
     collator: Option<Collator>,
     variables: BTreeMap<Vec<u8>, Option<Value>>,
     random_state: Cell<u64>,
@@ -62,6 +63,16 @@ impl Context {
     /// Sets the times that `$currentDate` writes. Parsed expressions keep the earlier ones.
     pub fn set_time(&mut self, now_ms: i64, cluster_time: Timestamp) {
         (self.now_ms, self.cluster_time) = (now_ms, cluster_time);
+    }
+
+    /// Sets whether a replacement stores timestamps of zero as they are.
+    pub fn set_keep_empty_timestamps(&mut self, keep: bool) {
+        self.keep_empty_timestamps = keep;
+    }
+
+    /// Returns the time that replaces timestamps of zero, if any.
+    pub(crate) fn time_for_empty_timestamps(&self) -> Option<Timestamp> {
+        (!self.keep_empty_timestamps).then_some(self.cluster_time)
     }
 
     /// Defines a variable of the command's `let`. `None` is the missing value.

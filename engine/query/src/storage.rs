@@ -11,17 +11,17 @@ const LEVEL_BYTES_MIN: usize = 7;
 
 /// Returns `document` as it is stored, without a copy if nothing changes.
 ///
-/// `_id` moves to the front or is generated. Top-level timestamps of zero become `now`. Fails if
-/// `_id` is illegal or repeated, or the result is too large or too deep.
+/// `_id` moves to the front or is generated. Top-level timestamps of zero become `now`, if given.
+/// Fails if `_id` is illegal or repeated, or the result is too large or too deep.
 pub fn prepare_insert(
     document: &Document,
     new_id: impl FnOnce() -> ObjectId,
-    now: Timestamp,
+    now: Option<Timestamp>,
 ) -> Result<Document> {
-    normalize(document, || new_id().into(), Some(now))
+    normalize(document, || new_id().into(), now)
 }
 
-/// Does what [`prepare_insert`] does, with any default `_id`. Without `now`, timestamps stay.
+/// Does what [`prepare_insert`] does, with any default `_id`.
 pub(crate) fn normalize<'a>(
     document: &'a Document,
     default_id: impl FnOnce() -> ValueRef<'a>,

@@ -178,9 +178,9 @@ impl Plan {
 pub fn insert(
     document: &Document,
     new_id: impl FnOnce() -> ObjectId,
-    time: CommitTime,
+    time: Option<CommitTime>,
 ) -> Result<Change> {
-    insertion(prepare_insert(document, new_id, time.into())?)
+    insertion(prepare_insert(document, new_id, time.map(Into::into))?)
 }
 
 fn insertion(document: Document) -> Result<Change> {

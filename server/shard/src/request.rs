@@ -36,6 +36,8 @@ pub struct Write {
     pub ordered: bool,
     /// The command's `let`.
     pub variables: Option<Document>,
+    /// Stores top-level timestamps of zero as they are (`bypassEmptyTsReplacement`).
+    pub keep_empty_timestamps: bool,
     /// Makes the write retryable: each statement changes a document at most once.
     pub transaction: Option<Transaction>,
     /// Id of the first statement within the transaction; the others follow.

@@ -93,7 +93,14 @@ pub use {wire_enum, wire_struct};
 
 wire_struct!(Request { timeout_ms, cluster_time, operation });
 wire_enum!(Operation { 1 => Write(write), 2 => Scan(scan), 3 => Stats(concern) });
-wire_struct!(Write { ordered, variables, transaction, first_statement, statements });
+wire_struct!(Write {
+    ordered,
+    variables,
+    keep_empty_timestamps,
+    transaction,
+    first_statement,
+    statements
+});
 wire_struct!(Transaction { session, number });
 wire_struct!(SessionId { uuid, user });
 wire_enum!(Statement { 1 => Insert(document), 2 => Modify(modify) });

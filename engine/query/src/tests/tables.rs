@@ -143,7 +143,8 @@ fn distinct_unwinds_one_level_and_keeps_the_first_of_equal_values() -> Result<()
 #[test]
 fn insert_puts_the_id_first_and_fills_empty_timestamps() {
     let (id, zero, now) = (ObjectId([1; 12]), Timestamp::default(), Timestamp::from_bits(9));
-    let stored = |document| prepare_insert(&document, || id, now);
+    let stored = |document| prepare_insert(&document, || id, Some(now));
     assert_eq!(stored(doc! {}), Ok(doc! {"_id": id}));
     assert_eq!(stored(doc! {"a": zero, "_id": zero}), Ok(doc! {"_id": zero, "a": now}));
+    assert_eq!(prepare_insert(&doc! {"a": zero}, || id, None), Ok(doc! {"_id": id, "a": zero}));
 }

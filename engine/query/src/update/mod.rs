@@ -135,7 +135,7 @@ impl Update {
         if !old_id.is_none_or(is_kept) {
             fail!(Code::IMMUTABLE_FIELD, "the update would modify the immutable field '_id'");
         }
-        let now = is_whole.then(|| context.cluster_time());
+        let now = context.time_for_empty_timestamps().filter(|_| is_whole);
         storage::normalize(new, || old_id.unwrap_or(default_id), now)
     }
 }

@@ -115,7 +115,7 @@ async fn execute_runs<R: Rt>(
     writes: Writes,
     projection: Option<&Document>,
 ) -> Result<Written> {
-    let Writes { operations, ordered, variables } = writes;
+    let Writes { operations, ordered, variables, keep_empty_timestamps } = writes;
     let transaction = call.common.txn_number.and_then(|number| call.caller.transaction(number));
     let (mut operations, mut all) = (operations.into_iter().peekable(), Written::default());
     while let Some(Operation { target, statement, hint }) = operations.next() {
@@ -131,6 +131,7 @@ async fn execute_runs<R: Rt>(
                 statements,
                 ordered,
                 variables,
+                keep_empty_timestamps,
                 transaction,
                 first_statement,
             };

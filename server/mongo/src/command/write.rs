@@ -65,11 +65,22 @@ pub struct Writes {
     pub ordered: bool,
     /// The command's `let`.
     pub variables: Option<Document>,
+    /// Stores top-level timestamps of zero as they are (`bypassEmptyTsReplacement`).
+    pub keep_empty_timestamps: bool,
 }
 
 impl Writes {
     fn new(operations: Vec<Operation>, ordered: Option<bool>, variables: Option<Document>) -> Self {
-        Self { operations, ordered: ordered.unwrap_or(true), variables }
+        Self {
+            operations,
+            ordered: ordered.unwrap_or(true),
+            variables,
+            keep_empty_timestamps: false,
+        }
+    }
+
+    fn keep_empty_timestamps(self, keep: Flag) -> Self {
+        Self { keep_empty_timestamps: keep.0, ..self }
     }
 
     /// Whether the command changes at most one document.
@@ -87,9 +98,10 @@ pub fn insert(request: &Request) -> Result<Writes> {
         "documents" => inline: Option<Vec<Document>>,
         "ordered" => ordered: Option<bool>,
         "bypassDocumentValidation" => _: Flag,
+        "bypassEmptyTsReplacement" => keep: Flag,
     });
     let operations = request.statements("documents", inline)?.into_iter().map(Operation::insert);
-    Ok(Writes::new(operations.collect(), ordered, None))
+    Ok(Writes::new(operations.collect(), ordered, None).keep_empty_timestamps(keep))
 }
 
 /// Parses `update`.
@@ -99,9 +111,11 @@ pub fn update(request: &Request) -> Result<Writes> {
         "ordered" => ordered: Option<bool>,
         "let" => variables: Option<Document>,
         "bypassDocumentValidation" => _: Flag,
+        "bypassEmptyTsReplacement" => keep: Flag,
     });
     let statements = request.statements("updates", inline)?;
-    Ok(Writes::new(statements.iter().map(update_one).collect::<Result<_>>()?, ordered, variables))
+    let operations = statements.iter().map(update_one).collect::<Result<_>>()?;
+    Ok(Writes::new(operations, ordered, variables).keep_empty_timestamps(keep))
 }
 
 fn update_one(statement: &Document) -> Result<Operation> {
@@ -190,6 +204,7 @@ pub fn find_and_modify(request: &Request) -> Result<(Writes, Document)> {
         "hint" => hint: Hint,
         "let" => variables: Option<Document>,
         "bypassDocumentValidation" => _: Flag,
+        "bypassEmptyTsReplacement" => keep: Flag,
     });
     ensure!(
         update.0.is_some() != remove.0,
@@ -208,7 +223,7 @@ pub fn find_and_modify(request: &Request) -> Result<(Writes, Document)> {
     let modify =
         Modify { sort, collation, returns, ..Modify::new(filter.unwrap_or_default(), action) };
     let writes = Writes::new(vec![Operation::modify(modify, hint)?], None, variables);
-    Ok((writes, projection.unwrap_or_default()))
+    Ok((writes.keep_empty_timestamps(keep), projection.unwrap_or_default()))
 }
 
 /// Writes to several collections.
@@ -234,6 +249,7 @@ pub fn bulk_write(request: &Request) -> Result<BulkWrite> {
         "cursor" => cursor: Cursor,
         "let" => variables: Option<Document>,
         "bypassDocumentValidation" => _: Flag,
+        "bypassEmptyTsReplacement" => keep: Flag,
     });
     let operations = request.statements("ops", operations)?;
     let operations: Vec<_> = operations.iter().map(bulk_operation).collect::<Result<_>>()?;
@@ -244,7 +260,7 @@ pub fn bulk_write(request: &Request) -> Result<BulkWrite> {
         Code::BAD_VALUE,
         "an element of 'ops' refers to no element of 'nsInfo'"
     );
-    let writes = Writes::new(operations, ordered, variables);
+    let writes = Writes::new(operations, ordered, variables).keep_empty_timestamps(keep);
     Ok(BulkWrite { writes, namespaces, errors_only: errors_only == Some(true), cursor })
 }
 

@@ -99,7 +99,9 @@ impl<'a, R: Rt> Writer<'a, R> {
             self.history = shard.replica.storage().history(transaction, ids).await?;
         }
         let (now_ms, seed) = (shard.host.now_ms(), shard.rt().rand());
-        let context = evaluate::context(write.variables.as_ref(), now_ms, self.next_time()?, seed)?;
+        let mut context =
+            evaluate::context(write.variables.as_ref(), now_ms, self.next_time()?, seed)?;
+        context.set_keep_empty_timestamps(write.keep_empty_timestamps);
         let mut outcomes = Outcomes::default();
         for statement in &write.statements {
             shard.rt().yield_if_needed().await;
@@ -159,7 +161,8 @@ impl<'a, R: Rt> Writer<'a, R> {
     }
 
     async fn insert(&mut self, document: &Document) -> Result<()> {
-        let change = evaluate::insert(document, || self.shard.new_object_id(), self.next_time()?)?;
+        let time = (!self.write.keep_empty_timestamps).then_some(self.next_time()?);
+        let change = evaluate::insert(document, || self.shard.new_object_id(), time)?;
         if !self.insert_if_absent(&change).await? {
             return Err(self.duplicate_key(&change));
         }

@@ -23,6 +23,7 @@ fn requests_round_trip() {
     };
     let modify = Modify { returns: Some(Image::After), ..Modify::new(doc! { "a": 2 }, action) };
     let write = Write {
+        keep_empty_timestamps: true,
         statements: vec![Statement::Insert(doc! { "_id": 1 }), modify.into()],
         transaction: Some(Transaction { session: SessionId::default(), number: 7 }),
         ..Write::default()
