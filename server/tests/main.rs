@@ -18,6 +18,7 @@ mod docs;
 mod import_cycles;
 mod kafka;
 mod member;
+mod mongo;
 mod native;
 mod node;
 mod operations;

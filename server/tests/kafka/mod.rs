@@ -12,11 +12,11 @@ mod java;
 mod kcat;
 mod late;
 mod outlive;
-mod python;
+pub(crate) mod python;
 mod racks;
 mod raw;
 mod records;
-mod secure;
+pub(crate) mod secure;
 mod sessions;
 mod unacknowledged;
 

@@ -1,4 +1,4 @@
-//! Runs Python Kafka clients in a virtual environment that is created on demand.
+//! Runs Python clients in a virtual environment that is created on demand.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -9,7 +9,8 @@ use std::{
 };
 
 /// Pinned client versions. confluent-kafka bundles a current librdkafka.
-const CLIENTS: [&str; 3] = ["confluent-kafka==2.16.1", "kafka-python==3.0.12", "aiokafka==0.14.0"];
+const CLIENTS: [&str; 4] =
+    ["confluent-kafka==2.16.1", "kafka-python==3.0.12", "aiokafka==0.14.0", "pymongo==4.17.0"];
 /// Timeout of one program, in seconds.
 const TIMEOUT_SECS: &str = "180";
 
@@ -160,9 +161,19 @@ impl Drop for Running {
 }
 
 fn command(program: &str, args: &[&str]) -> Command {
+    script("kafka", program, args)
+}
+
+/// Returns the command that runs a program from the `clients/` of a test module.
+pub(crate) fn script(module: &str, program: &str, args: &[&str]) -> Command {
     install();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka/clients").join(program);
+    let script = format!("{}/tests/{module}/clients/{program}", env!("CARGO_MANIFEST_DIR"));
     let mut command = Command::new("timeout");
-    command.arg(TIMEOUT_SECS).arg(environment().join("bin/python")).arg(script).args(args);
+    command
+        .arg(TIMEOUT_SECS)
+        .arg(environment().join("bin/python"))
+        .arg("-B")
+        .arg(script)
+        .args(args);
     command
 }

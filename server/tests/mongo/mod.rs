@@ -1,0 +1,49 @@
+//! MongoDB's protocol against a real server: pymongo, and hostile bytes.
+
+use crate::{
+    kafka::{
+        python::{assert_success, run_command_with, script},
+        secure::Certificates,
+    },
+    node::Node,
+    ports::free_ports,
+};
+
+fn run(program: &str, args: &[&str]) {
+    assert_success(program, script("mongo", program, args).output().unwrap());
+}
+
+/// The node is killed once the documents are written.
+#[test]
+fn pymongo_writes_and_reads_across_a_kill() {
+    let listener = format!("127.0.0.1:{}", free_ports(1));
+    let mut node = Node::new(None, None);
+    node.extra_args = vec!["--mongo-listen".into(), listener.clone()];
+    node.serve();
+    let mut program =
+        script("mongo", "scenario.py", &[&listener, &node.core_address(0), &node.core_address(1)]);
+    run_command_with("scenario.py", &mut program, |_| {
+        node.kill();
+        node.serve();
+    });
+}
+
+#[test]
+fn logins_and_acls_protect_collections() {
+    let certificates = Certificates::new();
+    let node = certificates.serve(None, &["--authenticate", "--authorize", "--super-user", "root"]);
+    // SASLprep changes the second password.
+    for (user, password) in [("root", "secret"), ("ann", "chapter\u{a0}\u{2163}")] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, password).unwrap();
+        let mut create = certificates.command(&node, &["user", "create", user]);
+        assert_success(user, create.arg("--password-file").arg(file.path()).output().unwrap());
+    }
+    run("security.py", &[&node.address(), &certificates.authority()]);
+}
+
+#[test]
+fn hostile_messages_harm_no_other_client() {
+    let node = Node::start();
+    run("hostile.py", &[&node.core_address(0)]);
+}
