@@ -122,10 +122,11 @@ commands! {
 }
 
 /// Commands of MongoDB that are refused by name, with the feature that they belong to.
-const UNSUPPORTED: [(&str, &[&str]); 6] = [
+const UNSUPPORTED: [(&str, &[&str]); 7] = [
     ("a multi-document transaction", &["commitTransaction", "abortTransaction"]),
     ("a capped collection", &["convertToCapped", "cloneCollectionAsCapped"]),
     ("sharding a collection", &["enableSharding", "shardCollection", "reshardCollection"]),
+    ("checking or compacting on request", &["validate", "checkMetadataConsistency", "compact"]),
     ("server-side JavaScript", &["mapReduce", "mapreduce"]),
     ("inspecting operations", &["currentOp", "killOp", "top", "profile"]),
     (

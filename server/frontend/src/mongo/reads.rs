@@ -16,7 +16,7 @@ use millpond_mongo::{
     ensure, reply,
 };
 use millpond_node::documents::{DocumentError, Query, ReadOptions};
-use millpond_query::{Code, pipeline::Source};
+use millpond_query::{Code, Error, pipeline::Source};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
 
@@ -94,6 +94,13 @@ async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Resu
         Code::API_STRICT_ERROR,
         "this aggregation is not part of the Stable API"
     );
+    match query.source() {
+        Some(Source::CurrentOp(_)) => return Err(Error::unsupported("$currentOp").into()),
+        Some(Source::ListLocalSessions(_)) => {
+            return Err(Error::unsupported("$listLocalSessions").into());
+        }
+        _ => {}
+    }
     if let Some(output) = query.output() {
         let is_linearizable = options.concern == ReadConcern::Linearizable;
         ensure!(!is_linearizable, Code::INVALID_OPTIONS, "$out and $merge cannot be linearizable");
