@@ -393,11 +393,15 @@ impl<R: Rt> Conn<R> {
         self.cost.get() == 0
     }
 
-    /// Waits until the client has closed its side or the connection is dead. Only for the writer.
-    pub(crate) async fn client_gone(&self) {
-        while !self.dead.get() && !self.eof.get() {
-            futures_lite::future::or(self.work.wait(), self.killed.wait()).await;
-        }
+    /// Runs `work` until the client closes its side or the connection dies. Only for the writer.
+    pub(crate) async fn unless_gone<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let gone = async {
+            while !self.dead.get() && !self.eof.get() {
+                futures_lite::future::or(self.work.wait(), self.killed.wait()).await;
+            }
+            None
+        };
+        futures_lite::future::or(async { Some(work.await) }, gone).await
     }
 
     /// Blocks the reader until `ready` returns true or the connection is dead.

@@ -96,6 +96,8 @@ pub struct Frontend<R: Rt> {
     overflow: Rc<OverflowPool>,
     /// Memory for large queued requests.
     large_requests: Pool,
+    /// Memory for MongoDB's commands.
+    commands: mongo::CommandPools,
     /// Memory for Kafka fetch sessions.
     sessions: Pool,
     /// Memory accounting for unsent responses.
@@ -152,6 +154,7 @@ impl<R: Rt> Frontend<R> {
             receiving: Pool::new(plan.receiving - plan.frame_bytes_max()),
             overflow: Rc::new(OverflowPool::new(plan.frame_bytes_max() + LEN_BYTES)),
             large_requests: Pool::new(plan.queued / 2),
+            commands: mongo::CommandPools::new(plan.commands),
             sessions: Pool::new(plan.sessions),
             queued: Rc::new(Queued::new(plan.queued / 2)),
         });
@@ -348,6 +351,7 @@ impl<R: Rt> Frontend<R> {
     pub fn memory_used(&self) -> u64 {
         let here = self.receiving.used()
             + self.large_requests.used()
+            + self.commands.used()
             + self.overflow.used()
             + self.queued.used()
             + self.sessions.used();

@@ -65,6 +65,7 @@ impl MemoryPressure {
             receiving: frontend.receiving.has_waiters(),
             responding: core.memory.fetch_responses().has_waiters()
                 || core.memory.requests().has_waiters()
+                || frontend.commands.has_waiters()
                 || frontend.large_requests.has_waiters(),
         }
     }

@@ -279,14 +279,14 @@ async fn execute_mongo<R: Rt>(
     began: Nanos,
     out: &mut Outbox,
 ) -> Result<(), Ended> {
-    let (core, requests) = (&frontend.core, frontend.core.memory.requests());
-    let mut memory = unless_killed(conn, requests.take(mongo::estimate_memory(&frame))).await?;
+    let core = &frontend.core;
+    let mut memory = unless_killed(conn, frontend.commands.take(frame.decoded_bytes())).await?;
     let response = Box::pin(mongo::respond(frontend, conn, *frame, began, &mut memory)).await;
     conn.finish_deferred();
     let response = response.ok_or(Ended::Killed)?;
     if let Some(pieces) = response.pieces {
         let uncharged = if response.permit.is_some() { 0 } else { pieces[1].len() };
-        out.memory.push(requests.shrink_to_response(memory, uncharged));
+        out.memory.push(memory.shrink_to_reply(uncharged));
         out.memory.extend(response.permit);
         out.pieces.extend(pieces);
         out.completed.push((response.kind, began));

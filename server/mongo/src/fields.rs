@@ -17,7 +17,7 @@ use millpond_query::{Code, Error, Result};
 use std::fmt;
 
 /// Maximum fields of a document of arguments. It bounds the time spent on unknown ones.
-const FIELDS_MAX: usize = 256;
+pub(crate) const FIELDS_MAX: usize = 256;
 
 /// The arguments that every command accepts, and that [`crate::Common`] reads.
 const COMMON: [&str; 14] = [

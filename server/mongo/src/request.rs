@@ -1,6 +1,9 @@
 //! A command whose BSON is valid, and whose arguments are not checked yet.
 
-use crate::{COMMAND_BYTES_MAX, STATEMENTS_MAX, ensure, fields::Fields};
+use crate::{
+    COMMAND_BYTES_MAX, STATEMENTS_MAX, ensure,
+    fields::{FIELDS_MAX, Fields},
+};
 use millpond_bson::{Document, DocumentBuilder, ValueRef};
 use millpond_query::{Code, Error, Result};
 use std::sync::Arc;
@@ -78,6 +81,23 @@ impl Request {
     /// Returns the size of all documents.
     pub fn byte_len(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the number of statements of a write, with the namespaces of a `bulkWrite`.
+    pub fn statement_count(&self) -> usize {
+        let inline = |field: &str| {
+            let (_, value) = self
+                .body
+                .iter()
+                .take(FIELDS_MAX)
+                .find(|(name, _)| name.as_bytes() == field.as_bytes())?;
+            Some(value.as_array()?.iter().take(STATEMENTS_MAX).count())
+        };
+        let name = self.name();
+        let batches = BATCHES.iter().filter(|(command, _)| *command == name);
+        batches
+            .filter_map(|(_, field)| self.sequence(field).map(<[_]>::len).or_else(|| inline(field)))
+            .sum()
     }
 
     pub(crate) fn body(&self) -> &Document {

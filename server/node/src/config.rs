@@ -150,7 +150,7 @@ pub struct Security {
 ///
 /// The budgets from `store` on are for documents, and cost a cluster without collections nothing.
 /// With the first collection, they get half of `tail`, `forwarding` and `fetch_responses`, and
-/// 2/64 from the reserve.
+/// 4/64 from the reserve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryPlan {
     /// Tail of each log directory. At the limit, producers wait.
@@ -184,6 +184,8 @@ pub struct MemoryPlan {
     pub queries: usize,
     /// Requests and responses of calls between nodes.
     pub calls: usize,
+    /// Executing commands of MongoDB's protocol. At the limit, commands wait.
+    pub commands: usize,
 }
 
 /// Memory of an idle connection, in bytes: its two tasks, its socket and the uncharged part of its
@@ -223,7 +225,8 @@ impl MemoryPlan {
     #[must_use]
     pub fn total_with_documents(&self, log_dirs: usize) -> usize {
         let halved = self.tail * log_dirs + self.forwarding + self.fetch_responses;
-        let per_core = self.pending_writes + self.document_loads + self.queries + self.calls;
+        let per_core =
+            self.pending_writes + self.document_loads + self.queries + self.calls + self.commands;
         self.total(log_dirs) - halved / 2 + self.store * log_dirs + per_core
     }
 
@@ -266,6 +269,7 @@ impl NodeConfig {
             document_loads: core / 128,
             queries: core / 64 * 5,
             calls: core / 64,
+            commands: core / 32,
         }
     }
 

@@ -3,7 +3,7 @@
 //! The commands of a connection execute one after the other. `millpond_mongo` parses them, the
 //! handlers here check ACLs, and `millpond_node::documents` routes them to the shards.
 //!
-//! - [`transport`]: frames, their memory and their replies
+//! - [`transport`]: frames and their replies; [`memory`]: their budget
 //! - [`execute`]: one command, whichever protocol carried it
 //! - [`commands`]: the table of commands; start here
 //! - [`handshake`], [`writes`], [`reads`], [`explain`], [`collections`], [`indexes`], [`listings`],
@@ -20,9 +20,11 @@ mod fail_point;
 mod handshake;
 mod indexes;
 mod listings;
+mod memory;
 mod reads;
 mod sessions;
 mod transport;
 mod writes;
 
-pub(crate) use transport::{dispatch_frame, estimate_memory, respond};
+pub(crate) use memory::CommandPools;
+pub(crate) use transport::{dispatch_frame, respond};

@@ -7,23 +7,21 @@ use super::{
     call::compute,
     commands::Row,
     execute::{Executed, execute, refuse},
+    memory::CommandMemory,
 };
 use crate::{
     Frontend,
     conn::{Conn, DeferredRequest, LONG_BYTES, PendingResponse},
-    limits::{DECODE_FACTOR, REQUEST_BYTES},
     receive_buffer::ReceiveBuffer,
 };
 use bytes::Bytes;
 use millpond_mongo::frame::{self, Frame, FrameError, Message, ReplyTo};
-use millpond_node::{
-    budget::{MemoryPermit, RequestPermit},
-    metrics::RequestKind,
-};
+use millpond_node::{budget::MemoryPermit, metrics::RequestKind};
 use millpond_runtime::{Nanos, Rt};
+use std::pin::pin;
 
-/// Memory of the futures that execute a command, in bytes.
-const COMMAND_BYTES: usize = 2 * REQUEST_BYTES;
+/// Size above which a slow query is cancelled when others wait for the receive memory it holds.
+const PREEMPTED_BYTES_MIN: usize = 256 * 1024;
 
 /// An encoded reply.
 pub(crate) struct Response {
@@ -74,40 +72,28 @@ fn take_frame(receive: &mut ReceiveBuffer, bytes_max: usize) -> Result<Option<Fr
     Frame::new(message, bytes_max).map(Some)
 }
 
-/// Estimates the memory of a frame's statements and their results, in bytes. The node charges the
-/// documents that a query reads and returns.
-pub(crate) fn estimate_memory(frame: &Frame) -> usize {
-    COMMAND_BYTES + DECODE_FACTOR * frame.decoded_bytes()
-}
-
 /// Executes a frame. Returns `None` if the connection must be closed.
 pub(crate) async fn respond<R: Rt>(
     frontend: &Frontend<R>,
     conn: &Conn<R>,
     frame: Frame,
     began: Nanos,
-    memory: &mut RequestPermit,
+    memory: &mut CommandMemory<'_>,
 ) -> Option<Response> {
     let (rt, reply_to) = (&frontend.core.rt, frame.reply_to());
-    if frame.decoded_bytes() <= LONG_BYTES {
-        // Most commands wait for a shard. If that pool is full, the command keeps its permit.
-        frontend.core.memory.requests().may_wait(memory);
-    }
+    let decompressed_bytes = if reply_to.compresses() { frame.decoded_bytes() } else { 0 };
+    let is_preemptible = frame.received_bytes() > PREEMPTED_BYTES_MIN;
     let Message { request, expects_reply } = decode(frontend, conn, frame).await?;
     let Executed { reply, permit, kind } = match request {
         Ok(request) => {
-            let is_cancellable =
-                expects_reply && Row::find(request.name()).is_ok_and(Row::is_query);
-            let work = async { Some(execute(frontend, conn, &request, began).await) };
-            let cancelled = async {
-                if is_cancellable {
-                    conn.client_gone().await
-                } else {
-                    std::future::pending().await
-                }
-                None
-            };
-            futures_lite::future::or(work, cancelled).await?
+            memory.shrink_to_command(decompressed_bytes, request.statement_count());
+            let work = pin!(execute(frontend, conn, &request, began));
+            if expects_reply && Row::find(request.name()).is_ok_and(Row::is_query) {
+                conn.charged.set(conn.charged.get() || is_preemptible);
+                conn.unless_gone(work).await?
+            } else {
+                work.await
+            }
         }
         Err(error) => refuse(frontend, error),
     };

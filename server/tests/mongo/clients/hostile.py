@@ -4,8 +4,10 @@ hostile.py SERVER
 """
 
 import random
+import select
 import struct
 import sys
+import time
 import zlib
 
 import bson
@@ -82,6 +84,21 @@ def damaged_commands_get_replies():
         assert "ok" in raw.exchange(data)
 
 
+def slow_large_query_does_not_block_others():
+    assert honest.command({"insert": "slow", "documents": [{"n": 0}] * 5000})["n"] == 5000
+    slow, never = greeted(), {"$expr": {"$lt": [{"$sum": {"$range": ["$n", 50_000]}}, 0]}}
+    find = {"find": "slow", "filter": never, "comment": "x" * (2 << 20), "maxTimeMS": 30_000}
+    slow.socket.sendall(op_msg(find))
+    time.sleep(0.3)
+    kafka, topics = Raw(server), b"".join(b"\0\4" + b"%04d" % n for n in range(500))
+    metadata = struct.pack(">hhihi", 3, 4, 1, 0, 500) + topics + b"\0"
+    kafka.socket.sendall(struct.pack(">i", len(metadata)) + metadata)
+    assert kafka.input.read(4)
+    for size in (2000, 1 << 20):
+        assert honest.command({"insert": "honest", "documents": [{"a": "x" * size}]})["n"] == 1
+    assert not select.select([slow.socket], [], [], 0)[0], "the others waited for the query"
+
+
 def stalled_clients_do_not_block_others():
     stalled = [greeted() for _ in range(40)]
     for raw in stalled[:30]:
@@ -96,3 +113,4 @@ assert all(raw.exchange(b"") is None for raw in list(invalid_frames_end_the_conn
 damaged_commands_get_replies()
 check_honest_client()
 stalled_clients_do_not_block_others()
+slow_large_query_does_not_block_others()
