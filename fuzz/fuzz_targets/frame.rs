@@ -12,7 +12,7 @@ use prost::Message;
 const LIMIT: usize = 4 << 20;
 const DECODER: Decoder = Decoder { frame_bytes_max: LIMIT };
 /// Number of frame kinds, including `Unknown`.
-const KINDS: u16 = Kind::Login as u16 + 1;
+const KINDS: u16 = Kind::Command as u16 + 1;
 
 /// Decodes a stream in chunks of `cut` bytes. Returns the frames and the error that ended decoding,
 /// if any.
@@ -112,6 +112,7 @@ fn check_frame(frame: &Frame) {
         WhoLeads: Leads Leads,
         Login: Login LoginReply,
         AlterAcls: AlterAcls Done,
+        Command: Done Done,
     }
 }
 

@@ -56,7 +56,7 @@ pub struct Frame {
     pub correlation: u64,
     /// The message.
     pub meta: Bytes,
-    /// Record batches. Mutable, so that the server can assign offsets in place.
+    /// Record batches or a document. Mutable, so that the server can assign offsets in place.
     pub payload: BytesMut,
 }
 

@@ -89,14 +89,19 @@ pub enum Kind {
     WhoLeads = 34,
     /// [`Login`] → [`LoginReply`], twice. Authenticates the client before any other request.
     Login = 35,
+    /// [`Done`] → [`Done`]. The payloads are a MongoDB command with its `$db`, and its reply, each
+    /// one BSON document.
+    Command = 36,
 }
 
 impl Kind {
     /// Whether this is an ordinary client request, as opposed to one for nodes and operators.
     #[must_use]
     pub fn is_for_clients(self) -> bool {
-        let later =
-            matches!(self, Self::AlterUser | Self::ListUsers | Self::AlterAcls | Self::Login);
+        let later = matches!(
+            self,
+            Self::AlterUser | Self::ListUsers | Self::AlterAcls | Self::Login | Self::Command
+        );
         later
             || !matches!(self, Self::Unknown | Self::Hello | Self::Ping)
                 && (self as i32) < Self::Join as i32

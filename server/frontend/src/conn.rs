@@ -10,7 +10,8 @@
 //! deferred request is ahead, so its holder executes soon.
 
 use crate::{
-    Frontend, fetch_session::Session, limits::CLIENT_ID_BYTES_MAX, sasl::Login, signal::Signal,
+    Frontend, command::Command, fetch_session::Session, limits::CLIENT_ID_BYTES_MAX, sasl::Login,
+    signal::Signal,
 };
 use bytes::Bytes;
 use millpond_kafka::Request;
@@ -94,8 +95,8 @@ pub(crate) enum DeferredRequest {
     },
     /// A Kafka request whose body is not decoded yet.
     Kafka(Box<Request>),
-    /// A MongoDB message that is not decoded yet.
-    Mongo(Box<millpond_mongo::frame::Frame>),
+    /// A command on documents that is not decoded yet.
+    Command(Box<Command>),
 }
 
 /// Protocol-specific data needed to encode a produce response.
@@ -165,7 +166,7 @@ impl DeferredRequest {
             Self::Native { meta, .. } => meta.len(),
             Self::Kafka(request) => request.body.len(),
             // A long message is charged as part of the receive buffer.
-            Self::Mongo(frame) => frame.received_bytes().min(LONG_BYTES),
+            Self::Command(command) => command.received_bytes().min(LONG_BYTES),
         }
     }
 }
@@ -363,6 +364,23 @@ impl<R: Rt> Conn<R> {
         responses.push_back(response);
         if responses.len() == 1 {
             self.work.set();
+        }
+    }
+
+    /// Queues a command. A long one is a part of the receive buffer, so the reader waits here until
+    /// it has executed.
+    pub(crate) async fn push_command(&self, command: Box<Command>, now: Nanos) {
+        let is_long = command.received_bytes() > LONG_BYTES;
+        if is_long {
+            self.wait_for_capacity(now, Self::is_idle).await;
+        }
+        let request = DeferredRequest::Command(command);
+        self.push(PendingResponse::Deferred { request, began: now, permit: None });
+        if is_long {
+            // The server causes this wait, so memory pressure must not close the connection for it.
+            let was_charged = self.charged.replace(false);
+            self.wait_for_capacity(now, Self::has_no_deferred).await;
+            self.charged.set(was_charged);
         }
     }
 

@@ -23,10 +23,11 @@
 //! - Shared by the protocols: [`login`], [`authorization`], [`redact`], [`fetch`], [`catalog`],
 //!   [`limits`].
 //! - Connection state: [`receive_buffer`], [`overflow`], [`conn`], [`sasl`], [`fetch_session`],
-//!   [`signal`].
+//!   [`command`], [`signal`].
 
 mod authorization;
 mod catalog;
+mod command;
 mod conn;
 mod detect;
 mod fetch;

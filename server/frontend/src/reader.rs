@@ -3,7 +3,7 @@
 use crate::{
     Frontend, LEN_BYTES,
     authorization::may_be_node,
-    conn::{Conn, PendingResponse, Protocol},
+    conn::{Conn, LONG_BYTES, PendingResponse, Protocol},
     detect::detect_protocol,
     kafka, mongo,
     native::{Flow, dispatch, refusal},
@@ -208,8 +208,8 @@ async fn dispatch_frames<R: Rt>(
             return Ok(());
         }
         took = true;
-        if receive.protocol == Some(Protocol::Mongo) {
-            // A long message has executed in the meantime.
+        if len > LONG_BYTES {
+            // A long command has executed in the meantime.
             now = frontend.core.rt.mono();
         }
         conn.wait_for_capacity(now, |conn| !conn.is_full()).await;

@@ -9,6 +9,7 @@
 
 use crate::{
     Frontend,
+    command::Command,
     conn::{Conn, DeferredRequest, PendingResponse, ProduceContext},
     kafka, mongo,
     native::{Reply, estimate_memory, execute, records},
@@ -239,7 +240,9 @@ async fn execute_deferred<R: Rt>(
                 frontend.core.memory.requests().shrink_to_response(request_permit, out.small.len()),
             );
         }
-        DeferredRequest::Mongo(frame) => execute_mongo(frontend, conn, frame, began, out).await?,
+        DeferredRequest::Command(frame) => {
+            execute_command(frontend, conn, frame, began, out).await?
+        }
         DeferredRequest::Kafka(request) => {
             let (kind, estimate, is_cancellable) = (
                 kafka::request_kind(request.api),
@@ -271,11 +274,11 @@ async fn execute_deferred<R: Rt>(
     Ok(())
 }
 
-/// Executes a MongoDB message and adds its reply, if it has one, to the empty outbox.
-async fn execute_mongo<R: Rt>(
+/// Executes a command on documents and adds its reply, if it has one, to the empty outbox.
+async fn execute_command<R: Rt>(
     frontend: &Frontend<R>,
     conn: &Conn<R>,
-    frame: Box<millpond_mongo::frame::Frame>,
+    frame: Box<Command>,
     began: Nanos,
     out: &mut Outbox,
 ) -> Result<(), Ended> {

@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{
     Frontend,
-    conn::{Conn, DeferredRequest, LONG_BYTES, PendingResponse},
+    command::Command,
+    conn::{Conn, LONG_BYTES, PendingResponse},
     receive_buffer::ReceiveBuffer,
 };
 use bytes::Bytes;
@@ -49,18 +50,7 @@ pub(crate) async fn dispatch_frame<R: Rt>(
     });
     let Some(frame) = taken? else { return Ok(false) };
     conn.handshake_done.set(true);
-    let is_long = frame.received_bytes() > LONG_BYTES;
-    if is_long {
-        conn.wait_for_capacity(now, Conn::is_idle).await;
-    }
-    let request = DeferredRequest::Mongo(Box::new(frame));
-    conn.push(PendingResponse::Deferred { request, began: now, permit: None });
-    if is_long {
-        // The server causes this wait, so memory pressure must not close the connection for it.
-        conn.charged.set(false);
-        conn.wait_for_capacity(now, Conn::has_no_deferred).await;
-        conn.charged.set(receive.is_charged());
-    }
+    conn.push_command(Box::new(Command::Mongo(frame)), now).await;
     Ok(true)
 }
 
@@ -76,7 +66,7 @@ fn take_frame(receive: &mut ReceiveBuffer, bytes_max: usize) -> Result<Option<Fr
 pub(crate) async fn respond<R: Rt>(
     frontend: &Frontend<R>,
     conn: &Conn<R>,
-    frame: Frame,
+    frame: Command,
     began: Nanos,
     memory: &mut CommandMemory<'_>,
 ) -> Option<Response> {
@@ -105,7 +95,7 @@ pub(crate) async fn respond<R: Rt>(
     Some(Response { pieces: Some(pieces), permit, kind })
 }
 
-async fn decode<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: Frame) -> Option<Message> {
+async fn decode<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: Command) -> Option<Message> {
     let decoded = compute(&frontend.core.rt, frame.decoded_bytes(), move || frame.decode()).await;
     let decoded = decoded.and_then(|message| Ok(message?)).inspect_err(|error| {
         frontend.core.counters.borrow_mut().connections_refused += 1;

@@ -5,6 +5,7 @@ use super::permissions;
 use crate::{
     Frontend,
     authorization::may_be_node,
+    command::Command,
     conn::{
         Conn, DeferredRequest, LONG_BYTES, OUTCOME_BYTES, Outcomes, PendingResponse, ProduceContext,
     },
@@ -150,6 +151,7 @@ pub(crate) async fn dispatch<R: Rt>(
             fail(frontend, conn, &frame, now, &NodeError::CatchingUp.into());
         }
         Kind::Produce => produce(frontend, conn, frame, now, buffer_bytes).await,
+        Kind::Command => conn.push_command(command(frame), now).await,
         Kind::Ping => {
             let reply = encode(
                 Kind::Ping,
@@ -181,6 +183,16 @@ pub(crate) async fn dispatch<R: Rt>(
         }
     }
     Flow::Continue
+}
+
+/// Returns the command of a frame. A short one is copied, to avoid pinning the receive buffer.
+fn command(Frame { correlation, payload, .. }: Frame) -> Box<Command> {
+    let document = if payload.len() > LONG_BYTES {
+        payload.freeze()
+    } else {
+        Bytes::copy_from_slice(&payload)
+    };
+    Box::new(Command::Native { correlation, document })
 }
 
 fn refuse(frame: &Frame, failure: &Failure) -> Flow {

@@ -81,6 +81,8 @@ pub(super) fn check<R: Rt>(
         | Kind::Ping
         | Kind::Unknown
         | Kind::Produce => Ok(()),
+        // Each command on documents checks its own rights.
+        Kind::Command => Ok(()),
         Kind::CreateTopic => {
             let CreateTopic { name, .. } = read(meta)?;
             if frontend.may_create(conn, &name) {

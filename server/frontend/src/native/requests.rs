@@ -324,7 +324,7 @@ async fn execute_locally<R: Rt>(
             redacted(frontend, conn, kind, core.describe_group(decode(kind, meta)?).await)
         }
         Kind::DeleteGroup => reply(kind, core.delete_group(decode(kind, meta)?).await),
-        Kind::Unknown | Kind::Hello | Kind::Login | Kind::Produce | Kind::Ping => {
+        Kind::Unknown | Kind::Hello | Kind::Login | Kind::Produce | Kind::Ping | Kind::Command => {
             return Err(Failure::new(
                 Code::Internal,
                 format!("a {kind:?} request was deferred"),

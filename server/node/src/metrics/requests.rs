@@ -4,7 +4,7 @@ use super::Latency;
 use millpond_wire::messages::Kind;
 
 /// Number of request kinds in the native protocol, including [`Kind::Unknown`].
-const NATIVE: usize = Kind::Login as usize + 1;
+const NATIVE: usize = Kind::Command as usize + 1;
 
 /// Request type in any protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
