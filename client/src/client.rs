@@ -6,6 +6,7 @@ use crate::{
     error::{Effect, Error, Result},
     login::User,
     metadata::{Cache, TopicMeta},
+    pool::Pool,
     tls::Tls,
 };
 use millpond_wire::{
@@ -41,6 +42,7 @@ pub struct ClientBuilder {
     metadata_age_max: Duration,
     rack: String,
     fail_on_full_disk: bool,
+    pool_size_max: usize,
 }
 
 impl Default for ClientBuilder {
@@ -60,6 +62,7 @@ impl Default for ClientBuilder {
             metadata_age_max: Duration::from_secs(300),
             rack: String::new(),
             fail_on_full_disk: false,
+            pool_size_max: 100,
         }
     }
 }
@@ -141,9 +144,17 @@ impl ClientBuilder {
     /// Fails requests and produced records immediately with
     /// [`Code::DiskFull`](crate::Code::DiskFull) while the server's disk is full.
     ///
-    /// By default they are retried until they time out, in case space is freed.
+    /// By default they are retried until they time out, in case space is freed. Writes of documents
+    /// always fail immediately.
     pub fn fail_on_full_disk(mut self) -> Self {
         self.fail_on_full_disk = true;
+        self
+    }
+
+    /// Sets how many operations on documents run at a time, each on its own connection: at least
+    /// one. Further operations wait. Default: 100.
+    pub fn pool_size_max(mut self, connections: usize) -> Self {
+        self.pool_size_max = connections;
         self
     }
 
@@ -161,6 +172,7 @@ impl ClientBuilder {
             committer: backoff.random_number(),
             backoff,
             conns: Mutex::default(),
+            pool: Pool::new(self.pool_size_max),
             cache: Cache::new(self.metadata_age_max),
             endpoint_cursor: AtomicUsize::new(0),
             commits: AtomicU64::new(1),
@@ -204,6 +216,7 @@ struct Inner {
     bootstrap: Vec<Arc<str>>,
     backoff: Backoff,
     conns: Mutex<HashMap<(Arc<str>, ConnKind), Slot>>,
+    pool: Pool,
     cache: Cache,
     /// Index of the endpoint used for requests that any server can handle. Advances on failure.
     endpoint_cursor: AtomicUsize,
@@ -285,6 +298,10 @@ impl Client {
         (self.inner.committer, self.inner.commits.fetch_add(1, Ordering::Relaxed))
     }
 
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.inner.pool
+    }
+
     pub(crate) fn backoff(&self) -> &Backoff {
         &self.inner.backoff
     }
@@ -363,7 +380,7 @@ impl Client {
     }
 
     /// Returns the cursor and the current endpoint for requests that any server can handle.
-    fn any_endpoint(&self) -> (usize, Arc<str>) {
+    pub(crate) fn any_endpoint(&self) -> (usize, Arc<str>) {
         let cursor = self.inner.endpoint_cursor.load(Ordering::Relaxed);
         let discovered = self.inner.cache.endpoints();
         let all = self.inner.bootstrap.len() + discovered.len();
@@ -376,18 +393,23 @@ impl Client {
         (cursor, Arc::clone(endpoint))
     }
 
+    /// Advances past the endpoint at `cursor`, unless another request already has.
+    pub(crate) fn skip_endpoint(&self, cursor: usize) {
+        let _ = self.inner.endpoint_cursor.compare_exchange(
+            cursor,
+            cursor.wrapping_add(1),
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
+    }
+
     /// Sends a request once to the current endpoint, and advances to the next endpoint on failure.
     async fn try_any<Q: Message>(&self, kind: Kind, request: &Q) -> Result<Frame, ConnError> {
         let (cursor, endpoint) = self.any_endpoint();
         let replied =
             self.conn(&endpoint, ConnKind::Control).call(kind, request, &[], Duration::ZERO).await;
         if replied.is_err() {
-            let _ = self.inner.endpoint_cursor.compare_exchange(
-                cursor,
-                cursor.wrapping_add(1),
-                Ordering::Relaxed,
-                Ordering::Relaxed,
-            );
+            self.skip_endpoint(cursor);
         }
         replied
     }
@@ -507,7 +529,7 @@ impl<'a> RetryState<'a> {
     }
 
     /// Runs one attempt within the remaining time. Returns `None` on timeout.
-    async fn within<T>(&mut self, one: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn within<T>(&mut self, one: impl Future<Output = T>) -> Option<T> {
         let left = self.allowed.saturating_sub(self.began.elapsed());
         let done = tokio::time::timeout(left, one).await.ok();
         // An attempt that timed out may have been sent.
@@ -527,7 +549,12 @@ impl<'a> RetryState<'a> {
         if self.began.elapsed() + wait >= self.allowed { Err(self.timed_out()) } else { Ok(()) }
     }
 
-    fn timed_out(&mut self) -> Error {
+    /// Whether an earlier attempt may have taken effect.
+    pub(crate) fn is_maybe_done(&self) -> bool {
+        self.maybe_done
+    }
+
+    pub(crate) fn timed_out(&mut self) -> Error {
         Error::Timeout {
             doing: self.doing.into(),
             after: self.allowed,

@@ -402,9 +402,11 @@ impl Shared {
     fn reply(&self, frame: Frame) -> Result<(), String> {
         let front = self.lock().pending.pop_front();
         let Some(front) = front else { return Err(format!("unsolicited {:?} frame", frame.kind)) };
+        // A server refuses a frame above its limit without reading the kind.
+        let is_refused_command = front.kind == Kind::Command && frame.flags.is_failure();
         if !frame.flags.is_reply()
             || frame.correlation != front.correlation
-            || frame.kind != front.kind
+            || (frame.kind != front.kind && !is_refused_command)
         {
             let why = format!(
                 "expected {:?} response with correlation id {}, got {:?} with id {}",

@@ -28,6 +28,40 @@ impl fmt::Display for Effect {
     }
 }
 
+/// The error codes of MongoDB that the client acts on.
+pub(crate) mod command_code {
+    const INTERNAL_ERROR: i32 = 1;
+    /// A shard has no reachable leader.
+    pub(super) const HOST_UNREACHABLE: i32 = 6;
+    pub(super) const UNAUTHORIZED: i32 = 13;
+    pub(super) const CURSOR_NOT_FOUND: i32 = 43;
+    const MAX_TIME_MS_EXPIRED: i32 = 50;
+    const COMMAND_NOT_FOUND: i32 = 59;
+    const INVALID_NAMESPACE: i32 = 73;
+    pub(super) const DUPLICATE_KEY: i32 = 11_000;
+    pub(super) const OUT_OF_DISK_SPACE: i32 = 14_031;
+
+    /// Errors after which no command has taken effect.
+    pub(crate) const BEFORE_EXECUTION: [i32; 3] =
+        [UNAUTHORIZED, COMMAND_NOT_FOUND, INVALID_NAMESPACE];
+    /// Errors after which even the write of a single document may have taken effect.
+    pub(crate) const OUTCOME_UNKNOWN: [i32; 4] =
+        [INTERNAL_ERROR, HOST_UNREACHABLE, MAX_TIME_MS_EXPIRED, OUT_OF_DISK_SPACE];
+}
+
+/// The error of one document of a write.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
+#[non_exhaustive]
+pub struct WriteError {
+    /// The document's position in the input of `insert_many`; otherwise 0.
+    pub index: usize,
+    /// MongoDB's error code.
+    pub code: i32,
+    /// The server's error message.
+    #[serde(rename = "errmsg")]
+    pub message: String,
+}
+
 /// A client error. [`Error::effect`] reports whether the operation took effect, and
 /// [`Error::advice`] how to recover.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -142,6 +176,30 @@ pub enum Error {
         /// The parser's error message.
         why: String,
     },
+    /// An operation on documents failed at the server.
+    #[error("{doing}: {message} (code {code})")]
+    Command {
+        /// The operation that failed.
+        doing: String,
+        /// MongoDB's error code; of the first of `write_errors`, if there are any.
+        code: i32,
+        /// The server's error message.
+        message: String,
+        /// The documents that were refused; empty if the operation failed as a whole.
+        write_errors: Vec<WriteError>,
+        /// Whether any document was written.
+        effect: Effect,
+    },
+    /// A value cannot be converted to or from BSON.
+    #[error("{doing}: {why}")]
+    Bson {
+        /// The operation that failed.
+        doing: &'static str,
+        /// The error message of the conversion.
+        why: String,
+        /// `Effect::Done` if a write returned the document.
+        effect: Effect,
+    },
 }
 
 impl Error {
@@ -151,6 +209,8 @@ impl Error {
         match self {
             Self::Lost { effect, .. }
             | Self::Refused { effect, .. }
+            | Self::Command { effect, .. }
+            | Self::Bson { effect, .. }
             | Self::Timeout { effect, .. } => *effect,
             Self::Protocol { .. } => Effect::Unknown,
             _ => Effect::None,
@@ -172,6 +232,7 @@ impl Error {
                 "is a server running there? start one with `millpond serve`, or see its log"
             }
             Self::Lost { effect: Effect::Unknown, .. }
+            | Self::Command { effect: Effect::Unknown, .. }
             | Self::Timeout { effect: Effect::Unknown, .. } => {
                 "it may have taken effect: check before retrying"
             }
@@ -188,7 +249,15 @@ impl Error {
             Self::TooLarge { .. } => "make it smaller, or raise the limit",
             Self::Invalid(_) => "correct the request",
             Self::Closed(_) => "create a new one",
-            Self::Json { .. } => "correct the value or the type",
+            Self::Json { .. } | Self::Bson { .. } => "correct the value or the type",
+            Self::Command { code, .. } => match *code {
+                command_code::DUPLICATE_KEY => "use another _id, or replace the document",
+                command_code::UNAUTHORIZED => "add an ACL for the collection's topic",
+                command_code::CURSOR_NOT_FOUND => "run the query again",
+                command_code::HOST_UNREACHABLE => "retry, and see `millpond cluster health`",
+                command_code::OUT_OF_DISK_SPACE => "free disk space on the server",
+                _ => "correct the request",
+            },
         }
     }
 
@@ -202,12 +271,19 @@ impl Error {
         }
     }
 
+    /// Whether a write failed because a document with the same `_id` exists.
+    #[must_use]
+    pub fn is_duplicate_key(&self) -> bool {
+        matches!(self, Self::Command { code: command_code::DUPLICATE_KEY, .. })
+    }
+
     /// Whether retrying the same request may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::Lost { .. } | Self::Timeout { .. } => true,
             Self::Refused { code, .. } => is_retryable(*code),
+            Self::Command { code, .. } => *code == command_code::HOST_UNREACHABLE,
             _ => false,
         }
     }
@@ -231,6 +307,23 @@ impl Error {
             retry_after: Duration::from_millis(u64::from(failure.retry_after_ms)),
             effect: effect_of(code),
         }
+    }
+
+    /// Sets the effect of the whole operation, in the errors that have one.
+    pub(crate) fn with_effect(mut self, overall: Effect) -> Self {
+        if let Self::Lost { effect, .. }
+        | Self::Refused { effect, .. }
+        | Self::Command { effect, .. }
+        | Self::Bson { effect, .. }
+        | Self::Timeout { effect, .. } = &mut self
+        {
+            *effect = overall;
+        }
+        self
+    }
+
+    pub(crate) fn bson(doing: &'static str, error: &bson::error::Error) -> Self {
+        Self::Bson { doing, why: error.to_string(), effect: Effect::None }
     }
 
     pub(crate) fn json(doing: &'static str, error: &serde_json::Error) -> Self {

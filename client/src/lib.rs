@@ -1,19 +1,21 @@
-//! The Millpond client: produce, consume, replay and administer, on tokio.
+//! The Millpond client: produce, consume, replay, store documents and administer, on tokio.
 //!
 //! A [`Client`] connects to the servers and creates the other types: [`Producer`], [`Consumer`],
-//! [`Replay`] and [`Admin`]. Every [`Error`] reports whether the operation took effect
-//! ([`Error::effect`]) and how to recover ([`Error::advice`]).
+//! [`Replay`], [`Collection`] and [`Admin`]. Every [`Error`] reports whether the operation took
+//! effect ([`Error::effect`]) and how to recover ([`Error::advice`]).
 //!
 //! Modules, in reading order; each uses only those before it:
 //!
 //! - [`error`], `backoff`: errors and retry delays
 //! - `tls`, `login`: encryption and authentication
 //! - `conn`: a single connection and its handshake
+//! - `pool`: the connections and sessions of operations on documents
 //! - `metadata`, [`client`]: the metadata cache and request routing
 //! - `isolation`: isolation levels and the filtering of aborted transactions
 //! - [`admin`], [`producer`]: administration and writing
 //! - `fetch`, `position`: prefetching and start positions
 //! - [`replay`], [`consumer`]: reading
+//! - [`collection`]: documents and queries
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -28,6 +30,7 @@ struct Readme;
 pub mod admin;
 mod backoff;
 pub mod client;
+pub mod collection;
 mod conn;
 pub mod consumer;
 pub mod error;
@@ -35,13 +38,17 @@ mod fetch;
 mod isolation;
 mod login;
 mod metadata;
+mod pool;
 mod position;
 pub mod producer;
 pub mod replay;
 mod tls;
 
 pub use admin::{Admin, FoundOffset, NewTopic, OffsetSpec, setting};
+/// The types and macros of documents, in the version that [`Collection`] uses.
+pub use bson;
 pub use client::{Client, ClientBuilder, PORT_DEFAULT};
+pub use collection::{Collection, Cursor, ReturnDocument};
 pub use consumer::{Consumer, ConsumerBuilder, Rebalance, TopicPartition};
 pub use error::{Effect, Error, Result};
 pub use fetch::{

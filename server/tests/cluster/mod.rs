@@ -17,7 +17,7 @@ use std::{
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-fn cluster(nodes: usize) -> Vec<Node> {
+pub(crate) fn cluster(nodes: usize) -> Vec<Node> {
     let mut all = vec![Node::start()];
     while all.len() < nodes {
         let next = Node::join(&all[0]);
@@ -64,7 +64,7 @@ async fn wait_healthy(client: &Client, nodes: usize) -> DescribeClusterReply {
 }
 
 /// Waits until the cluster is healthy and every node has a replica of every partition.
-async fn wait_fully_replicated(client: &Client, nodes: usize) -> DescribeClusterReply {
+pub(crate) async fn wait_fully_replicated(client: &Client, nodes: usize) -> DescribeClusterReply {
     until("every node has a replica of everything", || async {
         let state = wait_healthy(client, nodes).await;
         if state.nodes.iter().all(|n| n.replicas == state.partitions) {
@@ -76,7 +76,7 @@ async fn wait_fully_replicated(client: &Client, nodes: usize) -> DescribeCluster
     .await
 }
 
-async fn topic(client: &Client, name: &str) -> (TopicInfo, Vec<u64>) {
+pub(crate) async fn topic(client: &Client, name: &str) -> (TopicInfo, Vec<u64>) {
     let (topic, endpoints) = client.admin().describe_topic(name).await.expect("it is there");
     let leaders = topic.partitions.iter().map(|p| endpoints[p.endpoint as usize].node_id).collect();
     (topic, leaders)

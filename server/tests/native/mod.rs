@@ -1,5 +1,8 @@
 //! Tests of the client crate against a real server process, including crashes.
 
+mod collection_failures;
+mod collections;
+
 use crate::node::Node;
 use millpond_client::{
     Client, Code, Compression, Consumer, Delivery, Effect, Error, NewTopic, OffsetReset,

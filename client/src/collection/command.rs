@@ -1,0 +1,171 @@
+//! Sends a command to any server, which routes it to the shard, and retries it where that is safe.
+
+use super::reply::Reply;
+use crate::{
+    client::{Client, RetryPolicy, RetryState, decode_response},
+    error::{Effect, Error, Result, command_code},
+    pool::Session,
+};
+use bson::{Document, RawDocumentBuf, raw::cstr};
+use bytes::Bytes;
+use millpond_wire::messages::{Done, Kind};
+use serde::Serialize;
+use std::{sync::Arc, time::Duration};
+
+/// The largest document of a collection.
+const DOCUMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The largest command: a document and the arguments around it.
+const COMMAND_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + 16 * 1024;
+
+/// What a command does, which determines its retries and the effect of its errors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// Changes no document and can be repeated.
+    Read,
+    /// Advances a cursor, so a repetition would skip a batch.
+    Advance,
+    /// Writes one document. The server recognises a repetition.
+    WriteOne,
+    /// Like `WriteOne` with several documents or steps, so it can fail halfway.
+    WriteBatch,
+    /// Can fail halfway, and a repetition would take effect again.
+    WriteMany,
+}
+
+impl Access {
+    fn retry_policy(self) -> RetryPolicy {
+        match self {
+            Self::Read | Self::WriteOne | Self::WriteBatch => RetryPolicy::Always,
+            Self::Advance | Self::WriteMany => RetryPolicy::IfUnsent,
+        }
+    }
+
+    /// Returns the effect of an attempt that the server failed with `code`.
+    fn effect_of(self, code: i32) -> Effect {
+        if command_code::BEFORE_EXECUTION.contains(&code)
+            || self == Self::WriteOne && !command_code::OUTCOME_UNKNOWN.contains(&code)
+        {
+            Effect::None
+        } else {
+            Effect::Unknown
+        }
+    }
+}
+
+/// A collection without the type of its documents.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    client: Client,
+    namespace: Arc<str>,
+}
+
+impl Target {
+    pub(super) fn new(client: &Client, namespace: &str) -> Self {
+        Self { client: client.clone(), namespace: namespace.into() }
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.namespace.split_once('.').unwrap_or_default().1
+    }
+
+    /// Runs a command in the collection's database. Fails unless the reply has `ok: 1`.
+    pub(super) async fn run(&self, access: Access, command: &Document) -> Result<Reply> {
+        self.run_raw(access, encode(command)?).await
+    }
+
+    /// Like [`Target::run`], for an encoded command.
+    pub(super) async fn run_raw(&self, access: Access, command: RawDocumentBuf) -> Result<Reply> {
+        let name = command.iter().next().and_then(|first| Some(first.ok()?.0.as_str()));
+        let doing = format!("{} on {}", name.unwrap_or_default(), self.namespace);
+        let mut tries = RetryState::new(&doing, self.client.api_timeout(), access.retry_policy());
+        let Some(mut lease) = tries.within(self.client.pool().lease()).await else {
+            return Err(tries.timed_out().with_effect(Effect::None));
+        };
+        let command = self.complete(command, access, &mut lease.session)?;
+        let result = loop {
+            let attempt = self.attempt(&doing, access, &command, &mut lease.session);
+            let failed = match tries.within(attempt).await {
+                Some(Ok(reply)) => break Ok(reply),
+                Some(Err(error)) => error,
+                None => break Err(tries.timed_out()),
+            };
+            if let Err(error) = self.client.wait_before_retry(&mut tries, failed).await {
+                break Err(error);
+            }
+        };
+        self.client.pool().release(lease);
+        result.map_err(|error| match access {
+            Access::Read | Access::Advance => error.with_effect(Effect::None),
+            _ if tries.is_maybe_done() => error.with_effect(Effect::Unknown),
+            _ => error,
+        })
+    }
+
+    /// Adds the database and, to a write that may be retried, its session and number.
+    fn complete(
+        &self,
+        mut command: RawDocumentBuf,
+        access: Access,
+        session: &mut Session,
+    ) -> Result<Bytes> {
+        let Some((database, _)) = self.namespace.split_once('.') else {
+            let name = &self.namespace;
+            return Err(Error::Invalid(format!("`{name}` is not of the form database.collection")));
+        };
+        command.append(cstr!("$db"), database);
+        if matches!(access, Access::WriteOne | Access::WriteBatch) {
+            session.txn_number += 1;
+            command.append(cstr!("lsid"), bson::rawdoc! {"id": bson::Binary::from(session.id)});
+            command.append(cstr!("txnNumber"), session.txn_number);
+        }
+        check_size("a command", &command, COMMAND_BYTES_MAX)?;
+        Ok(command.into_bytes().into())
+    }
+
+    /// Sends a command once, and selects another server if a retry there could succeed.
+    async fn attempt(
+        &self,
+        doing: &str,
+        access: Access,
+        command: &Bytes,
+        session: &mut Session,
+    ) -> Result<Reply> {
+        let (position, endpoint) = self.client.any_endpoint();
+        let kept =
+            session.conn.take().filter(|conn| conn.is_alive() && *conn.endpoint() == endpoint);
+        let conn = kept.unwrap_or_else(|| self.client.private_conn(&endpoint, Duration::ZERO));
+        let payload = std::slice::from_ref(command);
+        let replied = conn.call(Kind::Command, &Done {}, payload, Duration::ZERO).await;
+        let result = replied.map_err(|broken| broken.error(doing)).and_then(|frame| {
+            decode_response::<Done>(doing, &frame)?;
+            session.conn = Some(conn);
+            Reply::new(doing, frame.payload.freeze()).check(|code| access.effect_of(code))
+        });
+        if result.as_ref().is_err_and(Error::is_retryable) {
+            self.client.skip_endpoint(position);
+        }
+        result
+    }
+}
+
+/// Encodes the fields of a command.
+pub(super) fn encode(fields: &Document) -> Result<RawDocumentBuf> {
+    RawDocumentBuf::try_from(fields).map_err(|error| Error::bson("encoding a command", &error))
+}
+
+/// Serializes a document of the application.
+pub(super) fn serialize(document: &impl Serialize) -> Result<RawDocumentBuf> {
+    let document = bson::serialize_to_raw_document_buf(document)
+        .map_err(|error| Error::bson("serializing a document", &error))?;
+    check_size("a document", &document, DOCUMENT_BYTES_MAX)?;
+    Ok(document)
+}
+
+fn check_size(what: &'static str, document: &RawDocumentBuf, limit: usize) -> Result<()> {
+    let bytes = document.as_bytes().len();
+    if bytes > limit { Err(Error::TooLarge { what, bytes, limit }) } else { Ok(()) }
+}

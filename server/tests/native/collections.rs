@@ -1,0 +1,171 @@
+//! The operations of `Collection`, with their options and errors.
+
+use super::{TIMEOUT, client};
+use crate::{kafka::secure::Certificates, node::Node};
+use millpond_client::{
+    Client, Code, Collection, Effect, Error, Result, ReturnDocument, Tls,
+    bson::{Document, doc},
+};
+use serde::{Deserialize, Serialize};
+use std::time::{Duration, Instant};
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Order {
+    #[serde(rename = "_id")]
+    id: i32,
+    quantity: i32,
+}
+
+fn order(id: i32, quantity: i32) -> Order {
+    Order { id, quantity }
+}
+
+#[tokio::test]
+async fn collection_works_with_serde_types() -> Result<()> {
+    let node = Node::start();
+    let client = client(&node).await;
+    queries(client.collection("shop.queries")).await?;
+    // Spawning also checks that the futures are `Send`.
+    tokio::spawn(writes(client.collection("shop.writes"))).await.unwrap()?;
+    writes_that_return_documents(client.collection("shop.returns")).await?;
+    errors_report_their_effect(&client).await?;
+    long_inserts(client.collection("shop.long")).await?;
+    dropped_cursor_is_closed(&client).await
+}
+
+async fn queries(orders: Collection<Order>) -> Result<()> {
+    assert_eq!(orders.find_one(doc! {}).await?, None);
+    let inserted = orders.insert_many((0..250).map(|id| order(id, id % 3))).await?;
+    assert_eq!(inserted.inserted_ids[&249], 249.into());
+    let all: Vec<_> = orders.find(doc! {}).await?.try_collect().await?;
+    assert!(all.iter().map(|order| order.id).eq(0..250));
+    let page = orders.find(doc! {"quantity": 0}).sort(doc! {"_id": -1}).skip(1).limit(2);
+    let page: Vec<_> = page.batch_size(1).await?.try_collect().await?;
+    assert_eq!(page, [order(246, 0), order(243, 0)]);
+    let untyped = orders.clone_with_type::<Document>();
+    let projected = untyped.find_one(doc! {"_id": 5}).projection(doc! {"_id": 0}).await?;
+    assert_eq!(projected, Some(doc! {"quantity": 2}));
+    assert_eq!(orders.count_documents(doc! {"quantity": 0}).await?, 84);
+    assert_eq!(orders.count_documents(doc! {}).limit(7).await?, 7);
+    let group = doc! {"$group": {"_id": "$quantity", "quantity": {"$sum": 1}}};
+    let groups = orders.aggregate([group, doc! {"$sort": {"_id": 1}}]).with_type::<Order>();
+    let groups: Vec<_> = groups.batch_size(2).await?.try_collect().await?;
+    assert_eq!(groups, [order(0, 84), order(1, 83), order(2, 83)]);
+    orders.drop().await?;
+    assert_eq!(orders.count_documents(doc! {}).await?, 0);
+    orders.drop().await
+}
+
+async fn writes(orders: Collection<Order>) -> Result<()> {
+    assert_eq!(orders.insert_one(&order(1, 1)).await?.inserted_id, 1.into());
+    let upsert = orders.replace_one(doc! {"_id": 2}, order(2, 2)).upsert(true).await?;
+    assert_eq!((upsert.matched_count, upsert.upserted_id), (0, Some(2.into())));
+    let many = orders.update_many(doc! {}, doc! {"$set": {"quantity": 2}}).await?;
+    assert_eq!((many.matched_count, many.modified_count), (2, 1));
+    let pipeline = vec![doc! {"$set": {"quantity": {"$multiply": ["$quantity", 4]}}}];
+    assert_eq!(orders.update_one(doc! {}, pipeline).sort(doc! {"_id": -1}).await?.matched_count, 1);
+    assert_eq!(orders.delete_one(doc! {}).await?.deleted_count, 1);
+    assert_eq!(orders.find_one(doc! {}).await?, Some(order(2, 8)));
+
+    let untyped = orders.clone_with_type::<Document>();
+    let id = untyped.insert_one(doc! {"tags": ["a", "b"]}).await?.inserted_id;
+    let update = untyped.update_one(doc! {"_id": &id}, doc! {"$set": {"tags.$[t]": "c"}});
+    let any_case = doc! {"locale": "en", "strength": 1};
+    update.array_filters(vec![doc! {"t": "B"}]).collation(any_case).await?;
+    let found = untyped.find_one(doc! {"_id": &id}).await?.unwrap();
+    assert_eq!(found.to_string(), doc! {"_id": id, "tags": ["a", "c"]}.to_string());
+    assert_eq!(orders.delete_many(doc! {}).await?.deleted_count, 2);
+    Ok(())
+}
+
+async fn writes_that_return_documents(orders: Collection<Order>) -> Result<()> {
+    let add = || orders.find_one_and_update(doc! {"_id": 1}, doc! {"$inc": {"quantity": 1}});
+    assert_eq!(add().upsert(true).await?, None);
+    assert_eq!(add().await?, Some(order(1, 1)));
+    assert_eq!(add().return_document(ReturnDocument::After).await?, Some(order(1, 3)));
+    let error = add().projection(doc! {"quantity": 0}).await.unwrap_err();
+    assert!(matches!(error, Error::Bson { effect: Effect::Done, .. }), "{error:?}");
+    assert_eq!(orders.find_one_and_replace(doc! {}, order(1, 9)).await?, Some(order(1, 4)));
+    assert_eq!(orders.find_one_and_delete(doc! {}).await?, Some(order(1, 9)));
+    assert_eq!(orders.find_one_and_delete(doc! {}).await?, None);
+    Ok(())
+}
+
+async fn errors_report_their_effect(client: &Client) -> Result<()> {
+    let orders = client.collection::<Document>("shop.errors");
+    orders.insert_many([doc! {"_id": 1}, doc! {"_id": 2, "quantity": 2}]).await?;
+    let refused = |error: Option<Error>, text: &str| {
+        let error = error.expect(text);
+        assert!(error.to_string().contains(text) && error.effect() == Effect::None, "{error:?}");
+    };
+    refused(orders.insert_one(doc! {"_id": 1}).await.err(), "code 11000");
+    refused(orders.find(doc! {"$nope": 1}).await.err(), "find on shop.errors");
+    refused(orders.update_one(doc! {}, doc! {"$set": {"_id": 7}}).await.err(), "code 66");
+    refused(orders.update_one(doc! {}, doc! {}).await.err(), "needs operators");
+    refused(orders.replace_one(doc! {}, doc! {"$set": {"a": 1}}).await.err(), "replacement");
+    refused(orders.insert_one(doc! {"a": "x".repeat(16 << 20)}).await.err(), "at most");
+    refused(client.collection::<Order>("orders").drop().await.err(), "database.collection");
+    refused(client.run_command("admin", doc! {"logout": 1}).await.err(), "its own handshake");
+    // This node has too little memory for the largest frames.
+    refused(orders.insert_one(doc! {"a": "x".repeat(15 << 20)}).await.err(), "exceeds the limit");
+
+    let mut cursor = orders.clone_with_type::<Order>().find(doc! {}).await?;
+    refused(cursor.try_next().await.err(), "quantity");
+    assert_eq!(cursor.try_next().await?, Some(order(2, 2)));
+    Ok(())
+}
+
+async fn long_inserts(orders: Collection) -> Result<()> {
+    for (ordered, refused, inserted) in [(true, vec![3], 3), (false, vec![3, 5], 5)] {
+        // Two documents fill a batch.
+        let all = [0, 1, 2, 0, 4, 1, 6].map(|id| doc! {"_id": id, "text": "x".repeat(400_000)});
+        let error = orders.insert_many(all).ordered(ordered).await.unwrap_err();
+        assert!(error.is_duplicate_key() && error.effect() == Effect::Done, "{error:?}");
+        let Error::Command { write_errors, .. } = error else { unreachable!() };
+        assert_eq!(write_errors.iter().map(|error| error.index).collect::<Vec<_>>(), refused);
+        assert_eq!(orders.delete_many(doc! {}).await?.deleted_count, inserted);
+    }
+    Ok(())
+}
+
+async fn dropped_cursor_is_closed(client: &Client) -> Result<()> {
+    let orders = client.collection::<Order>("shop.cursors");
+    orders.insert_many((0..1_000).map(|id| order(id, 0))).await?;
+    let cursor = orders.find(doc! {}).batch_size(1).await?;
+    let id: i64 = format!("{cursor:?}").split([' ', ',']).find_map(|w| w.parse().ok()).unwrap();
+    let more = doc! {"getMore": id, "collection": "cursors", "batchSize": 1};
+    client.run_command("shop", more.clone()).await?;
+    drop(cursor);
+    // These polls are too few to exhaust the cursor.
+    let deadline = Instant::now() + TIMEOUT;
+    while !matches!(
+        client.run_command("shop", more.clone()).await,
+        Err(Error::Command { code: 43, .. })
+    ) {
+        assert!(Instant::now() < deadline, "the cursor is still open");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn collection_uses_the_tls_and_the_user_of_its_client() -> Result<()> {
+    let certificates = Certificates::new();
+    let node =
+        certificates.serve(None, &["--authenticate", "--authorize", "--super-user", "alice"]);
+    let password = node.data().with_file_name("password");
+    std::fs::write(&password, "a long password").unwrap();
+    let builder = Client::builder().bootstrap(&node.address());
+    let builder = builder.tls(Tls::with_authority(certificates.authority()).unwrap());
+    let insert_as = async |user| {
+        let mut create = certificates.command(&node, &["user", "create", user]);
+        assert!(create.arg("--password-file").arg(&password).output().unwrap().status.success());
+        let client = builder.clone().user(user, "a long password").connect().await?;
+        client.collection::<Order>("shop.orders").insert_one(order(1, 1)).await
+    };
+    let error = insert_as("bob").await.unwrap_err();
+    assert!(matches!(error, Error::Command { code: 13, effect: Effect::None, .. }), "{error:?}");
+    insert_as("alice").await?;
+    assert_eq!(builder.connect().await.unwrap_err().code(), Some(Code::Unauthenticated));
+    Ok(())
+}
