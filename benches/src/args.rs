@@ -1,9 +1,11 @@
 //! Command-line arguments of `millpond bench` and `millpond demo`.
 
 mod compare;
+mod documents;
 mod moves;
 
 pub use compare::{Client, CompareArgs, OtherSystem};
+pub use documents::{DocumentsArgs, Workload};
 pub use moves::{GroupsArgs, GroupsPart, Move, MovesArgs};
 
 use crate::units;
@@ -52,6 +54,8 @@ pub enum Scenario {
     Replay(LoadArgs),
     /// Measure producing with and without a replay of another topic at the same time
     Mixed(LoadArgs),
+    /// Run the YCSB workloads A to F through MongoDB's protocol, optionally also on PostgreSQL
+    Documents(DocumentsArgs),
     /// Measure the disk with io_uring, without a server
     Limit(LimitArgs),
     /// Run the benchmarks of the README, alternating between the raw disk and the server

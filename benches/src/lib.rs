@@ -2,10 +2,12 @@
 //! and `millpond demo` run. It starts servers as processes and uses them as a client does.
 //!
 //! - [`cli`], [`args`]: the command line.
-//! - `scenario`, `compare`, `failover`, `moves`: the benchmarks. [`limit`] measures the raw disk.
+//! - `scenario`, `compare`, `documents`, `failover`, `moves`: the benchmarks. [`limit`] measures
+//!   the raw disk.
 //! - `crash`, `chaos`, `demo`: runs that inject faults and check every acknowledged record.
 //! - [`load`] sends [`batches`] to a [`system`]; [`measure`] and [`machine`] record the effect.
 //! - [`server`], `node`, `cluster`: the server processes.
+//! - `mongo`: a minimal client of MongoDB's protocol.
 //! - [`results`], [`report`]: the output, as JSON, text and HTML.
 #![expect(
     clippy::disallowed_methods,
@@ -22,6 +24,7 @@ mod cluster;
 mod compare;
 mod crash;
 mod demo;
+mod documents;
 mod failover;
 mod flights;
 pub mod limit;
@@ -30,6 +33,7 @@ pub mod machine;
 pub mod measure;
 #[cfg(test)]
 mod mock;
+mod mongo;
 mod moves;
 mod node;
 mod process;

@@ -1,19 +1,23 @@
 //! `millpond demo`: an end-to-end durability demonstration on real data.
 //!
 //! Starts a server or a cluster and produces flights, keyed by flight number. Halfway through, with
-//! records in flight, it kills the server (in a cluster, the leader of the first partition) with
-//! SIGKILL, restarts it and lets the client finish. It then replays the topic from the start, from
-//! an offset and from a date. Every acknowledged record must appear once, in order and unchanged,
-//! and no other record may appear.
+//! records in flight, it kills the server with SIGKILL, restarts it and lets the client finish. It
+//! then replays the topic from the start, from an offset and from a date. Every acknowledged record
+//! must appear once, in order and unchanged, and no other record may appear.
+//!
+//! Meanwhile, orders are written through MongoDB's protocol. In a cluster, the killed server is the
+//! leader of their collection.
 //!
 //! - `servers`: the server or cluster
 //! - [`load`]: the write phase
 //! - [`replay`]: the read phase
 //! - [`check`]: comparison with the input
+//! - [`orders`]: the documents and their checks
 //! - [`table`]: the final report
 
 mod check;
 mod load;
+mod orders;
 mod replay;
 mod servers;
 mod table;
@@ -110,6 +114,7 @@ struct Loaded {
     traces: Vec<SendTrace>,
     took: Duration,
     crash: Crash,
+    orders: orders::Written,
 }
 
 /// Timing of the crash and recovery.
@@ -135,7 +140,9 @@ async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
     let scratch = Scratch::new(args.dir.as_deref(), "demo", args.keep)?;
     let mut deployment = Deployment::start(args, scratch.path()).await?;
     progress.print(format_args!("Started {deployment}; data in {}", scratch.path().display()));
-    progress.print("Writing the records; a server is killed when half of them are acknowledged");
+    progress.print(
+        "Writing the flights as records, and orders as documents; a server is killed halfway",
+    );
     let loaded = load(&mut deployment, &flights, args.partitions, &progress).await?;
     deployment.wait_healthy().await?;
     progress.print("Reading everything back and comparing it with the input");
@@ -163,7 +170,8 @@ async fn load(
         .partitions(u32::try_from(partitions).context("too many partitions")?)
         .set("retention.ms", "-1");
     client.admin().create_topic(topic).await.context("creating the topic")?;
-    let victim = deployment.leader().await?;
+    let writers = orders::Writers::start(&deployment.servers()).await?;
+    let victim = deployment.leader(orders::NAMESPACE).await?;
     let counts = Arc::new(Counts::new(flights.len()));
     let bar = progress.bar("writing", flights.len() as u64);
     let began = Instant::now();
@@ -191,14 +199,10 @@ async fn load(
     let down = if deployment.is_single_node() { ready - killed } else { Duration::ZERO };
     let crash = Crash { killed, ready, in_flight, recovery, down };
     let ways = loading.await.context("loading")??;
+    let took = began.elapsed();
+    let orders = writers.finish().await?;
     bar.finish_and_clear();
-    Ok(Loaded {
-        client,
-        servers: deployment.servers_count(),
-        traces: ways,
-        took: began.elapsed(),
-        crash,
-    })
+    Ok(Loaded { client, servers: deployment.servers_count(), traces: ways, took, crash, orders })
 }
 
 /// Kills a server once half the records are acknowledged. Returns the kill time and the number of
@@ -257,5 +261,6 @@ async fn read_back(
         let differences = sent.check(&from, read.seen());
         reads.push((what, read, differences));
     }
-    Ok(Report::new(&source, flights, loaded, &reads))
+    let orders = loaded.orders.read_back(&loaded.client).await.context("reading the orders")?;
+    Ok(Report::new(&source, flights, loaded, &reads, orders))
 }

@@ -1,6 +1,5 @@
 //! Controls the demo's server or cluster.
 
-use super::TOPIC;
 use crate::{
     args::DemoArgs,
     cluster::{Cluster, ClusterSpec},
@@ -78,12 +77,12 @@ impl Deployment {
         matches!(self, Self::One { .. })
     }
 
-    /// Returns the index of the server that leads the first partition.
-    pub(super) async fn leader(&self) -> Result<usize> {
+    /// Returns the index of the server that leads the first partition of `topic`.
+    pub(super) async fn leader(&self, topic: &str) -> Result<usize> {
         match self {
             Self::One { .. } => Ok(0),
             Self::Many(cluster) => cluster
-                .leaders(TOPIC)
+                .leaders(topic)
                 .await?
                 .first()
                 .copied()
@@ -96,7 +95,7 @@ impl Deployment {
         if self.is_single_node() {
             "the server".into()
         } else {
-            format!("server {}, the leader of a partition,", number + 1)
+            format!("server {}, the leader of the orders,", number + 1)
         }
     }
 

@@ -1,6 +1,6 @@
 //! Final report of the demo.
 
-use super::{Loaded, check::Differences, load::SendTrace, replay::Read};
+use super::{Loaded, check::Differences, load::SendTrace, orders, replay::Read};
 use crate::{
     flights::{Flight, Source},
     report::table::columns,
@@ -33,6 +33,7 @@ pub(super) struct Report {
     /// Time from the restart until the server was ready.
     recovery_s: f64,
     replays: Vec<ReplayRow>,
+    orders: orders::Report,
     pub(super) differences: u64,
     listed: Vec<String>,
 }
@@ -63,6 +64,7 @@ impl Report {
         flights: &[Flight],
         loaded: &Loaded,
         reads: &[(String, Read, Differences)],
+        orders: orders::Report,
     ) -> Self {
         let crash = &loaded.crash;
         let down = crash.down;
@@ -98,8 +100,10 @@ impl Report {
             ack_max_ns: loaded.traces.iter().map(wait).max().unwrap_or_default().as_nanos() as u64,
             recovery_s: crash.recovery.as_secs_f64(),
             replays: reads.iter().map(row).collect(),
-            differences: reads.iter().map(|(_, _, differences)| differences.count).sum(),
-            listed: listed.collect(),
+            differences: reads.iter().map(|(_, _, differences)| differences.count).sum::<u64>()
+                + orders.differences,
+            listed: listed.chain(orders.listed.iter().cloned()).collect(),
+            orders,
         }
     }
 
@@ -107,8 +111,8 @@ impl Report {
     /// done, then numbers.
     pub(super) fn text(&self) -> String {
         let mut out = if self.differences == 0 {
-            "PASSED: every acknowledged record was there once, in order and unchanged, after \
-             the crash.\n"
+            "PASSED: after the crash, every acknowledged write was there once, in order and \
+             unchanged.\n"
                 .to_owned()
         } else {
             format!(
@@ -151,7 +155,7 @@ impl Report {
                 check,
             ]);
         }
-        out + &columns(&table)
+        out + &columns(&table) + "\n" + &self.orders.text()
     }
 
     fn steps(&self) -> [String; 3] {

@@ -14,7 +14,7 @@ mod suite;
 
 use crate::{
     args::{BenchArgs, Common, LimitArgs, OutArgs, Scenario},
-    chaos, compare, crash, failover,
+    chaos, compare, crash, documents, failover,
     limit::{self, LimitSpec},
     machine::facts::Facts,
     moves, report,
@@ -31,6 +31,7 @@ pub(crate) fn run(args: &BenchArgs, common: &Common) -> Result<()> {
         Scenario::Crash(args) => return crash::run(args, common),
         Scenario::Chaos(args) => return chaos::run(args, common),
         Scenario::Failover(args) => return failover::run(args, common),
+        Scenario::Documents(args) => return documents::run(args, common, &spinner(common)),
         Scenario::Moves(args) => return moves::run(args, common),
         Scenario::Groups(args) => return groups::run(args, common, &spinner(common)),
         Scenario::Replication(args) => return replication::run(args, common, &spinner(common)),
@@ -65,6 +66,7 @@ fn measure(args: &BenchArgs, common: &Common) -> Result<Results> {
         Scenario::Crash(_)
         | Scenario::Chaos(_)
         | Scenario::Failover(_)
+        | Scenario::Documents(_)
         | Scenario::Moves(_)
         | Scenario::Groups(_)
         | Scenario::Replication(_) => {
