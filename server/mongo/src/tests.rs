@@ -128,7 +128,8 @@ proptest! {
     #[test]
     fn damaged_messages_do_not_panic(edits in prop::collection::vec(any::<(usize, u8)>(), 1..4)) {
         let statement = doc! {"q": {}, "u": [], "hint": {"_id": 1}};
-        let mut bytes = op_msg(0, &[body(&doc! {"update": "c"}), sequence("updates", &statement, 2)]);
+        let mut bytes =
+            op_msg(0, &[body(&doc! {"update": "c"}), sequence("updates", &statement, 2)]);
         for (at, byte) in edits {
             let at = at % bytes.len();
             bytes[at] = byte;
@@ -158,7 +159,9 @@ fn invalid_arguments_have_the_codes_of_mongodb() {
         (doc! {"delete": "c", "deletes": [{"q": {}, "limit": 2}]}, 9),
         (doc! {"findAndModify": "c", "remove": true, "new": true}, 9),
         (
-            doc! {"bulkWrite": 1, "ops": [{"insert": 1, "document": {}}], "nsInfo": [{"ns": "a.b"}]},
+            doc! {
+                "bulkWrite": 1, "ops": [{"insert": 1, "document": {}}], "nsInfo": [{"ns": "a.b"}]
+            },
             2,
         ),
         (doc! {"create": "c", "capped": false, "validator": {}}, 0),
