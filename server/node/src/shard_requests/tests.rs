@@ -311,3 +311,39 @@ fn write_larger_than_its_memory_pool_completes() {
         assert!(shard.core.shards.snapshot().memory_bytes < 1 << 20, "the store has only offsets");
     });
 }
+
+#[test]
+fn nearly_full_disk_refuses_documents_and_accepts_deletes() {
+    let sim = Sim::new(11);
+    let disk = sim.node(NODE).disk();
+    run(&sim, async move |shard| {
+        shard.write(inserts(0..2_000)).await;
+        shard.sleep(70).await;
+        disk.set_quota(Some(disk.files().iter().map(|(_, bytes)| bytes).sum::<u64>() + 4096));
+        shard.all().await;
+        shard.sleep(1).await;
+        let mut both = inserts([-1]);
+        both.statements.push(Modify::new(doc! {}, Action::Delete).into());
+        let outcomes = shard.write(both).await;
+        assert_eq!(outcomes[0].error.as_ref().map(|error| error.code.0), Some(14031));
+        assert_eq!(outcomes[1].count, 1);
+        disk.set_quota(None);
+        shard.sleep(1).await;
+        assert_eq!(shard.write(inserts([-1])).await[0].count, 1);
+    });
+}
+
+#[test]
+fn dropped_collection_leaves_nothing_in_the_store() {
+    run(&Sim::new(12), async |shard| {
+        shard.write(inserts(0..50)).await;
+        shard.sleep(70).await;
+        assert!(shard.core.shards.snapshot().store_bytes > 0);
+        let (caller, name) = (Default::default(), Namespace::parse("shop.orders").expect("valid"));
+        assert_eq!(shard.core.documents(&caller).drop_collection(&name).await, Ok(true));
+        let late = shard.execute(Operation::Write(inserts([1]))).await;
+        assert_eq!(late, Err(ErrorKind::UnknownShard.into()));
+        shard.sleep(70).await;
+        assert_eq!(shard.core.shards.snapshot().store_bytes, 0);
+    });
+}
