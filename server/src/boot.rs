@@ -69,14 +69,19 @@ pub async fn run<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
 }
 
 async fn lifecycle<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
-    let Some(Started { core, frontend, ports, needs_bootstrap_check }) = begin(rt, start).await?
-    else {
-        return Ok(());
-    };
-    if needs_bootstrap_check {
+    match begin(rt, start).await? {
+        Some(started) => serve(&started).await,
+        None => Ok(()),
+    }
+}
+
+/// Runs a started core until the node has stopped: the second part of [`run`].
+pub async fn serve<R: Rt>(started: &Started<R>) -> Result<(), StartFailed> {
+    let Started { core, frontend, ports, needs_bootstrap_check } = started;
+    if *needs_bootstrap_check {
         core.check_bootstrap().await?;
     }
-    if core.id() == CoreId(0) && register(&core, &ports).await? {
+    if core.id() == CoreId(0) && register(core, ports).await? {
         let identity = core.identity;
         core.shared.advance(Stage::Serving {
             identity,
@@ -98,7 +103,7 @@ async fn lifecycle<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
         );
     }
     core.write_groups(WRITE_WITHIN).await;
-    close(&core).await
+    close(core).await
 }
 
 /// A started core whose listeners are open.

@@ -11,15 +11,20 @@ use millpond_wire::messages::{Kind, Metadata, MetadataReply};
 use std::{collections::BTreeMap, net::SocketAddr, rc::Rc, time::Duration};
 
 impl Nodes {
-    /// Removes all faults, waits until every client makes new progress, and drains in-flight
-    /// operations.
-    pub(crate) fn heal(&self) {
+    /// Removes all faults, also those that are still to come.
+    pub(crate) fn stop_faults(&self) {
         self.sim.set_faults(FaultPlan::none());
         self.clear_faults();
         for node in &self.schedule.nodes {
             self.sim.crash_at_poll(*node, u64::MAX);
             self.sim.kill_at_poll(*node, u64::MAX);
         }
+    }
+
+    /// Removes all faults, waits until every client makes new progress, and drains in-flight
+    /// operations.
+    pub(crate) fn heal(&self) {
+        self.stop_faults();
         let progress = || {
             let ends = self.history.ends.borrow().clone();
             let registers = self

@@ -25,10 +25,12 @@
 //! - [`check`]: final invariants
 //! - [`deposed`]: stale leaders
 //! - [`operators`]: lost disks and clock skew
+//! - [`documents`]: a collection under the same faults, and disk faults
 
 mod check;
 mod clients;
 mod deposed;
+mod documents;
 mod history;
 mod members;
 mod nodes;
@@ -93,14 +95,21 @@ fn run(seed: u64) -> Outcome {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "each thread runs simulations of its own")]
 fn client_observations_are_consistent_under_faults() {
     if let Some(seed) = env("SEED") {
         println!("{:#?}", Schedule::generate(seed));
+    }
+    run_seeds(run, DEFAULT_SEEDS, &REQUIRED_MARKS);
+}
+
+/// Runs the seeds that the environment selects. `default_seeds` or more must hit all `required`.
+#[expect(clippy::disallowed_methods, reason = "each thread runs simulations of its own")]
+fn run_seeds(run: fn(u64) -> Outcome, default_seeds: u64, required: &[&str]) {
+    if let Some(seed) = env("SEED") {
         println!("{:#?}", run(seed));
         return;
     }
-    let (first, seeds) = (env("FIRST").unwrap_or(0), env("SEEDS").unwrap_or(DEFAULT_SEEDS));
+    let (first, seeds) = (env("FIRST").unwrap_or(0), env("SEEDS").unwrap_or(default_seeds));
     let jobs = env("JOBS").map_or_else(
         || std::thread::available_parallelism().map_or(1, usize::from),
         |jobs| jobs as usize,
@@ -131,8 +140,8 @@ fn client_observations_are_consistent_under_faults() {
     println!("{seeds} seeds from {first} on: {marks:#?}");
     assert!(failed.is_empty(), "seeds {failed:?}: SEED={} runs one again", failed[0]);
     let missing: Vec<&str> =
-        REQUIRED_MARKS.into_iter().filter(|mark| !marks.contains_key(mark)).collect();
-    assert!(missing.is_empty() || seeds < DEFAULT_SEEDS, "coverage marks never hit: {missing:?}");
+        required.iter().copied().filter(|mark| !marks.contains_key(mark)).collect();
+    assert!(missing.is_empty() || seeds < default_seeds, "coverage marks never hit: {missing:?}");
 }
 
 #[test]

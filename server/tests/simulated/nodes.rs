@@ -6,12 +6,12 @@ use crate::simulated::{
     rpc::call,
     schedule::{Fault, Schedule},
 };
-use millpond::boot::{self, Start};
+use millpond::boot::{self, Start, Started};
 use millpond_coordinator::Retention;
 use millpond_log::LogConfig;
 use millpond_metadata::security::FakeCredentials;
 use millpond_node::{
-    NodeConfig, Shared,
+    Core, NodeConfig, Shared,
     config::{Security, TopicDefaults},
     mesh,
 };
@@ -19,12 +19,19 @@ use millpond_raft::RaftConfig;
 use millpond_runtime::{
     CoreId, NodeId, Rt,
     mailbox::mailbox,
-    sim::{FaultPlan, Sim, SimConfig},
+    sim::{FaultPlan, Sim, SimConfig, SimRt},
 };
 use millpond_wire::messages::{
     CreateTopic, DescribeCluster, DescribeClusterReply, Kind, Setting, TopicReply,
 };
-use std::{path::PathBuf, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    path::PathBuf,
+    rc::{Rc, Weak},
+    sync::Arc,
+    time::Duration,
+};
 
 pub(crate) const PORT: u16 = 7400;
 /// Host of the clients. Only network faults affect it.
@@ -34,10 +41,27 @@ pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Startup error of a node that could not join the cluster.
 const JOIN_FAILED: &str = "cannot join the cluster";
 
+/// The cores that have started. The main task of a core holds the only strong reference.
+#[derive(Default)]
+pub(crate) struct RunningCores(RefCell<BTreeMap<(NodeId, CoreId), Weak<Started<SimRt>>>>);
+
+impl RunningCores {
+    /// Returns the cores that are running, each with its node.
+    pub(crate) fn all(&self) -> Vec<(NodeId, Rc<Core<SimRt>>)> {
+        let cores = self.0.borrow();
+        cores
+            .iter()
+            .filter_map(|((node, _), c)| Some((*node, Rc::clone(&c.upgrade()?.core))))
+            .collect()
+    }
+}
+
 pub(crate) struct Nodes {
     pub(crate) sim: Sim,
     pub(crate) schedule: Schedule,
     pub(crate) history: Rc<History>,
+    pub(crate) cores: Rc<RunningCores>,
+    adjust: fn(&mut NodeConfig),
 }
 
 impl Nodes {
@@ -52,12 +76,17 @@ impl Nodes {
         this
     }
 
-    /// Starts a healthy cluster without clients.
-    pub(crate) fn bootstrap(schedule: &Schedule) -> Self {
+    /// Creates the hosts of nodes whose configuration passes through `adjust`.
+    pub(crate) fn new(schedule: &Schedule, adjust: fn(&mut NodeConfig)) -> Self {
         let sim = Sim::new(SimConfig { seed: schedule.seed, faults: FaultPlan::none() });
         let servers = schedule.nodes.iter().map(|node| sim.node(*node).addr(PORT)).collect();
         let history = Rc::new(History::new(servers, schedule.partitions));
-        let this = Self { sim, schedule: schedule.clone(), history };
+        Self { sim, schedule: schedule.clone(), history, cores: Rc::default(), adjust }
+    }
+
+    /// Starts a healthy cluster without clients.
+    pub(crate) fn bootstrap(schedule: &Schedule) -> Self {
+        let this = Self::new(schedule, |_| ());
         this.schedule.nodes.iter().for_each(|node| this.boot(*node));
         let count = this.schedule.nodes.len();
         this.wait_for("all nodes have joined", move |health| {
@@ -73,8 +102,10 @@ impl Nodes {
     }
 
     /// Starts a node as `millpond serve` does: the same on each core.
-    fn boot(&self, node: NodeId) {
-        let config = Arc::new(self.config(node));
+    pub(crate) fn boot(&self, node: NodeId) {
+        let mut config = self.config(node);
+        (self.adjust)(&mut config);
+        let config = Arc::new(config);
         let shared = Arc::new(Shared::new());
         let (senders, receivers): (Vec<_>, Vec<_>) =
             (0..self.schedule.cores).map(|_| mailbox(mesh::DEPTH)).unzip();
@@ -86,8 +117,16 @@ impl Nodes {
                 mesh: senders.clone(),
                 busy: |_| 0,
             };
+            let cores = Rc::clone(&self.cores);
             self.sim.node(node).start(CoreId(core as u16), |rt| async move {
-                if let Err(failed) = boot::run(rt.clone(), start).await {
+                let run = async {
+                    let Some(started) = boot::begin(rt.clone(), start).await?.map(Rc::new) else {
+                        return Ok(());
+                    };
+                    cores.0.borrow_mut().insert((node, rt.core()), Rc::downgrade(&started));
+                    boot::serve(&started).await
+                };
+                if let Err(failed) = run.await {
                     // Simulate the process exiting.
                     rt.halt(&failed.to_string());
                 }
@@ -262,7 +301,10 @@ impl Nodes {
                 sim.node(*node).pause(*core, *d);
             }
             Fault::SlowDisk(node, times) => sim.node(*node).disk().slow_down(*times),
-            Fault::JumpClock(node, ms) => sim.node(*node).jump_wall(*ms),
+            Fault::JumpClock(node, ms) => {
+                mark("clock jumps");
+                sim.node(*node).jump_wall(*ms);
+            }
             Fault::Heal => self.clear_faults(),
             Fault::UpAll => self.schedule.nodes.iter().for_each(|node| self.up(*node)),
         }

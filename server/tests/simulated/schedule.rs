@@ -58,7 +58,7 @@ impl Schedule {
     }
 }
 
-fn fault(nodes: &[NodeId], cores: u16, rng: &mut ScheduleRng) -> Fault {
+pub(crate) fn fault(nodes: &[NodeId], cores: u16, rng: &mut ScheduleRng) -> Fault {
     let count = nodes.len() as u64;
     let at = rng.below(count);
     let (node, other) =
