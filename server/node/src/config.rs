@@ -151,6 +151,11 @@ pub struct Security {
 /// The budgets from `store` on are for documents, and cost a cluster without collections nothing.
 /// With the first collection, they get half of `tail`, `forwarding` and `fetch_responses`, and
 /// 4/64 from the reserve.
+///
+/// A command on documents may hold `requests`, `calls` and `fetch_responses` while it waits at a
+/// shard for `document_loads` or `pending_writes`. The holder of `document_loads` waits for no other
+/// pool. `pending_writes` is held until `tail` and then `store` accept the change; flushes free these
+/// without a pool. No task waits for `queries`, so it may be held during any wait.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryPlan {
     /// Tail of each log directory. At the limit, producers wait.

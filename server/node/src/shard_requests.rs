@@ -2,6 +2,7 @@
 
 use crate::{
     core::Core,
+    cursors::Charge,
     shard::{
         execution::{Execution, Host},
         read,
@@ -76,6 +77,11 @@ impl<R: Rt> Host for Core<R> {
 
     fn now_ms(&self) -> i64 {
         self.record_ms()
+    }
+
+    fn query_memory(&self) -> Charge {
+        // A shard does not know the user, so all writes count as those of one user.
+        self.router.query_memory.charge(&"writes".into())
     }
 
     fn namespace(&self, group: GroupId) -> String {

@@ -79,12 +79,15 @@ pub struct Plan {
     /// `None` for a delete.
     update: Option<Update>,
     sort: Option<Sort>,
+    required_rank: Option<Vec<u8>>,
     /// Whether all matches change.
     pub multi: bool,
     /// Whether a document is inserted if none matches.
     pub upsert: bool,
     /// The version that the statement returns.
     pub returns: Option<Image>,
+    /// The size of the update in the request. An upsert of that size is charged with the request.
+    pub update_bytes: usize,
 }
 
 impl Plan {
@@ -104,17 +107,28 @@ impl Plan {
             }
         }
         let matcher = Matcher::parse(&modify.filter, modify.collation.as_ref(), context)?;
-        let (update, upsert) = match &modify.action {
-            Action::Update { update, array_filters, upsert, .. } => {
-                (Some(Update::parse(update.view(), array_filters, &matcher.context)?), *upsert)
-            }
-            Action::Delete => (None, false),
+        let (update, upsert, update_bytes) = match &modify.action {
+            Action::Update { update, array_filters, upsert, .. } => (
+                Some(Update::parse(update.view(), array_filters, &matcher.context)?),
+                *upsert,
+                update.byte_len(),
+            ),
+            Action::Delete => (None, false, 0),
         };
         if multi && update.as_ref().is_some_and(Update::is_replacement) {
             return Err(Error::failed_to_parse("a replacement cannot be combined with multi"));
         }
         let sort = modify.sort.as_ref().map(Sort::parse_find).transpose()?.flatten();
-        Ok(Self { matcher, update, sort, multi, upsert, returns })
+        Ok(Self {
+            matcher,
+            update,
+            sort,
+            required_rank: None,
+            multi,
+            upsert,
+            returns,
+            update_bytes,
+        })
     }
 
     /// Returns ranges that contain the keys of all matches.
@@ -140,6 +154,17 @@ impl Plan {
         }
     }
 
+    /// Makes [`Plan::evaluate`] accept only a document that still has the rank it was chosen for.
+    pub fn require_rank(&mut self, rank: Option<Vec<u8>>) {
+        self.required_rank = rank;
+    }
+
+    /// The memory of the parsed statement and of its write's variables, in bytes.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.matcher.context.reserved_bytes()
+    }
+
     /// Sets the times that `$currentDate` writes.
     pub fn set_time(&mut self, now_ms: i64, time: CommitTime) {
         self.matcher.context.set_time(now_ms, time.into());
@@ -147,7 +172,11 @@ impl Plan {
 
     /// Evaluates the statement on the newest version of the document with `key`.
     pub fn evaluate(&self, key: &Bytes, document: &Document) -> Result<Verdict> {
-        if !self.matcher.matches(document)? {
+        let is_match = match self.required_rank {
+            Some(_) => self.rank(document)? == self.required_rank,
+            None => self.matcher.matches(document)?,
+        };
+        if !is_match {
             return Ok(Verdict::NoMatch);
         }
         let Some(update) = &self.update else {

@@ -1,8 +1,9 @@
 //! What the store remembers of retryable writes: the statements that changed a document.
 //!
 //! ```text
-//!   | session 24 |                           the first run of the session's newest write
+//!   | session 24 |                               the first run of the session's newest write
 //!   | session 24 | statement u32, big-endian |   a later run, of that write or of an older one
+//!   | session 24 | ff ff ff ff ff |              a copy of the last of the later runs
 //! ```
 //!
 //! A write of one statement costs one entry, and an `insertMany` one for each batch. A run points
@@ -81,6 +82,12 @@ pub fn first_key(session: &SessionId) -> Vec<u8> {
     key
 }
 
+/// Returns the key of the last run of a write with several runs.
+#[must_use]
+pub fn last_key(session: &SessionId) -> Vec<u8> {
+    [&first_key(session)[..], &[0xff; 5]].concat()
+}
+
 /// Returns the keys of the later runs of a session that may include any of `statements`.
 #[must_use]
 pub fn later_keys(session: &SessionId, statements: Range<u32>) -> KeyRange {
@@ -114,6 +121,14 @@ pub fn runs(batch: &[(Offset, Change)]) -> Vec<(Vec<u8>, Run, &Change)> {
         }
         runs.push((key, run, change));
     }
+    let last_of_sessions: BTreeMap<_, _> = runs
+        .iter()
+        .filter_map(|(_, run, first)| {
+            let origin = first.origin.filter(|origin| !origin.is_first)?;
+            Some((origin.transaction.session, (*run, *first)))
+        })
+        .collect();
+    runs.extend(last_of_sessions.into_iter().map(|(id, (run, first))| (last_key(&id), run, first)));
     runs
 }
 
@@ -135,6 +150,12 @@ impl History {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
+    }
+
+    /// Whether an attempt has changed a document after it executed `statement`.
+    #[must_use]
+    pub fn has_passed(&self, statement: u32) -> bool {
+        self.runs.last_key_value().is_some_and(|(last, _)| statement < *last)
     }
 
     /// Returns the change that a statement has made, if any.
@@ -160,7 +181,7 @@ mod tests {
         };
         let batch = [(10, 1), (11, 2), (12, 4), (14, 5)].map(insert);
         let runs = runs(&batch);
-        assert_eq!(runs.iter().map(|(key, ..)| key.len()).collect::<Vec<_>>(), [24, 28, 28]);
+        assert_eq!(runs.iter().map(|(key, ..)| key.len()).collect::<Vec<_>>(), [24, 28, 28, 29]);
         let mut history = History::default();
         for (key, run, _) in runs {
             assert_eq!(later_keys(&transaction.session, 5..6).contains(&key), key.len() == 28);

@@ -17,7 +17,7 @@ const ROWS_EXPECTED: usize = 16;
 /// A document that matched. The derived order is that of the statement's sort.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Candidate {
-    rank: Vec<u8>,
+    pub(super) rank: Vec<u8>,
     pub(super) key: Bytes,
 }
 

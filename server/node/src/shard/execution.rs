@@ -33,6 +33,8 @@ pub(crate) trait Host {
     fn now_ms(&self) -> i64;
     /// The name of a shard's collection, for messages.
     fn namespace(&self, group: GroupId) -> String;
+    /// An empty charge to the memory of queries.
+    fn query_memory(&self) -> crate::cursors::Charge;
 
     /// The physical part of commit times.
     fn physical_ms(&self) -> i64 {

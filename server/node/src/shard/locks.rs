@@ -1,4 +1,6 @@
-//! The locks of a leader. They cover evaluation only: no write holds one until its own commit.
+//! The locks of a leader. A write releases them when its changes are staged, and waits for the
+//! commit afterwards. It may hold them while it waits for the disk, for memory or, as a retry, for
+//! the commit of the original.
 //!
 //! A write takes at most one lock of each kind, in the order of [`Resource`], so it cannot deadlock.
 

@@ -196,6 +196,11 @@ impl Storage {
             && first.is_retried_by(transaction)?
         {
             history.add(transaction, first);
+            let key = session::last_key(&transaction.session);
+            let last = self.store.get(self.incarnation, SESSIONS, &key, Time::LATEST).await;
+            if let Some(last) = last.map_err(of_store)? {
+                history.add(transaction, decode(last.value)?);
+            }
             let runs =
                 self.scan_of(SESSIONS, session::later_keys(&transaction.session, statements));
             let add = |row: Row| decode(row.value).map(|run| history.add(transaction, run));

@@ -3,6 +3,10 @@
 //! A statement stages its changes and does not wait for them, so the next statement, and other
 //! writes to the same document, continue at once. The response waits until all that the write
 //! changed or saw is committed.
+//!
+//! A retry reports the statements that changed a document from the log. The other statements before
+//! the last of these are *passed*: they are evaluated for their outcome, but must change nothing,
+//! because they would now see the effects of later statements.
 
 use super::{
     append,
@@ -11,7 +15,10 @@ use super::{
     failure::{Result, disk_full},
     locks::Resource,
 };
-use crate::budget::MemoryPermit;
+use crate::{
+    budget::MemoryPermit,
+    cursors::{Activity, Charge},
+};
 use bytes::Bytes;
 use millpond_batch::HEADER_BYTES;
 use millpond_bson::{Document, key::Direction};
@@ -28,6 +35,8 @@ use millpond_shard::{
 
 /// MongoDB's `IncompleteTransactionHistory`.
 const INCOMPLETE_TRANSACTION_HISTORY: i32 = 217;
+/// Memory of variables and of a parsed statement that counts as part of the request.
+const UNCHARGED_BYTES_MAX: usize = 16 * 1024;
 
 /// Returns the memory of a staged change of `bytes`: its version, its record and their index.
 fn memory_for(bytes: usize) -> usize {
@@ -53,6 +62,8 @@ pub(crate) struct Writer<'a, R: Rt> {
     /// The id and the outcome of the running statement.
     statement: u32,
     outcome: Outcome,
+    /// Memory of the variables and of the running statement, unless it is small.
+    parsed: Option<Charge>,
 }
 
 impl<'a, R: Rt> Writer<'a, R> {
@@ -64,6 +75,7 @@ impl<'a, R: Rt> Writer<'a, R> {
             first_staged: None,
             statement: write.first_statement,
             outcome: Outcome::default(),
+            parsed: None,
         }
     }
 
@@ -77,6 +89,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         let shard = self.shard;
         shard.resources.count(|counters| counters.writes += 1);
         let (outcomes, seen) = self.execute_all().await?;
+        self.parsed = None;
         shard.leader.wait_visible(seen.end).await?;
         if self.first_staged.is_none() {
             // Without a commit of its own, nothing shows that the write saw the newest versions.
@@ -103,9 +116,12 @@ impl<'a, R: Rt> Writer<'a, R> {
             evaluate::context(write.variables.as_ref(), now_ms, self.next_time()?, seed)?;
         context.set_keep_empty_timestamps(write.keep_empty_timestamps);
         let mut outcomes = Outcomes::default();
+        self.charge(context.reserved_bytes())?;
         for statement in &write.statements {
             shard.rt().yield_if_needed().await;
             match self.execute(statement, &context, &outcomes).await {
+                // An ordered write would not have continued after a failure.
+                Err(ErrorKind::Failed(_)) if write.ordered && self.is_passed() => {}
                 Err(ErrorKind::Failed(error)) => self.outcome.error = Some(Box::new(error)),
                 result => result?,
             }
@@ -117,6 +133,21 @@ impl<'a, R: Rt> Writer<'a, R> {
             }
         }
         Ok((outcomes.finish(), leader.pending(|pending| pending.state())?))
+    }
+
+    /// Whether an earlier attempt has executed the running statement without a change.
+    fn is_passed(&self) -> bool {
+        self.history.has_passed(self.statement) && self.history.find(self.statement).is_none()
+    }
+
+    /// Charges parsed state to the memory of queries. Fails, as a query does, if that is used up.
+    fn charge(&mut self, bytes: usize) -> Result<()> {
+        if bytes <= UNCHARGED_BYTES_MAX {
+            self.parsed = None;
+            return Ok(());
+        }
+        let parsed = self.parsed.get_or_insert_with(|| self.shard.host.query_memory());
+        Ok(parsed.resize(bytes, Activity::Running)?)
     }
 
     async fn execute(
@@ -163,7 +194,7 @@ impl<'a, R: Rt> Writer<'a, R> {
     async fn insert(&mut self, document: &Document) -> Result<()> {
         let time = (!self.write.keep_empty_timestamps).then_some(self.next_time()?);
         let change = evaluate::insert(document, || self.shard.new_object_id(), time)?;
-        if !self.insert_if_absent(&change).await? {
+        if self.is_passed() || !self.insert_if_absent(&change).await? {
             return Err(self.duplicate_key(&change));
         }
         self.outcome.count = 1;
@@ -173,6 +204,7 @@ impl<'a, R: Rt> Writer<'a, R> {
     async fn modify(&mut self, plan: &mut Plan) -> Result<()> {
         let (shard, ranges) = (self.shard, plan.ranges());
         let _search;
+        self.charge(plan.memory_bytes())?;
         if let [range] = &ranges[..]
             && let Some(key) = range.as_point()
         {
@@ -195,18 +227,21 @@ impl<'a, R: Rt> Writer<'a, R> {
         let shard = self.shard;
         if let Some(direction) = plan.direction() {
             let mut candidates = Candidates::new(shard, ranges, direction)?;
-            while (plan.multi || self.outcome.count == 0)
-                && let Some(candidate) = candidates.next(plan).await?
-            {
-                self.modify_document(plan, &candidate.key).await?;
+            while let Some(candidate) = candidates.next(plan).await? {
+                if self.modify_document(plan, &candidate.key).await? == Found::Match && !plan.multi
+                {
+                    break;
+                }
             }
         } else {
             let search = || Candidates::new(shard, ranges.clone(), Direction::Ascending);
-            while self.outcome.count == 0
-                && let Some(candidate) = search()?.best(plan).await?
-            {
-                self.modify_document(plan, &candidate.key).await?;
+            while let Some(candidate) = search()?.best(plan).await? {
+                plan.require_rank(Some(candidate.rank));
+                if self.modify_document(plan, &candidate.key).await? == Found::Match {
+                    break;
+                }
             }
+            plan.require_rank(None);
         }
         Ok(())
     }
@@ -215,8 +250,10 @@ impl<'a, R: Rt> Writer<'a, R> {
     async fn upsert(&mut self, plan: &mut Plan) -> Result<()> {
         plan.set_time(self.shard.host.now_ms(), self.next_time()?);
         let change = plan.upserted(self.shard.new_object_id())?;
-        while !self.insert_if_absent(&change).await? {
+        self.charge(plan.memory_bytes() + change.bytes_max().saturating_sub(plan.update_bytes))?;
+        while self.is_passed() || !self.insert_if_absent(&change).await? {
             match self.modify_document(plan, &change.key).await? {
+                Found::Nothing if self.is_passed() => return Ok(()),
                 Found::Nothing => {}
                 Found::NoMatch => return Err(self.duplicate_key(&change)),
                 Found::Match => return Ok(()),
@@ -243,8 +280,8 @@ impl<'a, R: Rt> Writer<'a, R> {
         let (shard, pool) = (self.shard, &self.shard.resources.pending);
         let _document = shard.leader.locks().lock(Resource::Document(key.clone())).await;
         let Some(entry) = newest(shard, key).await? else { return Ok(Found::Nothing) };
-        // A write never waits for memory while it holds a document. If the change is larger than
-        // expected and the pool is empty, it evaluates again.
+        // The bytes of a document must not stay in memory without a permit. If the change is larger
+        // than expected and the pool is empty, both versions are dropped during the wait.
         let mut bytes = memory_for(entry.bytes + 512);
         loop {
             let mut memory = pool.take(bytes).await;
@@ -256,6 +293,7 @@ impl<'a, R: Rt> Writer<'a, R> {
                     self.outcome.count += 1;
                     self.outcome.document = plan.returns.map(|_| before);
                 }
+                Verdict::Changed(_) if self.is_passed() => {}
                 Verdict::Changed(change) => {
                     bytes = memory_for(change.bytes_max());
                     if !pool.try_resize(&mut memory, bytes) {

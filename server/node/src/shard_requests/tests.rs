@@ -2,6 +2,7 @@
 
 use crate::{
     Core,
+    cursors::Activity,
     meta::Change,
     startup::tests::{NODE, core},
 };
@@ -345,5 +346,62 @@ fn dropped_collection_leaves_nothing_in_the_store() {
         assert_eq!(late, Err(ErrorKind::UnknownShard.into()));
         shard.sleep(70).await;
         assert_eq!(shard.core.shards.snapshot().store_bytes, 0);
+    });
+}
+
+#[test]
+fn retry_changes_nothing_before_the_last_recorded_statement() {
+    run(&Sim::new(13), async |shard| {
+        let part = |first_statement, statements: Vec<Statement>| Write {
+            transaction: Some(Transaction { session: SessionId::default(), number: 1 }),
+            first_statement,
+            ..write(statements)
+        };
+        let insert = |id| Statement::Insert(doc! { "_id": id });
+        let delete = |id| Modify::new(doc! { "_id": id }, Action::Delete).into();
+        let first = part(0, vec![delete(1), insert(1), insert(1), delete(7)]);
+        let outcomes = shard.write(first.clone()).await;
+        assert_eq!(shard.write(first.clone()).await, outcomes);
+        shard.write(part(5_000, vec![insert(7), delete(1)])).await;
+        assert_eq!(shard.write(first).await, outcomes);
+        assert_eq!(shard.all().await, [doc! { "_id": 7 }]);
+    });
+}
+
+#[test]
+fn variables_and_parsed_statements_are_charged_to_query_memory() {
+    run(&Sim::new(14), async |shard| {
+        let plain = write([Modify::new(doc! {}, Action::Delete).into()]);
+        let large =
+            Write { variables: Some(doc! { "a": { "$range": [0, 100_000] } }), ..plain.clone() };
+        let parsed =
+            Modify::new(doc! { "n": { "$in": Vec::from_iter(0..30_000) } }, Action::Delete);
+        assert_eq!(shard.write(large.clone()).await, [Outcome::default()]);
+        assert_eq!(shard.core.router.query_memory.used(), 0);
+        let _other_users = ["a", "b", "c"].map(|user| {
+            let mut charge = shard.core.router.query_memory.charge(&user.into());
+            charge.resize(charge.limit(Activity::Running), Activity::Running).expect("it fits");
+            charge
+        });
+        assert_eq!(shard.failure_code(Operation::Write(large)).await, 146);
+        assert_eq!(shard.one(parsed).await.error.map(|error| error.code.0), Some(146));
+        assert_eq!(shard.write(plain).await, [Outcome::default()]);
+    });
+}
+
+#[test]
+fn sorted_write_searches_again_if_its_candidate_has_moved() {
+    run(&Sim::new(15), async |shard| {
+        shard.write(inserts(0..200)).await;
+        let (sort, returns) = (Some(doc! { "n": -1 }), Some(Image::Before));
+        let take = shard.one(Modify { sort, returns, ..Modify::new(doc! {}, Action::Delete) });
+        let demote = async {
+            while shard.core.shards.snapshot().examined == 0 {
+                shard.core.rt.yield_now().await;
+            }
+            shard.one(update(doc! { "_id": 0 }, doc! { "n": -999 }, false)).await
+        };
+        let (taken, _) = futures_lite::future::zip(take, demote).await;
+        assert_eq!(taken.document, Some(doc! { "_id": 1, "n": -1 }));
     });
 }
