@@ -11,12 +11,27 @@ use crate::{Code, Collator, Error, Result, error::fail};
 
 /// The work for one document: enough for some passes over the largest document.
 const STEPS_MAX: u64 = 64 << 20;
+/// The work for one document with [`Effort::Brief`]: a few milliseconds.
+const BRIEF_STEPS_MAX: u64 = 250_000;
+/// The parsed form of one statement with [`Effort::Brief`].
+const BRIEF_RESERVED_BYTES_MAX: usize = 4 << 20;
 /// The intermediate values for one document.
 const ALLOCATED_BYTES_MAX: usize = 100 << 20;
 /// The parsed form of one statement.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
 /// Up to this size, the work of finding a field is estimated instead of counted.
 const SMALL_DOCUMENT_BYTES: usize = 4096;
+
+/// How long one evaluation may hold its thread.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Effort {
+    /// A few milliseconds. Beyond them a call is [deferred](Error::is_deferred): it fails, and can
+    /// be repeated with the same arguments.
+    Brief,
+    /// Up to the limit for one document, which can take seconds.
+    #[default]
+    Full,
+}
 
 /// The time, randomness, variables, collation and budgets of one statement.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +42,9 @@ pub struct Context {
     collator: Option<Collator>,
     variables: BTreeMap<Vec<u8>, Option<Value>>,
     random_state: Cell<u64>,
+    /// The value of `random_state` when the last evaluation began.
+    first_random_state: Cell<u64>,
+    effort: Cell<Effort>,
     steps: Cell<u64>,
     /// The value of `steps` when the running evaluation began.
     began_at: Cell<Option<u64>>,
@@ -48,6 +66,12 @@ impl Context {
     /// Sets the order of strings. Without a collator, strings compare by their bytes.
     pub fn with_collator(self, collator: Option<Collator>) -> Self {
         Self { collator, ..self }
+    }
+
+    /// Sets the effort of the following evaluations.
+    #[inline]
+    pub fn set_effort(&self, effort: Effort) {
+        self.effort.set(effort);
     }
 
     /// Returns the time in milliseconds since the Unix epoch.
@@ -135,6 +159,7 @@ impl Context {
         let enclosing = self.began_at.get();
         if enclosing.is_none() {
             self.began_at.set(Some(self.steps.get()));
+            self.first_random_state.set(self.random_state.get());
             self.allocated_bytes.set(0);
         }
         Evaluation { context: self, enclosing }
@@ -152,11 +177,40 @@ impl Context {
     #[inline]
     pub(crate) fn afford(&self, steps: usize) -> Result<()> {
         let spent = self.began_at.get().map_or(0, |began_at| self.steps.get() - began_at);
-        if spent.saturating_add(steps as u64) > STEPS_MAX {
-            let message = "the query needs too much work for a single document";
-            return Err(Error::new(Code::OPERATION_FAILED, message));
+        let needed = spent.saturating_add(steps as u64);
+        if needed > BRIEF_STEPS_MAX {
+            self.require_full_effort()?;
+            if needed > STEPS_MAX {
+                let message = "the query needs too much work for a single document";
+                return Err(Error::new(Code::OPERATION_FAILED, message));
+            }
         }
         Ok(())
+    }
+
+    /// Defers a brief evaluation. Its repetition gets the same random numbers.
+    #[inline]
+    fn require_full_effort(&self) -> Result<()> {
+        if self.effort.get() == Effort::Full {
+            return Ok(());
+        }
+        self.random_state.set(self.first_random_state.get());
+        Err(Error::deferred())
+    }
+
+    /// Runs `work` that cannot be repeated. It is deferred only before it starts, by an estimate.
+    pub(crate) fn uninterrupted<T>(
+        &self,
+        estimated_steps: usize,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        if estimated_steps as u64 > BRIEF_STEPS_MAX {
+            self.require_full_effort()?;
+        }
+        let effort = self.effort.replace(Effort::Full);
+        let result = work();
+        self.effort.set(effort);
+        result
     }
 
     /// Counts the work of comparing `value` or making its key.
@@ -226,6 +280,9 @@ impl Context {
 
     /// Counts memory that a parsed specification keeps. Fails above 64 MiB in one statement.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<()> {
+        if self.reserved_bytes.get().saturating_add(bytes) > BRIEF_RESERVED_BYTES_MAX {
+            self.require_full_effort()?;
+        }
         add_bytes(&self.reserved_bytes, bytes, RESERVED_BYTES_MAX, "the parsed query")
     }
 }

@@ -9,6 +9,9 @@ use crate::Code;
 /// Messages quote the client's input, so they are cut at this length.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
+/// The code of [`Error::deferred`]. It is not one of MongoDB's, and no client receives it.
+const DEFERRED: Code = Code(-1);
+
 /// The result of parsing or evaluation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -33,6 +36,15 @@ impl Error {
             message = format!("{}...", &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)]);
         }
         Self { code: code.into(), message, details: None }
+    }
+
+    pub(crate) fn deferred() -> Self {
+        Self::new(DEFERRED, "the evaluation needs more than a brief effort")
+    }
+
+    /// Returns whether the call exceeded a brief effort, and should be repeated with the full one.
+    pub fn is_deferred(&self) -> bool {
+        self.code == DEFERRED
     }
 
     /// Adds further fields for the reply.

@@ -38,7 +38,7 @@ mod update;
 
 pub use code::Code;
 pub use collation::Collator;
-pub use context::Context;
+pub use context::{Context, Effort};
 pub use distinct::Distinct;
 pub use error::{Error, Result};
 pub use expression::{Expression, bind_variables};

@@ -41,6 +41,7 @@ use crate::{
         router::Router,
         validator::Validator,
     },
+    evaluator::Evaluator,
     metrics::CoreSnapshot,
     partition::Partition,
     shard::{
@@ -203,6 +204,12 @@ impl<R: Rt> Core<R> {
     #[must_use]
     pub fn owner(&self, log_dir: LogDirId) -> CoreId {
         CoreId(log_dir.0 % self.mesh.cores() as u16)
+    }
+
+    /// Returns the evaluator, through which all use of the query language goes.
+    #[must_use]
+    pub fn evaluator(&self) -> Evaluator<'_, R> {
+        Evaluator { rt: &self.rt, turn: &self.shared.evaluation_turn }
     }
 
     /// The topic of this name.

@@ -27,6 +27,8 @@ mod routing;
 mod serve;
 mod stats;
 mod summaries;
+#[cfg(test)]
+mod tests;
 mod write;
 
 pub use crate::cursors::List;

@@ -23,7 +23,8 @@
 //! [`shard`] (the partitions that drive a store),
 //! [`internal_topic`], [`remote`] (a connection to another node), [`shared`] (state of all
 //! threads), [`budget`] (memory pools), [`config`], [`metrics`], [`error`], [`failure`], [`calls`]
-//! (pipelined calls between nodes) and [`cursors`] (the state of queries).
+//! (pipelined calls between nodes), [`cursors`] (the state of queries) and [`evaluator`] (long
+//! evaluations, off the core).
 
 pub mod addresses;
 mod apply_metadata;
@@ -36,6 +37,7 @@ mod cursors;
 mod disk;
 pub mod documents;
 pub mod error;
+pub mod evaluator;
 pub mod failure;
 mod groups;
 mod health;

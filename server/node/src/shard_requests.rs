@@ -52,7 +52,8 @@ async fn execute<R: Rt>(
     // A request that never waits starts no timer.
     let timeout = Duration::from_millis(request.timeout_ms.into());
     let mut timer = pin!(async { core.rt.sleep(timeout).await });
-    let begin = Execution::begin(core, core.shards.resources(), directory, partition);
+    let begin =
+        Execution::begin(core, core.evaluator(), core.shards.resources(), directory, partition);
     let shard = or(begin, expire(&mut timer)).await?;
     match request.operation {
         Operation::Scan(scan) => Ok(or(read::scan(&shard, scan), expire(timer)).await?),

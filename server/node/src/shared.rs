@@ -1,6 +1,6 @@
 //! State shared by the cores and the control thread: lifecycle stage, listener ports and metrics.
 
-use crate::{addresses::Addresses, metrics::CoreSnapshot, watch::Watch};
+use crate::{addresses::Addresses, evaluator::Turn, metrics::CoreSnapshot, watch::Watch};
 use millpond_metadata::catalog::DiskGeneration;
 use std::{
     fmt,
@@ -131,6 +131,8 @@ pub struct Shared {
     start: AtomicU64,
     /// Addresses of the other nodes by their names.
     pub addresses: Addresses,
+    /// Unlike the other locks, this is awaited, and held for as long as an evaluation takes.
+    pub(crate) evaluation_turn: Turn,
     foreign_contact: Mutex<Option<ForeignContact>>,
 }
 
@@ -154,6 +156,7 @@ impl Shared {
             disk_generation: AtomicU64::new(0),
             start: AtomicU64::new(0),
             addresses: Addresses::default(),
+            evaluation_turn: Turn::default(),
             foreign_contact: Mutex::default(),
         }
     }

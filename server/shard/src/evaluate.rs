@@ -2,7 +2,7 @@
 
 use crate::{
     record::{Change, ChangeKind},
-    request::{Action, Image, Modify, ScanFilter, Statement, Write},
+    request::{Action, Image, Modify, ScanFilter, Transaction},
     response::Outcome,
     time::CommitTime,
 };
@@ -12,7 +12,7 @@ use millpond_bson::{
     key::{self, Direction},
 };
 use millpond_query::{
-    Code, Collator, Context, Error, Filter, KeyRange, Result, Sort, Update, bind_variables,
+    Code, Collator, Context, Effort, Error, Filter, KeyRange, Result, Sort, Update, bind_variables,
     prepare_insert,
 };
 
@@ -27,8 +27,10 @@ pub fn context(
     now_ms: i64,
     time: CommitTime,
     seed: u64,
+    effort: Effort,
 ) -> Result<Context> {
     let mut context = Context::new(now_ms, time.into(), seed);
+    context.set_effort(effort);
     if let Some(variables) = variables {
         bind_variables(variables, &mut context)?;
     }
@@ -44,14 +46,24 @@ pub struct Matcher {
 
 impl Matcher {
     /// Parses the filter of a scan that reads at `time`.
-    pub fn for_scan(scan: &ScanFilter, time: CommitTime, seed: u64) -> Result<Self> {
-        let context = context(scan.variables.as_ref(), scan.now_ms, time, seed)?;
+    pub fn for_scan(
+        scan: &ScanFilter,
+        time: CommitTime,
+        seed: u64,
+        effort: Effort,
+    ) -> Result<Self> {
+        let context = context(scan.variables.as_ref(), scan.now_ms, time, seed, effort)?;
         Self::parse(&scan.filter, scan.collation.as_ref(), context)
     }
 
     fn parse(filter: &Document, collation: Option<&Document>, context: Context) -> Result<Self> {
         let context = context.with_collator(collation.map(Collator::parse).transpose()?.flatten());
         Ok(Self { filter: Filter::parse(filter, &context)?, context })
+    }
+
+    /// Returns the context of the filter.
+    pub fn context(&self) -> &Context {
+        &self.context
     }
 
     /// Whether the filter accepts a document.
@@ -91,10 +103,14 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Parses a statement of `write`, in a copy of the write's [`context`].
-    pub fn parse(modify: &Modify, write: &Write, mut context: Context) -> Result<Self> {
+    /// Parses a statement in a copy of its write's [`context`].
+    pub fn parse(
+        modify: &Modify,
+        transaction: Option<Transaction>,
+        mut context: Context,
+    ) -> Result<Self> {
         let Modify { multi, returns, .. } = *modify;
-        if multi && write.transaction.is_some() {
+        if multi && transaction.is_some() {
             let message = "a retryable write cannot change more than one document per statement";
             return Err(Error::new(Code::INVALID_OPTIONS, message));
         }
@@ -129,6 +145,11 @@ impl Plan {
             returns,
             update_bytes,
         })
+    }
+
+    /// Returns the context of the statement.
+    pub fn context(&self) -> &Context {
+        &self.matcher.context
     }
 
     /// Returns ranges that contain the keys of all matches.
@@ -254,24 +275,6 @@ pub fn count_change(
         Image::Before => before.cloned(),
         Image::After => after.cloned(),
     });
-}
-
-/// Returns the outcomes of updates and deletes on a collection that does not exist.
-pub fn check(write: &Write, now_ms: i64) -> Result<Vec<Outcome>> {
-    let context = context(write.variables.as_ref(), now_ms, CommitTime::from_ms(now_ms), 0)?;
-    let mut outcomes = Outcomes::default();
-    for statement in &write.statements {
-        let error = match statement {
-            Statement::Insert(_) => None,
-            Statement::Modify(modify) => Plan::parse(modify, write, context.clone()).err(),
-        };
-        let ends = write.ordered && error.is_some();
-        outcomes.push(Outcome { error: error.map(Box::new), ..Outcome::default() });
-        if ends {
-            break;
-        }
-    }
-    Ok(outcomes.finish())
 }
 
 /// Collects the outcomes of a write in bounded memory.

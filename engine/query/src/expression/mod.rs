@@ -96,6 +96,7 @@ pub fn bind_variables(variables: &Document, context: &mut Context) -> Result<()>
         if context.work_done() - start > STEPS_MAX {
             fail!(2, "the variables of 'let' take too long to evaluate");
         }
+        context.afford((context.work_done() - start) as usize)?;
         if matches!(name.as_bytes(), b"NOW" | b"CLUSTER_TIME") {
             fail!(4738901, "the system variable $${name} cannot be set");
         }

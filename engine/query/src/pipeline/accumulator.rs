@@ -136,9 +136,12 @@ impl Accumulator {
     }
 
     /// Adds a document. May stop early once `state` exceeds `bytes_max`, which the caller refuses.
+    ///
+    /// `added` counts the document's values that are in `state`, so that a repetition skips them.
     pub(super) fn add(
         &self,
         state: &mut State,
+        added: &mut usize,
         document: &Document,
         bytes_max: usize,
         context: &Context,
@@ -146,16 +149,20 @@ impl Accumulator {
         match (&self.kind, self.input.evaluate(document, context)?) {
             (Kind::Push | Kind::AddToSet | Kind::ConcatArrays | Kind::SetUnion, None) => Ok(()),
             (Kind::ConcatArrays | Kind::SetUnion, Some(input)) => {
-                for item in items(&input)? {
+                for item in items(&input)?.iter().skip(*added) {
                     self.add_value(state, item, document, context)?;
+                    *added += 1;
                     if state.memory_bytes() > bytes_max {
                         break;
                     }
                 }
                 Ok(())
             }
+            _ if *added > 0 => Ok(()),
             (_, input) => {
-                self.add_value(state, input.unwrap_or_default().view(), document, context)
+                self.add_value(state, input.unwrap_or_default().view(), document, context)?;
+                *added = 1;
+                Ok(())
             }
         }
     }

@@ -17,12 +17,17 @@ use crate::{
     },
 };
 
+/// An estimate of how much of its state a group turns into its result in one step.
+const FINISHED_BYTES_PER_STEP: usize = 4;
+
 #[derive(Debug)]
 pub(super) struct Group {
     id: Id,
     fields: Vec<(Str, Accumulator)>,
     /// The `_id` and the state of each field, by the key of the `_id`.
     groups: BTreeMap<Vec<u8>, (Value, Vec<State>)>,
+    /// For each field, the values that it has taken from a document whose push was deferred.
+    added: Vec<usize>,
     memory_bytes: usize,
 }
 
@@ -43,7 +48,13 @@ impl Group {
             }
         }
         let Some(id) = id else { fail!(15955, "$group requires an _id") };
-        Ok(Self { id, fields, groups: BTreeMap::new(), memory_bytes: 0 })
+        Ok(Self {
+            id,
+            added: vec![0; fields.len()],
+            fields,
+            groups: BTreeMap::new(),
+            memory_bytes: 0,
+        })
     }
 
     pub(super) fn push(
@@ -65,17 +76,27 @@ impl Group {
                 entry.insert((id.detach(), states))
             }
         };
-        for ((_, accumulator), state) in self.fields.iter().zip(states) {
+        for (((_, accumulator), state), added) in
+            self.fields.iter().zip(states).zip(&mut self.added)
+        {
             let other_bytes = self.memory_bytes - state.memory_bytes();
             let room = bytes_max.saturating_sub(other_bytes);
-            accumulator.add(state, document, room, context).map_err(with_group_code)?;
+            let result = accumulator.add(state, added, document, room, context);
             self.memory_bytes = other_bytes + state.memory_bytes();
+            result.map_err(with_group_code)?;
             check_memory("$group", self.memory_bytes, bytes_max)?;
         }
+        self.added.fill(0);
         Ok(())
     }
 
     pub(super) fn pull(&mut self, context: &Context) -> Result<Option<Document>> {
+        let first = self.groups.first_key_value();
+        let bytes = first.map_or(0, |(key, (id, states))| group_bytes(key, id, states));
+        context.uninterrupted(bytes / FINISHED_BYTES_PER_STEP, || self.finish_first(context))
+    }
+
+    fn finish_first(&mut self, context: &Context) -> Result<Option<Document>> {
         let Some((key, (id, states))) = self.groups.pop_first() else { return Ok(None) };
         self.memory_bytes -= group_bytes(&key, &id, &states);
         let mut writer = DocumentWriter::new(context);

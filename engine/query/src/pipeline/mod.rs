@@ -31,7 +31,7 @@ use self::{
     parse::Plan,
     stage::{Flow, Stage},
 };
-use crate::{Context, Filter, Result, error::fail};
+use crate::{Context, Error, Filter, Result, error::fail};
 
 /// The memory that the stages may hold, unless [`Pipeline::set_memory_limit`] is called.
 pub const MEMORY_BYTES_DEFAULT: usize = 100 << 20;
@@ -54,7 +54,7 @@ pub enum Step {
     Done,
 }
 
-/// A running query. It cannot be continued after an error.
+/// A running query. It cannot be continued after an error, unless that only defers a step.
 #[derive(Debug)]
 pub struct Pipeline {
     context: Context,
@@ -212,9 +212,15 @@ impl Pipeline {
     }
 
     fn deliver(&mut self, index: usize, document: Document) -> Result<()> {
-        match self.with_stage(index, |stage, room, context| stage.push(document, room, context))? {
+        let flow =
+            self.with_stage(index, |stage, room, context| stage.push(&document, room, context));
+        if flow.as_ref().is_err_and(Error::is_deferred) {
+            self.moving = Some((index, document.clone()));
+        }
+        match flow? {
             Flow::Consumed => {}
             Flow::Pending => self.producers.push(index),
+            Flow::Passed => self.moving = Some((index + 1, document)),
             Flow::Next(document) => self.moving = Some((index + 1, document)),
             Flow::Last(document) => {
                 self.moving = document.map(|document| (index + 1, document));
@@ -238,6 +244,10 @@ impl Pipeline {
         let other_bytes = self.stage_bytes - stage.memory_bytes();
         let result = action(stage, self.stage_bytes_max.saturating_sub(other_bytes), &self.context);
         self.stage_bytes = other_bytes + stage.memory_bytes();
+        if result.as_ref().is_err_and(Error::is_deferred) {
+            // The next step must repeat the action, and not pause first.
+            self.yielded_at = self.context.work_done();
+        }
         result
     }
 }

@@ -57,6 +57,7 @@ impl Ranking {
             else {
                 return Ok(());
             };
+            // If the insertion is deferred, its repetition takes the place that this frees.
             let (key, value) = worst.remove_entry();
             self.memory_bytes -= entry_bytes(&key, value.view());
         }

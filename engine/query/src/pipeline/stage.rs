@@ -1,4 +1,4 @@
-//! The stages of a running pipeline.
+//! The stages of a running pipeline. A push or a pull that was deferred can be repeated.
 
 use std::mem;
 
@@ -35,6 +35,8 @@ pub(super) enum Flow {
     Consumed,
     /// The stage has output to pull before it takes the next document.
     Pending,
+    /// Passed on as it is.
+    Passed,
     Next(Document),
     /// The stage needs no more input.
     Last(Option<Document>),
@@ -48,27 +50,27 @@ impl Stage {
     /// Takes a document. Fails if the stage would hold more than `bytes_max`.
     pub(super) fn push(
         &mut self,
-        document: Document,
+        document: &Document,
         bytes_max: usize,
         context: &Context,
     ) -> Result<Flow> {
         match self {
-            Self::Match(filter) if filter.matches(&document, context)? => {
-                return Ok(Flow::Next(document));
+            Self::Match(filter) if filter.matches(document, context)? => {
+                return Ok(Flow::Passed);
             }
             Self::Match(_) | Self::Documents(_) => {}
             Self::Transform(transform) => {
-                return transform.apply(&document, context).map(Flow::Next);
+                return transform.apply(document, context).map(Flow::Next);
             }
-            Self::Skip(0) => return Ok(Flow::Next(document)),
+            Self::Skip(0) => return Ok(Flow::Passed),
             Self::Skip(remaining) => *remaining -= 1,
             Self::Limit(0) => return Ok(Flow::Last(None)),
             Self::Limit(remaining) => {
                 *remaining -= 1;
                 return Ok(if *remaining > 0 {
-                    Flow::Next(document)
+                    Flow::Passed
                 } else {
-                    Flow::Last(Some(document))
+                    Flow::Last(Some(document.clone()))
                 });
             }
             Self::Unwind(unwind) => {
@@ -78,18 +80,14 @@ impl Stage {
             }
             Self::Count(_, count) => *count += 1,
             Self::Sort(sort, ranking) => {
-                ranking.insert(sort.key(&document, context)?, (&document).into(), context)?;
+                ranking.insert(sort.key(document, context)?, document.into(), context)?;
                 check_memory("Sort", ranking.memory_bytes(), bytes_max)?;
             }
             Self::Sample(ranking) => {
-                ranking.insert(
-                    context.random().to_be_bytes().into(),
-                    (&document).into(),
-                    context,
-                )?;
+                ranking.insert(context.random().to_be_bytes().into(), document.into(), context)?;
                 check_memory("$sample", ranking.memory_bytes(), bytes_max)?;
             }
-            Self::Group(group) => group.push(&document, bytes_max, context)?,
+            Self::Group(group) => group.push(document, bytes_max, context)?,
         }
         Ok(Flow::Consumed)
     }

@@ -1,6 +1,7 @@
 use millpond_bson::{Array, Value, array, doc, json};
 
 use super::*;
+use crate::Effort;
 
 fn parse(stages: Array) -> Pipeline {
     Pipeline::parse(stages.view(), Context::default()).expect("the pipeline is valid")
@@ -130,4 +131,55 @@ fn merge_passes_its_variables_as_literals() {
     let Some(Sink::Merge(merge)) = pipeline.sink() else { panic!("the sink is not a merge") };
     let expected = doc! {"new": {"$literal": {"a": "$b"}}, "v": {"$literal": "$b"}};
     assert_eq!(merge.variables(&doc! {"a": "$b"}, pipeline.context()), Ok(expected));
+}
+
+/// Runs a pipeline that has all its input. Returns its results, and how many steps were deferred.
+fn run_briefly(pipeline: &mut Pipeline) -> (Array, usize) {
+    let (mut results, mut deferred) = (Vec::new(), 0);
+    loop {
+        pipeline.context().set_effort(Effort::Brief);
+        let step = pipeline.step().or_else(|error| {
+            assert!(error.is_deferred(), "{error}");
+            deferred += 1;
+            pipeline.context().set_effort(Effort::Full);
+            pipeline.step()
+        });
+        match step.expect("the full effort suffices") {
+            Step::Document(document) => results.push(document),
+            Step::Done => return (results.into_iter().collect(), deferred),
+            Step::NeedsInput | Step::Yield => {}
+        }
+    }
+}
+
+#[test]
+fn deferred_steps_change_no_result() {
+    let costly = doc! {"$regexMatch": {"input": "$text", "regex": "x".repeat(100)}};
+    let random = doc! {"$rand": {}};
+    let texts = [1, 2].map(|n| doc! {"n": n, "text": "x".repeat(30_000)}).to_vec();
+    let long = vec![doc! {"a": vec![0; 300_000]}];
+    let fields: Document = (0..30_000).map(|n| (n.to_string(), n)).collect();
+    let wide = std::iter::repeat_n(("b", Value::Null), 260_000);
+    let wide: Document = [("a", array![1, 2].into())].into_iter().chain(wide).collect();
+    for (input, stage) in [
+        (&texts, doc! {"$match": {"$expr": costly}}),
+        (&texts, doc! {"$set": {"a": [random, costly, random]}}),
+        (&texts, doc! {"$set": {"a": {"$convert": {"input": costly, "to": "int", "onError": 7}}}}),
+        (&texts, doc! {"$group": {"_id": random, "n": {"$sum": "$n"}, "a": {"$push": costly}}}),
+        (&long, doc! {"$group": {"_id": 0, "n": {"$sum": 1}, "a": {"$concatArrays": "$a"}}}),
+        (&long, doc! {"$sort": {"a": 1}}),
+        (&vec![fields], doc! {"$group": {"_id": 0, "a": {"$mergeObjects": "$$ROOT"}}}),
+        (&vec![wide], doc! {"$unwind": "$a"}),
+    ] {
+        let [mut brief, mut full] = [(); 2].map(|()| {
+            let mut pipeline = parse(array![stage]);
+            input.iter().for_each(|document| pipeline.push(document.clone()));
+            pipeline.finish();
+            pipeline
+        });
+        let (results, deferred) = run_briefly(&mut brief);
+        assert!(deferred > 0, "{stage} is not deferred");
+        assert!(Ok(results) == run(&mut full, std::iter::empty()), "{stage}");
+        assert_eq!(brief.memory_bytes(), full.memory_bytes(), "{stage}");
+    }
 }

@@ -1,6 +1,6 @@
 //! `$unwind`: one document for each item of an array.
 
-use std::iter::Enumerate;
+use std::iter::{Enumerate, Peekable};
 
 use millpond_bson::{Document, DocumentRef, IntoItems, Str, ValueRef};
 
@@ -25,7 +25,7 @@ pub(super) struct Unwind {
     preserves_empty: bool,
     index_path: Option<Path>,
     /// The document that is being unwound, and its remaining items.
-    current: Option<(Document, Enumerate<IntoItems>)>,
+    current: Option<(Document, Peekable<Enumerate<IntoItems>>)>,
 }
 
 impl Unwind {
@@ -59,52 +59,56 @@ impl Unwind {
     /// Returns the only output for a document without items. Otherwise the output is pulled.
     pub(super) fn push(
         &mut self,
-        document: Document,
+        document: &Document,
         context: &Context,
     ) -> Result<Option<Document>> {
-        let mut value = ValueRef::from(&document);
+        let mut value = ValueRef::from(document);
         for name in self.path.parts() {
             value =
                 context.field(value.as_document().unwrap_or_default(), name)?.unwrap_or_default();
         }
         let output = match value {
             ValueRef::Array(items) if !items.is_empty() => {
-                self.current = Some((document.clone(), items.to_array().into_iter().enumerate()));
+                self.current =
+                    Some((document.clone(), items.to_array().into_iter().enumerate().peekable()));
                 return Ok(None);
             }
             ValueRef::Array(_) | ValueRef::Null | ValueRef::Undefined if !self.preserves_empty => {
                 return Ok(None);
             }
             ValueRef::Array(_) => with_path(document.view(), self.path.parts(), None, context)?,
-            _ => document,
+            _ => document.clone(),
         };
-        self.with_index(output, ValueRef::Null, context).map(Some)
+        with_index(output, self.index_path.as_ref(), ValueRef::Null, context).map(Some)
     }
 
     pub(super) fn pull(&mut self, context: &Context) -> Result<Option<Document>> {
         if let Some((document, items)) = &mut self.current
-            && let Some((index, item)) = items.next()
+            && let Some((index, item)) = items.peek()
         {
             let output = with_path(document.view(), self.path.parts(), Some(item.view()), context)?;
-            return self.with_index(output, ValueRef::Int64(index as i64), context).map(Some);
+            let index = ValueRef::Int64(*index as i64);
+            let output = with_index(output, self.index_path.as_ref(), index, context)?;
+            items.next();
+            return Ok(Some(output));
         }
         self.current = None;
         Ok(None)
     }
 
-    fn with_index(
-        &self,
-        output: Document,
-        index: ValueRef<'_>,
-        context: &Context,
-    ) -> Result<Document> {
-        let Some(path) = &self.index_path else { return Ok(output) };
-        with_path(output.view(), path.parts(), Some(index), context)
-    }
-
     pub(super) fn memory_bytes(&self) -> usize {
         self.current.as_ref().map_or(0, |(document, _)| document.byte_len())
     }
+}
+
+fn with_index(
+    output: Document,
+    path: Option<&Path>,
+    index: ValueRef<'_>,
+    context: &Context,
+) -> Result<Document> {
+    let Some(path) = path else { return Ok(output) };
+    with_path(output.view(), path.parts(), Some(index), context)
 }
 
 /// Sets or removes the value at `path`. Anything on the way that is not a document is replaced.

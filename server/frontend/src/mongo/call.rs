@@ -147,7 +147,7 @@ impl<'a, R: Rt> Call<'a, R> {
     /// Opens a cursor over the entries of `list` that match `filter`.
     pub(super) async fn open_list(&self, list: List, filter: &Document, cursor: Cursor) -> Result {
         let namespace = format!("{}.$cmd.{}", self.common.database, self.request.name());
-        self.open(self.documents().list(namespace, list, filter)?, cursor).await
+        self.open(self.documents().list(namespace, list, filter).await?, cursor).await
     }
 
     /// Records a collection against whose replicas the write concern is checked.

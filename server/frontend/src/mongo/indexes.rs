@@ -45,6 +45,6 @@ pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
     let collection =
         documents.collection(&namespace).await?.ok_or_else(|| not_found(&namespace))?;
     let indexes = vec![describe::id_index(&options_of(&collection))];
-    call.open(documents.list(namespace.to_string(), indexes.into(), &Document::new())?, cursor)
-        .await
+    let query = documents.list(namespace.to_string(), indexes.into(), &Document::new()).await?;
+    call.open(query, cursor).await
 }

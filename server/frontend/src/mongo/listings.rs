@@ -7,7 +7,10 @@ use millpond_mongo::{
     command::{collection, diagnostic},
     reply::{describe, with_fields},
 };
-use millpond_node::documents::{List, options_of, storage_stats};
+use millpond_node::{
+    documents::{List, options_of, storage_stats},
+    evaluator::Movable,
+};
 use millpond_query::{Context, Filter};
 use millpond_runtime::Rt;
 use millpond_shard::Totals;
@@ -55,14 +58,25 @@ pub(super) async fn collections<R: Rt>(call: &Call<'_, R>) -> Result {
 pub(super) async fn databases<R: Rt>(call: &Call<'_, R>) -> Result {
     let (core, listing) = (&call.frontend.core, collection::list_databases(call.request)?);
     let context = Context::new(core.rt.wall_ms(), core.cluster_time().into(), core.rt.rand());
-    let filter = Filter::parse(&listing.filter, &context)?;
+    let (evaluator, spec) = (core.evaluator(), listing.filter);
+    let parse = move |effort| {
+        let context = context.clone();
+        context.set_effort(effort);
+        Ok((Filter::parse(&spec, &context)?, context))
+    };
+    let (filter, context) = evaluator.parse(parse).await?;
     // The names are listed twice, so that none are held while waiting for memory.
     let bytes = call.documents().databases().await?.len() * DATABASE_BYTES;
     let permit = core.memory.fetch_responses().take(bytes + context.reserved_bytes()).await;
+    let mut filter = Movable::new((filter, context));
     let (mut entries, mut total) = (ArrayBuilder::new(), 0);
     for name in call.documents().databases().await? {
         if let Some(entry) = database_entry(call, &name, listing.name_only).await?
-            && filter.matches(&entry, &context)?
+            && evaluator
+                .apply(&mut filter, &entry, |(filter, context), entry| {
+                    filter.matches(entry, context)
+                })
+                .await?
         {
             total += entry.get("sizeOnDisk").and_then(|size| size.as_i64()).unwrap_or(0);
             entries.push(entry);

@@ -4,9 +4,10 @@ use super::{
     budget::{Activity, Charge},
     position::Position,
 };
+use crate::evaluator::Evaluator;
 use millpond_bson::Document;
-use millpond_query::{Error, Pipeline, pipeline::Step};
-use millpond_runtime::Nanos;
+use millpond_query::{Effort, Error, Pipeline, pipeline::Step};
+use millpond_runtime::{Nanos, Rt};
 use millpond_shard::{CommitTime, Scanned};
 use std::collections::VecDeque;
 
@@ -90,6 +91,7 @@ impl Cursor {
     /// Passes the input through a pipeline that was parsed from `spec_bytes` bytes.
     pub(crate) fn through(mut self, pipeline: Pipeline, spec_bytes: usize) -> Result<Self, Error> {
         self.parsed_bytes = PIPELINE_BYTES + spec_bytes;
+        pipeline.context().set_effort(Effort::Brief);
         self.pipeline = Some(Box::new(pipeline));
         self.charge_running()?;
         Ok(self)
@@ -118,6 +120,24 @@ impl Cursor {
             Step::Yield | Step::Done => {}
         }
         Ok(step)
+    }
+
+    /// Repeats a step that was deferred. If this fails or is cancelled, the cursor is unusable.
+    pub(crate) async fn step_on_pool<R: Rt>(
+        &mut self,
+        evaluator: Evaluator<'_, R>,
+    ) -> Result<(), Error> {
+        self.charge_running()?;
+        let mut pipeline = self.pipeline.take().expect("only a pipeline defers a step");
+        pipeline.context().set_effort(Effort::Full);
+        let (step, pipeline) = evaluator.on_pool(move || Ok((pipeline.step()?, pipeline))).await?;
+        pipeline.context().set_effort(Effort::Brief);
+        self.pipeline = Some(pipeline);
+        // The pipeline reports its other states again.
+        if let Step::Document(result) = step {
+            self.ready.push_back(result);
+        }
+        Ok(())
     }
 
     fn pull_input(&mut self) -> Step {

@@ -131,7 +131,14 @@ impl<R: Rt> BatchBuilder<'_, R> {
         // A list is read one result ahead, so that its last batch closes the cursor.
         let reads_ahead = self.cursor.position().is_none() && self.limits.documents_max > 0;
         while reads_ahead || !self.has_all_documents() {
-            let has_room = match self.cursor.step()? {
+            let step = match self.cursor.step() {
+                Err(error) if error.is_deferred() => {
+                    self.cursor.step_on_pool(self.docs.core.evaluator()).await?;
+                    Step::Yield
+                }
+                step => step?,
+            };
+            let has_room = match step {
                 Step::Document(result) => self.add(result).await?,
                 Step::NeedsInput => self.add_input().await?,
                 Step::Yield => self.pause().await.map(|()| true)?,

@@ -10,7 +10,10 @@ use super::{
     resolve::{Target, options_of},
     write::Recipient,
 };
-use crate::cursors::{Activity, Cursor};
+use crate::{
+    cursors::{Activity, Cursor},
+    evaluator::Movable,
+};
 use millpond_bson::{Document, Value, doc, value};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
@@ -89,7 +92,8 @@ impl<R: Rt> Documents<'_, R> {
                 batch.documents = writer.insert_unmatched(batch.documents, merge).await?;
             }
             if let Some(pipeline) = cursor.pipeline() {
-                writer.update_matched(&batch.documents, merge, pipeline.context()).await?;
+                let update = writer.update_matched(&batch.documents, merge, pipeline.context());
+                self.until_deadline(update).await?;
             }
         }
         Ok(())
@@ -163,9 +167,14 @@ impl<'a, R: Rt> Writer<'a, R> {
         context: &Context,
     ) -> Result<()> {
         let (mut statements, mut charge, mut bytes) = (Vec::new(), self.docs.charge(), 0);
+        let evaluator = self.docs.core.evaluator();
+        let mut parsed = Movable::new((merge.clone(), context.fork()));
         for result in results {
             let Some(id) = result.get("_id") else { continue };
-            let Some((update, constants)) = update_of(result, merge, context)? else { continue };
+            let update = evaluator.apply(&mut parsed, result, |(merge, context), result| {
+                update_of(result, merge, context)
+            });
+            let Some((update, constants)) = update.await? else { continue };
             bytes += constants.as_ref().map_or(0, Document::byte_len);
             charge.resize(bytes, Activity::Running)?;
             let action =
@@ -190,7 +199,7 @@ fn update_of(
     result: &Document,
     merge: &Merge,
     context: &Context,
-) -> Result<Option<(Value, Option<Document>)>> {
+) -> millpond_query::Result<Option<(Value, Option<Document>)>> {
     Ok(match &merge.when_matched {
         WhenMatched::KeepExisting | WhenMatched::Fail => None,
         WhenMatched::Replace => {

@@ -125,12 +125,13 @@ impl<R: Rt> Documents<'_, R> {
             projection: find.projection.detach(),
             ..*find
         };
-        let mut pipeline = Pipeline::find(&find, self.context(target.as_ref(), options)?)?;
-        let order = natural.or_else(|| pipeline.take_id_order());
         let specs =
             [&find.filter, &find.sort, &find.projection].into_iter().chain(&options.variables);
-        self.scan(name, target, ranges_of(&pipeline), order, options)
-            .through(pipeline, specs.map(Document::byte_len).sum())
+        let spec_bytes = specs.map(Document::byte_len).sum();
+        let parse = move |context| Pipeline::find(&find, context);
+        let mut pipeline = self.parse(target.as_ref(), options, parse).await?;
+        let order = natural.or_else(|| pipeline.take_id_order());
+        self.scan(name, target, ranges_of(&pipeline), order, options).through(pipeline, spec_bytes)
     }
 
     /// Plans an aggregation of a collection or, without one, of a source such as `$documents`.
@@ -145,8 +146,9 @@ impl<R: Rt> Documents<'_, R> {
             Some(namespace) => (namespace.to_string(), self.resolve(namespace).await?),
             None => (format!("{database}.$cmd.aggregate"), None),
         };
-        let stages = stages.to_array().detach();
-        let mut pipeline = Pipeline::parse(stages.view(), self.context(target.as_ref(), options)?)?;
+        let copy = stages.to_array().detach();
+        let parse = move |context| Pipeline::parse(copy.view(), context);
+        let mut pipeline = self.parse(target.as_ref(), options, parse).await?;
         let source = pipeline.source().clone();
         source.check_namespace(database, namespace.is_some())?;
         let mut query = if matches!(source, Source::Collection) {
@@ -174,26 +176,42 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Plans a query for the documents of a list that match a filter.
-    pub fn list(self, cursor_namespace: String, list: List, filter: &Document) -> Result<Query> {
+    pub async fn list(
+        self,
+        cursor_namespace: String,
+        list: List,
+        filter: &Document,
+    ) -> Result<Query> {
         let options = ReadOptions::default();
         let mut query = self.scan(cursor_namespace, None, Vec::new(), None, &options);
         query.feed(list);
         let find = Find { filter: filter.detach(), ..Find::default() };
-        query.through(Pipeline::find(&find, self.context(None, &options)?)?, filter.byte_len())
+        let parse = move |context| Pipeline::find(&find, context);
+        query.through(self.parse(None, &options, parse).await?, filter.byte_len())
     }
 
-    pub(super) fn context(self, target: Option<&Target>, options: &ReadOptions) -> Result<Context> {
+    /// Makes the context of a read, and parses its specification with it.
+    pub(super) async fn parse<T: Send + 'static>(
+        self,
+        target: Option<&Target>,
+        options: &ReadOptions,
+        parse: impl Fn(Context) -> millpond_query::Result<T> + Send + 'static,
+    ) -> Result<T> {
         let own = options.collation.as_ref().filter(|spec| !spec.is_empty()).map(Document::detach);
         let collation = own.or_else(|| target?.collation());
-        let collator = collation.as_ref().map(Collator::parse).transpose()?.flatten();
+        let variables = options.variables.as_ref().map(Document::detach);
         let core = self.core;
-        let mut context =
-            Context::new(core.record_ms(), core.cluster_time().into(), core.rt.rand())
-                .with_collator(collator);
-        if let Some(variables) = &options.variables {
-            bind_variables(&variables.detach(), &mut context)?;
-        }
-        Ok(context)
+        let (now_ms, time, seed) = (core.record_ms(), core.cluster_time(), core.rt.rand());
+        let job = move |effort| {
+            let collator = collation.as_ref().map(Collator::parse).transpose()?.flatten();
+            let mut context = Context::new(now_ms, time.into(), seed).with_collator(collator);
+            context.set_effort(effort);
+            if let Some(variables) = &variables {
+                bind_variables(variables, &mut context)?;
+            }
+            parse(context)
+        };
+        self.until_deadline(async { Ok(core.evaluator().parse(job).await?) }).await
     }
 
     /// Returns the time of a snapshot read; the current one unless the caller has chosen it.

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     budget::MemoryPermit,
     cursors::{Activity, Cursor},
+    evaluator::Movable,
 };
 use millpond_bson::{Array, Document};
 use millpond_metadata::catalog::Namespace;
@@ -48,7 +49,7 @@ impl<R: Rt> Documents<'_, R> {
             return Ok(Computed { value, time, snapshot: None, permit: None });
         }
         let mut query = self.find(namespace, find, options).await?;
-        self.drain(&mut query.cursor, &mut |_| Ok(())).await
+        self.drain(&mut query.cursor, async |_| Ok(())).await
     }
 
     /// Returns the different values that the matching documents have at the path `key`, in order.
@@ -59,16 +60,21 @@ impl<R: Rt> Documents<'_, R> {
         filter: &Document,
         options: &ReadOptions,
     ) -> Result<Computed<Array>> {
-        let (mut values, mut charge) = (Distinct::new(key)?, self.charge());
-        let context = self.context(self.resolve(namespace).await?.as_ref(), options)?;
+        let (values, mut charge) = (Distinct::new(key)?, self.charge());
+        let context = self.parse(self.resolve(namespace).await?.as_ref(), options, Ok).await?;
+        let (mut values, evaluator) = (Movable::new((values, context)), self.core.evaluator());
         let find = Find { filter: filter.clone(), ..Find::default() };
         let mut query = self.find(namespace, &find, options).await?;
-        let mut add = |document: &Document| {
-            values.add(document, &context)?;
+        let add = async |document: &Document| {
+            evaluator
+                .apply(&mut values, document, |(all, context), new| all.add(new, context))
+                .await?;
+            let (values, _) = &*values;
             Ok(charge.resize(values.memory_bytes(), Activity::Running)?)
         };
-        let Computed { time, snapshot, .. } = self.drain(&mut query.cursor, &mut add).await?;
-        let value = values.finish();
+        let Computed { time, snapshot, .. } =
+            self.until_deadline(self.drain(&mut query.cursor, add)).await?;
+        let value = values.into_inner().0.finish();
         let mut memory = Reservation::new(self.core.memory.fetch_responses());
         memory.cover(value.byte_len(), charge).await?;
         Ok(Computed { value, time, snapshot, permit: memory.into_permit() })
@@ -77,7 +83,7 @@ impl<R: Rt> Documents<'_, R> {
     /// Returns the plan of a query and, with `execute`, its counts. Writes no output.
     pub async fn explain(self, mut query: Query, execute: bool) -> Result<Explained> {
         if execute {
-            query.plan.returned = self.drain(&mut query.cursor, &mut |_| Ok(())).await?.value;
+            query.plan.returned = self.drain(&mut query.cursor, async |_| Ok(())).await?.value;
             query.plan.examined = query.cursor.position().map_or(0, |position| position.examined());
         }
         Ok(query.plan)
@@ -87,13 +93,13 @@ impl<R: Rt> Documents<'_, R> {
     async fn drain(
         self,
         cursor: &mut Cursor,
-        visit: &mut dyn FnMut(&Document) -> Result<()>,
+        mut visit: impl AsyncFnMut(&Document) -> Result<()>,
     ) -> Result<Computed<u64>> {
         let mut value = 0;
         loop {
             let (batch, progress) = self.next_batch(cursor, Limits::INTERNAL).await?;
             for document in &batch.documents {
-                visit(document)?;
+                visit(document).await?;
                 self.core.rt.yield_if_needed().await;
             }
             value += batch.documents.len() as u64;

@@ -7,13 +7,13 @@ use super::{
     reservation::Reservation,
     resolve::Target,
 };
-use crate::{budget::MemoryPermit, cursors::Activity};
+use crate::{budget::MemoryPermit, cursors::Activity, evaluator::Movable};
 use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Code, Projection};
 use millpond_runtime::Rt;
 use millpond_shard::{
-    Action, CommitTime, Operation, Outcome, Response, Statement, Write, evaluate,
+    Action, CommitTime, Operation, Outcome, Response, Statement, Write, evaluate::Outcomes,
 };
 
 /// Maximum size of the statements of one request; a larger statement travels alone.
@@ -62,15 +62,26 @@ impl<R: Rt> Documents<'_, R> {
         };
         let (collation, variables) = (modify.collation.clone(), write.variables.clone());
         let options = ReadOptions { collation, variables, ..ReadOptions::default() };
-        let context = self.context(self.resolve(namespace).await?.as_ref(), &options)?;
-        let projection = Projection::parse_find(fields, &modify.filter, &context)?;
+        let (fields, filter) = (fields.clone(), modify.filter.clone());
+        let parse =
+            move |context| Ok((Projection::parse_find(&fields, &filter, &context)?, context));
+        let target = self.resolve(namespace).await?;
+        let (projection, context) = self.parse(target.as_ref(), &options, parse).await?;
         let mut parsed = self.charge();
         parsed.resize(context.reserved_bytes(), Activity::Running)?;
-        let mut written = self.write_to(Recipient::Named { namespace, may_create }, write).await?;
+        let mut written = self.write(namespace, write, may_create).await?;
         let returned = written.outcomes.first_mut().and_then(|outcome| outcome.document.as_mut());
         if let Some((projection, document)) = projection.zip(returned) {
-            *document = projection.apply(document, &context)?;
+            let (mut fields, evaluator) =
+                (Movable::new((projection, context)), self.core.evaluator());
+            *document = evaluator
+                .apply(&mut fields, document, |(fields, context), whole| {
+                    fields.apply(whole, context)
+                })
+                .await?;
         }
+        // The projection has changed the size.
+        written.permit = None;
         self.with_permit(written).await
     }
 
@@ -117,8 +128,7 @@ impl<R: Rt> Documents<'_, R> {
         // Each further round follows a drop or a rename of the collection.
         loop {
             let Some(target) = self.target_of(recipient, write).await? else {
-                self.core.rt.yield_if_needed().await;
-                let outcomes = evaluate::check(write, self.core.record_ms())?;
+                let outcomes = self.until_deadline(self.parse_only(write)).await?;
                 return Ok(millpond_shard::Written { outcomes, time: self.core.cluster_time() });
             };
             let collated = target.collation().map(|collation| with_collation(write, &collation));
@@ -128,6 +138,26 @@ impl<R: Rt> Documents<'_, R> {
                 None => {}
             }
         }
+    }
+
+    /// Returns the outcomes of updates and deletes on a collection that does not exist.
+    async fn parse_only(self, write: &Write) -> Result<Vec<Outcome>> {
+        let (core, evaluator) = (self.core, self.core.evaluator());
+        let context = evaluator.context(write, core.record_ms(), core.cluster_time()).await?;
+        let mut outcomes = Outcomes::default();
+        for statement in &write.statements {
+            core.rt.yield_if_needed().await;
+            let error = match statement {
+                Statement::Insert(_) => None,
+                Statement::Modify(modify) => evaluator.plan(modify, write, &context).await.err(),
+            };
+            let ends = write.ordered && error.is_some();
+            outcomes.push(Outcome { error: error.map(Box::new), ..Outcome::default() });
+            if ends {
+                break;
+            }
+        }
+        Ok(outcomes.finish())
     }
 
     /// Returns the collection to write to; `None` if it is missing and the write inserts nothing.

@@ -4,6 +4,7 @@
 //! after it began, so the write evaluates a candidate again under its lock.
 
 use super::{cursor::Cursor, execution::Execution, failure::Result};
+use crate::evaluator::Movable;
 use bytes::Bytes;
 use millpond_bson::key::Direction;
 use millpond_query::KeyRange;
@@ -57,11 +58,12 @@ impl<'a, R: Rt> Candidates<'a, R> {
     }
 
     /// Returns the next match.
-    pub(super) async fn next(&mut self, plan: &Plan) -> Result<Option<Candidate>> {
+    pub(super) async fn next(&mut self, plan: &mut Movable<Plan>) -> Result<Option<Candidate>> {
         while let Some((key, version)) = self.next_key().await? {
-            if let Some(entry) = version
-                && let Some(rank) = plan.rank(&self.shard.examine(&entry).await?)?
-            {
+            let Some(entry) = version else { continue };
+            let (document, _memory) = self.shard.examine(&entry).await?;
+            let rank = self.shard.evaluator.apply(plan, &document, |plan, found| plan.rank(found));
+            if let Some(rank) = rank.await? {
                 // The key must not keep the store's page in memory.
                 return Ok(Some(Candidate { rank, key: Bytes::copy_from_slice(&key) }));
             }
@@ -70,7 +72,7 @@ impl<'a, R: Rt> Candidates<'a, R> {
     }
 
     /// Returns the match that is first in the order of the statement's sort.
-    pub(super) async fn best(mut self, plan: &Plan) -> Result<Option<Candidate>> {
+    pub(super) async fn best(mut self, plan: &mut Movable<Plan>) -> Result<Option<Candidate>> {
         let mut best: Option<Candidate> = None;
         while let Some(candidate) = self.next(plan).await? {
             best = best.into_iter().chain([candidate]).min();

@@ -7,7 +7,11 @@ use super::{
     replica::Replica,
 };
 use crate::{
-    budget::Pool, config::MemoryPlan, error::NodeError, metrics::DocumentSnapshot,
+    budget::{MemoryPermit, Pool},
+    config::MemoryPlan,
+    error::NodeError,
+    evaluator::Evaluator,
+    metrics::DocumentSnapshot,
     partition::Partition,
 };
 use millpond_bson::{Document, ObjectId};
@@ -86,6 +90,7 @@ impl Resources {
 /// A request at the leader of a shard.
 pub(crate) struct Execution<'a, R: Rt> {
     pub(super) host: &'a dyn Host,
+    pub(super) evaluator: Evaluator<'a, R>,
     pub(super) resources: &'a Resources,
     pub(super) directory: &'a Directory<R>,
     pub(super) partition: Rc<Partition<R>>,
@@ -98,6 +103,7 @@ impl<'a, R: Rt> Execution<'a, R> {
     /// store lacks records of earlier leaders.
     pub(crate) async fn begin(
         host: &'a dyn Host,
+        evaluator: Evaluator<'a, R>,
         resources: &'a Resources,
         directory: &'a Rc<Directory<R>>,
         partition: Rc<Partition<R>>,
@@ -115,7 +121,15 @@ impl<'a, R: Rt> Execution<'a, R> {
                     let replica = directory.replica(partition.group)?;
                     let log_end = partition.state().map_err(of_partition)?.end_offset;
                     if let Some(leader) = replica.lead(term, log_end)? {
-                        return Ok(Self { host, resources, directory, partition, replica, leader });
+                        return Ok(Self {
+                            host,
+                            evaluator,
+                            resources,
+                            directory,
+                            partition,
+                            replica,
+                            leader,
+                        });
                     }
                     "its store is catching up on the log"
                 }
@@ -161,13 +175,13 @@ impl<'a, R: Rt> Execution<'a, R> {
         document.ok_or_else(|| unavailable("its log no longer has the version that was read"))
     }
 
-    /// Returns the document of a version during a scan.
-    pub(super) async fn examine(&self, entry: &Entry) -> Result<Document> {
-        let _memory = match entry.document {
+    /// Returns the document of a version during a scan, and the memory to hold while evaluating it.
+    pub(super) async fn examine(&self, entry: &Entry) -> Result<(Document, Option<MemoryPermit>)> {
+        let memory = match entry.document {
             Some(_) => None,
             None => Some(self.resources.loads.take(entry.bytes).await),
         };
-        self.load(entry).await
+        Ok((self.load(entry).await?, memory))
     }
 
     /// Returns the document of a record, unless log compaction has removed it.

@@ -10,6 +10,7 @@ use super::{
     execution::Execution,
     failure::{Result, of_partition},
 };
+use crate::evaluator::Movable;
 use bytes::Bytes;
 use millpond_bson::key::Direction;
 use millpond_query::{Code, Error, KeyRange};
@@ -32,8 +33,12 @@ const FUTURE_MS_MAX: i64 = 3_000;
 pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Result<Response> {
     let (time, storage) = (read_time(shard, scan.concern).await?, shard.replica.storage());
     let snapshot = storage.pin(time)?;
-    let parse = |filter| Matcher::for_scan(filter, time, shard.rt().rand());
-    let matcher = scan.filter.as_ref().map(parse).transpose()?;
+    let mut matcher = None;
+    if let Some(filter) = scan.filter {
+        let seed = shard.rt().rand();
+        let parse = move |effort| Matcher::for_scan(&filter, time, seed, effort);
+        matcher = Some(Movable::new(shard.evaluator.parse(parse).await?));
+    }
     if let Some(key) = &scan.resume_after {
         skip_through(&mut scan.ranges, key, scan.direction);
     }
@@ -44,10 +49,14 @@ pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Res
         Cursor::new(storage, scan.ranges, scan.direction, snapshot.time(), documents_max + 1);
     let (mut page, mut bytes, mut examined_bytes) = (Scanned { time, ..Scanned::default() }, 0, 0);
     while let Some((key, entry)) = cursor.next(shard.rt()).await? {
-        let document = shard.examine(&entry).await?;
+        let (document, _memory) = shard.examine(&entry).await?;
         page.examined += 1;
         examined_bytes += entry.bytes;
-        if matcher.as_ref().map_or(Ok(true), |matcher| matcher.matches(&document))? {
+        let is_match = match &mut matcher {
+            Some(matcher) => shard.evaluator.apply(matcher, &document, |m, d| m.matches(d)).await?,
+            None => true,
+        };
+        if is_match {
             bytes += entry.bytes;
             // Rare matches, and those of point reads, would each keep a whole block in memory.
             let is_shared = entry.document.is_some() && !page.documents.is_empty();

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     budget::MemoryPermit,
     cursors::{Activity, Charge},
+    evaluator::Movable,
 };
 use bytes::Bytes;
 use millpond_batch::HEADER_BYTES;
@@ -111,9 +112,8 @@ impl<'a, R: Rt> Writer<'a, R> {
             let ids = self.statement..self.statement.saturating_add(write.statements.len() as u32);
             self.history = shard.replica.storage().history(transaction, ids).await?;
         }
-        let (now_ms, seed) = (shard.host.now_ms(), shard.rt().rand());
         let mut context =
-            evaluate::context(write.variables.as_ref(), now_ms, self.next_time()?, seed)?;
+            shard.evaluator.context(write, shard.host.now_ms(), self.next_time()?).await?;
         context.set_keep_empty_timestamps(write.keep_empty_timestamps);
         let mut outcomes = Outcomes::default();
         self.charge(context.reserved_bytes())?;
@@ -164,7 +164,8 @@ impl<'a, R: Rt> Writer<'a, R> {
                 Ok(())
             }
             (Statement::Modify(modify), None) => {
-                self.modify(&mut Plan::parse(modify, self.write, context.fork())?).await
+                let plan = self.shard.evaluator.plan(modify, self.write, context);
+                self.modify(&mut Movable::new(plan.await?)).await
             }
             (Statement::Modify(modify), Some(executed)) => self.recall(modify, executed).await,
         }
@@ -201,7 +202,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         Ok(())
     }
 
-    async fn modify(&mut self, plan: &mut Plan) -> Result<()> {
+    async fn modify(&mut self, plan: &mut Movable<Plan>) -> Result<()> {
         let (shard, ranges) = (self.shard, plan.ranges());
         let _search;
         self.charge(plan.memory_bytes())?;
@@ -223,7 +224,11 @@ impl<'a, R: Rt> Writer<'a, R> {
         Ok(())
     }
 
-    async fn modify_matches(&mut self, plan: &mut Plan, ranges: Vec<KeyRange>) -> Result<()> {
+    async fn modify_matches(
+        &mut self,
+        plan: &mut Movable<Plan>,
+        ranges: Vec<KeyRange>,
+    ) -> Result<()> {
         let shard = self.shard;
         if let Some(direction) = plan.direction() {
             let mut candidates = Candidates::new(shard, ranges, direction)?;
@@ -247,9 +252,10 @@ impl<'a, R: Rt> Writer<'a, R> {
     }
 
     /// Inserts the document of an upsert. If a match with its `_id` has appeared, updates that.
-    async fn upsert(&mut self, plan: &mut Plan) -> Result<()> {
+    async fn upsert(&mut self, plan: &mut Movable<Plan>) -> Result<()> {
         plan.set_time(self.shard.host.now_ms(), self.next_time()?);
-        let change = plan.upserted(self.shard.new_object_id())?;
+        let id = self.shard.new_object_id();
+        let change = self.shard.evaluator.apply(plan, &id, |plan, id| plan.upserted(*id)).await?;
         self.charge(plan.memory_bytes() + change.bytes_max().saturating_sub(plan.update_bytes))?;
         while self.is_passed() || !self.insert_if_absent(&change).await? {
             match self.modify_document(plan, &change.key).await? {
@@ -276,7 +282,7 @@ impl<'a, R: Rt> Writer<'a, R> {
     }
 
     /// Evaluates the statement on the newest version of a document, and stages the change atomically.
-    async fn modify_document(&mut self, plan: &mut Plan, key: &Bytes) -> Result<Found> {
+    async fn modify_document(&mut self, plan: &mut Movable<Plan>, key: &Bytes) -> Result<Found> {
         let (shard, pool) = (self.shard, &self.shard.resources.pending);
         let _document = shard.leader.locks().lock(Resource::Document(key.clone())).await;
         let Some(entry) = newest(shard, key).await? else { return Ok(Found::Nothing) };
@@ -287,7 +293,9 @@ impl<'a, R: Rt> Writer<'a, R> {
             let mut memory = pool.take(bytes).await;
             let before = shard.load(&entry).await?;
             plan.set_time(shard.host.now_ms(), self.next_time()?);
-            match plan.evaluate(key, &before)? {
+            let key = key.clone();
+            let evaluate = move |plan: &mut Plan, before: &Document| plan.evaluate(&key, before);
+            match shard.evaluator.apply(plan, &before, evaluate).await? {
                 Verdict::NoMatch => return Ok(Found::NoMatch),
                 Verdict::Unchanged => {
                     self.outcome.count += 1;

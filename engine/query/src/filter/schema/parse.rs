@@ -85,7 +85,9 @@ impl<'a> Keywords<'a> {
         if let Some(keyword) = self.take("patternProperties") {
             for (source, spec) in keyword.document()? {
                 let pattern = keyword.part(source.into()).pattern();
-                let pattern = pattern.map_err(|error| Error::bad_value(error.message))?;
+                let pattern = pattern.map_err(|error| {
+                    if error.is_deferred() { error } else { Error::bad_value(error.message) }
+                })?;
                 properties.by_pattern.push((pattern, keyword.part(spec).schema()?));
             }
         }

@@ -1,0 +1,145 @@
+//! Long evaluations, on one node in the simulator.
+
+use super::{Caller, CursorOptions, DocumentError, Documents, ReadOptions, error::Result};
+use crate::startup::tests::{NODE, core};
+use millpond_bson::{Document, array, doc, key::Direction};
+use millpond_metadata::catalog::Namespace;
+use millpond_query::KeyRange;
+use millpond_runtime::{
+    Rt,
+    rt::timeout,
+    sim::{Sim, SimRt},
+};
+use millpond_shard::{
+    Action, Image, Modify, Operation, ReadConcern, Response, Scan, ScanFilter, Statement, Write,
+};
+use std::time::Duration;
+
+type Docs<'a> = Documents<'a, SimRt>;
+
+/// Runs `test` on a collection with the document `{_id: 1, n: 400}`.
+fn run(test: impl AsyncFnOnce(Docs<'_>) + 'static) {
+    let done = Sim::new(1).block_on(NODE, |rt| async move {
+        let (core, caller) = (core(rt).await.expect("the node starts"), Caller::default());
+        let docs = core.documents(&caller);
+        assert_eq!(execute(docs, write(Statement::Insert(doc! {"_id": 1, "n": 400}))).await, Ok(1));
+        Box::pin(test(docs)).await;
+    });
+    done.expect("the test ends");
+}
+
+fn orders() -> Namespace {
+    Namespace::parse("shop.orders").expect("a valid name")
+}
+
+/// Returns an expression that counts to `n * n`.
+fn square(n: impl Into<millpond_bson::Value>) -> Document {
+    let range = doc! {"$range": [0, n.into()]};
+    let inner = doc! {"input": range, "initialValue": "$$value", "in": {"$add": ["$$value", 1]}};
+    doc! {"$reduce": {"input": range, "initialValue": 0, "in": {"$reduce": inner}}}
+}
+
+fn write(statement: impl Into<Statement>) -> Write {
+    Write { statements: vec![statement.into()], ..Write::default() }
+}
+
+fn upsert(filter: Document, fields: Document) -> Modify {
+    let update = array![{"$set": fields}].into();
+    Modify::new(
+        filter,
+        Action::Update { update, array_filters: vec![], constants: None, upsert: true },
+    )
+}
+
+async fn execute(docs: Docs<'_>, write: Write) -> Result<u64> {
+    Ok(docs.write(&orders(), write, true).await?.outcomes[0].count)
+}
+
+async fn aggregate(docs: Docs<'_>, stage: Document, variables: Document) -> Result<Vec<Document>> {
+    let options = ReadOptions { variables: Some(variables), ..ReadOptions::default() };
+    let query = docs.aggregate("shop", Some(&orders()), array![stage].view(), &options).await?;
+    Ok(docs.open(query, CursorOptions::default()).await?.documents)
+}
+
+/// Asserts that `work` waits for its turn on the pool, while an ordinary query does not.
+async fn off_core<T>(docs: Docs<'_>, work: impl Future<Output = Result<T>>) -> T {
+    let (turn, mut work) = (docs.core.shared.evaluation_turn.lock().await, Box::pin(work));
+    let early = timeout(&docs.core.rt, Duration::from_secs(1), &mut work).await;
+    assert!(early.is_err(), "the work was done on the core");
+    aggregate(docs, doc! {"$match": {"n": 400}}, doc! {}).await.expect("it is served");
+    drop(turn);
+    work.await.expect("the work succeeds")
+}
+
+#[test]
+fn long_reads_leave_the_core() {
+    run(async |docs| {
+        for (result, variables) in [
+            (doc! {"v": square("$n")}, doc! {}),
+            (doc! {"v": square(400)}, doc! {}),
+            (doc! {"v": "$$v"}, doc! {"v": square(400)}),
+        ] {
+            let results = aggregate(docs, doc! {"$replaceWith": result}, variables);
+            assert_eq!(off_core(docs, results).await, [doc! {"v": 160_000}]);
+        }
+        let scan = Operation::Scan(Scan {
+            ranges: vec![KeyRange::all()],
+            direction: Direction::Ascending,
+            resume_after: None,
+            filter: Some(ScanFilter { filter: doc! {"$expr": square("$n")}, ..Default::default() }),
+            documents_max: 1,
+            bytes_max: 1,
+            concern: ReadConcern::Committed,
+        });
+        let topic_id = docs.lookup(&orders()).expect("it exists").topic_id;
+        let page = off_core(docs, docs.at_shard(topic_id, &scan)).await;
+        assert!(matches!(page, Some(Response::Scanned(page)) if page.documents.len() == 1));
+    });
+}
+
+#[test]
+fn long_writes_leave_the_core_and_apply_once() {
+    run(async |docs| {
+        let add =
+            |filter, term: Document| write(upsert(filter, doc! {"v": {"$sum": ["$v", term]}}));
+        let variables = Some(doc! {"v": square(400)});
+        for write in [
+            add(doc! {"_id": 1}, square("$n")),
+            add(doc! {"_id": 1}, square(400)),
+            Write { variables, ..add(doc! {"_id": 1}, doc! {"$abs": "$$v"}) },
+            add(doc! {"$expr": square("$n")}, doc! {"$abs": 1}),
+            add(doc! {"_id": 2, "n": 400}, square("$n")),
+        ] {
+            assert_eq!(off_core(docs, execute(docs, write)).await, 1);
+        }
+        let all = aggregate(docs, doc! {"$unset": ["_id", "n"]}, doc! {}).await;
+        assert_eq!(all, Ok(vec![doc! {"v": 480_001}, doc! {"v": 160_000}]));
+    });
+}
+
+#[test]
+fn long_merge_variables_and_returned_fields_leave_the_core() {
+    run(async |docs| {
+        let (name, fields) = (orders(), doc! {"v": square("$n")});
+        let merge = doc! {"into": "orders", "let": fields, "whenMatched": [{"$set": {"n": 401}}]};
+        off_core(docs, aggregate(docs, doc! {"$merge": merge}, doc! {})).await;
+        let delete =
+            Modify { returns: Some(Image::Before), ..Modify::new(doc! {}, Action::Delete) };
+        let found =
+            off_core(docs, docs.find_and_modify(&name, write(delete), &fields, false)).await;
+        assert_eq!(found.outcomes[0].document, Some(doc! {"_id": 1, "v": 160_801}));
+    });
+}
+
+#[test]
+fn time_limit_ends_the_wait_for_the_pool() {
+    run(async |Documents { core, .. }| {
+        let _turn = core.shared.evaluation_turn.lock().await;
+        for value in [square("$n"), square(400)] {
+            let caller =
+                Caller { deadline: Some(core.rt.mono() + 1_000_000_000), ..Caller::default() };
+            let results = aggregate(core.documents(&caller), doc! {"$set": {"v": value}}, doc! {});
+            assert_eq!(results.await, Err(DocumentError::TimedOut));
+        }
+    });
+}
