@@ -507,6 +507,10 @@ pub struct CreateTopic {
     /// `replication` are 0.
     #[prost(message, repeated, tag = "9")]
     pub placements: Vec<Placement>,
+    /// Whether a collection may replace the topic until it is first written to or altered. Nodes
+    /// set this when they create a topic automatically.
+    #[prost(bool, tag = "10")]
+    pub provisional: bool,
 }
 
 /// Changes a topic.

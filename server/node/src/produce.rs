@@ -10,6 +10,7 @@
 //! likewise or are appended by a leader that has seen all earlier ones, so order is preserved
 //! either way.
 
+mod provisional;
 mod transfer;
 
 use crate::{
@@ -77,9 +78,9 @@ impl<R: Rt> Outcome<R> {
 impl<R: Rt> Core<R> {
     /// Appends one client batch.
     ///
-    /// Completes immediately unless the log has no capacity or the batch is large. If a caller
-    /// awaits each call, its batches to a partition are appended in call order. `ended` applies to
-    /// transactional batches; see [`Partition::check_transaction`].
+    /// Completes immediately unless the log has no capacity, the batch is large or the topic is
+    /// provisional. If a caller awaits each call, its batches to a partition are appended in call
+    /// order. `ended` applies to transactional batches; see [`Partition::check_transaction`].
     pub async fn produce(
         self: &Rc<Self>,
         topic: &str,
@@ -91,7 +92,14 @@ impl<R: Rt> Core<R> {
         if self.lifecycle.is_catching_up() && !self.leads(topic, partition) {
             return Outcome::Done(Err(NodeError::CatchingUp));
         }
-        let Some(route) = self.route(topic) else {
+        let mut route = self.route(topic);
+        if route.as_ref().is_some_and(|route| route.provisional) {
+            match Box::pin(self.make_permanent(topic)).await {
+                Ok(current) => route = current,
+                Err(error) => return Outcome::Done(Err(error)),
+            }
+        }
+        let Some(route) = route else {
             return Outcome::Done(Err(NodeError::unknown_partition(topic, partition)));
         };
         let Some(place) = route.partitions.get(partition as usize) else {

@@ -237,8 +237,12 @@ pub(super) async fn by_name<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str, creat
 }
 
 async fn create_named<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str) -> Result<(), Failure> {
-    let request =
-        CreateTopic { name: name.to_owned(), if_not_exists: true, ..CreateTopic::default() };
+    let request = CreateTopic {
+        name: name.to_owned(),
+        if_not_exists: true,
+        provisional: true,
+        ..CreateTopic::default()
+    };
     create_topic(frontend, request, AUTO_CREATE_TIMEOUT).await?;
     // Another node may have created the topic. If the local catalog does not catch up in time, the
     // client retries.

@@ -88,9 +88,10 @@ impl Catalog {
         }
     }
 
-    /// Returns the collection that has this name. Fails if another topic has the name.
+    /// Returns the collection that has this name. Fails if a permanent topic has the name.
     pub fn collection_or_vacancy(&self, name: &Namespace) -> Result<Option<&Topic>, CatalogError> {
         match self.topic(&name.topic()) {
+            Some(topic) if topic.provisional => Ok(None),
             Some(topic) if !holds(topic, name) => {
                 Err(CatalogError::NotACollection { name: topic.name.clone() })
             }

@@ -245,11 +245,9 @@ impl CatalogError {
     pub fn advice(&self) -> String {
         match self {
             Self::BadName { .. } | Self::BadNamespace { .. } => "choose another name".into(),
-            Self::NotACollection { name } => format!(
-                "choose another name; or, if a Kafka consumer created the topic by subscribing \
-                 to it, set allow.auto.create.topics=false there and run `millpond topic delete \
-                 {name}`"
-            ),
+            Self::NotACollection { name } => {
+                format!("choose another name, or run `millpond topic delete {name}`")
+            }
             Self::UnknownSetting { name } => {
                 let similar: Vec<&str> = SPECS
                     .iter()

@@ -119,6 +119,9 @@ pub struct Topic {
     pub attempt: u64,
     /// Replication factor to restore once there are enough nodes; 0 if it was not reduced.
     pub reduced_from: usize,
+    /// Whether a collection may replace the topic. Such a topic accepts no records: the first
+    /// producer clears the flag by [altering](Catalog::plan_alter) it, and nothing sets it again.
+    pub provisional: bool,
     /// The collection whose changes the topic holds; `None` for a plain topic.
     pub collection: Option<Arc<Collection>>,
 }
@@ -145,6 +148,7 @@ impl Topic {
             settings,
             attempt: 0,
             reduced_from: 0,
+            provisional: false,
             collection: None,
         }
     }
@@ -341,8 +345,12 @@ impl Catalog {
         let settings = TopicSettings::new(pairs(&request.settings))?;
         let replicas = self.check_new(request)?;
         check_insync(&settings, replicas.replication())?;
-        let topic =
-            Topic { attempt: request.attempt, ..Topic::new(&request.name, false, settings) };
+        let topic = Topic {
+            attempt: request.attempt,
+            // The name of every collection has a dot.
+            provisional: request.provisional && request.name.contains('.'),
+            ..Topic::new(&request.name, false, settings)
+        };
         let mut plan = self.planned_topic(topic, &replicas, log_dirs);
         if request.dry_run {
             plan.records.clear();
@@ -350,9 +358,11 @@ impl Catalog {
         Ok(plan)
     }
 
-    /// Plans a change of a topic's settings, partition count or replicas.
+    /// Plans a change of a topic's settings, partition count or replicas. Any request, even an
+    /// empty one, makes a provisional topic permanent.
     pub fn plan_alter(&self, request: &AlterTopic, log_dirs: u16) -> Result<Plan, CatalogError> {
         let mut topic = self.find_user_topic(&request.name)?.clone();
+        topic.provisional = false;
         topic.settings = topic.settings.with(pairs(&request.settings))?;
         let have = topic.partitions.len() as u32;
         let mut ids = self.ids;

@@ -33,6 +33,8 @@
 //! - The topic of a collection has `"v":2`, so that a node without a document store rejects it, and
 //!   `"collection":{"namespace":"shop.orders","uuid":"00ff","options":"00ff"}`. A record with the
 //!   UUID and the groups of another collection renames that collection.
+//! - `"provisional":true` marks an empty topic that a collection may replace. It also has `"v":2`:
+//!   a node that ignored the flag would acknowledge records that the replacement deletes.
 //! - `reduced_from` is the replication factor to restore once there are enough nodes.
 //! - `replaced_by` names the successor of a node that is being replaced.
 //! - `meta` lists the initial members of the catalog's Raft group.
@@ -57,7 +59,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
 const VERSION: u32 = 1;
-/// Version of a topic's record if the topic is a collection.
+/// Version of a topic's record if the topic is a collection, or may be replaced by one.
 const COLLECTION_VERSION: u32 = 2;
 
 /// A decoded `__meta` record.
@@ -87,6 +89,8 @@ struct TopicValue {
     attempt: u64,
     #[serde(default, skip_serializing_if = "is_none")]
     reduced_from: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    provisional: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     collection: Option<CollectionValue>,
 }
@@ -172,7 +176,11 @@ struct VersionOnly {
 
 pub(super) fn topic(topic: &Topic) -> Record {
     let value = TopicValue {
-        v: if topic.collection.is_some() { COLLECTION_VERSION } else { VERSION },
+        v: if topic.collection.is_some() || topic.provisional {
+            COLLECTION_VERSION
+        } else {
+            VERSION
+        },
         topic_id: topic.topic_id,
         internal: topic.internal,
         partitions: topic.partitions.iter().map(|p| (p.group.0, p.log_dir.0)).collect(),
@@ -184,6 +192,7 @@ pub(super) fn topic(topic: &Topic) -> Record {
         },
         attempt: topic.attempt,
         reduced_from: topic.reduced_from as u64,
+        provisional: topic.provisional,
         collection: topic.collection.as_ref().map(|collection| CollectionValue {
             namespace: collection.namespace.to_string(),
             uuid: hex(&collection.uuid),
@@ -378,9 +387,9 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
 fn parse_topic(key: &[u8], name: &str, value: &[u8]) -> Result<Topic, BadRecord> {
     let bad = |why: &str| BadRecord::new(META, key, why);
     let value: TopicValue = parse_up_to(COLLECTION_VERSION, key, value)?;
-    let collection = match (value.v, &value.collection) {
-        (VERSION, None) => None,
-        (COLLECTION_VERSION, Some(stored)) => {
+    let collection = match (value.v, &value.collection, value.provisional) {
+        (VERSION, None, false) | (COLLECTION_VERSION, None, true) => None,
+        (COLLECTION_VERSION, Some(stored), false) => {
             Some(read_collection(name, stored).ok_or_else(|| bad("invalid collection"))?)
         }
         _ => return Err(bad("the record version does not fit the kind of topic")),
@@ -424,6 +433,7 @@ fn read_topic(
         settings: defaults.with(value.settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))?,
         attempt: value.attempt,
         reduced_from: usize::try_from(value.reduced_from).unwrap_or(0),
+        provisional: value.provisional,
         collection: collection.map(Arc::new),
     })
 }

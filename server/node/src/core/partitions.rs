@@ -38,6 +38,8 @@ pub struct CollectionRoute {
 pub struct Route<R: Rt> {
     /// Whether the topic is internal, and so read-only for clients.
     pub internal: bool,
+    /// Whether a collection may still replace the topic, so that it must accept no records.
+    pub provisional: bool,
     /// Set if the topic is a collection's, to which only its shards append.
     pub collection: Option<CollectionRoute>,
     /// Validation rules for produced batches.
@@ -166,6 +168,7 @@ impl<R: Rt> PartitionTable<R> {
         });
         Route {
             internal: topic.internal,
+            provisional: topic.provisional,
             collection: topic.collection.clone().zip(topic.settings.documents).map(
                 |(collection, settings)| CollectionRoute { collection, format: settings.format },
             ),

@@ -1,14 +1,16 @@
 use super::*;
 use crate::{
+    documents::Caller,
     failure::code_of,
+    meta::Change,
     startup::tests::{NODE, core},
 };
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_log::GroupConfig;
-use millpond_metadata::catalog::{LogDirId, TopicSettings};
+use millpond_metadata::catalog::{LogDirId, Namespace, TopicSettings};
 use millpond_raft::Membership;
 use millpond_runtime::{NodeId, Offset, sim::Sim};
-use millpond_wire::messages::Code;
+use millpond_wire::messages::{Code, CreateTopic};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The writer takes ready results without waiting. A proposal with an unknown outcome is ready, but
@@ -53,4 +55,36 @@ fn a_batch_whose_leader_is_gone_is_not_acknowledged() {
     for lost in [lost, lost_too] {
         assert_eq!(lost.err().map(|error| code_of(&error)), Some(Code::MaybeDone));
     }
+}
+
+#[test]
+fn either_the_producer_or_the_collection_gets_a_provisional_topic() {
+    let winners = Sim::new(1).block_on(NODE, |rt| async move {
+        let (core, caller) = (core(rt).await.expect("it starts"), Caller::default());
+        let mut winners = Vec::new();
+        for delay_us in [0, 19_900, 19_999, 20_000, 20_001, 20_100, 40_000] {
+            let name = format!("shop.{delay_us}");
+            let auto = CreateTopic { name: name.clone(), provisional: true, ..Default::default() };
+            core.change(Change::Create(auto)).await.expect("created");
+            let produce = async {
+                core.rt.sleep(Duration::from_micros(delay_us)).await;
+                let mut builder = Builder::new(Compression::None, 100);
+                builder.append(core.rt.wall_ms(), None, Some(b"value"), NO_HEADERS);
+                let batch = builder.build(None).expect("built");
+                core.produce(&name, 0, batch, false, None).await.into_result()
+            };
+            let create = async {
+                core.rt.sleep(Duration::from_millis(20)).await;
+                let namespace = Namespace::parse(&name).expect("a valid name");
+                core.documents(&caller).create(&namespace, &Default::default()).await
+            };
+            winners.push(match futures_lite::future::zip(produce, create).await {
+                (Ok(_), Err(_)) => "producer",
+                (Err(NodeError::CollectionTopicWrite { .. }), Ok(_)) => "collection",
+                other => panic!("after {delay_us} us: {other:?}"),
+            });
+        }
+        winners
+    });
+    assert!(matches!(winners.expect("it ends")[..], ["producer", .., "collection"]));
 }

@@ -92,6 +92,20 @@ fn plain_topic_is_never_replaced() {
 }
 
 #[test]
+fn create_and_rename_replace_a_provisional_topic() {
+    let mut logged = Logged::default();
+    let groups = ["a.x", "a.y"].map(|name| {
+        let auto = CreateTopic { name: name.into(), provisional: true, ..CreateTopic::default() };
+        logged.apply(logged.catalog.plan_create(&auto, 1).expect("valid").records);
+        logged.catalog.topic(name).expect("created").partitions[0].group
+    });
+    let source = logged.create("a.x").expect("the name is free");
+    assert!(logged.catalog.partition_of(groups[0]).is_none());
+    let effects = logged.change(&rename(source.topic_id, "a.y", false)).expect("the name is free");
+    assert!(matches!(effects[..], [Effect::Drop(_, group)] if group == groups[1]));
+}
+
+#[test]
 fn rename_keeps_the_group_and_drops_only_the_target() {
     let mut logged = Logged::default();
     let [source, target] = ["a.x", "b.y"].map(|name| logged.create(name).expect("valid"));
