@@ -268,25 +268,33 @@ impl Coordinator {
     /// The first call scans all offsets and must follow the replay. Later calls consider only
     /// changed topics.
     pub fn set_topics(&mut self, topics: BTreeMap<Arc<str>, TopicView>) -> Vec<Record> {
-        let names: BTreeSet<Arc<str>> = self.topics.keys().chain(topics.keys()).cloned().collect();
-        let changed: BTreeSet<Arc<str>> =
-            names.into_iter().filter(|name| self.topics.get(name) != topics.get(name)).collect();
+        let deleted = self.topics.keys().filter(|name| !topics.contains_key(*name));
+        let mut changes: Vec<_> = deleted.map(|name| (Arc::clone(name), None)).collect();
+        changes.extend(topics.into_iter().map(|(name, view)| (name, Some(view))));
+        self.update_topics(changes)
+    }
+
+    /// Like [`Coordinator::set_topics`], for some topics only. `None` stands for a deleted one.
+    pub fn update_topics(&mut self, topics: Vec<(Arc<str>, Option<TopicView>)>) -> Vec<Record> {
         let was_loaded = std::mem::replace(&mut self.is_loaded, true);
-        let before = std::mem::replace(&mut self.topics, topics);
-        if !was_loaded || !changed.is_empty() {
+        let (mut changed, mut gone) = (false, BTreeSet::new());
+        for (name, view) in topics {
+            let before = match view {
+                Some(view) => self.topics.insert(Arc::clone(&name), view),
+                None => self.topics.remove(&name),
+            };
+            changed |= before != view;
+            if before.is_some_and(|old| view.is_none_or(|new| new.topic_id != old.topic_id)) {
+                gone.insert(name);
+            }
+        }
+        if !was_loaded || changed {
             self.consumer_topics_changed();
         }
-        let id = |topics: &BTreeMap<Arc<str>, TopicView>, name| {
-            topics.get(name).map(|view| view.topic_id)
-        };
-        let gone = changed
-            .iter()
-            .filter(|name| id(&before, *name).is_some_and(|i| id(&self.topics, *name) != Some(i)));
-        let gone: Vec<&Arc<str>> = gone.collect();
         if was_loaded && gone.is_empty() {
             return Vec::new();
         }
-        let hit = |part: &Part| !was_loaded || gone.contains(&&part.topic);
+        let hit = |part: &Part| !was_loaded || gone.contains(&part.topic);
         let mut tombstones = Vec::new();
         for (group, offsets) in &self.offsets {
             let stale =

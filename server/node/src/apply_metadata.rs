@@ -37,9 +37,7 @@ impl<R: Rt> Core<R> {
         for topic in topics {
             self.refresh_route(topic);
         }
-        if !topics.is_empty() {
-            self.coordinators.note_topics_changed();
-        }
+        self.coordinators.note_changed(topics);
         Ok(())
     }
 

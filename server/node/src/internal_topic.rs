@@ -6,7 +6,7 @@ use crate::{
     shared::StartFailed,
 };
 use millpond_batch::{
-    Builder, Compression, DecompressLimits, Header, builder::NO_HEADERS, records,
+    Builder, Compression, DecompressLimits, HEADER_BYTES, Header, builder::NO_HEADERS, records,
 };
 use millpond_log::{Log, ReadLimits};
 use millpond_metadata::keyed::{BadRecord, Record};
@@ -14,6 +14,8 @@ use millpond_runtime::{GroupId, Offset, Rt, rt::timeout};
 use millpond_wire::messages::Failure;
 use std::time::Duration;
 
+/// Bytes that a batch adds to the key and the value of a record, generously.
+const RECORD_OVERHEAD_BYTES: usize = 32;
 /// Read at a time, in bytes.
 const READ_BYTES: usize = 1 << 20;
 /// How long a request waits for capacity on a full disk. Short, because space is unlikely to appear
@@ -102,7 +104,10 @@ pub(crate) fn append_records<R: Rt>(
     records: &[Record],
 ) -> Result<Pending, Failure> {
     let now_ms = rt.wall_ms();
-    let mut builder = Builder::new(Compression::None, 1024);
+    // The tail keeps the whole allocation.
+    let bytes_of = |r: &Record| r.key.len() + r.value.as_ref().map_or(0, |value| value.len());
+    let bytes: usize = records.iter().map(|record| RECORD_OVERHEAD_BYTES + bytes_of(record)).sum();
+    let mut builder = Builder::new(Compression::None, HEADER_BYTES + bytes);
     for record in records {
         builder.append(now_ms, Some(&record.key), record.value.as_deref(), NO_HEADERS);
     }

@@ -6,6 +6,7 @@
 //! `__meta` record by record. Startup completes a change that a crash interrupted.
 
 use crate::{
+    config::MEMORY_PER_CORE_MIN,
     core::Core,
     failure::{internal, not_owner},
     internal_topic::{append_records, await_capacity},
@@ -21,6 +22,11 @@ use millpond_wire::messages::{
     RebalanceReply,
 };
 use std::rc::Rc;
+
+// Memory of an idle collection: on every core, and on the core that has its log or its replica.
+const CATALOG_BYTES: usize = 1 << 10;
+const UNREPLICATED_BYTES: usize = 3 << 10;
+const REPLICA_BYTES: usize = 8 << 10;
 
 /// A change of the catalog.
 #[derive(Clone, Debug)]
@@ -139,6 +145,11 @@ impl<R: Rt> Core<R> {
             Change::Alter(c) => catalog.plan_alter(c, log_dirs),
             Change::Delete(c) => catalog.plan_delete(c),
             Change::Collection(c) => {
+                if let CollectionChange::Create(new) = c
+                    && catalog.collection(&new.namespace).is_none()
+                {
+                    self.check_memory_for_collection(catalog.partitions())?;
+                }
                 catalog.plan_collection(c, self.config.topics.replication.unwrap_or(0), log_dirs)
             }
             Change::Quota(c) => catalog.plan_quota(c),
@@ -165,6 +176,16 @@ impl<R: Rt> Core<R> {
                 Ok(plan)
             }
         }
+    }
+
+    /// Refuses a new collection once the `count` partitions take half of the node's memory. Any
+    /// insert can create one, so their number must be bounded by more than the catalog's limit.
+    fn check_memory_for_collection(&self, count: usize) -> Result<(), CatalogError> {
+        let log_bytes = if self.peers.is_empty() { UNREPLICATED_BYTES } else { REPLICA_BYTES };
+        let memory = self.config.memory_bytes.max(MEMORY_PER_CORE_MIN * self.cores());
+        let max = memory / 2 / (log_bytes + CATALOG_BYTES * self.cores());
+        let what = "collections and partitions for this --memory";
+        if count < max { Ok(()) } else { Err(CatalogError::Full { what, count, max }) }
     }
 
     /// Commits a plan made in `term` and waits until all local cores have applied it. The caller

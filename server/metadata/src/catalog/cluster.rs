@@ -438,7 +438,7 @@ impl Catalog {
                 &Node { state: NodeState::Leaving, replaced_by: Some(id), ..before.clone() },
             ),
         ];
-        for topic in self.topics.values().filter(|t| t.name != META) {
+        for topic in self.topics().filter(|t| t.name != META) {
             let mut moved = topic.clone();
             let wanted = moved
                 .partitions
@@ -472,7 +472,7 @@ impl Catalog {
     /// Plans the removal of a node that has no replicas left.
     pub fn plan_node_removal(&self, id: u64) -> Result<Plan, CatalogError> {
         self.nodes.get(&id).ok_or(CatalogError::UnknownNode { node: id })?;
-        let hosted = self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions);
+        let hosted = self.topics().filter(|t| t.name != META).flat_map(|t| &t.partitions);
         let hosted = hosted.filter(|p| p.hosting_on(id) != Hosting::Elsewhere).count();
         if hosted > 0 {
             return Err(CatalogError::NodeInUse { node: id, replicas: hosted });
@@ -494,7 +494,7 @@ impl Catalog {
                 replicas.now.clone_from(now);
             }
         }
-        topics.retain(|name, topic| self.topics.get(name) != Some(topic));
+        topics.retain(|name, topic| self.topic(name) != Some(topic));
         self.plan_topic_updates(topics.into_values(), self.ids)
     }
 
@@ -528,7 +528,7 @@ impl Catalog {
             wanted[at] = ids.replica_on(old.node);
             replicas.set_target(wanted);
         }
-        topics.retain(|name, topic| self.topics.get(name) != Some(topic));
+        topics.retain(|name, topic| self.topic(name) != Some(topic));
         self.plan_topic_updates(topics.into_values(), ids)
     }
 
@@ -538,8 +538,7 @@ impl Catalog {
     pub fn has_invalid_targets(&self) -> bool {
         let is_in =
             |r: &Replica| self.nodes.get(&r.node).is_some_and(|n| n.state != NodeState::Leaving);
-        let partitions =
-            self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions);
+        let partitions = self.topics().filter(|t| t.name != META).flat_map(|t| &t.partitions);
         partitions.filter_map(|p| p.replicas.as_ref()).any(|r| !r.wanted.iter().all(is_in))
     }
 
@@ -556,7 +555,7 @@ impl Catalog {
         let is_in =
             |node: u64| self.nodes.get(&node).is_some_and(|n| n.state != NodeState::Leaving);
         let possible = self.nodes.keys().filter(|id| is_in(**id)).count();
-        for topic in self.topics.values().filter(|t| t.name != META) {
+        for topic in self.topics().filter(|t| t.name != META) {
             let have = topic
                 .partitions
                 .iter()
@@ -593,8 +592,7 @@ impl Catalog {
     pub fn plan_rebalance(&self) -> (Plan, RebalanceReply) {
         let (before, mut load, mut ids) = (self.load(), self.load(), self.ids);
         let mut reply = RebalanceReply::default();
-        let mut topics: Vec<Topic> =
-            self.topics.values().filter(|t| t.name != META).cloned().collect();
+        let mut topics: Vec<Topic> = self.topics().filter(|t| t.name != META).cloned().collect();
         for topic in &mut topics {
             for (number, partition) in topic.partitions.iter_mut().enumerate() {
                 let Some(replicas) = &mut partition.replicas else { continue };
@@ -619,7 +617,7 @@ impl Catalog {
                 replicas.set_target(wanted);
             }
         }
-        topics.retain(|topic| self.topics.get(&topic.name) != Some(topic));
+        topics.retain(|topic| self.topic(&topic.name) != Some(topic));
         reply.loads = load
             .iter()
             .map(|(id, after)| {
@@ -669,7 +667,7 @@ impl Catalog {
             Box::new(Replicas { first: self.meta_first.clone(), now: all.clone(), wanted: all })
         });
         let mut effects = vec![Effect::Nodes];
-        if let Some(meta) = self.topics.get_mut(META)
+        if let Some(mut meta) = self.topic(META).cloned()
             && meta.partitions[0].replicas != replicas
         {
             meta.partitions[0].replicas = replicas;
@@ -678,6 +676,7 @@ impl Catalog {
                 meta.partitions[0].group,
                 meta.settings.clone(),
             ));
+            self.index(meta);
         }
         effects
     }

@@ -64,7 +64,7 @@ impl Catalog {
         self.topics
             .range::<str, _>((start, Bound::Unbounded))
             .take_while(move |(name, _)| name.starts_with(&prefix))
-            .filter_map(|(_, topic)| Some((topic, topic.collection.as_ref()?)))
+            .filter_map(|(_, topic)| Some((&**topic, topic.collection.as_ref()?)))
             .filter(move |(_, collection)| collection.namespace.database() == database)
     }
 

@@ -223,10 +223,10 @@ pub enum Effect {
 /// All topics, settings, quotas, users, ACLs and id counters of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catalog {
-    topics: BTreeMap<String, Topic>,
-    /// Names of topics by their ids.
-    names: BTreeMap<u64, String>,
-    groups: BTreeMap<GroupId, (String, u32)>,
+    /// The three indexes share each topic, and so do clones of the catalog.
+    topics: BTreeMap<String, Arc<Topic>>,
+    by_id: BTreeMap<u64, Arc<Topic>>,
+    groups: BTreeMap<GroupId, (Arc<Topic>, u32)>,
     counts: Counts,
     quotas: BTreeMap<QuotaEntity, Quota>,
     users: BTreeMap<String, BTreeMap<Mechanism, Credential>>,
@@ -248,14 +248,14 @@ impl Catalog {
     /// Creates a catalog that contains only `__meta`.
     #[must_use]
     pub fn new() -> Self {
-        let meta = Topic {
+        let meta = Arc::new(Topic {
             topic_id: 1,
             partitions: vec![Partition { group: META_GROUP, log_dir: LogDirId(0), replicas: None }],
             ..Topic::new(META, true, Self::meta_settings())
-        };
+        });
         Self {
-            groups: BTreeMap::from([(META_GROUP, (META.to_owned(), 0))]),
-            names: BTreeMap::from([(meta.topic_id, META.to_owned())]),
+            groups: BTreeMap::from([(META_GROUP, (Arc::clone(&meta), 0))]),
+            by_id: BTreeMap::from([(meta.topic_id, Arc::clone(&meta))]),
             topics: BTreeMap::from([(META.to_owned(), meta)]),
             counts: Counts::default(),
             quotas: BTreeMap::new(),
@@ -286,25 +286,25 @@ impl Catalog {
     /// The topic of this name.
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&Topic> {
-        self.topics.get(name)
+        self.topics.get(name).map(Arc::as_ref)
     }
 
     /// The topic with this [`Topic::topic_id`].
     #[must_use]
     pub fn topic_by_id(&self, id: u64) -> Option<&Topic> {
-        self.topics.get(self.names.get(&id)?)
+        self.by_id.get(&id).map(Arc::as_ref)
     }
 
     /// All topics by name, internal ones too.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
-        self.topics.values()
+        self.topics.values().map(Arc::as_ref)
     }
 
     /// Topic and partition number of a group.
     #[must_use]
     pub fn partition_of(&self, group: GroupId) -> Option<(&Topic, u32)> {
-        let (name, partition) = self.groups.get(&group)?;
-        Some((self.topics.get(name)?, *partition))
+        let (topic, partition) = self.groups.get(&group)?;
+        Some((topic, *partition))
     }
 
     /// Returns the number of partitions across all topics.
@@ -333,7 +333,7 @@ impl Catalog {
     /// Plans the creation of a topic spread over `log_dirs` log directories (at least 1).
     pub fn plan_create(&self, request: &CreateTopic, log_dirs: u16) -> Result<Plan, CatalogError> {
         names::check(&request.name)?;
-        if let Some(existing) = self.topics.get(&request.name) {
+        if let Some(existing) = self.topic(&request.name) {
             if request.if_not_exists || existing.was_created_by(request.attempt) {
                 return Ok(Plan { records: Vec::new(), topic: Some(existing.clone()) });
             }
@@ -408,7 +408,7 @@ impl Catalog {
         for placement in moved.iter().chain(&added) {
             self.reassign(&mut ids, &mut topic, placement)?;
         }
-        if self.topics.get(&topic.name) == Some(&topic) {
+        if self.topic(&topic.name) == Some(&topic) {
             return Ok(Plan { records: Vec::new(), topic: Some(topic) });
         }
         let takes_replicas = request.replication != 0 || !request.placements.is_empty();
@@ -525,7 +525,7 @@ impl Catalog {
         for (name, topic) in &self.topics {
             assert_eq!(name, &topic.name, "a topic is indexed by its own name");
             assert!(!topic.partitions.is_empty(), "{name} has partitions");
-            assert_eq!(self.names.get(&topic.topic_id), Some(name), "{name} is found by its id");
+            assert_eq!(self.by_id.get(&topic.topic_id), Some(topic), "{name} is found by its id");
             assert!(
                 topic.topic_id < self.ids.topic,
                 "{name}: id {} was never allocated",
@@ -538,7 +538,8 @@ impl Catalog {
                     "{name}-{number}: group {} was never allocated",
                     p.group
                 );
-                let indexed = self.groups.get(&p.group).map(|(n, i)| (n.as_str(), *i as usize));
+                let indexed =
+                    self.groups.get(&p.group).map(|(n, i)| (n.name.as_str(), *i as usize));
                 assert_eq!(
                     indexed,
                     Some((name.as_str(), number)),
@@ -548,7 +549,7 @@ impl Catalog {
             }
         }
         assert_eq!(partitions, self.groups.len(), "no group of a deleted topic remains");
-        assert_eq!(self.names.len(), self.topics.len(), "no id of a deleted topic remains");
+        assert_eq!(self.by_id.len(), self.topics.len(), "no id of a deleted topic remains");
         assert!(self.quotas.values().all(|q| !q.is_unlimited()), "unlimited quotas are not stored");
         assert!(self.users.values().all(|kept| !kept.is_empty()), "every user has a credential");
         let mut counts = Counts::default();
@@ -563,7 +564,7 @@ impl Catalog {
     }
 
     fn find_user_topic(&self, name: &str) -> Result<&Topic, CatalogError> {
-        match self.topics.get(name) {
+        match self.topic(name) {
             None => Err(CatalogError::UnknownTopic { name: names::shorten(name) }),
             Some(topic) if topic.internal => {
                 Err(CatalogError::Internal { name: topic.name.clone() })
@@ -651,14 +652,14 @@ impl Catalog {
         let renamed = self.former_name(&topic).and_then(|former| self.remove_topic(&former));
         for (number, p) in topic.partitions.iter().enumerate() {
             match self.groups.get(&p.group) {
-                Some((other, n)) if *other != name || *n as usize != number => {
-                    return Err(format!("group {} belongs to {other}-{n}", p.group));
+                Some((other, n)) if other.name != name || *n as usize != number => {
+                    return Err(format!("group {} belongs to {}-{n}", p.group, other.name));
                 }
                 _ => {}
             }
         }
-        if let Some(other) = self.names.get(&topic.topic_id).filter(|other| **other != name) {
-            return Err(format!("id {} belongs to {other}", topic.topic_id));
+        if let Some(other) = self.topic_by_id(topic.topic_id).filter(|other| other.name != name) {
+            return Err(format!("id {} belongs to {}", topic.topic_id, other.name));
         }
         let old = self.remove_topic(&name);
         let survives = |p: &Partition| {
@@ -671,7 +672,6 @@ impl Catalog {
         }
         let old = renamed.or(old);
         for (number, p) in topic.partitions.iter().enumerate() {
-            self.groups.insert(p.group, (name.clone(), number as u32));
             let changed = old.as_ref().is_none_or(|t| t.settings != topic.settings);
             let before = old.as_ref().and_then(|t| t.partitions.get(number));
             let known = before.is_some_and(|b| (b.group, b.log_dir) == (p.group, p.log_dir));
@@ -682,9 +682,8 @@ impl Catalog {
                 effects.push(Effect::Alter(p.log_dir, p.group, topic.settings.clone()));
             }
         }
-        self.names.insert(topic.topic_id, name.clone());
         self.counts.add(&topic);
-        self.topics.insert(name, topic);
+        self.index(topic);
         Ok(effects)
     }
 
@@ -693,10 +692,20 @@ impl Catalog {
         topic.partitions.iter().map(|p| Effect::Drop(p.log_dir, p.group)).collect()
     }
 
+    /// Adds a topic to all indexes.
+    fn index(&mut self, topic: Topic) {
+        let topic = Arc::new(topic);
+        for (number, p) in topic.partitions.iter().enumerate() {
+            self.groups.insert(p.group, (Arc::clone(&topic), number as u32));
+        }
+        self.by_id.insert(topic.topic_id, Arc::clone(&topic));
+        self.topics.insert(topic.name.clone(), topic);
+    }
+
     /// Removes a topic from all indexes and counts.
-    fn remove_topic(&mut self, name: &str) -> Option<Topic> {
+    fn remove_topic(&mut self, name: &str) -> Option<Arc<Topic>> {
         let topic = self.topics.remove(name)?;
-        self.names.remove(&topic.topic_id);
+        self.by_id.remove(&topic.topic_id);
         for p in &topic.partitions {
             self.groups.remove(&p.group);
         }

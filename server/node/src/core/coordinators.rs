@@ -166,6 +166,8 @@ pub struct Coordinators {
     loaded: RefCell<BTreeMap<u32, CoordinatorRef>>,
     /// Set while a coordinator's view of the topics may be older than the catalog.
     topics_changed: Cell<bool>,
+    /// The topics that have changed, if that view is otherwise current.
+    changed_topics: RefCell<Vec<String>>,
     load_lock: tokio::sync::Mutex<()>,
 }
 
@@ -209,7 +211,16 @@ impl Coordinators {
         self.topics_changed.set(true);
     }
 
-    /// Whether the coordinators need the current topics. Clears the flag.
+    pub(crate) fn note_changed(&self, topics: &[String]) {
+        self.changed_topics.borrow_mut().extend_from_slice(topics);
+    }
+
+    /// Returns and forgets the topics that were passed to [`Coordinators::note_changed`].
+    pub(crate) fn take_changed(&self) -> Vec<String> {
+        self.changed_topics.take()
+    }
+
+    /// Whether the coordinators need all current topics. Clears the flag.
     pub(crate) fn take_topics_changed(&self) -> bool {
         self.topics_changed.take()
     }

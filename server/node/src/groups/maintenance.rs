@@ -7,7 +7,7 @@ use crate::{
     partition::CAPACITY_WAIT,
 };
 use millpond_coordinator::TopicView;
-use millpond_metadata::keyed::Record;
+use millpond_metadata::{catalog::Topic, keyed::Record};
 use millpond_runtime::{
     Rt, SchedulingClass,
     rt::{timeout, to_next},
@@ -49,24 +49,29 @@ impl<R: Rt> Core<R> {
 
     /// Passes pending topic changes to this core's coordinators.
     pub(super) fn update_coordinators(self: &Rc<Self>) {
-        if !self.coordinators.take_topics_changed() {
+        let (needs_all, changed) =
+            (self.coordinators.take_topics_changed(), self.coordinators.take_changed());
+        if !needs_all && changed.is_empty() {
             return;
         }
-        let views: BTreeMap<Arc<str>, TopicView> = self
-            .catalog
-            .borrow()
-            .topics()
-            .filter(|t| !t.internal)
-            .map(|t| {
-                (
-                    Arc::from(t.name.as_str()),
-                    TopicView { topic_id: t.topic_id, partitions: t.partitions.len() as u32 },
-                )
-            })
+        let catalog = self.catalog.borrow();
+        let view_of = |topic: &Topic| {
+            let partitions = topic.partitions.len() as u32;
+            (!topic.internal).then_some(TopicView { topic_id: topic.topic_id, partitions })
+        };
+        let named = |topic: &Topic| Some((Arc::from(&*topic.name), view_of(topic)?));
+        let all: Option<BTreeMap<_, _>> =
+            needs_all.then(|| catalog.topics().filter_map(named).collect());
+        let some: Vec<_> = changed
+            .iter()
+            .map(|name| (Arc::from(&**name), catalog.topic(name).and_then(view_of)))
             .collect();
-        let handles: Vec<_> = self.coordinators.by_partition();
-        for (partition, handle) in handles {
-            let tombstones = handle.coordinator.borrow_mut().set_topics(views.clone());
+        drop(catalog);
+        for (partition, handle) in self.coordinators.by_partition() {
+            let tombstones = match &all {
+                Some(all) => handle.coordinator.borrow_mut().set_topics(all.clone()),
+                None => handle.coordinator.borrow_mut().update_topics(some.clone()),
+            };
             if !tombstones.is_empty() {
                 let core = Rc::clone(self);
                 self.rt.spawn("delete stale offsets", SchedulingClass::Background, async move {

@@ -72,7 +72,10 @@ async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
     snapshot.journal = journal;
     snapshot.tail_bytes = tail;
     snapshot.documents = core.shards.snapshot();
-    snapshot.memory_bytes = tail + core.memory.used() + snapshot.documents.memory_bytes;
+    snapshot.memory_bytes = tail
+        + core.memory.used()
+        + core.router.query_memory.used() as u64
+        + snapshot.documents.memory_bytes;
     snapshot.memory_bytes_max = core.memory.total(core.log_dirs.len()) as u64;
     snapshot.queues = vec![QueueSnapshot {
         name: "mesh",
