@@ -23,6 +23,8 @@ pub(crate) struct Node {
     join: Option<String>,
     rack: String,
     replace: Option<u64>,
+    /// The value of `--memory`.
+    pub(crate) memory: &'static str,
     /// Extra arguments for `serve`.
     pub(crate) extra_args: Vec<String>,
     /// Soft and hard limit of open files; inherited if `None`.
@@ -65,6 +67,7 @@ impl Node {
             join,
             rack: String::new(),
             replace,
+            memory: "256MiB",
             extra_args: Vec::new(),
             open_files_max: None,
         }
@@ -117,7 +120,7 @@ impl Node {
             .expect("a log file");
         let mut child = self
             .program()
-            .args(["serve", "--http", "off", "--no-pin", "--memory", "256MiB", "--json"])
+            .args(["serve", "--http", "off", "--no-pin", "--memory", self.memory, "--json"])
             .args(["--cores", &CORES.to_string(), "--listen", &self.address()])
             .arg("--data")
             .arg(self.data())

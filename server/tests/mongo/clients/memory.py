@@ -1,0 +1,65 @@
+"""One node with many collections, the largest documents, huge sorts and unread cursors."""
+
+import os
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+from nodes import MEMORY_BYTES, NODES, largest_document
+from support import Raw
+
+COLLECTIONS = int(os.environ.get("COLLECTIONS", 200))
+OUT_OF_MEMORY = (146, 292)
+[NODE] = NODES
+DB = NODE.client.test
+
+
+def concurrently(work, items, threads):
+    with ThreadPoolExecutor(threads) as pool:
+        return list(pool.map(work, items))
+
+
+def many_collections():
+    many = NODE.client.many
+    concurrently(lambda number: many[f"c{number}"].insert_one({}), range(COLLECTIONS), 16)
+    assert len(many.list_collection_names()) == COLLECTIONS
+
+
+def large_documents():
+    concurrently(lambda key: DB.large.insert_one(largest_document(key)), range(4), 4)
+    # Together these responses exceed the node's memory.
+    readers = MEMORY_BYTES // (16 << 20) + 8
+    keys = [number % 4 for number in range(readers)]
+    assert concurrently(lambda key: DB.large.find_one(key)["_id"], keys, readers) == keys
+
+
+def huge_sorts():
+    DB.medium.insert_many({"_id": key, "data": os.urandom(100_000)} for key in range(50))
+    copies = [{"$set": {"copy": {"$range": [0, 1000]}}}, {"$unwind": "$copy"}]
+    stages = [{"$sort": {"copy": 1}}, {"$group": {"_id": "$copy", "all": {"$push": "$data"}}}]
+
+    def run(stage):
+        command = {"aggregate": "medium", "pipeline": [*copies, stage], "cursor": {}}
+        assert Raw(NODE.address).command(command).get("code") in OUT_OF_MEMORY
+
+    concurrently(run, stages * 8, 16)
+
+
+def unread_cursors():
+    sorted_find = {"find": "medium", "sort": {"other": 1}, "batchSize": 1}
+    for raw in map(Raw, NODE.cores):
+        cursors = []
+        while (reply := raw.command(sorted_find))["ok"]:
+            cursors.append(reply["cursor"]["id"])
+            assert len(cursors) * 5_000_000 < MEMORY_BYTES
+        assert cursors and reply["code"] in OUT_OF_MEMORY, reply
+        assert raw.command({"count": "medium", "query": {"_id": {"$gt": 9}}})["n"] == 40
+        raw.command({"killCursors": "medium", "cursors": cursors[:1]})
+        assert raw.command(sorted_find)["ok"], "a closed cursor returns its memory"
+
+
+peaks = []
+for load in (many_collections, huge_sorts, unread_cursors, large_documents):
+    load()
+    peaks.append(f"{load.__name__} {NODE.peak_memory() >> 20} MiB")
+    print("peak memory after", ", ".join(peaks), file=sys.stderr)
+    assert NODE.peak_memory() <= MEMORY_BYTES

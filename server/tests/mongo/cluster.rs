@@ -1,0 +1,63 @@
+//! Documents on several nodes, and within the memory limit. The programs drive the tests: a line of
+//! their output names an action on a node, and they continue once it is done.
+
+use crate::{
+    kafka::python::{Running, script},
+    node::Node,
+};
+
+/// Runs a test of `program`, which gets the address and the first process id of each node.
+fn drive(program: &str, test: &str, node_count: usize, memory: &'static str) {
+    let mut nodes: Vec<Node> = Vec::new();
+    let mut command = script("mongo", program, &[test, memory]);
+    command.env("PROGRAM", env!("CARGO_BIN_EXE_millpond"));
+    for _ in 0..node_count {
+        let mut node = Node::new(nodes.first().map(Node::address), None);
+        node.memory = memory;
+        node.serve();
+        command.arg(format!("{}:{}", node.address(), node.child.as_ref().unwrap().id()));
+        nodes.push(node);
+    }
+    let mut running = Running::spawn(program, &mut command);
+    while let Some((action, id)) = running.read_line().split_once(' ') {
+        let node = &mut nodes[id.parse::<usize>().unwrap() - 1];
+        match action {
+            "kill" => node.kill(),
+            "start" => node.serve(),
+            _ => panic!("unknown action {action}"),
+        }
+        running.resume();
+    }
+    running.finish();
+}
+
+#[test]
+fn retried_writes_take_effect_once_when_leaders_are_killed() {
+    drive("cluster.py", "failover", 3, "256MiB");
+}
+
+#[test]
+fn any_node_serves_cursors_and_the_largest_documents() {
+    drive("cluster.py", "any_node", 3, "1024MiB");
+}
+
+#[test]
+fn no_node_uses_a_renamed_or_dropped_collection() {
+    drive("cluster.py", "renames", 3, "256MiB");
+}
+
+#[test]
+fn forwarded_commands_give_the_same_results_and_do_not_deadlock() {
+    drive("cluster.py", "forwarding", 3, "128MiB");
+}
+
+#[test]
+fn out_and_merge_write_each_result_once() {
+    drive("cluster.py", "outputs", 1, "256MiB");
+}
+
+/// `COLLECTIONS` sets the number of collections. With many, also raise `CLIENT_TIMEOUT_SECS`.
+#[test]
+fn memory_stays_within_its_limit() {
+    drive("memory.py", "everything", 1, "1024MiB");
+}
