@@ -7,7 +7,7 @@
 use crate::{Frontend, conn::Conn};
 use millpond_coordinator::classic::Refused;
 use millpond_metadata::{
-    catalog::META,
+    catalog::{META, STAGING},
     security::acl::{CLUSTER, Operation, ResourceType},
 };
 use millpond_runtime::{Rt, rt::TransportSecurity};
@@ -71,7 +71,7 @@ impl<R: Rt> Frontend<R> {
 
     /// Whether the client may create this topic.
     pub(crate) fn may_create(&self, conn: &Conn<R>, topic: &str) -> bool {
-        self.may_cluster(conn, Operation::Create)
+        (self.may_cluster(conn, Operation::Create) && !is_secret(conn, Operation::Create, topic))
             || self.may(conn, Operation::Create, ResourceType::Topic, topic)
     }
 
@@ -149,9 +149,10 @@ pub(crate) fn is_node<R: Rt>(conn: &Conn<R>) -> bool {
 }
 
 /// Whether an operation would show a client the catalog's records: with them it could guess the
-/// passwords of all users. No ACL permits that.
+/// passwords of all users. No ACL permits that, nor any use of the unfinished results of `$out`.
 pub(crate) fn is_secret<R: Rt>(conn: &Conn<R>, operation: Operation, topic: &str) -> bool {
-    operation == Operation::Read && topic == META && !is_node(conn)
+    let is_staging = topic.strip_prefix(STAGING).is_some_and(|rest| rest.starts_with('.'));
+    (is_staging || (operation == Operation::Read && topic == META)) && !is_node(conn)
 }
 
 /// Whether the peer may act as a node: always if TLS and authentication are off, otherwise only

@@ -1,7 +1,7 @@
 //! Call links: pipelined requests from a core to a core of another node, answered in any order.
 //!
 //! ```text
-//!   handshake   | "MPCL" | version u32 | cluster u64 | called node u64 |
+//!   handshake   | "MPCL" | version u32 | cluster u64 | called node u64 | class u8 |
 //!   message     | length u32 | call id u64 | body            |     little-endian
 //! ```
 //!
@@ -30,31 +30,59 @@ const VERSION: u32 = 1;
 
 /// Memory that every call is assumed to take at both ends: its task and a small response.
 pub(crate) const CALL_BYTES: usize = 4 << 10;
-/// Requests up to this size share no memory with larger ones.
-const SMALL_REQUEST_BYTES: usize = 16 << 10;
+/// Size of a handshake.
+pub(crate) const HANDSHAKE_BYTES: usize = 25;
+
+/// The kind of requests that a link carries.
+///
+/// Each class has its own links and its own memory, so requests wait only behind those of their
+/// class. No request needs a call of its own class to complete, so waiting cannot deadlock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CallClass {
+    Read,
+    SmallWrite,
+    LargeWrite,
+    /// The next batch of a cursor, which may take calls of the class `Read`.
+    Cursor,
+    Control,
+}
+
+impl CallClass {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Read, Self::SmallWrite, Self::LargeWrite, Self::Cursor, Self::Control];
+
+    /// Its part of the memory for serving calls, in sixteenths. The rest is for responses.
+    fn share(self) -> usize {
+        match self {
+            Self::SmallWrite | Self::LargeWrite => 4,
+            Self::Read => 2,
+            Self::Cursor | Self::Control => 1,
+        }
+    }
+}
 
 /// Returns the bytes with which a link to `node` begins.
-pub(crate) fn handshake(cluster: u64, node: NodeId) -> Vec<u8> {
-    [&MAGIC[..], &VERSION.to_le_bytes(), &cluster.to_le_bytes(), &node.0.to_le_bytes()].concat()
+pub(crate) fn handshake(cluster: u64, node: NodeId, class: CallClass) -> Vec<u8> {
+    let (cluster, node) = (cluster.to_le_bytes(), node.0.to_le_bytes());
+    [&MAGIC[..], &VERSION.to_le_bytes(), &cluster, &node, &[class as u8]].concat()
 }
 
 /// Memory for the calls that a core serves. A message larger than its pool takes the whole pool.
 pub(crate) struct ServingPools {
-    small_requests: Pool,
-    large_requests: Pool,
+    requests: [Pool; CallClass::ALL.len()],
     responses: Pool,
 }
 
 impl ServingPools {
     pub(crate) fn new(bytes: usize) -> Self {
-        let third = || Pool::new(bytes / 3);
-        Self { small_requests: third(), large_requests: third(), responses: third() }
+        let shares = CallClass::ALL.map(|class| bytes / 16 * class.share());
+        let rest = bytes - shares.iter().sum::<usize>();
+        Self { requests: shares.map(Pool::new), responses: Pool::new(rest) }
     }
 
-    /// The pool that holds a request of this size until it is answered. They are separate so that a
-    /// large write does not wait for the end of every running query.
-    pub(crate) fn for_request(&self, bytes: usize) -> &Pool {
-        if bytes <= SMALL_REQUEST_BYTES { &self.small_requests } else { &self.large_requests }
+    /// The pool that holds requests until they are answered.
+    pub(crate) fn requests(&self, class: CallClass) -> &Pool {
+        &self.requests[class as usize]
     }
 
     /// The pool for unsent responses.

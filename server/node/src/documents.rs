@@ -8,8 +8,9 @@
 //! shard. The caller checks permissions. Decision 0025 gives the reasons.
 //!
 //! - collections: [`resolve`] finds them, [`ddl`] changes them, [`stats`] describes them
-//! - writes: [`mod@write`]; [`output`] for `$out` and `$merge`
-//! - reads: [`query`] plans, [`batch`] executes, [`cursor`] continues, [`summaries`] reduces
+//! - writes: [`mod@write`]; [`output`] and [`staging`] for `$out` and `$merge`
+//! - reads: [`query`] and [`pushdown`] plan, [`batch`] executes, [`cursor`] continues,
+//!   [`summaries`] reduces
 //! - other cores and nodes: [`routing`] calls, [`serve`] responds, with the types of [`messages`]
 //! - [`retry`], [`reservation`] and [`error`] are shared by all of these
 
@@ -19,12 +20,14 @@ mod ddl;
 mod error;
 mod messages;
 mod output;
+mod pushdown;
 mod query;
 mod reservation;
 mod resolve;
 mod retry;
 mod routing;
 mod serve;
+mod staging;
 mod stats;
 mod summaries;
 #[cfg(test)]

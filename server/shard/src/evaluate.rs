@@ -12,8 +12,8 @@ use millpond_bson::{
     key::{self, Direction},
 };
 use millpond_query::{
-    Code, Collator, Context, Effort, Error, Filter, KeyRange, Result, Sort, Update, bind_variables,
-    prepare_insert,
+    Code, Collator, Context, Effort, Error, Filter, KeyRange, Projection, Result, Sort, Update,
+    bind_variables, prepare_insert,
 };
 
 /// The largest encoded `_id`, in bytes. The indexes of tables hold keys in memory.
@@ -92,6 +92,7 @@ pub struct Plan {
     update: Option<Update>,
     sort: Option<Sort>,
     required_rank: Option<Vec<u8>>,
+    projection: Option<Projection>,
     /// Whether all matches change.
     pub multi: bool,
     /// Whether a document is inserted if none matches.
@@ -135,11 +136,14 @@ impl Plan {
             return Err(Error::failed_to_parse("a replacement cannot be combined with multi"));
         }
         let sort = modify.sort.as_ref().map(Sort::parse_find).transpose()?.flatten();
+        let parse = |fields| Projection::parse_find(fields, &modify.filter, &matcher.context);
+        let projection = modify.fields.as_ref().map(parse).transpose()?.flatten();
         Ok(Self {
             matcher,
             update,
             sort,
             required_rank: None,
+            projection,
             multi,
             upsert,
             returns,
@@ -200,6 +204,7 @@ impl Plan {
         if !is_match {
             return Ok(Verdict::NoMatch);
         }
+        self.check_projection(Image::Before, document)?;
         let Some(update) = &self.update else {
             return Ok(Verdict::Changed(Change {
                 deleted_id: Some(doc! { "_id": id_of(document) }),
@@ -208,6 +213,9 @@ impl Plan {
         };
         let kind = if update.is_replacement() { ChangeKind::Replace } else { ChangeKind::Update };
         let updated = update.apply(document, &self.matcher.filter, &self.matcher.context)?;
+        if let Some(updated) = &updated {
+            self.check_projection(Image::After, &updated.document)?;
+        }
         Ok(updated.map_or(Verdict::Unchanged, |updated| {
             Verdict::Changed(Change {
                 document: Some(updated.document),
@@ -220,7 +228,17 @@ impl Plan {
     /// Returns the insert of an upsert. It uses `new_id` if the statement determines no `_id`.
     pub fn upserted(&self, new_id: ObjectId) -> Result<Change> {
         let update = self.update.as_ref().ok_or_else(|| Error::bad_value("a delete cannot upsert"));
-        insertion(update?.upsert(&self.matcher.filter, new_id, &self.matcher.context)?)
+        let document = update?.upsert(&self.matcher.filter, new_id, &self.matcher.context)?;
+        self.check_projection(Image::After, &document)?;
+        insertion(document)
+    }
+
+    /// Fails if the statement returns this version, and its projection fails on it.
+    fn check_projection(&self, image: Image, version: &Document) -> Result<()> {
+        match self.projection.as_ref().filter(|_| self.returns == Some(image)) {
+            Some(projection) => projection.apply(version, &self.matcher.context).map(drop),
+            None => Ok(()),
+        }
     }
 }
 

@@ -86,13 +86,23 @@ pub struct Modify {
     pub collation: Option<Document>,
     /// For a findAndModify: the version to return.
     pub returns: Option<Image>,
+    /// The projection that the caller applies to that version. If it would fail, nothing changes.
+    pub fields: Option<Document>,
 }
 
 impl Modify {
     /// Returns a statement that changes the first match and returns no document.
     #[must_use]
     pub fn new(filter: Document, action: Action) -> Self {
-        Self { filter, action, multi: false, sort: None, collation: None, returns: None }
+        Self {
+            filter,
+            action,
+            multi: false,
+            sort: None,
+            collation: None,
+            returns: None,
+            fields: None,
+        }
     }
 }
 

@@ -104,7 +104,7 @@ wire_struct!(Write {
 wire_struct!(Transaction { session, number });
 wire_struct!(SessionId { uuid, user });
 wire_enum!(Statement { 1 => Insert(document), 2 => Modify(modify) });
-wire_struct!(Modify { filter, action, multi, sort, collation, returns });
+wire_struct!(Modify { filter, action, multi, sort, collation, returns, fields });
 wire_enum!(Action { 1 => Update { update, array_filters, constants, upsert }, 2 => Delete });
 wire_enum!(Image { 1 => Before, 2 => After });
 wire_struct!(Scan { ranges, direction, resume_after, filter, documents_max, bytes_max, concern });

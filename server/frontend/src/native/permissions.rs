@@ -18,13 +18,12 @@ use millpond_wire::messages::{
 use prost::Message;
 use std::collections::BTreeSet;
 
-/// Rejects a native fetch of the catalog topic, even if ACLs are not enforced.
+/// Rejects a native fetch of a secret topic, even if ACLs are not enforced.
 pub(super) fn check_fetch<R: Rt>(conn: &Conn<R>, request: &Fetch) -> Result<(), Failure> {
-    let is_secret = request
-        .partitions
-        .iter()
-        .any(|partition| is_secret(conn, Operation::Read, &partition.topic));
-    if is_secret { Err(forbidden(Operation::Read, ResourceType::Topic, META)) } else { Ok(()) }
+    match request.partitions.iter().find(|p| is_secret(conn, Operation::Read, &p.topic)) {
+        Some(secret) => Err(forbidden(Operation::Read, ResourceType::Topic, &secret.topic)),
+        None => Ok(()),
+    }
 }
 
 fn forbidden(operation: Operation, resource: ResourceType, name: &str) -> Failure {

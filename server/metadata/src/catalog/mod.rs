@@ -69,6 +69,8 @@ use std::{
 pub const META: &str = "__meta";
 /// The internal topic that holds the committed offsets of consumer groups.
 pub const OFFSETS: &str = "__consumer_offsets";
+/// The database of the collections that the server is still filling. Clients have no access to it.
+pub const STAGING: &str = "__staging";
 /// The Raft group of `__meta`, in [`LogDirId`] 0.
 pub const META_GROUP: GroupId = GroupId(1);
 /// Default partition count of a topic.

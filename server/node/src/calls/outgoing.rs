@@ -1,7 +1,7 @@
-//! The calling end of call links. A link opens with the first call, and with the next after it broke.
+//! The calling end of call links. A call opens its link if that is missing or broken.
 
 use super::{
-    CALL_BYTES,
+    CALL_BYTES, CallClass,
     channel::{BODY_BYTES_MAX, Channel, HEARTBEAT_ID, Inbox, Message},
     handshake,
 };
@@ -44,7 +44,7 @@ pub(crate) struct CallError {
 /// The call links of a core.
 pub(crate) struct Links {
     cluster: u64,
-    links: RefCell<BTreeMap<Destination, Rc<Link>>>,
+    links: RefCell<BTreeMap<(Destination, CallClass), Rc<Link>>>,
     responses: Rc<Pool>,
 }
 
@@ -60,6 +60,7 @@ impl Links {
         &self,
         rt: &R,
         to: Destination,
+        class: CallClass,
         address: impl FnOnce() -> Option<SocketAddr>,
         body: Bytes,
     ) -> Result<Message, CallError> {
@@ -67,7 +68,8 @@ impl Links {
         if body.len() > BODY_BYTES_MAX {
             return Err(failed("the request is too large", false));
         }
-        let link = self.link(rt, to, address).ok_or_else(|| failed("it has no address", false))?;
+        let link =
+            self.link(rt, to, class, address).ok_or_else(|| failed("it has no address", false))?;
         let (sender, response) = oneshot::channel();
         let id = link.last_id.get() + 1;
         link.last_id.set(id);
@@ -83,15 +85,16 @@ impl Links {
         &self,
         rt: &R,
         to: Destination,
+        class: CallClass,
         address: impl FnOnce() -> Option<SocketAddr>,
     ) -> Option<Rc<Link>> {
         let mut links = self.links.borrow_mut();
-        if let Some(link) = links.get(&to).filter(|link| link.broken.get().is_none()) {
+        if let Some(link) = links.get(&(to, class)).filter(|link| link.broken.get().is_none()) {
             return Some(Rc::clone(link));
         }
         links.retain(|_, link| link.broken.get().is_none());
-        let (at, handshake) = (address()?, handshake(self.cluster, to.node).into());
-        let link = Rc::clone(links.entry(to).or_default());
+        let (at, handshake) = (address()?, handshake(self.cluster, to.node, class).into());
+        let link = Rc::clone(links.entry((to, class)).or_default());
         let (running, pool, runtime) = (Rc::clone(&link), Rc::clone(&self.responses), rt.clone());
         drop(links);
         rt.spawn("call link", SchedulingClass::Serve, async move {

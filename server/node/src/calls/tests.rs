@@ -20,7 +20,7 @@ async fn echo(rt: SimRt) -> Result<Infallible, String> {
     let (mut read, mut write) = listener.accept().await.expect("a connection").split();
     let channel = Rc::new(Channel::default());
     let mut inbox = Inbox::new(&channel, &mut read, BytesMut::new());
-    assert_eq!(inbox.bytes(24).await?, handshake(7, CALLED));
+    assert_eq!(inbox.bytes(HANDSHAKE_BYTES).await?, handshake(7, CALLED, CallClass::Read));
     let receiving = async {
         loop {
             let head = inbox.next_head().await?;
@@ -46,7 +46,8 @@ impl Client {
     async fn call(&self, seconds: u8, len: usize) -> Result<Message, CallError> {
         let body: Bytes = [seconds].into_iter().chain((1..len).map(|n| (n % 251) as u8)).collect();
         let to = Destination { node: CALLED, log_dir: 0 };
-        let response = self.links.call(&self.rt, to, || Some(self.at), body.clone()).await?;
+        let response =
+            self.links.call(&self.rt, to, CallClass::Read, || Some(self.at), body.clone()).await?;
         assert!(response.body == body, "the response belongs to another call");
         Ok(response)
     }

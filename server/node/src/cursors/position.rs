@@ -4,7 +4,7 @@ use bytes::Bytes;
 use millpond_bson::key::Direction;
 use millpond_metadata::catalog::Collection;
 use millpond_query::KeyRange;
-use millpond_shard::{CommitTime, ReadConcern, Scan, Scanned};
+use millpond_shard::{CommitTime, ReadConcern, Scan, ScanFilter, Scanned};
 use std::sync::Arc;
 
 /// A page ends with the document that reaches this size.
@@ -19,6 +19,8 @@ pub(crate) struct Position {
     pub(crate) collection: Arc<Collection>,
     /// The id of the collection's topic, which a rename or a drop ends.
     pub(crate) topic_id: u64,
+    /// A filter that the shard may apply ahead of the pipeline.
+    pub(crate) filter: Option<ScanFilter>,
     /// The unfinished ranges; the next is the last.
     ranges: Vec<KeyRange>,
     ranges_bytes: usize,
@@ -48,6 +50,7 @@ impl Position {
         Self {
             collection,
             topic_id,
+            filter: None,
             ranges,
             ranges_bytes,
             direction,
@@ -68,7 +71,7 @@ impl Position {
             ranges,
             direction: self.direction,
             resume_after: self.resume_after.clone(),
-            filter: None,
+            filter: self.filter.clone(),
             documents_max: documents.clamp(1, PAGE_DOCUMENTS_MAX) as u32,
             bytes_max: PAGE_BYTES,
             concern: self.concern,

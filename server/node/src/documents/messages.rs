@@ -1,11 +1,17 @@
 //! The bodies of the messages on call links, in the encoding of [`millpond_shard::wire`].
 
 use super::{batch::Batch, error::DocumentError};
-use crate::cursors::{CursorId, Owner};
+use crate::{
+    calls::CallClass,
+    cursors::{CursorId, Owner},
+};
 use bytes::Bytes;
 use millpond_metadata::catalog::{Collection, CollectionChange, Namespace, Rename};
 use millpond_runtime::Nanos;
-use millpond_shard::{Malformed, Request, Wire, wire_enum, wire_struct};
+use millpond_shard::{Malformed, Operation, Request, Wire, wire_enum, wire_struct};
+
+/// Largest request of the class [`CallClass::SmallWrite`].
+const SMALL_WRITE_BYTES: usize = 16 << 10;
 
 /// A request to another node, which does not forward it.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,6 +22,21 @@ pub(super) enum Call {
     GetMore(GetMore),
     /// Returns `Result<bool>`.
     Control(Control),
+}
+
+impl Call {
+    /// The class of this call, whose encoding has `bytes` bytes.
+    pub(super) fn class(&self, bytes: usize) -> CallClass {
+        match self {
+            Self::Shard(_, request) => match request.operation {
+                Operation::Write(_) if bytes <= SMALL_WRITE_BYTES => CallClass::SmallWrite,
+                Operation::Write(_) => CallClass::LargeWrite,
+                Operation::Scan(_) | Operation::Stats(_) => CallClass::Read,
+            },
+            Self::GetMore(_) => CallClass::Cursor,
+            Self::Control(_) => CallClass::Control,
+        }
+    }
 }
 
 /// A request for the next batch of a cursor.

@@ -1,13 +1,13 @@
 //! Writes the results of a pipeline to a collection: `$out` and `$merge`.
 //!
-//! `$out` fills a temporary collection and renames it, so readers see all results or none. The
+//! `$out` fills a staging collection and renames it, so readers see all results or none. The
 //! writes of both are retryable in a session of their own, so they survive a change of the leader.
 
 use super::{
-    Caller, Documents,
+    Documents,
     batch::{Batch, Limits, Progress},
     error::{DocumentError, Result},
-    resolve::{Target, options_of},
+    resolve::options_of,
     write::Recipient,
 };
 use crate::{
@@ -20,10 +20,8 @@ use millpond_query::{
     Code, Context, Pipeline,
     pipeline::{Merge, Sink, WhenMatched, WhenNotMatched},
 };
-use millpond_runtime::{Rt, SchedulingClass};
+use millpond_runtime::Rt;
 use millpond_shard::{Action, Modify, Outcome, SessionId, Statement, Transaction, Write};
-use std::rc::Rc;
-use tokio::sync::oneshot;
 
 const MERGE_WITHOUT_MATCH: Code = Code(13113);
 const MERGE_ON_NULL: Code = Code(51132);
@@ -45,39 +43,12 @@ impl<R: Rt> Documents<'_, R> {
         let options =
             self.collection(into).await?.map_or_else(Document::new, |old| options_of(&old));
         self.core.catalog.borrow().collection_or_vacancy(into)?;
-        let uuid = self.new_uuid();
-        let name = format!("tmp.agg_out.{:032x}", u128::from_be_bytes(uuid));
-        let target =
-            self.create_with(&Namespace::new(into.database(), &name)?, uuid, &options).await?;
-        let cleanup = self.drop_unless_cancelled(target.clone());
-        let mut writer = Writer::new(self, Recipient::Exactly(&target));
-        let replaced = async {
-            while let Some(batch) = writer.next_results(cursor).await? {
-                check(writer.insert(&batch.documents).await?)?;
-            }
-            self.rename_target(&target, into, true).await
-        };
-        let replaced = replaced.await;
-        if replaced.is_ok() || self.drop_all(&[target]).await.is_ok() {
-            // The task is gone only if the node stops.
-            let _ = cleanup.send(());
+        let staging = self.create_staging(&options).await?;
+        let mut writer = Writer::new(self, Recipient::Exactly(&staging.target));
+        while let Some(batch) = writer.next_results(cursor).await? {
+            check(writer.insert(&batch.documents).await?)?;
         }
-        replaced
-    }
-
-    /// Drops a temporary collection once the returned sender is dropped without a message. This
-    /// covers a command that is cancelled or has run out of time.
-    fn drop_unless_cancelled(self, target: Target) -> oneshot::Sender<()> {
-        let (core, (cancel, cancelled)) = (Rc::clone(self.core), oneshot::channel());
-        self.core.rt.spawn("drop temporary collection", SchedulingClass::Serve, async move {
-            let name = target.collection.namespace.clone();
-            if cancelled.await.is_err()
-                && let Err(error) = core.documents(&Caller::default()).drop_all(&[target]).await
-            {
-                tracing::warn!(%name, %error, "failed to drop the temporary collection of $out");
-            }
-        });
-        cancel
+        self.rename_target(&staging.target, into, true).await
     }
 
     async fn merge_into(self, cursor: &mut Cursor, into: &Namespace, merge: &Merge) -> Result<()> {
@@ -179,7 +150,10 @@ impl<'a, R: Rt> Writer<'a, R> {
             charge.resize(bytes, Activity::Running)?;
             let action =
                 Action::Update { update, array_filters: Vec::new(), constants, upsert: false };
-            statements.push(Modify::new(doc! { "_id": { "$eq": id } }, action).into());
+            // Ids are unique by their bytes, whatever the collection's collation.
+            let collation = Some(doc! { "locale": "simple" });
+            let filter = doc! { "_id": { "$eq": id } };
+            statements.push(Modify { collation, ..Modify::new(filter, action) }.into());
             self.docs.core.rt.yield_if_needed().await;
         }
         let matched =

@@ -1,15 +1,20 @@
 //! Parses and plans queries: which keys to scan, in which order, and through which pipeline.
 
-use super::{Documents, error::Result, resolve::Target};
+use super::{
+    Documents,
+    error::Result,
+    pushdown::{keeps_ids, leading_match, scan_filter},
+    resolve::Target,
+};
 use crate::cursors::{Cursor, Input, List, Position};
 use millpond_bson::{
-    ArrayRef, Document, ValueRef,
+    ArrayRef, Document, DocumentRef, ValueRef,
     key::{self, Direction},
 };
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
     Collator, Context, Filter, KeyRange, Pipeline, bind_variables,
-    pipeline::{Find, Source},
+    pipeline::{Find, Sink, Source},
 };
 use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, ReadConcern};
@@ -28,6 +33,12 @@ pub struct ReadOptions {
 }
 
 impl ReadOptions {
+    /// The collation in force: that of the command, or else that of the collection.
+    fn collation_in(&self, target: Option<&Target>) -> Option<Document> {
+        let own = self.collation.as_ref().filter(|spec| !spec.is_empty()).map(Document::detach);
+        own.or_else(|| target?.collation())
+    }
+
     /// Whether there is nothing to parse.
     pub(super) fn is_plain(&self) -> bool {
         self.collation.is_none() && self.variables.is_none()
@@ -128,10 +139,12 @@ impl<R: Rt> Documents<'_, R> {
         let specs =
             [&find.filter, &find.sort, &find.projection].into_iter().chain(&options.variables);
         let spec_bytes = specs.map(Document::byte_len).sum();
+        let filter = find.filter.clone();
         let parse = move |context| Pipeline::find(&find, context);
         let mut pipeline = self.parse(target.as_ref(), options, parse).await?;
         let order = natural.or_else(|| pipeline.take_id_order());
-        self.scan(name, target, ranges_of(&pipeline), order, options).through(pipeline, spec_bytes)
+        self.scan_for(&pipeline, filter.view(), name, target, order, options)
+            .through(pipeline, spec_bytes)
     }
 
     /// Plans an aggregation of a collection or, without one, of a source such as `$documents`.
@@ -151,16 +164,24 @@ impl<R: Rt> Documents<'_, R> {
         let mut pipeline = self.parse(target.as_ref(), options, parse).await?;
         let source = pipeline.source().clone();
         source.check_namespace(database, namespace.is_some())?;
+        let output = output_of(&pipeline, database)?;
         let mut query = if matches!(source, Source::Collection) {
+            let mut options = options.clone();
+            let merges_into_source =
+                matches!(pipeline.sink(), Some(Sink::Merge(_))) && output.as_ref() == namespace;
+            if merges_into_source
+                && !keeps_ids(stages)
+                && self.snapshot_time(options.concern).is_none()
+            {
+                // The scan would meet the pipeline's own results, possibly for ever.
+                options.concern = ReadConcern::Snapshot;
+            }
             let order = pipeline.take_id_order();
-            self.scan(name, target, ranges_of(&pipeline), order, options)
+            self.scan_for(&pipeline, leading_match(stages), name, target, order, &options)
         } else {
             self.scan(name, None, Vec::new(), None, options)
         };
-        if let Some(into) = pipeline.sink().map(|sink| sink.target()) {
-            let database = into.database.as_deref().unwrap_or(database);
-            query.output = Some(Namespace::new(database, &into.collection)?);
-        }
+        query.output = output;
         let spec_bytes =
             stages.byte_len() + options.variables.as_ref().map_or(0, Document::byte_len);
         let mut query = query.through(pipeline, spec_bytes)?;
@@ -197,8 +218,7 @@ impl<R: Rt> Documents<'_, R> {
         options: &ReadOptions,
         parse: impl Fn(Context) -> millpond_query::Result<T> + Send + 'static,
     ) -> Result<T> {
-        let own = options.collation.as_ref().filter(|spec| !spec.is_empty()).map(Document::detach);
-        let collation = own.or_else(|| target?.collation());
+        let collation = options.collation_in(target);
         let variables = options.variables.as_ref().map(Document::detach);
         let core = self.core;
         let (now_ms, time, seed) = (core.record_ms(), core.cluster_time(), core.rt.rand());
@@ -221,6 +241,26 @@ impl<R: Rt> Documents<'_, R> {
             ReadConcern::At(time) => Some(time),
             _ => None,
         }
+    }
+
+    /// Plans the scan that feeds a pipeline which begins with `filter`.
+    fn scan_for(
+        self,
+        pipeline: &Pipeline,
+        filter: DocumentRef<'_>,
+        namespace: String,
+        target: Option<Target>,
+        order: Option<Direction>,
+        options: &ReadOptions,
+    ) -> Query {
+        let collation = options.collation_in(target.as_ref());
+        let mut query = self.scan(namespace, target, ranges_of(pipeline), order, options);
+        if let Input::Shard(position) = &mut query.cursor.input
+            && query.plan.access != Access::IdLookup
+        {
+            position.filter = scan_filter(filter, collation, pipeline.context());
+        }
+        query
     }
 
     /// Plans a query that returns the documents in `ranges` as they are.
@@ -271,6 +311,11 @@ fn natural_order(sort: &Document) -> Option<Direction> {
         -1 => Some(Direction::Descending),
         _ => None,
     }
+}
+
+fn output_of(pipeline: &Pipeline, database: &str) -> Result<Option<Namespace>> {
+    let Some(into) = pipeline.sink().map(Sink::target) else { return Ok(None) };
+    Ok(Some(Namespace::new(into.database.as_deref().unwrap_or(database), &into.collection)?))
 }
 
 fn ranges_of(pipeline: &Pipeline) -> Vec<KeyRange> {

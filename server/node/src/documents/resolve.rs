@@ -10,7 +10,7 @@ use super::{
     retry::Retries,
 };
 use millpond_bson::Document;
-use millpond_metadata::catalog::{Collection, Namespace};
+use millpond_metadata::catalog::{Collection, Namespace, STAGING};
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -54,7 +54,9 @@ impl<R: Rt> Documents<'_, R> {
     /// Returns the names of the databases, in order. A database exists while it has a collection.
     pub async fn databases(self) -> Result<Vec<String>> {
         self.catch_up().await?;
-        Ok(self.core.catalog.borrow().databases().map(|(name, _)| name.to_owned()).collect())
+        let catalog = self.core.catalog.borrow();
+        let names = catalog.databases().map(|(name, _)| name);
+        Ok(names.filter(|name| *name != STAGING).map(str::to_owned).collect())
     }
 
     /// Returns the collections of a database.

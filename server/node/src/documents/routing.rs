@@ -93,12 +93,16 @@ impl<R: Rt> Documents<'_, R> {
     ) -> Result<Response, ShardError> {
         let left_ms =
             self.time_left().and_then(|left| u32::try_from(left.div_ceil(1_000_000)).ok());
-        let request = Request {
+        let mut request = Request {
             operation: operation.clone(),
             timeout_ms: left_ms.unwrap_or(u32::MAX),
             cluster_time: self.core.cluster_time(),
         };
         let response = if to.node == self.this_node() {
+            if let Operation::Scan(scan) = &mut request.operation {
+                // It would save no traffic, and burden the one core that the shard has.
+                scan.filter = None;
+            }
             self.core.execute_on_this_node(topic_id, request).await?
         } else {
             let called =
@@ -126,9 +130,10 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Calls another node. The caller accounts for the response's memory before its next await.
     pub(super) async fn call<T: Wire>(self, to: Destination, call: Call) -> Result<T, CallError> {
+        let body = call.encode();
+        let class = call.class(body.len());
         let address = || self.core.peers.address_of(to.node, to.log_dir);
-        let response =
-            self.core.router.links.call(&self.core.rt, to, address, call.encode()).await?;
+        let response = self.core.router.links.call(&self.core.rt, to, class, address, body).await?;
         T::decode(response.body).map_err(|error| CallError {
             node: to.node,
             why: error.to_string(),

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     budget::MemoryPermit,
-    calls::{CALL_BYTES, Channel, Inbox, Message, handshake},
+    calls::{CALL_BYTES, CallClass, Channel, HANDSHAKE_BYTES, Inbox, Message, handshake},
     core::Core,
     meta::Change,
 };
@@ -30,24 +30,31 @@ impl<R: Rt> Core<R> {
         received: BytesMut,
     ) -> String {
         let mut inbox = Inbox::new(channel, socket, received);
-        let expected = handshake(self.identity.cluster_id, NodeId(self.identity.node_id));
-        let first = timeout(&self.rt, HANDSHAKE_TIMEOUT, inbox.bytes(expected.len())).await;
-        if !matches!(first, Ok(Ok(first)) if first == expected) {
-            return "it sent no handshake for this node of this cluster".into();
-        }
+        let Ok(Ok(first)) =
+            timeout(&self.rt, HANDSHAKE_TIMEOUT, inbox.bytes(HANDSHAKE_BYTES)).await
+        else {
+            return "it sent no handshake".into();
+        };
+        let (cluster, node) = (self.identity.cluster_id, NodeId(self.identity.node_id));
+        let is_named = |class: &CallClass| first == handshake(cluster, node, *class);
+        let Some(class) = CallClass::ALL.into_iter().find(is_named) else {
+            return "its handshake is for another version, cluster or node".into();
+        };
         let stalled = async { Err(channel.keep_alive(&self.rt).await) };
-        let Err(why) = futures_lite::future::or(stalled, self.receive_calls(channel, inbox)).await;
+        let Err(why) =
+            futures_lite::future::or(stalled, self.receive_calls(class, channel, inbox)).await;
         why
     }
 
     async fn receive_calls(
         self: &Rc<Self>,
+        class: CallClass,
         channel: &Rc<Channel>,
         mut inbox: Inbox<'_, impl ConnRead>,
     ) -> Result<Infallible, String> {
         loop {
             let head = inbox.next_head().await?;
-            let pool = self.router.serving.for_request(head.body_bytes);
+            let pool = self.router.serving.requests(class);
             let request_permit = pool.take(head.body_bytes + CALL_BYTES).await;
             let call =
                 Call::decode(inbox.bytes(head.body_bytes).await?).map_err(|e| e.to_string())?;

@@ -52,14 +52,15 @@ impl<R: Rt> Documents<'_, R> {
     pub async fn find_and_modify(
         self,
         namespace: &Namespace,
-        write: Write,
+        mut write: Write,
         fields: &Document,
         may_create: bool,
     ) -> Result<Written> {
-        let ([Statement::Modify(modify)], false) = (&write.statements[..], fields.is_empty())
+        let ([Statement::Modify(modify)], false) = (&mut write.statements[..], fields.is_empty())
         else {
             return self.write(namespace, write, may_create).await;
         };
+        modify.fields = Some(fields.clone());
         let (collation, variables) = (modify.collation.clone(), write.variables.clone());
         let options = ReadOptions { collation, variables, ..ReadOptions::default() };
         let (fields, filter) = (fields.clone(), modify.filter.clone());

@@ -196,6 +196,7 @@ pub async fn load_catalog<R: Rt>(
             .await
             .map_err(lost)??;
     }
+    core.drop_abandoned_staging();
     let topics = core.catalog.borrow().topics().count();
     let partitions = core.catalog.borrow().partitions();
     let epoch = core.catalog.borrow().epoch();

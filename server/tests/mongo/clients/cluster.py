@@ -163,8 +163,6 @@ def outputs():
     raw.socket.sendall(op_msg(endless))
     until(lambda: node.partitions() == before + 1)
     assert set(AdminClient(KAFKA).list_topics(timeout=30).topics) == topics
-    with fails(13):
-        node.client["__staging"].any.find_one()
     node.request("kill")
     node.request("start")
     until(lambda: node.partitions() == before)

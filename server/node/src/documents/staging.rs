@@ -1,0 +1,74 @@
+//! The collections that `$out` fills before it renames them: `__staging.<node>-<random>`.
+//!
+//! No ACL gives access to that database. The node that creates such a collection also drops it if
+//! the command fails, or at its next start.
+
+use super::{Caller, Documents, error::Result, resolve::Target};
+use crate::core::Core;
+use millpond_bson::Document;
+use millpond_metadata::catalog::{Namespace, STAGING};
+use millpond_runtime::{Rt, SchedulingClass};
+use std::{rc::Rc, sync::Arc, time::Duration};
+use tokio::sync::oneshot;
+
+/// Pause after a failure to drop staging collections.
+const DROP_RETRY: Duration = Duration::from_secs(10);
+
+/// A staging collection. It is dropped with this value, unless it was renamed.
+pub(super) struct Staging {
+    pub(super) target: Target,
+    _in_use: oneshot::Sender<()>,
+}
+
+impl<R: Rt> Documents<'_, R> {
+    pub(super) async fn create_staging(self, options: &Document) -> Result<Staging> {
+        let uuid = self.new_uuid();
+        let name = format!("{}-{:032x}", self.this_node(), u128::from_be_bytes(uuid));
+        let target = self.create_with(&Namespace::new(STAGING, &name)?, uuid, options).await?;
+        let (core, left, (in_use, unused)) =
+            (Rc::clone(self.core), target.clone(), oneshot::channel());
+        self.core.rt.spawn("drop staging", SchedulingClass::Serve, async move {
+            // The sender is only ever dropped.
+            let _ = unused.await;
+            core.drop_staging(vec![left]).await;
+        });
+        Ok(Staging { target, _in_use: in_use })
+    }
+}
+
+impl<R: Rt> Core<R> {
+    /// Starts to drop the staging collections of this node and of removed nodes. Call it before the
+    /// node serves clients.
+    pub(crate) fn drop_abandoned_staging(self: &Rc<Self>) {
+        let catalog = self.catalog.borrow();
+        let is_abandoned = |name: &Namespace| {
+            let node = name.collection().split_once('-').and_then(|(node, _)| node.parse().ok());
+            node.is_some_and(|node| node == self.identity.node_id || catalog.node(node).is_none())
+        };
+        let abandoned: Vec<Target> = catalog
+            .collections_of(STAGING, None)
+            .filter(|(_, collection)| is_abandoned(&collection.namespace))
+            .map(|(topic, found)| Target {
+                topic_id: topic.topic_id,
+                collection: Arc::clone(found),
+            })
+            .collect();
+        if !abandoned.is_empty() {
+            self.rt.spawn(
+                "drop staging",
+                SchedulingClass::Serve,
+                Rc::clone(self).drop_staging(abandoned),
+            );
+        }
+    }
+
+    async fn drop_staging(self: Rc<Self>, mut targets: Vec<Target>) {
+        targets.retain(|target| self.catalog.borrow().topic_by_id(target.topic_id).is_some());
+        while !self.lifecycle.is_stopping()
+            && let Err(error) = self.documents(&Caller::default()).drop_all(&targets).await
+        {
+            tracing::warn!(%error, "failed to drop the staging collection of $out");
+            self.rt.sleep(DROP_RETRY).await;
+        }
+    }
+}
