@@ -11,7 +11,7 @@ use std::{
 /// Pinned client versions. confluent-kafka bundles a current librdkafka.
 const CLIENTS: [&str; 4] =
     ["confluent-kafka==2.16.1", "kafka-python==3.0.12", "aiokafka==0.14.0", "pymongo==4.17.0"];
-/// Timeout of one program, in seconds.
+/// Timeout of one program, in seconds, unless `CLIENT_TIMEOUT_SECS` sets another.
 const TIMEOUT_SECS: &str = "180";
 
 fn environment() -> PathBuf {
@@ -170,7 +170,7 @@ pub(crate) fn script(module: &str, program: &str, args: &[&str]) -> Command {
     let script = format!("{}/tests/{module}/clients/{program}", env!("CARGO_MANIFEST_DIR"));
     let mut command = Command::new("timeout");
     command
-        .arg(TIMEOUT_SECS)
+        .arg(std::env::var("CLIENT_TIMEOUT_SECS").as_deref().unwrap_or(TIMEOUT_SECS))
         .arg(environment().join("bin/python"))
         .arg("-B")
         .arg(script)

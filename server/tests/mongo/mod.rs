@@ -1,5 +1,7 @@
 //! MongoDB's protocol against a real server: pymongo, and hostile bytes.
 
+mod cluster;
+
 use crate::{
     kafka::{
         python::{assert_success, run_command_with, script},
