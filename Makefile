@@ -15,20 +15,24 @@ SIMULATE = JOBS=$(JOBS) $(TEST_OPTIMIZED) --test integration -- --nocapture
 LOG_SIM = crash::nothing_acked_is_lost
 CLUSTER_SIM = cluster::acknowledged_writes_are_on_every_replica_exactly_once
 NODE_SIM = simulated::client_observations_are_consistent_under_faults
+DOCUMENT_SIM = simulated::documents::documents_are_linearizable
+STORE_SIM = store_matches_the_model
 # Unit tests that take long without optimisation; `make ci` runs them.
-SLOW = ::chaos:: under_contention idle_producers_are_evicted open_transactions_are_bounded
+SLOW = ::chaos:: under_contention idle_producers_are_evicted open_transactions_are_bounded \
+	$(STORE_SIM)
 # The tests with real processes and real clients that `make test` runs.
 SAMPLE = cli:: native:: readme:: docs:: dependencies:: import_cycles:: cluster::join:: \
 	cluster::killing_nodes crash::kills_under_load kafka::error_codes:: kafka::kcat \
-	kafka::librdkafka_groups kafka::produced_batches
+	kafka::librdkafka_groups kafka::produced_batches mongo::pymongo
 # The tests that also run on glommio.
 ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
-	cluster::rolling_restart crash::kills_under_load kafka::kcat kafka::all_clients_support_tls
+	cluster::rolling_restart crash::kills_under_load kafka::kcat kafka::all_clients_support_tls \
+	mongo::pymongo
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .PHONY: help setup build demo quick test ci ci-rest lint kafka-compat sim cluster-sim node-sim \
-	cluster-mutants crash-test chaos-test bench
+	store-sim document-sim mongo-compat cluster-mutants crash-test chaos-test bench
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
@@ -39,14 +43,14 @@ setup: ## Install missing Debian packages (as root or with sudo)
 build: setup ## Build `millpond` and its benchmark harness, optimised
 	$(CARGO) build --release $(FLAGS) -p millpond -p millpond-bench
 
-demo: setup ## Write records, kill the server, restart it and check them; then a cluster [ARGS=]
+demo: setup ## Write records and documents, kill the server, check them; then a cluster [ARGS=]
 	@CARGO="$(CARGO)" JOBS="$(JOBS)" benches/scripts/demo $(ARGS)
 
 quick: setup ## Format, lints of the libraries, unit tests and a few simulator seeds
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace $(FLAGS) -- -D warnings
 	$(TEST) --lib -- $(addprefix --skip ,$(SLOW))
-	SEEDS=2 $(TEST) --test integration -- $(LOG_SIM) $(CLUSTER_SIM) $(NODE_SIM)
+	SEEDS=2 $(TEST) --test integration -- $(LOG_SIM) $(CLUSTER_SIM) $(NODE_SIM) $(DOCUMENT_SIM)
 
 test: quick ## `quick`, plus real processes and a sample of real clients
 	$(TEST) --test mock --test process
@@ -75,6 +79,10 @@ lint: setup ## Lints of tests and benchmarks, API documentation, fuzz targets
 kafka-compat: setup ## All scenarios of Kafka's clients and tools, and hostile requests
 	KAFKA_COMPAT=all $(TEST_OPTIMIZED) --test integration -- --nocapture kafka::
 
+mongo-compat: build ## MongoDB's unified tests, and its drivers and tools on one node and three
+	server/scripts/mongo-unified $(TARGET)/release/millpond
+	server/tests/mongo/drivers/run $(TARGET)/release/millpond
+
 sim: setup ## Simulate crashes of one log [SEEDS=2000 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),2000) $(SIMULATE) $(LOG_SIM)
 
@@ -83,6 +91,12 @@ cluster-sim: setup ## Simulate replication [SEEDS=500 FIRST=0 TABLE=path, or SEE
 
 node-sim: setup ## Simulate whole nodes and their clients [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE) $(NODE_SIM)
+
+store-sim: setup ## Simulate crashes of one store [SEEDS=500]
+	SEEDS=$(or $(SEEDS),500) $(TEST_OPTIMIZED) --lib -- $(STORE_SIM)
+
+document-sim: setup ## Simulate collections on whole nodes [SEEDS=500 FIRST=0, or SEED=]
+	SEEDS=$(or $(SEEDS),500) $(SIMULATE) $(DOCUMENT_SIM)
 
 cluster-mutants: setup ## Check that the simulators find injected bugs [SEEDS=1000 ONLY= REPORT=]
 	JOBS=$(JOBS) CARGO="$(CARGO)" raft/scripts/cluster-mutants
