@@ -62,7 +62,7 @@ pub(super) struct DevCluster {
     )]
     cores: u16,
     /// Memory per node
-    #[arg(long, short = 'm', default_value = "256MiB", value_name = "SIZE")]
+    #[arg(long, short = 'm', default_value = "512MiB", value_name = "SIZE")]
     memory: Size,
 }
 
