@@ -83,7 +83,14 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-store",
             "millpond-wire",
         ],
-        &["millpond-batch", "millpond-bench", "millpond-kafka"],
+        &[
+            "millpond-batch",
+            "millpond-bench",
+            "millpond-bson",
+            "millpond-kafka",
+            "millpond-query",
+            "millpond-shard",
+        ],
     ),
 ];
 

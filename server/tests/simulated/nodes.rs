@@ -41,9 +41,11 @@ pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Startup error of a node that could not join the cluster.
 const JOIN_FAILED: &str = "cannot join the cluster";
 
+type WeakCore = Weak<Started<SimRt>>;
+
 /// The cores that have started. The main task of a core holds the only strong reference.
 #[derive(Default)]
-pub(crate) struct RunningCores(RefCell<BTreeMap<(NodeId, CoreId), Weak<Started<SimRt>>>>);
+pub(crate) struct RunningCores(RefCell<BTreeMap<(NodeId, CoreId), WeakCore>>);
 
 impl RunningCores {
     /// Returns the cores that are running, each with its node.

@@ -49,6 +49,7 @@ impl From<Vec<Document>> for List {
 }
 
 /// Where the documents of a query come from.
+#[expect(clippy::large_enum_variant, reason = "nearly all queries read a shard")]
 pub(crate) enum Input {
     Nothing,
     List(List),

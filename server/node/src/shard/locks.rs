@@ -20,11 +20,13 @@ pub(super) enum Resource {
     Document(Bytes),
 }
 
+/// A mutex, with the number of its guards.
+type UsedLock = (Arc<Mutex<()>>, usize);
+
 /// Exclusive locks that are granted in FIFO order. Only locks in use take memory.
 #[derive(Default)]
 pub(super) struct Locks {
-    /// Each mutex, with the number of its guards.
-    used: RefCell<BTreeMap<Resource, (Arc<Mutex<()>>, usize)>>,
+    used: RefCell<BTreeMap<Resource, UsedLock>>,
 }
 
 /// A lock that is held or requested.
