@@ -11,7 +11,8 @@ use millpond_runtime::{
     sim::{Sim, SimRt},
 };
 use millpond_shard::{
-    Action, Image, Modify, Operation, ReadConcern, Response, Scan, ScanFilter, Statement, Write,
+    Action, Image, Modify, Operation, ReadConcern, Request, Response, Scan, ScanFilter, Statement,
+    Write,
 };
 use std::time::Duration;
 
@@ -92,8 +93,12 @@ fn long_reads_leave_the_core() {
             concern: ReadConcern::Committed,
         });
         let topic_id = docs.lookup(&orders()).expect("it exists").topic_id;
-        let page = off_core(docs, docs.at_shard(topic_id, &scan)).await;
-        assert!(matches!(page, Some(Response::Scanned(page)) if page.documents.len() == 1));
+        // Only the request of another node brings its filter to the shard.
+        let cluster_time = docs.core.cluster_time();
+        let request = Request { operation: scan, timeout_ms: u32::MAX, cluster_time };
+        let scanned = async { Ok(docs.core.execute_on_this_node(topic_id, request).await?) };
+        let page = off_core(docs, scanned).await;
+        assert!(matches!(page, Response::Scanned(page) if page.documents.len() == 1));
     });
 }
 
