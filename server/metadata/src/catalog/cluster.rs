@@ -406,13 +406,19 @@ impl Catalog {
                 let id = ids.node;
                 ids.node += 1;
                 let meta = ids.replica_on(id).id;
-                written.push(records::node(id, &Node { meta, state: NodeState::In, ..node }));
+                written.push(records::node(id, &self.new_member(node, meta)));
                 id
             }
         };
         ids.epoch += 1;
         written.push(records::ids(ids));
         Ok((id, Plan { records: written, topic: None }))
+    }
+
+    /// Returns the entry of a node that joins with `meta` as its replica of the catalog. It gets
+    /// the cluster's log directories whatever its cores, so that it can hold any partition.
+    fn new_member(&self, node: Node, meta: u64) -> Node {
+        Node { meta, state: NodeState::In, homes: self.log_dirs(node.homes), ..node }
     }
 
     /// Plans the replacement of a node that was lost with its data. Returns the new node's id and
@@ -432,7 +438,7 @@ impl Catalog {
         let (id, meta) = (ids.node, ids.replica_on(ids.node).id);
         ids.node += 1;
         let mut written = vec![
-            records::node(id, &Node { meta, state: NodeState::In, ..node }),
+            records::node(id, &self.new_member(node, meta)),
             records::node(
                 lost,
                 &Node { state: NodeState::Leaving, replaced_by: Some(id), ..before.clone() },

@@ -378,6 +378,20 @@ fn wanted(catalog: &Catalog, topic: &str) -> Vec<Vec<u64>> {
 }
 
 #[test]
+fn node_with_fewer_cores_gets_all_log_dirs_of_the_cluster() {
+    let mut catalog = Catalog::new();
+    let founder = Node { homes: 4, ..node(7010) };
+    let (_, plan) = catalog.plan_node(Some(FOUNDER), founder).expect("it registers");
+    apply(&mut catalog, &plan);
+    let (second, plan) = catalog.plan_node(None, node(7020)).expect("it joins");
+    apply(&mut catalog, &plan);
+    assert_eq!(catalog.log_dirs(1), 4);
+    let (_, plan) = catalog.plan_replacement(second, node(7030)).expect("it replaces");
+    apply(&mut catalog, &plan);
+    assert_eq!(catalog.log_dirs(1), 4);
+}
+
+#[test]
 fn new_partitions_begin_on_the_nodes_that_they_are_assigned_to() {
     let mut catalog = cluster(3);
     let placements = |all: &[(u32, &[u64])]| -> Vec<Placement> {
