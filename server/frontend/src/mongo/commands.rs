@@ -76,8 +76,9 @@ commands! {
     aggregate => reads::aggregate, InHandler, [Stable, Reads, Snapshot, Writes];
     count => reads::count, Collection(&[Read]), [Stable, Reads];
     distinct => reads::distinct, Collection(&[Read]), [Reads, Snapshot];
-    getMore => reads::get_more, InHandler, [Stable];
-    killCursors => reads::kill_cursors, User, [Stable];
+    // Drivers repeat the read concern of a snapshot session; the cursor keeps its own.
+    getMore => reads::get_more, InHandler, [Stable, Reads, Snapshot];
+    killCursors => reads::kill_cursors, User, [Stable, Reads, Snapshot];
     explain => reads::explain, InHandler, [Stable];
 
     hello => handshake::hello, Anonymous, [Stable];
@@ -164,7 +165,8 @@ impl Row {
 
     /// Whether the command runs a query, which may take long and ends when its client is gone.
     pub(super) fn is_query(&self) -> bool {
-        self.has(Reads) || matches!(self.id, Id::getMore | Id::explain)
+        use Id::{aggregate, count, distinct, explain, find, getMore};
+        matches!(self.id, find | aggregate | count | distinct | getMore | explain)
     }
 }
 

@@ -71,6 +71,10 @@ def concerns():
         with fails(100):
             shop.get_collection("log", write_concern=WriteConcern(w=2)).insert_one({})
         assert shop.log.count_documents({}, session=session) == 3
+        assert len(list(shop.log.find(batch_size=2, session=session))) == 3
+        cursor = shop.command("find", "log", batchSize=1, session=session)["cursor"]["id"]
+        killed = shop.command("killCursors", "log", cursors=[cursor], session=session)
+        assert killed["cursorsKilled"] == [cursor]
     assert shop.log.count_documents({}) == 4
     with fails(50):
         slow = {"$lt": [{"$sum": {"$range": ["$total", 100_000]}}, 0]}
