@@ -452,7 +452,7 @@ async fn unknown_and_removed_nodes_are_rejected() {
     gone.launch();
     until("the node logs that it was removed", || async {
         let output = gone.log_output();
-        if output.contains("removed from its cluster") { Ok(()) } else { Err(output) }
+        if output.contains("node 2 was removed from this cluster") { Ok(()) } else { Err(output) }
     })
     .await;
 }
