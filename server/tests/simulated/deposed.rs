@@ -98,7 +98,7 @@ async fn produce(client: &Client, sequence: i32) -> SocketAddr {
 /// Runs a scenario with several seeds and asserts that the deposed leaders return only retriable
 /// errors.
 fn for_seeds(scenario: impl Fn(Nodes) -> Vec<Failure>) {
-    let outcome: Vec<Failure> = (0..4).map(cluster).flat_map(scenario).collect();
+    let outcome: Vec<Failure> = (0..12).map(cluster).flat_map(scenario).collect();
     // Either its leadership check times out, or it has already stepped down.
     let is_uncertain =
         |failure: &Failure| [Code::Unavailable, Code::NotOwner].contains(&failure.code());
