@@ -32,7 +32,7 @@ ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .PHONY: help setup build demo quick test ci ci-rest lint kafka-compat sim cluster-sim node-sim \
-	store-sim document-sim mongo-compat cluster-mutants crash-test chaos-test bench
+	store-sim document-sim mongo-compat mongo-functional cluster-mutants crash-test chaos-test bench
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
@@ -82,6 +82,9 @@ kafka-compat: setup ## All scenarios of Kafka's clients and tools, and hostile r
 mongo-compat: build ## MongoDB's unified tests, and its drivers and tools on one node and three
 	server/scripts/mongo-unified $(TARGET)/release/millpond
 	server/tests/mongo/drivers/run $(TARGET)/release/millpond
+
+mongo-functional: build ## Score a node with documentdb/functional-tests [CHECKOUT=path ARGS=]
+	server/scripts/mongo-functional $(TARGET)/release/millpond $(CHECKOUT) $(ARGS)
 
 sim: setup ## Simulate crashes of one log [SEEDS=2000 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),2000) $(SIMULATE) $(LOG_SIM)
