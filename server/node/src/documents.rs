@@ -12,9 +12,10 @@
 //! - reads: [`query`] and [`pushdown`] plan, [`batch`] executes, [`cursor`] continues,
 //!   [`summaries`] reduces
 //! - other cores and nodes: [`routing`] calls, [`serve`] responds, with the types of [`messages`]
-//! - [`retry`], [`reservation`] and [`error`] are shared by all of these
+//! - [`concurrent`], [`retry`], [`reservation`] and [`error`] are shared by all of these
 
 mod batch;
+mod concurrent;
 mod cursor;
 mod ddl;
 mod error;
@@ -40,7 +41,7 @@ pub use cursor::{CursorOptions, Sessions};
 pub use ddl::Created;
 pub use error::DocumentError;
 pub use query::{Access, Explained, Query, ReadOptions};
-pub use resolve::options_of;
+pub use resolve::{options_of, shard_key_of};
 pub use stats::storage_stats;
 pub use summaries::Computed;
 pub use write::Written;

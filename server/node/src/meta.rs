@@ -148,7 +148,8 @@ impl<R: Rt> Core<R> {
                 if let CollectionChange::Create(new) = c
                     && catalog.collection(&new.namespace).is_none()
                 {
-                    self.check_memory_for_collection(catalog.partitions())?;
+                    let further = new.shard_count().saturating_sub(1) as usize;
+                    self.check_memory_for_collection(catalog.partitions() + further)?;
                 }
                 catalog.plan_collection(c, self.config.topics.replication.unwrap_or(0), log_dirs)
             }

@@ -32,8 +32,8 @@ pub mod wire;
 
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{
-    Action, Image, Modify, Operation, ReadConcern, Request, Scan, ScanFilter, SessionId, Statement,
-    Transaction, Write,
+    Action, Image, Modify, Operation, ReadConcern, Request, Scan, ScanFilter, SessionId, ShardId,
+    Statement, Transaction, Write,
 };
 pub use response::{Outcome, Response, Scanned, Totals, Written};
 pub use time::{CommitTime, HybridClock};

@@ -5,6 +5,15 @@ use bytes::Bytes;
 use millpond_bson::{Document, Value, key::Direction};
 use millpond_query::KeyRange;
 
+/// The address of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardId {
+    /// The id of its collection's topic, which a rename or a drop ends.
+    pub topic_id: u64,
+    /// Its partition of that topic.
+    pub number: u32,
+}
+
 /// A request to one shard.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Request {

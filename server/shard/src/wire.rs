@@ -8,7 +8,7 @@ use crate::{
     error::{Error, ErrorKind, Malformed},
     request::{
         Action, Image, Modify, Operation, ReadConcern, Request, Scan, ScanFilter, SessionId,
-        Statement, Transaction, Write,
+        ShardId, Statement, Transaction, Write,
     },
     response::{Outcome, Response, Scanned, Totals, Written},
     time::CommitTime,
@@ -91,6 +91,7 @@ macro_rules! wire_enum {
 
 pub use {wire_enum, wire_struct};
 
+wire_struct!(ShardId { topic_id, number });
 wire_struct!(Request { timeout_ms, cluster_time, operation });
 wire_enum!(Operation { 1 => Write(write), 2 => Scan(scan), 3 => Stats(concern) });
 wire_struct!(Write {

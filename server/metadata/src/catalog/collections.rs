@@ -14,6 +14,8 @@ use std::{ops::Bound, sync::Arc};
 
 /// Maximum number of collections that one change drops. Its records must fit into one batch.
 pub const DROPS_PER_CHANGE_MAX: usize = 256;
+/// Maximum number of shards of a collection.
+pub const SHARDS_MAX: u32 = 1024;
 /// Maximum size of a collection's options.
 const OPTIONS_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of the options of all collections together. Every core holds them.
@@ -73,8 +75,8 @@ impl Catalog {
         self.counts.collections().iter().map(|(name, count)| (name.as_str(), *count))
     }
 
-    /// Plans a change. A new collection has `replication` replicas (0 for the default) in one of
-    /// `log_dirs` log directories.
+    /// Plans a change. A new collection has `replication` replicas (0 for the default) of each
+    /// shard, in one of `log_dirs` log directories.
     pub fn plan_collection(
         &self,
         change: &CollectionChange,
@@ -112,13 +114,15 @@ impl Catalog {
         let all_options = self.counts.options_bytes() + new.options.len();
         check_limit("bytes of options", new.options.len(), OPTIONS_BYTES_MAX)?;
         check_limit("bytes of options of all collections", all_options, ALL_OPTIONS_BYTES_MAX)?;
-        self.check_count(&name, 1, 1)?;
+        let partitions = new.shard_count().max(1);
+        check_limit("shards", partitions as usize, SHARDS_MAX as usize)?;
+        self.check_count(&name, partitions, partitions as usize)?;
         let replication = self.check_replication(&name, replication)?;
         let topic = Topic {
             collection: Some(Arc::new(new.clone())),
             ..Topic::new(&name, false, TopicSettings::of_collection())
         };
-        Ok(self.planned_topic(topic, &NewReplicas::Chosen { partitions: 1, replication }, log_dirs))
+        Ok(self.planned_topic(topic, &NewReplicas::Chosen { partitions, replication }, log_dirs))
     }
 
     fn plan_drops(&self, topic_ids: &[u64]) -> Result<Plan, CatalogError> {

@@ -38,7 +38,7 @@ mod users;
 
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
 pub use cluster::Hosting;
-pub use collections::{CollectionChange, DROPS_PER_CHANGE_MAX, Rename};
+pub use collections::{CollectionChange, DROPS_PER_CHANGE_MAX, Rename, SHARDS_MAX};
 pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
 pub use error::CatalogError;
 pub use namespace::Namespace;
@@ -137,6 +137,25 @@ pub struct Collection {
     pub uuid: [u8; 16],
     /// The options that it was created with, as a BSON document; empty for none.
     pub options: Bytes,
+    /// How its documents are distributed; `None` if it is not sharded.
+    pub sharding: Option<Sharding>,
+}
+
+impl Collection {
+    /// The number of its shards, which are the partitions of its topic.
+    #[must_use]
+    pub fn shard_count(&self) -> u32 {
+        self.sharding.as_ref().map_or(1, |sharding| sharding.shards)
+    }
+}
+
+/// The distribution of a sharded collection. It is fixed for the life of the topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sharding {
+    /// The pattern of the shard key, as a BSON document.
+    pub key: Bytes,
+    /// The number of shards; at least 1.
+    pub shards: u32,
 }
 
 impl Topic {

@@ -33,6 +33,8 @@
 //! - The topic of a collection has `"v":2`, so that a node without a document store rejects it, and
 //!   `"collection":{"namespace":"shop.orders","uuid":"00ff","options":"00ff"}`. A record with the
 //!   UUID and the groups of another collection renames that collection.
+//! - A sharded collection also has `"shard_key":"00ff"`, and `"v":3`: a node that ignored the key
+//!   would use only the first shard.
 //! - `"provisional":true` marks an empty topic that a collection may replace. It also has `"v":2`:
 //!   a node that ignored the flag would acknowledge records that the replacement deletes.
 //! - `reduced_from` is the replication factor to restore once there are enough nodes.
@@ -44,7 +46,7 @@
 
 use super::{
     CatalogError, Collection, FOUNDER, Ids, LogDirId, META, Namespace, Node, Partition, Quota,
-    QuotaEntity, Replica, Replicas, Topic, TopicSettings,
+    QuotaEntity, Replica, Replicas, Sharding, Topic, TopicSettings,
 };
 use crate::{
     keyed::{BadRecord, Record},
@@ -61,6 +63,8 @@ use std::{collections::BTreeMap, sync::Arc};
 const VERSION: u32 = 1;
 /// Version of a topic's record if the topic is a collection, or may be replaced by one.
 const COLLECTION_VERSION: u32 = 2;
+/// Version of a topic's record if the topic is a sharded collection.
+const SHARDED_VERSION: u32 = 3;
 
 /// A decoded `__meta` record.
 #[derive(Debug)]
@@ -100,6 +104,8 @@ struct CollectionValue {
     namespace: String,
     uuid: String,
     options: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    shard_key: Option<String>,
 }
 
 fn is_none(number: &u64) -> bool {
@@ -176,10 +182,10 @@ struct VersionOnly {
 
 pub(super) fn topic(topic: &Topic) -> Record {
     let value = TopicValue {
-        v: if topic.collection.is_some() || topic.provisional {
-            COLLECTION_VERSION
-        } else {
-            VERSION
+        v: match &topic.collection {
+            Some(collection) if collection.sharding.is_some() => SHARDED_VERSION,
+            None if !topic.provisional => VERSION,
+            _ => COLLECTION_VERSION,
         },
         topic_id: topic.topic_id,
         internal: topic.internal,
@@ -197,6 +203,7 @@ pub(super) fn topic(topic: &Topic) -> Record {
             namespace: collection.namespace.to_string(),
             uuid: hex(&collection.uuid),
             options: hex(&collection.options),
+            shard_key: collection.sharding.as_ref().map(|sharding| hex(&sharding.key)),
         }),
     };
     Record { key: topic_key(&topic.name), value: Some(json(&value)) }
@@ -386,22 +393,30 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
 
 fn parse_topic(key: &[u8], name: &str, value: &[u8]) -> Result<Topic, BadRecord> {
     let bad = |why: &str| BadRecord::new(META, key, why);
-    let value: TopicValue = parse_up_to(COLLECTION_VERSION, key, value)?;
+    let value: TopicValue = parse_up_to(SHARDED_VERSION, key, value)?;
     let collection = match (value.v, &value.collection, value.provisional) {
         (VERSION, None, false) | (COLLECTION_VERSION, None, true) => None,
-        (COLLECTION_VERSION, Some(stored), false) => {
-            Some(read_collection(name, stored).ok_or_else(|| bad("invalid collection"))?)
+        (COLLECTION_VERSION | SHARDED_VERSION, Some(stored), false)
+            if stored.shard_key.is_some() == (value.v == SHARDED_VERSION) =>
+        {
+            let collection = read_collection(name, stored, value.partitions.len() as u32);
+            Some(collection.ok_or_else(|| bad("invalid collection"))?)
         }
         _ => return Err(bad("the record version does not fit the kind of topic")),
     };
     read_topic(name, &value, collection).map_err(|e| bad(&e.to_string()))
 }
 
-fn read_collection(topic: &str, value: &CollectionValue) -> Option<Collection> {
+fn read_collection(topic: &str, value: &CollectionValue, shards: u32) -> Option<Collection> {
+    let sharding = match &value.shard_key {
+        Some(key) => Some(Sharding { key: of_hex(key)?.into(), shards }),
+        None => None,
+    };
     Some(Collection {
         namespace: Namespace::parse(&value.namespace).ok().filter(|name| name.topic() == topic)?,
         uuid: of_hex(&value.uuid)?.try_into().ok()?,
         options: of_hex(&value.options)?.into(),
+        sharding,
     })
 }
 

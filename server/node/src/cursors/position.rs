@@ -4,7 +4,7 @@ use bytes::Bytes;
 use millpond_bson::key::Direction;
 use millpond_metadata::catalog::Collection;
 use millpond_query::KeyRange;
-use millpond_shard::{CommitTime, ReadConcern, Scan, ScanFilter, Scanned};
+use millpond_shard::{CommitTime, ReadConcern, Scan, ScanFilter, Scanned, ShardId};
 use std::sync::Arc;
 
 /// A page ends with the document that reaches this size.
@@ -17,8 +17,7 @@ pub(super) const PAGE_RANGES_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Position {
     pub(crate) collection: Arc<Collection>,
-    /// The id of the collection's topic, which a rename or a drop ends.
-    pub(crate) topic_id: u64,
+    pub(crate) shard: ShardId,
     /// A filter that the shard may apply ahead of the pipeline.
     pub(crate) filter: Option<ScanFilter>,
     /// The unfinished ranges; the next is the last.
@@ -35,7 +34,7 @@ impl Position {
     /// The start of a scan of `ranges`, which are ascending and disjoint.
     pub(crate) fn new(
         collection: Arc<Collection>,
-        topic_id: u64,
+        shard: ShardId,
         mut ranges: Vec<KeyRange>,
         direction: Direction,
         concern: ReadConcern,
@@ -49,7 +48,7 @@ impl Position {
         let (resume_after, time, examined) = (None, None, 0);
         Self {
             collection,
-            topic_id,
+            shard,
             filter: None,
             ranges,
             ranges_bytes,

@@ -82,12 +82,14 @@ fn cursor_expires_only_while_idle() {
 #[test]
 fn many_ranges_are_requested_once_each_at_the_time_of_the_first_page() {
     let namespace = Namespace::parse("a.b").expect("valid");
-    let collection = Arc::new(Collection { namespace, uuid: [0; 16], options: Bytes::new() });
+    let collection =
+        Arc::new(Collection { namespace, uuid: [0; 16], options: Bytes::new(), sharding: None });
     let all: Vec<_> = (0..600).map(|n| KeyRange::point(key::encode(n))).collect();
     for direction in [Direction::Ascending, Direction::Descending] {
-        let concern = ReadConcern::Snapshot;
+        let (shard, concern) =
+            (millpond_shard::ShardId { topic_id: 1, number: 0 }, ReadConcern::Snapshot);
         let mut position =
-            Position::new(Arc::clone(&collection), 1, all.clone(), direction, concern);
+            Position::new(Arc::clone(&collection), shard, all.clone(), direction, concern);
         let mut pages = Vec::new();
         while !position.is_finished() {
             pages.push(position.next_page(1000).ranges);

@@ -91,7 +91,7 @@ impl<R: Rt> Documents<'_, R> {
     async fn read_page(self, cursor: &mut Cursor, documents_max: u64) -> Result<Scanned> {
         while let Input::Shard(position) = &mut cursor.input {
             let scan = Operation::Scan(position.next_page(documents_max));
-            match self.at_shard(position.topic_id, &scan).await? {
+            match self.at_shard(position.shard, &scan).await? {
                 Some(Response::Scanned(page)) => return Ok(page),
                 Some(_) => return Err(DocumentError::unexpected_response()),
                 None if position.time().is_some() => return Err(DocumentError::collection_gone()),
@@ -99,8 +99,11 @@ impl<R: Rt> Documents<'_, R> {
             }
             // Nothing was read yet, so the query can take place after the drop or the rename.
             match self.resolve(&position.collection.namespace).await? {
-                Some(now) if now.collection.options == position.collection.options => {
-                    position.topic_id = now.topic_id;
+                Some(now)
+                    if now.collection.options == position.collection.options
+                        && now.collection.sharding == position.collection.sharding =>
+                {
+                    position.shard.topic_id = now.topic_id;
                 }
                 Some(_) => return Err(DocumentError::collection_gone()),
                 None => cursor.input = Input::Nothing,

@@ -198,7 +198,7 @@ impl<R: Rt> Core<R> {
         let caller = Caller { user: owner.user.into(), session: owner.session, deadline };
         let docs = self.documents(&caller);
         if let Some(position) = cursor.position() {
-            docs.check_exists(position.topic_id).await?;
+            docs.check_exists(position.shard.topic_id).await?;
         }
         let limits = Limits {
             id: Some(id),

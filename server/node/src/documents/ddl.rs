@@ -79,7 +79,7 @@ impl<R: Rt> Documents<'_, R> {
         options: &Document,
     ) -> Result<Target> {
         let options = if options.is_empty() { Bytes::new() } else { options.clone().into_bytes() };
-        let new = Collection { namespace: namespace.clone(), uuid, options };
+        let new = Collection { namespace: namespace.clone(), uuid, options, sharding: None };
         let mut retries = Retries::default();
         loop {
             self.change(CollectionChange::Create(new.clone())).await?;

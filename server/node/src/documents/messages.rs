@@ -6,9 +6,9 @@ use crate::{
     cursors::{CursorId, Owner},
 };
 use bytes::Bytes;
-use millpond_metadata::catalog::{Collection, CollectionChange, Namespace, Rename};
+use millpond_metadata::catalog::{Collection, CollectionChange, Namespace, Rename, Sharding};
 use millpond_runtime::Nanos;
-use millpond_shard::{Malformed, Operation, Request, Wire, wire_enum, wire_struct};
+use millpond_shard::{Malformed, Operation, Request, ShardId, Wire, wire_enum, wire_struct};
 
 /// Largest request of the class [`CallClass::SmallWrite`].
 const SMALL_WRITE_BYTES: usize = 16 << 10;
@@ -16,8 +16,8 @@ const SMALL_WRITE_BYTES: usize = 16 << 10;
 /// A request to another node, which does not forward it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Call {
-    /// Executes on the shard with this topic id. Returns `Result<Response, millpond_shard::Error>`.
-    Shard(u64, Request),
+    /// Executes on a shard. Returns `Result<Response, millpond_shard::Error>`.
+    Shard(ShardId, Request),
     /// Returns `Result<Batch>`.
     GetMore(GetMore),
     /// Returns `Result<bool>`.
@@ -66,7 +66,7 @@ pub(super) enum Control {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct CatalogChange(pub(super) CollectionChange);
 
-wire_enum!(Call { 1 => Shard(topic_id, request), 2 => GetMore(request), 3 => Control(request) });
+wire_enum!(Call { 1 => Shard(shard, request), 2 => GetMore(request), 3 => Control(request) });
 wire_enum!(Control {
     1 => Change(change), 2 => CatchUp, 3 => KillCursor(id, user),
     4 => KillSessions { users, sessions }
@@ -100,11 +100,13 @@ impl Wire for Batch {
 impl Wire for CatalogChange {
     fn put(&self, out: &mut Vec<u8>) {
         match &self.0 {
-            CollectionChange::Create(Collection { namespace, uuid, options }) => {
+            CollectionChange::Create(Collection { namespace, uuid, options, sharding }) => {
                 out.push(1);
                 namespace.to_string().put(out);
                 uuid.put(out);
                 options.put(out);
+                sharding.as_ref().map(|sharding| sharding.key.clone()).put(out);
+                sharding.iter().for_each(|sharding| sharding.shards.put(out));
             }
             CollectionChange::Drop(topic_ids) => {
                 out.push(2);
@@ -126,6 +128,10 @@ impl Wire for CatalogChange {
                 namespace: take_namespace(input)?,
                 uuid: Wire::take(input)?,
                 options: Wire::take(input)?,
+                sharding: match <Option<Bytes> as Wire>::take(input)? {
+                    Some(key) => Some(Sharding { key, shards: Wire::take(input)? }),
+                    None => None,
+                },
             }),
             2 => CollectionChange::Drop(Wire::take(input)?),
             3 => CollectionChange::Rename(Rename {

@@ -276,9 +276,10 @@ impl<R: Rt> Documents<'_, R> {
         let access = if target.is_some() { access_to(&ranges) } else { Access::Nothing };
         let plan =
             Explained { access, reverse, sorted_by_scan: order.is_some(), ..Explained::default() };
-        let input = target.map_or(Input::Nothing, |Target { topic_id, collection }| {
+        let input = target.map_or(Input::Nothing, |target| {
+            let (shard, collection) = (target.shard(0), target.collection);
             let direction = if reverse { Direction::Descending } else { Direction::Ascending };
-            Input::Shard(Position::new(collection, topic_id, ranges, direction, options.concern))
+            Input::Shard(Position::new(collection, shard, ranges, direction, options.concern))
         });
         let mut cursor = Box::new(Cursor::new(input, self.charge()));
         cursor.snapshot = self.snapshot_time(options.concern);

@@ -12,6 +12,7 @@ use super::{
 use millpond_bson::Document;
 use millpond_metadata::catalog::{Collection, Namespace, STAGING};
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
+use millpond_shard::ShardId;
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 /// Length of a lease on the catalog. It outlasts a usual election of the catalog's leader.
@@ -30,10 +31,27 @@ pub(super) struct Target {
 }
 
 impl Target {
+    /// Returns the address of one of the collection's shards.
+    pub(super) fn shard(&self, number: u32) -> ShardId {
+        ShardId { topic_id: self.topic_id, number }
+    }
+
+    /// Returns the addresses of all shards, in order. There is at least one.
+    pub(super) fn shards(&self) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+        let topic_id = self.topic_id;
+        (0..self.collection.shard_count()).map(move |number| ShardId { topic_id, number })
+    }
+
     /// The collation of statements that name none.
     pub(super) fn collation(&self) -> Option<Document> {
         Some(options_of(&self.collection).get("collation")?.as_document()?.to_document())
     }
+}
+
+/// Returns the pattern of a collection's shard key, such as `{user: "hashed"}`, if it is sharded.
+#[must_use]
+pub fn shard_key_of(collection: &Collection) -> Option<Document> {
+    Some(Document::from_trusted(collection.sharding.as_ref()?.key.clone()))
 }
 
 /// Returns the options that a collection was created with.

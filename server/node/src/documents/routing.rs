@@ -2,6 +2,7 @@
 
 use super::{
     Documents,
+    concurrent::try_join_all,
     error::{DocumentError, Result},
     messages::{Call, Control},
     retry::Retries,
@@ -12,37 +13,48 @@ use crate::{
 };
 use millpond_metadata::catalog::{Hosting, Partition};
 use millpond_runtime::{NodeId, Rt};
-use millpond_shard::{Error as ShardError, ErrorKind, Operation, Request, Response, Wire};
+use millpond_shard::{Error as ShardError, ErrorKind, Operation, Request, Response, ShardId, Wire};
 use std::rc::Rc;
 
 impl<R: Rt> Documents<'_, R> {
-    /// Executes an operation at the leader of a collection's shard. Returns `None` if the collection
+    /// Executes an operation at the leader of a shard. Returns `None` if the collection
     /// was dropped or renamed before the operation had any effect.
     ///
     /// The caller accounts for the memory of the response before its next await.
     pub(super) async fn at_shard(
         self,
-        topic_id: u64,
+        id: ShardId,
         operation: &Operation,
     ) -> Result<Option<Response>> {
-        self.until_deadline(self.attempt_until_served(topic_id, operation)).await
+        self.until_deadline(self.attempt_until_served(id, operation)).await
+    }
+
+    /// Executes an operation with a small response at several shards concurrently, and returns the
+    /// responses in their order. Returns `None` if the collection was dropped or renamed.
+    pub(super) async fn at_shards(
+        self,
+        shards: impl IntoIterator<Item = ShardId>,
+        operation: &Operation,
+    ) -> Result<Option<Vec<Response>>> {
+        let calls = shards.into_iter().map(|shard| self.at_shard(shard, operation));
+        Ok(try_join_all(&self.core.rt, calls).await?.into_iter().collect())
     }
 
     async fn attempt_until_served(
         self,
-        topic_id: u64,
+        id: ShardId,
         operation: &Operation,
     ) -> Result<Option<Response>> {
         let write = if let Operation::Write(write) = operation { Some(write) } else { None };
         let (mut retries, mut failed, mut hint) = (Retries::default(), Vec::new(), None);
-        while let Some(to) = self.core.with_shard(topic_id, |shard| Destination {
+        while let Some(to) = self.core.with_shard(id, |shard| Destination {
             node: hint.unwrap_or_else(|| self.likely_leader(shard, &mut failed)),
             log_dir: shard.log_dir.0,
         }) {
-            let mut error = match self.attempt(to, topic_id, operation).await {
+            let mut error = match self.attempt(to, id, operation).await {
                 Ok(response) => {
                     if hint.is_some() || !failed.is_empty() {
-                        self.refresh_leader(topic_id);
+                        self.refresh_leader(id);
                     }
                     return Ok(Some(response));
                 }
@@ -76,8 +88,8 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Corrects the leader cache of a node without a replica, which can miss an election.
-    fn refresh_leader(self, topic_id: u64) {
-        let shard = self.core.with_shard(topic_id, Partition::clone);
+    fn refresh_leader(self, id: ShardId) {
+        let shard = self.core.with_shard(id, Partition::clone);
         if let Some(shard) =
             shard.filter(|s| s.hosting_on(self.this_node().0) == Hosting::Elsewhere)
         {
@@ -88,7 +100,7 @@ impl<R: Rt> Documents<'_, R> {
     async fn attempt(
         self,
         to: Destination,
-        topic_id: u64,
+        id: ShardId,
         operation: &Operation,
     ) -> Result<Response, ShardError> {
         let left_ms =
@@ -103,10 +115,9 @@ impl<R: Rt> Documents<'_, R> {
                 // It would save no traffic, and burden the one core that the shard has.
                 scan.filter = None;
             }
-            self.core.execute_on_this_node(topic_id, request).await?
+            self.core.execute_on_this_node(id, request).await?
         } else {
-            let called =
-                self.call::<Result<_, ShardError>>(to, Call::Shard(topic_id, request)).await;
+            let called = self.call::<Result<_, ShardError>>(to, Call::Shard(id, request)).await;
             called.map_err(|error| unavailable(&error, error.was_sent))??
         };
         self.core.observe_cluster_time(match &response {
@@ -146,10 +157,10 @@ impl<R: Rt> Core<R> {
     /// Executes a request on this node's replica, on the core that owns it.
     pub(super) async fn execute_on_this_node(
         self: &Rc<Self>,
-        topic_id: u64,
+        id: ShardId,
         request: Request,
     ) -> Result<Response, ShardError> {
-        let place = self.with_shard(topic_id, |shard| (self.owner(shard.log_dir), shard.group));
+        let place = self.with_shard(id, |shard| (self.owner(shard.log_dir), shard.group));
         let (owner, group) = place.ok_or(ErrorKind::UnknownShard)?;
         if owner == self.id() {
             return self.execute_on_shard(group, request).await;
@@ -159,11 +170,11 @@ impl<R: Rt> Core<R> {
             .map_err(|stopped| unavailable(&stopped, true))?
     }
 
-    /// Reads the placement of a collection's only shard.
-    fn with_shard<T>(&self, topic_id: u64, read: impl FnOnce(&Partition) -> T) -> Option<T> {
+    /// Reads the placement of a shard.
+    fn with_shard<T>(&self, id: ShardId, read: impl FnOnce(&Partition) -> T) -> Option<T> {
         let catalog = self.catalog.borrow();
-        let topic = catalog.topic_by_id(topic_id).filter(|topic| topic.collection.is_some())?;
-        topic.partitions.first().map(read)
+        let topic = catalog.topic_by_id(id.topic_id).filter(|topic| topic.collection.is_some())?;
+        topic.partitions.get(id.number as usize).map(read)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use millpond_runtime::{ConnRead, NodeId, Rt, SchedulingClass, rt::timeout};
-use millpond_shard::{Error as ShardError, ErrorKind, Operation, Request, Response, Wire};
+use millpond_shard::{Error as ShardError, ErrorKind, Operation, Request, Response, ShardId, Wire};
 use std::{convert::Infallible, rc::Rc, time::Duration};
 
 /// Time within which the rest of a handshake must arrive.
@@ -78,7 +78,7 @@ impl<R: Rt> Documents<'_, R> {
     /// Returns the encoded response and, if that is large, its memory.
     async fn respond(self, call: Call) -> (Bytes, Option<MemoryPermit>) {
         match call {
-            Call::Shard(topic_id, request) => self.respond_for_shard(topic_id, request).await,
+            Call::Shard(shard, request) => self.respond_for_shard(shard, request).await,
             Call::GetMore(request) => {
                 let batch = Box::pin(self.get_more_on_this_node(request)).await;
                 (batch.encode(), batch.ok().and_then(|batch| batch.permit))
@@ -91,12 +91,12 @@ impl<R: Rt> Documents<'_, R> {
 
     async fn respond_for_shard(
         self,
-        topic_id: u64,
+        shard: ShardId,
         request: Request,
     ) -> (Bytes, Option<MemoryPermit>) {
         let mut memory = Reservation::new(self.core.router.serving.responses());
         if matches!(request.operation, Operation::Write(_)) {
-            let mut body = self.core.execute_on_this_node(topic_id, request).await.encode();
+            let mut body = self.core.execute_on_this_node(shard, request).await.encode();
             if memory.cover(body.len(), self.charge()).await.is_err() {
                 let kind =
                     ErrorKind::Unavailable("its leader has no memory for the response".into());
@@ -105,7 +105,7 @@ impl<R: Rt> Documents<'_, R> {
             return (body, memory.into_permit());
         }
         loop {
-            let body = self.core.execute_on_this_node(topic_id, request.clone()).await.encode();
+            let body = self.core.execute_on_this_node(shard, request.clone()).await.encode();
             let bytes = body.len();
             if memory.try_cover(bytes) {
                 return (body, memory.into_permit());

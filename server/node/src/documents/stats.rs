@@ -23,11 +23,18 @@ impl<R: Rt> Documents<'_, R> {
         concern: ReadConcern,
     ) -> Result<Option<(Totals, CommitTime)>> {
         while let Some(target) = self.resolve(namespace).await? {
-            match self.at_shard(target.topic_id, &Operation::Stats(concern)).await? {
-                Some(Response::Stats(totals, time)) => return Ok(Some((totals, time))),
-                Some(_) => return Err(DocumentError::unexpected_response()),
-                None => {}
+            let stats = Operation::Stats(concern);
+            let Some(responses) = self.at_shards(target.shards(), &stats).await? else { continue };
+            let (mut sum, mut latest) = (Totals::default(), CommitTime::default());
+            for response in responses {
+                let Response::Stats(totals, time) = response else {
+                    return Err(DocumentError::unexpected_response());
+                };
+                sum.documents += totals.documents;
+                sum.bytes += totals.bytes;
+                latest = latest.max(time);
             }
+            return Ok(Some((sum, latest)));
         }
         Ok(None)
     }

@@ -92,11 +92,11 @@ fn long_reads_leave_the_core() {
             bytes_max: 1,
             concern: ReadConcern::Committed,
         });
-        let topic_id = docs.lookup(&orders()).expect("it exists").topic_id;
+        let shard = docs.lookup(&orders()).expect("it exists").shard(0);
         // Only the request of another node brings its filter to the shard.
         let cluster_time = docs.core.cluster_time();
         let request = Request { operation: scan, timeout_ms: u32::MAX, cluster_time };
-        let scanned = async { Ok(docs.core.execute_on_this_node(topic_id, request).await?) };
+        let scanned = async { Ok(docs.core.execute_on_this_node(shard, request).await?) };
         let page = off_core(docs, scanned).await;
         assert!(matches!(page, Response::Scanned(page) if page.documents.len() == 1));
     });

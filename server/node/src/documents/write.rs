@@ -133,7 +133,7 @@ impl<R: Rt> Documents<'_, R> {
                 return Ok(millpond_shard::Written { outcomes, time: self.core.cluster_time() });
             };
             let collated = target.collation().map(|collation| with_collation(write, &collation));
-            match self.at_shard(target.topic_id, collated.as_ref().unwrap_or(&part)).await? {
+            match self.at_shard(target.shard(0), collated.as_ref().unwrap_or(&part)).await? {
                 Some(Response::Written(written)) => return Ok(written),
                 Some(_) => return Err(DocumentError::unexpected_response()),
                 None => {}

@@ -29,7 +29,12 @@ fn run<T: 'static>(sim: &Sim, test: impl AsyncFnOnce(Shard) -> T + 'static) -> T
         let core = core(rt).await.expect("the node starts");
         let namespace = Namespace::parse("shop.orders").expect("a valid name");
         if core.catalog.borrow().collection(&namespace).is_none() {
-            let new = Collection { namespace, uuid: [1; 16], options: bytes::Bytes::new() };
+            let new = Collection {
+                namespace,
+                uuid: [1; 16],
+                options: bytes::Bytes::new(),
+                sharding: None,
+            };
             core.change(Change::Collection(CollectionChange::Create(new))).await.expect("created");
         }
         let (_, group) = core.locate("shop.orders", 0).expect("the collection exists");
