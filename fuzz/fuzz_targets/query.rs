@@ -69,7 +69,7 @@ fn aggregate(input: &Document, document: &Document, context: Context) -> Result<
                 pipeline.finish();
             }
             Step::Yield => {}
-            Step::Done => break,
+            Step::Request | Step::Done => break,
         }
     }
     Ok(())

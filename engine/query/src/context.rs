@@ -3,11 +3,15 @@
 //! The evaluation of one document cannot yield, so its work and memory are bounded. Work is counted
 //! in steps of some 10 ns, not measured, so that a statement has the same result in every run.
 
-use std::{cell::Cell, cmp::Ordering, collections::BTreeMap};
+use std::{
+    cell::Cell,
+    cmp::Ordering,
+    collections::{BTreeMap, BTreeSet},
+};
 
-use millpond_bson::{DocumentRef, Timestamp, Value, ValueRef, compare_with, key};
+use millpond_bson::{Document, DocumentRef, Str, Timestamp, Value, ValueRef, compare_with, key};
 
-use crate::{Code, Collator, Error, Result, error::fail};
+use crate::{Code, Collator, Error, Result, error::fail, request::Mailbox};
 
 /// The work for one document: enough for some passes over the largest document.
 const STEPS_MAX: u64 = 64 << 20;
@@ -19,6 +23,10 @@ const BRIEF_RESERVED_BYTES_MAX: usize = 4 << 20;
 const ALLOCATED_BYTES_MAX: usize = 100 << 20;
 /// The parsed form of one statement.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
+/// The work after which a stage that can pause within one push or pull does so.
+const PAUSE_STEPS: u64 = 50_000;
+/// The number of pipelines that can enclose a subquery.
+const NESTING_MAX: u8 = 20;
 /// Up to this size, the work of finding a field is estimated instead of counted.
 const SMALL_DOCUMENT_BYTES: usize = 4096;
 
@@ -41,6 +49,14 @@ pub struct Context {
     keep_empty_timestamps: bool,
     collator: Option<Collator>,
     variables: BTreeMap<Vec<u8>, Option<Value>>,
+    /// Variables that get their values only when a subquery is executed.
+    unbound: BTreeSet<Vec<u8>>,
+    /// The number of enclosing pipelines.
+    nesting: u8,
+    /// Whether stages are parsed only for their errors.
+    is_checking: bool,
+    allows_disk_use: bool,
+    mailbox: Mailbox,
     random_state: Cell<u64>,
     /// The value of `random_state` when the last evaluation began.
     first_random_state: Cell<u64>,
@@ -66,6 +82,80 @@ impl Context {
     /// Sets the order of strings. Without a collator, strings compare by their bytes.
     pub fn with_collator(self, collator: Option<Collator>) -> Self {
         Self { collator, ..self }
+    }
+
+    /// Sets whether sorts and groups may request temporary blocks. By default they may not.
+    pub fn with_disk_use(self, allows_disk_use: bool) -> Self {
+        Self { allows_disk_use, ..self }
+    }
+
+    /// Returns whether sorts and groups may request temporary blocks.
+    pub fn allows_disk_use(&self) -> bool {
+        self.allows_disk_use
+    }
+
+    /// Makes this the context of a subquery within `nesting` pipelines.
+    pub fn with_nesting(self, nesting: u8) -> Self {
+        Self { nesting, ..self }
+    }
+
+    /// Returns the number of enclosing pipelines.
+    pub fn nesting(&self) -> u8 {
+        self.nesting
+    }
+
+    /// Returns the context for checking a nested pipeline, in which `names` have no value yet.
+    pub(crate) fn for_checking(&self, names: &[Str]) -> Result<Self> {
+        if self.nesting >= NESTING_MAX {
+            fail!(232, "pipelines can be nested at most {NESTING_MAX} levels deep");
+        }
+        let all_names = self.variables.keys().chain(&self.unbound);
+        self.charge(all_names.map(|name| 8 + name.len() / 128).sum())?;
+        let mut inner = Self {
+            nesting: self.nesting + 1,
+            is_checking: true,
+            steps: Cell::new(0),
+            began_at: Cell::new(None),
+            reserved_bytes: Cell::new(0),
+            ..self.clone()
+        };
+        inner.unbound.extend(names.iter().map(|name| name.to_vec()));
+        Ok(inner)
+    }
+
+    /// Returns whether stages are parsed only for their errors, and never run.
+    pub(crate) fn is_checking(&self) -> bool {
+        self.is_checking
+    }
+
+    /// Returns whether the variables may differ from one document of an outer pipeline to the next.
+    pub(crate) fn is_subquery(&self) -> bool {
+        self.nesting > 0 && !self.is_checking
+    }
+
+    /// Returns whether a variable gets its value only when a subquery is executed.
+    pub(crate) fn is_unbound(&self, name: &[u8]) -> bool {
+        self.unbound.contains(name)
+    }
+
+    /// Returns the names and the values of all variables.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (&[u8], Option<&Value>)> {
+        self.variables.iter().map(|(name, value)| (name.as_slice(), value.as_ref()))
+    }
+
+    /// Returns the specification of the collation, unless strings compare by their bytes.
+    pub fn collation(&self) -> Option<&Document> {
+        self.collator.as_ref().map(Collator::spec)
+    }
+
+    pub(crate) fn mailbox(&self) -> &Mailbox {
+        &self.mailbox
+    }
+
+    /// Defers a stage that has worked for a while. Its pipeline yields, and then repeats the call.
+    pub(crate) fn pause_if_due(&self) -> Result<()> {
+        let spent = self.began_at.get().map_or(0, |began_at| self.steps.get() - began_at);
+        if spent > PAUSE_STEPS { Err(self.mailbox.pause()) } else { Ok(()) }
     }
 
     /// Sets the effort of the following evaluations.

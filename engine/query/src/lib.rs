@@ -9,6 +9,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `code`, `error`, `argument` | errors, and the reading of arguments |
+//! | `request` | the subqueries and temporary blocks that stages request from their caller |
 //! | `collation`, `context`, `path`, `pattern` | string order, budgets, dotted paths, regexes |
 //! | `sort`, `distinct`, `storage` | sort keys, distinct values, the rules for stored documents |
 //! | `expression` | aggregation expressions |
@@ -30,6 +31,7 @@ mod path;
 mod pattern;
 pub mod pipeline;
 mod projection;
+pub mod request;
 mod sort;
 mod storage;
 #[cfg(test)]

@@ -6,12 +6,14 @@
 mod budget;
 mod cursor;
 mod position;
+mod spill;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use budget::{Activity, Budget, Charge};
 pub use cursor::List;
-pub(crate) use cursor::{Cursor, Input, bytes_of};
+pub(crate) use cursor::{Cursor, Input, OpenSubquery, Scope, bytes_of};
 pub(crate) use position::Position;
+pub(crate) use spill::{BlockOperation, SpillFile, SpillJob};
 pub(crate) use table::{CursorId, CursorTable, Owner, not_found};

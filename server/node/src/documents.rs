@@ -10,7 +10,7 @@
 //! - collections: [`resolve`] finds them, [`ddl`] changes them, [`stats`] describes them
 //! - writes: [`mod@write`]; [`output`] and [`staging`] for `$out` and `$merge`
 //! - reads: [`query`] and [`pushdown`] plan, [`batch`] executes, [`cursor`] continues,
-//!   [`summaries`] reduces
+//!   [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
 //! - other cores and nodes: [`routing`] calls, [`serve`] responds, with the types of [`messages`]
 //! - [`concurrent`], [`retry`], [`reservation`] and [`error`] are shared by all of these
 
@@ -28,8 +28,10 @@ mod resolve;
 mod retry;
 mod routing;
 mod serve;
+mod spill;
 mod staging;
 mod stats;
+mod subquery;
 mod summaries;
 #[cfg(test)]
 mod tests;
@@ -40,7 +42,7 @@ pub use batch::Batch;
 pub use cursor::{CursorOptions, Sessions};
 pub use ddl::Created;
 pub use error::DocumentError;
-pub use query::{Access, Explained, Query, ReadOptions};
+pub use query::{Access, Enclosing, Explained, Query, ReadOptions};
 pub use resolve::{options_of, shard_key_of};
 pub use stats::storage_stats;
 pub use summaries::Computed;

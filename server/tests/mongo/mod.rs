@@ -45,6 +45,12 @@ fn logins_and_acls_protect_collections() {
 }
 
 #[test]
+fn joins_and_spilled_sorts_return_their_results() {
+    let node = Node::start();
+    run("joins.py", &[&node.address(), &node.data().display().to_string()]);
+}
+
+#[test]
 fn hostile_messages_harm_no_other_client() {
     let node = Node::start();
     run("hostile.py", &[&node.core_address(0)]);

@@ -8,9 +8,22 @@ use super::{
     syntax::Syntax,
     tree::{Call, Node, Operation, Prepared, Scope},
 };
-use crate::{Context, Result};
+use crate::{Code, Context, Error, Result};
 
 pub(super) fn optimize(node: &mut Node, context: &Context) -> Result<()> {
+    match fold(node, context) {
+        // The variables of `$lookup` are constants here, but a condition may guard their use.
+        Err(error) if context.is_subquery() && !is_about_budget(&error) => Ok(()),
+        result => result,
+    }
+}
+
+fn is_about_budget(error: &Error) -> bool {
+    error.is_deferred()
+        || [Code::OPERATION_FAILED, Code::EXCEEDED_MEMORY_LIMIT].contains(&error.code)
+}
+
+fn fold(node: &mut Node, context: &Context) -> Result<()> {
     let reserved_before = context.reserved_bytes();
     let is_constant = match node {
         Node::Omitted | Node::Constant(_) | Node::Field(..) => return Ok(()),

@@ -92,6 +92,10 @@ impl<'a> Parser<'a> {
             b"NOW" => Some(ValueRef::DateTime(self.context.now_ms())),
             b"CLUSTER_TIME" => Some(self.context.cluster_time().into()),
             b"USER_ROLES" | b"SEARCH_META" => return Err(Error::unsupported(format!("$${name}"))),
+            // Any value that is not constant can stand in, since this is never evaluated.
+            _ if self.context.is_unbound(variable) => {
+                return Ok(Node::Field(Variable::Root, path.into()));
+            }
             _ => match self.context.variable(variable) {
                 Some(value) => value.map(Value::view),
                 None => fail!(17276, "Use of undefined variable: {name}"),

@@ -6,6 +6,7 @@ use millpond_bson::{Document, Str, Value, ValueRef, doc};
 
 use super::{
     accumulator::{Accumulator, State},
+    overflow::{Overflow, Postponed},
     ranking::check_memory,
 };
 use crate::{
@@ -28,7 +29,13 @@ pub(super) struct Group {
     groups: BTreeMap<Vec<u8>, (Value, Vec<State>)>,
     /// For each field, the values that it has taken from a document whose push was deferred.
     added: Vec<usize>,
+    /// The memory of `groups`.
     memory_bytes: usize,
+    spec: Document,
+    /// Takes the input once the groups have half of the available memory.
+    overflow: Option<Overflow>,
+    /// The memory that was available at the last push.
+    bytes_max: usize,
 }
 
 impl Group {
@@ -54,6 +61,9 @@ impl Group {
             fields,
             groups: BTreeMap::new(),
             memory_bytes: 0,
+            spec: spec.clone(),
+            overflow: None,
+            bytes_max: 0,
         })
     }
 
@@ -63,8 +73,32 @@ impl Group {
         bytes_max: usize,
         context: &Context,
     ) -> Result<()> {
-        let id = self.id.evaluate(document, context).map_err(with_group_code)?;
-        let (_, states) = match self.groups.entry(entry_key(id.view(), context)?) {
+        self.bytes_max = bytes_max;
+        let group = || {
+            let id = self.id.evaluate(document, context).map_err(with_group_code)?;
+            entry_key(id.view(), context).map(|key| (id, key))
+        };
+        if let Some(overflow) = &mut self.overflow {
+            let room = bytes_max.saturating_sub(self.memory_bytes);
+            return overflow.push(document, group, room, context);
+        }
+        let (id, key) = group()?;
+        self.add(key, id, document, bytes_max, context)?;
+        if context.allows_disk_use() && self.memory_bytes > bytes_max / 2 {
+            self.overflow = Some(Overflow::new(&self.spec));
+        }
+        Ok(())
+    }
+
+    fn add(
+        &mut self,
+        key: Vec<u8>,
+        id: Value,
+        document: &Document,
+        bytes_max: usize,
+        context: &Context,
+    ) -> Result<()> {
+        let (_, states) = match self.groups.entry(key) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let mut states = Vec::with_capacity(self.fields.len());
@@ -72,7 +106,7 @@ impl Group {
                     states.push(accumulator.start(&id, context)?);
                 }
                 self.memory_bytes += group_bytes(entry.key(), &id, &states);
-                check_memory("$group", self.memory_bytes, bytes_max)?;
+                check_groups(self.memory_bytes, bytes_max, context)?;
                 entry.insert((id.detach(), states))
             }
         };
@@ -84,16 +118,30 @@ impl Group {
             let result = accumulator.add(state, added, document, room, context);
             self.memory_bytes = other_bytes + state.memory_bytes();
             result.map_err(with_group_code)?;
-            check_memory("$group", self.memory_bytes, bytes_max)?;
+            check_groups(self.memory_bytes, bytes_max, context)?;
         }
         self.added.fill(0);
         Ok(())
     }
 
     pub(super) fn pull(&mut self, context: &Context) -> Result<Option<Document>> {
+        self.complete_first(context)?;
         let first = self.groups.first_key_value();
         let bytes = first.map_or(0, |(key, (id, states))| group_bytes(key, id, states));
         context.uninterrupted(bytes / FINISHED_BYTES_PER_STEP, || self.finish_first(context))
+    }
+
+    /// Adds the documents that the overflow holds for the first group.
+    fn complete_first(&mut self, context: &Context) -> Result<()> {
+        while let Some(overflow) = &mut self.overflow
+            && let Some(Postponed { key, id, document }) = overflow.peek(context)?
+            && self.groups.first_key_value().is_none_or(|(first, _)| *first >= key)
+        {
+            let room = self.bytes_max.saturating_sub(overflow.memory_bytes());
+            self.add(key, id, &document, room, context)?;
+            self.overflow.iter_mut().for_each(Overflow::advance);
+        }
+        Ok(())
     }
 
     fn finish_first(&mut self, context: &Context) -> Result<Option<Document>> {
@@ -109,8 +157,15 @@ impl Group {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.memory_bytes
+        self.memory_bytes + self.overflow.as_ref().map_or(0, Overflow::memory_bytes)
     }
+}
+
+fn check_groups(bytes: usize, bytes_max: usize, context: &Context) -> Result<()> {
+    if bytes > bytes_max && context.allows_disk_use() {
+        fail!(146, "a single group of $group does not fit into {bytes_max} bytes of memory");
+    }
+    check_memory("$group", bytes, bytes_max)
 }
 
 fn group_bytes(key: &[u8], id: &Value, states: &[State]) -> usize {

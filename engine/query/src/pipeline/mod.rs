@@ -6,10 +6,14 @@
 
 mod accumulator;
 mod group;
+mod join;
 mod options;
+mod overflow;
 mod parse;
 mod ranking;
+mod runs;
 mod sink;
+mod sorter;
 mod source;
 mod stage;
 #[cfg(test)]
@@ -31,7 +35,11 @@ use self::{
     parse::Plan,
     stage::{Flow, Stage},
 };
-use crate::{Context, Error, Filter, Result, error::fail};
+use crate::{
+    Context, Error, Filter, Result,
+    error::fail,
+    request::{Request, Requester, Response},
+};
 
 /// The memory that the stages may hold, unless [`Pipeline::set_memory_limit`] is called.
 pub const MEMORY_BYTES_DEFAULT: usize = 100 << 20;
@@ -48,6 +56,8 @@ pub enum Step {
     Document(Document),
     /// The caller has to call [`Pipeline::push`] or [`Pipeline::finish`].
     NeedsInput,
+    /// The caller has to execute [`Pipeline::take_request`], and call [`Pipeline::respond`].
+    Request,
     /// The caller should let other tasks run before it continues.
     Yield,
     /// All results have been returned. Input may be left unread.
@@ -149,7 +159,7 @@ impl Pipeline {
         stage::demand(&self.stages[index..])
     }
 
-    /// Limits the memory of all stages together. Beyond it, [`step`](Self::step) fails with 292.
+    /// Limits the memory of all stages together. Beyond it they spill, or fail with 292.
     pub fn set_memory_limit(&mut self, bytes: usize) {
         self.stage_bytes_max = bytes;
     }
@@ -178,11 +188,35 @@ impl Pipeline {
         self.input.is_closed = true;
     }
 
+    /// Returns the names of the collections that subqueries may read, at any depth.
+    pub fn foreign_collections(&self) -> Vec<String> {
+        self.context.mailbox().collections()
+    }
+
+    /// Returns the I/O that [`Step::Request`] stands for.
+    pub fn take_request(&mut self) -> Option<(Requester, Request)> {
+        self.context.mailbox().take_request()
+    }
+
+    /// Delivers the result of a request.
+    pub fn respond(&mut self, to: Requester, response: Response) {
+        self.context.mailbox().respond(to, response);
+    }
+
     /// Works until there is a result, the input runs out, or it is time to pause.
     ///
     /// # Errors
     /// A stage fails or exceeds the memory limit, or a result is too large for a reply.
     pub fn step(&mut self) -> Result<Step> {
+        match self.advance() {
+            Err(error) if !error.is_deferred() => Err(error),
+            Err(_) if self.context.mailbox().take_pause() => Ok(Step::Yield),
+            Err(_) if self.context.mailbox().has_request() => Ok(Step::Request),
+            step => step,
+        }
+    }
+
+    fn advance(&mut self) -> Result<Step> {
         while self.context.work_done() - self.yielded_at < YIELD_STEPS {
             if let Some((index, document)) = self.moving.take() {
                 if index == self.stages.len() {

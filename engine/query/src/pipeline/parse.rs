@@ -1,12 +1,13 @@
 //! Turns the arguments of `aggregate` and `find` into stages.
 
-use millpond_bson::{ArrayRef, Document, StrRef, Value, ValueRef, doc};
+use millpond_bson::{Array, ArrayRef, Document, StrRef, Value, ValueRef, doc};
 
 use super::{
     group::Group,
+    join::{Join, Union},
     options,
-    ranking::Ranking,
     sink::Sink,
+    sorter::Sorter,
     source::Source,
     stage::{self, Stage},
     transform::Transform,
@@ -74,10 +75,20 @@ impl Plan {
             } else if name == "$sortByCount" {
                 plan.stages.extend(sort_by_count(spec, context)?);
             } else {
-                plan.stages.push(stage(name, spec, context)?);
+                plan.push(stage(name, spec, context)?);
             }
         }
         Ok(plan.optimize())
+    }
+
+    /// Appends a stage. A join takes over the `$unwind` of its output.
+    fn push(&mut self, stage: Stage) {
+        match (self.stages.last_mut(), stage) {
+            (Some(Stage::Join(join)), Stage::Unwind(unwind)) if join.can_absorb(&unwind) => {
+                join.absorb(unwind);
+            }
+            (_, stage) => self.stages.push(stage),
+        }
     }
 
     /// Moves filters before sorts, and lets a sort keep only what a later limit passes.
@@ -85,8 +96,8 @@ impl Plan {
         for index in 0..self.stages.len() {
             match &mut self.stages[index..] {
                 [Stage::Sort(..), Stage::Match(_), ..] => self.stages.swap(index, index + 1),
-                [Stage::Sort(_, ranking), later @ ..] => {
-                    *ranking = Ranking::smallest(stage::demand(later).unwrap_or(u64::MAX))
+                [Stage::Sort(_, sorter), later @ ..] => {
+                    *sorter = Sorter::smallest(stage::demand(later).unwrap_or(u64::MAX))
                 }
                 _ => {}
             }
@@ -114,6 +125,9 @@ fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stag
         b"$limit" if spec.as_i64() == Some(0) => return Err(refuse(15958, "a positive number")),
         b"$limit" => Stage::Limit(number(5107201)?),
         b"$unwind" => Stage::Unwind(Box::new(Unwind::parse(spec)?)),
+        b"$lookup" => Stage::Join(Join::lookup(spec, check_nested, context)?),
+        b"$graphLookup" => Stage::Join(Join::graph(spec, check_nested, context)?),
+        b"$unionWith" => Stage::Union(Union::parse(spec, check_nested, context)?),
         b"$count" => count(spec)?,
         b"$sample" => sample(spec)?,
         _ => match Transform::parse(&name, spec, context)? {
@@ -123,8 +137,15 @@ fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stag
     })
 }
 
+fn check_nested(specs: ArrayRef<'_>, context: &Context) -> Result<Source> {
+    Plan::aggregate(specs, context).map(|plan| plan.source)
+}
+
 fn documents(spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
     let expression = Expression::compile(spec, context)?;
+    if context.is_checking() && expression.as_constant().is_none() {
+        return Ok(Stage::Documents(Array::new().into_iter()));
+    }
     let Some(Value::Array(items)) = expression.evaluate(&Document::new(), context)? else {
         fail!(5858203, "$documents requires an array, found {spec}");
     };
@@ -151,7 +172,7 @@ fn sample(spec: ValueRef<'_>) -> Result<Stage> {
     const SAMPLE: Signature = Signature::new(28745, 28748, &[required("size", 28749)]);
     let [size] = SAMPLE.arguments("$sample", spec)?;
     match size.and_then(lenient_integer) {
-        Some(size @ 1..) => Ok(Stage::Sample(Ranking::smallest(size as u64))),
+        Some(size @ 1..) => Ok(Stage::Sample(Sorter::smallest(size as u64))),
         Some(_) => fail!(28747, "the size of $sample must be positive"),
         None => fail!(28746, "the size of $sample must be a number"),
     }

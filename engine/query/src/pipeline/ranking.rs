@@ -15,7 +15,7 @@ use crate::{
 /// Refuses a stage that holds too much memory.
 pub(super) fn check_memory(stage: &str, bytes: usize, bytes_max: usize) -> Result<()> {
     if bytes > bytes_max {
-        fail!(292, "{stage} exceeded memory limit of {bytes_max} bytes, and cannot spill to disk");
+        fail!(292, "{stage} exceeded memory limit of {bytes_max} bytes, and may not spill to disk");
     }
     Ok(())
 }
@@ -31,6 +31,9 @@ pub(super) struct Ranking {
 }
 
 impl Ranking {
+    /// The length of what [`insert`](Self::insert) appends to a key.
+    pub(super) const SUFFIX_BYTES: usize = size_of::<u64>();
+
     pub(super) fn smallest(count_max: u64) -> Self {
         Self { count_max, ..Self::default() }
     }
@@ -46,7 +49,7 @@ impl Ranking {
         value: ValueRef<'_>,
         context: &Context,
     ) -> Result<()> {
-        key.reserve_exact(size_of::<u64>());
+        key.reserve_exact(Self::SUFFIX_BYTES);
         key.extend(self.inserted.to_be_bytes());
         self.inserted += 1;
         if self.entries.len() as u64 >= self.count_max {
@@ -81,9 +84,18 @@ impl Ranking {
 
     /// Removes the value with the smallest key.
     pub(super) fn pop(&mut self) -> Option<Value> {
+        self.pop_entry().map(|(_, value)| value)
+    }
+
+    /// Removes the value with the smallest key, and returns both.
+    pub(super) fn pop_entry(&mut self) -> Option<(Vec<u8>, Value)> {
         let (key, value) = self.entries.pop_first()?;
         self.memory_bytes -= entry_bytes(&key, value.view());
-        Some(value)
+        Some((key, value))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
     }
 
     pub(super) fn values(&self) -> impl DoubleEndedIterator<Item = ValueRef<'_>> {

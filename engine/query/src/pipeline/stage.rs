@@ -6,7 +6,9 @@ use millpond_bson::{Document, IntoItems, Number, Str, Value, doc};
 
 use super::{
     group::Group,
-    ranking::{Ranking, check_memory},
+    join::{Join, Union},
+    ranking::check_memory,
+    sorter::Sorter,
     transform::{Transform, into_document},
     unwind::Unwind,
 };
@@ -23,10 +25,12 @@ pub(super) enum Stage {
     Limit(u64),
     Unwind(Box<Unwind>),
     Count(Str, i64),
-    Sort(Sort, Ranking),
+    Sort(Sort, Sorter),
     /// Keeps the documents with the smallest random keys.
-    Sample(Ranking),
+    Sample(Sorter),
     Group(Box<Group>),
+    Join(Box<Join>),
+    Union(Box<Union>),
 }
 
 /// What a stage has done with a document.
@@ -44,7 +48,7 @@ pub(super) enum Flow {
 
 impl Stage {
     pub(super) fn sort(sort: Sort) -> Self {
-        Self::Sort(sort, Ranking::smallest(u64::MAX))
+        Self::Sort(sort, Sorter::smallest(u64::MAX))
     }
 
     /// Takes a document. Fails if the stage would hold more than `bytes_max`.
@@ -79,14 +83,18 @@ impl Stage {
                 return Ok(single.map_or(Flow::Pending, Flow::Next));
             }
             Self::Count(_, count) => *count += 1,
-            Self::Sort(sort, ranking) => {
-                ranking.insert(sort.key(document, context)?, document.into(), context)?;
-                check_memory("Sort", ranking.memory_bytes(), bytes_max)?;
+            Self::Sort(sort, sorter) => {
+                let key = || sort.key(document, context);
+                sorter.insert("Sort", key, document, bytes_max, context)?;
             }
-            Self::Sample(ranking) => {
-                ranking.insert(context.random().to_be_bytes().into(), document.into(), context)?;
-                check_memory("$sample", ranking.memory_bytes(), bytes_max)?;
+            Self::Sample(sorter) => {
+                let key = || Ok(context.random().to_be_bytes().into());
+                sorter.insert("$sample", key, document, bytes_max, context)?;
             }
+            Self::Join(join) => {
+                return join.push(document, bytes_max, context).map(|()| Flow::Pending);
+            }
+            Self::Union(_) => return Ok(Flow::Passed),
             Self::Group(group) => group.push(document, bytes_max, context)?,
         }
         Ok(Flow::Consumed)
@@ -97,9 +105,11 @@ impl Stage {
         let document = |value: Value| into_document(Some(value));
         match self {
             Self::Documents(items) => items.next().map(document).transpose(),
-            Self::Sort(_, ranking) | Self::Sample(ranking) => {
-                ranking.pop().map(document).transpose()
+            Self::Sort(_, sorter) | Self::Sample(sorter) => {
+                Ok(sorter.pop(context)?.map(|(_, document)| document))
             }
+            Self::Join(join) => join.pull(context),
+            Self::Union(union) => union.pull(context),
             Self::Unwind(unwind) => unwind.pull(context),
             Self::Group(group) => group.pull(context),
             Self::Count(name, count @ 1..) => {
@@ -111,7 +121,9 @@ impl Stage {
 
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
-            Self::Sort(_, ranking) | Self::Sample(ranking) => ranking.memory_bytes(),
+            Self::Sort(_, sorter) | Self::Sample(sorter) => sorter.memory_bytes(),
+            Self::Join(join) => join.memory_bytes(),
+            Self::Union(union) => union.memory_bytes(),
             Self::Unwind(unwind) => unwind.memory_bytes(),
             Self::Group(group) => group.memory_bytes(),
             _ => 0,

@@ -18,6 +18,7 @@ fn run(pipeline: &mut Pipeline, mut input: impl Iterator<Item = Document>) -> Re
                 None => pipeline.finish(),
             },
             Step::Yield => {}
+            Step::Request => panic!("the pipeline needs I/O"),
             Step::Done => return Ok(results.into_iter().collect()),
         }
     }
@@ -148,6 +149,7 @@ fn run_briefly(pipeline: &mut Pipeline) -> (Array, usize) {
             Step::Document(document) => results.push(document),
             Step::Done => return (results.into_iter().collect(), deferred),
             Step::NeedsInput | Step::Yield => {}
+            Step::Request => panic!("the pipeline needs I/O"),
         }
     }
 }

@@ -96,6 +96,22 @@ impl Unwind {
         Ok(None)
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the output for an item of an array that `document` does not have to contain.
+    pub(super) fn with_item(
+        &self,
+        document: &Document,
+        index: usize,
+        item: ValueRef<'_>,
+        context: &Context,
+    ) -> Result<Document> {
+        let output = with_path(document.view(), self.path.parts(), Some(item), context)?;
+        with_index(output, self.index_path.as_ref(), ValueRef::Int64(index as i64), context)
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         self.current.as_ref().map_or(0, |(document, _)| document.byte_len())
     }
@@ -112,7 +128,7 @@ fn with_index(
 }
 
 /// Sets or removes the value at `path`. Anything on the way that is not a document is replaced.
-fn with_path(
+pub(super) fn with_path(
     fields: DocumentRef<'_>,
     path: &[Str],
     value: Option<ValueRef<'_>>,

@@ -2,4 +2,5 @@
 
 mod limits;
 mod ranges;
+mod requests;
 mod tables;

@@ -50,7 +50,7 @@ impl From<Document> for Reply {
 
 impl Reply {
     pub(super) fn of_batch(batch: Batch, namespace: &str, is_first: bool) -> Self {
-        let Batch { cursor: id, documents, time, snapshot, permit } = batch;
+        let Batch { cursor: id, documents, time, snapshot, permit, .. } = batch;
         let fields = CursorBatch { is_first, id, namespace, documents, snapshot }.into_reply();
         Self { fields, time: Some(time), permit }
     }
@@ -134,6 +134,16 @@ impl<'a, R: Rt> Call<'a, R> {
             );
         }
         Ok(())
+    }
+
+    /// Fails unless ACLs allow reading these collections of the database. An invalid name is that of
+    /// no collection.
+    pub(super) fn authorize_reads(&self, collections: &[String]) -> Result<()> {
+        let valid = |name: &String| Namespace::new(self.common.database, name).ok();
+        collections
+            .iter()
+            .filter_map(valid)
+            .try_for_each(|it| self.authorize(&[Operation::Read], &it))
     }
 
     /// Opens a cursor and returns its first batch.

@@ -36,7 +36,7 @@ async fn read_options<R: Rt>(
     namespace: Option<&Namespace>,
     options: Options,
 ) -> Result<ReadOptions> {
-    let Options { collation, variables, hint } = options;
+    let Options { collation, variables, hint, forbids_disk_use } = options;
     // A missing collection is empty, whatever the hint.
     if let (Err(error), Some(namespace)) = (hint.check(), namespace)
         && call.documents().collection(namespace).await?.is_some()
@@ -44,7 +44,14 @@ async fn read_options<R: Rt>(
         return Err(error.into());
     }
     let concern = call.common.read_concern.state;
-    Ok(ReadOptions { collation, variables, concern, reverse: hint == Hint::Reverse })
+    Ok(ReadOptions {
+        collation,
+        variables,
+        concern,
+        reverse: hint == Hint::Reverse,
+        forbids_disk_use,
+        enclosing: None,
+    })
 }
 
 pub(super) async fn count<R: Rt>(call: &Call<'_, R>) -> Result {
@@ -89,6 +96,7 @@ async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Resu
     input.iter().try_for_each(|input| call.authorize(&[Read], input))?;
     let options = read_options(call, input.as_ref(), aggregate.options).await?;
     let query = call.documents().aggregate(database, input.as_ref(), stages, &options).await?;
+    call.authorize_reads(&query.foreign_collections())?;
     ensure!(
         !call.common.is_strict || (!aggregate.explain && query.source().is_none_or(is_stable)),
         Code::API_STRICT_ERROR,
@@ -157,6 +165,11 @@ pub(super) async fn get_more<R: Rt>(call: &Call<'_, R>) -> Result {
     }
     let namespace = format!("{database}.{}", request.collection);
     let batch = call.documents().get_more(request.id, &namespace, request.batch_size).await?;
+    if let Err(refusal) = call.authorize_reads(&batch.foreign) {
+        // A further batch would follow a gap.
+        call.documents().kill_cursor(request.id).await?;
+        return Err(refusal);
+    }
     Ok(Reply::of_batch(batch, &namespace, false))
 }
 

@@ -68,6 +68,11 @@ fn selection(mut writes: Writes) -> Result<Subject> {
         limit: (!modify.multi).then_some(1),
         ..pipeline::Find::default()
     };
-    let options = Options { collation: modify.collation, variables: writes.variables, hint };
+    let options = Options {
+        collation: modify.collation,
+        variables: writes.variables,
+        hint,
+        ..Options::default()
+    };
     Ok(Subject::Find(Find { query, options, ..Find::default() }))
 }

@@ -17,6 +17,8 @@ pub struct Options {
     pub variables: Option<Document>,
     /// The access path.
     pub hint: Hint,
+    /// Whether `allowDiskUse` is false.
+    pub forbids_disk_use: bool,
 }
 
 /// A read that selects documents by a filter.
@@ -44,7 +46,7 @@ pub fn find(request: &Request) -> Result<Find> {
         "collation" => collation: NotNull<Document>,
         "let" => variables: Option<Document>,
         "noCursorTimeout" => no_timeout: NotNull<bool>,
-        "allowDiskUse" => _: NotNull<bool>,
+        "allowDiskUse" => disk_use: NotNull<bool>,
         "allowPartialResults" => _: NotNull<bool>,
         "oplogReplay" => _: NotNull<bool>,
         "min" => min: NotNull<DocumentRef<'_>>,
@@ -67,7 +69,12 @@ pub fn find(request: &Request) -> Result<Find> {
             skip: skip.unwrap_or(0),
             limit: limit.filter(|limit| *limit > 0),
         },
-        options: Options { collation: detached(collation.0), variables: detached(variables), hint },
+        options: Options {
+            collation: detached(collation.0),
+            variables: detached(variables),
+            hint,
+            forbids_disk_use: disk_use.0 == Some(false),
+        },
         cursor: Cursor {
             batch_size,
             single_batch: single_batch.0 == Some(true),
@@ -97,7 +104,11 @@ pub fn count(request: &Request) -> Result<Find> {
         limit: limit.0.map(count_limit).transpose()?.filter(|limit| *limit > 0),
         ..pipeline::Find::default()
     };
-    Ok(Find { query, options: Options { collation, variables: None, hint }, ..Find::default() })
+    Ok(Find {
+        query,
+        options: Options { collation, hint, ..Options::default() },
+        ..Find::default()
+    })
 }
 
 /// Reads the limit of a `count`, whose sign has no meaning.
@@ -119,7 +130,7 @@ pub fn distinct(request: &Request) -> Result<(&str, Find)> {
     });
     ensure!(!key.contains('\0'), 31032, "'key' cannot contain a null byte");
     let query = pipeline::Find { filter: filter.unwrap_or_default(), ..pipeline::Find::default() };
-    let options = Options { collation, variables: None, hint };
+    let options = Options { collation, hint, ..Options::default() };
     Ok((key, Find { query, options, ..Find::default() }))
 }
 
@@ -152,7 +163,7 @@ pub fn aggregate(request: &Request) -> Result<Aggregate> {
         "hint" => hint: Hint,
         "collation" => collation: Option<Document>,
         "let" => variables: Option<Document>,
-        "allowDiskUse" => _: NotNull<bool>,
+        "allowDiskUse" => disk_use: NotNull<bool>,
         "bypassDocumentValidation" => _: Flag,
         "writeConcern" => write_concern: Ignored<'_>,
     });
@@ -163,7 +174,12 @@ pub fn aggregate(request: &Request) -> Result<Aggregate> {
         Code::FAILED_TO_PARSE,
         "'explain' does not accept a write concern"
     );
-    let options = Options { collation: detached(collation), variables: detached(variables), hint };
+    let options = Options {
+        collation: detached(collation),
+        variables: detached(variables),
+        hint,
+        forbids_disk_use: disk_use.0 == Some(false),
+    };
     Ok(Aggregate {
         collection,
         stages: stages.to_array().detach(),

@@ -8,12 +8,17 @@ use crate::{
 use millpond_runtime::Nanos;
 use std::{cell::Cell, rc::Rc};
 
+/// The temporary files of a core's queries may be this many times as large as their memory.
+const SPILL_FACTOR: usize = 128;
+
 /// A core's cursors, call links and lease on the catalog.
 pub(crate) struct Router {
     pub(crate) cursors: CursorTable,
     /// Whether the task that expires cursors is running.
     pub(crate) expires_cursors: Cell<bool>,
     pub(crate) query_memory: Rc<Budget>,
+    /// Disk space for the temporary files of queries.
+    pub(crate) spill_space: Rc<Budget>,
     pub(crate) links: Links,
     pub(crate) serving: ServingPools,
     /// Until when the local catalog may be used to find a collection.
@@ -28,6 +33,7 @@ impl Router {
             cursors: CursorTable::default(),
             expires_cursors: Cell::new(false),
             query_memory: Budget::new(plan.queries),
+            spill_space: Budget::new(plan.queries.saturating_mul(SPILL_FACTOR)),
             links: Links::new(cluster, plan.calls / 4),
             serving: ServingPools::new(plan.calls / 4 * 3),
             lease_end: Cell::new(0),

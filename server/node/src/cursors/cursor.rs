@@ -3,13 +3,19 @@
 use super::{
     budget::{Activity, Charge},
     position::Position,
+    spill::SpillFile,
 };
 use crate::evaluator::Evaluator;
 use millpond_bson::Document;
-use millpond_query::{Effort, Error, Pipeline, pipeline::Step};
+use millpond_metadata::catalog::Namespace;
+use millpond_query::{
+    Effort, Error, Pipeline,
+    pipeline::Step,
+    request::{Request, Requester, Response},
+};
 use millpond_runtime::{Nanos, Rt};
-use millpond_shard::{CommitTime, Scanned};
-use std::collections::VecDeque;
+use millpond_shard::{CommitTime, ReadConcern, Scanned};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Memory of an idle cursor without a pipeline, with its entry in the table.
 const CURSOR_BYTES: usize = 1 << 10;
@@ -56,6 +62,20 @@ pub(crate) enum Input {
     Shard(Position),
 }
 
+/// Where the subqueries of a pipeline run.
+pub(crate) struct Scope {
+    pub(crate) database: String,
+    /// The collection to which the outermost pipeline merges its results.
+    pub(crate) output: Option<Namespace>,
+}
+
+/// A subquery that may have more results.
+pub(crate) struct OpenSubquery {
+    pub(crate) cursor: Box<Cursor>,
+    /// Whether it reads its whole collection.
+    pub(crate) is_scan: bool,
+}
+
 /// A query in progress.
 pub(crate) struct Cursor {
     pub(crate) input: Input,
@@ -63,6 +83,12 @@ pub(crate) struct Cursor {
     pub(crate) snapshot: Option<CommitTime>,
     /// What remains of the first command's time limit.
     pub(crate) time_left: Option<Nanos>,
+    /// The state that the command reads.
+    pub(crate) concern: ReadConcern,
+    /// `None` without a pipeline.
+    pub(crate) scope: Option<Box<Scope>>,
+    pub(crate) subqueries: BTreeMap<Requester, OpenSubquery>,
+    pub(crate) spill_file: Option<SpillFile>,
     /// `None` if the input is the result.
     pipeline: Option<Box<Pipeline>>,
     /// Memory of the pipeline that it does not report itself.
@@ -81,6 +107,10 @@ impl Cursor {
             input,
             snapshot: None,
             time_left: None,
+            concern: ReadConcern::default(),
+            scope: None,
+            subqueries: BTreeMap::new(),
+            spill_file: None,
             pipeline: None,
             parsed_bytes: 0,
             ready: VecDeque::new(),
@@ -118,9 +148,27 @@ impl Cursor {
                 self.page_bytes = self.page_bytes.saturating_sub(bytes_of(result));
             }
             Step::NeedsInput => return Ok(self.pull_input()),
-            Step::Yield | Step::Done => {}
+            Step::Request | Step::Yield | Step::Done => {}
         }
         Ok(step)
+    }
+
+    /// Returns the time of a snapshot read, which its first page decides.
+    pub(crate) fn snapshot_read(&self) -> Option<CommitTime> {
+        let planned = self.snapshot?;
+        Some(self.position().and_then(Position::time).unwrap_or(planned))
+    }
+
+    /// Returns the I/O that [`Step::Request`] stands for.
+    pub(crate) fn take_request(&mut self) -> Option<(Requester, Request)> {
+        self.pipeline.as_mut()?.take_request()
+    }
+
+    /// Delivers the result of a request.
+    pub(crate) fn respond(&mut self, to: Requester, response: Response) {
+        if let Some(pipeline) = &mut self.pipeline {
+            pipeline.respond(to, response);
+        }
     }
 
     /// Repeats a step that was deferred. If this fails or is cancelled, the cursor is unusable.

@@ -7,11 +7,15 @@ use super::{
 };
 use crate::{
     budget::MemoryPermit,
-    cursors::{Activity, Cursor, CursorId, Input, bytes_of},
+    cursors::{Activity, BlockOperation, Cursor, CursorId, Input, bytes_of},
     error::CoreStopped,
 };
 use millpond_bson::{DOCUMENT_BYTES_MAX, Document};
-use millpond_query::{Code, Pipeline, pipeline::Step};
+use millpond_query::{
+    Code, Pipeline,
+    pipeline::Step,
+    request::{self, Page, Request, Requester, Subquery},
+};
 use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, Operation, Response, Scanned};
 
@@ -33,6 +37,9 @@ pub struct Batch {
     pub time: CommitTime,
     /// The time that a snapshot read sees.
     pub snapshot: Option<CommitTime>,
+    /// After a `getMore`, the other collections of the database that the query reads. The caller
+    /// checks the right to read them before it passes the documents on.
+    pub foreign: Vec<String>,
     /// Memory of the documents, to be held until the response is sent.
     pub permit: Option<MemoryPermit>,
 }
@@ -144,6 +151,7 @@ impl<R: Rt> BatchBuilder<'_, R> {
             let has_room = match step {
                 Step::Document(result) => self.add(result).await?,
                 Step::NeedsInput => self.add_input().await?,
+                Step::Request => Box::pin(self.serve_request()).await?,
                 Step::Yield => self.pause().await.map(|()| true)?,
                 Step::Done => return Ok(Progress::Exhausted),
             };
@@ -212,6 +220,57 @@ impl<R: Rt> BatchBuilder<'_, R> {
         }
     }
 
+    /// Executes the I/O that the pipeline requests. Returns false if the batch should end instead.
+    async fn serve_request(&mut self) -> Result<bool> {
+        self.pause().await?;
+        // A subquery may wait for the pool, so this batch must hold none of it meanwhile.
+        let (held_bytes, mut held) =
+            (self.memory_bytes + self.cursor.page_bytes(), self.docs.charge());
+        match held.resize(held_bytes, Activity::Running) {
+            Err(_) if self.may_end_early() => return Ok(false),
+            charged => charged?,
+        }
+        let Some((requester, request)) = self.cursor.take_request() else { return Ok(true) };
+        self.memory.shrink(0);
+        let response = match request {
+            Request::Query(subquery) => self.next_page(requester, Some(subquery)).await?,
+            Request::More => self.next_page(requester, None).await?,
+            Request::Write(block) => self.spill(BlockOperation::Write(block)).await?,
+            Request::Read(id) => self.spill(BlockOperation::Read(id)).await?,
+        };
+        self.cursor.respond(requester, response);
+        self.memory.cover(held_bytes, held).await?;
+        self.cursor.charge_running()?;
+        Ok(true)
+    }
+
+    /// Returns the first page of a subquery or, without one, the next page of the open one.
+    async fn next_page(
+        &mut self,
+        requester: Requester,
+        subquery: Option<Subquery>,
+    ) -> Result<request::Response> {
+        let open = self.cursor.subqueries.remove(&requester).filter(|_| subquery.is_none());
+        let mut open = match subquery {
+            Some(subquery) => self.docs.plan_subquery(self.cursor, subquery).await?,
+            None => open.ok_or_else(DocumentError::unexpected_response)?,
+        };
+        let limits = Limits { id: self.limits.id, ..Limits::INTERNAL };
+        let (batch, progress) = self.docs.next_batch(&mut open.cursor, limits).await?;
+        let has_more = progress == Progress::Open;
+        let page = Page { documents: batch.documents, has_more, is_scan: open.is_scan };
+        if has_more {
+            open.cursor.charge_idle()?;
+            self.cursor.subqueries.insert(requester, open);
+        }
+        Ok(request::Response::Page(page))
+    }
+
+    async fn spill(&mut self, operation: BlockOperation) -> Result<request::Response> {
+        let file = self.cursor.spill_file.get_or_insert_with(|| self.docs.open_spill_file());
+        Ok(file.execute(operation).await?)
+    }
+
     /// Reads the first page of a snapshot read whose first batch is empty: that decides its time.
     async fn fix_snapshot(&mut self) -> Result<()> {
         let is_unread = self.cursor.position().is_some_and(|position| position.time().is_none());
@@ -243,7 +302,8 @@ impl<R: Rt> BatchBuilder<'_, R> {
             cursor: 0,
             documents: self.results,
             time: read_at.unwrap_or_else(|| self.docs.core.cluster_time()),
-            snapshot: self.cursor.snapshot.map(|planned| read_at.unwrap_or(planned)),
+            snapshot: self.cursor.snapshot_read(),
+            foreign: Vec::new(),
             permit: self.memory.into_permit(),
         }
     }

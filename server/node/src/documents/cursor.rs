@@ -5,7 +5,7 @@ use super::{
     batch::{Batch, Limits, Progress},
     error::Result,
     messages::{Call, Control, GetMore},
-    query::{Access, Query},
+    query::Query,
     reservation::Reservation,
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 };
 use millpond_bson::DOCUMENT_BYTES_MAX;
 use millpond_metadata::security::random;
-use millpond_query::{Error as QueryError, pipeline::Source};
+use millpond_query::Pipeline;
 use millpond_runtime::{Nanos, NodeId, Rt, SchedulingClass};
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -53,10 +53,7 @@ impl<R: Rt> Documents<'_, R> {
     /// Runs a query up to its first batch, and opens a cursor if there may be more. A query with an
     /// output runs to its end and returns nothing.
     pub async fn open(self, query: Query, options: CursorOptions) -> Result<Batch> {
-        let is_stored = matches!(query.source(), None | Some(Source::Collection));
-        if !is_stored && query.plan.access != Access::List {
-            return Err(QueryError::unsupported("the first stage of this pipeline").into());
-        }
+        query.check_input()?;
         let Query { namespace, mut cursor, output, .. } = query;
         if let Some(into) = output {
             return Box::pin(self.write_output(&mut cursor, &into)).await;
@@ -205,7 +202,8 @@ impl<R: Rt> Core<R> {
             bytes_max: DOCUMENT_BYTES_MAX.min(bytes_max as usize),
             ..Limits::of_client(documents_max)
         };
-        let (batch, progress) = docs.next_batch(&mut cursor, limits).await?;
+        let (mut batch, progress) = docs.next_batch(&mut cursor, limits).await?;
+        batch.foreign = cursor.pipeline().map_or_else(Vec::new, Pipeline::foreign_collections);
         if progress == Progress::Exhausted {
             return Ok(batch);
         }

@@ -84,6 +84,7 @@ impl Wire for Batch {
         self.time.put(out);
         self.snapshot.put(out);
         self.documents.put(out);
+        self.foreign.put(out);
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
@@ -92,6 +93,7 @@ impl Wire for Batch {
             time: Wire::take(input)?,
             snapshot: Wire::take(input)?,
             documents: Wire::take(input)?,
+            foreign: Wire::take(input)?,
             permit: None,
         })
     }

@@ -6,14 +6,14 @@ use super::{
     pushdown::{keeps_ids, leading_match, scan_filter},
     resolve::Target,
 };
-use crate::cursors::{Cursor, Input, List, Position};
+use crate::cursors::{Cursor, Input, List, Position, Scope};
 use millpond_bson::{
-    ArrayRef, Document, DocumentRef, ValueRef,
+    ArrayRef, Document, DocumentRef, Timestamp, ValueRef,
     key::{self, Direction},
 };
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
-    Collator, Context, Filter, KeyRange, Pipeline, bind_variables,
+    Collator, Context, Error, Filter, KeyRange, Pipeline, bind_variables,
     pipeline::{Find, Sink, Source},
 };
 use millpond_runtime::Rt;
@@ -30,6 +30,26 @@ pub struct ReadOptions {
     pub concern: ReadConcern,
     /// Whether to scan in descending order of `_id`, unless a sort decides.
     pub reverse: bool,
+    /// Whether sorts and groups fail instead of using temporary files.
+    pub forbids_disk_use: bool,
+    /// The enclosing pipeline, if this is a subquery.
+    pub enclosing: Option<Enclosing>,
+}
+
+/// What a subquery takes from the context of the enclosing pipeline.
+#[derive(Clone, Copy, Debug)]
+pub struct Enclosing {
+    now_ms: i64,
+    time: Timestamp,
+    /// The number of pipelines around the subquery.
+    nesting: u8,
+}
+
+impl Enclosing {
+    pub(super) fn of(context: &Context) -> Self {
+        let nesting = context.nesting() + 1;
+        Self { now_ms: context.now_ms(), time: context.cluster_time(), nesting }
+    }
 }
 
 impl ReadOptions {
@@ -108,7 +128,26 @@ impl Query {
         (self.cursor.input, self.plan.access) = (Input::List(list), Access::List);
     }
 
+    /// The collections of its database that the query's subqueries may read, at any depth.
+    #[must_use]
+    pub fn foreign_collections(&self) -> Vec<String> {
+        self.cursor.pipeline().map_or_else(Vec::new, Pipeline::foreign_collections)
+    }
+
+    /// Fails if the source needs an input that was not [fed](Self::feed).
+    pub(super) fn check_input(&self) -> Result<()> {
+        let is_stored = matches!(self.source(), None | Some(Source::Collection));
+        if !is_stored && self.plan.access != Access::List {
+            return Err(Error::unsupported("the first stage of this pipeline").into());
+        }
+        Ok(())
+    }
+
     fn through(mut self, pipeline: Pipeline, spec_bytes: usize) -> Result<Self> {
+        let database = self.namespace.split('.').next().unwrap_or_default().to_owned();
+        let output =
+            self.output.clone().filter(|_| matches!(pipeline.sink(), Some(Sink::Merge(_))));
+        self.cursor.scope = Some(Box::new(Scope { database, output }));
         *self.cursor = self.cursor.through(pipeline, spec_bytes)?;
         Ok(self)
     }
@@ -221,10 +260,18 @@ impl<R: Rt> Documents<'_, R> {
         let collation = options.collation_in(target);
         let variables = options.variables.as_ref().map(Document::detach);
         let core = self.core;
-        let (now_ms, time, seed) = (core.record_ms(), core.cluster_time(), core.rt.rand());
+        let Enclosing { now_ms, time, nesting } = options.enclosing.unwrap_or_else(|| Enclosing {
+            now_ms: core.record_ms(),
+            time: core.cluster_time().into(),
+            nesting: 0,
+        });
+        let (allows_disk_use, seed) = (!options.forbids_disk_use, core.rt.rand());
         let job = move |effort| {
             let collator = collation.as_ref().map(Collator::parse).transpose()?.flatten();
-            let mut context = Context::new(now_ms, time.into(), seed).with_collator(collator);
+            let mut context = Context::new(now_ms, time, seed)
+                .with_collator(collator)
+                .with_nesting(nesting)
+                .with_disk_use(allows_disk_use);
             context.set_effort(effort);
             if let Some(variables) = &variables {
                 bind_variables(variables, &mut context)?;
@@ -282,6 +329,7 @@ impl<R: Rt> Documents<'_, R> {
             Input::Shard(Position::new(collection, shard, ranges, direction, options.concern))
         });
         let mut cursor = Box::new(Cursor::new(input, self.charge()));
+        cursor.concern = options.concern;
         cursor.snapshot = self.snapshot_time(options.concern);
         Query { namespace, cursor, plan, output: None }
     }

@@ -197,6 +197,7 @@ pub async fn load_catalog<R: Rt>(
             .map_err(lost)??;
     }
     core.drop_abandoned_staging();
+    core.remove_spill_files().await;
     let topics = core.catalog.borrow().topics().count();
     let partitions = core.catalog.borrow().partitions();
     let epoch = core.catalog.borrow().epoch();

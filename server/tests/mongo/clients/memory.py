@@ -39,13 +39,23 @@ def huge_sorts():
 
     def run(stage):
         command = {"aggregate": "medium", "pipeline": [*copies, stage], "cursor": {}}
+        command["allowDiskUse"] = False
         assert Raw(NODE.address).command(command).get("code") in OUT_OF_MEMORY
 
     concurrently(run, stages * 8, 16)
 
 
+def spilled_sorts():
+    stages = [{"$set": {"copy": {"$range": [0, 8]}}}, {"$unwind": "$copy"}, {"$sort": {"copy": 1}}]
+
+    def run(_):
+        assert DB.medium.aggregate([*stages, {"$count": "n"}]).next() == {"n": 400}
+
+    concurrently(run, range(4), 4)
+
+
 def unread_cursors():
-    sorted_find = {"find": "medium", "sort": {"other": 1}, "batchSize": 1}
+    sorted_find = {"find": "medium", "sort": {"other": 1}, "batchSize": 1, "allowDiskUse": False}
     for raw in map(Raw, NODE.cores):
         cursors = []
         while (reply := raw.command(sorted_find))["ok"]:
@@ -58,7 +68,7 @@ def unread_cursors():
 
 
 peaks = []
-for load in (many_collections, huge_sorts, unread_cursors, large_documents):
+for load in (many_collections, huge_sorts, spilled_sorts, unread_cursors, large_documents):
     load()
     peaks.append(f"{load.__name__} {NODE.peak_memory() >> 20} MiB")
     print("peak memory after", ", ".join(peaks), file=sys.stderr)

@@ -19,11 +19,11 @@ def connect(user, password):
     return MongoClient(server, tlsCAFile=ca, username=user, password=password)
 
 
-def allow(rights):
+def allow(rights, permission="ALLOW"):
     settings = {"bootstrap.servers": server, "security.protocol": "SASL_SSL", "ssl.ca.location": ca}
     login = {"sasl.mechanism": "SCRAM-SHA-256", "sasl.username": "root", "sasl.password": "secret"}
     admin = AdminClient(settings | login)
-    acls = [AclBinding("TOPIC", t, "PREFIXED", "User:ann", "*", op, "ALLOW") for t, op in rights]
+    acls = [AclBinding("TOPIC", t, "PREFIXED", "User:ann", "*", op, permission) for t, op in rights]
     for done in admin.create_acls(acls).values():
         done.result()
 
@@ -47,6 +47,10 @@ def only_the_handshake_needs_no_login():
 
 def every_namespace_of_a_command_is_authorized():
     everything = {"q": {}, "limit": 0}
+    union = {"$unionWith": "secrets"}
+    graph = {"startWith": 1, "connectFromField": "a", "connectToField": "a", "as": "b"}
+    nested = {"$lookup": {"from": "orders", "pipeline": [union], "as": "b"}}
+    joins = [union, nested, {"$graphLookup": graph | {"from": "secrets"}}]
     for command in [
         *({name: "secrets"} for name in ("find", "count", "listIndexes", "collStats")),
         *({name: "orders"} for name in ("drop", "collMod", "create")),
@@ -56,6 +60,7 @@ def every_namespace_of_a_command_is_authorized():
         {"aggregate": "secrets", "pipeline": [], "cursor": {}},
         {"aggregate": "orders", "pipeline": [{"$out": "inbox"}], "cursor": {}},
         {"aggregate": "orders", "pipeline": [{"$merge": "secrets"}], "cursor": {}},
+        *({"aggregate": "orders", "pipeline": [stage], "cursor": {}} for stage in joins),
         {"insert": "orders", "documents": [{}]},
         {"insert": "inbox2", "documents": [{}]},
         {"update": "orders", "updates": [{"q": {}, "u": {}}]},
@@ -96,6 +101,14 @@ def allowed_commands_work():
     assert root.list_database_names() == ["hidden", "shop"]
 
 
+def revoked_right_ends_a_join():
+    root.ann.foreign.insert_one({})
+    cursor = ann.ann.local.aggregate([{"$unionWith": "foreign"}], batchSize=0)
+    allow([("ann.foreign", "READ")], "DENY")
+    with fails(13):
+        cursor.next()
+
+
 monitor, silent, opened = Raw(server, tls), Raw(server, tls), time.monotonic()
 assert monitor.command({"hello": 1})["ok"] and silent.command({"ping": 1})["ok"]
 root, ann = connect("root", "secret"), connect("ann", "chapter\u00a0\u2163")
@@ -106,6 +119,7 @@ only_the_handshake_needs_no_login()
 every_namespace_of_a_command_is_authorized()
 listings_and_cursors_are_private()
 allowed_commands_work()
+revoked_right_ends_a_join()
 # The login timeout closes a connection, unless it is a driver's monitor.
 assert silent.exchange(b"") is None and time.monotonic() - opened > 5
 assert monitor.command({"hello": 1})["ok"]

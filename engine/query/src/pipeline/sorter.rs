@@ -1,0 +1,168 @@
+//! Documents in the order of their keys, in memory or, beyond it, on disk.
+//!
+//! A sorter uses half of the memory that is available to it, and leaves the rest to later stages,
+//! subqueries and other queries. Beyond that it writes what it holds as a sorted run. In the end it
+//! merges the runs: in several passes, if their buffers do not fit at once.
+
+use std::collections::VecDeque;
+
+use millpond_bson::{Document, Value};
+
+use super::{
+    ranking::{Ranking, check_memory},
+    runs::{Merger, Record, Run, RunWriter},
+};
+use crate::{
+    Context, Result,
+    expression::writer::{COPY_BYTES_PER_STEP, ENTRY_STEPS},
+    request::Channel,
+};
+
+/// The memory that a sorter uses however little is available, so that runs are not tiny.
+const RUN_BYTES_MIN: usize = 128 << 10;
+
+/// Returns the documents with the smallest keys. Those with equal keys keep their order.
+#[derive(Debug)]
+pub(super) struct Sorter {
+    ranking: Ranking,
+    /// The number of documents that may still be returned.
+    remaining: u64,
+    /// The memory that was available at the last insertion.
+    bytes_max: usize,
+    disk: Option<Box<Disk>>,
+}
+
+#[derive(Debug)]
+struct Disk {
+    channel: Channel,
+    runs: VecDeque<Run>,
+    runs_bytes: usize,
+    writer: Option<RunWriter>,
+    merger: Option<Merger>,
+}
+
+impl Sorter {
+    pub(super) fn smallest(count_max: u64) -> Self {
+        let ranking = Ranking::smallest(count_max);
+        Self { ranking, remaining: count_max, bytes_max: 0, disk: None }
+    }
+
+    /// Adds a document for `stage`, which may hold `bytes_max`. No key may be a prefix of another.
+    pub(super) fn insert(
+        &mut self,
+        stage: &str,
+        key: impl FnOnce() -> Result<Vec<u8>>,
+        document: &Document,
+        bytes_max: usize,
+        context: &Context,
+    ) -> Result<()> {
+        self.make_room(bytes_max, context)?;
+        self.ranking.insert(key()?, document.into(), context)?;
+        if context.allows_disk_use() {
+            return Ok(());
+        }
+        check_memory(stage, self.memory_bytes(), bytes_max)
+    }
+
+    /// Writes a run if the memory is used up. [`insert`](Self::insert) also does this.
+    pub(super) fn make_room(&mut self, bytes_max: usize, context: &Context) -> Result<()> {
+        self.bytes_max = bytes_max;
+        let is_full = self.ranking.memory_bytes() > (bytes_max / 2).max(RUN_BYTES_MIN);
+        let is_writing = self.disk.as_ref().is_some_and(|disk| disk.writer.is_some());
+        if is_writing || is_full && context.allows_disk_use() {
+            let disk = self.disk.get_or_insert_with(|| Disk::new(context));
+            disk.write_run(&mut self.ranking)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the first document, after the last insertion. Returns it with its key.
+    pub(super) fn pop(&mut self, context: &Context) -> Result<Option<Record>> {
+        let record = match &mut self.disk {
+            _ if self.remaining == 0 => None,
+            None => pop_record(&mut self.ranking),
+            Some(disk) => {
+                context.charge(ENTRY_STEPS)?;
+                if disk.merger.is_none() && (disk.writer.is_some() || !self.ranking.is_empty()) {
+                    disk.write_run(&mut self.ranking)?;
+                }
+                let record = disk.merge(self.bytes_max / 2)?;
+                let bytes = record.as_ref().map_or(0, |(_, document)| document.byte_len());
+                context.uninterrupted(0, || context.charge(bytes / COPY_BYTES_PER_STEP))?;
+                record
+            }
+        };
+        let Some((mut key, document)) = record else {
+            *self = Self::smallest(0);
+            return Ok(None);
+        };
+        self.remaining -= 1;
+        key.truncate(key.len() - Ranking::SUFFIX_BYTES);
+        Ok(Some((key, document)))
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let disk_bytes = self.disk.as_ref().map_or(0, |disk| {
+            disk.runs_bytes
+                + disk.writer.as_ref().map_or(0, RunWriter::memory_bytes)
+                + disk.merger.as_ref().map_or(0, Merger::memory_bytes)
+        });
+        self.ranking.memory_bytes() + disk_bytes
+    }
+}
+
+impl Disk {
+    fn new(context: &Context) -> Box<Self> {
+        let channel = context.mailbox().channel();
+        Box::new(Self { channel, runs: VecDeque::new(), runs_bytes: 0, writer: None, merger: None })
+    }
+
+    fn write_run(&mut self, ranking: &mut Ranking) -> Result<()> {
+        let writer = self.writer.get_or_insert_default();
+        let run = writer.write_all(&mut self.channel, |_| Ok(pop_record(ranking)))?;
+        self.add_run(run);
+        Ok(())
+    }
+
+    fn add_run(&mut self, run: Run) {
+        self.runs_bytes += run.memory_bytes();
+        self.runs.push_back(run);
+        (self.writer, self.merger) = (None, None);
+    }
+
+    /// Returns the next record of the last pass, after all earlier passes.
+    fn merge(&mut self, bytes_max: usize) -> Result<Option<Record>> {
+        loop {
+            let Some(merger) = &mut self.merger else {
+                self.merger = Some(Merger::new(self.take_runs(bytes_max)));
+                continue;
+            };
+            if self.runs.is_empty() {
+                return merger.next(&mut self.channel);
+            }
+            let writer = self.writer.get_or_insert_default();
+            let run = writer.write_all(&mut self.channel, |channel| merger.next(channel))?;
+            self.add_run(run);
+        }
+    }
+
+    /// Removes the oldest runs: as many as can be merged within `bytes_max`, and at least two.
+    fn take_runs(&mut self, bytes_max: usize) -> Vec<Run> {
+        let mut bytes = 0;
+        let fits = |(index, run): &(usize, &Run)| {
+            bytes += run.merge_bytes();
+            *index < 2 || bytes <= bytes_max
+        };
+        let count = self.runs.iter().enumerate().take_while(fits).count();
+        let runs: Vec<Run> = self.runs.drain(..count).collect();
+        self.runs_bytes -= runs.iter().map(Run::memory_bytes).sum::<usize>();
+        runs
+    }
+}
+
+fn pop_record(ranking: &mut Ranking) -> Option<Record> {
+    let (key, Value::Document(document)) = ranking.pop_entry()? else {
+        unreachable!("a sorter holds only documents");
+    };
+    Some((key, document))
+}

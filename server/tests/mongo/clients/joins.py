@@ -1,0 +1,77 @@
+"""Joins, and sorts and groups that use temporary files.
+
+joins.py SERVER DATA_DIRECTORY
+"""
+
+import pathlib
+import sys
+
+from pymongo import MongoClient
+from support import fails
+
+server, data = sys.argv[1:]
+client = MongoClient(server)
+client.drop_database("joins")
+db = client.joins
+db.mills.insert_many({"_id": n, "river": n % 3, "upstream": n - 1} for n in range(30))
+db.sacks.insert_many({"_id": n, "mill": n % 40, "kg": n} for n in range(200))
+SACKS = {"$lookup": {"from": "sacks", "localField": "_id", "foreignField": "mill", "as": "sacks"}}
+
+
+def ids(documents):
+    return [document["_id"] for document in documents]
+
+
+def all_forms_of_lookup_agree():
+    match = {"$match": {"$expr": {"$eq": ["$mill", "$$mill"]}}}
+    correlated = {"from": "sacks", "let": {"mill": "$_id"}, "pipeline": [match], "as": "sacks"}
+    both = SACKS["$lookup"] | {"pipeline": [{"$project": {"_id": 1}}]}
+    for stage in (SACKS, {"$lookup": correlated}, {"$lookup": both}):
+        found = [ids(mill["sacks"]) for mill in db.mills.aggregate([stage], batchSize=7)]
+        assert found == [list(range(mill, 200, 40)) for mill in range(30)]
+
+
+def graph_and_union_nest():
+    graph = {"from": "mills", "startWith": "$upstream", "as": "above", "maxDepth": 2}
+    graph |= {"connectFromField": "upstream", "connectToField": "_id"}
+    inner = [{"$match": {"_id": 9}}, {"$graphLookup": graph}, {"$unwind": "$above"}]
+    union = {"coll": "mills", "pipeline": [*inner, {"$replaceWith": "$above"}]}
+    assert ids(db.aggregate([{"$documents": [{"_id": 0}]}, {"$unionWith": union}])) == [0, 8, 7, 6]
+
+
+def subqueries_read_the_snapshot():
+    with client.start_session(snapshot=True) as session:
+        cursor = db.mills.aggregate([{"$unionWith": "sacks"}], batchSize=1, session=session)
+        db.sacks.insert_one({"_id": "late"})
+        assert len(list(cursor)) == 230
+    db.sacks.delete_one({"_id": "late"})
+
+
+def cross_join_ends_at_its_deadline():
+    cross = [{"$lookup": {"from": "sacks", "pipeline": [], "as": "s"}}, {"$unwind": "$s"}]
+    with fails(50):
+        db.mills.aggregate([*cross * 6, {"$count": "n"}], maxTimeMS=100)
+
+
+def large_sorts_and_groups_spill():
+    db.wide.insert_one({"n": list(range(1500)), "text": "x" * 20_000})
+    copies = [{"$unwind": "$n"}]
+    sort = [*copies, {"$sort": {"n": -1}}, {"$project": {"_id": "$n"}}]
+    group = [*copies, {"$group": {"_id": "$n", "t": {"$push": "$text"}}}, {"$project": {"_id": 1}}]
+    for stages, expected in ((sort, range(1499, -1, -1)), (group, range(1500))):
+        cursor = db.wide.aggregate(stages)
+        assert any(pathlib.Path(data, "tmp").iterdir())
+        assert ids(cursor) == list(expected)
+        with fails(292):
+            db.wide.aggregate(stages, allowDiskUse=False)
+    # A task removes the files. Each command gives it time to run.
+    assert any(
+        db.command("ping") and not any(pathlib.Path(data, "tmp").iterdir()) for _ in range(20_000)
+    )
+
+
+all_forms_of_lookup_agree()
+graph_and_union_nest()
+subqueries_read_the_snapshot()
+cross_join_ends_at_its_deadline()
+large_sorts_and_groups_spill()
