@@ -5,7 +5,10 @@ use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use millpond_mongo::{
     Common, Request, STATEMENTS_MAX, Trait,
-    command::{collection, connection, cursor, diagnostic, explain, index, read, session, write},
+    command::{
+        coll_mod, collection, connection, create, cursor, diagnostic, explain, index, read,
+        session, write,
+    },
     fail_point::FailPoint,
     frame::{self, Frame},
     reply::Envelope,
@@ -30,7 +33,9 @@ fn parse(request: &Request) {
     let _ = (read::find(request), read::count(request), read::distinct(request));
     let _ = (read::aggregate(request), explain::explain(request), FailPoint::parse(request));
     let _ = (cursor::get_more(request), cursor::kill_cursors(request));
-    let _ = (collection::create(request), collection::coll_mod(request), collection::drop(request));
+    let _ = (create::create(request, 0), collection::drop(request), collection::compact(request));
+    let _ = coll_mod::coll_mod(request, 0).map(|change| change.apply(&Default::default()));
+    let _ = (collection::clone_as_capped(request), collection::validate_metadata(request));
     let _ = (collection::rename(request), collection::drop_database(request));
     let _ = (collection::list_collections(request), collection::list_databases(request));
     let _ = (index::create_indexes(request), index::drop_indexes(request));

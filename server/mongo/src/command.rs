@@ -1,13 +1,17 @@
 //! Typed commands. Each parser checks the arguments of a [`crate::Request`] other than the common
 //! ones and the collection's name. Filters, updates and pipelines stay BSON.
 
+pub mod coll_mod;
 pub mod collection;
 pub mod connection;
+pub mod create;
 pub mod cursor;
 pub mod diagnostic;
 pub mod explain;
 pub mod hint;
 pub mod index;
+pub mod options;
 pub mod read;
 pub mod session;
+mod time_series;
 pub mod write;

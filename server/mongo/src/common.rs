@@ -46,6 +46,8 @@ pub struct Common<'a> {
     pub write_concern: Option<WriteConcern>,
     /// Whether only the Stable API may be used.
     pub is_strict: bool,
+    /// Whether writes ignore validators. The parsers of the commands check this argument.
+    pub bypasses_validation: bool,
 }
 
 impl<'a> Common<'a> {
@@ -65,6 +67,7 @@ impl<'a> Common<'a> {
             "apiDeprecationErrors" => deprecation_errors: Option<bool>,
             "autocommit" => autocommit: Option<bool>,
             "startTransaction" => starts: Option<bool>,
+            "bypassDocumentValidation" => bypass: Ignored<'_>,
         });
         refuse(autocommit.or(starts).is_some(), "a multi-document transaction")?;
         ensure!(
@@ -83,6 +86,7 @@ impl<'a> Common<'a> {
             read_concern: read_concern.unwrap_or_default(),
             write_concern,
             is_strict: is_strict == Some(true),
+            bypasses_validation: bypass.is_some_and(ValueRef::is_truthy),
         };
         common.check(request.name(), traits)?;
         Ok(common)

@@ -8,6 +8,7 @@
 //! shard. The caller checks permissions. Decision 0025 gives the reasons.
 //!
 //! - collections: [`resolve`] finds them, [`ddl`] changes them, [`stats`] describes them
+//! - their options: [`options`], [`views`], [`capped`], [`expiry`]
 //! - writes: [`mod@write`]; [`output`] and [`staging`] for `$out` and `$merge`
 //! - reads: [`query`] and [`pushdown`] plan, [`batch`] executes, [`cursor`] continues,
 //!   [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
@@ -15,11 +16,14 @@
 //! - [`concurrent`], [`retry`], [`reservation`] and [`error`] are shared by all of these
 
 mod batch;
+mod capped;
 mod concurrent;
 mod cursor;
 mod ddl;
 mod error;
+mod expiry;
 mod messages;
+mod options;
 mod output;
 mod pushdown;
 mod query;
@@ -35,6 +39,7 @@ mod subquery;
 mod summaries;
 #[cfg(test)]
 mod tests;
+mod views;
 mod write;
 
 pub use crate::cursors::List;
@@ -43,9 +48,10 @@ pub use cursor::{CursorOptions, Sessions};
 pub use ddl::Created;
 pub use error::DocumentError;
 pub use query::{Access, Enclosing, Explained, Query, ReadOptions};
-pub use resolve::{options_of, shard_key_of};
+pub use resolve::{SYSTEM_VIEWS, options_of, shard_key_of};
 pub use stats::storage_stats;
 pub use summaries::Computed;
+pub use views::View;
 pub use write::Written;
 
 use crate::{core::Core, cursors::Charge};
@@ -64,6 +70,8 @@ pub struct Caller {
     pub session: Option<[u8; 16]>,
     /// The monotonic time at which the command fails with [`DocumentError::TimedOut`].
     pub deadline: Option<Nanos>,
+    /// Whether the writes of the command ignore validators.
+    pub bypasses_validation: bool,
 }
 
 impl Caller {

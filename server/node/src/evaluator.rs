@@ -10,6 +10,7 @@ use millpond_runtime::{Rt, SchedulingClass};
 use millpond_shard::{
     CommitTime, Modify, Write,
     evaluate::{self, Matcher, Plan},
+    rules::Validator,
 };
 use std::{
     ops::{Deref, DerefMut},
@@ -40,6 +41,12 @@ impl Parsed for Plan {
 }
 
 impl Parsed for Matcher {
+    fn context(&self) -> &Context {
+        self.context()
+    }
+}
+
+impl Parsed for Validator {
     fn context(&self) -> &Context {
         self.context()
     }

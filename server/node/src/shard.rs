@@ -11,13 +11,15 @@
 //! ```
 //!
 //! Each layer uses only those listed after it:
-//! 1. Requests: [`mod@write`] with [`candidates`], and [`read`], on an [`execution`].
+//! 1. Requests: [`mod@write`] with [`candidates`] and [`rules`], and [`read`], on an [`execution`].
+//!    Both use [`capped`].
 //! 2. The shards of a log directory: [`directory`], and its background tasks.
 //! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`] and the task in [`append`].
 //! 4. The shard's part of the store: [`storage`] and [`cursor`]. [`failure`] converts errors.
 
 mod append;
 mod candidates;
+mod capped;
 mod cursor;
 pub(crate) mod directory;
 pub(crate) mod execution;
@@ -26,6 +28,7 @@ mod leader;
 mod locks;
 pub(crate) mod read;
 mod replica;
+mod rules;
 mod storage;
 pub(crate) mod write;
 
@@ -80,6 +83,16 @@ impl<R: Rt> Shards<R> {
     pub async fn contents(&self, group: GroupId) -> Option<Contents> {
         let replica = self.directory(group)?.replica(group).ok()?;
         replica.storage().contents().await.ok()
+    }
+
+    /// Flushes the stores that hold any of these shards.
+    pub(crate) async fn flush(&self, groups: &[GroupId]) -> Result<(), millpond_shard::Error> {
+        for directory in &self.directories {
+            if groups.iter().any(|group| directory.holds(*group)) {
+                directory.store().flush().await.map_err(failure::of_store)?;
+            }
+        }
+        Ok(())
     }
 
     /// Flushes and closes the stores.

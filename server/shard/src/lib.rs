@@ -14,6 +14,7 @@
 //! - [`record`]: a change in the log
 //! - [`entry`], [`session`], [`state`]: what applying a change puts into the store
 //! - [`evaluate`]: what a statement does to a document
+//! - [`rules`]: what the options of a collection demand of a write
 //! - [`pending`]: a leader's changes that are not applied yet
 //! - [`view`]: the changes as consumers of the collection's topic receive them
 
@@ -24,6 +25,7 @@ pub mod pending;
 pub mod record;
 pub mod request;
 pub mod response;
+pub mod rules;
 pub mod session;
 pub mod state;
 pub mod time;
@@ -32,8 +34,8 @@ pub mod wire;
 
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{
-    Action, Image, Modify, Operation, ReadConcern, Request, Scan, ScanFilter, SessionId, ShardId,
-    Statement, Transaction, Write,
+    Action, Image, Modify, Operation, Order, ReadConcern, Request, Scan, ScanFilter, SessionId,
+    ShardId, Statement, Transaction, Write,
 };
 pub use response::{Outcome, Response, Scanned, Totals, Written};
 pub use time::{CommitTime, HybridClock};

@@ -115,10 +115,13 @@ impl<M> Pending<M> {
         memory: M,
     ) -> Offset {
         let offset = self.state.end;
+        let position = replaced.map_or(change.position.map(|_| offset), |entry| entry.position);
+        change.position = position;
         let version = change.document.clone().map(|document| Entry {
             offset,
             bytes: document.byte_len(),
             document: Some(document),
+            position,
         });
         change.time = self.next_time(now);
         change.previous = replaced.map(|entry| entry.offset);

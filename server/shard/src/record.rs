@@ -9,6 +9,7 @@
 //!   flag 1: | {_id: ...} |
 //!   flag 2: | session 24 | txnNumber u64 | statement u32 |     flag 4: first of its txnNumber
 //!   flag 8: | update description |
+//!   flag 16384: | position u64 |
 //! ```
 
 use crate::{
@@ -30,12 +31,13 @@ const NO_PREVIOUS: Offset = Offset(u64::MAX);
 /// Reserved for logs with several collections.
 const COLLECTION: u32 = 0;
 /// Bytes of a record besides its key and its documents, at most.
-const OVERHEAD_BYTES_MAX: usize = 128;
+const OVERHEAD_BYTES_MAX: usize = 136;
 
 const HAS_ID: u16 = 1;
 const HAS_ORIGIN: u16 = 2;
 const IS_FIRST: u16 = 4;
 const HAS_DESCRIPTION: u16 = 8;
+const HAS_POSITION: u16 = 1 << 14;
 
 /// What a record does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,9 +89,14 @@ pub struct Change {
     pub origin: Option<Origin>,
     /// For an update: `{updatedFields, removedFields, truncatedArrays}`, unless that is too large.
     pub description: Option<Document>,
+    /// In a capped collection: the offset of the document's insert.
+    pub position: Option<Offset>,
 }
 
 impl Change {
+    /// The position of an insert until it is staged.
+    pub const LAST_POSITION: Offset = Offset(u64::MAX);
+
     /// Returns a change that has neither a document nor a place in the log yet.
     #[must_use]
     pub fn new(kind: ChangeKind, key: Bytes) -> Self {
@@ -103,6 +110,7 @@ impl Change {
             deleted_id: None,
             origin: None,
             description: None,
+            position: None,
         }
     }
 
@@ -134,7 +142,8 @@ impl Change {
         let flags: u16 = flag(HAS_ID, self.deleted_id.is_some())
             | flag(HAS_ORIGIN, self.origin.is_some())
             | flag(IS_FIRST, self.origin.is_some_and(|origin| origin.is_first))
-            | flag(HAS_DESCRIPTION, self.description.is_some());
+            | flag(HAS_DESCRIPTION, self.description.is_some())
+            | flag(HAS_POSITION, self.position.is_some());
         let mut out = Vec::with_capacity(2 * OVERHEAD_BYTES_MAX);
         VERSION.put(&mut out);
         self.kind.put(&mut out);
@@ -153,6 +162,9 @@ impl Change {
         if let Some(description) = &self.description {
             description.put(&mut out);
         }
+        if let Some(position) = self.position {
+            position.put(&mut out);
+        }
         out
     }
 
@@ -169,7 +181,7 @@ impl Change {
         }
         let (kind, flags) = (ChangeKind::take(input)?, u16::take(input)?);
         let (time, previous) = (CommitTime::take(input)?, Offset::take(input)?);
-        if u32::take(input)? != COLLECTION || flags >= 2 * HAS_DESCRIPTION {
+        if u32::take(input)? != COLLECTION || flags & !HAS_POSITION >= 2 * HAS_DESCRIPTION {
             return Err(Malformed("change: unknown collection or flag"));
         }
         if record.value.is_none() != (kind == ChangeKind::Delete) {
@@ -191,6 +203,7 @@ impl Change {
             deleted_id: has(HAS_ID).then(|| Document::take(input)).transpose()?,
             origin: has(HAS_ORIGIN).then(|| origin(input)).transpose()?,
             description: has(HAS_DESCRIPTION).then(|| Document::take(input)).transpose()?,
+            position: has(HAS_POSITION).then(|| Offset::take(input)).transpose()?,
         })
     }
 }
@@ -224,6 +237,7 @@ mod tests {
             totals: Totals { documents: 6, bytes: 7 },
             origin: Some(Origin { transaction, statement: 4, is_first: true }),
             description: Some(doc! { "updatedFields": { "a": 2 } }),
+            position: Some(Offset(0)),
             ..Change::new(ChangeKind::Update, "key".into())
         };
         let deleted_id = Some(doc! { "_id": 1.0 });

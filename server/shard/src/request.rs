@@ -51,6 +51,8 @@ pub struct Write {
     pub transaction: Option<Transaction>,
     /// Id of the first statement within the transaction; the others follow.
     pub first_statement: u32,
+    /// The options of the collection, if [`crate::rules::select`] finds any to enforce.
+    pub rules: Option<Document>,
 }
 
 /// A session of one user. Users that choose the same UUID do not share a session.
@@ -165,6 +167,20 @@ pub struct Scan {
     pub bytes_max: u32,
     /// The state to read.
     pub concern: ReadConcern,
+    /// What `direction` refers to.
+    pub order: Order,
+}
+
+/// The order of a scan.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Order {
+    /// That of the keys in its ranges.
+    #[default]
+    Keys,
+    /// That of the inserts into a capped collection. The ranges and the filter are ignored.
+    Insertion,
+    /// The same, without an end. The scan fails once the last document that it read is deleted.
+    Tail,
 }
 
 /// A filter that the shard evaluates.

@@ -7,7 +7,7 @@
 use crate::{
     error::{Error, ErrorKind, Malformed},
     request::{
-        Action, Image, Modify, Operation, ReadConcern, Request, Scan, ScanFilter, SessionId,
+        Action, Image, Modify, Operation, Order, ReadConcern, Request, Scan, ScanFilter, SessionId,
         ShardId, Statement, Transaction, Write,
     },
     response::{Outcome, Response, Scanned, Totals, Written},
@@ -100,6 +100,7 @@ wire_struct!(Write {
     keep_empty_timestamps,
     transaction,
     first_statement,
+    rules,
     statements
 });
 wire_struct!(Transaction { session, number });
@@ -108,7 +109,17 @@ wire_enum!(Statement { 1 => Insert(document), 2 => Modify(modify) });
 wire_struct!(Modify { filter, action, multi, sort, collation, returns, fields });
 wire_enum!(Action { 1 => Update { update, array_filters, constants, upsert }, 2 => Delete });
 wire_enum!(Image { 1 => Before, 2 => After });
-wire_struct!(Scan { ranges, direction, resume_after, filter, documents_max, bytes_max, concern });
+wire_struct!(Scan {
+    ranges,
+    direction,
+    resume_after,
+    filter,
+    documents_max,
+    bytes_max,
+    concern,
+    order
+});
+wire_enum!(Order { 1 => Keys, 2 => Insertion, 3 => Tail });
 wire_struct!(ScanFilter { filter, collation, variables, now_ms });
 wire_struct!(KeyRange { start, end });
 wire_enum!(Direction { 1 => Ascending, 2 => Descending });

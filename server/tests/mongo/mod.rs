@@ -31,6 +31,16 @@ fn pymongo_writes_and_reads_across_a_kill() {
 }
 
 #[test]
+fn options_of_collections_are_enforced_across_a_kill() {
+    let mut node = Node::start();
+    let mut program = script("mongo", "options.py", &[&node.address()]);
+    run_command_with("options.py", &mut program, |_| {
+        node.kill();
+        node.serve();
+    });
+}
+
+#[test]
 fn logins_and_acls_protect_collections() {
     let certificates = Certificates::new();
     let node = certificates.serve(None, &["--authenticate", "--authorize", "--super-user", "root"]);

@@ -7,6 +7,7 @@ mod bits;
 mod evaluate;
 mod parse;
 mod ranges;
+mod report;
 mod schema;
 mod set;
 mod tree;
@@ -16,7 +17,9 @@ use millpond_bson::{Document, ValueRef};
 
 pub use self::{
     bits::BitTest,
+    parse::refuse_searches,
     ranges::KeyRange,
+    report::report,
     schema::Schema,
     set::ValueSet,
     tree::{Comparison, Node, Predicate, RegexTest},

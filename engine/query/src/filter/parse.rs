@@ -336,3 +336,25 @@ fn modulo(argument: ValueRef<'_>) -> Result<Predicate> {
         _ => fail!(Code::BAD_VALUE, "$mod needs [divisor, remainder] in the range of a long"),
     }
 }
+
+/// Fails for the operators that need an index or JavaScript, where a filter only tests documents.
+pub fn refuse_searches(spec: DocumentRef<'_>) -> Result<()> {
+    for (name, argument) in spec {
+        match name.as_bytes() {
+            b"$text" | b"$where" => fail!(Code::BAD_VALUE, "{name} is not allowed in this context"),
+            b"$and" | b"$or" | b"$nor" => {
+                let branches = argument.as_array().unwrap_or_default().iter();
+                branches.filter_map(ValueRef::as_document).try_for_each(refuse_searches)?;
+            }
+            _ => {
+                let first = as_operators(argument).and_then(DocumentRef::first);
+                if let Some((name, _)) = first
+                    && matches!(name.as_bytes(), b"$near" | b"$nearSphere" | b"$geoNear")
+                {
+                    fail!(5626500, "{name} is not allowed in this context");
+                }
+            }
+        }
+    }
+    Ok(())
+}

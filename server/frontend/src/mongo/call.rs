@@ -1,9 +1,9 @@
 //! The argument and the result of a command's handler.
 
 use crate::{Frontend, conn::Conn};
-use millpond_bson::{Document, DocumentBuilder};
+use millpond_bson::{Document, DocumentBuilder, Value, doc};
 use millpond_metadata::{
-    catalog::Namespace,
+    catalog::{Collection, Namespace},
     security::acl::{Operation, ResourceType},
 };
 use millpond_mongo::{
@@ -79,6 +79,7 @@ impl<'a, R: Rt> Call<'a, R> {
             user: Rc::clone(&conn.principal.borrow()),
             session: common.session,
             deadline: common.time_ms_max.map(|ms| began + ms * 1_000_000),
+            bypasses_validation: common.bypasses_validation,
         };
         Self { frontend, conn, request, common, caller, replicas: Cell::new(None) }
     }
@@ -102,6 +103,14 @@ impl<'a, R: Rt> Call<'a, R> {
         Ok(Namespace::new(self.common.database, self.request.collection()?)?)
     }
 
+    /// Like [`Self::namespace`], for the commands that report an impossible name as missing.
+    pub(super) fn existing(&self) -> Result<Namespace> {
+        let name = self.request.collection()?;
+        let is_impossible = name.contains('$') || name.len() > usize::from(u8::MAX);
+        ensure!(!is_impossible, Code::NAMESPACE_NOT_FOUND, "ns does not exist: {name}");
+        self.namespace()
+    }
+
     /// Runs a parser whose time grows with the size of the command.
     pub(super) async fn parse<T: Send + 'static>(
         &self,
@@ -122,8 +131,11 @@ impl<'a, R: Rt> Call<'a, R> {
     }
 
     /// Fails unless ACLs allow all of these operations on the topic of a collection.
+    ///
+    /// A write that bypasses validation also needs the right to change the validator.
     pub(super) fn authorize(&self, operations: &[Operation], namespace: &Namespace) -> Result<()> {
-        for operation in operations {
+        let bypasses = self.caller.bypasses_validation && operations.contains(&Operation::Write);
+        for operation in operations.iter().chain(bypasses.then_some(&Operation::AlterConfigs)) {
             ensure!(
                 self.may(*operation, namespace),
                 Code::UNAUTHORIZED,
@@ -148,9 +160,10 @@ impl<'a, R: Rt> Call<'a, R> {
 
     /// Opens a cursor and returns its first batch.
     pub(super) async fn open(&self, query: Query, cursor: Cursor) -> Result {
-        let Cursor { batch_size, single_batch, no_timeout } = cursor;
+        let Cursor { batch_size, single_batch, no_timeout, is_tailable, awaits_data } = cursor;
         let namespace = query.namespace().to_owned();
-        let options = CursorOptions { batch_size, single_batch, no_timeout };
+        let options =
+            CursorOptions { batch_size, single_batch, no_timeout, is_tailable, awaits_data };
         Ok(Reply::of_batch(self.documents().open(query, options).await?, &namespace, true))
     }
 
@@ -183,6 +196,24 @@ pub(super) fn check_writable(namespace: &Namespace) -> Result<()> {
     let is_reserved = name.starts_with("system.") && name != "system.js";
     ensure!(!is_reserved, Code::INVALID_NAMESPACE, "the name {namespace} is reserved");
     Ok(())
+}
+
+/// Fails if a command names a `collectionUUID`, and the collection is missing or has another.
+pub(super) fn check_uuid(
+    namespace: &Namespace,
+    found: Option<&Collection>,
+    expected: Option<[u8; 16]>,
+) -> Result<()> {
+    let Some(uuid) = expected.filter(|uuid| found.is_none_or(|found| found.uuid != *uuid)) else {
+        return Ok(());
+    };
+    let message = format!("{namespace} is not the collection with the given UUID");
+    let details = doc! {
+        "db": namespace.database(),
+        "collectionUUID": Value::uuid(uuid),
+        "expectedCollection": namespace.collection(),
+    };
+    Err(Error::new(Code::COLLECTION_UUID_MISMATCH, message).with_details(details).into())
 }
 
 pub(super) fn not_found(namespace: &Namespace) -> DocumentError {

@@ -1,42 +1,73 @@
-//! Creates, renames and drops collections and databases.
+//! Renames, compacts and drops collections and databases.
 
-use super::call::{Call, Reply, Result, check_writable, not_found};
+use super::call::{Call, Reply, Result, check_uuid, not_found};
 use millpond_bson::doc;
 use millpond_metadata::{
-    catalog::Namespace,
-    security::acl::Operation::{Create, Delete, Read, Write},
+    catalog::{Collection, Namespace},
+    security::acl::Operation::{Alter, Create, Delete, Read, Write},
 };
-use millpond_mongo::{command::collection, ensure};
-use millpond_node::documents::options_of;
+use millpond_mongo::{
+    command::{collection, options::Kind},
+    ensure,
+};
+use millpond_node::documents::{DocumentError, SYSTEM_VIEWS, options_of};
 use millpond_query::Code;
 use millpond_runtime::Rt;
 
-pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
-    let (namespace, options) = (call.namespace()?, collection::create(call.request)?);
-    check_writable(&namespace)?;
-    let created = call.documents().create(&namespace, &options).await?;
-    ensure!(
-        options_of(&created.collection) == options,
-        Code::NAMESPACE_EXISTS,
-        "collection {namespace} already exists with other options"
-    );
-    Ok(Reply::default())
-}
+/// Longest namespace, in bytes.
+const NAMESPACE_BYTES_MAX: usize = 255;
 
-pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {
-    let namespace = call.namespace()?;
-    collection::coll_mod(call.request)?;
-    call.documents().collection(&namespace).await?.ok_or_else(|| not_found(&namespace))?;
-    Ok(Reply::default())
+fn kind_of(collection: &Collection) -> Kind {
+    Kind::of(&options_of(collection))
 }
 
 pub(super) async fn drop_collection<R: Rt>(call: &Call<'_, R>) -> Result {
-    let namespace = call.namespace()?;
-    collection::drop(call.request)?;
-    if !call.documents().drop_collection(&namespace).await? {
-        return Ok(Reply::default());
+    let (namespace, documents) = (call.namespace()?, call.documents());
+    let uuid = collection::drop(call.request)?;
+    let found = documents.collection(&namespace).await?;
+    check_uuid(&namespace, found.as_deref(), uuid)?;
+    let Some(collection) = found else {
+        let is_of_views = namespace.collection() == SYSTEM_VIEWS;
+        return if is_of_views { drop_views(call, &namespace).await } else { Ok(Reply::default()) };
+    };
+    match uuid {
+        Some(_) => documents.drop_exactly(&collection).await?,
+        None => drop(documents.drop_collection(&namespace).await?),
+    }
+    if kind_of(&collection) == Kind::View {
+        return Ok(doc! {"ns": namespace.as_str()}.into());
     }
     Ok(doc! {"nIndexesWas": 1, "ns": namespace.as_str()}.into())
+}
+
+/// Drops `system.views`, which stands for all views of its database.
+async fn drop_views<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result {
+    let mut views = call.documents().collections(namespace.database()).await?;
+    views.retain(|collection| kind_of(collection) == Kind::View);
+    for view in &views {
+        let is_allowed = call.may(Delete, &view.namespace);
+        ensure!(is_allowed, Code::UNAUTHORIZED, "not authorized to drop every view");
+        call.rt().yield_if_needed().await;
+    }
+    for view in &views {
+        call.documents().drop_exactly(view).await?;
+    }
+    Ok(doc! {"ns": namespace.as_str()}.into())
+}
+
+/// Flushes the collection's stores on this node. Their compactions free space later, by themselves.
+pub(super) async fn compact<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (namespace, is_dry_run) = (call.existing()?, collection::compact(call.request)?);
+    call.authorize(&[Alter], &namespace)?;
+    let found = call.documents().collection(&namespace).await?;
+    if kind_of(&*found.ok_or_else(|| not_found(&namespace))?) == Kind::View {
+        return Err(DocumentError::of_view(&namespace));
+    }
+    if is_dry_run {
+        return Ok(doc! {"estimatedBytesFreed": 0}.into());
+    }
+    call.documents().compact(&namespace).await?;
+    Ok(doc! {"bytesFreed": 0}.into())
 }
 
 pub(super) async fn drop_database<R: Rt>(call: &Call<'_, R>) -> Result {
@@ -65,7 +96,7 @@ pub(super) async fn drop_database<R: Rt>(call: &Call<'_, R>) -> Result {
 
 pub(super) async fn rename<R: Rt>(call: &Call<'_, R>) -> Result {
     let rename = collection::rename(call.request)?;
-    let (from, to) = (Namespace::parse(rename.from)?, Namespace::parse(rename.to)?);
+    let (from, to) = (renamed(rename.from)?, renamed(rename.to)?);
     // Without `Read`, a client could move a collection to a name that it may read.
     call.authorize(&[Read, Delete], &from)?;
     call.authorize(
@@ -77,6 +108,24 @@ pub(super) async fn rename<R: Rt>(call: &Call<'_, R>) -> Result {
         Code::ILLEGAL_OPERATION,
         "a rename cannot involve a system collection"
     );
+    let is_within = rename.target_uuid.is_none() || from.database() == to.database();
+    ensure!(is_within, Code::INVALID_OPTIONS, "a UUID as 'dropTarget' requires one database");
+    let source = call.documents().collection(&from).await?;
+    let target = call.documents().collection(&to).await?;
+    check_uuid(&from, source.as_deref(), rename.uuid)?;
+    check_uuid(&to, target.as_deref(), rename.target_uuid)?;
+    if kind_of(&*source.ok_or_else(|| not_found(&from))?) != Kind::Collection {
+        return Err(DocumentError::of_view(&from));
+    }
+    let is_replaceable = target.is_none_or(|target| kind_of(&target) == Kind::Collection);
+    ensure!(is_replaceable, Code::NAMESPACE_EXISTS, "{to} is a view or a time series");
     call.documents().rename(&from, &to, rename.drop_target).await?;
     Ok(Reply::default())
+}
+
+/// Parses a name of a rename, which has its own code for two of the rules.
+fn renamed(name: &str) -> Result<Namespace> {
+    let is_legal = name.len() <= NAMESPACE_BYTES_MAX && !name.contains('$');
+    ensure!(is_legal, Code::ILLEGAL_OPERATION, "a namespace has at most 255 bytes, and no `$`");
+    Ok(Namespace::parse(name)?)
 }

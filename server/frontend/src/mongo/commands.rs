@@ -2,7 +2,8 @@
 
 use super::{
     call::{Call, Result},
-    collections, diagnostics, fail_point, handshake, indexes, listings, reads, sessions, writes,
+    collections, diagnostics, fail_point, handshake, indexes, listings, options, reads, sessions,
+    writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -88,8 +89,11 @@ commands! {
     authenticate => handshake::authenticate, Anonymous, [Stable];
     logout => handshake::logout, Anonymous, [];
 
-    create => collections::create, Collection(&[Create]), [Stable, Writes];
-    collMod => collections::coll_mod, Collection(&[AlterConfigs]), [Stable, Writes];
+    create => options::create, Collection(&[Create]), [Stable, Writes];
+    collMod => options::coll_mod, Collection(&[AlterConfigs]), [Stable, Writes];
+    convertToCapped => options::convert_to_capped, InHandler, [Writes];
+    cloneCollectionAsCapped => options::clone_as_capped, Collection(&[Read]), [Writes];
+    compact => collections::compact, InHandler, [];
     drop => collections::drop_collection, Collection(&[Delete]), [Stable, Writes];
     dropDatabase => collections::drop_database, InHandler, [Stable, Writes];
     renameCollection => collections::rename, InHandler, [Admin, Writes];
@@ -123,11 +127,10 @@ commands! {
 }
 
 /// Commands of MongoDB that are refused by name, with the feature that they belong to.
-const UNSUPPORTED: [(&str, &[&str]); 7] = [
+const UNSUPPORTED: [(&str, &[&str]); 6] = [
     ("a multi-document transaction", &["commitTransaction", "abortTransaction"]),
-    ("a capped collection", &["convertToCapped", "cloneCollectionAsCapped"]),
     ("sharding a collection", &["enableSharding", "shardCollection", "reshardCollection"]),
-    ("checking or compacting on request", &["validate", "checkMetadataConsistency", "compact"]),
+    ("checking on request", &["validate", "checkMetadataConsistency"]),
     ("server-side JavaScript", &["mapReduce", "mapreduce"]),
     ("inspecting operations", &["currentOp", "killOp", "top", "profile"]),
     (

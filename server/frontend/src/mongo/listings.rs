@@ -2,20 +2,25 @@
 
 use super::call::{Call, Reply, Result, not_found};
 use millpond_bson::{ArrayBuilder, Document, doc};
-use millpond_metadata::{catalog::Collection, security::acl::Operation::Describe};
+use millpond_metadata::{
+    catalog::{Collection, Namespace},
+    security::acl::Operation::Describe,
+};
 use millpond_mongo::{
-    command::{collection, diagnostic},
+    command::{collection, diagnostic, options::Kind},
     reply::{describe, with_fields},
 };
 use millpond_node::{
-    documents::{List, options_of, storage_stats},
+    documents::{List, SYSTEM_VIEWS, options_of, storage_stats},
     evaluator::Movable,
 };
-use millpond_query::{Context, Filter};
+use millpond_query::{Context, Filter, filter::refuse_searches};
 use millpond_runtime::Rt;
 use millpond_shard::Totals;
 use std::sync::Arc;
 
+/// The database that exists without collections.
+const ADMIN: &str = "admin";
 /// Memory of one database while `listDatabases` executes, in bytes.
 const DATABASE_BYTES: usize = 256;
 
@@ -30,9 +35,13 @@ async fn visible<R: Rt>(call: &Call<'_, R>, database: &str) -> Result<Vec<Arc<Co
     Ok(visible)
 }
 
+fn is_view(collection: &Collection) -> bool {
+    Kind::of(&options_of(collection)) == Kind::View
+}
+
 async fn totals<R: Rt>(call: &Call<'_, R>, collections: &[Arc<Collection>]) -> Result<Totals> {
     let mut sum = Totals::default();
-    for collection in collections {
+    for collection in collections.iter().filter(|collection| !is_view(collection)) {
         let totals = call.documents().totals(&collection.namespace).await?.unwrap_or_default();
         sum.documents += totals.documents;
         sum.bytes += totals.bytes;
@@ -45,13 +54,15 @@ pub(super) async fn collections<R: Rt>(call: &Call<'_, R>) -> Result {
     let listing = collection::list_collections(call.request)?;
     let (collections, name_only) = (visible(call, call.database()?).await?, listing.name_only);
     let bytes = collections.capacity() * size_of::<Arc<Collection>>();
-    let entries = collections.into_iter().map(move |collection| {
-        let name = collection.namespace.collection();
-        if name_only {
-            return doc! {"name": name, "type": "collection"};
-        }
-        describe::collection(name, collection.uuid, &options_of(&collection))
-    });
+    let entry = move |name: &str, uuid, options: &Document| match name_only {
+        true => doc! {"name": name, "type": Kind::of(options).name()},
+        false => describe::collection(name, uuid, options),
+    };
+    let has_views = collections.iter().any(|collection| is_view(collection));
+    let entries = collections
+        .into_iter()
+        .map(move |it| entry(it.namespace.collection(), Some(it.uuid), &options_of(&it)))
+        .chain(has_views.then(|| entry(SYSTEM_VIEWS, None, &Document::new())));
     call.open_list(List::lazy(entries, bytes), &listing.filter, listing.cursor).await
 }
 
@@ -59,6 +70,7 @@ pub(super) async fn databases<R: Rt>(call: &Call<'_, R>) -> Result {
     let (core, listing) = (&call.frontend.core, collection::list_databases(call.request)?);
     let context = Context::new(core.rt.wall_ms(), core.cluster_time().into(), core.rt.rand());
     let (evaluator, spec) = (core.evaluator(), listing.filter);
+    refuse_searches(spec.view())?;
     let parse = move |effort| {
         let context = context.clone();
         context.set_effort(effort);
@@ -70,7 +82,11 @@ pub(super) async fn databases<R: Rt>(call: &Call<'_, R>) -> Result {
     let permit = core.memory.fetch_responses().take(bytes + context.reserved_bytes()).await;
     let mut filter = Movable::new((filter, context));
     let (mut entries, mut total) = (ArrayBuilder::new(), 0);
-    for name in call.documents().databases().await? {
+    let mut names = call.documents().databases().await?;
+    if let Err(at) = names.binary_search_by(|name| name.as_str().cmp(ADMIN)) {
+        names.insert(at, ADMIN.into());
+    }
+    for name in names {
         if let Some(entry) = database_entry(call, &name, listing.name_only).await?
             && evaluator
                 .apply(&mut filter, &entry, |(filter, context), entry| {
@@ -96,20 +112,23 @@ async fn database_entry<R: Rt>(
     name_only: bool,
 ) -> Result<Option<Document>> {
     let collections = visible(call, name).await?;
-    if collections.is_empty() {
+    if collections.is_empty() && !(name == ADMIN && call.may(Describe, &Namespace::new(name, "_")?))
+    {
         return Ok(None);
     }
     if name_only {
         return Ok(Some(doc! {"name": name}));
     }
     let bytes = totals(call, &collections).await?.bytes as i64;
-    Ok(Some(doc! {"name": name, "sizeOnDisk": bytes, "empty": false}))
+    Ok(Some(doc! {"name": name, "sizeOnDisk": bytes, "empty": collections.is_empty()}))
 }
 
 pub(super) async fn database_stats<R: Rt>(call: &Call<'_, R>) -> Result {
     let (name, scale) = (call.database()?, diagnostic::scale(call.request)?);
     let collections = visible(call, name).await?;
-    Ok(describe::database(name, collections.len(), totals(call, &collections).await?, scale).into())
+    let views = collections.iter().filter(|collection| is_view(collection)).count();
+    let totals = totals(call, &collections).await?;
+    Ok(describe::database(name, collections.len() - views, views, totals, scale).into())
 }
 
 pub(super) async fn collection_stats<R: Rt>(call: &Call<'_, R>) -> Result {

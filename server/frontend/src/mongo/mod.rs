@@ -21,6 +21,7 @@ mod handshake;
 mod indexes;
 mod listings;
 mod memory;
+mod options;
 mod reads;
 mod sessions;
 mod transport;

@@ -15,7 +15,7 @@ use millpond_mongo::{
     },
     ensure, reply,
 };
-use millpond_node::documents::{DocumentError, Query, ReadOptions};
+use millpond_node::documents::{Caller, DocumentError, Query, ReadOptions};
 use millpond_query::{Code, Error, pipeline::Source};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
@@ -164,7 +164,11 @@ pub(super) async fn get_more<R: Rt>(call: &Call<'_, R>) -> Result {
         call.authorize(&[Read], &Namespace::new(database, request.collection)?)?;
     }
     let namespace = format!("{database}.{}", request.collection);
-    let batch = call.documents().get_more(request.id, &namespace, request.batch_size).await?;
+    // The `maxTimeMS` of a `getMore` is not a deadline.
+    let caller = Caller { deadline: None, ..call.caller.clone() };
+    let (documents, wait) = (call.frontend.core.documents(&caller), request.wait_ms);
+    let wait = wait.map(|ms| ms * 1_000_000);
+    let batch = documents.get_more_within(request.id, &namespace, request.batch_size, wait).await?;
     if let Err(refusal) = call.authorize_reads(&batch.foreign) {
         // A further batch would follow a gap.
         call.documents().kill_cursor(request.id).await?;

@@ -134,6 +134,7 @@ async fn execute_runs<R: Rt>(
                 keep_empty_timestamps,
                 transaction,
                 first_statement,
+                ..millpond_shard::Write::default()
             };
             // Waiting for a pool while holding its memory could deadlock.
             all.permit = None;

@@ -10,6 +10,7 @@ use super::{
     Catalog, CatalogError, Collection, Ids, Namespace, Plan, Topic, TopicSettings,
     cluster::NewReplicas, namespace::topic_prefix, records,
 };
+use bytes::Bytes;
 use std::{ops::Bound, sync::Arc};
 
 /// Maximum number of collections that one change drops. Its records must fit into one batch.
@@ -17,7 +18,7 @@ pub const DROPS_PER_CHANGE_MAX: usize = 256;
 /// Maximum number of shards of a collection.
 pub const SHARDS_MAX: u32 = 1024;
 /// Maximum size of a collection's options.
-const OPTIONS_BYTES_MAX: usize = 64 << 10;
+pub const OPTIONS_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of the options of all collections together. Every core holds them.
 const ALL_OPTIONS_BYTES_MAX: usize = 32 << 20;
 
@@ -30,6 +31,19 @@ pub enum CollectionChange {
     Drop(Vec<u64>),
     /// Renames a collection.
     Rename(Rename),
+    /// Replaces the options of a collection.
+    Alter(Alter),
+}
+
+/// A compare-and-set of a collection's options. Nothing changes unless they are `expected`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Alter {
+    /// The topic id of the collection.
+    pub topic_id: u64,
+    /// The options that the new ones were derived from.
+    pub expected: Bytes,
+    /// The new options.
+    pub options: Bytes,
 }
 
 /// The atomic rename of a collection. It keeps its groups, and so its documents and offsets.
@@ -87,6 +101,7 @@ impl Catalog {
             CollectionChange::Create(new) => self.plan_new_collection(new, replication, log_dirs),
             CollectionChange::Drop(topic_ids) => self.plan_drops(topic_ids),
             CollectionChange::Rename(rename) => self.plan_rename(rename),
+            CollectionChange::Alter(alter) => self.plan_options(alter),
         }
     }
 
@@ -111,9 +126,7 @@ impl Catalog {
             return Ok(Plan { records: Vec::new(), topic: Some(existing.clone()) });
         }
         let name = new.namespace.topic();
-        let all_options = self.counts.options_bytes() + new.options.len();
-        check_limit("bytes of options", new.options.len(), OPTIONS_BYTES_MAX)?;
-        check_limit("bytes of options of all collections", all_options, ALL_OPTIONS_BYTES_MAX)?;
+        self.check_options(&new.options, &[])?;
         let partitions = new.shard_count().max(1);
         check_limit("shards", partitions as usize, SHARDS_MAX as usize)?;
         self.check_count(&name, partitions, partitions as usize)?;
@@ -123,6 +136,26 @@ impl Catalog {
             ..Topic::new(&name, false, TopicSettings::of_collection())
         };
         Ok(self.planned_topic(topic, &NewReplicas::Chosen { partitions, replication }, log_dirs))
+    }
+
+    fn check_options(&self, new: &[u8], replaced: &[u8]) -> Result<(), CatalogError> {
+        let all = self.counts.options_bytes() + new.len() - replaced.len();
+        check_limit("bytes of options", new.len(), OPTIONS_BYTES_MAX)?;
+        check_limit("bytes of options of all collections", all, ALL_OPTIONS_BYTES_MAX)
+    }
+
+    fn plan_options(&self, alter: &Alter) -> Result<Plan, CatalogError> {
+        let found = self.topic_by_id(alter.topic_id);
+        let Some((topic, old)) = found
+            .and_then(|topic| Some((topic, topic.collection.as_ref()?)))
+            .filter(|(_, old)| old.options == alter.expected)
+        else {
+            return Ok(Plan { records: Vec::new(), topic: found.cloned() });
+        };
+        self.check_options(&alter.options, &old.options)?;
+        let collection = Collection { options: alter.options.clone(), ..Collection::clone(old) };
+        let altered = Topic { collection: Some(Arc::new(collection)), ..topic.clone() };
+        Ok(Plan { records: vec![records::topic(&altered)], topic: Some(altered) })
     }
 
     fn plan_drops(&self, topic_ids: &[u64]) -> Result<Plan, CatalogError> {

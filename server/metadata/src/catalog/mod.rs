@@ -38,7 +38,9 @@ mod users;
 
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
 pub use cluster::Hosting;
-pub use collections::{CollectionChange, DROPS_PER_CHANGE_MAX, Rename, SHARDS_MAX};
+pub use collections::{
+    Alter, CollectionChange, DROPS_PER_CHANGE_MAX, OPTIONS_BYTES_MAX, Rename, SHARDS_MAX,
+};
 pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
 pub use error::CatalogError;
 pub use namespace::Namespace;
@@ -135,7 +137,7 @@ pub struct Collection {
     pub namespace: Namespace,
     /// Its random id, which a rename keeps.
     pub uuid: [u8; 16],
-    /// The options that it was created with, as a BSON document; empty for none.
+    /// Its options, as a BSON document; empty for none.
     pub options: Bytes,
     /// How its documents are distributed; `None` if it is not sharded.
     pub sharding: Option<Sharding>,

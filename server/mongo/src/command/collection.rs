@@ -1,101 +1,91 @@
-//! Commands that create, change, drop and list collections and databases.
+//! Commands that copy, rename, drop and list collections and databases.
 
-use super::{cursor::Cursor, index::IdIndex, read::detached};
+use super::{cursor::Cursor, options, read::detached};
 use crate::{
     Request, ensure,
-    fields::{Argument, Field, Flag, NotNull, Uuid, one_of, read_fields, refuse, to_integer},
+    fields::{Argument, Field, Flag, Ignored, NotNull, Uuid, read_fields, to_integer},
 };
-use millpond_bson::{ArrayRef, Document, DocumentRef, Number, ValueRef, doc};
-use millpond_query::{Code, Collator, Result};
+use millpond_bson::{Document, Number, ValueRef, doc};
+use millpond_query::{Code, Error, Result};
 
-/// Parses `create`, and returns the options to store with the collection.
-pub fn create(request: &Request) -> Result<Document> {
-    read_fields!(request.arguments(), {
-        "collation" => collation: Option<Document>,
-        "idIndex" => id_index: Option<IdIndex>,
-        "capped" => capped: Flag,
-        "size" => size: Option<Number>,
-        "max" => max: Option<Number>,
-        "validator" => validator: Option<DocumentRef<'_>>,
-        "validationLevel" => level: Option<&str>,
-        "validationAction" => action: Option<&str>,
-        "viewOn" => view_on: Option<&str>,
-        "pipeline" => pipeline: Option<ArrayRef<'_>>,
-        "timeseries" => time_series: Option<DocumentRef<'_>>,
-        "clusteredIndex" => clustered: Option<ValueRef<'_>>,
-        "expireAfterSeconds" => expiry: Option<Number>,
-        "changeStreamPreAndPostImages" => _: Option<NoImages>,
-        "encryptedFields" => encrypted: Option<DocumentRef<'_>>,
-        "storageEngine" => engine: Option<DocumentRef<'_>>,
-        "indexOptionDefaults" => index_defaults: Option<DocumentRef<'_>>,
-    });
-    refuse(capped.0 || size.or(max).is_some(), "a capped collection")?;
-    refuse(view_on.is_some() || pipeline.is_some(), "a view")?;
-    refuse(time_series.is_some(), "a time series collection")?;
-    refuse(clustered.is_some_and(|index| index.is_truthy()), "clusteredIndex")?;
-    refuse(expiry.is_some(), "expireAfterSeconds")?;
-    refuse(encrypted.is_some(), "queryable encryption")?;
-    refuse(has_fields(engine) || has_fields(index_defaults), "an option of a storage engine")?;
-    refuse_validation(validator, level, action)?;
-    let collator = Collator::parse(&collation.unwrap_or_default())?;
-    let options = collator.map(|collator| doc! {"collation": collator.spec()}).unwrap_or_default();
-    id_index.map_or(Ok(()), |index| index.check_collation(&options))?;
-    Ok(options)
-}
-
-/// Parses `collMod`. It succeeds only if it changes nothing.
-pub fn coll_mod(request: &Request) -> Result<()> {
-    read_fields!(request.arguments(), {
-        "validator" => validator: Option<DocumentRef<'_>>,
-        "validationLevel" => level: Option<&str>,
-        "validationAction" => action: Option<&str>,
-        "index" => index: Option<DocumentRef<'_>>,
-        "viewOn" => view_on: Option<&str>,
-        "pipeline" => pipeline: Option<ArrayRef<'_>>,
-        "cappedSize" => size: Option<Number>,
-        "cappedMax" => max: Option<Number>,
-        "timeseries" => time_series: Option<DocumentRef<'_>>,
-        "expireAfterSeconds" => expiry: Option<ValueRef<'_>>,
-        "changeStreamPreAndPostImages" => _: Option<NoImages>,
-        "dryRun" => _: Flag,
-    });
-    refuse(index.is_some(), "changing an index")?;
-    refuse(size.or(max).is_some(), "a capped collection")?;
-    refuse(view_on.is_some() || pipeline.is_some(), "a view")?;
-    refuse(time_series.is_some(), "a time series collection")?;
-    refuse(expiry.is_some(), "expireAfterSeconds")?;
-    refuse_validation(validator, level, action)
-}
-
-fn has_fields(document: Option<DocumentRef<'_>>) -> bool {
-    document.is_some_and(|document| !document.is_empty())
-}
-
-/// Refuses a validator. Without one, level and action have no effect in MongoDB either.
-fn refuse_validation(
-    validator: Option<DocumentRef<'_>>,
-    level: Option<&str>,
-    action: Option<&str>,
-) -> Result<()> {
-    one_of("validationLevel", level, &["off", "strict", "moderate"])?;
-    one_of("validationAction", action, &["error", "warn"])?;
-    refuse(has_fields(validator), "a validator")
-}
-
-/// `changeStreamPreAndPostImages`, which must not be enabled.
-struct NoImages;
-
-impl<'a> Argument<'a> for NoImages {
-    fn read(field: Field<'a>, value: ValueRef<'a>) -> Result<Self> {
-        read_fields!(field.nested(value)?, { "enabled" => enabled: bool });
-        refuse(enabled, "changeStreamPreAndPostImages").map(|()| Self)
-    }
-}
-
-/// Parses `drop`.
-pub fn drop(request: &Request) -> Result<()> {
+/// Parses `drop`, and returns the UUID that the collection must have.
+pub fn drop(request: &Request) -> Result<Option<[u8; 16]>> {
     read_fields!(request.arguments(), { "collectionUUID" => uuid: Option<Uuid> });
-    refuse(uuid.is_some(), "collectionUUID")
+    Ok(uuid)
+}
+
+/// Parses `convertToCapped`, and returns the options of the capped collection.
+pub fn convert_to_capped(request: &Request) -> Result<Document> {
+    read_fields!(request.arguments().lenient(), { "size" => size: Ignored<'_> });
+    let size = size.and_then(ValueRef::as_number).filter(|size| to_integer(*size) > 0);
+    let size = size.ok_or_else(|| Error::new(Code::INVALID_OPTIONS, "'size' must be positive"))?;
+    Ok(doc! {"capped": true, "size": options::capped_size(size)?})
+}
+
+/// Parses `cloneCollectionAsCapped`, and returns the name and the options of the copy.
+pub fn clone_as_capped(request: &Request) -> Result<(&str, Document)> {
+    read_fields!(request.arguments().lenient(), {
+        "cloneCollectionAsCapped" => _: NotNull<&str>,
+        "toCollection" => to: Option<&str>,
+    });
+    let to = to.ok_or_else(|| Error::type_mismatch("'toCollection' must be a string"))?;
+    Ok((to, convert_to_capped(request)?))
+}
+
+/// Parses `compact`, and returns whether it is a dry run.
+pub fn compact(request: &Request) -> Result<bool> {
+    read_fields!(request.arguments(), {
+        "force" => _: Option<bool>,
+        "dryRun" => dry_run: Option<bool>,
+        "freeSpaceTargetMB" => target: Option<u64>,
+    });
+    ensure!(target != Some(0), Code::BAD_VALUE, "'freeSpaceTargetMB' must be at least 1");
+    Ok(dry_run == Some(true))
+}
+
+/// A request for the metadata that an application with the Stable API cannot use.
+#[derive(Debug)]
+pub struct ValidateMetadata<'a> {
+    /// Whether the application uses version 1 of the API with `strict`.
+    pub is_strict: bool,
+    /// The only database to check.
+    pub database: Option<&'a str>,
+    /// The only name of collections to check.
+    pub collection: Option<&'a str>,
+}
+
+/// Parses `validateDBMetadata`.
+pub fn validate_metadata(request: &Request) -> Result<ValidateMetadata<'_>> {
+    read_fields!(request.arguments(), {
+        "apiParameters" => api: ApiParameters,
+        "db" => database: Option<&str>,
+        "collection" => collection: Option<&str>,
+    });
+    if let Some(name) = database {
+        ensure!(!name.is_empty(), 28_539, "'db' cannot be empty");
+        let is_name = name.len() < 64 && !name.contains(['.', '\0']);
+        ensure!(is_name, Code::INVALID_NAMESPACE, "'db' is not the name of a database");
+        ensure!(!name.contains([' ', '/', '\\', '"']), 13_280, "'db' has an invalid character");
+    }
+    let is_name = |name: &str| !name.is_empty() && !name.starts_with('.') && !name.contains('\0');
+    let is_valid = collection.is_none_or(is_name);
+    ensure!(is_valid, Code::INVALID_NAMESPACE, "'collection' is not the name of a collection");
+    Ok(ValidateMetadata { is_strict: api.is_strict, database, collection })
+}
+
+struct ApiParameters {
+    is_strict: bool,
+}
+
+impl<'a> Argument<'a> for ApiParameters {
+    fn read(field: Field<'a>, value: ValueRef<'a>) -> Result<Self> {
+        read_fields!(field.nested(value)?, {
+            "version" => version: &str,
+            "strict" => strict: NotNull<bool>,
+            "deprecationErrors" => _: NotNull<bool>,
+        });
+        Ok(Self { is_strict: version == "1" && strict.0 == Some(true) })
+    }
 }
 
 /// Parses `dropDatabase`.
@@ -114,6 +104,10 @@ pub struct Rename<'a> {
     pub to: &'a str,
     /// Whether a collection with the new name is replaced.
     pub drop_target: bool,
+    /// The UUID that the renamed collection must have.
+    pub uuid: Option<[u8; 16]>,
+    /// The UUID that the replaced collection must have.
+    pub target_uuid: Option<[u8; 16]>,
 }
 
 /// Parses `renameCollection`.
@@ -121,13 +115,23 @@ pub fn rename(request: &Request) -> Result<Rename<'_>> {
     read_fields!(request.arguments(), {
         "renameCollection" => from: &str,
         "to" => to: &str,
-        "dropTarget" => drop_target: NotNull<bool>,
+        "dropTarget" => drop_target: NotNull<ValueRef<'_>>,
         "stayTemp" => _: Option<bool>,
         "collectionUUID" => uuid: Option<Uuid>,
     });
-    refuse(uuid.is_some(), "collectionUUID")?;
+    let field = request.arguments().field("dropTarget");
+    let (drop_target, target_uuid) = match drop_target.0 {
+        Some(ValueRef::Binary { subtype: 4, bytes }) if bytes.len() == 16 => {
+            (true, bytes.try_into().ok())
+        }
+        Some(ValueRef::Binary { .. }) => {
+            return Err(Error::new(Code::INVALID_UUID, format!("{field} is not a UUID")));
+        }
+        Some(flag) => (bool::read(field, flag)?, None),
+        None => (false, None),
+    };
     ensure!(from != to, Code::ILLEGAL_OPERATION, "a collection cannot be renamed to its own name");
-    Ok(Rename { from, to, drop_target: drop_target.0 == Some(true) })
+    Ok(Rename { from, to, drop_target, uuid, target_uuid })
 }
 
 /// A request to list collections or databases.

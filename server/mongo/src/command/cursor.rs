@@ -1,11 +1,12 @@
 //! `getMore`, `killCursors` and the `cursor` argument of other commands.
 
 use crate::{
-    Request, ensure,
-    fields::{Argument, Field, Ignored, read_fields},
+    Request,
+    common::Milliseconds,
+    fields::{Argument, Field, read_fields},
 };
 use millpond_bson::ValueRef;
-use millpond_query::{Code, Result};
+use millpond_query::Result;
 
 /// The options of a new cursor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,6 +17,10 @@ pub struct Cursor {
     pub single_batch: bool,
     /// Whether the cursor is exempt from the idle timeout.
     pub no_timeout: bool,
+    /// Whether the cursor stays open at the end of a capped collection.
+    pub is_tailable: bool,
+    /// Whether a `getMore` there waits for new documents.
+    pub awaits_data: bool,
 }
 
 impl<'a> Argument<'a> for Cursor {
@@ -38,6 +43,8 @@ pub struct GetMore<'a> {
     pub collection: &'a str,
     /// Maximum documents of the batch; never 0.
     pub batch_size: Option<u64>,
+    /// How long a cursor with `awaitData` waits for documents.
+    pub wait_ms: Option<u64>,
 }
 
 /// Parses `getMore`.
@@ -46,10 +53,10 @@ pub fn get_more(request: &Request) -> Result<GetMore<'_>> {
         "getMore" => id: i64,
         "collection" => collection: &str,
         "batchSize" => batch_size: Option<u64>,
-        "maxTimeMS" => wait: Ignored<'_>,
+        "maxTimeMS" => wait: Option<Milliseconds>,
     });
-    ensure!(wait.is_none(), Code::BAD_VALUE, "maxTimeMS of a getMore requires a tailable cursor");
-    Ok(GetMore { id, collection, batch_size: batch_size.filter(|size| *size > 0) })
+    let wait_ms = wait.map(|wait| wait.0).filter(|ms| *ms > 0);
+    Ok(GetMore { id, collection, batch_size: batch_size.filter(|size| *size > 0), wait_ms })
 }
 
 /// Parses `killCursors`, and returns the ids.

@@ -59,8 +59,15 @@ pub fn find(request: &Request) -> Result<Find> {
     refuse(min.0.iter().chain(&max.0).any(|key| !key.is_empty()), "an index bound (min, max)")?;
     refuse(return_key.0 == Some(true), "returnKey")?;
     refuse(show_record_id.0 == Some(true), "showRecordId")?;
-    refuse(tailable.0 == Some(true), "a tailable cursor")?;
-    ensure!(await_data.0 != Some(true), Code::FAILED_TO_PARSE, "'awaitData' requires 'tailable'");
+    let (is_tailable, awaits_data) = (tailable.0 == Some(true), await_data.0 == Some(true));
+    ensure!(is_tailable || !awaits_data, Code::FAILED_TO_PARSE, "'awaitData' requires 'tailable'");
+    let is_single = single_batch.0 == Some(true);
+    ensure!(!(is_tailable && is_single), Code::BAD_VALUE, "'tailable' excludes 'singleBatch'");
+    let is_natural = |sort: &Document| {
+        sort.iter().all(|(name, order)| name == "$natural" && order.as_i32() == Some(1))
+    };
+    let is_in_order = !is_tailable || sort.0.as_ref().is_none_or(is_natural);
+    ensure!(is_in_order, Code::BAD_VALUE, "a tailable cursor cannot be sorted");
     Ok(Find {
         query: pipeline::Find {
             filter: detached(filter.0).unwrap_or_default(),
@@ -77,7 +84,9 @@ pub fn find(request: &Request) -> Result<Find> {
         },
         cursor: Cursor {
             batch_size,
-            single_batch: single_batch.0 == Some(true),
+            single_batch: is_single,
+            is_tailable,
+            awaits_data,
             no_timeout: no_timeout.0 == Some(true),
         },
     })

@@ -1,7 +1,10 @@
 //! Descriptions of the server, its databases and its collections.
 
 use super::{count, with_fields};
-use crate::{ID_INDEX, STATEMENTS_MAX, command::connection::Hello};
+use crate::{
+    ID_INDEX, STATEMENTS_MAX,
+    command::{connection::Hello, options::Kind},
+};
 use millpond_bson::{DOCUMENT_BYTES_MAX, Document, DocumentBuilder, Value, doc};
 use millpond_shard::Totals;
 
@@ -74,24 +77,34 @@ pub fn id_index(options: &Document) -> Document {
     index.finish()
 }
 
-/// Returns a complete entry of `listCollections`.
-pub fn collection(name: &str, uuid: [u8; 16], options: &Document) -> Document {
-    doc! {
-        "name": name,
-        "type": "collection",
-        "options": options,
-        "info": {"readOnly": false, "uuid": Value::uuid(uuid)},
-        "idIndex": id_index(options),
-    }
+/// Returns a complete entry of `listCollections`. A collection that is not stored has no `uuid`.
+pub fn collection(name: &str, uuid: Option<[u8; 16]>, options: &Document) -> Document {
+    let kind = Kind::of(options);
+    let is_plain = kind == Kind::Collection;
+    let mut entry = DocumentBuilder::new();
+    entry.append("name", name).append("type", kind.name()).append("options", options);
+    entry.document("info", |info| {
+        info.append("readOnly", kind == Kind::View);
+        info.append_some("uuid", uuid.filter(|_| is_plain).map(Value::uuid));
+    });
+    let has_index = is_plain && !options.contains_key("clusteredIndex");
+    entry.append_some("idIndex", has_index.then(|| id_index(options)));
+    entry.finish()
 }
 
 /// Returns the reply to `dbStats`. All sizes are those of the documents' BSON.
-pub fn database(name: &str, collections: usize, totals: Totals, scale: i32) -> Document {
+pub fn database(
+    name: &str,
+    collections: usize,
+    views: usize,
+    totals: Totals,
+    scale: i32,
+) -> Document {
     let size = totals.bytes as f64 / f64::from(scale);
     doc! {
         "db": name,
         "collections": collections as i64,
-        "views": 0_i64,
+        "views": views as i64,
         "objects": totals.documents as i64,
         "avgObjSize": totals.bytes as f64 / totals.documents.max(1) as f64,
         "dataSize": size,

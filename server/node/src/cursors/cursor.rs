@@ -89,6 +89,8 @@ pub(crate) struct Cursor {
     pub(crate) scope: Option<Box<Scope>>,
     pub(crate) subqueries: BTreeMap<Requester, OpenSubquery>,
     pub(crate) spill_file: Option<SpillFile>,
+    /// Whether a `getMore` at the end of a capped collection waits for new documents.
+    pub(crate) awaits_data: bool,
     /// `None` if the input is the result.
     pipeline: Option<Box<Pipeline>>,
     /// Memory of the pipeline that it does not report itself.
@@ -111,6 +113,7 @@ impl Cursor {
             scope: None,
             subqueries: BTreeMap::new(),
             spill_file: None,
+            awaits_data: false,
             pipeline: None,
             parsed_bytes: 0,
             ready: VecDeque::new(),
@@ -134,6 +137,11 @@ impl Cursor {
 
     pub(crate) fn position(&self) -> Option<&Position> {
         if let Input::Shard(position) = &self.input { Some(position) } else { None }
+    }
+
+    /// Whether the cursor stays open at the end of its collection.
+    pub(crate) fn is_tail(&self) -> bool {
+        self.position().is_some_and(Position::is_tail)
     }
 
     /// Computes the next result. [`Step::NeedsInput`] requests a page from the shard.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use millpond_bson::key::Direction;
 use millpond_metadata::catalog::Collection;
 use millpond_query::KeyRange;
-use millpond_shard::{CommitTime, ReadConcern, Scan, ScanFilter, Scanned, ShardId};
+use millpond_shard::{CommitTime, Order, ReadConcern, Scan, ScanFilter, Scanned, ShardId};
 use std::sync::Arc;
 
 /// A page ends with the document that reaches this size.
@@ -24,6 +24,7 @@ pub(crate) struct Position {
     ranges: Vec<KeyRange>,
     ranges_bytes: usize,
     direction: Direction,
+    order: Order,
     resume_after: Option<Bytes>,
     concern: ReadConcern,
     time: Option<CommitTime>,
@@ -53,11 +54,22 @@ impl Position {
             ranges,
             ranges_bytes,
             direction,
+            order: Order::Keys,
             resume_after,
             concern,
             time,
             examined,
         }
+    }
+
+    /// Makes a scan that has not begun read all of a capped collection, in the order of insertion.
+    pub(crate) fn set_order(&mut self, order: Order) {
+        (self.order, self.ranges) = (order, vec![KeyRange::all()]);
+    }
+
+    /// Whether the scan continues at the end of its collection.
+    pub(crate) fn is_tail(&self) -> bool {
+        self.order == Order::Tail && !self.is_finished()
     }
 
     /// Returns the request for a page of at most `documents` documents.
@@ -74,6 +86,7 @@ impl Position {
             documents_max: documents.clamp(1, PAGE_DOCUMENTS_MAX) as u32,
             bytes_max: PAGE_BYTES,
             concern: self.concern,
+            order: self.order,
         }
     }
 

@@ -205,10 +205,11 @@ impl<R: Rt> BatchBuilder<'_, R> {
             self.last_page_bytes = page.documents.iter().map(bytes_of).sum();
             let needed = self.memory_bytes + self.last_page_bytes;
             if self.memory.try_cover(needed) {
+                let is_at_end = page.examined == 0;
                 self.cursor.push_page(page);
                 self.cursor.charge_running()?;
                 self.page_documents = self.page_documents.saturating_mul(PAGE_GROWTH);
-                return Ok(true);
+                return Ok(!(is_at_end && self.cursor.is_tail()));
             }
             if self.may_end_early() {
                 return Ok(false);

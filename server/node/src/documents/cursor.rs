@@ -38,6 +38,10 @@ pub struct CursorOptions {
     pub single_batch: bool,
     /// Whether the cursor may be idle for a day instead of ten minutes.
     pub no_timeout: bool,
+    /// Whether the cursor stays open at the end of a capped collection.
+    pub is_tailable: bool,
+    /// Whether a request for a batch waits there for new documents.
+    pub awaits_data: bool,
 }
 
 /// A set of sessions.
@@ -52,8 +56,11 @@ pub enum Sessions {
 impl<R: Rt> Documents<'_, R> {
     /// Runs a query up to its first batch, and opens a cursor if there may be more. A query with an
     /// output runs to its end and returns nothing.
-    pub async fn open(self, query: Query, options: CursorOptions) -> Result<Batch> {
+    pub async fn open(self, mut query: Query, options: CursorOptions) -> Result<Batch> {
         query.check_input()?;
+        if options.is_tailable {
+            query.tail(options.awaits_data)?;
+        }
         let Query { namespace, mut cursor, output, .. } = query;
         if let Some(into) = output {
             return Box::pin(self.write_output(&mut cursor, &into)).await;
@@ -67,7 +74,8 @@ impl<R: Rt> Documents<'_, R> {
             return Ok(batch);
         }
         cursor.charge_idle()?;
-        cursor.time_left = self.time_left();
+        // The time limit of a tailable cursor is that of its first batch.
+        cursor.time_left = self.time_left().filter(|_| !options.is_tailable);
         let idle_max = if options.no_timeout { IDLE_WITHOUT_TIMEOUT_MAX } else { IDLE_MAX };
         let (id, owner, now) = (self.new_cursor_id(), self.owner(namespace), self.core.rt.mono());
         self.core.router.cursors.insert(id, owner, cursor, now, idle_max.as_nanos() as Nanos);
@@ -83,6 +91,17 @@ impl<R: Rt> Documents<'_, R> {
         namespace: &str,
         batch_size: Option<u64>,
     ) -> Result<Batch> {
+        self.get_more_within(id, namespace, batch_size, None).await
+    }
+
+    /// Like [`Self::get_more`], with the time for which a cursor with `awaitData` waits.
+    pub async fn get_more_within(
+        self,
+        id: i64,
+        namespace: &str,
+        batch_size: Option<u64>,
+        wait: Option<Nanos>,
+    ) -> Result<Batch> {
         let id = CursorId(id);
         let node = self.node_of(id).ok_or_else(|| not_found(id))?;
         let request = GetMore {
@@ -91,6 +110,7 @@ impl<R: Rt> Documents<'_, R> {
             documents_max: batch_size.filter(|size| *size > 0).unwrap_or(u64::MAX),
             bytes_max: DOCUMENT_BYTES_MAX as u32,
             time_left: self.time_left(),
+            wait,
         };
         if node == self.this_node() {
             return self.get_more_on_this_node(request).await;
@@ -187,12 +207,20 @@ impl<R: Rt> Documents<'_, R> {
 impl<R: Rt> Core<R> {
     /// Computes the next batch of a cursor of this core.
     async fn continue_cursor(self: Rc<Self>, request: GetMore) -> Result<Batch> {
-        let GetMore { id, owner, documents_max, bytes_max, time_left } = request;
+        let GetMore { id, owner, documents_max, bytes_max, time_left, wait } = request;
         let (mut cursor, in_use) = self.router.cursors.check_out(id, &owner)?;
         let began = self.rt.mono();
+        if wait.is_some() && !cursor.awaits_data {
+            in_use.check_in(cursor, began);
+            return Err(millpond_query::Error::bad_value(
+                "maxTimeMS of a getMore requires awaitData",
+            )
+            .into());
+        }
         let time_left = time_left.into_iter().chain(cursor.time_left).min();
         let deadline = time_left.map(|left| began.saturating_add(left));
-        let caller = Caller { user: owner.user.into(), session: owner.session, deadline };
+        let (user, session) = (owner.user.into(), owner.session);
+        let caller = Caller { user, session, deadline, ..Caller::default() };
         let docs = self.documents(&caller);
         if let Some(position) = cursor.position() {
             docs.check_exists(position.shard.topic_id).await?;
@@ -202,7 +230,10 @@ impl<R: Rt> Core<R> {
             bytes_max: DOCUMENT_BYTES_MAX.min(bytes_max as usize),
             ..Limits::of_client(documents_max)
         };
-        let (mut batch, progress) = docs.next_batch(&mut cursor, limits).await?;
+        let (mut batch, progress) = match cursor.awaits_data {
+            true => Box::pin(docs.await_batch(&mut cursor, limits, wait)).await?,
+            false => docs.next_batch(&mut cursor, limits).await?,
+        };
         batch.foreign = cursor.pipeline().map_or_else(Vec::new, Pipeline::foreign_collections);
         if progress == Progress::Exhausted {
             return Ok(batch);

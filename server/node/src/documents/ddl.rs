@@ -43,6 +43,25 @@ impl<R: Rt> Documents<'_, R> {
         Ok(target.is_some())
     }
 
+    /// Drops a collection, unless another one has taken its name.
+    pub async fn drop_exactly(self, collection: &Collection) -> Result<()> {
+        let target = self.resolve(&collection.namespace).await?;
+        self.drop_all(target.filter(|it| it.collection.uuid == collection.uuid).as_slice()).await
+    }
+
+    /// Flushes the stores of this node that hold a collection, so that they need less of its log.
+    pub async fn compact(self, namespace: &Namespace) -> Result<()> {
+        let groups: Vec<_> = (self.core.catalog.borrow().collection(namespace).iter())
+            .flat_map(|topic| topic.partitions.iter().map(|shard| shard.group))
+            .collect();
+        for id in self.core.core_ids() {
+            let groups = groups.clone();
+            let flushed = self.core.at(id, |core| async move { core.shards.flush(&groups).await });
+            self.until_deadline(async { Ok(flushed.await??) }).await?;
+        }
+        Ok(())
+    }
+
     /// Drops the collections of a database, several at a time. Returns their number.
     pub async fn drop_database(self, database: &str) -> Result<usize> {
         let targets = self.resolve_all(database).await?;
@@ -109,7 +128,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Commits a change, and waits until this node has applied it.
-    async fn change(self, change: CollectionChange) -> Result<()> {
+    pub(super) async fn change(self, change: CollectionChange) -> Result<()> {
         let mut retries = Retries::default();
         loop {
             let leader = self.core.leaders.leader_of(META_GROUP).unwrap_or(self.this_node());
@@ -123,7 +142,7 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Waits until no node uses a catalog from before the call: each has caught up, or its lease
     /// has ended.
-    async fn await_all_nodes(self) -> Result<()> {
+    pub(super) async fn await_all_nodes(self) -> Result<()> {
         let caught_up = async {
             for node in self.core.peers.ids() {
                 if self.control(node, Control::CatchUp).await.is_err() {

@@ -36,6 +36,13 @@ impl DocumentError {
         Self::failed(Code::NAMESPACE_NOT_FOUND, format!("collection {namespace} does not exist"))
     }
 
+    /// Returns the error of a command that needs stored documents.
+    #[must_use]
+    pub fn of_view(namespace: &Namespace) -> Self {
+        let message = format!("the command does not apply to {namespace}, a view or a time series");
+        Self::failed(Code::COMMAND_NOT_SUPPORTED_ON_VIEW, message)
+    }
+
     pub(super) fn collection_gone() -> Self {
         let message = "the collection was dropped or renamed during the operation";
         Self::failed(Code::QUERY_PLAN_KILLED, message)

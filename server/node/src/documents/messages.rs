@@ -6,7 +6,9 @@ use crate::{
     cursors::{CursorId, Owner},
 };
 use bytes::Bytes;
-use millpond_metadata::catalog::{Collection, CollectionChange, Namespace, Rename, Sharding};
+use millpond_metadata::catalog::{
+    Alter, Collection, CollectionChange, Namespace, Rename, Sharding,
+};
 use millpond_runtime::Nanos;
 use millpond_shard::{Malformed, Operation, Request, ShardId, Wire, wire_enum, wire_struct};
 
@@ -47,6 +49,8 @@ pub(super) struct GetMore {
     pub(super) documents_max: u64,
     pub(super) bytes_max: u32,
     pub(super) time_left: Option<Nanos>,
+    /// How long a cursor with `awaitData` waits for documents.
+    pub(super) wait: Option<Nanos>,
 }
 
 /// An idempotent request whose response holds no documents.
@@ -74,7 +78,7 @@ wire_enum!(Control {
 wire_enum!(DocumentError {
     1 => Failed(error), 2 => Unavailable { why, maybe_applied }, 3 => TimedOut
 });
-wire_struct!(GetMore { id, owner, documents_max, bytes_max, time_left });
+wire_struct!(GetMore { id, owner, documents_max, bytes_max, time_left, wait });
 wire_struct!(Owner { user, session, namespace });
 wire_struct!(CursorId { 0 });
 
@@ -121,6 +125,12 @@ impl Wire for CatalogChange {
                 drop_target.put(out);
                 attempt.put(out);
             }
+            CollectionChange::Alter(Alter { topic_id, expected, options }) => {
+                out.push(16);
+                topic_id.put(out);
+                expected.put(out);
+                options.put(out);
+            }
         }
     }
 
@@ -141,6 +151,11 @@ impl Wire for CatalogChange {
                 to: take_namespace(input)?,
                 drop_target: Wire::take(input)?,
                 attempt: Wire::take(input)?,
+            }),
+            16 => CollectionChange::Alter(Alter {
+                topic_id: Wire::take(input)?,
+                expected: Wire::take(input)?,
+                options: Wire::take(input)?,
             }),
             _ => return Err(Malformed("change of the catalog")),
         }))

@@ -24,6 +24,7 @@ use millpond_runtime::Rt;
 use millpond_shard::{Action, Modify, Outcome, SessionId, Statement, Transaction, Write};
 
 const MERGE_WITHOUT_MATCH: Code = Code(13113);
+const OUT_TO_CAPPED: Code = Code(17152);
 const MERGE_ON_NULL: Code = Code(51132);
 const MERGE_WITHOUT_UNIQUE_INDEX: Code = Code(51183);
 const MERGE_ON_ARRAY: Code = Code(51185);
@@ -42,6 +43,14 @@ impl<R: Rt> Documents<'_, R> {
     async fn replace_collection(self, cursor: &mut Cursor, into: &Namespace) -> Result<()> {
         let options =
             self.collection(into).await?.map_or_else(Document::new, |old| options_of(&old));
+        if options.contains_key("viewOn") {
+            return Err(DocumentError::of_view(into));
+        } else if options.contains_key("capped") {
+            return Err(DocumentError::failed(
+                OUT_TO_CAPPED,
+                "$out cannot replace a capped collection",
+            ));
+        }
         self.core.catalog.borrow().collection_or_vacancy(into)?;
         let staging = self.create_staging(&options).await?;
         let mut writer = Writer::new(self, Recipient::Exactly(&staging.target));

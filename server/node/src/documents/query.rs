@@ -4,7 +4,7 @@ use super::{
     Documents,
     error::Result,
     pushdown::{keeps_ids, leading_match, scan_filter},
-    resolve::Target,
+    resolve::{Target, is_computed},
 };
 use crate::cursors::{Cursor, Input, List, Position, Scope};
 use millpond_bson::{
@@ -162,6 +162,9 @@ impl<R: Rt> Documents<'_, R> {
         options: &ReadOptions,
     ) -> Result<Query> {
         let target = self.resolve(namespace).await?;
+        if is_computed(namespace, target.as_ref()) {
+            return Box::pin(self.find_in_view(namespace, find, options)).await;
+        }
         let name = namespace.as_str().to_owned();
         let is_plain = options.is_plain() && target.as_ref().and_then(Target::collation).is_none();
         if is_plain && let Some(range) = exact_range(find) {
@@ -182,8 +185,9 @@ impl<R: Rt> Documents<'_, R> {
         let parse = move |context| Pipeline::find(&find, context);
         let mut pipeline = self.parse(target.as_ref(), options, parse).await?;
         let order = natural.or_else(|| pipeline.take_id_order());
-        self.scan_for(&pipeline, filter.view(), name, target, order, options)
-            .through(pipeline, spec_bytes)
+        let query = self.scan_for(&pipeline, filter.view(), name, target, order, options);
+        let query = if natural.is_some() { query.in_natural_order() } else { query };
+        query.through(pipeline, spec_bytes)
     }
 
     /// Plans an aggregation of a collection or, without one, of a source such as `$documents`.
@@ -198,6 +202,11 @@ impl<R: Rt> Documents<'_, R> {
             Some(namespace) => (namespace.to_string(), self.resolve(namespace).await?),
             None => (format!("{database}.$cmd.aggregate"), None),
         };
+        let is_view = target.as_ref().is_some_and(Target::is_view);
+        if let Some(view) = target.as_ref().filter(|_| is_view && !is_about_storage(stages)) {
+            return Box::pin(self.aggregate_view(view, stages, options)).await;
+        }
+        let lists_views = namespace.is_some_and(|name| is_computed(name, target.as_ref()));
         let copy = stages.to_array().detach();
         let parse = move |context| Pipeline::parse(copy.view(), context);
         let mut pipeline = self.parse(target.as_ref(), options, parse).await?;
@@ -229,6 +238,9 @@ impl<R: Rt> Documents<'_, R> {
                 query.feed(self.collection_stats(of, &wanted).await?)
             }
             (Source::IndexStats, Some(of)) => query.feed(self.index_stats(of).await?),
+            (Source::Collection, _) if lists_views => {
+                query.feed(self.view_definitions(database).await?)
+            }
             (Source::Documents, _) => query.plan.access = Access::List,
             _ => {}
         }
@@ -331,7 +343,9 @@ impl<R: Rt> Documents<'_, R> {
         let mut cursor = Box::new(Cursor::new(input, self.charge()));
         cursor.concern = options.concern;
         cursor.snapshot = self.snapshot_time(options.concern);
-        Query { namespace, cursor, plan, output: None }
+        let query = Query { namespace, cursor, plan, output: None };
+        let is_natural = access == Access::CollectionScan && order.is_none();
+        if is_natural { query.in_natural_order() } else { query }
     }
 }
 
@@ -354,12 +368,18 @@ fn exact_range(find: &Find) -> Option<KeyRange> {
 }
 
 /// Recognises `{$natural: ±1}`: the order of the keys, which no collation changes.
-fn natural_order(sort: &Document) -> Option<Direction> {
+pub(super) fn natural_order(sort: &Document) -> Option<Direction> {
     match sort.get("$natural").filter(|_| sort.len() == 1)?.as_i32()? {
         1 => Some(Direction::Ascending),
         -1 => Some(Direction::Descending),
         _ => None,
     }
+}
+
+/// Whether a pipeline begins with the statistics of its collection, instead of its documents.
+fn is_about_storage(stages: ArrayRef<'_>) -> bool {
+    let first = stages.get(0).and_then(|stage| stage.as_document()?.first());
+    first.is_some_and(|(name, _)| name == "$collStats")
 }
 
 fn output_of(pipeline: &Pipeline, database: &str) -> Result<Option<Namespace>> {

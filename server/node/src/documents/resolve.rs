@@ -15,6 +15,8 @@ use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
 use millpond_shard::ShardId;
 use std::{rc::Rc, sync::Arc, time::Duration};
 
+/// The name under which the views of a database can be read.
+pub const SYSTEM_VIEWS: &str = "system.views";
 /// Length of a lease on the catalog. It outlasts a usual election of the catalog's leader.
 pub(super) const LEASE: Duration = Duration::from_secs(2);
 /// Interval between renewals of a lease that is in use.
@@ -30,6 +32,11 @@ pub(super) struct Target {
     pub(super) collection: Arc<Collection>,
 }
 
+/// Whether the documents under a name are computed, so that no shard has them.
+pub(super) fn is_computed(namespace: &Namespace, target: Option<&Target>) -> bool {
+    target.map_or(namespace.collection() == SYSTEM_VIEWS, Target::is_view)
+}
+
 impl Target {
     /// Returns the address of one of the collection's shards.
     pub(super) fn shard(&self, number: u32) -> ShardId {
@@ -40,6 +47,10 @@ impl Target {
     pub(super) fn shards(&self) -> impl ExactSizeIterator<Item = ShardId> + use<> {
         let topic_id = self.topic_id;
         (0..self.collection.shard_count()).map(move |number| ShardId { topic_id, number })
+    }
+
+    pub(super) fn is_view(&self) -> bool {
+        options_of(&self.collection).contains_key("viewOn")
     }
 
     /// The collation of statements that name none.
@@ -54,7 +65,7 @@ pub fn shard_key_of(collection: &Collection) -> Option<Document> {
     Some(Document::from_trusted(collection.sharding.as_ref()?.key.clone()))
 }
 
-/// Returns the options that a collection was created with.
+/// Returns the options of a collection.
 #[must_use]
 pub fn options_of(collection: &Collection) -> Document {
     match &collection.options {

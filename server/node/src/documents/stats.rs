@@ -23,6 +23,9 @@ impl<R: Rt> Documents<'_, R> {
         concern: ReadConcern,
     ) -> Result<Option<(Totals, CommitTime)>> {
         while let Some(target) = self.resolve(namespace).await? {
+            if target.is_view() {
+                return Err(DocumentError::of_view(namespace));
+            }
             let stats = Operation::Stats(concern);
             let Some(responses) = self.at_shards(target.shards(), &stats).await? else { continue };
             let (mut sum, mut latest) = (Totals::default(), CommitTime::default());

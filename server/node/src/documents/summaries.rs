@@ -42,6 +42,7 @@ impl<R: Rt> Documents<'_, R> {
         if find.filter.is_empty()
             && options.is_plain()
             && self.snapshot_time(options.concern).is_none()
+            && self.resolve(namespace).await?.is_some_and(|target| !target.is_view())
             && let Some((totals, time)) = self.read_totals(namespace, options.concern).await?
         {
             let value =

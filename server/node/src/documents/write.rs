@@ -10,7 +10,7 @@ use super::{
 use crate::{budget::MemoryPermit, cursors::Activity, evaluator::Movable};
 use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
-use millpond_query::{Code, Projection};
+use millpond_query::{Code, Error, Projection};
 use millpond_runtime::Rt;
 use millpond_shard::{
     Action, CommitTime, Operation, Outcome, Response, Statement, Write, evaluate::Outcomes,
@@ -132,13 +132,24 @@ impl<R: Rt> Documents<'_, R> {
                 let outcomes = self.until_deadline(self.parse_only(write)).await?;
                 return Ok(millpond_shard::Written { outcomes, time: self.core.cluster_time() });
             };
-            let collated = target.collation().map(|collation| with_collation(write, &collation));
+            if target.is_view() {
+                return Ok(self.refused_by_view(&target, write));
+            }
+            let collated = with_options(write, target.collation(), self.rules_of(&target));
             match self.at_shard(target.shard(0), collated.as_ref().unwrap_or(&part)).await? {
                 Some(Response::Written(written)) => return Ok(written),
                 Some(_) => return Err(DocumentError::unexpected_response()),
                 None => {}
             }
         }
+    }
+
+    fn refused_by_view(self, view: &Target, write: &Write) -> millpond_shard::Written {
+        let message = format!("{} is a view, not a collection", view.collection.namespace);
+        let error = Some(Box::new(Error::new(Code::COMMAND_NOT_SUPPORTED_ON_VIEW, message)));
+        let count = if write.ordered { 1 } else { write.statements.len() };
+        let outcomes = vec![Outcome { error, ..Outcome::default() }; count];
+        millpond_shard::Written { outcomes, time: self.core.cluster_time() }
     }
 
     /// Returns the outcomes of updates and deletes on a collection that does not exist.
@@ -197,16 +208,22 @@ fn may_insert(statement: &Statement) -> bool {
     }
 }
 
-fn with_collation(write: &Write, default: &Document) -> Operation {
-    let mut write = write.clone();
+/// Adds the collation and the rules of a collection to a write; `None` if it has neither.
+fn with_options(
+    write: &Write,
+    collation: Option<Document>,
+    rules: Option<Document>,
+) -> Option<Operation> {
+    collation.as_ref().or(rules.as_ref())?;
+    let mut write = Write { rules, ..write.clone() };
     for statement in &mut write.statements {
         if let Statement::Modify(modify) = statement
             && modify.collation.as_ref().is_none_or(Document::is_empty)
         {
-            modify.collation = Some(default.clone());
+            modify.collation.clone_from(&collation);
         }
     }
-    Operation::Write(write)
+    Some(Operation::Write(write))
 }
 
 /// Returns how many of the statements the next request takes: at least one.

@@ -9,6 +9,7 @@
 
 use super::{failure::Result, locks::Locks};
 use crate::budget::MemoryPermit;
+use bytes::Bytes;
 use millpond_runtime::{Offset, Term};
 use millpond_shard::{ErrorKind, pending::Pending, state::State};
 use std::cell::{Cell, RefCell};
@@ -27,6 +28,8 @@ pub(super) struct Leader {
     committed: Cell<Offset>,
     applied: Cell<Offset>,
     changed: Notify,
+    /// In a capped collection: the key of a position up to which all documents are deleted.
+    evicted_through: RefCell<Option<Bytes>>,
 }
 
 impl Leader {
@@ -42,6 +45,7 @@ impl Leader {
             committed: Cell::new(state.end),
             applied: Cell::new(state.end),
             changed: Notify::new(),
+            evicted_through: RefCell::default(),
         }
     }
 
@@ -51,6 +55,14 @@ impl Leader {
 
     pub(super) fn locks(&self) -> &Locks {
         &self.locks
+    }
+
+    pub(super) fn evicted_through(&self) -> Option<Bytes> {
+        self.evicted_through.borrow().clone()
+    }
+
+    pub(super) fn set_evicted_through(&self, position: Option<Bytes>) {
+        self.evicted_through.replace(position);
     }
 
     /// Calls `access` with the staged changes. Fails once the leadership has ended.

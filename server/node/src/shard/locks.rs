@@ -14,6 +14,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 pub(super) enum Resource {
     /// A session, so that a retry waits for the original write.
     Session(SessionId),
+    /// A capped collection, so that only one write at a time deletes its oldest documents.
+    Capped,
     /// The search for the first of all matches, which concurrent writes would all find.
     Search,
     /// The document with this key.

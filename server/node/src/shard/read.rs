@@ -5,7 +5,7 @@
 //! first: see [`millpond_shard::pending::Pending::close_time`].
 
 use super::{
-    append,
+    append, capped,
     cursor::Cursor,
     execution::Execution,
     failure::{Result, of_partition},
@@ -16,7 +16,7 @@ use millpond_bson::key::Direction;
 use millpond_query::{Code, Error, KeyRange};
 use millpond_runtime::Rt;
 use millpond_shard::{
-    CommitTime, ReadConcern, Response, Scan, Scanned, evaluate::Matcher, time::AHEAD_MS_MAX,
+    CommitTime, Order, ReadConcern, Response, Scan, Scanned, evaluate::Matcher, time::AHEAD_MS_MAX,
 };
 use std::time::Duration;
 
@@ -33,6 +33,9 @@ const FUTURE_MS_MAX: i64 = 3_000;
 pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Result<Response> {
     let (time, storage) = (read_time(shard, scan.concern).await?, shard.replica.storage());
     let snapshot = storage.pin(time)?;
+    if scan.order != Order::Keys {
+        return Box::pin(capped::scan(shard, &scan, time)).await.map(Response::Scanned);
+    }
     let mut matcher = None;
     if let Some(filter) = scan.filter {
         let seed = shard.rt().rand();

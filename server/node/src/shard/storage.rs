@@ -7,7 +7,7 @@ use millpond_query::KeyRange;
 use millpond_runtime::Offset;
 use millpond_shard::{
     CommitTime, Malformed, Transaction, Wire,
-    entry::Entry,
+    entry::{Entry, position_key},
     record::{Change, ChangeKind},
     session::{self, History, Run},
     state::State,
@@ -23,6 +23,8 @@ use std::{
 
 const DOCUMENTS: Tree = Tree(0);
 const SESSIONS: Tree = Tree(1);
+/// The keys of a capped collection by their positions.
+const POSITIONS: Tree = Tree(u16::MAX);
 /// One second of commit time.
 const SECOND: u64 = 1 << 32;
 /// The times of sessions are rounded down to this, so that a write replaces the entry of the one
@@ -108,9 +110,16 @@ impl Storage {
     fn entries(&self, changes: &[(Offset, Change)]) -> Result<Batch, StoreError> {
         let (mut batch, mut value) = (Batch::new(self.incarnation), Vec::new());
         for (offset, change) in changes {
+            match (change.position.map(position_key), &change.document) {
+                (Some(at), Some(_)) => {
+                    batch.put(POSITIONS, &at, Time(change.time.0), &change.key)?
+                }
+                (Some(at), None) => batch.delete(POSITIONS, &at, Time(change.time.0))?,
+                (None, _) => {}
+            }
             if let Some(document) = &change.document {
                 value.clear();
-                Entry::encode(*offset, document, &mut value);
+                Entry::encode(*offset, change.position, document, &mut value);
                 batch.put(DOCUMENTS, &change.key, Time(change.time.0), &value)?;
             } else if change.kind == ChangeKind::Delete {
                 batch.delete(DOCUMENTS, &change.key, Time(change.time.0))?;
@@ -155,6 +164,17 @@ impl Storage {
     /// Returns a forward scan of the newest documents in a range.
     pub(super) fn documents_in(&self, range: KeyRange) -> Scan {
         self.scan_of(DOCUMENTS, range)
+    }
+
+    /// Returns a forward scan of the keys of a capped collection, in the order of their inserts.
+    pub(super) fn positions(&self) -> Scan {
+        Scan::all(self.incarnation, POSITIONS)
+    }
+
+    /// Whether [`Storage::positions`] has this row at a time.
+    pub(super) async fn has_position(&self, position: &[u8], at: Time) -> Result<bool> {
+        let found = self.store.get(self.incarnation, POSITIONS, position, at).await;
+        Ok(found.map_err(of_store)?.is_some())
     }
 
     fn scan_of(&self, tree: Tree, range: KeyRange) -> Scan {

@@ -11,9 +11,11 @@
 use super::{
     append,
     candidates::{Candidates, newest},
+    capped,
     execution::Execution,
     failure::{Result, disk_full},
     locks::Resource,
+    rules::Enforcer,
 };
 use crate::{
     budget::MemoryPermit,
@@ -65,6 +67,7 @@ pub(crate) struct Writer<'a, R: Rt> {
     outcome: Outcome,
     /// Memory of the variables and of the running statement, unless it is small.
     parsed: Option<Charge>,
+    rules: Enforcer,
 }
 
 impl<'a, R: Rt> Writer<'a, R> {
@@ -77,6 +80,7 @@ impl<'a, R: Rt> Writer<'a, R> {
             statement: write.first_statement,
             outcome: Outcome::default(),
             parsed: None,
+            rules: Enforcer::new(write),
         }
     }
 
@@ -111,6 +115,10 @@ impl<'a, R: Rt> Writer<'a, R> {
             }
             let ids = self.statement..self.statement.saturating_add(write.statements.len() as u32);
             self.history = shard.replica.storage().history(transaction, ids).await?;
+        }
+        let _capped;
+        if self.rules.cap().is_some() {
+            _capped = leader.locks().lock(Resource::Capped).await;
         }
         let mut context =
             shard.evaluator.context(write, shard.host.now_ms(), self.next_time()?).await?;
@@ -157,6 +165,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         outcomes: &Outcomes,
     ) -> Result<()> {
         outcomes.check_space()?;
+        self.rules.check_statement(statement)?;
         match (statement, self.history.find(self.statement)) {
             (Statement::Insert(document), None) => self.insert(document).await,
             (Statement::Insert(_), Some(_)) => {
@@ -194,12 +203,30 @@ impl<'a, R: Rt> Writer<'a, R> {
 
     async fn insert(&mut self, document: &Document) -> Result<()> {
         let time = (!self.write.keep_empty_timestamps).then_some(self.next_time()?);
-        let change = evaluate::insert(document, || self.shard.new_object_id(), time)?;
+        let mut change = evaluate::insert(document, || self.shard.new_object_id(), time)?;
+        self.rules.admit(self.shard, None, &mut change).await?;
         if self.is_passed() || !self.insert_if_absent(&change).await? {
             return Err(self.duplicate_key(&change));
         }
         self.outcome.count = 1;
-        Ok(())
+        self.evict().await
+    }
+
+    /// Deletes the oldest documents of a capped collection, by writes that are not retryable.
+    async fn evict(&self) -> Result<()> {
+        let Some(cap) = self.rules.cap() else { return Ok(()) };
+        loop {
+            let statements = Box::pin(capped::evictions(self.shard, cap)).await?;
+            if statements.is_empty() {
+                return Ok(());
+            }
+            let write = Write { statements, ..Write::default() };
+            let (outcomes, _) = Box::pin(Writer::new(self.shard, &write).execute_all()).await?;
+            if outcomes.iter().all(|outcome| outcome.count == 0) {
+                // The insert has succeeded. The next one tries again.
+                return Ok(());
+            }
+        }
     }
 
     async fn modify(&mut self, plan: &mut Movable<Plan>) -> Result<()> {
@@ -255,7 +282,9 @@ impl<'a, R: Rt> Writer<'a, R> {
     async fn upsert(&mut self, plan: &mut Movable<Plan>) -> Result<()> {
         plan.set_time(self.shard.host.now_ms(), self.next_time()?);
         let id = self.shard.new_object_id();
-        let change = self.shard.evaluator.apply(plan, &id, |plan, id| plan.upserted(*id)).await?;
+        let upserted = self.shard.evaluator.apply(plan, &id, |plan, id| plan.upserted(*id));
+        let mut change = upserted.await?;
+        self.rules.admit(self.shard, None, &mut change).await?;
         self.charge(plan.memory_bytes() + change.bytes_max().saturating_sub(plan.update_bytes))?;
         while self.is_passed() || !self.insert_if_absent(&change).await? {
             match self.modify_document(plan, &change.key).await? {
@@ -266,7 +295,7 @@ impl<'a, R: Rt> Writer<'a, R> {
             }
         }
         count_change(&mut self.outcome, change.kind, plan.returns, None, change.document.as_ref());
-        Ok(())
+        self.evict().await
     }
 
     /// Stages an insert atomically, unless its key exists. Returns whether it did.
@@ -302,11 +331,12 @@ impl<'a, R: Rt> Writer<'a, R> {
                     self.outcome.document = plan.returns.map(|_| before);
                 }
                 Verdict::Changed(_) if self.is_passed() => {}
-                Verdict::Changed(change) => {
+                Verdict::Changed(mut change) => {
                     bytes = memory_for(change.bytes_max());
                     if !pool.try_resize(&mut memory, bytes) {
                         continue;
                     }
+                    self.rules.admit(shard, Some(&before), &mut change).await?;
                     let (kind, after) = (change.kind, change.document.clone());
                     self.stage(change, Some(&entry), memory)?;
                     count_change(

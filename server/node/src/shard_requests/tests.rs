@@ -125,6 +125,7 @@ fn increment(filter: Document) -> Modify {
 
 fn scan(filter: Document) -> Scan {
     Scan {
+        order: millpond_shard::Order::Keys,
         ranges: Filter::parse(&filter, &Context::default()).expect("a valid filter").id_ranges(),
         direction: Direction::Ascending,
         resume_after: None,

@@ -198,6 +198,7 @@ pub async fn load_catalog<R: Rt>(
     }
     core.drop_abandoned_staging();
     core.remove_spill_files().await;
+    core.expire_collections();
     let topics = core.catalog.borrow().topics().count();
     let partitions = core.catalog.borrow().partitions();
     let epoch = core.catalog.borrow().epoch();

@@ -36,6 +36,7 @@ fn requests_round_trip() {
         documents_max: 1,
         bytes_max: 2,
         concern: ReadConcern::At(CommitTime(3)),
+        order: Order::Tail,
     };
     for operation in [Operation::Write(write), Operation::Scan(scan)] {
         check(&Request { operation, timeout_ms: 5, cluster_time: CommitTime(6) });

@@ -58,7 +58,7 @@ def collections():
     assert client.other.list_collection_names() == ["c1"]
     assert list(client.other.c1.find()) == [{"_id": 2}]
     client.drop_database("other")
-    assert client.list_database_names() == ["shop"]
+    assert client.list_database_names() == ["admin", "shop"]
 
 
 def concerns():
@@ -97,9 +97,8 @@ def cursor_continues_on_another_core():
 
 
 def missing_features_are_refused():
-    for options in [{"capped": True, "size": 1}, {"viewOn": "orders"}, {"validator": {"a": 1}}]:
-        with fails(115):
-            shop.create_collection("refused", **options)
+    with fails(115):
+        shop.command("create", "refused", encryptedFields={"fields": []})
     with fails(115):
         orders.create_index("city", unique=True)
     with fails(115):

@@ -62,6 +62,8 @@ def every_namespace_of_a_command_is_authorized():
         {"aggregate": "orders", "pipeline": [{"$merge": "secrets"}], "cursor": {}},
         *({"aggregate": "orders", "pipeline": [stage], "cursor": {}} for stage in joins),
         {"insert": "orders", "documents": [{}]},
+        {"insert": "inbox", "documents": [{}], "bypassDocumentValidation": True},
+        {"cloneCollectionAsCapped": "secrets", "toCollection": "inbox", "size": 1},
         {"insert": "inbox2", "documents": [{}]},
         {"update": "orders", "updates": [{"q": {}, "u": {}}]},
         {"delete": "inbox", "deletes": [everything]},
@@ -70,6 +72,9 @@ def every_namespace_of_a_command_is_authorized():
     ]:
         with fails(13):
             ann.shop.command(command)
+    with fails(13):
+        peek = {"$unionWith": {"db": "shop", "coll": "secrets"}}
+        ann.ann.command("create", "peek", viewOn="a", pipeline=[peek])
     inserts = [{"insert": n, "document": {}} for n in (0, 1)]
     for command in [
         {"bulkWrite": 1, "ops": inserts, "nsInfo": [{"ns": "ann.a"}, {"ns": "shop.orders"}]},
@@ -98,7 +103,7 @@ def allowed_commands_work():
     ann.shop.orders.aggregate([{"$out": {"db": "ann", "coll": "copy"}}])
     assert ann.ann.copy.count_documents({}) == 1
     ann.drop_database("ann")
-    assert root.list_database_names() == ["hidden", "shop"]
+    assert root.list_database_names() == ["admin", "hidden", "shop"]
 
 
 def revoked_right_ends_a_join():

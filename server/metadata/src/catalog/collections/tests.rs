@@ -50,6 +50,20 @@ fn rename(topic_id: u64, to: &str, drop_target: bool) -> CollectionChange {
 }
 
 #[test]
+fn options_change_only_from_the_expected_ones() {
+    let mut logged = Logged::default();
+    let topic = logged.create("shop.orders").expect("created");
+    let first = topic.collection.expect("a collection").options.clone();
+    for options in ["second", "lost"] {
+        let (topic_id, expected) = (topic.topic_id, first.clone());
+        let alter = super::Alter { topic_id, expected, options: options.into() };
+        assert_eq!(logged.change(&CollectionChange::Alter(alter)), Ok(Vec::new()));
+    }
+    let now = logged.catalog.topic_by_id(topic.topic_id).and_then(|it| it.collection.clone());
+    assert_eq!(now.expect("it keeps its id").options, "second");
+}
+
+#[test]
 fn usual_names_are_not_escaped() {
     assert_eq!(ns("my-shop.order_items.v2").topic(), "my-shop.order_items.v2");
     assert_eq!(ns("shop.my orders").topic(), "shop.my--20orders");

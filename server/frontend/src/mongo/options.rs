@@ -1,0 +1,89 @@
+//! Creates collections and views, and changes their options.
+
+use super::call::{Call, Reply, Result, check_uuid, check_writable, not_found};
+use millpond_bson::Document;
+use millpond_metadata::{
+    catalog::Namespace,
+    security::acl::Operation::{Create, Delete, Read, Write},
+};
+use millpond_mongo::{
+    command::{coll_mod, collection, create},
+    ensure,
+};
+use millpond_node::documents::{View, options_of};
+use millpond_query::{Code, Error};
+use millpond_runtime::Rt;
+
+/// Attempts of a `collMod` whose collection other commands keep changing.
+const ATTEMPTS_MAX: usize = 16;
+
+pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
+    let namespace = call.namespace()?;
+    let options = create::create(call.request, call.rt().wall_ms())?;
+    check_writable(&namespace)?;
+    authorize_view(call, &namespace, &options)?;
+    call.documents().check_options(&namespace, &options).await?;
+    let created = call.documents().create(&namespace, &options).await?;
+    ensure!(
+        options_of(&created.collection) == options,
+        Code::NAMESPACE_EXISTS,
+        "collection {namespace} already exists with other options"
+    );
+    Ok(Reply::default())
+}
+
+/// The readers of a view need no right on its inputs, so its author needs `Read` on all of them.
+fn authorize_view<R: Rt>(call: &Call<'_, R>, name: &Namespace, options: &Document) -> Result<()> {
+    let Some(view) = View::of(name, options)? else { return Ok(()) };
+    view.inputs()?.iter().try_for_each(|input| call.authorize(&[Read], input))
+}
+
+pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (namespace, documents) = (call.namespace()?, call.documents());
+    let change = coll_mod::coll_mod(call.request, call.rt().wall_ms())?;
+    let mut reply = None;
+    for _ in 0..ATTEMPTS_MAX {
+        let found = documents.collection(&namespace).await?;
+        check_uuid(&namespace, found.as_deref(), change.uuid)?;
+        let collection = found.ok_or_else(|| not_found(&namespace))?;
+        let options = change.apply(&options_of(&collection))?;
+        if change.changes_view() {
+            authorize_view(call, &namespace, &options)?;
+        }
+        documents.check_options(&namespace, &options).await?;
+        if let (Some(index), None) = (change.index, &reply) {
+            reply = Some(modify_index(call, &namespace, index, change.is_dry_run).await?);
+        }
+        if !change.changes_options() || documents.set_options(&collection, &options).await? {
+            return Ok(reply.unwrap_or_default());
+        }
+    }
+    let message = format!("other commands keep changing {namespace}");
+    Err(Error::new(Code::CONFLICTING_OPERATION_IN_PROGRESS, message).into())
+}
+
+/// `collMod {index: ...}`: changes one index, and returns the fields of the reply.
+async fn modify_index<R: Rt>(
+    _call: &Call<'_, R>,
+    _namespace: &Namespace,
+    _index: millpond_bson::DocumentRef<'_>,
+    _is_dry_run: bool,
+) -> Result {
+    Err(Error::unsupported("changing an index").into())
+}
+
+pub(super) async fn convert_to_capped<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (namespace, cap) = (call.existing()?, collection::convert_to_capped(call.request)?);
+    call.authorize(&[Read, Write, Create, Delete], &namespace)?;
+    call.documents().copy_as_capped(&namespace, None, &cap).await?;
+    Ok(Reply::default())
+}
+
+pub(super) async fn clone_as_capped<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (to, cap) = collection::clone_as_capped(call.request)?;
+    let (from, to) = (call.namespace()?, Namespace::new(call.common.database, to)?);
+    call.authorize(&[Create, Write], &to)?;
+    check_writable(&to)?;
+    call.documents().copy_as_capped(&from, Some(&to), &cap).await?;
+    Ok(Reply::default())
+}
