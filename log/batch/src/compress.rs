@@ -120,6 +120,10 @@ const XERIAL_HEAD_BYTES: usize = 16;
 /// Block size of xerial's writer, in bytes.
 const XERIAL_BLOCK_BYTES: usize = 32 * 1024;
 
+/// Size up to which an output buffer grows by doubling. Each step copies it, and the allocator keeps
+/// the freed space, so a buffer that doubles up to its limit takes about three times that limit.
+const DOUBLING_BYTES_MAX: usize = 1 << 20;
+
 /// Compresses `bytes`.
 pub(crate) fn compress(codec: Compression, bytes: &[u8]) -> std::io::Result<Vec<u8>> {
     match codec {
@@ -301,11 +305,15 @@ pub(crate) fn decompress_error(codec: Compression, why: impl fmt::Display) -> Ba
 
 /// Reads `decoder` to the end. Fails if the output exceeds `limit`.
 fn drain(codec: Compression, decoder: impl Read, limit: usize) -> Result<Bytes, BatchError> {
-    let mut out = Vec::new();
-    decoder
-        .take((limit as u64).saturating_add(1))
-        .read_to_end(&mut out)
-        .map_err(|e| decompress_error(codec, e))?;
+    let failed = |error| decompress_error(codec, error);
+    let (mut rest, mut out) = (decoder.take((limit as u64).saturating_add(1)), Vec::new());
+    (&mut rest).take(DOUBLING_BYTES_MAX as u64).read_to_end(&mut out).map_err(failed)?;
+    if out.len() == DOUBLING_BYTES_MAX {
+        // Only the pages that are written take memory. If the space is refused, the buffer doubles.
+        let _ = out.try_reserve_exact(usize::try_from(rest.limit()).unwrap_or(usize::MAX));
+        rest.read_to_end(&mut out).map_err(failed)?;
+        out.shrink_to_fit();
+    }
     if out.len() > limit {
         return Err(BatchError::TooLarge { limit });
     }
@@ -319,10 +327,20 @@ fn snappy(bytes: &[u8], limit: usize) -> Result<Bytes, BatchError> {
         return Ok(Bytes::from(out));
     }
     let mut rest = xerial_blocks(bytes)?;
+    out.reserve_exact(xerial_len(rest, limit)?);
     while !rest.is_empty() {
         snappy_block(xerial_block(&mut rest)?, &mut out, limit)?;
     }
     Ok(Bytes::from(out))
+}
+
+/// Returns the decompressed size that blocks in xerial's framing declare. Fails beyond `limit`.
+fn xerial_len(mut blocks: &[u8], limit: usize) -> Result<usize, BatchError> {
+    let mut len = 0;
+    while !blocks.is_empty() {
+        len += snappy_len(xerial_block(&mut blocks)?, limit - len, limit)?;
+    }
+    Ok(len)
 }
 
 fn xerial_short(wanted: usize, left: usize) -> BatchError {
@@ -344,12 +362,12 @@ fn xerial_block<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], BatchError> {
     Ok(block)
 }
 
-/// Decompresses one raw block. Its declared length is checked against snappy's maximum expansion
-/// (about 64 times) before memory is allocated.
-fn snappy_block(block: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), BatchError> {
+/// Returns the length that a raw block declares. It is checked against the bytes that are `left` of
+/// `limit`, and against snappy's maximum expansion (about 64 times).
+fn snappy_len(block: &[u8], left: usize, limit: usize) -> Result<usize, BatchError> {
     let codec = Compression::Snappy;
     let len = snap::raw::decompress_len(block).map_err(|e| decompress_error(codec, e))?;
-    if len > limit.saturating_sub(out.len()) {
+    if len > left {
         return Err(BatchError::TooLarge { limit });
     }
     // A two-byte snappy element yields at most 64 bytes.
@@ -359,8 +377,13 @@ fn snappy_block(block: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), Bat
             format!("a block of {} bytes cannot decompress to {len} bytes", block.len()),
         ));
     }
-    let from = out.len();
-    out.resize(from + len, 0);
+    Ok(len)
+}
+
+/// Decompresses one raw block.
+fn snappy_block(block: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), BatchError> {
+    let (codec, from) = (Compression::Snappy, out.len());
+    out.resize(from + snappy_len(block, limit.saturating_sub(from), limit)?, 0);
     let n = snap::raw::Decoder::new()
         .decompress(block, &mut out[from..])
         .map_err(|e| decompress_error(codec, e))?;
