@@ -15,6 +15,8 @@
 //! | `expression` | aggregation expressions |
 //! | `filter` | query operators, and the `_id` ranges that they imply |
 //! | `projection` | projections of `find`; `$project`, `$addFields`, `$unset` |
+//! | `index` | specifications of indexes, and the keys of a document |
+//! | `plan` | the indexes and keys that a query can read |
 //! | `pipeline` | aggregation stages |
 //! | `update` | replacements, update operators, pipeline updates, upserts |
 
@@ -27,9 +29,11 @@ mod error;
 mod expression;
 mod fallible;
 pub mod filter;
+pub mod index;
 mod path;
 mod pattern;
 pub mod pipeline;
+pub mod plan;
 mod projection;
 pub mod request;
 mod sort;

@@ -6,7 +6,7 @@
 mod bits;
 mod evaluate;
 mod parse;
-mod ranges;
+pub(crate) mod ranges;
 mod report;
 mod schema;
 mod set;
@@ -49,6 +49,13 @@ impl Filter {
     pub fn parse(spec: &Document, context: &Context) -> Result<Self> {
         let _evaluation = context.begin();
         let root = Parser::new(context).filter(spec.view())?;
+        Ok(Self { root, is_collated: context.collator().is_some() })
+    }
+
+    /// Parses a filter that may not have `$expr`, `$jsonSchema` or `$text`.
+    pub(crate) fn parse_restricted(spec: &Document, context: &Context) -> Result<Self> {
+        let _evaluation = context.begin();
+        let root = Parser::restricted(context).filter(spec.view())?;
         Ok(Self { root, is_collated: context.collator().is_some() })
     }
 

@@ -43,31 +43,40 @@ impl KeyRange {
         *self.start <= *key && *key < *self.end
     }
 
-    fn of_type(kind: Type) -> Self {
+    pub(crate) fn of_type(kind: Type) -> Self {
         let range = key::type_range(kind);
         Self { start: range.start.into(), end: range.end.into() }
     }
 }
 
 /// Returns whether a collation can change how `value` compares with an `_id`.
-pub(super) fn may_hold_text(value: ValueRef<'_>) -> bool {
+pub(crate) fn may_hold_text(value: ValueRef<'_>) -> bool {
     matches!(value.kind(), Type::String | Type::Symbol | Type::Document | Type::CodeWithScope)
 }
 
 pub(super) fn of_node(node: &Node, is_collated: bool) -> Vec<KeyRange> {
     let of_child = |node| of_node(node, is_collated);
     let ranges = match node {
-        Node::And(nodes) => nodes
-            .iter()
-            .map(of_child)
-            .filter(|ranges| !ranges.first().is_some_and(KeyRange::is_all))
-            .take(INTERSECTIONS_MAX)
-            .reduce(|a, b| intersection(&a, &b)),
+        Node::And(nodes) => Some(of_conditions(nodes, is_collated)),
         Node::Or(nodes) => Some(union(nodes.iter().flat_map(of_child).collect())),
         Node::Field(path, predicate) if path.is_id() => of_predicate(predicate, is_collated),
         _ => None,
     };
     ranges.unwrap_or_else(|| vec![KeyRange::all()])
+}
+
+/// Returns the ranges of conditions that must all hold.
+pub(crate) fn of_conditions<'a>(
+    nodes: impl IntoIterator<Item = &'a Node>,
+    is_collated: bool,
+) -> Vec<KeyRange> {
+    nodes
+        .into_iter()
+        .map(|node| of_node(node, is_collated))
+        .filter(|ranges| !ranges.first().is_some_and(KeyRange::is_all))
+        .take(INTERSECTIONS_MAX)
+        .reduce(|a, b| intersection(&a, &b))
+        .unwrap_or_else(|| vec![KeyRange::all()])
 }
 
 fn of_predicate(predicate: &Predicate, is_collated: bool) -> Option<Vec<KeyRange>> {
@@ -104,7 +113,7 @@ fn of_comparison(comparison: Comparison, value: ValueRef<'_>, is_collated: bool)
     }
 }
 
-fn of_regex(regex: &RegexTest) -> KeyRange {
+pub(crate) fn of_regex(regex: &RegexTest) -> KeyRange {
     let Some((last, rest)) = regex.prefix().split_last() else {
         return KeyRange::of_type(Type::String);
     };
@@ -112,7 +121,7 @@ fn of_regex(regex: &RegexTest) -> KeyRange {
     KeyRange { start: key_of(regex.prefix()), end: key_of(&[rest, &[last + 1]].concat()) }
 }
 
-fn union(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+pub(crate) fn union(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     ranges.retain(|range| range.start < range.end);
     ranges.sort();
     ranges.dedup_by(|next, merged| {
@@ -125,7 +134,7 @@ fn union(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     ranges
 }
 
-fn intersection(mut left: &[KeyRange], mut right: &[KeyRange]) -> Vec<KeyRange> {
+pub(crate) fn intersection(mut left: &[KeyRange], mut right: &[KeyRange]) -> Vec<KeyRange> {
     let mut common = Vec::new();
     while let ([a, left_rest @ ..], [b, right_rest @ ..]) = (left, right) {
         let (start, end) = ((&a.start).max(&b.start), (&a.end).min(&b.end));

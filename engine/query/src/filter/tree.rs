@@ -3,7 +3,11 @@
 //! The tree is normalized: an `And` or `Or` has no child of its own kind and never exactly one
 //! child; `$ne`, `$nin`, `$nor` and `$exists: false` are a `Not`; a short `$all` is an `And`.
 
-use std::cmp::Ordering;
+use std::{
+    cmp::Ordering,
+    hash::{Hash, Hasher},
+    mem::discriminant,
+};
 
 use millpond_bson::{Str, Value};
 
@@ -139,6 +143,26 @@ impl Node {
             }
         }
         leaves
+    }
+
+    /// Hashes the operators and paths, and none of the values.
+    pub(crate) fn hash_shape(&self, hasher: &mut impl Hasher) {
+        discriminant(self).hash(hasher);
+        match self {
+            Self::And(nodes) | Self::Or(nodes) => {
+                nodes.len().hash(hasher);
+                nodes.iter().for_each(|node| node.hash_shape(hasher));
+            }
+            Self::Not(node) => node.hash_shape(hasher),
+            Self::Field(path, predicate) => {
+                path.parts().iter().for_each(|name| name.as_bytes().hash(hasher));
+                discriminant(predicate).hash(hasher);
+                if let Predicate::Compare(comparison, _) = predicate {
+                    discriminant(comparison).hash(hasher);
+                }
+            }
+            _ => {}
+        }
     }
 
     pub(super) fn all(nodes: Vec<Self>) -> Self {

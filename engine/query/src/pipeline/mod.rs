@@ -36,7 +36,7 @@ use self::{
     stage::{Flow, Stage},
 };
 use crate::{
-    Context, Error, Filter, Result,
+    Context, Error, Filter, Result, Sort,
     error::fail,
     request::{Request, Requester, Response},
 };
@@ -144,13 +144,32 @@ impl Pipeline {
     /// Removes a sort by `_id` that only filters precede. The caller must then push the collection
     /// in the returned direction. Call this before the first push.
     pub fn take_id_order(&mut self) -> Option<Direction> {
-        let index = self.stages.iter().position(|stage| !matches!(stage, Stage::Match(_)))?;
-        let (Source::Collection, Stage::Sort(sort, _)) = (&self.source, &self.stages[index]) else {
-            return None;
-        };
-        let direction = sort.id_direction(&self.context)?;
-        self.stages.remove(index);
+        let direction = self.leading_sort()?.id_direction(&self.context)?;
+        self.remove_leading_sort();
         Some(direction)
+    }
+
+    /// Returns a sort of the collection that only filters precede.
+    pub fn leading_sort(&self) -> Option<&Sort> {
+        match self.stages.iter().find(|stage| !matches!(stage, Stage::Match(_)))? {
+            Stage::Sort(sort, ..) if self.source == Source::Collection => Some(sort),
+            _ => None,
+        }
+    }
+
+    /// Removes the [leading sort](Self::leading_sort). The caller must then push the collection in
+    /// its order. Call this before the first push.
+    pub fn remove_leading_sort(&mut self) {
+        let filters = self.stages.iter().take_while(|it| matches!(it, Stage::Match(_))).count();
+        if self.leading_sort().is_some() {
+            self.stages.remove(filters);
+        }
+    }
+
+    /// Returns how many matches of the leading filters are needed, in the order of the leading sort.
+    pub fn match_limit(&self) -> Option<u64> {
+        let filters = self.stages.iter().take_while(|it| matches!(it, Stage::Match(_))).count();
+        stage::demand(&self.stages[filters + usize::from(self.leading_sort().is_some())..])
     }
 
     /// Returns how many more documents are needed, if all of them pass the leading filters.

@@ -1,0 +1,150 @@
+//! Secondary indexes: their specifications, and the keys that they hold for a document.
+//!
+//! `spec` validates a specification, `keys` generates the keys, and `wildcard` selects the paths of
+//! a wildcard index. [`crate::plan`] derives the keys that a query has to visit.
+
+mod keys;
+mod spec;
+mod wildcard;
+
+use millpond_bson::{
+    Document, DocumentBuilder, ValueRef, compare,
+    key::{self, Direction},
+};
+
+pub use self::keys::{ArrayFields, Entries};
+pub(crate) use self::{
+    keys::{Field, Form},
+    wildcard::Wildcard,
+};
+use crate::{Code, Collator, Context, Filter, Result, error::fail};
+
+/// The name of the index on `_id`, which is the order of the documents themselves.
+pub const ID_INDEX: &str = "_id_";
+/// The version of the keys. Raise it when the same document gets other keys than before.
+const KEYS_VERSION: u64 = 1;
+/// The options in which two indexes with the same key pattern may differ.
+const SIGNATURE: [&str; 5] =
+    ["collation", "partialFilterExpression", "unique", "sparse", "wildcardProjection"];
+
+/// The number of an index within its shard. It is never used again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct IndexId(pub u32);
+
+/// A parsed index specification.
+#[derive(Debug)]
+pub struct Index {
+    spec: Document,
+    name: String,
+    pattern: Document,
+    pub(crate) fields: Vec<Field>,
+    pub(crate) wildcard: Option<Wildcard>,
+    pub(crate) partial: Option<Filter>,
+    pub(crate) collator: Option<Collator>,
+    pub(crate) is_sparse: bool,
+}
+
+impl Index {
+    /// Returns the specification as `listIndexes` shows it. Parsing it gives the same index.
+    pub fn spec(&self) -> &Document {
+        &self.spec
+    }
+
+    /// Returns the name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the key pattern, such as `{a: 1, b: -1}`.
+    pub fn pattern(&self) -> &Document {
+        &self.pattern
+    }
+
+    /// Returns whether the index has this key pattern.
+    pub fn has_pattern(&self, pattern: &Document) -> bool {
+        compare(&self.pattern, pattern).is_eq()
+    }
+
+    /// Returns an option, unless it is absent or false.
+    pub fn option(&self, name: impl AsRef<[u8]>) -> Option<ValueRef<'_>> {
+        self.spec.get(name).filter(|value| value.as_bool() != Some(false))
+    }
+
+    /// Returns whether this is the index on `_id`.
+    pub fn is_id(&self) -> bool {
+        self.name == ID_INDEX
+    }
+
+    /// Returns whether no two documents have the same key.
+    pub fn is_unique(&self) -> bool {
+        self.option("unique").is_some()
+    }
+
+    /// Returns whether a write fails if it adds a key that another document has.
+    pub fn refuses_duplicates(&self) -> bool {
+        self.is_unique() || self.option("prepareUnique").is_some()
+    }
+
+    /// Returns whether queries must not use the index.
+    pub fn is_hidden(&self) -> bool {
+        self.option("hidden").is_some()
+    }
+
+    /// Returns whether the index can have `expireAfterSeconds`.
+    pub fn can_expire(&self) -> bool {
+        matches!(&self.fields[..], [field] if field.form != Form::Wildcard && !field.path.is_id())
+    }
+
+    /// Returns a filter for the documents that have expired at `now_ms`, if this is a TTL index.
+    pub fn expired(&self, now_ms: i64) -> Option<Document> {
+        let end = now_ms.saturating_sub(self.option("expireAfterSeconds")?.as_i64()? * 1000);
+        let mut filter = DocumentBuilder::new();
+        filter.document(self.pattern.first()?.0, |date| {
+            date.append("$lte", ValueRef::DateTime(end));
+        });
+        filter.append_some("$and", self.option("partialFilterExpression").map(|partial| [partial]));
+        Some(filter.finish())
+    }
+
+    /// Returns the index with these options in place of its own.
+    pub fn with_options(&self, options: &Document) -> Result<Self> {
+        let mut spec = DocumentBuilder::new();
+        spec.extend(self.spec.iter().filter(|(name, _)| !options.contains_key(name)));
+        spec.extend(options.iter().filter(|(_, value)| value.as_bool() != Some(false)));
+        Self::parse(&spec.finish(), None)
+    }
+
+    /// Returns whether `new` is this index. Fails if it is another one that cannot exist beside it.
+    pub fn check_beside(&self, new: &Self) -> Result<bool> {
+        let is_equal = |name: &[u8]| match (self.option(name), new.option(name)) {
+            (Some(ours), Some(theirs)) => compare(ours, theirs).is_eq(),
+            (ours, theirs) => ours.is_none() && theirs.is_none(),
+        };
+        let is_alike = self.has_pattern(&new.pattern)
+            && SIGNATURE.iter().all(|name| is_equal(name.as_bytes()));
+        let mut options = self.spec.iter().chain(&new.spec).map(|(name, _)| name);
+        let is_same = options.all(|name| name == "v" || name == "background" || is_equal(&name));
+        let code = match (self.name == new.name, is_alike) {
+            (true, true) if is_same => return Ok(true),
+            (false, false) => return Ok(false),
+            (true, false) => Code::INDEX_KEY_SPECS_CONFLICT,
+            (_, true) => Code::INDEX_OPTIONS_CONFLICT,
+        };
+        fail!(code, "the requested index {} conflicts with the existing {}", new.spec, self.spec)
+    }
+
+    /// Returns a number that changes when a new release gives documents other keys. A stored index
+    /// with another number must be built again.
+    pub fn keys_version(&self) -> u64 {
+        // Sort keys change with the version of the Unicode data, which shifts most weights.
+        const PROBE: &str = "aZ9 _-é ß ω я א ع あ 中 한 😀";
+        let mut probe = Vec::new();
+        key::append_with(&mut probe, PROBE, Direction::Ascending, self.context().collator());
+        xxhash_rust::xxh3::xxh3_64_with_seed(&probe, KEYS_VERSION)
+    }
+
+    /// Returns a context with the collation of the index.
+    pub fn context(&self) -> Context {
+        Context::default().with_collator(self.collator.clone())
+    }
+}

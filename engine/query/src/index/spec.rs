@@ -1,0 +1,211 @@
+//! Validates the specification of an index, with the error codes of `createIndexes`.
+
+use millpond_bson::{Document, DocumentBuilder, DocumentRef, StrRef, ValueRef, key::Direction};
+
+use super::{
+    ID_INDEX, Index,
+    keys::{Field, Form},
+    wildcard::{WILDCARD, Wildcard},
+};
+use crate::{
+    Code, Collator, Context, Error, Filter, Path, Result,
+    error::fail,
+    filter::{Node, Predicate},
+    path::is_operator,
+};
+
+const FIELDS_MAX: usize = 32;
+const SPEC_BYTES_MAX: usize = 16 << 10;
+const INVALID: Code = Code::CANNOT_CREATE_INDEX;
+
+impl Index {
+    /// Parses a specification of at most 16 KiB. One without a collation gets `default_collation`.
+    pub fn parse(spec: &Document, default_collation: Option<&Document>) -> Result<Self> {
+        if spec.byte_len() > SPEC_BYTES_MAX {
+            fail!(INVALID, "the specification of an index must not exceed {SPEC_BYTES_MAX} bytes");
+        }
+        let mut options = DocumentBuilder::new();
+        for (name, value) in spec {
+            options.append_some(name, check_option(name, value)?);
+        }
+        let (options, pattern, name) = (options.finish(), spec.get("key"), spec.get("name"));
+        let (Some(pattern), Some(name)) =
+            (pattern.and_then(ValueRef::as_document), name.and_then(ValueRef::as_str))
+        else {
+            fail!(Code::FAILED_TO_PARSE, "an index requires 'key' and 'name'");
+        };
+        let fields = parse_pattern(pattern)?;
+        let collator = parse_collation(spec.get("collation"), default_collation)?;
+        let is_id = matches!(&fields[..], [one] if one.path.is_id() && one.form == Form::Value);
+        if is_id {
+            check_id_index(pattern, &options, &collator, default_collation)?;
+        } else if matches!(name, ID_INDEX | "*") {
+            fail!(Code::BAD_VALUE, "the index name '{name}' is reserved");
+        } else if name.is_empty() || name.contains('\0') {
+            fail!(INVALID, "the name of an index cannot be empty or contain a null byte");
+        }
+        let (name, version) = (if is_id { ID_INDEX } else { name }, parse_version(spec.get("v"))?);
+        let mut normal = DocumentBuilder::new();
+        normal.append("v", version).append("key", pattern).append("name", name);
+        normal.append_all(&options).append_some("collation", collator.as_ref().map(Collator::spec));
+        let partial = options.get("partialFilterExpression").and_then(ValueRef::as_document);
+        let index = Self {
+            spec: normal.finish(),
+            name: name.to_owned(),
+            pattern: pattern.to_document().detach(),
+            wildcard: Wildcard::parse(&fields, options.get("wildcardProjection"))?,
+            partial: partial.map(|filter| parse_partial(filter, &collator)).transpose()?,
+            is_sparse: options.get("sparse").is_some_and(ValueRef::is_truthy),
+            fields,
+            collator,
+        };
+        index.check_combination(version)?;
+        Ok(index)
+    }
+
+    /// Returns whether `createIndexes` knows an option of this name.
+    pub fn is_option(name: StrRef<'_>) -> bool {
+        let checked = check_option(name, ValueRef::Null);
+        !checked.is_err_and(|error| error.code == Code::INVALID_INDEX_SPECIFICATION_OPTION)
+    }
+
+    fn check_combination(&self, version: i32) -> Result<()> {
+        let hashed = self.fields.iter().filter(|field| field.form == Form::Hash).count();
+        if self.is_sparse && self.partial.is_some() {
+            fail!(INVALID, "an index cannot be both sparse and partial");
+        } else if self.wildcard.is_some()
+            && (self.is_sparse || self.refuses_duplicates() || hashed > 0 || version < 2)
+        {
+            fail!(INVALID, "a wildcard index cannot be sparse, unique, hashed or of version 1");
+        } else if self.option("expireAfterSeconds").is_some() && !self.can_expire() {
+            fail!(INVALID, "a TTL index must have exactly one field, which is not _id");
+        } else if hashed > 1 {
+            fail!(31303, "an index can have only one hashed field");
+        } else if hashed > 0 && self.refuses_duplicates() {
+            fail!(16764, "a hashed index cannot be unique");
+        }
+        Ok(())
+    }
+}
+
+/// Checks the type of an option. Returns the value to list after `v`, `key` and `name`, if any.
+fn check_option<'a>(name: StrRef<'_>, value: ValueRef<'a>) -> Result<Option<ValueRef<'a>>> {
+    let expect = |is_valid: bool, expected: &str| match is_valid {
+        true => Ok(()),
+        false => Err(Error::type_mismatch(format!("'{name}' must be {expected}, not {value}"))),
+    };
+    let is_document = value.as_document().is_some();
+    Ok(match name.as_bytes() {
+        b"key" | b"collation" => expect(is_document, "an object").map(|()| None)?,
+        b"name" => expect(value.as_str().is_some(), "a string").map(|()| None)?,
+        b"v" => expect(value.is_number(), "a number").map(|()| None)?,
+        b"ns" | b"dropDups" => None,
+        b"unique" | b"prepareUnique" | b"sparse" | b"background" => {
+            expect(value.is_number() || value.as_bool().is_some(), "a boolean")?;
+            Some(ValueRef::Bool(value.is_truthy()))
+        }
+        b"hidden" => {
+            expect(value.as_bool().is_some(), "a boolean")?;
+            value.is_truthy().then_some(value)
+        }
+        b"partialFilterExpression" | b"wildcardProjection" | b"storageEngine" => {
+            expect(is_document, "an object").map(|()| Some(value))?
+        }
+        b"expireAfterSeconds" => {
+            let seconds = value.as_number().and_then(|number| number.truncate_to_i64());
+            match seconds.map(i32::try_from) {
+                Some(Ok(seconds @ 0..)) => Some(ValueRef::Int32(seconds)),
+                _ => fail!(INVALID, "'{name}' must be a number from 0 to {}", i32::MAX),
+            }
+        }
+        b"weights" | b"default_language" | b"language_override" | b"textIndexVersion" => {
+            fail!(INVALID, "'{name}' requires a text index")
+        }
+        b"2dsphereIndexVersion" | b"bits" | b"min" | b"max" => {
+            return Err(Error::unsupported("a geospatial index"));
+        }
+        _ => fail!(Code::INVALID_INDEX_SPECIFICATION_OPTION, "unknown index option '{name}'"),
+    })
+}
+
+fn parse_version(version: Option<ValueRef<'_>>) -> Result<i32> {
+    match version.map_or(Some(2), ValueRef::as_i32) {
+        Some(version @ (1 | 2)) => Ok(version),
+        _ => fail!(INVALID, "the version of an index must be 1 or 2"),
+    }
+}
+
+fn parse_collation(
+    given: Option<ValueRef<'_>>,
+    default: Option<&Document>,
+) -> Result<Option<Collator>> {
+    match given.and_then(ValueRef::as_document) {
+        Some(spec) if spec.is_empty() => fail!(Code::BAD_VALUE, "'collation' cannot be empty"),
+        Some(spec) => Collator::parse(&spec.to_document()),
+        None => default.map_or(Ok(None), Collator::parse),
+    }
+}
+
+fn check_id_index(
+    pattern: DocumentRef<'_>,
+    options: &Document,
+    collator: &Option<Collator>,
+    default_collation: Option<&Document>,
+) -> Result<()> {
+    if let Some((option, _)) = options.iter().find(|(name, _)| *name != "background") {
+        let code = Code::INVALID_INDEX_SPECIFICATION_OPTION;
+        fail!(code, "the index on _id cannot have the option '{option}'");
+    } else if pattern.get("_id").and_then(ValueRef::as_i32) != Some(1) {
+        fail!(Code::BAD_VALUE, "the key pattern of the index on _id must be {{_id: 1}}");
+    } else if *collator != parse_collation(None, default_collation)? {
+        fail!(Code::BAD_VALUE, "the index on _id must have the collation of its collection");
+    }
+    Ok(())
+}
+
+fn parse_pattern(pattern: DocumentRef<'_>) -> Result<Vec<Field>> {
+    if pattern.is_empty() {
+        fail!(INVALID, "the key pattern of an index cannot be empty");
+    } else if pattern.len() > FIELDS_MAX {
+        fail!(13103, "an index can have at most {FIELDS_MAX} fields");
+    }
+    pattern.iter().map(|(name, order)| parse_field(name, order)).collect()
+}
+
+fn parse_field(name: StrRef<'_>, order: ValueRef<'_>) -> Result<Field> {
+    let path = Path::split(name)?;
+    let is_wildcard = path.parts().last().is_some_and(|last| last == WILDCARD);
+    let plain = &path.parts()[..path.parts().len() - usize::from(is_wildcard)];
+    if plain.iter().any(|part| part.is_empty() || is_operator(part)) {
+        fail!(INVALID, "the index key '{name}' has a part that is empty or starts with '$'");
+    }
+    let (form, is_descending) = match (order.as_number(), order.as_str()) {
+        (Some(number), _) if !number.is_zero() && !number.is_nan() => {
+            (if is_wildcard { Form::Wildcard } else { Form::Value }, number.is_negative())
+        }
+        (_, Some("text")) => return Err(Error::unsupported("a text index")),
+        (_, Some("hashed")) if !is_wildcard => (Form::Hash, false),
+        (_, Some("2d" | "2dsphere")) if !is_wildcard => {
+            return Err(Error::unsupported("a geospatial index"));
+        }
+        (_, Some("wildcard")) if !is_wildcard => fail!(7246202, "a wildcard key ends with $**"),
+        _ => fail!(INVALID, "the index key '{name}' needs a number other than 0 or an index type"),
+    };
+    let direction = if is_descending { Direction::Descending } else { Direction::Ascending };
+    Ok(Field { path, direction, form })
+}
+
+fn parse_partial(spec: DocumentRef<'_>, collator: &Option<Collator>) -> Result<Filter> {
+    fn check(node: &Node) -> Result<()> {
+        use Predicate::{Compare, Exists, In, Type};
+        match node {
+            Node::And(nodes) | Node::Or(nodes) => nodes.iter().try_for_each(check),
+            Node::Field(_, Compare(..) | Exists | Type(_)) => Ok(()),
+            Node::Field(_, In(_, regexes)) if regexes.is_empty() => Ok(()),
+            _ => fail!(INVALID, "a partial index allows only comparisons, $in, $exists and $type"),
+        }
+    }
+    let context = Context::default().with_collator(collator.clone());
+    let filter = Filter::parse_restricted(&spec.to_document().detach(), &context)?;
+    check(filter.root()).map(|()| filter)
+}

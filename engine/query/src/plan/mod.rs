@@ -1,0 +1,236 @@
+//! The planner: the ways in which a shard can read the documents that a query needs.
+//!
+//! [`Query::candidates`] lists them, and the shard chooses among them by trial. A plan only narrows
+//! what is read. The query still applies its whole filter, so its results do not depend on the plan.
+//!
+//! `bounds` derives the keys of one field from a filter, `scan` joins those of an index, and
+//! `partial` checks that a partial index has all matches.
+
+mod access;
+mod bounds;
+mod partial;
+mod scan;
+#[cfg(test)]
+mod tests;
+
+use std::{cmp::Reverse, collections::BTreeMap, hash::Hasher};
+
+use millpond_bson::{
+    Document, ValueRef,
+    key::{self, Direction},
+};
+
+use self::scan::{Scan, Scanner};
+pub use self::{
+    access::{Access, Available, Hint, Hints, Leg},
+    bounds::prefix_range,
+};
+use crate::{
+    Code, Context, Filter, KeyRange, Result, Sort,
+    error::fail,
+    filter::{Node, ranges},
+    index::ID_INDEX,
+};
+
+/// The most candidates that are worth a trial.
+const CANDIDATES_MAX: usize = 6;
+
+/// What a plan depends on.
+#[derive(Clone, Copy, Debug)]
+pub struct Query<'a> {
+    /// The condition on the documents.
+    pub filter: &'a Filter,
+    /// The order of the results.
+    pub sort: Option<&'a Sort>,
+    /// What the client prescribes.
+    pub hints: &'a Hints,
+    /// The top-level fields that the results are made of; `None` for whole documents.
+    pub outputs: Option<&'a [String]>,
+    /// The context of the filter.
+    pub context: &'a Context,
+}
+
+/// How promising an access is before any trial. Greater is better.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Promise {
+    is_lookup: bool,
+    fixed: usize,
+    bounded: usize,
+}
+
+impl Query<'_> {
+    /// Returns one or more ways to read the matches, the most promising first.
+    ///
+    /// Fails if the hints name no visible index, or one that cannot serve the query.
+    pub fn candidates(&self, indexes: &[Available]) -> Result<Vec<Access>> {
+        let _evaluation = self.context.begin();
+        if let Some(hint) = &self.hints.hint {
+            return Ok(vec![self.hinted(hint, indexes)?]);
+        } else if self.has_limits() {
+            fail!(51173, "min and max require a hint");
+        }
+        let conditions: Vec<&Node> = self.filter.root().conjuncts().iter().collect();
+        let mut all = self.single_scans(&conditions, indexes)?;
+        all.extend(self.union_of_scans(&conditions, indexes)?);
+        all.sort_by_key(|(promise, access)| {
+            Reverse((*promise, access.is_sorted, access.is_covered))
+        });
+        let is_decided = all.first().is_some_and(|(promise, _)| promise.is_lookup);
+        all.truncate(if is_decided { 1 } else { CANDIDATES_MAX });
+        if all.is_empty() {
+            return Ok(vec![self.by_id(vec![KeyRange::all()])]);
+        }
+        Ok(all.into_iter().map(|(_, access)| access).collect())
+    }
+
+    /// Returns whether no secondary index could do better than the ranges of `_id`.
+    pub fn needs_no_index(&self) -> bool {
+        let is_on_id = |node: &Node| matches!(node, Node::Field(path, _) if path.is_id());
+        let is_ordered = self.sort.is_none_or(|sort| sort.id_direction(self.context).is_some());
+        match self.hints.hint {
+            _ if self.has_limits() => false,
+            Some(Hint::Natural(_)) => true,
+            Some(_) => false,
+            None if self.filter.root().conjuncts().iter().all(is_on_id) && is_ordered => true,
+            None => matches!(&self.filter.id_ranges()[..], [one] if one.as_point().is_some()),
+        }
+    }
+
+    /// Returns a hash of the query without its values. Queries of one shape tend to suit one plan.
+    pub fn shape(&self) -> u64 {
+        let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
+        self.filter.root().hash_shape(&mut hasher);
+        for (path, direction) in self.sort.map_or(&[][..], Sort::fields) {
+            hasher.write(format!("{path} {direction:?}").as_bytes());
+        }
+        hasher.write(self.context.collation().map_or(&[], Document::as_bytes));
+        hasher.finish()
+    }
+
+    fn has_limits(&self) -> bool {
+        self.hints.min.is_some() || self.hints.max.is_some()
+    }
+
+    fn hinted(&self, hint: &Hint, indexes: &[Available]) -> Result<Access> {
+        let (min, max) = (self.hints.min.as_ref(), self.hints.max.as_ref());
+        let id_of = |limit: &Document| match limit.get("_id") {
+            Some(id) if limit.len() == 1 => Ok(key::encode(id)),
+            _ => fail!(51174, "min and max must have the fields of the index {ID_INDEX}"),
+        };
+        let is_id = match hint {
+            Hint::Natural(_) if self.has_limits() => fail!(51173, "min and max require an index"),
+            Hint::Natural(direction) => {
+                let access = self.by_id(self.filter.id_ranges());
+                let direction = if access.is_sorted { access.direction } else { *direction };
+                return Ok(Access { direction, ..access });
+            }
+            Hint::Name(name) => name == ID_INDEX,
+            Hint::Pattern(key) => {
+                key.len() == 1 && key.get("_id").and_then(ValueRef::as_i32) == Some(1)
+            }
+        };
+        if is_id {
+            let limits = scan::limited(min.map(id_of).transpose()?, max.map(id_of).transpose()?)?;
+            return Ok(self.by_id(ranges::intersection(&self.filter.id_ranges(), &[limits])));
+        }
+        let mut named = indexes.iter().filter(|found| match hint {
+            Hint::Name(name) => found.index.name() == name,
+            Hint::Pattern(pattern) => found.index.has_pattern(pattern),
+            Hint::Natural(_) => false,
+        });
+        let available = match (named.next(), named.next()) {
+            (Some(one), None) => one,
+            (None, _) => fail!(Code::BAD_VALUE, "the hint names no existing index"),
+            _ => fail!(Code::INDEX_NOT_FOUND, "several indexes fit the hint; use a name"),
+        };
+        let scanner = Scanner::new(available, self.context);
+        let scan = match self.has_limits() {
+            true => scanner.between(min, max)?,
+            false => scanner.scan(&Vec::from_iter(self.filter.root().conjuncts()))?,
+        };
+        // As in MongoDB, a hint on a sparse or a partial index leaves out what the index lacks.
+        if available.index.wildcard.is_some() && (scan.bounded == 0 || !scan.is_complete) {
+            fail!(Code::NO_QUERY_EXECUTION_PLANS, "the hinted index cannot serve this query");
+        }
+        Ok(self.by_index(available, &scanner, scan))
+    }
+
+    fn by_id(&self, ranges: Vec<KeyRange>) -> Access {
+        let order = self.sort.and_then(|sort| sort.id_direction(self.context));
+        Access { is_sorted: order.is_some(), ..Access::of_ids(ranges, order.unwrap_or_default()) }
+    }
+
+    fn by_index(&self, available: &Available, scanner: &Scanner<'_>, scan: Scan) -> Access {
+        let order = self.sort.and_then(|sort| scanner.order(sort, scan.fixed));
+        Access {
+            legs: vec![Leg { index: Some(available.id), ranges: scan.ranges }],
+            direction: order.unwrap_or(Direction::Ascending),
+            is_sorted: order.is_some(),
+            is_covered: self.is_covered_by(available),
+            repeats: scan.repeats,
+        }
+    }
+
+    fn is_covered_by(&self, Available { index, arrays, .. }: &Available) -> bool {
+        let is_copied = |path: &crate::Path| index.copies(&path.parts()[0]);
+        let is_tested = |leaf: &&Node| matches!(leaf, Node::Field(path, _) if is_copied(path));
+        arrays.0 == 0
+            && self.outputs.is_some_and(|all| all.iter().all(|name| index.copies(name.as_bytes())))
+            && self.sort.is_none_or(|sort| sort.fields().iter().all(|(path, _)| is_copied(path)))
+            && self.filter.root().leaves().iter().all(is_tested)
+    }
+
+    /// Returns the scans of one index each that narrow `conditions` or provide the sort.
+    fn single_scans(
+        &self,
+        conditions: &[&Node],
+        indexes: &[Available],
+    ) -> Result<Vec<(Promise, Access)>> {
+        let is_collated = self.context.collation().is_some();
+        let ids = ranges::of_conditions(conditions.iter().copied(), is_collated);
+        let is_lookup = ids.len() <= 1 && ids.iter().all(|range| range.as_point().is_some());
+        let bounded = usize::from(!ids.iter().any(KeyRange::is_all));
+        let mut all = vec![(Promise { is_lookup, fixed: 0, bounded }, self.by_id(ids))];
+        for available in indexes {
+            let scanner = Scanner::new(available, self.context);
+            let scan = scanner.scan(conditions)?;
+            let Scan { fixed, bounded, .. } = scan;
+            let is_lookup = available.index.is_unique() && fixed == available.index.fields.len();
+            if scan.is_complete {
+                let promise = Promise { is_lookup, fixed, bounded };
+                all.push((promise, self.by_index(available, &scanner, scan)));
+            }
+        }
+        all.retain(|(promise, access)| promise.bounded > 0 || access.is_sorted);
+        Ok(all)
+    }
+
+    /// Returns the scans for the first `$or` whose branches can each be narrowed.
+    fn union_of_scans(
+        &self,
+        conditions: &[&Node],
+        indexes: &[Available],
+    ) -> Result<Option<(Promise, Access)>> {
+        let unsorted = Self { sort: None, outputs: None, ..*self };
+        'alternatives: for condition in conditions {
+            let Node::Or(branches) = condition else { continue };
+            let mut by_index = BTreeMap::<_, Vec<KeyRange>>::new();
+            for branch in branches {
+                let scans = unsorted.single_scans(&Vec::from_iter(branch.conjuncts()), indexes)?;
+                let Some((_, best)) = scans.into_iter().max_by_key(|(promise, _)| *promise) else {
+                    continue 'alternatives;
+                };
+                for leg in best.legs {
+                    by_index.entry(leg.index).or_default().extend(leg.ranges);
+                }
+            }
+            let leg = |(index, all)| Leg { index, ranges: ranges::union(all) };
+            let legs: Vec<Leg> = by_index.into_iter().map(leg).collect();
+            if legs.iter().any(|leg| leg.index.is_some()) {
+                let promise = Promise { bounded: 1, ..Promise::default() };
+                return Ok(Some((promise, Access { legs, repeats: true, ..Access::default() })));
+            }
+        }
+        Ok(None)
+    }
+}
