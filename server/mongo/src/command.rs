@@ -8,7 +8,7 @@ pub mod create;
 pub mod cursor;
 pub mod diagnostic;
 pub mod explain;
-pub mod hint;
+mod hint;
 pub mod index;
 pub mod options;
 pub mod read;

@@ -32,7 +32,7 @@ pub const STATEMENTS_MAX: usize = 100_000;
 /// Maximum size of a command or a reply: the largest document and the fields around it.
 pub const COMMAND_BYTES_MAX: usize = millpond_bson::DOCUMENT_BYTES_MAX + 16 * 1024;
 /// The name of the index on `_id`, the only index of a collection.
-pub const ID_INDEX: &str = "_id_";
+pub const ID_INDEX: &str = millpond_query::index::ID_INDEX;
 
 /// Returns from the function with an error of this code and message unless the condition holds.
 #[macro_export]

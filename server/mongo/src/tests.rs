@@ -170,7 +170,7 @@ fn invalid_arguments_have_the_codes_of_mongodb() {
         (doc! {"create": "c", "capped": true, "size": 0}, 2),
         (doc! {"create": "c", "clusteredIndex": {"key": {"_id": 1}}}, 40414),
         (doc! {"createIndexes": "c", "indexes": [{"key": {"_id": 1}, "name": "n"}]}, 0),
-        (doc! {"createIndexes": "c", "indexes": [{"key": {"_id": 1, "a": 1}, "name": "n"}]}, 115),
+        (doc! {"createIndexes": "c", "indexes": []}, 2),
         (doc! {"explain": {"explain": {"find": "c"}}}, 20),
     ] {
         let request = &Request::from(command.clone());

@@ -126,6 +126,7 @@ impl<R: Rt> Core<R> {
                 snapshot_window: config.documents.snapshot_window,
                 disk_reserve_bytes: config.log.disk_reserve_bytes,
                 working_disk_bytes: store_config.working_disk_bytes(),
+                turn: shared.evaluation_turn.clone(),
             };
             Directory::start(log.clone(), driver.clone(), store, settings)
         });

@@ -9,9 +9,10 @@
 //!
 //! - collections: [`resolve`] finds them, [`ddl`] changes them, [`stats`] describes them
 //! - their options: [`options`], [`views`], [`capped`], [`expiry`]
+//! - indexes: [`indexes`] lists and changes them, [`sweep`] expires documents
 //! - writes: [`mod@write`]; [`output`] and [`staging`] for `$out` and `$merge`
-//! - reads: [`query`] and [`pushdown`] plan, [`batch`] executes, [`cursor`] continues,
-//!   [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
+//! - reads: [`query`], [`planning`] and [`pushdown`] plan, [`batch`] executes, [`cursor`]
+//!   continues, [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
 //! - other cores and nodes: [`routing`] calls, [`serve`] responds, with the types of [`messages`]
 //! - [`concurrent`], [`retry`], [`reservation`] and [`error`] are shared by all of these
 
@@ -22,9 +23,11 @@ mod cursor;
 mod ddl;
 mod error;
 mod expiry;
+mod indexes;
 mod messages;
 mod options;
 mod output;
+mod planning;
 mod pushdown;
 mod query;
 mod reservation;
@@ -37,6 +40,7 @@ mod staging;
 mod stats;
 mod subquery;
 mod summaries;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod views;

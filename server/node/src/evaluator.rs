@@ -11,6 +11,7 @@ use millpond_shard::{
     CommitTime, Modify, Write,
     evaluate::{self, Matcher, Plan},
     rules::Validator,
+    planning::{Read, Selection},
 };
 use std::{
     ops::{Deref, DerefMut},
@@ -37,6 +38,12 @@ impl<T: Send + 'static> Parsed for (T, Context) {
 impl Parsed for Plan {
     fn context(&self) -> &Context {
         self.context()
+    }
+}
+
+impl Parsed for Read {
+    fn context(&self) -> &Context {
+        self.query().context
     }
 }
 

@@ -11,11 +11,14 @@
 //! ```
 //!
 //! Each layer uses only those listed after it:
-//! 1. Requests: [`mod@write`] with [`candidates`] and [`rules`], and [`read`], on an [`execution`].
-//!    Both use [`capped`].
+//! 1. Requests: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
+//!    [`rules`]; [`read`]; [`index_commands`]. They share [`capped`], the [`planner`], the
+//!    [`reader`] and an [`execution`].
 //! 2. The shards of a log directory: [`directory`], and its background tasks.
-//! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`] and the task in [`append`].
-//! 4. The shard's part of the store: [`storage`] and [`cursor`]. [`failure`] converts errors.
+//! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`] and the task in [`append`]; its
+//!    [`indexes`].
+//! 4. The shard's part of the store: [`storage`], [`cursor`], and each [`index_tree`], with the
+//!    [`plan_cache`]. [`failure`] converts errors.
 
 mod append;
 mod candidates;
@@ -24,9 +27,17 @@ mod cursor;
 pub(crate) mod directory;
 pub(crate) mod execution;
 pub(crate) mod failure;
+mod index_candidates;
+mod index_check;
+pub(crate) mod index_commands;
+mod index_tree;
+mod indexes;
 mod leader;
 mod locks;
+mod plan_cache;
+mod planner;
 pub(crate) mod read;
+mod reader;
 mod replica;
 mod rules;
 mod storage;
@@ -70,6 +81,11 @@ impl<R: Rt> Shards<R> {
         self.directories.iter().for_each(|directory| directory.remove(group));
     }
 
+    /// Returns the shards whose leaders have documents to expire or an index to complete.
+    pub(crate) fn to_sweep(&self) -> Vec<GroupId> {
+        self.directories.iter().flat_map(|directory| directory.to_sweep()).collect()
+    }
+
     /// Returns the metrics of the shards and their stores.
     #[must_use]
     pub fn snapshot(&self) -> DocumentSnapshot {
@@ -78,11 +94,17 @@ impl<R: Rt> Shards<R> {
         snapshot
     }
 
-    /// Copies all that the local replica of a shard stores; `None` if it cannot be read.
-    /// The memory is not bounded: this is for tests and simulation.
+    /// Copies all that the local replica of a shard stores; `None` if it cannot be read, or an index
+    /// is not built. The memory is not bounded: this is for tests and simulation.
     pub async fn contents(&self, group: GroupId) -> Option<Contents> {
         let replica = self.directory(group)?.replica(group).ok()?;
-        replica.storage().contents().await.ok()
+        let (storage, mut indexes) = (replica.storage(), Vec::new());
+        let set = replica.indexes().current(storage).await.ok()?;
+        for (definition, tree) in set.iter() {
+            tree.is_built().then_some(())?;
+            indexes.push((definition.index.spec().clone(), tree.incarnation));
+        }
+        storage.contents(indexes).await.ok()
     }
 
     /// Flushes the stores that hold any of these shards.

@@ -5,7 +5,7 @@ use crate::{
     cursors::Charge,
     shard::{
         execution::{Execution, Host},
-        read,
+        index_commands, read,
         write::Writer,
     },
 };
@@ -58,6 +58,12 @@ async fn execute<R: Rt>(
     match request.operation {
         Operation::Scan(scan) => Ok(or(read::scan(&shard, scan), expire(timer)).await?),
         Operation::Stats(concern) => Ok(or(read::stats(&shard, concern), expire(timer)).await?),
+        Operation::Plan(query) => {
+            Ok(or(Box::pin(read::plan(&shard, *query)), expire(timer)).await?)
+        }
+        Operation::Indexes(command) => {
+            Ok(or(Box::pin(index_commands::execute(&shard, command)), expire(timer)).await?)
+        }
         Operation::Write(write) => {
             let mut writer = Writer::new(&shard, &write);
             let result = or(writer.run(), expire(timer)).await;

@@ -7,13 +7,12 @@ use crate::{
     time::CommitTime,
 };
 use bytes::Bytes;
-use millpond_bson::{
-    Document, ObjectId, ValueRef, doc,
-    key::{self, Direction},
-};
+use millpond_bson::{Document, ObjectId, ValueRef, doc, key};
 use millpond_query::{
     Code, Collator, Context, Effort, Error, Filter, KeyRange, Projection, Result, Sort, Update,
-    bind_variables, prepare_insert,
+    bind_variables,
+    plan::{Hints, Query},
+    prepare_insert,
 };
 
 /// The largest encoded `_id`, in bytes. The indexes of tables hold keys in memory.
@@ -66,6 +65,11 @@ impl Matcher {
         &self.context
     }
 
+    /// Returns what the plan of a statement with this filter depends on.
+    pub(crate) fn query<'a>(&'a self, sort: Option<&'a Sort>, hints: &'a Hints) -> Query<'a> {
+        Query { filter: &self.filter, sort, hints, outputs: None, context: &self.context }
+    }
+
     /// Whether the filter accepts a document.
     pub fn matches(&self, document: &Document) -> Result<bool> {
         self.filter.matches(document, &self.context)
@@ -91,6 +95,7 @@ pub struct Plan {
     /// `None` for a delete.
     update: Option<Update>,
     sort: Option<Sort>,
+    hints: Hints,
     required_rank: Option<Vec<u8>>,
     projection: Option<Projection>,
     /// Whether all matches change.
@@ -142,6 +147,7 @@ impl Plan {
             matcher,
             update,
             sort,
+            hints: modify.hint.clone().into(),
             required_rank: None,
             projection,
             multi,
@@ -162,12 +168,8 @@ impl Plan {
         self.matcher.filter.id_ranges()
     }
 
-    /// Returns the direction in which a scan meets the matches in the statement's order, or `None`
-    /// if their [ranks](Plan::rank) must be compared.
-    #[must_use]
-    pub fn direction(&self) -> Option<Direction> {
-        let of_sort = |sort: &Sort| sort.id_direction(&self.matcher.context);
-        self.sort.as_ref().map_or(Some(Direction::Ascending), of_sort)
+    pub(crate) fn selection(&self) -> Query<'_> {
+        self.matcher.query(self.sort.as_ref(), &self.hints)
     }
 
     /// Returns the sort key of a match, or `None` if the document does not match.
@@ -287,7 +289,7 @@ pub fn count_change(
     match kind {
         ChangeKind::Insert => outcome.upserted = after.map(|new| Box::new(id_of(new).detach())),
         ChangeKind::Update | ChangeKind::Replace => outcome.modified += 1,
-        ChangeKind::Delete | ChangeKind::Ceiling => {}
+        ChangeKind::Delete | ChangeKind::Ceiling | ChangeKind::Indexes => {}
     }
     outcome.document = returns.and_then(|image| match image {
         Image::Before => before.cloned(),

@@ -15,13 +15,16 @@
 //! - [`entry`], [`session`], [`state`]: what applying a change puts into the store
 //! - [`evaluate`]: what a statement does to a document
 //! - [`rules`]: what the options of a collection demand of a write
+//! - [`indexes`], [`planning`]: the definitions of indexes, and requests for plans
 //! - [`pending`]: a leader's changes that are not applied yet
 //! - [`view`]: the changes as consumers of the collection's topic receive them
 
 pub mod entry;
 pub mod error;
 pub mod evaluate;
+pub mod indexes;
 pub mod pending;
+pub mod planning;
 pub mod record;
 pub mod request;
 pub mod response;
@@ -34,9 +37,9 @@ pub mod wire;
 
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{
-    Action, Image, Modify, Operation, Order, ReadConcern, Request, Scan, ScanFilter, SessionId,
-    ShardId, Statement, Transaction, Write,
+    Action, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Request, Scan, ScanFilter,
+    SessionId, ShardId, Statement, Transaction, Write,
 };
-pub use response::{Outcome, Response, Scanned, Totals, Written};
+pub use response::{Outcome, Planned, Response, Scanned, Totals, Written};
 pub use time::{CommitTime, HybridClock};
 pub use wire::Wire;

@@ -7,6 +7,7 @@
 
 use crate::{
     entry::{Entry, INLINE_BYTES_MAX},
+    indexes::RECORD_KEY,
     record::{Change, ChangeKind},
     request::SessionId,
     response::Totals,
@@ -15,7 +16,8 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, HEADER_BYTES};
-use millpond_query::KeyRange;
+use millpond_bson::Document;
+use millpond_query::{KeyRange, index::IndexId};
 use millpond_runtime::Offset;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -39,11 +41,15 @@ pub struct Batch {
     bytes_max: usize,
 }
 
+/// An index, and a key in it that ends with the key of an `_id`.
+type IndexKey = (IndexId, Bytes);
+
 #[derive(Debug)]
 struct Staged<M> {
     offset: Offset,
     key: Bytes,
     session: Option<SessionId>,
+    index_keys: Vec<IndexKey>,
     _memory: M,
 }
 
@@ -58,6 +64,8 @@ pub struct Pending<M> {
     versions: BTreeMap<Bytes, (Offset, Option<Entry>)>,
     /// The last change of each session.
     sessions: BTreeMap<SessionId, Offset>,
+    /// The index keys of the staged versions, each with its last change: its offset and its key.
+    index_keys: BTreeMap<IndexKey, (Offset, Bytes)>,
     batches: VecDeque<Batch>,
 }
 
@@ -71,6 +79,7 @@ impl<M> Pending<M> {
             staged: VecDeque::new(),
             versions: BTreeMap::new(),
             sessions: BTreeMap::new(),
+            index_keys: BTreeMap::new(),
             batches: VecDeque::new(),
         }
     }
@@ -98,6 +107,18 @@ impl<M> Pending<M> {
         let from = (Bound::Included(&range.start[..]), Bound::Unbounded);
         let keys = self.versions.range::<[u8], _>(from).map(|(key, _)| key);
         keys.take_while(|key| range.contains(key))
+    }
+
+    /// Returns the keys of the documents that have a staged version with a key in `range` of an
+    /// index. A document may occur several times, and its newest version may have no such key.
+    pub fn ids_in<'a>(
+        &'a self,
+        index: IndexId,
+        range: &'a KeyRange,
+    ) -> impl Iterator<Item = &'a Bytes> {
+        let entries = self.index_keys.range((index, Bytes::copy_from_slice(&range.start))..);
+        let within = entries.take_while(move |((of, key), _)| *of == index && range.contains(key));
+        within.map(|(_, (_, id))| id)
     }
 
     /// Returns the offset after the last staged change of a session.
@@ -130,8 +151,36 @@ impl<M> Pending<M> {
         let session = change.origin.map(|origin| origin.transaction.session);
         self.sessions.extend(session.map(|session| (session, offset)));
         self.versions.insert(change.key.clone(), (offset, version));
-        self.staged.push_back(Staged { offset, key: change.key, session, _memory: memory });
+        self.staged.push_back(Staged {
+            offset,
+            key: change.key,
+            session,
+            index_keys: Vec::new(),
+            _memory: memory,
+        });
         offset
+    }
+
+    /// Records the index keys of the version that was staged last.
+    pub fn stage_index_keys(&mut self, keys: &[(IndexId, Bytes)]) {
+        let Some(last) = self.staged.back_mut() else { return };
+        for (index, key) in keys {
+            let entry = (*index, Bytes::from([&key[..], &last.key].concat()));
+            self.index_keys.insert(entry.clone(), (last.offset, last.key.clone()));
+            last.index_keys.push(entry);
+        }
+    }
+
+    /// Stages new definitions of the indexes. Returns the offset after their record.
+    pub fn stage_indexes(&mut self, definitions: Document, now: CommitTime) -> Offset {
+        self.push(&Change {
+            document: Some(definitions),
+            time: self.next_time(now),
+            previous: self.state.indexes_offset,
+            totals: self.state.totals,
+            ..Change::new(ChangeKind::Indexes, Bytes::from_static(RECORD_KEY))
+        });
+        self.state.end
     }
 
     /// Gives all further changes a time after `time`, and stages a ceiling if the log would not
@@ -150,7 +199,7 @@ impl<M> Pending<M> {
 
     fn push(&mut self, change: &Change) {
         let (offset, bytes) = (self.state.end, change.bytes_max());
-        let has_documents = change.document.is_some();
+        let has_documents = change.document.is_some() && change.kind.changes_document();
         let is_large = change.document.as_ref().is_some_and(|d| d.byte_len() > INLINE_BYTES_MAX);
         let bytes_max = if is_large { SHARED_BYTES_MAX } else { BATCH_BYTES_MAX };
         let fits =
@@ -185,6 +234,11 @@ impl<M> Pending<M> {
         while let Some(staged) = self.staged.pop_front_if(|staged| staged.offset < applied) {
             if self.versions.get(&staged.key).is_some_and(|(last, _)| *last == staged.offset) {
                 self.versions.remove(&staged.key);
+            }
+            for key in &staged.index_keys {
+                if self.index_keys.get(key).is_some_and(|(last, _)| *last == staged.offset) {
+                    self.index_keys.remove(key);
+                }
             }
             if let Some(session) = staged.session
                 && self.sessions.get(&session) == Some(&staged.offset)

@@ -53,9 +53,22 @@ pub enum ChangeKind {
     /// Changes no document: later leaders commit only after [`Change::ceiling`]. The key and the
     /// value are empty, and consumers do not receive the record.
     Ceiling,
+    /// Changes no document: the value replaces the [definitions](crate::indexes::Definitions) of the
+    /// shard's indexes. Consumers do not receive the record.
+    Indexes,
 }
 
-wire_enum!(ChangeKind { 1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling });
+wire_enum!(ChangeKind {
+    1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes
+});
+
+impl ChangeKind {
+    /// Whether the record is about a document, and not about the shard itself.
+    #[must_use]
+    pub fn changes_document(self) -> bool {
+        matches!(self, Self::Insert | Self::Update | Self::Replace | Self::Delete)
+    }
+}
 
 /// The statement of a retryable write that made a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,13 @@
 //! Requests to the leader of a shard. Filters and updates travel as BSON and are parsed there.
 
-use crate::time::CommitTime;
+use crate::{indexes::IndexCommand, time::CommitTime};
 use bytes::Bytes;
 use millpond_bson::{Document, Value, key::Direction};
-use millpond_query::KeyRange;
+use millpond_query::{
+    KeyRange,
+    index::IndexId,
+    plan::{Hint, Hints},
+};
 
 /// The address of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +34,14 @@ pub struct Request {
 pub enum Operation {
     /// Changes documents.
     Write(Write),
-    /// Reads documents in the order of their `_id`.
+    /// Reads documents in the order of their `_id` or of an index.
     Scan(Scan),
     /// Returns the number and the size of the documents, without a scan.
     Stats(ReadConcern),
+    /// Chooses the keys that the scans of a query read.
+    Plan(Box<PlanRequest>),
+    /// Lists or changes the indexes.
+    Indexes(IndexCommand),
 }
 
 /// Statements that execute one after the other. The change of each document is atomic.
@@ -91,10 +99,12 @@ pub struct Modify {
     pub action: Action,
     /// Whether all matches change, or only the first.
     pub multi: bool,
-    /// Decides which match is the first. The default is the order of `_id`.
+    /// Decides which match is the first. Without it, any match may be.
     pub sort: Option<Document>,
     /// The collation of the statement, or else that of the collection.
     pub collation: Option<Document>,
+    /// The access path that the client demands.
+    pub hint: Option<Hint>,
     /// For a findAndModify: the version to return.
     pub returns: Option<Image>,
     /// The projection that the caller applies to that version. If it would fail, nothing changes.
@@ -111,6 +121,7 @@ impl Modify {
             multi: false,
             sort: None,
             collation: None,
+            hint: None,
             returns: None,
             fields: None,
         }
@@ -153,7 +164,11 @@ pub enum Image {
 /// One page of a scan. A page is a consistent view at one time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scan {
-    /// Keys of `_id`: ascending and disjoint, whatever the direction.
+    /// The index to read; `None` for the documents themselves.
+    pub index: Option<IndexId>,
+    /// Whether the fields that an index entry has copied may stand for its document.
+    pub is_covered: bool,
+    /// Keys of the index or of `_id`: ascending and disjoint, whatever the direction.
     pub ranges: Vec<KeyRange>,
     /// The order of the documents.
     pub direction: Direction,
@@ -181,6 +196,25 @@ pub enum Order {
     Insertion,
     /// The same, without an end. The scan fails once the last document that it read is deleted.
     Tail,
+}
+
+/// A query whose documents a shard is about to read.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PlanRequest {
+    /// The condition on the documents.
+    pub filter: ScanFilter,
+    /// The order of the results; empty for any.
+    pub sort: Document,
+    /// What the client prescribes.
+    pub hints: Hints,
+    /// The top-level fields that the results are made of; `None` for whole documents.
+    pub outputs: Option<Vec<String>>,
+    /// The number of matches after which the query ends.
+    pub limit: Option<u64>,
+    /// The state that the query reads.
+    pub concern: ReadConcern,
+    /// Whether to describe the plans. The choice is then neither cached nor counted.
+    pub explains: bool,
 }
 
 /// A filter that the shard evaluates.

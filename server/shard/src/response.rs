@@ -1,8 +1,9 @@
 //! Responses of a shard. Everything that they report is committed.
 
-use crate::time::CommitTime;
+use crate::{indexes::IndexList, time::CommitTime};
 use bytes::Bytes;
 use millpond_bson::{Document, Value};
+use millpond_query::plan::Access;
 
 /// The response to a [`crate::Request`].
 #[derive(Clone, Debug, PartialEq)]
@@ -13,6 +14,10 @@ pub enum Response {
     Scanned(Scanned),
     /// The totals of the shard, and the time at which they were read.
     Stats(Totals, CommitTime),
+    /// The response to a request for a plan.
+    Planned(Planned),
+    /// The response to a command on indexes.
+    Indexes(IndexList),
 }
 
 /// The results of a write.
@@ -48,8 +53,21 @@ pub struct Scanned {
     pub resume_after: Option<Bytes>,
     /// Documents read, whether or not they matched.
     pub examined: u64,
+    /// Index entries read.
+    pub keys: u64,
     /// The time of the state that was read.
     pub time: CommitTime,
+}
+
+/// The response to a [`crate::PlanRequest`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Planned {
+    /// The keys to read.
+    pub access: Access,
+    /// The time of the state that the plan is for. Scans must not read an earlier one.
+    pub time: CommitTime,
+    /// For `explain`: the stages of the chosen plan, followed by those of the rejected ones.
+    pub plans: Vec<Document>,
 }
 
 /// The number and the size of a shard's documents.

@@ -1,10 +1,15 @@
 //! The state of a shard as a whole, after a prefix of its log.
 
-use crate::{record::Change, response::Totals, time::CommitTime, wire::wire_struct};
+use crate::{
+    record::{Change, ChangeKind},
+    response::Totals,
+    time::CommitTime,
+    wire::wire_struct,
+};
 use millpond_runtime::Offset;
 
 /// What a prefix of the log amounts to, besides the documents. Log compaction does not change the
-/// state at the end of the log, because it keeps the last record and the last ceiling.
+/// state at the end of the log, because it keeps the last record, ceiling and definitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct State {
     /// The offset after the last record.
@@ -17,9 +22,11 @@ pub struct State {
     pub ceiling: CommitTime,
     /// The record that set the ceiling.
     pub ceiling_offset: Option<Offset>,
+    /// The record that defines the indexes.
+    pub indexes_offset: Option<Offset>,
 }
 
-wire_struct!(State { end, time, totals, ceiling, ceiling_offset });
+wire_struct!(State { end, time, totals, ceiling, ceiling_offset, indexes_offset });
 
 impl State {
     /// Extends the prefix by the record at `offset`.
@@ -27,6 +34,8 @@ impl State {
         (self.end, self.time, self.totals) = (offset.plus(1), change.time, change.totals);
         if let Some(ceiling) = change.ceiling() {
             (self.ceiling, self.ceiling_offset) = (ceiling, Some(offset));
+        } else if change.kind == ChangeKind::Indexes {
+            self.indexes_offset = Some(offset);
         }
     }
 }

@@ -8,10 +8,7 @@ mod format;
 
 pub use format::{ERROR_HEADER, Format, RECORD_BYTES_MAX};
 
-use crate::{
-    error::Malformed,
-    record::{Change, ChangeKind},
-};
+use crate::{error::Malformed, record::Change};
 use bytes::{Bytes, BytesMut};
 use format::Rendered;
 use millpond_batch::{
@@ -70,7 +67,7 @@ impl Changes {
                     let (offset, timestamp) = (record.offset, record.timestamp);
                     if offset >= self.from.0
                         && let change = Change::decode(&record)?
-                        && change.kind != ChangeKind::Ceiling
+                        && change.kind.changes_document()
                     {
                         return Ok(Some((Position { offset, timestamp, leader_epoch }, change)));
                     }

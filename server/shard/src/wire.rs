@@ -6,16 +6,21 @@
 
 use crate::{
     error::{Error, ErrorKind, Malformed},
+    indexes::{IndexCommand, IndexList, IndexStatus},
     request::{
-        Action, Image, Modify, Operation, Order, ReadConcern, Request, Scan, ScanFilter, SessionId,
-        ShardId, Statement, Transaction, Write,
+        Action, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Request, Scan, ScanFilter,
+        SessionId, ShardId, Statement, Transaction, Write,
     },
-    response::{Outcome, Response, Scanned, Totals, Written},
+    response::{Outcome, Planned, Response, Scanned, Totals, Written},
     time::CommitTime,
 };
 use bytes::{Buf, Bytes};
 use millpond_bson::{Document, Value, doc, key::Direction};
-use millpond_query::{Code, Error as QueryError, KeyRange};
+use millpond_query::{
+    Code, Error as QueryError, KeyRange,
+    index::IndexId,
+    plan::{Access, Hint, Hints, Leg},
+};
 use millpond_runtime::{NodeId, Offset};
 
 const TRUNCATED: Malformed = Malformed("value: it ends too early");
@@ -93,7 +98,7 @@ pub use {wire_enum, wire_struct};
 
 wire_struct!(ShardId { topic_id, number });
 wire_struct!(Request { timeout_ms, cluster_time, operation });
-wire_enum!(Operation { 1 => Write(write), 2 => Scan(scan), 3 => Stats(concern) });
+wire_enum!(Operation { 1 => Write(write), 2 => Scan(scan), 3 => Stats(concern), 10 => Plan(query), 11 => Indexes(command) });
 wire_struct!(Write {
     ordered,
     variables,
@@ -106,10 +111,12 @@ wire_struct!(Write {
 wire_struct!(Transaction { session, number });
 wire_struct!(SessionId { uuid, user });
 wire_enum!(Statement { 1 => Insert(document), 2 => Modify(modify) });
-wire_struct!(Modify { filter, action, multi, sort, collation, returns, fields });
+wire_struct!(Modify { filter, action, multi, sort, collation, hint, returns, fields });
 wire_enum!(Action { 1 => Update { update, array_filters, constants, upsert }, 2 => Delete });
 wire_enum!(Image { 1 => Before, 2 => After });
 wire_struct!(Scan {
+    index,
+    is_covered,
     ranges,
     direction,
     resume_after,
@@ -127,11 +134,24 @@ wire_enum!(ReadConcern {
     1 => Committed, 2 => Linearizable, 3 => After(time), 4 => Snapshot, 5 => At(time)
 });
 
-wire_enum!(Response { 1 => Written(written), 2 => Scanned(page), 3 => Stats(totals, time) });
+wire_enum!(Response { 1 => Written(written), 2 => Scanned(page), 3 => Stats(totals, time), 10 => Planned(plan), 11 => Indexes(list) });
 wire_struct!(Written { time, outcomes });
 wire_struct!(Outcome { count, modified, upserted, document, error });
-wire_struct!(Scanned { time, examined, resume_after, documents });
+wire_struct!(Scanned { time, examined, keys, resume_after, documents });
 wire_struct!(Totals { documents, bytes });
+
+wire_struct!(PlanRequest { filter, sort, hints, outputs, limit, concern, explains });
+wire_struct!(Planned { time, access, plans });
+wire_struct!(Hints { hint, min, max });
+wire_enum!(Hint { 1 => Natural(direction), 2 => Name(name), 3 => Pattern(key) });
+wire_struct!(Access { legs, direction, is_sorted, is_covered, repeats });
+wire_struct!(Leg { index, ranges });
+wire_struct!(IndexId { 0 });
+wire_enum!(IndexCommand {
+    1 => List, 2 => Create(specs), 3 => Resume, 4 => Drop(names), 5 => Alter(name, options)
+});
+wire_struct!(IndexList { time, indexes });
+wire_struct!(IndexStatus { spec, is_ready, bytes, accesses, since_ms });
 
 wire_struct!(Error { maybe_applied, kind });
 wire_enum!(ErrorKind {

@@ -65,3 +65,13 @@ fn hostile_messages_harm_no_other_client() {
     let node = Node::start();
     run("hostile.py", &[&node.core_address(0)]);
 }
+
+#[test]
+fn indexes_change_no_result_across_a_kill() {
+    let mut node = Node::start();
+    let mut program = script("mongo", "indexes.py", &[&node.address()]);
+    run_command_with("indexes.py", &mut program, |_| {
+        node.kill();
+        node.serve();
+    });
+}

@@ -7,6 +7,7 @@
 //! - A write takes effect at most once however often it is sent, and never after a refusal.
 //! - A read returns exactly the state at its time, so a snapshot reads the same again.
 //! - All replicas store the same bytes, and so does a store that is rebuilt from its log.
+//! - Indexes that are created and dropped meanwhile hold exactly the keys of the documents.
 //!
 //! `SEED`, `SEEDS`, `FIRST` and `JOBS` select the runs as for the parent module.
 //!
@@ -32,6 +33,8 @@ const REQUIRED_MARKS: &[&str] = &[
     "ceilings",
     "clock jumps",
     "collections that began unreplicated",
+    "indexes compared",
+    "indexes created",
     "large documents",
     "leadership transfers",
     "log compactions",

@@ -30,6 +30,7 @@ pub(super) async fn drop_collection<R: Rt>(call: &Call<'_, R>) -> Result {
         let is_of_views = namespace.collection() == SYSTEM_VIEWS;
         return if is_of_views { drop_views(call, &namespace).await } else { Ok(Reply::default()) };
     };
+    let indexes = documents.indexes(&namespace).await?.map_or(0, |all| all.len() as i32);
     match uuid {
         Some(_) => documents.drop_exactly(&collection).await?,
         None => drop(documents.drop_collection(&namespace).await?),
@@ -37,7 +38,7 @@ pub(super) async fn drop_collection<R: Rt>(call: &Call<'_, R>) -> Result {
     if kind_of(&collection) == Kind::View {
         return Ok(doc! {"ns": namespace.as_str()}.into());
     }
-    Ok(doc! {"nIndexesWas": 1, "ns": namespace.as_str()}.into())
+    Ok(doc! {"nIndexesWas": indexes + 1, "ns": namespace.as_str()}.into())
 }
 
 /// Drops `system.views`, which stands for all views of its database.

@@ -1,64 +1,116 @@
-//! The reply to `explain`. The plan has one stage: the way in which the collection is read.
+//! The reply to `explain`: the shard's plan, inside the stages that the command adds to it.
 
 use super::call::{Call, Result};
-use millpond_bson::{Document, DocumentBuilder, doc};
-use millpond_mongo::{
-    ID_INDEX,
-    reply::{count, describe::VERSION, with_fields},
-};
+use millpond_bson::{Array, Document, DocumentBuilder, ValueRef, doc};
+use millpond_mongo::reply::{count, describe::VERSION, with_fields};
 use millpond_node::documents::{Access, Explained, Query};
+use millpond_query::pipeline::Find;
 use millpond_runtime::Rt;
 
+/// What a command does with the documents that it reads.
+pub(super) enum Consumer {
+    /// Sorts, limits and projects them. The command of this name may then count or change them.
+    Find(Find, String),
+    /// Passes them through these stages.
+    Pipeline(Array),
+}
+
 /// Describes the plan of a query and, if it is to `execute`, its statistics. Nothing is written.
-pub(super) async fn describe<R: Rt>(call: &Call<'_, R>, query: Query, execute: bool) -> Result {
+pub(super) async fn describe<R: Rt>(
+    call: &Call<'_, R>,
+    query: Query,
+    consumer: Consumer,
+    execute: bool,
+) -> Result {
     let (namespace, began) = (query.namespace().to_owned(), call.rt().mono());
     let explained = call.documents().explain(query, execute).await?;
     let elapsed_ms = (call.rt().mono() - began) / 1_000_000;
-    let host = call.frontend.core.config.advertise.as_str();
-    let mut reply = with_fields(&doc! {
-        "explainVersion": "1",
+    let (find, command, rest) = match consumer {
+        Consumer::Find(find, command) => (find, command, Vec::new()),
+        Consumer::Pipeline(stages) => {
+            let (find, rest) = split(&stages);
+            (find, String::new(), rest)
+        }
+    };
+    let (winner, rejected) = explained.plans.split_at(explained.plans.len().min(1));
+    let unplanned = if explained.access == Access::List { "QUEUED_DATA" } else { "EOF" };
+    let read = winner.first().cloned().unwrap_or_else(|| doc! {"stage": unplanned});
+    let plan = wrap(read, &find, &command, &explained);
+    let mut cursor = with_fields(&doc! {
         "queryPlanner": {
             "namespace": namespace,
-            "winningPlan": stage(&explained).finish(),
-            "rejectedPlans": [],
+            "parsedQuery": &find.filter,
+            "winningPlan": &plan,
+            "rejectedPlans": rejected.to_vec(),
         },
-        "serverInfo": {"host": host, "port": i32::from(call.frontend.port), "version": VERSION},
     });
-    reply.append_some("executionStats", execute.then(|| statistics(&explained, elapsed_ms)));
+    cursor
+        .append_some("executionStats", execute.then(|| statistics(&plan, &explained, elapsed_ms)));
+    let mut reply = with_fields(&doc! {"explainVersion": "1"});
+    if rest.is_empty() {
+        reply.append_all(&cursor.finish());
+    } else {
+        reply.append("stages", [vec![doc! {"$cursor": cursor.finish()}], rest].concat());
+    }
+    let host = call.frontend.core.config.advertise.as_str();
+    let server = doc! {"host": host, "port": i32::from(call.frontend.port), "version": VERSION};
+    reply.append("serverInfo", server);
     Ok(reply.into())
 }
 
-fn uses_index(explained: &Explained) -> bool {
-    matches!(explained.access, Access::IdLookup | Access::IdRanges)
-}
-
-fn stage(explained: &Explained) -> DocumentBuilder {
-    let name = match explained.access {
-        Access::Nothing => "EOF",
-        Access::IdLookup => "IDHACK",
-        Access::IdRanges => "CLUSTERED_IXSCAN",
-        Access::CollectionScan => "COLLSCAN",
-        Access::List => "QUEUED_DATA",
+/// Splits a pipeline into the leading stages that a find could express, and the others.
+fn split(stages: &Array) -> (Find, Vec<Document>) {
+    let mut stages = stages.iter().filter_map(ValueRef::as_document).peekable();
+    let mut take = |name: &str| stages.next_if(|stage| stage.contains_key(name))?.get(name);
+    let document = |spec: Option<ValueRef<'_>>| Some(spec?.as_document()?.to_document());
+    let number = |spec: Option<ValueRef<'_>>| u64::try_from(spec?.as_i64()?).ok();
+    let find = Find {
+        filter: document(take("$match")).unwrap_or_default(),
+        sort: document(take("$sort")).unwrap_or_default(),
+        skip: number(take("$skip")).unwrap_or(0),
+        limit: number(take("$limit")),
+        projection: document(take("$project")).unwrap_or_default(),
     };
-    let direction = if explained.reverse { "backward" } else { "forward" };
-    let mut stage = DocumentBuilder::new();
-    stage.append("stage", name).append("direction", direction);
-    stage.append_some("indexName", uses_index(explained).then_some(ID_INDEX));
-    stage.append_some("providesSort", explained.sorted_by_scan.then_some(true));
-    stage
+    (find, stages.map(|stage| stage.to_document()).collect())
 }
 
-fn statistics(explained: &Explained, elapsed_ms: u64) -> Document {
-    let (returned, examined) = (count(explained.returned), count(explained.examined));
-    let mut stage = stage(explained);
-    stage.append("nReturned", returned).append("docsExamined", examined);
-    stage.append("executionTimeMillisEstimate", count(elapsed_ms));
+/// Puts the stages of a command around the stage that reads.
+fn wrap(read: Document, find: &Find, command: &str, explained: &Explained) -> Document {
+    let is_covered = read.get("stage").and_then(ValueRef::as_str) == Some("IXSCAN");
+    let projection = if is_covered { "PROJECTION_COVERED" } else { "PROJECTION_DEFAULT" };
+    let is_sorting = !find.sort.is_empty() && !explained.sorted_by_scan;
+    let stages = [
+        is_sorting.then(|| doc! {"stage": "SORT", "sortPattern": &find.sort}),
+        (find.skip > 0).then(|| doc! {"stage": "SKIP", "skipAmount": count(find.skip)}),
+        find.limit.map(|limit| doc! {"stage": "LIMIT", "limitAmount": count(limit)}),
+        (!find.projection.is_empty())
+            .then(|| doc! {"stage": projection, "transformBy": &find.projection}),
+        matches!(command, "count" | "update" | "delete")
+            .then(|| doc! {"stage": command.to_uppercase()}),
+    ];
+    stages.into_iter().flatten().fold(read, |input, stage| {
+        let mut stage = with_fields(&stage);
+        stage.append("inputStage", input);
+        stage.finish()
+    })
+}
+
+fn statistics(plan: &Document, explained: &Explained, elapsed_ms: u64) -> Document {
+    let returned = count(explained.returned);
+    let mut stages = DocumentBuilder::new();
+    stages.append_all(plan).append("nReturned", returned);
+    match plan.get("stage").and_then(ValueRef::as_str) {
+        Some("COUNT") => stages.append("nCounted", returned),
+        Some("UPDATE") => stages.append("nMatched", returned),
+        Some("DELETE") => stages.append("nWouldDelete", returned),
+        _ => &mut stages,
+    };
     doc! {
         "executionSuccess": true,
         "nReturned": returned,
         "executionTimeMillis": count(elapsed_ms),
-        "totalKeysExamined": if uses_index(explained) { examined } else { count(0) },
-        "totalDocsExamined": examined,
-        "executionStages": stage.finish(),
+        "totalKeysExamined": count(explained.keys),
+        "totalDocsExamined": count(explained.examined),
+        "executionStages": stages.finish(),
     }
 }

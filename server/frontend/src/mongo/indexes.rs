@@ -1,50 +1,105 @@
-//! Commands on indexes. Every collection has exactly one, on `_id`.
+//! Commands on indexes.
 
-use super::call::{Call, Result, check_writable, not_found};
-use millpond_bson::{Document, doc};
-use millpond_metadata::security::acl::Operation::Create;
+use super::call::{Call, Result, check_writable, compute, not_found};
+use millpond_bson::{Document, DocumentBuilder, DocumentRef, doc};
+use millpond_metadata::{catalog::Namespace, security::acl::Operation::Create};
 use millpond_mongo::{
-    command::index::{self, Dropped},
-    ensure,
-    reply::describe,
+    command::{index::{self, IndexChange}, options::Kind},
+    reply::{count, describe},
 };
-use millpond_node::documents::options_of;
-use millpond_query::Code;
+use millpond_node::documents::{DocumentError, options_of};
+use millpond_query::index::Index;
 use millpond_runtime::Rt;
 
 pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
-    let (namespace, indexes) = (call.namespace()?, index::create_indexes(call.request)?);
+    let (namespace, specs) = (call.namespace()?, call.parse(index::create_indexes).await?);
     check_writable(&namespace)?;
-    let existing = call.documents().collection(&namespace).await?;
+    let documents = call.documents();
+    let existing = documents.collection(&namespace).await?;
     let options = existing.as_deref().map(options_of).unwrap_or_default();
-    indexes.iter().try_for_each(|index| index.check_collation(&options))?;
+    let mut indexes = parse_all(call, specs, collation_of(&options)).await?;
+    indexes.retain(|index| !index.is_id());
     if existing.is_none() {
         call.authorize(&[Create], &namespace)?;
-        call.documents().create(&namespace, &options).await?;
+        documents.create(&namespace, &options).await?;
     }
-    let reply = doc! {
-        "numIndexesBefore": 1,
-        "numIndexesAfter": 1,
-        "createdCollectionAutomatically": existing.is_none(),
-        "note": "all indexes already exist",
-    };
+    let (before, after) = documents.create_indexes(&namespace, &indexes).await?;
+    call.note_write(&namespace);
+    let mut reply = DocumentBuilder::new();
+    reply.append("numIndexesBefore", count(before as u64 + 1));
+    reply.append("numIndexesAfter", count(after as u64 + 1));
+    reply.append("createdCollectionAutomatically", existing.is_none());
+    reply.append_some("note", (before == after).then_some("all indexes already exist"));
     Ok(reply.into())
 }
 
 pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
-    let (namespace, dropped) = (call.namespace()?, index::drop_indexes(call.request)?);
-    call.documents().collection(&namespace).await?.ok_or_else(|| not_found(&namespace))?;
-    ensure!(dropped != Dropped::Id, Code::INVALID_OPTIONS, "the index on _id cannot be dropped");
-    ensure!(dropped != Dropped::Unknown, Code::INDEX_NOT_FOUND, "index not found");
-    Ok(doc! {"nIndexesWas": 1}.into())
+    let (namespace, selectors) = (call.namespace()?, index::drop_indexes(call.request)?);
+    let indexes = all_of(call, &namespace).await?;
+    let names = index::names_to_drop(selectors.as_deref(), &indexes)?;
+    call.documents().drop_indexes(&namespace, names).await?;
+    call.note_write(&namespace);
+    Ok(doc! {"nIndexesWas": count(indexes.len() as u64)}.into())
 }
 
 pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
-    let (namespace, cursor) = (call.namespace()?, index::list_indexes(call.request)?);
+    let (namespace, listing) = (call.namespace()?, index::list_indexes(call.request)?);
+    let mut specs = specs_of(call, &namespace).await?;
+    if listing.has_build_info {
+        specs = specs.into_iter().map(|spec| doc! {"spec": spec}).collect();
+    }
+    let query =
+        call.documents().list(namespace.to_string(), specs.into(), &Document::new()).await?;
+    call.open(query, listing.cursor).await
+}
+
+/// Executes the `index` of a `collMod`, and returns the fields of its reply.
+pub(super) async fn modify<R: Rt>(
+    call: &Call<'_, R>,
+    namespace: &Namespace,
+    spec: DocumentRef<'_>,
+    is_dry_run: bool,
+) -> Result<Document> {
+    let (change, indexes) = (IndexChange::parse(spec)?, all_of(call, namespace).await?);
+    let index = change.selector.find(&indexes)?;
+    let (options, reply) = change.apply_to(index)?;
+    if !is_dry_run {
+        call.documents().alter_index(namespace, index, options).await?;
+    }
+    Ok(reply)
+}
+
+/// Returns the specifications of a collection's indexes, with that on `_id` first.
+async fn specs_of<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result<Vec<Document>> {
     let documents = call.documents();
-    let collection =
-        documents.collection(&namespace).await?.ok_or_else(|| not_found(&namespace))?;
-    let indexes = vec![describe::id_index(&options_of(&collection))];
-    let query = documents.list(namespace.to_string(), indexes.into(), &Document::new()).await?;
-    call.open(query, cursor).await
+    let collection = documents.collection(namespace).await?.ok_or_else(|| not_found(namespace))?;
+    if Kind::of(&options_of(&collection)) == Kind::View {
+        return Err(DocumentError::of_view(namespace));
+    }
+    let others = documents.indexes(namespace).await?.ok_or_else(|| not_found(namespace))?;
+    let id = describe::id_index(&options_of(&collection));
+    Ok([id].into_iter().chain(others.into_iter().map(|status| status.spec)).collect())
+}
+
+/// Returns the indexes of a collection. That on `_id` has only its name and its key.
+async fn all_of<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result<Vec<Index>> {
+    let mut specs = specs_of(call, namespace).await?;
+    specs[0] = describe::id_index(&Document::new());
+    parse_all(call, specs, None).await
+}
+
+async fn parse_all<R: Rt>(
+    call: &Call<'_, R>,
+    specs: Vec<Document>,
+    collation: Option<Document>,
+) -> Result<Vec<Index>> {
+    let bytes = specs.iter().map(Document::byte_len).sum();
+    let parse = move || -> millpond_query::Result<_> {
+        specs.iter().map(|spec| Index::parse(spec, collation.as_ref())).collect()
+    };
+    Ok(compute(call.rt(), bytes, parse).await??)
+}
+
+fn collation_of(options: &Document) -> Option<Document> {
+    Some(options.get("collation")?.as_document()?.to_document())
 }

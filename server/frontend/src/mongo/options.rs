@@ -52,7 +52,8 @@ pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {
         }
         documents.check_options(&namespace, &options).await?;
         if let (Some(index), None) = (change.index, &reply) {
-            reply = Some(modify_index(call, &namespace, index, change.is_dry_run).await?);
+            let changed = super::indexes::modify(call, &namespace, index, change.is_dry_run);
+            reply = Some(Reply::from(changed.await?));
         }
         if !change.changes_options() || documents.set_options(&collection, &options).await? {
             return Ok(reply.unwrap_or_default());
@@ -60,16 +61,6 @@ pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {
     }
     let message = format!("other commands keep changing {namespace}");
     Err(Error::new(Code::CONFLICTING_OPERATION_IN_PROGRESS, message).into())
-}
-
-/// `collMod {index: ...}`: changes one index, and returns the fields of the reply.
-async fn modify_index<R: Rt>(
-    _call: &Call<'_, R>,
-    _namespace: &Namespace,
-    _index: millpond_bson::DocumentRef<'_>,
-    _is_dry_run: bool,
-) -> Result {
-    Err(Error::unsupported("changing an index").into())
 }
 
 pub(super) async fn convert_to_capped<R: Rt>(call: &Call<'_, R>) -> Result {

@@ -1,6 +1,9 @@
 //! Queries and their cursors.
 
-use super::call::{Call, Reply, Result, check_writable};
+use super::{
+    call::{Call, Reply, Result, check_writable},
+    explain::Consumer,
+};
 use millpond_bson::{DocumentBuilder, Timestamp, ValueRef, doc};
 use millpond_metadata::{
     catalog::Namespace,
@@ -10,7 +13,6 @@ use millpond_mongo::{
     command::{
         cursor,
         explain::{self, Explain, Subject},
-        hint::Hint,
         read::{self, Aggregate, Find, Options},
     },
     ensure, reply,
@@ -27,43 +29,34 @@ pub(super) async fn find<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 async fn plan_find<R: Rt>(call: &Call<'_, R>, namespace: &Namespace, find: Find) -> Result<Query> {
-    let options = read_options(call, Some(namespace), find.options).await?;
+    let options = read_options(call, find.options);
     call.documents().find(namespace, &find.query, &options).await
 }
 
-async fn read_options<R: Rt>(
-    call: &Call<'_, R>,
-    namespace: Option<&Namespace>,
-    options: Options,
-) -> Result<ReadOptions> {
-    let Options { collation, variables, hint, forbids_disk_use } = options;
-    // A missing collection is empty, whatever the hint.
-    if let (Err(error), Some(namespace)) = (hint.check(), namespace)
-        && call.documents().collection(namespace).await?.is_some()
-    {
-        return Err(error.into());
-    }
-    let concern = call.common.read_concern.state;
-    Ok(ReadOptions {
+fn read_options<R: Rt>(call: &Call<'_, R>, options: Options) -> ReadOptions {
+    let Options { collation, variables, hints, forbids_disk_use } = options;
+    let (concern, explains) = (call.common.read_concern.state, call.request.name() == "explain");
+    ReadOptions {
         collation,
         variables,
         concern,
-        reverse: hint == Hint::Reverse,
+        hints,
+        explains,
         forbids_disk_use,
-        enclosing: None,
-    })
+        ..ReadOptions::default()
+    }
 }
 
 pub(super) async fn count<R: Rt>(call: &Call<'_, R>) -> Result {
     let (namespace, find) = (call.namespace()?, read::count(call.request)?);
-    let options = read_options(call, Some(&namespace), find.options).await?;
+    let options = read_options(call, find.options);
     let counted = call.documents().count(&namespace, &find.query, &options).await?;
     Ok(Reply { time: Some(counted.time), ..doc! {"n": reply::count(counted.value)}.into() })
 }
 
 pub(super) async fn distinct<R: Rt>(call: &Call<'_, R>) -> Result {
     let (namespace, (key, find)) = (call.namespace()?, read::distinct(call.request)?);
-    let options = read_options(call, Some(&namespace), find.options).await?;
+    let options = read_options(call, find.options);
     let found =
         call.documents().distinct(&namespace, key.as_bytes(), &find.query.filter, &options).await?;
     let mut fields = DocumentBuilder::with_capacity(found.value.byte_len() + reply::ENVELOPE_BYTES);
@@ -77,9 +70,10 @@ pub(super) async fn aggregate<R: Rt>(call: &Call<'_, R>) -> Result {
     let aggregate = read::aggregate(call.request)?;
     let (cursor, explains) = (aggregate.cursor, aggregate.explain);
     ensure!(cursor.is_some() || explains, Code::FAILED_TO_PARSE, "'cursor' is required");
+    let consumer = Consumer::Pipeline(aggregate.stages.clone());
     let query = plan_aggregate(call, aggregate).await?;
     if explains {
-        return super::explain::describe(call, query, false).await;
+        return super::explain::describe(call, query, consumer, false).await;
     }
     let output = query.output().cloned();
     let reply = call.open(query, cursor.unwrap_or_default()).await?;
@@ -94,7 +88,8 @@ async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Resu
     let (database, stages) = (call.database()?, aggregate.stages.view());
     let input = aggregate.collection.map(|name| Namespace::new(database, &name)).transpose()?;
     input.iter().try_for_each(|input| call.authorize(&[Read], input))?;
-    let options = read_options(call, input.as_ref(), aggregate.options).await?;
+    let mut options = read_options(call, aggregate.options);
+    options.explains |= aggregate.explain;
     let query = call.documents().aggregate(database, input.as_ref(), stages, &options).await?;
     call.authorize_reads(&query.foreign_collections())?;
     ensure!(
@@ -146,15 +141,18 @@ async fn authorize_output<R: Rt>(
 
 pub(super) async fn explain<R: Rt>(call: &Call<'_, R>) -> Result {
     let Explain { command, subject, execute } = call.parse(explain::explain).await?;
-    let query = match subject {
-        Subject::Aggregate(aggregate) => plan_aggregate(call, aggregate).await?,
+    let (consumer, query) = match subject {
+        Subject::Aggregate(aggregate) => {
+            (Consumer::Pipeline(aggregate.stages.clone()), plan_aggregate(call, aggregate).await?)
+        }
         Subject::Find(find) => {
             let namespace = Namespace::new(call.common.database, command.collection()?)?;
             call.authorize(&[Read], &namespace)?;
-            plan_find(call, &namespace, find).await?
+            let consumer = Consumer::Find(find.query.clone(), command.name().to_owned());
+            (consumer, plan_find(call, &namespace, find).await?)
         }
     };
-    super::explain::describe(call, query, execute).await
+    super::explain::describe(call, query, consumer, execute).await
 }
 
 pub(super) async fn get_more<R: Rt>(call: &Call<'_, R>) -> Result {

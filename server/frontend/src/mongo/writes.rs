@@ -13,7 +13,6 @@ use millpond_mongo::{
 use millpond_node::documents::Written;
 use millpond_query::{Code, Error};
 use millpond_runtime::{Rt, rt::timeout};
-use millpond_shard::Outcome;
 use std::time::Duration;
 
 /// The usual size of a statement's result in a reply, in bytes.
@@ -118,31 +117,26 @@ async fn execute_runs<R: Rt>(
     let Writes { operations, ordered, variables, keep_empty_timestamps } = writes;
     let transaction = call.common.txn_number.and_then(|number| call.caller.transaction(number));
     let (mut operations, mut all) = (operations.into_iter().peekable(), Written::default());
-    while let Some(Operation { target, statement, hint }) = operations.next() {
-        if let Err(error) = hint.check() {
-            all.outcomes.push(Outcome { error: Some(error.into()), ..Outcome::default() });
-        } else {
-            let joins = |next: &Operation| next.target == target && next.hint == hint;
-            let others =
-                std::iter::from_fn(|| operations.next_if(joins)).map(|next| next.statement);
-            let statements = [statement].into_iter().chain(others).collect();
-            let (first_statement, variables) = (all.outcomes.len() as u32, variables.clone());
-            let run = millpond_shard::Write {
-                statements,
-                ordered,
-                variables,
-                keep_empty_timestamps,
-                transaction,
-                first_statement,
-                ..millpond_shard::Write::default()
-            };
-            // Waiting for a pool while holding its memory could deadlock.
-            all.permit = None;
-            let written = write_to(call, &targets[target], run, projection).await;
-            let mut written = written.map_err(|error| error.or_applied(first_statement > 0))?;
-            all.outcomes.append(&mut written.outcomes);
-            (all.time, all.permit) = (all.time.max(written.time), written.permit);
-        }
+    while let Some(Operation { target, statement }) = operations.next() {
+        let joins = |next: &Operation| next.target == target;
+        let others = std::iter::from_fn(|| operations.next_if(joins)).map(|next| next.statement);
+        let statements = [statement].into_iter().chain(others).collect();
+        let (first_statement, variables) = (all.outcomes.len() as u32, variables.clone());
+        let run = millpond_shard::Write {
+            statements,
+            ordered,
+            variables,
+            keep_empty_timestamps,
+            transaction,
+            first_statement,
+            ..millpond_shard::Write::default()
+        };
+        // Waiting for a pool while holding its memory could deadlock.
+        all.permit = None;
+        let written = write_to(call, &targets[target], run, projection).await;
+        let mut written = written.map_err(|error| error.or_applied(first_statement > 0))?;
+        all.outcomes.append(&mut written.outcomes);
+        (all.time, all.permit) = (all.time.max(written.time), written.permit);
         if ordered && all.outcomes.last().is_some_and(|last| last.error.is_some()) {
             break;
         }

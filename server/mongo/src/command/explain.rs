@@ -57,8 +57,7 @@ pub fn explain(request: &Request) -> Result<Explain> {
 /// Returns the read that finds the documents which a write would change.
 fn selection(mut writes: Writes) -> Result<Subject> {
     ensure!(writes.operations.len() == 1, Code::INVALID_LENGTH, "explain one statement at a time");
-    let Some(Operation { statement: Statement::Modify(modify), hint, .. }) =
-        writes.operations.pop()
+    let Some(Operation { statement: Statement::Modify(modify), .. }) = writes.operations.pop()
     else {
         return Err(Error::new(Code::ILLEGAL_OPERATION, "cannot explain an insert"));
     };
@@ -71,7 +70,7 @@ fn selection(mut writes: Writes) -> Result<Subject> {
     let options = Options {
         collation: modify.collation,
         variables: writes.variables,
-        hint,
+        hints: modify.hint.into(),
         ..Options::default()
     };
     Ok(Subject::Find(Find { query, options, ..Find::default() }))

@@ -1,62 +1,36 @@
 //! The `hint` of a query or a write.
 
-use crate::{
-    ID_INDEX,
-    fields::{Argument, Field},
-};
-use millpond_bson::{DocumentRef, ValueRef};
-use millpond_query::{Error, Result};
+use crate::fields::{Argument, Field};
+use millpond_bson::{ValueRef, key::Direction};
+use millpond_query::{Error, Result, plan::Hint};
 
-/// The access path that a client demands.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Hint {
-    /// No hint, the index on `_id` or the natural order, which are all the same.
-    #[default]
-    Forward,
-    /// `{$natural: -1}`.
-    Reverse,
-    /// An index that does not exist.
-    UnknownIndex,
-}
+/// The value of a `hint` field. An empty document is no hint.
+pub(super) struct Hinted(pub(super) Option<Hint>);
 
-impl Hint {
-    /// Fails if the hint cannot be followed.
-    pub fn check(self) -> Result<()> {
-        match self {
-            Self::Forward | Self::Reverse => Ok(()),
-            Self::UnknownIndex => Err(Error::bad_value("the hint names no existing index")),
-        }
-    }
-}
-
-/// Returns the direction of a key pattern that has only the field `name`.
-pub(super) fn direction(pattern: DocumentRef<'_>, name: &str) -> Option<i32> {
-    let mut fields = pattern.iter();
-    let (first, direction) = fields.next()?;
-    direction.as_i32().filter(|_| first.as_str() == Some(name) && fields.next().is_none())
-}
-
-impl<'a> Argument<'a> for Hint {
+impl<'a> Argument<'a> for Hinted {
     fn read(field: Field<'a>, value: ValueRef<'a>) -> Result<Self> {
-        Ok(match value {
-            ValueRef::String(name) if name.as_str() == Some(ID_INDEX) => Self::Forward,
-            ValueRef::String(_) => Self::UnknownIndex,
-            ValueRef::Document(key) if key.is_empty() => Self::Forward,
-            ValueRef::Document(key) => match (direction(key, "_id"), direction(key, "$natural")) {
-                (Some(1), _) | (_, Some(1)) => Self::Forward,
-                (_, Some(-1)) => Self::Reverse,
-                _ => Self::UnknownIndex,
-            },
+        let pattern = match value {
+            ValueRef::String(name) => return Ok(Self(Some(Hint::Name(name.to_string())))),
+            ValueRef::Document(pattern) if pattern.is_empty() => return Ok(Self(None)),
+            ValueRef::Document(pattern) => pattern,
             _ => {
                 return Err(Error::failed_to_parse(format!(
                     "{field} must be a string or an object"
                 )));
             }
-        })
+        };
+        Ok(Self(Some(match pattern.get("$natural").map(ValueRef::as_i32) {
+            None => Hint::Pattern(pattern.to_document().detach()),
+            Some(Some(1)) if pattern.len() == 1 => Hint::Natural(Direction::Ascending),
+            Some(Some(-1)) if pattern.len() == 1 => Hint::Natural(Direction::Descending),
+            Some(_) => {
+                return Err(Error::bad_value("$natural must be 1 or -1, and the only field"));
+            }
+        })))
     }
 
     fn absent(_: Field<'a>) -> Result<Self> {
-        Ok(Self::Forward)
+        Ok(Self(None))
     }
 
     fn null(field: Field<'a>) -> Result<Self> {

@@ -1,12 +1,12 @@
 //! `find`, `count`, `distinct` and `aggregate`.
 
-use super::{cursor::Cursor, hint::Hint};
+use super::{cursor::Cursor, hint::Hinted};
 use crate::{
     Request, ensure,
     fields::{Flag, Ignored, NotNull, read_fields, refuse},
 };
-use millpond_bson::{Array, ArrayRef, Document, DocumentRef, ValueRef};
-use millpond_query::{Code, Error, Result, pipeline};
+use millpond_bson::{Array, ArrayRef, Document, ValueRef};
+use millpond_query::{Code, Error, Result, pipeline, plan::Hints};
 
 /// The options that all reads share.
 #[derive(Clone, Debug, Default)]
@@ -16,7 +16,7 @@ pub struct Options {
     /// The command's `let`.
     pub variables: Option<Document>,
     /// The access path.
-    pub hint: Hint,
+    pub hints: Hints,
     /// Whether `allowDiskUse` is false.
     pub forbids_disk_use: bool,
 }
@@ -42,21 +42,22 @@ pub fn find(request: &Request) -> Result<Find> {
         "sort" => sort: NotNull<Document>,
         "skip" => skip: Option<u64>,
         "batchSize" => batch_size: Option<u64>,
-        "hint" => hint: Hint,
+        "hint" => hint: Hinted,
         "collation" => collation: NotNull<Document>,
         "let" => variables: Option<Document>,
         "noCursorTimeout" => no_timeout: NotNull<bool>,
         "allowDiskUse" => disk_use: NotNull<bool>,
         "allowPartialResults" => _: NotNull<bool>,
         "oplogReplay" => _: NotNull<bool>,
-        "min" => min: NotNull<DocumentRef<'_>>,
-        "max" => max: NotNull<DocumentRef<'_>>,
+        "min" => min: NotNull<Document>,
+        "max" => max: NotNull<Document>,
         "returnKey" => return_key: NotNull<bool>,
         "showRecordId" => show_record_id: NotNull<bool>,
         "tailable" => tailable: NotNull<bool>,
         "awaitData" => await_data: NotNull<bool>,
     });
-    refuse(min.0.iter().chain(&max.0).any(|key| !key.is_empty()), "an index bound (min, max)")?;
+    let [min, max] = [min, max].map(|key| detached(key.0).filter(|key| !key.is_empty()));
+    let hints = Hints { hint: hint.0, min, max };
     refuse(return_key.0 == Some(true), "returnKey")?;
     refuse(show_record_id.0 == Some(true), "showRecordId")?;
     let (is_tailable, awaits_data) = (tailable.0 == Some(true), await_data.0 == Some(true));
@@ -79,7 +80,7 @@ pub fn find(request: &Request) -> Result<Find> {
         options: Options {
             collation: detached(collation.0),
             variables: detached(variables),
-            hint,
+            hints,
             forbids_disk_use: disk_use.0 == Some(false),
         },
         cursor: Cursor {
@@ -103,7 +104,7 @@ pub fn count(request: &Request) -> Result<Find> {
         "query" => filter: Option<Document>,
         "limit" => limit: NotNull<ValueRef<'_>>,
         "skip" => skip: Option<u64>,
-        "hint" => hint: Hint,
+        "hint" => hint: Hinted,
         "collation" => collation: Option<Document>,
         "fields" => _: Ignored<'_>,
     });
@@ -115,7 +116,7 @@ pub fn count(request: &Request) -> Result<Find> {
     };
     Ok(Find {
         query,
-        options: Options { collation, hint, ..Options::default() },
+        options: Options { collation, hints: hint.0.into(), ..Options::default() },
         ..Find::default()
     })
 }
@@ -134,12 +135,12 @@ pub fn distinct(request: &Request) -> Result<(&str, Find)> {
     read_fields!(request.arguments(), {
         "key" => key: &str,
         "query" => filter: Option<Document>,
-        "hint" => hint: Hint,
+        "hint" => hint: Hinted,
         "collation" => collation: Option<Document>,
     });
     ensure!(!key.contains('\0'), 31032, "'key' cannot contain a null byte");
     let query = pipeline::Find { filter: filter.unwrap_or_default(), ..pipeline::Find::default() };
-    let options = Options { collation, hint, ..Options::default() };
+    let options = Options { collation, hints: hint.0.into(), ..Options::default() };
     Ok((key, Find { query, options, ..Find::default() }))
 }
 
@@ -169,7 +170,7 @@ pub fn aggregate(request: &Request) -> Result<Aggregate> {
         "pipeline" => stages: NotNull<ArrayRef<'_>>,
         "cursor" => cursor: NotNull<Cursor>,
         "explain" => explain: NotNull<bool>,
-        "hint" => hint: Hint,
+        "hint" => hint: Hinted,
         "collation" => collation: Option<Document>,
         "let" => variables: Option<Document>,
         "allowDiskUse" => disk_use: NotNull<bool>,
@@ -186,7 +187,7 @@ pub fn aggregate(request: &Request) -> Result<Aggregate> {
     let options = Options {
         collation: detached(collation),
         variables: detached(variables),
-        hint,
+        hints: hint.0.into(),
         forbids_disk_use: disk_use.0 == Some(false),
     };
     Ok(Aggregate {

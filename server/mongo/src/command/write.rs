@@ -1,11 +1,11 @@
 //! `insert`, `update`, `delete`, `bulkWrite` and `findAndModify`.
 
-use super::{cursor::Cursor, hint::Hint};
+use super::{cursor::Cursor, hint::Hinted};
 use crate::{
     Request, ensure,
     fields::{Argument, Field, Fields, Flag, NotNull, read_fields},
 };
-use millpond_bson::{Document, Number, Value, ValueRef, doc};
+use millpond_bson::{Document, Number, Value, ValueRef};
 use millpond_query::{Code, Result};
 use millpond_shard::{Action, Image, Modify, Statement};
 
@@ -27,23 +27,19 @@ pub struct Operation {
     pub target: usize,
     /// What to write.
     pub statement: Statement,
-    /// The access path. An invalid one fails only this statement.
-    pub hint: Hint,
 }
 
 impl Operation {
     fn insert(document: Document) -> Self {
-        Self { target: 0, statement: Statement::Insert(document), hint: Hint::Forward }
+        Self { target: 0, statement: Statement::Insert(document) }
     }
 
-    fn modify(mut modify: Modify, hint: Hint) -> Result<Self> {
+    fn modify(mut modify: Modify, hint: Hinted) -> Result<Self> {
         modify.sort = modify.sort.filter(|sort| !sort.is_empty());
         let sorts_many = modify.multi && modify.sort.is_some();
         ensure!(!sorts_many, Code::FAILED_TO_PARSE, "'sort' cannot be combined with 'multi'");
-        if hint == Hint::Reverse && !modify.multi {
-            modify.sort.get_or_insert_with(|| doc! {"$natural": -1});
-        }
-        Ok(Self { target: 0, statement: modify.into(), hint })
+        modify.hint = hint.0;
+        Ok(Self { target: 0, statement: modify.into() })
     }
 
     /// Returns the kind of the statement.
@@ -128,7 +124,7 @@ fn update_one(statement: &Document) -> Result<Operation> {
         "c" => constants: Option<Document>,
         "sort" => sort: Option<Document>,
         "collation" => collation: Option<Document>,
-        "hint" => hint: Hint,
+        "hint" => hint: Hinted,
     });
     let modify = Modify::new(filter, update.action(array_filters, constants, upsert == Some(true)));
     Operation::modify(Modify { multi: multi == Some(true), sort, collation, ..modify }, hint)
@@ -182,7 +178,7 @@ fn delete_one(statement: &Document) -> Result<Operation> {
         "q" => filter: Document,
         "limit" => limit: Number,
         "collation" => collation: Option<Document>,
-        "hint" => hint: Hint,
+        "hint" => hint: Hinted,
     });
     ensure!(matches!(limit.as_i32(), Some(0 | 1)), Code::FAILED_TO_PARSE, "'limit' must be 0 or 1");
     let modify = Modify::new(filter, Action::Delete);
@@ -201,7 +197,7 @@ pub fn find_and_modify(request: &Request) -> Result<(Writes, Document)> {
         "sort" => sort: Option<Document>,
         "arrayFilters" => array_filters: Option<Vec<Document>>,
         "collation" => collation: Option<Document>,
-        "hint" => hint: Hint,
+        "hint" => hint: Hinted,
         "let" => variables: Option<Document>,
         "bypassDocumentValidation" => _: Flag,
         "bypassEmptyTsReplacement" => keep: Flag,
@@ -216,7 +212,6 @@ pub fn find_and_modify(request: &Request) -> Result<(Writes, Document)> {
         Code::FAILED_TO_PARSE,
         "'remove' cannot be combined with 'new', 'upsert' or 'arrayFilters'"
     );
-    hint.check()?;
     let action =
         update.0.map_or(Action::Delete, |update| update.action(array_filters, None, upsert.0));
     let returns = Some(if new.0 { Image::After } else { Image::Before });
@@ -293,7 +288,7 @@ fn bulk_update(fields: Fields<'_>) -> Result<(u64, Operation)> {
         "constants" => constants: Option<Document>,
         "sort" => sort: Option<Document>,
         "collation" => collation: Option<Document>,
-        "hint" => hint: Hint,
+        "hint" => hint: Hinted,
     });
     let modify = Modify::new(filter, update.action(array_filters, constants, upsert == Some(true)));
     let modify = Modify { multi: multi == Some(true), sort, collation, ..modify };
@@ -306,7 +301,7 @@ fn bulk_delete(fields: Fields<'_>) -> Result<(u64, Operation)> {
         "filter" => filter: Document,
         "multi" => multi: Option<bool>,
         "collation" => collation: Option<Document>,
-        "hint" => hint: Hint,
+        "hint" => hint: Hinted,
     });
     let modify =
         Modify { multi: multi == Some(true), collation, ..Modify::new(filter, Action::Delete) };

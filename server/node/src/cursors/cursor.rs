@@ -213,9 +213,10 @@ impl Cursor {
     }
 
     /// Takes in the page that the position requested.
-    pub(crate) fn push_page(&mut self, page: Scanned) {
+    pub(crate) fn push_page(&mut self, mut page: Scanned) {
         if let Input::Shard(position) = &mut self.input {
             position.advance(&page);
+            position.remove_repeats(&mut page.documents);
         }
         for document in page.documents {
             self.page_bytes += bytes_of(&document);

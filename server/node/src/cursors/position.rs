@@ -1,9 +1,17 @@
 //! How far the scan of a shard has come, and the request for its next page.
 
+use super::seen::SeenIds;
 use bytes::Bytes;
-use millpond_bson::key::Direction;
+use millpond_bson::{
+    Document,
+    key::{self, Direction},
+};
 use millpond_metadata::catalog::Collection;
-use millpond_query::KeyRange;
+use millpond_query::{
+    KeyRange,
+    index::IndexId,
+    plan::{Access, Leg},
+};
 use millpond_shard::{CommitTime, Order, ReadConcern, Scan, ScanFilter, Scanned, ShardId};
 use std::sync::Arc;
 
@@ -23,12 +31,19 @@ pub(crate) struct Position {
     /// The unfinished ranges; the next is the last.
     ranges: Vec<KeyRange>,
     ranges_bytes: usize,
+    /// The index that the ranges are in, and the scans that follow; the next is the last.
+    index: Option<IndexId>,
+    later: Vec<Leg>,
+    is_covered: bool,
+    /// The documents so far, if one can occur again.
+    seen: Option<SeenIds>,
     direction: Direction,
     order: Order,
     resume_after: Option<Bytes>,
     concern: ReadConcern,
     time: Option<CommitTime>,
     examined: u64,
+    keys: u64,
 }
 
 impl Position {
@@ -43,8 +58,6 @@ impl Position {
         if direction == Direction::Ascending {
             ranges.reverse();
         }
-        let bytes_of =
-            |range: &KeyRange| 2 * size_of_val(range) + range.start.len() + range.end.len();
         let ranges_bytes = ranges.iter().map(bytes_of).sum();
         let (resume_after, time, examined) = (None, None, 0);
         Self {
@@ -53,18 +66,57 @@ impl Position {
             filter: None,
             ranges,
             ranges_bytes,
+            index: None,
+            later: Vec::new(),
+            is_covered: false,
+            seen: None,
             direction,
             order: Order::Keys,
             resume_after,
             concern,
             time,
             examined,
+            keys: 0,
+        }
+    }
+
+    /// Makes a scan that has not begun follow the plan that its shard made at `time`.
+    pub(crate) fn follow(&mut self, access: Access, time: CommitTime) {
+        self.note_time(time);
+        if self.order != Order::Keys && access.id_ranges().is_some() && !access.is_sorted {
+            // Without an index, a capped collection is read in the order of insertion.
+            return;
+        }
+        self.order = Order::Keys;
+        self.ranges_bytes = access.legs.iter().flat_map(|leg| &leg.ranges).map(bytes_of).sum();
+        (self.direction, self.is_covered) = (access.direction, access.is_covered);
+        self.seen = access.repeats.then(SeenIds::default);
+        (self.ranges, self.later) = (Vec::new(), access.legs.into_iter().rev().collect());
+        self.skip_finished_legs();
+    }
+
+    fn skip_finished_legs(&mut self) {
+        while self.ranges.is_empty()
+            && let Some(leg) = self.later.pop()
+        {
+            (self.index, self.ranges) = (leg.index, leg.ranges);
+            if self.direction == Direction::Ascending {
+                self.ranges.reverse();
+            }
+        }
+    }
+
+    /// Removes the documents that the scan has met before, under another key.
+    pub(super) fn remove_repeats(&mut self, documents: &mut Vec<Document>) {
+        if let Some(seen) = &mut self.seen {
+            documents.retain(|new| seen.insert(&key::encode(new.get("_id").unwrap_or_default())));
         }
     }
 
     /// Makes a scan that has not begun read all of a capped collection, in the order of insertion.
     pub(crate) fn set_order(&mut self, order: Order) {
         (self.order, self.ranges) = (order, vec![KeyRange::all()]);
+        (self.index, self.later, self.seen) = (None, Vec::new(), None);
     }
 
     /// Whether the scan continues at the end of its collection.
@@ -79,6 +131,8 @@ impl Position {
             ranges.reverse();
         }
         Scan {
+            index: self.index,
+            is_covered: self.is_covered,
             ranges,
             direction: self.direction,
             resume_after: self.resume_after.clone(),
@@ -95,15 +149,21 @@ impl Position {
         self.resume_after = page.resume_after.as_deref().map(Bytes::copy_from_slice);
         if self.resume_after.is_none() {
             self.ranges.truncate(self.first_of_page());
+            self.skip_finished_legs();
         }
+        self.note_time(page.time);
+        self.examined += page.examined;
+        self.keys += page.keys;
+    }
+
+    fn note_time(&mut self, time: CommitTime) {
         // No later page reads an older state, whichever replica serves it.
         self.concern = match self.concern {
-            ReadConcern::Snapshot => ReadConcern::At(page.time),
-            ReadConcern::At(time) => ReadConcern::At(time),
-            _ => ReadConcern::After(page.time),
+            ReadConcern::Snapshot => ReadConcern::At(time),
+            ReadConcern::At(fixed) => ReadConcern::At(fixed),
+            _ => ReadConcern::After(time),
         };
-        self.time = Some(page.time);
-        self.examined += page.examined;
+        self.time = Some(time);
     }
 
     fn first_of_page(&self) -> usize {
@@ -124,7 +184,17 @@ impl Position {
         self.examined
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.ranges_bytes + self.resume_after.as_ref().map_or(0, Bytes::len)
+    /// Index entries read so far.
+    pub(crate) fn keys(&self) -> u64 {
+        self.keys
     }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let seen = self.seen.as_ref().map_or(0, SeenIds::memory_bytes);
+        self.ranges_bytes + seen + self.resume_after.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+fn bytes_of(range: &KeyRange) -> usize {
+    2 * size_of_val(range) + range.start.len() + range.end.len()
 }

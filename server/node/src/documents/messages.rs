@@ -33,7 +33,8 @@ impl Call {
             Self::Shard(_, request) => match request.operation {
                 Operation::Write(_) if bytes <= SMALL_WRITE_BYTES => CallClass::SmallWrite,
                 Operation::Write(_) => CallClass::LargeWrite,
-                Operation::Scan(_) | Operation::Stats(_) => CallClass::Read,
+                Operation::Scan(_) | Operation::Stats(_) | Operation::Plan(_) => CallClass::Read,
+                Operation::Indexes(_) => CallClass::Read,
             },
             Self::GetMore(_) => CallClass::Cursor,
             Self::Control(_) => CallClass::Control,

@@ -53,6 +53,7 @@ impl<R: Rt> Documents<'_, R> {
         }
         self.core.catalog.borrow().collection_or_vacancy(into)?;
         let staging = self.create_staging(&options).await?;
+        self.copy_indexes(into, &staging.target).await?;
         let mut writer = Writer::new(self, Recipient::Exactly(&staging.target));
         while let Some(batch) = writer.next_results(cursor).await? {
             check(writer.insert(&batch.documents).await?)?;

@@ -3,6 +3,7 @@
 use super::{
     Documents,
     error::Result,
+    planning::{Selection, needs_plan, outputs_of_projection, outputs_of_stages},
     pushdown::{keeps_ids, leading_match, scan_filter},
     resolve::{Target, is_computed},
 };
@@ -15,6 +16,7 @@ use millpond_metadata::catalog::Namespace;
 use millpond_query::{
     Collator, Context, Error, Filter, KeyRange, Pipeline, bind_variables,
     pipeline::{Find, Sink, Source},
+    plan::{Hint, Hints},
 };
 use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, ReadConcern};
@@ -28,8 +30,12 @@ pub struct ReadOptions {
     pub variables: Option<Document>,
     /// The state to read.
     pub concern: ReadConcern,
-    /// Whether to scan in descending order of `_id`, unless a sort decides.
-    pub reverse: bool,
+    /// What the client prescribes of the plan.
+    pub hints: Hints,
+    /// The top-level fields that the caller of a find without a projection reads; `None` for all.
+    pub outputs: Option<Vec<String>>,
+    /// Whether the query is for [`Documents::explain`].
+    pub explains: bool,
     /// Whether sorts and groups fail instead of using temporary files.
     pub forbids_disk_use: bool,
     /// The enclosing pipeline, if this is a subquery.
@@ -59,9 +65,12 @@ impl ReadOptions {
         own.or_else(|| target?.collation())
     }
 
-    /// Whether there is nothing to parse.
+    /// Whether there is nothing to parse or to plan.
     pub(super) fn is_plain(&self) -> bool {
-        self.collation.is_none() && self.variables.is_none()
+        self.collation.is_none()
+            && self.variables.is_none()
+            && self.hints == Hints::default()
+            && !self.explains
     }
 }
 
@@ -82,16 +91,18 @@ pub enum Access {
 }
 
 /// The plan of a query and, if it was executed, its counts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Explained {
     /// How the query gets its input.
     pub access: Access,
-    /// Whether the scan is in descending order.
-    pub reverse: bool,
+    /// The stages of the shard's plan, followed by those of the plans that it rejected.
+    pub plans: Vec<Document>,
     /// Whether the order of the scan replaces a sort.
     pub sorted_by_scan: bool,
     /// Documents read from the shard.
     pub examined: u64,
+    /// Index entries read.
+    pub keys: u64,
     /// Results.
     pub returned: u64,
 }
@@ -181,11 +192,17 @@ impl<R: Rt> Documents<'_, R> {
         let specs =
             [&find.filter, &find.sort, &find.projection].into_iter().chain(&options.variables);
         let spec_bytes = specs.map(Document::byte_len).sum();
+        let mut options = options.clone();
+        if !find.projection.is_empty() {
+            options.outputs = outputs_of_projection(find.projection.view());
+        }
+        if let Some(direction) = natural {
+            options.hints.hint = Some(Hint::Natural(direction));
+        }
         let filter = find.filter.clone();
         let parse = move |context| Pipeline::find(&find, context);
-        let mut pipeline = self.parse(target.as_ref(), options, parse).await?;
-        let order = natural.or_else(|| pipeline.take_id_order());
-        let query = self.scan_for(&pipeline, filter.view(), name, target, order, options);
+        let mut pipeline = self.parse(target.as_ref(), &options, parse).await?;
+        let query = self.scan_for(&mut pipeline, filter.view(), name, target, &options).await?;
         let query = if natural.is_some() { query.in_natural_order() } else { query };
         query.through(pipeline, spec_bytes)
     }
@@ -224,8 +241,8 @@ impl<R: Rt> Documents<'_, R> {
                 // The scan would meet the pipeline's own results, possibly for ever.
                 options.concern = ReadConcern::Snapshot;
             }
-            let order = pipeline.take_id_order();
-            self.scan_for(&pipeline, leading_match(stages), name, target, order, &options)
+            options.outputs = outputs_of_stages(stages);
+            self.scan_for(&mut pipeline, leading_match(stages), name, target, &options).await?
         } else {
             self.scan(name, None, Vec::new(), None, options)
         };
@@ -303,23 +320,29 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Plans the scan that feeds a pipeline which begins with `filter`.
-    fn scan_for(
+    async fn scan_for(
         self,
-        pipeline: &Pipeline,
+        pipeline: &mut Pipeline,
         filter: DocumentRef<'_>,
         namespace: String,
         target: Option<Target>,
-        order: Option<Direction>,
         options: &ReadOptions,
-    ) -> Query {
-        let collation = options.collation_in(target.as_ref());
+    ) -> Result<Query> {
+        let (collation, is_planned) =
+            (options.collation_in(target.as_ref()), needs_plan(pipeline, options));
+        let order = if is_planned { None } else { pipeline.take_id_order() };
         let mut query = self.scan(namespace, target, ranges_of(pipeline), order, options);
         if let Input::Shard(position) = &mut query.cursor.input
             && query.plan.access != Access::IdLookup
         {
-            position.filter = scan_filter(filter, collation, pipeline.context());
+            position.filter = scan_filter(filter, collation.clone(), pipeline.context());
         }
-        query
+        if is_planned {
+            let (filter, outputs) = (filter.to_document(), options.outputs.clone());
+            let selection = Selection { filter, collation, outputs };
+            Box::pin(self.follow_plan(&mut query, pipeline, selection, options)).await?;
+        }
+        Ok(query)
     }
 
     /// Plans a query that returns the documents in `ranges` as they are.
@@ -331,13 +354,14 @@ impl<R: Rt> Documents<'_, R> {
         order: Option<Direction>,
         options: &ReadOptions,
     ) -> Query {
-        let reverse = order.map_or(options.reverse, |order| order == Direction::Descending);
+        let direction = match (order, &options.hints.hint) {
+            (Some(direction), _) | (None, &Some(Hint::Natural(direction))) => direction,
+            _ => Direction::Ascending,
+        };
         let access = if target.is_some() { access_to(&ranges) } else { Access::Nothing };
-        let plan =
-            Explained { access, reverse, sorted_by_scan: order.is_some(), ..Explained::default() };
+        let plan = Explained { access, sorted_by_scan: order.is_some(), ..Explained::default() };
         let input = target.map_or(Input::Nothing, |target| {
             let (shard, collection) = (target.shard(0), target.collection);
-            let direction = if reverse { Direction::Descending } else { Direction::Ascending };
             Input::Shard(Position::new(collection, shard, ranges, direction, options.concern))
         });
         let mut cursor = Box::new(Cursor::new(input, self.charge()));

@@ -124,6 +124,8 @@ impl<R: Rt> Documents<'_, R> {
             Response::Written(written) => written.time,
             Response::Scanned(page) => page.time,
             Response::Stats(_, time) => *time,
+            Response::Planned(plan) => plan.time,
+            Response::Indexes(list) => list.time,
         });
         Ok(response)
     }

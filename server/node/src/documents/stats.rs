@@ -9,7 +9,7 @@ use millpond_bson::{Document, DocumentBuilder, Number, Value, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Error as QueryError, pipeline::CollStats};
 use millpond_runtime::Rt;
-use millpond_shard::{CommitTime, Operation, ReadConcern, Response, Totals};
+use millpond_shard::{CommitTime, Operation, ReadConcern, Response, Totals, indexes::IndexStatus};
 
 impl<R: Rt> Documents<'_, R> {
     /// Returns the number and the size of a collection's documents; `None` if it does not exist.
@@ -67,19 +67,23 @@ impl<R: Rt> Documents<'_, R> {
         Ok(vec![stats.finish()].into())
     }
 
-    /// Describes the index on `_id`. Accesses are not counted: their period begins with the call.
+    /// Describes each index. Accesses by `_id` are not counted: their period begins with the call.
     pub(super) async fn index_stats(self, namespace: &Namespace) -> Result<List> {
-        let since = Value::DateTime(self.core.record_ms());
-        let index = self.resolve(namespace).await?.map(|_| {
-            doc! {
-                "name": "_id_",
-                "key": { "_id": 1 },
-                "host": self.host(),
-                "accesses": { "ops": 0_i64, "since": since },
-                "spec": { "v": 2, "key": { "_id": 1 }, "name": "_id_" }
-            }
-        });
-        Ok(Vec::from_iter(index).into())
+        let Some(others) = self.indexes(namespace).await? else { return Ok(Vec::new().into()) };
+        let spec = doc! {"v": 2, "key": {"_id": 1}, "name": "_id_"};
+        let since_ms = self.core.record_ms();
+        let id = IndexStatus { spec, is_ready: true, since_ms, ..IndexStatus::default() };
+        let describe = |index: IndexStatus| {
+            let (ops, since) = (index.accesses as i64, Value::DateTime(index.since_ms));
+            let mut entry = DocumentBuilder::new();
+            entry.append("name", index.spec.get("name")).append("key", index.spec.get("key"));
+            entry.append("host", self.host()).append("accesses", doc! {"ops": ops, "since": since});
+            entry
+                .append("spec", &index.spec)
+                .append_some("building", (!index.is_ready).then_some(true));
+            entry.finish()
+        };
+        Ok(Vec::from_iter([id].into_iter().chain(others).map(describe)).into())
     }
 
     fn host(self) -> String {

@@ -49,7 +49,8 @@ impl<R: Rt> Documents<'_, R> {
                 totals.documents.saturating_sub(find.skip).min(find.limit.unwrap_or(u64::MAX));
             return Ok(Computed { value, time, snapshot: None, permit: None });
         }
-        let mut query = self.find(namespace, find, options).await?;
+        let options = ReadOptions { outputs: Some(Vec::new()), ..options.clone() };
+        let mut query = self.find(namespace, find, &options).await?;
         self.drain(&mut query.cursor, async |_| Ok(())).await
     }
 
@@ -65,7 +66,10 @@ impl<R: Rt> Documents<'_, R> {
         let context = self.parse(self.resolve(namespace).await?.as_ref(), options, Ok).await?;
         let (mut values, evaluator) = (Movable::new((values, context)), self.core.evaluator());
         let find = Find { filter: filter.clone(), ..Find::default() };
-        let mut query = self.find(namespace, &find, options).await?;
+        let field = str::from_utf8(key).ok().and_then(|path| path.split('.').next());
+        let outputs = field.map(|field| vec![field.to_owned()]);
+        let options = ReadOptions { outputs, ..options.clone() };
+        let mut query = self.find(namespace, &find, &options).await?;
         let add = async |document: &Document| {
             evaluator
                 .apply(&mut values, document, |(all, context), new| all.add(new, context))
@@ -85,7 +89,9 @@ impl<R: Rt> Documents<'_, R> {
     pub async fn explain(self, mut query: Query, execute: bool) -> Result<Explained> {
         if execute {
             query.plan.returned = self.drain(&mut query.cursor, async |_| Ok(())).await?.value;
-            query.plan.examined = query.cursor.position().map_or(0, |position| position.examined());
+            let position = query.cursor.position();
+            query.plan.examined = position.map_or(0, |position| position.examined());
+            query.plan.keys = position.map_or(0, |position| position.keys());
         }
         Ok(query.plan)
     }

@@ -84,6 +84,8 @@ fn long_reads_leave_the_core() {
             assert_eq!(off_core(docs, results).await, [doc! {"v": 160_000}]);
         }
         let scan = Operation::Scan(Scan {
+            index: None,
+            is_covered: false,
             ranges: vec![KeyRange::all()],
             direction: Direction::Ascending,
             resume_after: None,

@@ -11,10 +11,10 @@ use super::{
 };
 use crate::cursors::List;
 use millpond_bson::{
-    Array, ArrayBuilder, ArrayRef, Document, DocumentBuilder, ValueRef, doc, key::Direction,
+    Array, ArrayBuilder, ArrayRef, Document, DocumentBuilder, ValueRef, doc,
 };
 use millpond_metadata::catalog::Namespace;
-use millpond_query::{Code, Collator, pipeline::Find};
+use millpond_query::{plan::Hint, Code, Collator, pipeline::Find};
 use millpond_runtime::Rt;
 use std::collections::BTreeSet;
 
@@ -99,7 +99,7 @@ impl<R: Rt> Documents<'_, R> {
         options: &ReadOptions,
     ) -> Result<Query> {
         let natural = natural_order(&find.sort);
-        let reverse = natural.map_or(options.reverse, |order| order == Direction::Descending);
+        let hint = natural.map(Hint::Natural).or(options.hints.hint.clone());
         let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         let stages = [
             (!find.filter.is_empty()).then(|| doc! {"$match": find.filter}),
@@ -109,7 +109,7 @@ impl<R: Rt> Documents<'_, R> {
             (!find.projection.is_empty()).then(|| doc! {"$project": find.projection}),
         ];
         let stages: Array = stages.into_iter().flatten().collect();
-        let options = ReadOptions { reverse, ..options.clone() };
+        let options = ReadOptions { hints: hint.into(), ..options.clone() };
         self.aggregate(namespace.database(), Some(namespace), stages.view(), &options).await
     }
 

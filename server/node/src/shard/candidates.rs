@@ -3,11 +3,13 @@
 //! The search takes no document locks. Each version that it sees was the newest at some moment
 //! after it began, so the write evaluates a candidate again under its lock.
 
-use super::{cursor::Cursor, execution::Execution, failure::Result};
+use super::{
+    cursor::Cursor, execution::Execution, failure::Result, index_candidates::IndexCandidates,
+};
 use crate::evaluator::Movable;
 use bytes::Bytes;
 use millpond_bson::key::Direction;
-use millpond_query::KeyRange;
+use millpond_query::{KeyRange, plan::Access};
 use millpond_runtime::Rt;
 use millpond_shard::{entry::Entry, evaluate::Plan};
 use millpond_store::Time;
@@ -22,16 +24,73 @@ pub(super) struct Candidate {
     pub(super) key: Bytes,
 }
 
-/// Returns the newest version of a document, which is stable while its lock is held.
-pub(super) async fn newest<R: Rt>(shard: &Execution<'_, R>, key: &[u8]) -> Result<Option<Entry>> {
-    match shard.leader.pending(|pending| pending.version(key))? {
-        Some(staged) => Ok(staged),
-        None => shard.replica.storage().get(key, Time::LATEST).await,
+/// A search for the matches of a statement.
+pub(super) struct Candidates<'a, R: Rt> {
+    shard: &'a Execution<'a, R>,
+    source: Source<'a, R>,
+    is_sorted: bool,
+}
+
+enum Source<'a, R: Rt> {
+    Ids(ById<'a, R>),
+    Indexes(IndexCandidates<'a, R>),
+}
+
+impl<'a, R: Rt> Candidates<'a, R> {
+    pub(super) async fn new(shard: &'a Execution<'a, R>, access: &Access) -> Result<Self> {
+        let source = match access.id_ranges() {
+            Some(ranges) => Source::Ids(ById::new(shard, ranges.to_vec(), access.direction)?),
+            None => Source::Indexes(IndexCandidates::new(shard, access).await?),
+        };
+        Ok(Self { shard, source, is_sorted: access.is_sorted })
+    }
+
+    /// Returns the next match, and whether all further ones follow it in the statement's sort.
+    pub(super) async fn next(
+        &mut self,
+        plan: &mut Movable<Plan>,
+    ) -> Result<Option<(Candidate, bool)>> {
+        while let Some((key, version)) = self.next_key().await? {
+            let Some(entry) = version else { continue };
+            let (document, _memory) = self.shard.examine(&entry).await?;
+            let rank = self.shard.evaluator.apply(plan, &document, |plan, found| plan.rank(found));
+            if let Some(rank) = rank.await? {
+                let is_in_order = match &self.source {
+                    Source::Ids(_) => self.is_sorted,
+                    Source::Indexes(search) => search.is_in_order(&entry),
+                };
+                // The key must not keep the store's page in memory.
+                return Ok(Some((
+                    Candidate { rank, key: Bytes::copy_from_slice(&key) },
+                    is_in_order,
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the match that is first in the order of the statement's sort.
+    pub(super) async fn best(mut self, plan: &mut Movable<Plan>) -> Result<Option<Candidate>> {
+        let mut best: Option<Candidate> = None;
+        while let Some((candidate, is_in_order)) = self.next(plan).await? {
+            best = best.into_iter().chain([candidate]).min();
+            if is_in_order {
+                break;
+            }
+        }
+        Ok(best)
+    }
+
+    async fn next_key(&mut self) -> Result<Option<(Bytes, Option<Entry>)>> {
+        match &mut self.source {
+            Source::Ids(search) => search.next_key().await,
+            Source::Indexes(search) => search.next_key().await,
+        }
     }
 }
 
-/// A search in the order of the keys.
-pub(super) struct Candidates<'a, R: Rt> {
+/// A search in the order of `_id`.
+struct ById<'a, R: Rt> {
     shard: &'a Execution<'a, R>,
     direction: Direction,
     stored: Cursor<'a>,
@@ -40,8 +99,8 @@ pub(super) struct Candidates<'a, R: Rt> {
     staged: Vec<Bytes>,
 }
 
-impl<'a, R: Rt> Candidates<'a, R> {
-    pub(super) fn new(
+impl<'a, R: Rt> ById<'a, R> {
+    fn new(
         shard: &'a Execution<'a, R>,
         ranges: Vec<KeyRange>,
         direction: Direction,
@@ -55,29 +114,6 @@ impl<'a, R: Rt> Candidates<'a, R> {
         let storage = shard.replica.storage();
         let stored = Cursor::new(storage, ranges, direction, Time::LATEST, ROWS_EXPECTED);
         Ok(Self { shard, direction, stored, next_stored: None, staged })
-    }
-
-    /// Returns the next match.
-    pub(super) async fn next(&mut self, plan: &mut Movable<Plan>) -> Result<Option<Candidate>> {
-        while let Some((key, version)) = self.next_key().await? {
-            let Some(entry) = version else { continue };
-            let (document, _memory) = self.shard.examine(&entry).await?;
-            let rank = self.shard.evaluator.apply(plan, &document, |plan, found| plan.rank(found));
-            if let Some(rank) = rank.await? {
-                // The key must not keep the store's page in memory.
-                return Ok(Some(Candidate { rank, key: Bytes::copy_from_slice(&key) }));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns the match that is first in the order of the statement's sort.
-    pub(super) async fn best(mut self, plan: &mut Movable<Plan>) -> Result<Option<Candidate>> {
-        let mut best: Option<Candidate> = None;
-        while let Some(candidate) = self.next(plan).await? {
-            best = best.into_iter().chain([candidate]).min();
-        }
-        Ok(best)
     }
 
     /// Returns the next key that is stored or staged, with its version unless it is deleted.
@@ -96,7 +132,7 @@ impl<'a, R: Rt> Candidates<'a, R> {
         };
         self.next_stored.take_if(|(stored, _)| *stored == key);
         self.shard.rt().yield_if_needed().await;
-        let version = newest(self.shard, &key).await?;
+        let version = self.shard.newest(&key).await?;
         Ok(Some((key, version)))
     }
 }

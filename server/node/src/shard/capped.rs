@@ -4,7 +4,7 @@
 //! it, so it survives log compaction. A tree of the store maps positions to keys. After a replay of
 //! a compacted log, that tree may have rows of deleted documents: readers compare the positions.
 
-use super::{candidates::newest, execution::Execution, failure::Result};
+use super::{execution::Execution, failure::Result};
 use bytes::Bytes;
 use millpond_bson::{doc, key::Direction};
 use millpond_query::{Code, Error};
@@ -97,7 +97,7 @@ pub(super) async fn evictions<R: Rt>(
         let found = storage.page(&rows).await?;
         let is_end = found.rows.is_empty() && found.resume.is_none();
         for row in &found.rows {
-            let entry = newest(shard, &row.value).await?;
+            let entry = shard.newest(&row.value).await?;
             match entry.filter(|entry| is_at(entry.position, &row.key)) {
                 Some(entry) if exceeds(totals) => {
                     let (document, _memory) = shard.examine(&entry).await?;

@@ -1,15 +1,16 @@
-//! Iterates over the stored documents of several key ranges.
+//! Iterates over the stored documents, or the entries of an index, in several key ranges.
 
 use super::{
     failure::{Result, unavailable},
+    index_tree::ENTRIES,
     storage::Storage,
 };
 use bytes::Bytes;
 use millpond_bson::key::Direction;
 use millpond_query::KeyRange;
 use millpond_runtime::Rt;
-use millpond_shard::entry::Entry;
-use millpond_store::{Row, Scan, Time};
+use millpond_shard::{entry::Entry, indexes::IndexEntry};
+use millpond_store::{Incarnation, Row, Scan, Time};
 use std::vec;
 
 /// Limits of a page of the store, which is all that a cursor holds in memory.
@@ -19,6 +20,8 @@ const PAGE_BYTES_MAX: usize = 64 * 1024;
 /// A position in the documents of a shard.
 pub(super) struct Cursor<'a> {
     storage: &'a Storage,
+    /// The index that is read instead of the documents.
+    index: Option<Incarnation>,
     direction: Direction,
     at: Time,
     /// Rows of the next page. Pages grow, because most callers stop early.
@@ -45,6 +48,7 @@ impl<'a> Cursor<'a> {
         }
         Self {
             storage,
+            index: None,
             direction,
             at,
             page_rows: rows_expected.clamp(1, PAGE_ROWS_MAX),
@@ -54,6 +58,11 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Makes the ranges those of an index.
+    pub(super) fn in_index(self, index: Incarnation) -> Self {
+        Self { index: Some(index), ..self }
+    }
+
     /// Whether it is known, without a read, that no document remains.
     pub(super) fn is_finished(&self) -> bool {
         self.rows.len() == 0 && self.scan.is_none() && self.ranges.len() == 0
@@ -61,19 +70,30 @@ impl<'a> Cursor<'a> {
 
     /// Returns the next key with its version.
     pub(super) async fn next(&mut self, rt: &impl Rt) -> Result<Option<(Bytes, Entry)>> {
+        let Some((key, value)) = self.next_row(rt).await? else { return Ok(None) };
+        Ok(Some((key, Entry::decode(value).map_err(unavailable)?)))
+    }
+
+    /// Returns the next entry of an index, with its whole key.
+    pub(super) async fn next_entry(&mut self, rt: &impl Rt) -> Result<Option<(Bytes, IndexEntry)>> {
+        let Some((key, value)) = self.next_row(rt).await? else { return Ok(None) };
+        Ok(Some((key.clone(), IndexEntry::decode(key, value).map_err(unavailable)?)))
+    }
+
+    async fn next_row(&mut self, rt: &impl Rt) -> Result<Option<(Bytes, Bytes)>> {
         while !self.is_finished() {
             rt.yield_if_needed().await;
             if let Some(row) = self.rows.next() {
-                return Ok(Some((row.key, Entry::decode(row.value).map_err(unavailable)?)));
+                return Ok(Some((row.key, row.value)));
             } else if let Some(scan) = self.scan.take() {
                 self.read_page(scan).await?;
             } else if let Some(range) = self.ranges.next() {
-                let Some(key) = range.as_point() else {
+                let (Some(key), None) = (range.as_point(), self.index) else {
                     self.scan = Some(self.scan_of(range));
                     continue;
                 };
-                if let Some(entry) = self.storage.get(key, self.at).await? {
-                    return Ok(Some((range.start.into(), entry)));
+                if let Some(value) = self.storage.value(key, self.at).await? {
+                    return Ok(Some((range.start.into(), value)));
                 }
             }
         }
@@ -85,11 +105,11 @@ impl<'a> Cursor<'a> {
             Direction::Ascending => millpond_store::Direction::Forward,
             Direction::Descending => millpond_store::Direction::Reverse,
         };
-        Scan {
-            direction,
-            at: self.at,
-            bytes_max: PAGE_BYTES_MAX,
-            ..self.storage.documents_in(range)
+        let documents = self.storage.documents_in(range);
+        let scan = Scan { direction, at: self.at, bytes_max: PAGE_BYTES_MAX, ..documents };
+        match self.index {
+            Some(incarnation) => Scan { incarnation, tree: ENTRIES, ..scan },
+            None => scan,
         }
     }
 

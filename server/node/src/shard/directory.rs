@@ -1,19 +1,23 @@
 //! The shards of one log directory, which share a log, a Raft driver and a store.
 //!
 //! A directory has four tasks, whatever the number of its shards, and none before the first one:
-//! two in [`apply`] and two in [`maintain`].
+//! two in [`apply`] and two in [`maintain`]. A shard with indexes has a further one while it has
+//! work, in [`indexing`].
 
 mod apply;
+mod indexing;
 mod maintain;
 mod owner;
 mod queue;
 
 use super::{
     failure::{Result, of_store, unavailable},
+    index_tree::IndexTrees,
+    indexes::Indexes,
     replica::Replica,
     storage::Storage,
 };
-use crate::metrics::DocumentSnapshot;
+use crate::{evaluator::Turn, metrics::DocumentSnapshot};
 use millpond_log::Log;
 use millpond_raft::Driver;
 use millpond_runtime::{FxHashMap, GroupId, Offset, Rt, SchedulingClass};
@@ -28,7 +32,10 @@ use std::{
     rc::Rc,
     time::Duration,
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
+
+/// The shards that may work on their indexes at the same time. Each holds records and documents.
+const INDEXING_TURNS: usize = 4;
 
 /// Settings of a [`Directory`].
 pub(crate) struct Settings {
@@ -40,6 +47,8 @@ pub(crate) struct Settings {
     pub(crate) disk_reserve_bytes: u64,
     /// The disk space that the compaction of a large store needs.
     pub(crate) working_disk_bytes: u64,
+    /// The node's right to generate the keys of large documents on the worker pool.
+    pub(crate) turn: Turn,
 }
 
 /// The shards of one log directory.
@@ -50,6 +59,9 @@ pub(crate) struct Directory<R: Rt> {
     settings: Settings,
     /// The shards that have been used.
     incarnations: RefCell<FxHashMap<GroupId, Incarnation>>,
+    /// The stored indexes of the shards that have any, or are in use.
+    index_trees: RefCell<BTreeMap<GroupId, Rc<IndexTrees>>>,
+    indexing_turns: Semaphore,
     /// The shards that are in use.
     active: RefCell<BTreeMap<GroupId, Rc<Replica>>>,
     activated: Notify,
@@ -78,6 +90,8 @@ impl<R: Rt> Directory<R> {
             store,
             settings,
             incarnations: RefCell::default(),
+            index_trees: RefCell::default(),
+            indexing_turns: Semaphore::new(INDEXING_TURNS),
             active: RefCell::default(),
             activated: Notify::new(),
             advanced: GroupQueue::default(),
@@ -88,7 +102,13 @@ impl<R: Rt> Directory<R> {
             records_applied: Cell::new(0),
             rebuilds: Cell::new(0),
         });
-        this.store.incarnations().iter().for_each(|found| this.recover(found));
+        let (indexes, shards): (Vec<_>, Vec<_>) = this
+            .store
+            .incarnations()
+            .into_iter()
+            .partition(|it| IndexTrees::owner_of(it).is_some());
+        shards.iter().for_each(|found| this.recover(found));
+        this.recover_indexes(&indexes);
         this.log.groups().into_iter().for_each(|group| this.resume(group));
         let weak = Rc::downgrade(&this);
         this.log.on_advance(move |advances| {
@@ -116,11 +136,37 @@ impl<R: Rt> Directory<R> {
         self.spawn_tasks();
     }
 
+    /// Keeps the incarnations of the indexes whose shards were kept.
+    fn recover_indexes(&self, all: &[IncarnationInfo]) {
+        let groups: FxHashMap<Incarnation, GroupId> =
+            self.incarnations.borrow().iter().map(|(group, shard)| (*shard, *group)).collect();
+        for found in all {
+            let owner = IndexTrees::owner_of(found);
+            match owner.and_then(|(shard, id)| Some((*groups.get(&shard)?, shard, id))) {
+                Some((group, shard, id)) => self.trees_of(group, shard).recover(id, found),
+                None => self.store.drop_incarnation(found.incarnation),
+            }
+        }
+    }
+
+    fn trees_of(&self, group: GroupId, shard: Incarnation) -> Rc<IndexTrees> {
+        let new = || Rc::new(IndexTrees::new(self.store.clone(), shard));
+        Rc::clone(self.index_trees.borrow_mut().entry(group).or_insert_with(new))
+    }
+
+    /// Returns the shards whose leaders have periodic work on indexes.
+    pub(super) fn to_sweep(&self) -> Vec<GroupId> {
+        let all = self.index_trees.borrow();
+        all.iter().filter(|(_, trees)| trees.needs_sweep()).map(|(group, _)| *group).collect()
+    }
+
     /// Starts to apply the committed records that the store lacks. Until then the shard is building.
     fn resume(self: &Rc<Self>, group: GroupId) {
         let applied = self.stored(group).map_or(Offset(0), |stored| stored.progress.applied);
         if self.holds(group) && applied < self.high_watermark(group) {
             self.driver.set_building(group, true);
+            self.wake(group);
+        } else if self.index_trees.borrow().get(&group).is_some_and(|trees| !trees.are_built()) {
             self.wake(group);
         }
     }
@@ -191,7 +237,8 @@ impl<R: Rt> Directory<R> {
         };
         let storage =
             Storage::open(self.store.clone(), incarnation, self.settings.snapshot_window)?;
-        let replica = Rc::new(Replica::new(storage, owner.installs));
+        let indexes = Indexes::new(self.trees_of(group, incarnation));
+        let replica = Rc::new(Replica::new(storage, indexes, owner.installs));
         self.active.borrow_mut().insert(group, Rc::clone(&replica));
         self.spawn_tasks();
         self.activated.notify_one();
@@ -217,6 +264,9 @@ impl<R: Rt> Directory<R> {
         }
         if let Some(incarnation) = self.incarnations.borrow_mut().remove(&group) {
             self.store.drop_incarnation(incarnation);
+        }
+        if let Some(trees) = self.index_trees.borrow_mut().remove(&group) {
+            trees.retain(|_, _| false);
         }
     }
 

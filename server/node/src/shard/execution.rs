@@ -3,6 +3,8 @@
 use super::{
     directory::Directory,
     failure::{Result, of_log, of_partition, unavailable},
+    index_tree::IndexTree,
+    indexes::IndexSet,
     leader::Leader,
     replica::Replica,
 };
@@ -15,8 +17,10 @@ use crate::{
     partition::Partition,
 };
 use millpond_bson::{Document, ObjectId};
+use millpond_query::index::IndexId;
 use millpond_runtime::{GroupId, Nanos, Offset, Rt};
 use millpond_shard::{CommitTime, HybridClock, entry::Entry};
+use millpond_store::Time;
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -26,6 +30,8 @@ use std::{
 /// How long a request waits for a leader that is about to be ready.
 const READY_WITHIN: Duration = Duration::from_secs(2);
 const READY_POLL: Duration = Duration::from_millis(5);
+/// The longest pause between two checks whether an index is built.
+const BUILD_POLL_MAX: Duration = Duration::from_millis(100);
 /// How long a core waits for the cluster time before it commits by its own clock.
 const CLOCK_WITHIN: Duration = Duration::from_secs(5);
 
@@ -92,7 +98,7 @@ pub(crate) struct Execution<'a, R: Rt> {
     pub(super) host: &'a dyn Host,
     pub(super) evaluator: Evaluator<'a, R>,
     pub(super) resources: &'a Resources,
-    pub(super) directory: &'a Directory<R>,
+    pub(super) directory: &'a Rc<Directory<R>>,
     pub(super) partition: Rc<Partition<R>>,
     pub(super) replica: Rc<Replica>,
     pub(super) leader: Rc<Leader>,
@@ -163,6 +169,51 @@ impl<'a, R: Rt> Execution<'a, R> {
     /// Confirms with a quorum that no other leader has acknowledged a write.
     pub(super) async fn confirm_leadership(&self) -> Result<()> {
         self.partition.confirm_in(self.leader.term()).await.map_err(of_partition)
+    }
+
+    /// Returns the indexes of the applied records.
+    pub(super) async fn indexes(&self) -> Result<Rc<IndexSet>> {
+        let indexes = self.replica.indexes();
+        let set = indexes.current(self.replica.storage()).await?;
+        if !indexes.trees.are_built() {
+            self.directory.wake(self.partition.group);
+        }
+        Ok(set)
+    }
+
+    /// Returns the indexes that the next staged change must obey. Waits for staged definitions.
+    pub(super) async fn indexes_for_write(&self) -> Result<Rc<IndexSet>> {
+        loop {
+            let set = self.indexes().await?;
+            match self.leader.pending(|pending| pending.state().indexes_offset)? {
+                Some(staged) if set.offset != Some(staged) => {
+                    self.leader.wait_applied(staged.plus(1)).await?;
+                }
+                _ => return Ok(set),
+            }
+        }
+    }
+
+    /// Waits until this replica has built an index. Returns `None` if the index is dropped.
+    pub(super) async fn built_tree(&self, id: IndexId) -> Result<Option<Rc<IndexTree>>> {
+        let mut pause = Duration::from_micros(200);
+        loop {
+            let tree = self.indexes().await?.get(id).map(|(_, tree)| Rc::clone(tree));
+            if tree.as_ref().is_none_or(|tree| tree.is_built()) {
+                return Ok(tree);
+            }
+            self.leader.pending(|_| ())?;
+            self.rt().sleep(pause).await;
+            pause = BUILD_POLL_MAX.min(pause * 3 / 2);
+        }
+    }
+
+    /// Returns the newest version of a document, which is stable while its lock is held.
+    pub(super) async fn newest(&self, key: &[u8]) -> Result<Option<Entry>> {
+        match self.leader.pending(|pending| pending.version(key))? {
+            Some(staged) => Ok(staged),
+            None => self.replica.storage().get(key, Time::LATEST).await,
+        }
     }
 
     /// Returns the document of a version, for which the caller has the memory.

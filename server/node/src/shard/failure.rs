@@ -2,27 +2,24 @@
 
 use crate::error::NodeError;
 use millpond_log::LogError;
-use millpond_query::Error;
+use millpond_query::{Code, Error};
 use millpond_shard::ErrorKind;
 use millpond_store::StoreError;
 use std::fmt::Display;
 
 pub(crate) type Result<T, E = ErrorKind> = std::result::Result<T, E>;
 
-// MongoDB's codes.
-const SNAPSHOT_TOO_OLD: i32 = 239;
-const OUT_OF_DISK_SPACE: i32 = 14031;
-
 pub(crate) fn unavailable(why: impl Display) -> ErrorKind {
     ErrorKind::Unavailable(why.to_string())
 }
 
 pub(super) fn snapshot_too_old() -> ErrorKind {
-    Error::new(SNAPSHOT_TOO_OLD, "the versions of the requested time are no longer kept").into()
+    Error::new(Code::SNAPSHOT_TOO_OLD, "the versions of the requested time are no longer kept")
+        .into()
 }
 
 pub(super) fn disk_full() -> ErrorKind {
-    Error::new(OUT_OF_DISK_SPACE, "the disk is full: free space, or drop a collection").into()
+    Error::new(Code::OUT_OF_DISK_SPACE, "the disk is full: free space, or drop a collection").into()
 }
 
 pub(super) fn of_store(error: StoreError) -> ErrorKind {

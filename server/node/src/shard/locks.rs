@@ -2,9 +2,10 @@
 //! commit afterwards. It may hold them while it waits for the disk, for memory or, as a retry, for
 //! the commit of the original.
 //!
-//! A write takes at most one lock of each kind, in the order of [`Resource`], so it cannot deadlock.
+//! A write takes its locks in the order of [`Resource`], so it cannot deadlock.
 
 use bytes::Bytes;
+use millpond_query::index::IndexId;
 use millpond_shard::SessionId;
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -20,6 +21,8 @@ pub(super) enum Resource {
     Search,
     /// The document with this key.
     Document(Bytes),
+    /// A key of a unique index.
+    Key(IndexId, Bytes),
 }
 
 /// A mutex, with the number of its guards.

@@ -1,4 +1,4 @@
-//! Scans and totals, and the time at which each read concern reads.
+//! Plans, scans and totals, and the time at which each read concern reads.
 //!
 //! The store holds committed records only, and their times increase with their offsets. So the
 //! state at any time up to that of the last applied record is final. A later time must be closed
@@ -6,17 +6,19 @@
 
 use super::{
     append, capped,
-    cursor::Cursor,
     execution::Execution,
     failure::{Result, of_partition},
+    planner::{Choice, Planner},
+    reader::Reader,
 };
 use crate::evaluator::Movable;
 use bytes::Bytes;
 use millpond_bson::key::Direction;
-use millpond_query::{Code, Error, KeyRange};
+use millpond_query::{Code, Error, KeyRange, plan::Leg};
 use millpond_runtime::Rt;
 use millpond_shard::{
-    CommitTime, Order, ReadConcern, Response, Scan, Scanned, evaluate::Matcher, time::AHEAD_MS_MAX,
+    CommitTime, Order, PlanRequest, Planned, ReadConcern, Response, Scan, Scanned, evaluate::Matcher,
+    planning::Read, time::AHEAD_MS_MAX,
 };
 use std::time::Duration;
 
@@ -29,10 +31,25 @@ const EXAMINED_BYTES_MAX: usize = 64 << 20;
 /// another shard is ahead by up to the length of a ceiling.
 const FUTURE_MS_MAX: i64 = 3_000;
 
+/// Chooses the keys that the scans of a query read.
+pub(crate) async fn plan<R: Rt>(
+    shard: &Execution<'_, R>,
+    request: PlanRequest,
+) -> Result<Response> {
+    let (time, seed) = (read_time(shard, request.concern).await?, shard.rt().rand());
+    let _snapshot = shard.replica.storage().pin(time)?;
+    let planner =
+        Planner { shard, time: Some(time), limit: request.limit, explains: request.explains };
+    let parse = move |effort| Read::parse(&request, time, seed, effort);
+    let mut read = Movable::new(shard.evaluator.parse(parse).await?);
+    let Choice { access, plans } = planner.choose(&mut read).await?;
+    Ok(Response::Planned(Planned { access, time, plans }))
+}
+
 /// Reads one page.
 pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Result<Response> {
     let (time, storage) = (read_time(shard, scan.concern).await?, shard.replica.storage());
-    let snapshot = storage.pin(time)?;
+    let _snapshot = storage.pin(time)?;
     if scan.order != Order::Keys {
         return Box::pin(capped::scan(shard, &scan, time)).await.map(Response::Scanned);
     }
@@ -48,12 +65,19 @@ pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Res
     let documents_max = scan.documents_max.max(1) as usize;
     let bytes_max = (scan.bytes_max as usize).clamp(1, PAGE_BYTES_MAX);
     // One more row shows whether the scan is finished.
-    let mut cursor =
-        Cursor::new(storage, scan.ranges, scan.direction, snapshot.time(), documents_max + 1);
+    let leg = Leg { index: scan.index, ranges: scan.ranges };
+    let mut reader = Reader::open(shard, leg, scan.direction, time, documents_max + 1).await?;
     let (mut page, mut bytes, mut examined_bytes) = (Scanned { time, ..Scanned::default() }, 0, 0);
-    while let Some((key, entry)) = cursor.next(shard.rt()).await? {
+    while let Some(mut found) = reader.next().await? {
+        page.keys += u64::from(scan.index.is_some());
+        let entry = match scan.is_covered.then(|| found.copy()).flatten() {
+            Some(copy) => copy,
+            None => {
+                page.examined += 1;
+                reader.fetch(&mut found).await?
+            }
+        };
         let (document, _memory) = shard.examine(&entry).await?;
-        page.examined += 1;
         examined_bytes += entry.bytes;
         let is_match = match &mut matcher {
             Some(matcher) => shard.evaluator.apply(matcher, &document, |m, d| m.matches(d)).await?,
@@ -61,13 +85,17 @@ pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Res
         };
         if is_match {
             bytes += entry.bytes;
-            // Rare matches, and those of point reads, would each keep a whole block in memory.
+            // Rare matches would each keep a page of the store in memory. The first may, which
+            // saves a point read the copy.
             let is_shared = entry.document.is_some() && !page.documents.is_empty();
             page.documents.push(if is_shared { document.detach() } else { document });
         }
         let is_full = page.documents.len() >= documents_max || bytes >= bytes_max;
-        if is_full || page.examined >= EXAMINED_MAX || examined_bytes >= EXAMINED_BYTES_MAX {
-            page.resume_after = (!cursor.is_finished()).then(|| Bytes::copy_from_slice(&key));
+        if is_full
+            || page.examined.max(page.keys) >= EXAMINED_MAX
+            || examined_bytes >= EXAMINED_BYTES_MAX
+        {
+            page.resume_after = (!reader.is_finished()).then(|| Bytes::copy_from_slice(&found.key));
             break;
         }
     }

@@ -1,6 +1,6 @@
 //! A shard while it is in use. An idle shard has no [`Replica`]: all of its state is in the store.
 
-use super::{failure::Result, leader::Leader, storage::Storage};
+use super::{failure::Result, indexes::Indexes, leader::Leader, storage::Storage};
 use millpond_runtime::{Offset, Term};
 use millpond_shard::ErrorKind;
 use std::{
@@ -15,6 +15,7 @@ const IDLE_TICKS: u8 = 8;
 /// The local replica of a shard, for one incarnation of its store.
 pub(super) struct Replica {
     storage: Storage,
+    indexes: Indexes,
     /// The number of snapshots that the log had installed when the incarnation was created.
     installs: u32,
     leader: RefCell<Option<Rc<Leader>>>,
@@ -24,9 +25,10 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn new(storage: Storage, installs: u32) -> Self {
+    pub(super) fn new(storage: Storage, indexes: Indexes, installs: u32) -> Self {
         Self {
             storage,
+            indexes,
             installs,
             leader: RefCell::default(),
             failure: RefCell::default(),
@@ -36,6 +38,10 @@ impl Replica {
 
     pub(super) fn storage(&self) -> &Storage {
         &self.storage
+    }
+
+    pub(super) fn indexes(&self) -> &Indexes {
+        &self.indexes
     }
 
     pub(super) fn installs(&self) -> u32 {

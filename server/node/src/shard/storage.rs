@@ -1,13 +1,18 @@
 //! One shard's part of a store: its documents, its sessions, and how far they reflect the log.
 
-use super::failure::{Result, of_store, unavailable};
+use super::{
+    failure::{Result, of_store, unavailable},
+    index_tree::ENTRIES,
+};
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, records};
+use millpond_bson::Document;
 use millpond_query::KeyRange;
 use millpond_runtime::Offset;
 use millpond_shard::{
     CommitTime, Malformed, Transaction, Wire,
     entry::{Entry, position_key},
+    indexes::RECORD_KEY,
     record::{Change, ChangeKind},
     session::{self, History, Run},
     state::State,
@@ -25,6 +30,8 @@ const DOCUMENTS: Tree = Tree(0);
 const SESSIONS: Tree = Tree(1);
 /// The keys of a capped collection by their positions.
 const POSITIONS: Tree = Tree(u16::MAX);
+/// Holds one key: the definitions of the indexes.
+const DEFINITIONS: Tree = Tree(2);
 /// One second of commit time.
 const SECOND: u64 = 1 << 32;
 /// The times of sessions are rounded down to this, so that a write replaces the entry of the one
@@ -46,6 +53,8 @@ pub struct Contents {
     pub documents: Vec<Row>,
     /// The runs of the sessions.
     pub sessions: Vec<Row>,
+    /// The specification and the entries of each index.
+    pub indexes: Vec<(Document, Vec<Row>)>,
 }
 
 /// The incarnation of one shard.
@@ -76,20 +85,31 @@ impl Storage {
         self.state.get()
     }
 
-    /// Applies the new records of a committed batch atomically. Returns their number.
-    pub(super) fn apply(&self, batch: &Bytes) -> Result<usize> {
-        let (mut state, mut changes) = (self.state(), Vec::new());
+    /// Whether the store may hold versions whose successors log compaction has removed.
+    pub(super) fn has_gap(&self) -> bool {
+        self.has_gap.get()
+    }
+
+    /// Decodes the records of a committed batch that are not applied yet.
+    pub(super) fn new_changes(&self, batch: &Bytes) -> Result<Vec<(Offset, Change)>> {
+        let (mut end, mut changes) = (self.state().end, Vec::new());
         for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
             let record = record.map_err(unavailable)?;
             let offset = Offset(record.offset);
-            if offset >= state.end {
-                let change = Change::decode(&record).map_err(unavailable)?;
-                self.has_gap.set(self.has_gap.get() || offset > state.end);
-                state.advance(offset, &change);
-                changes.push((offset, change));
+            if offset >= end {
+                self.has_gap.set(self.has_gap.get() || offset > end);
+                changes.push((offset, Change::decode(&record).map_err(unavailable)?));
+                end = offset.plus(1);
             }
         }
-        self.write(&self.entries(&changes).map_err(of_store)?, state)?;
+        Ok(changes)
+    }
+
+    /// Applies [`Storage::new_changes`] atomically. Returns their number.
+    pub(super) fn apply_changes(&self, changes: &[(Offset, Change)]) -> Result<usize> {
+        let mut state = self.state();
+        changes.iter().for_each(|(offset, change)| state.advance(*offset, change));
+        self.write(&self.entries(changes).map_err(of_store)?, state)?;
         Ok(changes.len())
     }
 
@@ -117,7 +137,9 @@ impl Storage {
                 (Some(at), None) => batch.delete(POSITIONS, &at, Time(change.time.0))?,
                 (None, _) => {}
             }
-            if let Some(document) = &change.document {
+            if let (ChangeKind::Indexes, Some(definitions)) = (change.kind, &change.document) {
+                batch.put(DEFINITIONS, RECORD_KEY, Time(change.time.0), definitions.as_bytes())?;
+            } else if let Some(document) = &change.document {
                 value.clear();
                 Entry::encode(*offset, change.position, document, &mut value);
                 batch.put(DOCUMENTS, &change.key, Time(change.time.0), &value)?;
@@ -155,10 +177,30 @@ impl Storage {
         self.store.snapshot(self.incarnation, Time(time.0)).map_err(of_store)
     }
 
+    /// Keeps the entries that an index had at a time readable.
+    pub(super) fn pin_index(&self, index: Incarnation, time: CommitTime) -> Result<Snapshot> {
+        self.store.snapshot(index, Time(time.0)).map_err(of_store)
+    }
+
+    /// Returns the value of the last record that has defined the indexes.
+    pub(super) async fn index_definitions(&self) -> Result<Option<Document>> {
+        if self.state().indexes_offset.is_none() {
+            return Ok(None);
+        }
+        let found = self.store.get(self.incarnation, DEFINITIONS, RECORD_KEY, Time::LATEST).await;
+        let record = found.map_err(of_store)?.map(|version| Document::from_bytes(version.value));
+        record.transpose().map_err(unavailable)
+    }
+
+    /// Returns the encoded version of a document at a time.
+    pub(super) async fn value(&self, key: &[u8], at: Time) -> Result<Option<Bytes>> {
+        let found = self.store.get(self.incarnation, DOCUMENTS, key, at).await;
+        Ok(found.map_err(of_store)?.map(|version| version.value))
+    }
+
     /// Returns the version of a document at a time.
     pub(super) async fn get(&self, key: &[u8], at: Time) -> Result<Option<Entry>> {
-        let found = self.store.get(self.incarnation, DOCUMENTS, key, at).await.map_err(of_store)?;
-        found.map(|version| Entry::decode(version.value)).transpose().map_err(unavailable)
+        self.value(key, at).await?.map(Entry::decode).transpose().map_err(unavailable)
     }
 
     /// Returns a forward scan of the newest documents in a range.
@@ -229,17 +271,22 @@ impl Storage {
         Ok(history)
     }
 
-    pub(super) async fn contents(&self) -> Result<Contents> {
-        let (state, mut documents, mut sessions) = (self.state(), Vec::new(), Vec::new());
-        for (tree, rows) in [(DOCUMENTS, &mut documents), (SESSIONS, &mut sessions)] {
-            let scan = Scan { at: Time(state.time.0), ..Scan::all(self.incarnation, tree) };
+    pub(super) async fn contents(&self, trees: Vec<(Document, Incarnation)>) -> Result<Contents> {
+        let state = self.state();
+        let rows_of = async |incarnation, tree| {
+            let (scan, mut rows) = (Scan::all(incarnation, tree), Vec::new());
             let add = |row| {
                 rows.push(row);
                 Ok(())
             };
-            self.for_each(scan, add).await?;
+            self.for_each(Scan { at: Time(state.time.0), ..scan }, add).await.map(|()| rows)
+        };
+        let documents = rows_of(self.incarnation, DOCUMENTS).await?;
+        let (sessions, mut indexes) = (rows_of(self.incarnation, SESSIONS).await?, Vec::new());
+        for (spec, incarnation) in trees {
+            indexes.push((spec, rows_of(incarnation, ENTRIES).await?));
         }
-        Ok(Contents { state, documents, sessions })
+        Ok(Contents { state, documents, sessions, indexes })
     }
 }
 

@@ -10,11 +10,13 @@
 
 use super::{
     append,
-    candidates::{Candidates, newest},
+    candidates::Candidates,
     capped,
     execution::Execution,
     failure::{Result, disk_full},
+    index_check::IndexKeys,
     locks::Resource,
+    planner::Planner,
     rules::Enforcer,
 };
 use crate::{
@@ -24,20 +26,19 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_batch::HEADER_BYTES;
-use millpond_bson::{Document, key::Direction};
-use millpond_query::{Code, Context, Error, KeyRange};
+use millpond_bson::Document;
+use millpond_query::{Code, Context, Error};
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{
     CommitTime, ErrorKind, Image, Modify, Outcome, Response, Statement, Write, Written,
     entry::Entry,
     evaluate::{self, Outcomes, Plan, Verdict, count_change},
+    planning::Selection,
     record::{Change, ChangeKind, Origin},
     session::{Executed, History},
     state::State,
 };
 
-/// MongoDB's `IncompleteTransactionHistory`.
-const INCOMPLETE_TRANSACTION_HISTORY: i32 = 217;
 /// Memory of variables and of a parsed statement that counts as part of the request.
 const UNCHARGED_BYTES_MAX: usize = 16 * 1024;
 
@@ -186,14 +187,14 @@ impl<'a, R: Rt> Writer<'a, R> {
         let read = async |offset: Option<Offset>| -> Result<Option<Document>> {
             let Some(offset) = offset else { return Ok(None) };
             let message = "the statement was executed, and its result is no longer kept";
-            let missing = || Error::new(INCOMPLETE_TRANSACTION_HISTORY, message);
+            let missing = || Error::new(Code::INCOMPLETE_TRANSACTION_HISTORY, message);
             Ok(Some(shard.read_from_log(offset).await?.ok_or_else(missing)?))
         };
         let (kind, returns) = (executed.kind, modify.returns);
         let needs_after = match kind {
             ChangeKind::Insert => true,
             ChangeKind::Update | ChangeKind::Replace => returns == Some(Image::After),
-            ChangeKind::Delete | ChangeKind::Ceiling => false,
+            ChangeKind::Delete | ChangeKind::Ceiling | ChangeKind::Indexes => false,
         };
         let before = read(executed.previous.filter(|_| returns == Some(Image::Before))).await?;
         let after = read(needs_after.then_some(executed.offset)).await?;
@@ -235,15 +236,16 @@ impl<'a, R: Rt> Writer<'a, R> {
         self.charge(plan.memory_bytes())?;
         if let [range] = &ranges[..]
             && let Some(key) = range.as_point()
+            && plan.query().hints.hint.is_none()
         {
             self.modify_document(plan, &Bytes::copy_from_slice(key)).await?;
         } else {
             // Concurrent upserts would each insert, and sorted searches would each find the same
             // document and have to start again.
-            if plan.upsert || plan.direction().is_none() {
+            if plan.upsert || plan.query().sort.is_some() {
                 _search = shard.leader.locks().lock(Resource::Search).await;
             }
-            Box::pin(self.modify_matches(plan, ranges)).await?;
+            Box::pin(self.modify_matches(plan)).await?;
         }
         if plan.upsert && self.outcome.count == 0 {
             Box::pin(self.upsert(plan)).await?;
@@ -251,23 +253,20 @@ impl<'a, R: Rt> Writer<'a, R> {
         Ok(())
     }
 
-    async fn modify_matches(
-        &mut self,
-        plan: &mut Movable<Plan>,
-        ranges: Vec<KeyRange>,
-    ) -> Result<()> {
-        let shard = self.shard;
-        if let Some(direction) = plan.direction() {
-            let mut candidates = Candidates::new(shard, ranges, direction)?;
-            while let Some(candidate) = candidates.next(plan).await? {
+    async fn modify_matches(&mut self, plan: &mut Movable<Plan>) -> Result<()> {
+        let (shard, limit) = (self.shard, (!plan.multi).then_some(1));
+        let access =
+            Planner { shard, time: None, limit, explains: false }.choose(plan).await?.access;
+        if plan.query().sort.is_none() {
+            let mut candidates = Candidates::new(shard, &access).await?;
+            while let Some((candidate, _)) = candidates.next(plan).await? {
                 if self.modify_document(plan, &candidate.key).await? == Found::Match && !plan.multi
                 {
                     break;
                 }
             }
         } else {
-            let search = || Candidates::new(shard, ranges.clone(), Direction::Ascending);
-            while let Some(candidate) = search()?.best(plan).await? {
+            while let Some(candidate) = Candidates::new(shard, &access).await?.best(plan).await? {
                 plan.require_rank(Some(candidate.rank));
                 if self.modify_document(plan, &candidate.key).await? == Found::Match {
                     break;
@@ -302,11 +301,11 @@ impl<'a, R: Rt> Writer<'a, R> {
     async fn insert_if_absent(&mut self, change: &Change) -> Result<bool> {
         let shard = self.shard;
         let _document = shard.leader.locks().lock(Resource::Document(change.key.clone())).await;
-        if newest(shard, &change.key).await?.is_some() {
+        if shard.newest(&change.key).await?.is_some() {
             return Ok(false);
         }
         let memory = shard.resources.pending.take(memory_for(change.bytes_max())).await;
-        self.stage(change.clone(), None, memory)?;
+        self.admit(change.clone(), None, memory).await?;
         Ok(true)
     }
 
@@ -314,7 +313,7 @@ impl<'a, R: Rt> Writer<'a, R> {
     async fn modify_document(&mut self, plan: &mut Movable<Plan>, key: &Bytes) -> Result<Found> {
         let (shard, pool) = (self.shard, &self.shard.resources.pending);
         let _document = shard.leader.locks().lock(Resource::Document(key.clone())).await;
-        let Some(entry) = newest(shard, key).await? else { return Ok(Found::Nothing) };
+        let Some(entry) = shard.newest(key).await? else { return Ok(Found::Nothing) };
         // The bytes of a document must not stay in memory without a permit. If the change is larger
         // than expected and the pool is empty, both versions are dropped during the wait.
         let mut bytes = memory_for(entry.bytes + 512);
@@ -338,7 +337,7 @@ impl<'a, R: Rt> Writer<'a, R> {
                     }
                     self.rules.admit(shard, Some(&before), &mut change).await?;
                     let (kind, after) = (change.kind, change.document.clone());
-                    self.stage(change, Some(&entry), memory)?;
+                    self.admit(change, Some((&entry, &before)), memory).await?;
                     count_change(
                         &mut self.outcome,
                         kind,
@@ -349,6 +348,46 @@ impl<'a, R: Rt> Writer<'a, R> {
                 }
             }
             return Ok(Found::Match);
+        }
+    }
+
+    /// Stages a change of the version `replaced`, if the indexes accept it.
+    async fn admit(
+        &mut self,
+        change: Change,
+        replaced: Option<(&Entry, &Document)>,
+        memory: MemoryPermit,
+    ) -> Result<()> {
+        let is_plain = self.shard.leader.pending(|p| p.state().indexes_offset.is_none())?;
+        match change.document.clone().filter(|_| !is_plain) {
+            Some(after) => Box::pin(self.admit_indexed(change, &after, replaced, memory)).await,
+            None => self.stage(change, replaced.map(|(entry, _)| entry), memory),
+        }
+    }
+
+    async fn admit_indexed(
+        &mut self,
+        change: Change,
+        after: &Document,
+        replaced: Option<(&Entry, &Document)>,
+        mut memory: MemoryPermit,
+    ) -> Result<()> {
+        let (shard, pool, (entry, before)) =
+            (self.shard, &self.shard.resources.pending, replaced.unzip());
+        loop {
+            let keys = IndexKeys::of(shard, &change.key, after).await?;
+            let bytes = memory_for(change.bytes_max()) + keys.bytes;
+            if !pool.try_resize(&mut memory, bytes) {
+                let mut meanwhile = shard.host.query_memory();
+                meanwhile.resize(bytes.saturating_sub(UNCHARGED_BYTES_MAX), Activity::Running)?;
+                drop(memory);
+                memory = pool.take(bytes).await;
+            }
+            let _keys = keys.lock_unique(shard, before, after).await?;
+            if keys.are_current(shard)? {
+                self.stage(change, entry, memory)?;
+                return keys.stage(shard);
+            }
         }
     }
 

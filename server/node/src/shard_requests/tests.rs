@@ -126,6 +126,8 @@ fn increment(filter: Document) -> Modify {
 fn scan(filter: Document) -> Scan {
     Scan {
         order: millpond_shard::Order::Keys,
+        index: None,
+        is_covered: false,
         ranges: Filter::parse(&filter, &Context::default()).expect("a valid filter").id_ranges(),
         direction: Direction::Ascending,
         resume_after: None,

@@ -192,9 +192,12 @@ pub async fn load_catalog<R: Rt>(
         core.commit_plan(plan, term).await.map_err(failed)?;
     }
     for id in core.core_ids() {
-        core.at(id, |core| async move { start_coordinators(&core).await })
-            .await
-            .map_err(lost)??;
+        core.at(id, |core| async move {
+            core.start_sweeps();
+            start_coordinators(&core).await
+        })
+        .await
+        .map_err(lost)??;
     }
     core.drop_abandoned_staging();
     core.remove_spill_files().await;

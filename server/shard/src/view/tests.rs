@@ -1,4 +1,5 @@
 use super::*;
+use crate::record::ChangeKind;
 use crate::time::CommitTime;
 use millpond_batch::{Record, builder::single, check};
 use millpond_bson::{Document, Value, doc, key};

@@ -29,6 +29,8 @@ fn requests_round_trip() {
         ..Write::default()
     };
     let scan = Scan {
+        index: Some(IndexId(4)),
+        is_covered: true,
         ranges: vec![KeyRange::all()],
         direction: Direction::Descending,
         resume_after: Some(Bytes::from_static(b"key")),
@@ -38,7 +40,9 @@ fn requests_round_trip() {
         concern: ReadConcern::At(CommitTime(3)),
         order: Order::Tail,
     };
-    for operation in [Operation::Write(write), Operation::Scan(scan)] {
+    let hints = Some(Hint::Name("a_1".into())).into();
+    let plan = Operation::Plan(Box::new(PlanRequest { hints, ..PlanRequest::default() }));
+    for operation in [Operation::Write(write), Operation::Scan(scan), plan] {
         check(&Request { operation, timeout_ms: 5, cluster_time: CommitTime(6) });
     }
 }

@@ -100,7 +100,7 @@ def missing_features_are_refused():
     with fails(115):
         shop.command("create", "refused", encryptedFields={"fields": []})
     with fails(115):
-        orders.create_index("city", unique=True)
+        orders.create_index([("city", "2dsphere")])
     with fails(115):
         orders.watch()
     with fails(115), client.start_session() as session, session.start_transaction():

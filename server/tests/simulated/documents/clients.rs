@@ -113,13 +113,13 @@ impl Client {
         self.workload.history.borrow_mut().operations.push(operation);
     }
 
-    /// Returns a filter for one document: by its key, or one that needs a scan.
+    /// Returns a filter for one document: by its key, or one that needs a scan or an index.
     fn filter(&self, key: usize) -> Document {
         let id = key as i32;
-        if self.below(3) == 0 {
-            doc! { "_id": { "$mod": [100, id] } }
-        } else {
-            doc! { "_id": id }
+        match self.below(6) {
+            0 => doc! { "_id": { "$mod": [100, id] } },
+            1 | 2 => doc! { "_id": { "$mod": [100, id] }, "n": { "$gt": 0 } },
+            _ => doc! { "_id": id },
         }
     }
 

@@ -10,15 +10,16 @@ use crate::simulated::{
     schedule::Fault,
 };
 use millpond_batch::{DecompressLimits, records};
-use millpond_bson::Document;
+use millpond_bson::{Document, key};
 use millpond_log::{Log, ReadLimits};
 use millpond_node::{Core, NodeConfig, documents::Caller, meta::Change, shard::Contents};
+use millpond_query::index::Index;
 use millpond_raft::Driver;
 use millpond_runtime::{
     CoreId, GroupId, NodeId, Offset, Rt, SchedulingClass,
     sim::{FaultPlan, SimRt},
 };
-use millpond_shard::{Wire, entry::Entry, record, session::Run};
+use millpond_shard::{Wire, entry::Entry, indexes::IndexEntry, record, session::Run};
 use millpond_store::StoreConfig;
 use millpond_wire::messages::{AlterTopic, Setting};
 use std::{
@@ -229,7 +230,23 @@ impl Cluster {
                 self.damaged_log.set(Some(*node));
                 self.damage(*node, &format!("/groups/{}", group.0), "segments damaged");
             }
-            (Step::Transfer | Step::IsolateLeader(_) | Step::DamageLog(_), None) => {}
+            (Step::CreateIndex(spec), Some(Replica { core, .. })) => {
+                let index = [Index::parse(spec, None).unwrap()];
+                core.rt.clone().spawn("create index", SchedulingClass::Serve, async move {
+                    let caller = Caller::default();
+                    if core.documents(&caller).create_indexes(&namespace(), &index).await.is_ok() {
+                        marks.mark("indexes created");
+                    }
+                });
+            }
+            (&Step::DropIndex(name), Some(Replica { core, .. })) => {
+                core.rt.clone().spawn("drop index", SchedulingClass::Serve, async move {
+                    let (caller, names) = (Caller::default(), vec![name.to_owned()]);
+                    // The indexes that remain are checked, whatever the outcome.
+                    let _ = core.documents(&caller).drop_indexes(&namespace(), names).await;
+                });
+            }
+            (_, None) => {}
         }
     }
 
@@ -310,10 +327,11 @@ impl Cluster {
         let history = self.workload.history.borrow();
         let entry = |(offset, document): &(Offset, Document)| {
             let mut value = Vec::new();
-            Entry::encode(*offset, document, &mut value);
+            Entry::encode(*offset, None, document, &mut value);
             value
         };
-        let expected: Vec<Vec<u8>> = history.check().iter().map(entry).collect();
+        let documents = history.check();
+        let expected: Vec<Vec<u8>> = documents.iter().map(entry).collect();
         // A compacted log has the sessions of its history only.
         let recent = self.replicas().into_iter().map(|r| self.end_of_compacted(r)).max().unwrap();
         let sessions = |store: &Contents| {
@@ -326,6 +344,11 @@ impl Cluster {
             assert!(values.eq(&expected), "a store differs from the log");
             assert_eq!((&store.state, &store.documents), (&stores[0].state, &stores[0].documents));
             assert_eq!(sessions(store), sessions(&stores[0]));
+            for (spec, rows) in &store.indexes {
+                let stored = rows.iter().map(|row| (row.key.to_vec(), row.value.to_vec()));
+                assert!(stored.eq(index_entries(spec, &documents)), "the index {spec} is wrong");
+                self.nodes.history.mark("indexes compared");
+            }
         }
     }
 
@@ -340,6 +363,19 @@ impl Cluster {
         };
         self.nodes.sim.block_on(node, |_| search).unwrap()
     }
+}
+
+/// Returns the keys and values that an index must hold for these documents.
+fn index_entries(spec: &Document, documents: &[(Offset, Document)]) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let (index, mut all) = (Index::parse(spec, None).unwrap(), BTreeMap::new());
+    for (_, document) in documents {
+        let id = key::encode(document.get("_id").unwrap());
+        let entries = index.entries(document, &index.context()).unwrap();
+        for key in entries.keys {
+            all.insert([key, id.clone()].concat(), IndexEntry::encode_value(&id, &entries.value));
+        }
+    }
+    all
 }
 
 /// Adds the records that a replica knows to be committed to the history.

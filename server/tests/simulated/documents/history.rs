@@ -86,7 +86,8 @@ impl History {
         assert!(self.log.is_sorted_by(|a, b| a.time < b.time), "commit times must increase");
         let mut all = vec![vec![Version::default()]; KEYS];
         for (offset, change) in (0..).map(Offset).zip(&self.log) {
-            if let Some(id) = change.document.as_ref().or(change.deleted_id.as_ref()) {
+            let id = change.document.as_ref().or(change.deleted_id.as_ref());
+            if let Some(id) = id.filter(|_| change.kind.changes_document()) {
                 let versions = &mut all[field(id, "_id") as usize];
                 versions.push(next_version(versions.last().unwrap(), offset, change));
             }

@@ -1,6 +1,7 @@
 //! The faults of a run, generated from its seed.
 
 use crate::simulated::schedule::{Fault, Schedule, fault};
+use millpond_bson::{Document, doc};
 use millpond_runtime::{
     NodeId,
     sim::{DiskFault, ScheduleRng},
@@ -27,6 +28,10 @@ pub(super) enum Step {
     DamageStore(NodeId),
     /// Flips a bit in a segment of the collection.
     DamageLog(NodeId),
+    /// Starts to create the index with this specification.
+    CreateIndex(Document),
+    /// Starts to drop the index of this name.
+    DropIndex(&'static str),
 }
 
 /// Configuration and steps of one run.
@@ -65,6 +70,17 @@ impl Plan {
             let waits = [HISTORY * 3 / 2].into_iter().chain(std::iter::repeat(Duration::ZERO));
             let end = waits.zip(crashes.chain([Fault::UpAll]).map(Step::Fault));
             steps.splice(3..3, outage.into_iter().chain(end));
+        }
+        // The clients use the first index, which therefore stays.
+        let index_steps = [
+            Step::CreateIndex(doc! { "name": "n", "key": { "n": -1 } }),
+            Step::CreateIndex(doc! { "name": "text", "key": { "text": 1 }, "sparse": true }),
+            Step::CreateIndex(doc! { "name": "by", "key": { "by": 1, "_id": 1 }, "unique": true }),
+            Step::DropIndex(rng.any(&["text", "by"])),
+        ];
+        for step in index_steps.into_iter().filter(|_| seed % 5 != 4) {
+            let place = rng.below(steps.len() as u64) as usize;
+            steps.insert(place, (Duration::ZERO, step));
         }
         Self { schedule, begins_unreplicated: seed.is_multiple_of(4), steps }
     }

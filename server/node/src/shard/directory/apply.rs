@@ -37,45 +37,85 @@ impl<R: Rt> Directory<R> {
             self.rt().yield_if_needed().await;
             let group = self.behind.pop().await;
             let Some(replica) = self.lagging(group) else { continue };
-            let from = replica.applied();
-            if from.plus(LAG_RECORDS_MAX) < self.high_watermark(group) {
-                self.driver.set_building(group, true);
-            }
-            let result = match self.log.read(group, from, SEGMENT_TURN).await {
-                // The records may be those of a snapshot, which the next turn starts over with.
-                _ if self.log.installs(group) != Some(replica.installs()) => Ok(()),
-                Ok(read) if read.next <= from => Err(unavailable("its log returned no records")),
-                Ok(read) => self.apply(&replica, read).await,
-                Err(error) => Err(of_log(error)),
+            let result = match self.read_segments(group, &replica).await {
+                Ok(Some(read)) => self.apply(&replica, read).await,
+                other => other.map(drop),
             };
             self.end_turn(group, &replica, result);
         }
     }
 
-    /// Returns the replica of a shard that has records to apply. Any other has finished building.
+    /// Reads the next records of a replica. Returns `None` if a snapshot has replaced its log.
+    pub(super) async fn read_next(
+        &self,
+        group: GroupId,
+        replica: &Replica,
+    ) -> Result<Option<ReadOut>> {
+        match self.log.read_tail(group, replica.applied(), MEMORY_TURN) {
+            _ if self.is_replaced(group, replica) => Ok(None),
+            None => self.read_segments(group, replica).await,
+            read => Ok(read),
+        }
+    }
+
+    async fn read_segments(&self, group: GroupId, replica: &Replica) -> Result<Option<ReadOut>> {
+        let from = replica.applied();
+        if from.plus(LAG_RECORDS_MAX) < self.high_watermark(group) {
+            self.driver.set_building(group, true);
+        }
+        match self.log.read(group, from, SEGMENT_TURN).await {
+            _ if self.is_replaced(group, replica) => Ok(None),
+            Ok(read) if read.next <= from => Err(unavailable("its log returned no records")),
+            read => read.map(Some).map_err(of_log),
+        }
+    }
+
+    /// Whether a snapshot has replaced the log. The next turn then starts over with a new replica.
+    pub(super) fn is_replaced(&self, group: GroupId, replica: &Replica) -> bool {
+        self.log.installs(group) != Some(replica.installs())
+    }
+
+    /// Whether a replica has records to apply, or indexes to build.
+    pub(super) fn has_work(&self, group: GroupId, replica: &Replica) -> bool {
+        replica.applied() < self.high_watermark(group)
+            || replica.indexes().has_work(replica.storage())
+    }
+
+    /// Returns the replica of a shard that has records for the shared tasks to apply.
     fn lagging(self: &Rc<Self>, group: GroupId) -> Option<Rc<Replica>> {
         let replica = self.replica(group).ok()?;
-        if replica.applied() < self.high_watermark(group) {
+        if !self.has_work(group, &replica) {
+            replica.set_failure(None);
+            self.driver.set_building(group, false);
+        } else if replica.indexes().need_task(replica.storage()) {
+            self.start_indexing(group, &replica);
+        } else {
             return Some(replica);
         }
-        replica.set_failure(None);
-        self.driver.set_building(group, false);
         None
     }
 
+    /// Applies records, up to one that defines indexes. The shard's own task continues from there.
     async fn apply(&self, replica: &Replica, read: ReadOut) -> Result<()> {
+        let storage = replica.storage();
         for batch in &read.batches {
             self.store.ready().await.map_err(of_store)?;
-            let records = replica.storage().apply(batch)?;
-            self.records_applied.set(self.records_applied.get() + records as u64);
-            replica.note_applied();
+            if replica.indexes().need_task(storage) {
+                return Ok(());
+            }
+            self.note_applied(replica, storage.apply_changes(&storage.new_changes(batch)?)?);
             self.rt().yield_if_needed().await;
         }
-        replica.storage().skip_to(read.next)
+        if replica.indexes().need_task(storage) { Ok(()) } else { storage.skip_to(read.next) }
+    }
+
+    pub(super) fn note_applied(&self, replica: &Replica, records: usize) {
+        self.records_applied.set(self.records_applied.get() + records as u64);
+        replica.note_applied();
     }
 
     /// Queues the next turn. After a failure, the next maintenance tick does that.
-    fn end_turn(&self, group: GroupId, replica: &Rc<Replica>, result: Result<()>) {
+    pub(super) fn end_turn(&self, group: GroupId, replica: &Rc<Replica>, result: Result<()>) {
         let is_current = self.active.borrow().get(&group).is_some_and(|r| Rc::ptr_eq(r, replica));
         match &result {
             Ok(()) => self.advanced.push(group),

@@ -87,6 +87,9 @@ impl<R: Rt> Directory<R> {
         if replica.has_failed() {
             self.advanced.push(group);
         } else if replica.tick() {
+            if replica.indexes().trees.is_empty() {
+                self.index_trees.borrow_mut().remove(&group);
+            }
             active.remove(&group);
         }
     }

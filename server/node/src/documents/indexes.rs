@@ -1,0 +1,147 @@
+//! Lists, creates, changes and drops the indexes of a collection. Each shard has its own.
+//!
+//! The first shard's list counts as the collection's, and that shard changes last. So a command that
+//! was interrupted shows as not done, and repeating it completes the other shards.
+
+use super::{
+    Documents,
+    error::{DocumentError, Result},
+    resolve::{Target, shard_key_of},
+};
+use millpond_bson::Document;
+use millpond_metadata::catalog::Namespace;
+use millpond_query::{Code, index::Index};
+use millpond_runtime::Rt;
+use millpond_shard::{
+    Operation, Response, ShardId,
+    indexes::{IndexCommand, IndexStatus},
+};
+
+impl<R: Rt> Documents<'_, R> {
+    /// Returns the indexes of a collection, without that on `_id`; `None` if it does not exist.
+    /// Sizes and accesses are the sums of all shards.
+    pub async fn indexes(self, namespace: &Namespace) -> Result<Option<Vec<IndexStatus>>> {
+        while let Some(target) = self.resolve(namespace).await? {
+            if let Some(lists) = self.command_shards(target.shards(), IndexCommand::List).await? {
+                return Ok(lists.into_iter().reduce(add_up));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Creates those of the indexes that a collection lacks, all or none, and waits until queries
+    /// can use them. Writes go on meanwhile. Returns the numbers of indexes before and after.
+    pub async fn create_indexes(
+        self,
+        namespace: &Namespace,
+        indexes: &[Index],
+    ) -> Result<(usize, usize)> {
+        let target = self.existing(namespace).await?;
+        indexes.iter().try_for_each(|index| check_shard_key(&target, index))?;
+        let before = self.command_first(&target, IndexCommand::List).await?;
+        let specs = indexes.iter().map(|index| index.spec().clone()).collect();
+        let created = self.command_all(&target, IndexCommand::Create(specs)).await;
+        if target.shards().len() > 1 && matches!(created, Err(DocumentError::Failed(_))) {
+            let is_new = |index: &&Index| !before.iter().any(|old| name_of(old) == index.name());
+            let new = indexes.iter().filter(is_new).map(|index| index.name().to_owned());
+            self.command_all(&target, IndexCommand::Drop(new.collect())).await?;
+        }
+        Ok((before.iter().filter(|index| index.is_ready).count(), created?.len()))
+    }
+
+    /// Drops those of the indexes with these names that exist.
+    pub async fn drop_indexes(self, namespace: &Namespace, names: Vec<String>) -> Result<()> {
+        let target = self.existing(namespace).await?;
+        self.command_all(&target, IndexCommand::Drop(names)).await.map(drop)
+    }
+
+    /// Replaces options of an index that leave its keys as they are.
+    pub async fn alter_index(
+        self,
+        namespace: &Namespace,
+        index: &Index,
+        options: Document,
+    ) -> Result<()> {
+        let target = self.existing(namespace).await?;
+        check_shard_key(&target, &index.with_options(&options)?)?;
+        let alter = IndexCommand::Alter(index.name().to_owned(), options);
+        self.command_all(&target, alter).await.map(drop)
+    }
+
+    /// Gives `to` the indexes of the collection `from`, if that exists.
+    pub(super) async fn copy_indexes(self, from: &Namespace, to: &Target) -> Result<()> {
+        let indexes = self.indexes(from).await?.unwrap_or_default();
+        let specs: Vec<_> =
+            indexes.into_iter().filter(|it| it.is_ready).map(|it| it.spec).collect();
+        if !specs.is_empty() {
+            self.command_all(to, IndexCommand::Create(specs)).await?;
+        }
+        Ok(())
+    }
+
+    async fn existing(self, namespace: &Namespace) -> Result<Target> {
+        match self.resolve(namespace).await? {
+            Some(target) if target.is_view() => Err(DocumentError::of_view(namespace)),
+            found => found.ok_or_else(|| DocumentError::not_found(namespace)),
+        }
+    }
+
+    /// Executes a command at all shards, and returns the indexes of the first.
+    async fn command_all(self, target: &Target, command: IndexCommand) -> Result<Vec<IndexStatus>> {
+        let others = self.command_shards(target.shards().skip(1), command.clone()).await;
+        others.map_err(|error| error.or_applied(true))?;
+        self.command_first(target, command).await.map_err(|error| error.or_applied(true))
+    }
+
+    async fn command_first(
+        self,
+        target: &Target,
+        command: IndexCommand,
+    ) -> Result<Vec<IndexStatus>> {
+        let lists = self.command_shards([target.shard(0)], command).await?;
+        lists.and_then(|mut lists| lists.pop()).ok_or_else(DocumentError::collection_gone)
+    }
+
+    async fn command_shards(
+        self,
+        shards: impl IntoIterator<Item = ShardId>,
+        command: IndexCommand,
+    ) -> Result<Option<Vec<Vec<IndexStatus>>>> {
+        let list_of = |response| match response {
+            Response::Indexes(list) => Ok(list.indexes),
+            _ => Err(DocumentError::unexpected_response()),
+        };
+        let responses = self.at_shards(shards, &Operation::Indexes(command)).await?;
+        responses.map(|all| all.into_iter().map(list_of).collect()).transpose()
+    }
+}
+
+fn name_of(index: &IndexStatus) -> &str {
+    index.spec.get("name").and_then(|name| name.as_str()).unwrap_or_default()
+}
+
+fn add_up(mut sum: Vec<IndexStatus>, more: Vec<IndexStatus>) -> Vec<IndexStatus> {
+    for part in more {
+        if let Some(index) = sum.iter_mut().find(|index| name_of(index) == name_of(&part)) {
+            index.bytes += part.bytes;
+            index.accesses += part.accesses;
+            index.since_ms = index.since_ms.min(part.since_ms);
+        }
+    }
+    sum
+}
+
+/// Fails for a unique index whose equal keys could be in different shards.
+fn check_shard_key(target: &Target, index: &Index) -> Result<()> {
+    let Some(shard_key) = shard_key_of(&target.collection) else { return Ok(()) };
+    let mut fields = index.pattern().iter().map(|(path, _)| path);
+    let leads = shard_key.iter().all(|(path, _)| fields.next() == Some(path));
+    if index.refuses_duplicates() && !(leads && index.option("collation").is_none()) {
+        let message = format!(
+            "a unique index of a sharded collection must begin with the fields of the shard key \
+             {shard_key}, and have no collation"
+        );
+        return Err(DocumentError::failed(Code::CANNOT_CREATE_INDEX, message));
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! Checks a change against the indexes before it is staged: its keys must be valid, and unique.
+//!
+//! A write locks the keys that it adds to unique indexes, looks for other documents with them, and
+//! keeps the locks until it has staged the change. Staged keys are visible to later writes.
+
+use super::{
+    cursor::Cursor,
+    execution::Execution,
+    failure::Result,
+    index_tree::IndexTree,
+    indexes::{IndexSet, entries_of},
+    locks::{Guard, Resource},
+};
+use bytes::Bytes;
+use millpond_bson::{Document, doc, key::Direction};
+use millpond_query::{
+    Code, Error,
+    index::{Index, IndexId},
+    plan::prefix_range,
+};
+use millpond_runtime::Rt;
+use millpond_shard::{ErrorKind, indexes::Definition};
+use millpond_store::Time;
+use std::{rc::Rc, sync::Arc};
+
+/// Memory of a staged key besides its bytes.
+const KEY_OVERHEAD_BYTES: usize = 160;
+/// Memory of one document's keys in all indexes.
+const KEYS_BYTES_MAX: usize = 32 << 20;
+
+/// The keys of a new version of a document.
+pub(super) struct IndexKeys {
+    set: Rc<IndexSet>,
+    id: Bytes,
+    /// In the order of the indexes, and ascending within each.
+    keys: Vec<(IndexId, Bytes)>,
+    /// The memory that staging them takes.
+    pub(super) bytes: usize,
+}
+
+impl IndexKeys {
+    /// Generates the keys of the document with the key `id`. Fails if an index refuses it.
+    pub(super) async fn of<R: Rt>(
+        shard: &Execution<'_, R>,
+        id: &Bytes,
+        document: &Document,
+    ) -> Result<Self> {
+        let (set, mut keys, mut bytes) = (shard.indexes_for_write().await?, Vec::new(), 0);
+        for (definition, _) in set.iter() {
+            shard.rt().yield_if_needed().await;
+            for key in entries_of(&shard.evaluator, &definition.index, document).await??.keys {
+                bytes += key.len() + id.len() + KEY_OVERHEAD_BYTES;
+                keys.push((definition.id, key.into()));
+            }
+            if bytes > KEYS_BYTES_MAX {
+                return Err(Error::new(17280, "the document has too many index keys").into());
+            }
+        }
+        Ok(Self { set, id: id.clone(), keys, bytes })
+    }
+
+    /// Locks the unique keys that `after` has and `before` lacks. Fails if another document has one.
+    pub(super) async fn lock_unique<'a, R: Rt>(
+        &self,
+        shard: &'a Execution<'_, R>,
+        before: Option<&Document>,
+        after: &Document,
+    ) -> Result<Vec<Guard<'a>>> {
+        let mut locks = Vec::new();
+        for (definition, _) in self.set.iter().filter(|(index, _)| index.checks_duplicates()) {
+            let Some(tree) = shard.built_tree(definition.id).await? else { continue };
+            let kept = keys_of(shard, definition, before).await?;
+            for (index, key) in self.keys.iter().filter(|(index, _)| *index == definition.id) {
+                if kept.binary_search_by(|other| other[..].cmp(key)).is_ok() {
+                    continue;
+                }
+                locks.push(shard.leader.locks().lock(Resource::Key(*index, key.clone())).await);
+                if self.is_taken(shard, definition, &tree, key).await? {
+                    return Err(duplicate_key(shard, &definition.index, after, key).await);
+                }
+            }
+        }
+        Ok(locks)
+    }
+
+    /// Returns whether the newest version of another document has a key.
+    async fn is_taken<R: Rt>(
+        &self,
+        shard: &Execution<'_, R>,
+        definition: &Definition,
+        tree: &IndexTree,
+        key: &Bytes,
+    ) -> Result<bool> {
+        // Staged keys come first: they are forgotten only once the store has them.
+        let range = prefix_range(key.to_vec());
+        let mut staged: Vec<Bytes> = shard
+            .leader
+            .pending(|pending| pending.ids_in(definition.id, &range).cloned().collect())?;
+        let storage = shard.replica.storage();
+        let mut stored = Cursor::new(storage, vec![range], Direction::Ascending, Time::LATEST, 2)
+            .in_index(tree.incarnation);
+        loop {
+            let id = match staged.pop() {
+                Some(id) => id,
+                None => match stored.next_entry(shard.rt()).await? {
+                    Some((_, entry)) => entry.id,
+                    None => return Ok(false),
+                },
+            };
+            if id != self.id
+                && let Some(newest) = shard.newest(&id).await?
+            {
+                let (document, _memory) = shard.examine(&newest).await?;
+                if keys_of(shard, definition, Some(&document)).await?.iter().any(|its| its == key) {
+                    return Ok(true);
+                }
+            }
+        }
+    }
+
+    /// Whether no other definitions were staged since the keys were generated.
+    pub(super) fn are_current<R: Rt>(&self, shard: &Execution<'_, R>) -> Result<bool> {
+        shard.leader.pending(|pending| pending.state().indexes_offset == self.set.offset)
+    }
+
+    /// Makes the keys of the change that was staged last visible to later writes.
+    pub(super) fn stage<R: Rt>(self, shard: &Execution<'_, R>) -> Result<()> {
+        shard.leader.pending(|pending| pending.stage_index_keys(&self.keys))
+    }
+}
+
+async fn keys_of<R: Rt>(
+    shard: &Execution<'_, R>,
+    definition: &Definition,
+    version: Option<&Document>,
+) -> Result<Vec<Vec<u8>>> {
+    let Some(document) = version else { return Ok(Vec::new()) };
+    Ok(entries_of(&shard.evaluator, &definition.index, document).await?.unwrap_or_default().keys)
+}
+
+/// Returns the error for a document whose `key` another one has. Applications parse its message.
+pub(super) async fn duplicate_key<R: Rt>(
+    shard: &Execution<'_, R>,
+    index: &Arc<Index>,
+    document: &Document,
+    key: &Bytes,
+) -> ErrorKind {
+    let namespace = shard.host.namespace(shard.partition.group);
+    let (index, document, key) = (Arc::clone(index), document.clone(), key.clone());
+    let describe = move |effort| {
+        let (context, name) = (index.context(), index.name());
+        context.set_effort(effort);
+        let values = index.values_of(&document, &key, &context)?;
+        let message = format!(
+            "E11000 duplicate key error collection: {namespace} index: {name} dup key: {values}"
+        );
+        let details = doc! {"keyPattern": index.pattern(), "keyValue": values};
+        Ok(Error::new(Code::DUPLICATE_KEY, message).with_details(details))
+    };
+    shard.evaluator.parse(describe).await.unwrap_or_else(|error| error).into()
+}
