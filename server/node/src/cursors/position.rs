@@ -119,6 +119,10 @@ impl Position {
         (self.index, self.later, self.seen) = (None, Vec::new(), None);
     }
 
+    pub(crate) fn is_reversed(&self) -> bool {
+        self.direction == Direction::Descending
+    }
+
     /// Whether the scan continues at the end of its collection.
     pub(crate) fn is_tail(&self) -> bool {
         self.order == Order::Tail && !self.is_finished()
