@@ -79,6 +79,14 @@ impl Context {
         Self { random_state: Cell::new(self.random()), ..self.clone() }
     }
 
+    /// Returns a copy for running a nested pipeline that was parsed with this context.
+    pub(crate) fn for_branch(&self) -> Result<Self> {
+        let variable_bytes = |name: &Vec<u8>| 2 * size_of::<(Vec<u8>, Value)>() + name.len();
+        self.reserve(self.variables.keys().chain(&self.unbound).map(variable_bytes).sum())?;
+        let (steps, began_at, reserved_bytes) = Default::default();
+        Ok(Self { steps, began_at, reserved_bytes, ..self.fork() })
+    }
+
     /// Sets the order of strings. Without a collator, strings compare by their bytes.
     pub fn with_collator(self, collator: Option<Collator>) -> Self {
         Self { collator, ..self }
@@ -162,6 +170,10 @@ impl Context {
     #[inline]
     pub fn set_effort(&self, effort: Effort) {
         self.effort.set(effort);
+    }
+
+    pub(crate) fn effort(&self) -> Effort {
+        self.effort.get()
     }
 
     /// Returns the time in milliseconds since the Unix epoch.
@@ -261,6 +273,11 @@ impl Context {
         self.afford(steps)?;
         self.steps.set(self.steps.get().saturating_add(steps as u64));
         Ok(())
+    }
+
+    /// Counts work that is done already, and was bounded by the budget of another context.
+    pub(crate) fn record_work(&self, steps: u64) {
+        self.steps.set(self.steps.get().saturating_add(steps));
     }
 
     /// Fails if the running evaluation has fewer than `steps` left.

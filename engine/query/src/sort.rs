@@ -61,6 +61,13 @@ impl Sort {
         }
     }
 
+    /// Returns the ascending order by `first`, and then by `rest`.
+    pub(crate) fn after(first: Path, rest: Option<Self>) -> Self {
+        let mut fields = rest.map_or_else(Vec::new, |rest| rest.fields);
+        fields.insert(0, (first, Direction::Ascending));
+        Self { fields }
+    }
+
     /// Returns the fields, the most significant first.
     pub fn fields(&self) -> &[(Path, Direction)] {
         &self.fields

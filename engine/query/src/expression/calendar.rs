@@ -15,7 +15,7 @@ use jiff::{
 pub(super) const SECOND_MS: i64 = 1000;
 pub(super) const MINUTE_MS: i64 = 60 * SECOND_MS;
 pub(super) const HOUR_MS: i64 = 60 * MINUTE_MS;
-pub(super) const DAY_MS: i64 = 24 * HOUR_MS;
+pub(crate) const DAY_MS: i64 = 24 * HOUR_MS;
 
 #[rustfmt::skip]
 pub(super) const MONTHS: [&str; 12] = [
@@ -29,6 +29,9 @@ pub(super) const WEEKDAYS: [&str; 7] =
 const ERA_DAYS: i64 = 146_097;
 /// The days from 1 March of the year 0 to 1970. Years that start in March end with the leap day.
 const EPOCH_DAYS: i64 = 719_468;
+
+/// The number of years between the first and the last date.
+const YEARS_MAX: u64 = 584_942_417;
 
 /// Returns the position, from 1, of the name that `word` equals or shortens to three letters.
 pub(super) fn find_name(names: &[&str], word: &[u8]) -> Option<i64> {
@@ -184,6 +187,61 @@ impl Zone {
             }
         };
         wall_ms.checked_sub(offset_ms)
+    }
+}
+
+/// A unit of time. Those up to an hour have a fixed length, and longer ones follow the calendar.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Unit {
+    Milliseconds(i64),
+    Days(i64),
+    Months(i64),
+}
+
+impl Unit {
+    pub(crate) fn parse(name: &[u8]) -> Option<Self> {
+        Some(match name {
+            b"millisecond" => Self::Milliseconds(1),
+            b"second" => Self::Milliseconds(SECOND_MS),
+            b"minute" => Self::Milliseconds(MINUTE_MS),
+            b"hour" => Self::Milliseconds(HOUR_MS),
+            b"day" => Self::Days(1),
+            b"week" => Self::Days(7),
+            b"month" => Self::Months(1),
+            b"quarter" => Self::Months(3),
+            b"year" => Self::Months(12),
+            _ => return None,
+        })
+    }
+
+    /// Returns how many units can lie between two dates.
+    pub(super) fn count_max(self) -> u64 {
+        match self {
+            Self::Milliseconds(length) => u64::MAX / length as u64,
+            Self::Days(length) => YEARS_MAX * 366 / length as u64,
+            Self::Months(length) => YEARS_MAX * 12 / length as u64,
+        }
+    }
+
+    /// Returns the instant that lies `count` units after `start`, if it fits.
+    pub(super) fn add(self, start: i64, count: i64, zone: &Zone) -> Option<i64> {
+        let local = zone.to_local(start);
+        let days = match self {
+            _ if count == 0 => return Some(start),
+            _ if count.unsigned_abs() > self.count_max() => return None,
+            Self::Milliseconds(length) => return start.checked_add(count.checked_mul(length)?),
+            Self::Days(length) => local.days + count * length,
+            Self::Months(length) => {
+                let Date { year, month, day } = local.date();
+                let month = month + count * length;
+                days_from_date(year, month, day.min(days_in_month(year, month)))
+            }
+        };
+        zone.to_instant(Local { days, ..local })
+    }
+
+    pub(crate) fn add_in_utc(self, start: i64, count: i64) -> Option<i64> {
+        self.add(start, count, &Zone::UTC)
     }
 }
 

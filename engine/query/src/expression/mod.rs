@@ -6,7 +6,7 @@
 //! Evaluation charges its work and its memory to the [`Context`], and fails when either is used up.
 //! It recurses over the expression, whose depth is limited, and not over computed values.
 
-mod calendar;
+pub(crate) mod calendar;
 mod format;
 mod operators;
 mod optimizer;
@@ -40,8 +40,17 @@ impl Expression {
     /// # Errors
     /// The syntax is wrong, or a constant part cannot be evaluated.
     pub fn compile(spec: ValueRef<'_>, context: &Context) -> Result<Self> {
+        Self::compile_with(spec, &[], context)
+    }
+
+    /// Compiles an expression that also sees `variables`, whose values each evaluation supplies.
+    pub(crate) fn compile_with(
+        spec: ValueRef<'_>,
+        variables: &[&'static str],
+        context: &Context,
+    ) -> Result<Self> {
         let _evaluation = context.begin();
-        let mut parser = Parser::new(context);
+        let mut parser = Parser::new(variables, context);
         let mut root = parser.parse(spec)?;
         optimizer::optimize(&mut root, context)?;
         Ok(Self { root, reads_document: parser.reads_document() })
@@ -68,8 +77,20 @@ impl Expression {
     /// An operator refuses its operands, the budget of `context` is used up, or the result is
     /// larger than 64 MiB or nested too deeply.
     pub fn evaluate(&self, document: &Document, context: &Context) -> Result<Option<Value>> {
+        self.evaluate_with(document, &[], context)
+    }
+
+    /// Evaluates the expression with a value for each variable that it was compiled with.
+    #[inline]
+    pub(crate) fn evaluate_with(
+        &self,
+        document: &Document,
+        variables: &[Option<ValueRef<'_>>],
+        context: &Context,
+    ) -> Result<Option<Value>> {
         let _evaluation = context.begin();
-        let result = Scope::new(document, context).evaluate_briefly(&self.root)?;
+        let scope = Scope::new(document, context).with_variables(variables);
+        let result = scope.evaluate_briefly(&self.root)?;
         if let Some(value) = &result
             && !matches!(self.root, Node::Field(..))
         {

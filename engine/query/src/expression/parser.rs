@@ -35,8 +35,10 @@ pub(super) struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    pub(super) fn new(context: &'a Context) -> Self {
-        Self { context, scopes: Vec::new(), depth: 0, reads_document: false }
+    /// Creates a parser whose outermost scope has `variables`.
+    pub(super) fn new(variables: &[&'static str], context: &'a Context) -> Self {
+        let outermost = variables.iter().copied().map(Str::from_static).zip(0..).collect();
+        Self { context, scopes: vec![outermost], depth: 0, reads_document: false }
     }
 
     /// Returns whether anything parsed so far refers to the document.

@@ -131,6 +131,15 @@ pub(crate) fn percentiles(
     context.charge(2 * samples.len())?;
     samples.retain(|sample| !sample.is_nan());
     samples.sort_unstable_by(f64::total_cmp);
+    percentiles_of_sorted(&samples, fractions, context)
+}
+
+/// Like [`percentiles`], for samples in ascending order and without NaN.
+pub(crate) fn percentiles_of_sorted(
+    samples: &[f64],
+    fractions: Option<&[f64]>,
+    context: &Context,
+) -> Result<Value> {
     let select = |fraction: &f64| {
         let rank = (fraction * samples.len() as f64).ceil() as usize;
         samples.get(rank.saturating_sub(1)).copied().map_or(ValueRef::Null, ValueRef::Double)

@@ -97,6 +97,10 @@ impl<'a> Scope<'a> {
         Self { context, root, variables: &[], outer: None }
     }
 
+    pub(super) fn with_variables(self, variables: &'a [Option<ValueRef<'a>>]) -> Self {
+        Self { variables, ..self }
+    }
+
     /// Evaluates `node`. The result counts as allocated until the enclosing operation ends.
     fn evaluate(&self, node: &Node) -> Outcome {
         self.context.charge(2)?;

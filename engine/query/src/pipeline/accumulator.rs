@@ -26,12 +26,12 @@ const TREE_BYTES: usize = 6 * ENTRY_BYTES;
 
 #[derive(Debug)]
 pub(super) struct Accumulator {
-    kind: Kind,
-    input: Expression,
+    pub(super) kind: Kind,
+    pub(super) input: Expression,
 }
 
 #[derive(Debug)]
-enum Kind {
+pub(super) enum Kind {
     Sum,
     Average,
     PopulationDeviation,
@@ -56,14 +56,14 @@ enum Kind {
 }
 
 #[derive(Debug)]
-enum Order {
+pub(super) enum Order {
     Arrival,
     Value,
     Sort(Sort),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum End {
+pub(super) enum End {
     Front,
     Back,
 }
@@ -109,7 +109,16 @@ impl Accumulator {
         } else if argument.as_array().is_some() {
             fail!(40237, "the accumulator {name} takes a single argument");
         }
-        let (kind, input) = Call { name: &name.to_str_lossy(), argument, context }.parse()?;
+        Self::parse_call(&name.to_str_lossy(), argument, context)
+    }
+
+    /// Parses `name: argument`.
+    pub(super) fn parse_call(
+        name: &str,
+        argument: ValueRef<'_>,
+        context: &Context,
+    ) -> Result<Self> {
+        let (kind, input) = Call { name, argument, context }.parse()?;
         Ok(Self { kind, input: Expression::compile(input, context)? })
     }
 
@@ -236,12 +245,12 @@ impl Accumulator {
     }
 }
 
-fn items(input: &Value) -> Result<ArrayRef<'_>> {
+pub(super) fn items(input: &Value) -> Result<ArrayRef<'_>> {
     let message = || format!("$concatArrays and $setUnion require an array, found {input}");
     input.as_array().ok_or_else(|| Error::type_mismatch(message()))
 }
 
-fn count(n: &Expression, id: &Value, context: &Context) -> Result<u64> {
+pub(super) fn count(n: &Expression, id: &Value, context: &Context) -> Result<u64> {
     let n = n
         .evaluate(&id.as_document().unwrap_or_default().to_document(), context)?
         .unwrap_or_default();

@@ -6,6 +6,7 @@ use millpond_bson::{Document, Str, Value, ValueRef, doc};
 
 use super::{
     accumulator::{Accumulator, State},
+    bucket::Buckets,
     overflow::{Overflow, Postponed},
     ranking::check_memory,
 };
@@ -65,6 +66,12 @@ impl Group {
             overflow: None,
             bytes_max: 0,
         })
+    }
+
+    /// Groups by the bucket into which the `_id` falls.
+    pub(super) fn with_buckets(mut self, buckets: Buckets) -> Self {
+        self.id.buckets = Some(buckets);
+        self
     }
 
     pub(super) fn push(
@@ -188,6 +195,7 @@ struct Id {
     expression: Expression,
     /// What replaces an empty object.
     empty: Document,
+    buckets: Option<Buckets>,
 }
 
 impl Id {
@@ -198,13 +206,17 @@ impl Id {
         }
         let only_field = fields.first().filter(|_| fields.len() == 1);
         let empty = only_field.map(|(name, _)| doc! {(name): null}).unwrap_or_default();
-        Ok(Self { expression: Expression::compile(spec, context)?, empty })
+        Ok(Self { expression: Expression::compile(spec, context)?, empty, buckets: None })
     }
 
     fn evaluate(&self, document: &Document, context: &Context) -> Result<Value> {
-        Ok(match self.expression.evaluate(document, context)? {
+        let id = match self.expression.evaluate(document, context)? {
             Some(Value::Document(fields)) if fields.is_empty() => self.empty.clone().into(),
             id => id.unwrap_or_default(),
-        })
+        };
+        match &self.buckets {
+            Some(buckets) => buckets.id_of(&id, context),
+            None => Ok(id),
+        }
     }
 }

@@ -5,12 +5,21 @@
 //! pipeline, so it can pause there, and the stack does not grow with the number of stages.
 
 mod accumulator;
+mod bucket;
+mod bucket_auto;
+mod densify;
+mod facet;
+mod fill;
+mod granularity;
 mod group;
 mod join;
+mod keyed;
 mod options;
 mod overflow;
 mod parse;
+mod progress;
 mod ranking;
+mod redact;
 mod runs;
 mod sink;
 mod sorter;
@@ -20,6 +29,7 @@ mod stage;
 mod tests;
 mod transform;
 mod unwind;
+mod window;
 
 use std::collections::VecDeque;
 
@@ -33,6 +43,7 @@ pub use self::{
 };
 use self::{
     parse::Plan,
+    progress::Progress,
     stage::{Flow, Stage},
 };
 use crate::{
@@ -105,6 +116,7 @@ impl Pipeline {
     fn new(Plan { source, stages, sink }: Plan, context: Context) -> Self {
         Self {
             input: Input { is_closed: source == Source::Documents, ..Input::default() },
+            stage_bytes: stages.iter().map(Stage::memory_bytes).sum(),
             context,
             source,
             sink,
@@ -112,7 +124,6 @@ impl Pipeline {
             moving: None,
             producers: Vec::new(),
             ended: 0,
-            stage_bytes: 0,
             stage_bytes_max: MEMORY_BYTES_DEFAULT,
             yielded_at: 0,
         }
@@ -244,10 +255,7 @@ impl Pipeline {
                 }
                 self.deliver(index, document)?;
             } else if let Some(&index) = self.producers.last() {
-                match self.with_stage(index, |stage, _, context| stage.pull(context))? {
-                    Some(document) => self.moving = Some((index + 1, document)),
-                    None => _ = self.producers.pop(),
-                }
+                self.drain(index)?;
             } else if let Some(document) = self.input.queue.pop_front() {
                 self.input.bytes -= document.byte_len();
                 self.moving = Some((0, document));
@@ -262,6 +270,18 @@ impl Pipeline {
         }
         self.yielded_at = self.context.work_done();
         Ok(Step::Yield)
+    }
+
+    fn drain(&mut self, index: usize) -> Result<()> {
+        let has_ended = index < self.ended;
+        match self
+            .with_stage(index, |stage, room, context| stage.advance(has_ended, room, context))?
+        {
+            Progress::Document(document) => self.moving = Some((index + 1, document)),
+            Progress::Working => {}
+            Progress::Drained => _ = self.producers.pop(),
+        }
+        Ok(())
     }
 
     fn deliver(&mut self, index: usize, document: Document) -> Result<()> {

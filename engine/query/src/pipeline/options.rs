@@ -1,11 +1,14 @@
 //! Checks the form of a pipeline and the types of the options of its stages.
 
-use millpond_bson::{ArrayRef, Document, StrRef, ValueRef};
+use millpond_bson::{ArrayRef, Document, DocumentRef, StrRef, Value, ValueRef};
 
 use crate::{
-    Context, Error, Result, Sort,
+    Context, Error, Expression, Path, Result, Sort,
     error::fail,
-    expression::syntax::{Parameter, Signature},
+    expression::{
+        calendar::Unit,
+        syntax::{Parameter, Signature},
+    },
 };
 
 const STAGES_MAX: usize = 1000;
@@ -72,6 +75,59 @@ pub(super) fn string<'a>(name: &str, option: Option<ValueRef<'a>>) -> Result<Opt
 pub(super) fn required_string(name: &str, option: Option<ValueRef<'_>>) -> Result<String> {
     let Some(text) = string(name, option)? else { fail!(40414, "{name} is required") };
     Ok(text.into())
+}
+
+pub(super) fn object<'a>(
+    name: &str,
+    option: Option<ValueRef<'a>>,
+) -> Result<Option<DocumentRef<'a>>> {
+    let Some(value) = present(option) else { return Ok(None) };
+    value.as_document().map(Some).ok_or_else(|| mismatch(name, "an object", value))
+}
+
+pub(super) fn required_object<'a>(
+    name: &str,
+    option: Option<ValueRef<'a>>,
+) -> Result<DocumentRef<'a>> {
+    let Some(fields) = object(name, option)? else { fail!(40414, "{name} is required") };
+    Ok(fields)
+}
+
+/// Parses an array of field paths without `$`.
+pub(super) fn paths(
+    name: &str,
+    option: Option<ValueRef<'_>>,
+    context: &Context,
+) -> Result<Vec<Path>> {
+    let Some(value) = present(option) else { return Ok(Vec::new()) };
+    let refuse = || mismatch(name, "an array of strings", value);
+    let parse = |item: ValueRef<'_>| {
+        let path = Path::parse(item.as_string().ok_or_else(refuse)?)?;
+        context.reserve(path.memory_bytes()).map(|()| path)
+    };
+    value.as_array().ok_or_else(refuse)?.iter().map(parse).collect()
+}
+
+pub(super) fn unit(name: &str) -> Result<Unit> {
+    let Some(unit) = Unit::parse(name.as_bytes()) else { fail!(9, "'{name}' is no unit of time") };
+    Ok(unit)
+}
+
+/// Returns the value of an expression that must be constant, which the times of a query are not.
+pub(super) fn constant(
+    code: i32,
+    name: &str,
+    spec: ValueRef<'_>,
+    context: &Context,
+) -> Result<Value> {
+    let expression = Expression::compile(spec, context)?;
+    let is_time = matches!(spec.as_str(), Some("$$NOW" | "$$CLUSTER_TIME"));
+    let value = expression.as_constant().filter(|_| !is_time);
+    value.cloned().ok_or_else(|| refusal(code, name, "a constant", spec))
+}
+
+pub(super) fn refusal(code: i32, name: &str, expected: &str, found: ValueRef<'_>) -> Error {
+    Error::new(code, format!("{name} requires {expected}, found {found}"))
 }
 
 pub(super) fn mismatch(name: &str, expected: &str, found: ValueRef<'_>) -> Error {

@@ -3,15 +3,23 @@
 use millpond_bson::{Array, ArrayRef, Document, StrRef, Value, ValueRef, doc};
 
 use super::{
+    Pipeline,
+    bucket::Buckets,
+    bucket_auto::BucketAuto,
+    densify::Densify,
+    facet::Facet,
+    fill::Fill,
     group::Group,
     join::{Join, Union},
-    options,
+    keyed, options,
+    redact::Redact,
     sink::Sink,
     sorter::Sorter,
     source::Source,
     stage::{self, Stage},
     transform::Transform,
     unwind::Unwind,
+    window::{Window, WindowStages},
 };
 use crate::{
     Context, Error, Expression, Filter, Projection, Result, Sort,
@@ -72,8 +80,8 @@ impl Plan {
                 plan.source = source;
             } else if let Some(sink) = Sink::parse(&name, spec, context)? {
                 plan.sink = Some(sink);
-            } else if name == "$sortByCount" {
-                plan.stages.extend(sort_by_count(spec, context)?);
+            } else if let Some(stages) = composite(&name, spec, context)? {
+                plan.stages.extend(stages);
             } else {
                 plan.push(stage(name, spec, context)?);
             }
@@ -128,6 +136,9 @@ fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stag
         b"$lookup" => Stage::Join(Join::lookup(spec, check_nested, context)?),
         b"$graphLookup" => Stage::Join(Join::graph(spec, check_nested, context)?),
         b"$unionWith" => Stage::Union(Union::parse(spec, check_nested, context)?),
+        b"$redact" => Stage::Redact(Redact::parse(spec, context)?),
+        b"$bucket" => bucket(spec, context)?,
+        b"$facet" => facet(spec, context)?,
         b"$count" => count(spec)?,
         b"$sample" => sample(spec)?,
         _ => match Transform::parse(&name, spec, context)? {
@@ -139,6 +150,56 @@ fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stag
 
 fn check_nested(specs: ArrayRef<'_>, context: &Context) -> Result<Source> {
     Plan::aggregate(specs, context).map(|plan| plan.source)
+}
+
+/// Parses a stage that consists of several. Returns `None` if `name` is another one.
+fn composite(name: &[u8], spec: ValueRef<'_>, context: &Context) -> Result<Option<Vec<Stage>>> {
+    Ok(Some(match name {
+        b"$sortByCount" => sort_by_count(spec, context)?.into(),
+        b"$setWindowFields" => window(spec, context)?,
+        b"$fill" => fill(spec, context)?,
+        b"$bucketAuto" => {
+            let (keyer, buckets) = BucketAuto::parse(spec, context)?;
+            let sort = Stage::sort(keyed::sort(None)?);
+            vec![Stage::Keyer(keyer), sort, Stage::BucketAuto(Box::new(buckets))]
+        }
+        b"$densify" => {
+            let (sort, densify) = Densify::parse(spec, context)?;
+            vec![Stage::sort(sort), Stage::Densify(Box::new(densify))]
+        }
+        _ => return Ok(None),
+    }))
+}
+
+fn window(spec: ValueRef<'_>, context: &Context) -> Result<Vec<Stage>> {
+    let WindowStages { keyer, sort, window } = Window::parse(spec, context)?;
+    let window = Stage::Window(Box::new(window));
+    Ok([keyer.map(Stage::Keyer), sort.map(Stage::sort), Some(window)]
+        .into_iter()
+        .flatten()
+        .collect())
+}
+
+fn fill(spec: ValueRef<'_>, context: &Context) -> Result<Vec<Stage>> {
+    let fill = Fill::parse(spec, context)?;
+    let mut stages = fill.window.map_or(Ok(Vec::new()), |spec| window((&spec).into(), context))?;
+    if let Some(spec) = &fill.set {
+        let set = Projection::add_fields(spec.into(), context)?;
+        stages.push(Stage::Transform(Transform::Project(set)));
+    }
+    Ok(stages)
+}
+
+fn bucket(spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
+    let (buckets, group) = Buckets::parse(spec, context)?;
+    Ok(Stage::Group(Box::new(Group::parse(&group, context)?.with_buckets(buckets))))
+}
+
+fn facet(spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
+    let build = |stages: ArrayRef<'_>| {
+        Ok(Pipeline::new(Plan::aggregate(stages, context)?, context.for_branch()?))
+    };
+    Ok(Stage::Facet(Box::new(Facet::parse(spec, build, context)?)))
 }
 
 fn documents(spec: ValueRef<'_>, context: &Context) -> Result<Stage> {

@@ -5,12 +5,19 @@ use std::mem;
 use millpond_bson::{Document, IntoItems, Number, Str, Value, doc};
 
 use super::{
+    bucket_auto::BucketAuto,
+    densify::Densify,
+    facet::Facet,
     group::Group,
     join::{Join, Union},
+    keyed::Keyer,
+    progress::Progress,
     ranking::check_memory,
+    redact::Redact,
     sorter::Sorter,
     transform::{Transform, into_document},
     unwind::Unwind,
+    window::Window,
 };
 use crate::{Context, Filter, Result, Sort};
 
@@ -24,6 +31,12 @@ pub(super) enum Stage {
     /// Holds the number of documents that remain to be passed.
     Limit(u64),
     Unwind(Box<Unwind>),
+    Redact(Redact),
+    Keyer(Keyer),
+    BucketAuto(Box<BucketAuto>),
+    Window(Box<Window>),
+    Densify(Box<Densify>),
+    Facet(Box<Facet>),
     Count(Str, i64),
     Sort(Sort, Sorter),
     /// Keeps the documents with the smallest random keys.
@@ -82,6 +95,24 @@ impl Stage {
                 check_memory("$unwind", unwind.memory_bytes(), bytes_max)?;
                 return Ok(single.map_or(Flow::Pending, Flow::Next));
             }
+            Self::Redact(redact) => {
+                return Ok(redact.apply(document, context)?.map_or(Flow::Consumed, Flow::Next));
+            }
+            Self::Keyer(keyer) => return keyer.push(document, context).map(Flow::Next),
+            Self::BucketAuto(buckets) => {
+                return buckets.push(document, context).map(|()| Flow::Pending);
+            }
+            Self::Window(window) => {
+                return window.push(document, bytes_max, context).map(|()| Flow::Pending);
+            }
+            Self::Densify(densify) => {
+                let is_taken = densify.push(document, bytes_max, context)?;
+                return Ok(if is_taken { Flow::Pending } else { Flow::Passed });
+            }
+            Self::Facet(facet) => {
+                facet.push(document);
+                return Ok(Flow::Pending);
+            }
             Self::Count(_, count) => *count += 1,
             Self::Sort(sort, sorter) => {
                 let key = || sort.key(document, context);
@@ -98,6 +129,26 @@ impl Stage {
             Self::Group(group) => group.push(document, bytes_max, context)?,
         }
         Ok(Flow::Consumed)
+    }
+
+    /// Works towards the next output, after [`Flow::Pending`] or once the input `has_ended`.
+    pub(super) fn advance(
+        &mut self,
+        has_ended: bool,
+        bytes_max: usize,
+        context: &Context,
+    ) -> Result<Progress> {
+        match self {
+            Self::Keyer(keyer) => Ok(keyer.pull().into()),
+            Self::BucketAuto(buckets) => {
+                buckets.pull(has_ended, bytes_max, context).map(Into::into)
+            }
+            Self::Window(window) => window.pull(has_ended, bytes_max, context),
+            Self::Densify(densify) if has_ended => densify.complete(context),
+            Self::Densify(densify) => densify.pull(context).map(Into::into),
+            Self::Facet(facet) => facet.pull(has_ended, bytes_max, context),
+            _ => self.pull(context).map(Into::into),
+        }
     }
 
     /// Returns the next output, after [`Flow::Pending`] or after the end of the input.
@@ -126,6 +177,10 @@ impl Stage {
             Self::Union(union) => union.memory_bytes(),
             Self::Unwind(unwind) => unwind.memory_bytes(),
             Self::Group(group) => group.memory_bytes(),
+            Self::BucketAuto(buckets) => buckets.memory_bytes(),
+            Self::Window(window) => window.memory_bytes(),
+            Self::Densify(densify) => densify.memory_bytes(),
+            Self::Facet(facet) => facet.memory_bytes(),
             _ => 0,
         }
     }

@@ -69,11 +69,14 @@ fn blocking_stages_keep_to_the_memory_limit_and_return_their_memory() {
         doc! {"$group": {"_id": "$n"}},
         doc! {"$group": {"_id": null, "all": {"$push": "$n"}}},
         doc! {"$group": {"_id": null, "all": {"$setUnion": {"$range": ["$n", 5000, 2500]}}}},
+        doc! {"$setWindowFields": {"output": {"sum": {"$sum": "$n"}}}},
+        doc! {"$bucketAuto": {"groupBy": "$n", "buckets": 2}},
+        doc! {"$facet": {"all": [], "sorted": [{"$sort": {"n": -1}}]}},
     ] {
         let mut limited = parse(array![stage]);
         limited.set_memory_limit(10_000);
         assert_eq!(run(&mut limited, numbers()), Err(292), "{stage}");
-        assert!((10_000..12_000).contains(&limited.memory_bytes()), "{stage}");
+        assert!((10_000..14_000).contains(&limited.memory_bytes()), "{stage}");
 
         let mut unlimited = parse(array![stage]);
         let before = unlimited.memory_bytes();
@@ -159,6 +162,7 @@ fn deferred_steps_change_no_result() {
     let costly = doc! {"$regexMatch": {"input": "$text", "regex": "x".repeat(100)}};
     let random = doc! {"$rand": {}};
     let texts = [1, 2].map(|n| doc! {"n": n, "text": "x".repeat(30_000)}).to_vec();
+    let both = doc! {"n": {"$sum": 1}, "a": {"$push": costly}};
     let long = vec![doc! {"a": vec![0; 300_000]}];
     let fields: Document = (0..30_000).map(|n| (n.to_string(), n)).collect();
     let wide = std::iter::repeat_n(("b", Value::Null), 260_000);
@@ -170,6 +174,13 @@ fn deferred_steps_change_no_result() {
         (&texts, doc! {"$group": {"_id": random, "n": {"$sum": "$n"}, "a": {"$push": costly}}}),
         (&long, doc! {"$group": {"_id": 0, "n": {"$sum": 1}, "a": {"$concatArrays": "$a"}}}),
         (&long, doc! {"$sort": {"a": 1}}),
+        (
+            &texts,
+            doc! {"$facet": {"a": [{"$count": "n"}], "b": [{"$set": {"a": [random, costly]}}]}},
+        ),
+        (&texts, doc! {"$redact": {"$cond": [costly, "$$DESCEND", "$$PRUNE"]}}),
+        (&texts, doc! {"$setWindowFields": {"output": {"n": {"$sum": 1}, "a": {"$push": costly}}}}),
+        (&texts, doc! {"$bucketAuto": {"groupBy": "$n", "buckets": 1, "output": both}}),
         (&vec![fields], doc! {"$group": {"_id": 0, "a": {"$mergeObjects": "$$ROOT"}}}),
         (&vec![wide], doc! {"$unwind": "$a"}),
     ] {

@@ -9,7 +9,7 @@ use crate::{
     Result,
     error::fail,
     expression::{
-        calendar::{self, Date, HOUR_MS, Local, MINUTE_MS, SECOND_MS, WEEKDAYS, Zone},
+        calendar::{self, Date, Local, Unit, WEEKDAYS, Zone},
         syntax::{Signature, optional, required},
         tree::{Call, NULL, Outcome, outcome},
     },
@@ -48,34 +48,14 @@ pub(super) const TRUNCATE: Signature = Signature::new(
     ],
 );
 
-/// The number of years between the first and the last date.
-const YEARS_MAX: u64 = 584_942_417;
 /// The largest number of calendar units in a bin.
 const BIN_SIZE_MAX: i64 = 100_000_000_000;
 /// The year at whose start the bins are aligned.
 const ORIGIN_YEAR: i64 = 2000;
 
-#[derive(Clone, Copy, PartialEq)]
-enum Unit {
-    Milliseconds(i64),
-    Days(i64),
-    Months(i64),
-}
-
 fn unit(call: &Call<'_>, index: usize) -> Result<Option<Unit>> {
     let Some(name) = call.string(index, 5439013)? else { return Ok(None) };
-    Ok(Some(match name.as_bytes() {
-        b"millisecond" => Unit::Milliseconds(1),
-        b"second" => Unit::Milliseconds(SECOND_MS),
-        b"minute" => Unit::Milliseconds(MINUTE_MS),
-        b"hour" => Unit::Milliseconds(HOUR_MS),
-        b"day" => Unit::Days(1),
-        b"week" => Unit::Days(7),
-        b"month" => Unit::Months(1),
-        b"quarter" => Unit::Months(3),
-        b"year" => Unit::Months(12),
-        _ => return Err(call.requires(9, "a unit of time", &name.into())),
-    }))
+    Unit::parse(&name).map(Some).ok_or_else(|| call.requires(9, "a unit of time", &name.into()))
 }
 
 /// Returns the first day of [`ORIGIN_YEAR`] on which a `unit` starts.
@@ -103,33 +83,13 @@ pub(super) fn add(call: &Call<'_>, sign: i64) -> Outcome {
     let start = to_instant(call, &start, 5166403)?;
     let count = amount.as_i64().ok_or_else(|| call.requires(5166405, "an integer", &amount))?;
     let Some(count) = count.checked_mul(sign) else { fail!(6045000, "cannot negate {count}") };
-    let count_max = match unit {
-        Unit::Milliseconds(length) => u64::MAX / length as u64,
-        Unit::Days(length) => YEARS_MAX * 366 / length as u64,
-        Unit::Months(length) => YEARS_MAX * 12 / length as u64,
-    };
-    if count.unsigned_abs() > count_max {
+    if count.unsigned_abs() > unit.count_max() {
         return Err(call.requires(5976500, "an amount within the range of dates", &amount));
     }
-    match moved(start, unit, count, &zone) {
+    match unit.add(start, count, &zone) {
         Some(instant) => outcome(Value::DateTime(instant)),
         None => fail!(5166406, "the result of {} overflows", call.name()),
     }
-}
-
-fn moved(start: i64, unit: Unit, count: i64, zone: &Zone) -> Option<i64> {
-    let local = zone.to_local(start);
-    let days = match unit {
-        _ if count == 0 => return Some(start),
-        Unit::Milliseconds(length) => return start.checked_add(count.checked_mul(length)?),
-        Unit::Days(length) => local.days + count * length,
-        Unit::Months(length) => {
-            let Date { year, month, day } = local.date();
-            let month = month + count * length;
-            calendar::days_from_date(year, month, day.min(calendar::days_in_month(year, month)))
-        }
-    };
-    zone.to_instant(Local { days, ..local })
 }
 
 /// Counts the boundaries of the unit between two dates.
