@@ -10,7 +10,7 @@
 //! - collections: [`resolve`] finds them, [`ddl`] changes them, [`stats`] describes them
 //! - their options: [`options`], [`views`], [`capped`], [`expiry`]
 //! - indexes: [`indexes`] lists and changes them, [`sweep`] expires documents
-//! - writes: [`mod@write`]; [`output`] and [`staging`] for `$out` and `$merge`
+//! - writes: [`mod@write`]; [`output`], [`merge_key`] and [`staging`] for `$out` and `$merge`
 //! - reads: [`query`], [`planning`] and [`pushdown`] plan, [`batch`] executes, [`cursor`]
 //!   continues, [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
 //! - other cores and nodes: [`routing`] calls, [`serve`] responds, with the types of [`messages`]
@@ -24,6 +24,7 @@ mod ddl;
 mod error;
 mod expiry;
 mod indexes;
+mod merge_key;
 mod messages;
 mod options;
 mod output;

@@ -10,8 +10,8 @@ use millpond_runtime::{Rt, SchedulingClass};
 use millpond_shard::{
     CommitTime, Modify, Write,
     evaluate::{self, Matcher, Plan},
-    rules::Validator,
     planning::{Read, Selection},
+    rules::Validator,
 };
 use std::{
     ops::{Deref, DerefMut},

@@ -8,8 +8,8 @@ use crate::{
     error::{Error, ErrorKind, Malformed},
     indexes::{IndexCommand, IndexList, IndexStatus},
     request::{
-        Action, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Request, Scan, ScanFilter,
-        SessionId, ShardId, Statement, Transaction, Write,
+        Action, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Request, Scan,
+        ScanFilter, SessionId, ShardId, Statement, Transaction, Write,
     },
     response::{Outcome, Planned, Response, Scanned, Totals, Written},
     time::CommitTime,

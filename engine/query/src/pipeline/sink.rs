@@ -4,7 +4,7 @@ use millpond_bson::{Array, Document, Str, ValueRef, doc};
 
 use super::options::{self, mismatch, present, required_string, signature, string};
 use crate::{
-    Context, Error, Expression, Path, Result,
+    Context, Expression, Path, Result,
     error::fail,
     expression::{
         syntax::{Signature, check_variable_name, optional, required},
@@ -36,9 +36,11 @@ impl Sink {
             b"$merge" => (Self::Merge(Merge::parse(spec, context)?), 31319, 31320),
             _ => return Ok(None),
         };
-        let Target { database, collection } = sink.target();
+        let Target { database, collection, .. } = sink.target();
         if collection.starts_with("system.") {
             fail!(system_code, "a pipeline cannot write to the system collection '{collection}'");
+        } else if name == b"$out" && collection.starts_with('$') {
+            fail!(20, "the name of the collection of $out cannot start with '$'");
         } else if let Some(database @ ("admin" | "config" | "local")) = database.as_deref() {
             fail!(internal_code, "a pipeline cannot write to the internal database '{database}'");
         }
@@ -60,6 +62,8 @@ pub struct Target {
     pub database: Option<String>,
     /// The name of the collection.
     pub collection: String,
+    /// The option `timeseries` of `$out`, which the caller validates.
+    pub time_series: Option<Document>,
 }
 
 impl Target {
@@ -70,14 +74,16 @@ impl Target {
             &[optional("db"), optional("coll"), optional("timeseries")],
         );
         if let Some(collection) = spec.as_str() {
-            return Ok(Self { database: None, collection: collection.into() });
+            return Ok(Self { database: None, collection: collection.into(), time_series: None });
         }
         let [database, collection, timeseries] = OUT.arguments("$out", spec)?;
         let database = Some(required_string("db", database)?);
         let collection = required_string("coll", collection)?;
         match present(timeseries) {
-            None => Ok(Self { database, collection }),
-            Some(ValueRef::Document(_)) => Err(Error::unsupported("$out to a time series")),
+            None => Ok(Self { database, collection, time_series: None }),
+            Some(ValueRef::Document(option)) => {
+                Ok(Self { database, collection, time_series: Some(option.to_document()) })
+            }
             Some(other) => Err(mismatch("timeseries", "an object", other)),
         }
     }
@@ -91,7 +97,9 @@ impl Target {
         let database = string("db", database)?.filter(|name| !name.is_empty()).map(Into::into);
         match string("coll", collection)? {
             None | Some("") => fail!(code, "'into' of $merge requires the name of a collection"),
-            Some(collection) => Ok(Self { database, collection: collection.into() }),
+            Some(collection) => {
+                Ok(Self { database, collection: collection.into(), time_series: None })
+            }
         }
     }
 }

@@ -4,7 +4,10 @@ use super::call::{Call, Result, check_writable, compute, not_found};
 use millpond_bson::{Document, DocumentBuilder, DocumentRef, doc};
 use millpond_metadata::{catalog::Namespace, security::acl::Operation::Create};
 use millpond_mongo::{
-    command::{index::{self, IndexChange}, options::Kind},
+    command::{
+        index::{self, IndexChange},
+        options::Kind,
+    },
     reply::{count, describe},
 };
 use millpond_node::documents::{DocumentError, options_of};

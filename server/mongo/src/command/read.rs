@@ -192,7 +192,7 @@ pub fn aggregate(request: &Request) -> Result<Aggregate> {
     };
     Ok(Aggregate {
         collection,
-        stages: stages.to_array().detach(),
+        stages: super::time_series::normalize_out(stages)?,
         options,
         cursor: cursor.0,
         explain,

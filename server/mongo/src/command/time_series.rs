@@ -3,9 +3,11 @@
 
 use crate::{
     ensure,
-    fields::{Argument, Field, read_fields, to_integer},
+    fields::{Argument, Field, Fields, read_fields, to_integer},
 };
-use millpond_bson::{Document, DocumentBuilder, DocumentRef, Number, ValueRef};
+use millpond_bson::{
+    Array, ArrayRef, Document, DocumentBuilder, DocumentRef, Number, ValueRef, doc,
+};
 use millpond_query::{Code, Error, Result};
 
 /// Each granularity with the span and the rounding of its buckets, in seconds.
@@ -35,6 +37,22 @@ impl<'a> Argument<'a> for TimeSeries {
         let buckets = Buckets::new(granularity, span, rounding)?;
         Ok(Self(buckets.unwrap_or(Buckets::DEFAULT).describe(time.into(), meta.map(Into::into))))
     }
+}
+
+/// Returns a copy of a pipeline in which the option of a final `$out` is as `create` stores it.
+pub(super) fn normalize_out(stages: ArrayRef<'_>) -> Result<Array> {
+    let last = stages.iter().last().and_then(ValueRef::as_document).filter(|it| it.len() == 1);
+    let out = last.and_then(|stage| stage.get("$out")?.as_document()).unwrap_or_default();
+    let Some(option @ ValueRef::Document(_)) = out.get("timeseries") else {
+        return Ok(stages.to_array().detach());
+    };
+    let TimeSeries(stored) = Fields::new("$out", out).field("timeseries").read(Some(option))?;
+    let mut normal = DocumentBuilder::new();
+    for (name, value) in out {
+        normal.append(name, if name == "timeseries" { (&stored).into() } else { value });
+    }
+    let last = doc! {"$out": normal.finish()};
+    Ok(stages.iter().take(stages.len() - 1).chain([(&last).into()]).collect())
 }
 
 /// The option of `collMod`.

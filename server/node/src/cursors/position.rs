@@ -95,6 +95,11 @@ impl Position {
         self.skip_finished_legs();
     }
 
+    /// Whether the scan reads a secondary index.
+    pub(crate) fn uses_index(&self) -> bool {
+        self.index.is_some()
+    }
+
     fn skip_finished_legs(&mut self) {
         while self.ranges.is_empty()
             && let Some(leg) = self.later.pop()

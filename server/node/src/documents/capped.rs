@@ -46,7 +46,10 @@ impl Query {
             let message = "a view or a time series cannot have a tailable cursor";
             return Err(DocumentError::failed(Code::INVALID_PIPELINE_OPERATOR, message));
         }
-        if !options.contains_key("capped") || self.cursor.snapshot.is_some() || position.is_reversed() {
+        if !options.contains_key("capped")
+            || self.cursor.snapshot.is_some()
+            || position.is_reversed()
+        {
             let message = "a tailable cursor reads a capped collection forward, without a snapshot";
             return Err(DocumentError::failed(Code::BAD_VALUE, message));
         }

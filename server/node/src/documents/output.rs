@@ -7,6 +7,7 @@ use super::{
     Documents,
     batch::{Batch, Limits, Progress},
     error::{DocumentError, Result},
+    merge_key::MergeKey,
     resolve::options_of,
     write::Recipient,
 };
@@ -17,17 +18,16 @@ use crate::{
 use millpond_bson::{Document, Value, doc, value};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
-    Code, Context, Pipeline,
+    Code, Context, Error, Pipeline,
     pipeline::{Merge, Sink, WhenMatched, WhenNotMatched},
 };
 use millpond_runtime::Rt;
-use millpond_shard::{Action, Modify, Outcome, SessionId, Statement, Transaction, Write};
+use millpond_shard::{Action, Outcome, SessionId, Statement, Transaction, Write};
 
 const MERGE_WITHOUT_MATCH: Code = Code(13113);
 const OUT_TO_CAPPED: Code = Code(17152);
-const MERGE_ON_NULL: Code = Code(51132);
-const MERGE_WITHOUT_UNIQUE_INDEX: Code = Code(51183);
-const MERGE_ON_ARRAY: Code = Code(51185);
+const OUT_TO_OTHER_KIND: Code = Code(7_268_700);
+const OUT_TO_OTHER_SERIES: Code = Code(7_406_103);
 
 impl<R: Rt> Documents<'_, R> {
     /// Runs a cursor to its end and writes its results. Returns an empty batch.
@@ -41,8 +41,10 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     async fn replace_collection(self, cursor: &mut Cursor, into: &Namespace) -> Result<()> {
-        let options =
-            self.collection(into).await?.map_or_else(Document::new, |old| options_of(&old));
+        let old = self.collection(into).await?;
+        let target = cursor.pipeline().and_then(Pipeline::sink).map(Sink::target);
+        let time_series = target.and_then(|target| target.time_series.as_ref());
+        let options = options_for_out(old.as_deref().map(options_of), time_series)?;
         if options.contains_key("viewOn") {
             return Err(DocumentError::of_view(into));
         } else if options.contains_key("capped") {
@@ -62,24 +64,32 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     async fn merge_into(self, cursor: &mut Cursor, into: &Namespace, merge: &Merge) -> Result<()> {
-        if merge.on != ["_id"] {
-            let message = "$merge needs a unique index on its `on` fields, and only _id has one";
-            return Err(DocumentError::failed(MERGE_WITHOUT_UNIQUE_INDEX, message));
-        }
+        let collation = cursor.pipeline().and_then(|pipeline| pipeline.context().collation());
+        let key = self.merge_key(into, &merge.on, collation.cloned()).await?;
         let mut writer = Writer::new(self, Recipient::Named { namespace: into, may_create: true });
         while let Some(mut batch) = writer.next_results(cursor).await? {
-            batch.documents.iter().try_for_each(check_merge_key)?;
-            if matches!(merge.when_not_matched, WhenNotMatched::Insert) {
-                batch.documents = writer.insert_unmatched(batch.documents, merge).await?;
-            }
+            let results = batch.documents.drain(..).map(|result| key.complete(result));
+            let results = results.collect::<Result<Vec<_>>>()?;
+            let candidates = match merge.when_not_matched {
+                WhenNotMatched::Insert => writer.insert_unmatched(results, merge, &key).await?,
+                WhenNotMatched::Discard => results.into_iter().map(|it| (it, None)).collect(),
+                WhenNotMatched::Fail => {
+                    let message = "$merge found no document in its target for one of its results";
+                    let unmatched = Error::new(MERGE_WITHOUT_MATCH, message);
+                    results.into_iter().map(|it| (it, Some(unmatched.clone()))).collect()
+                }
+            };
             if let Some(pipeline) = cursor.pipeline() {
-                let update = writer.update_matched(&batch.documents, merge, pipeline.context());
+                let update = writer.update_matched(candidates, merge, &key, pipeline.context());
                 self.until_deadline(update).await?;
             }
         }
         Ok(())
     }
 }
+
+/// A result that may match a document, and the error of the command if it matches none.
+type Candidate = (Document, Option<Error>);
 
 /// Writes batches of results to one collection.
 struct Writer<'a, R: Rt> {
@@ -121,58 +131,55 @@ impl<'a, R: Rt> Writer<'a, R> {
         Ok(self.docs.write_to(self.recipient, write).await?.outcomes)
     }
 
-    /// Inserts the results whose `_id` is new, and returns the others.
+    /// Inserts the results that the collection accepts, and returns the others. The unique index
+    /// refuses those that match a document.
     async fn insert_unmatched(
         &mut self,
         results: Vec<Document>,
         merge: &Merge,
-    ) -> Result<Vec<Document>> {
-        let may_match = !matches!(merge.when_matched, WhenMatched::Fail);
-        let mut matched = Vec::new();
+        key: &MergeKey,
+    ) -> Result<Vec<Candidate>> {
+        let mut refused = Vec::new();
         for (outcome, result) in self.insert(&results).await?.into_iter().zip(results) {
-            match outcome.error {
-                Some(error) if error.code == Code::DUPLICATE_KEY && may_match => {
-                    matched.push(result)
-                }
-                Some(error) => return Err((*error).into()),
-                None => {}
+            let Some(error) = outcome.error else { continue };
+            let is_match = error.code == Code::DUPLICATE_KEY && key.is_only_unique_key();
+            match merge.when_matched {
+                WhenMatched::Fail => return Err((*error).into()),
+                WhenMatched::KeepExisting if is_match => {}
+                _ => refused.push((result, Some(*error))),
             }
         }
-        Ok(matched)
+        Ok(refused)
     }
 
     async fn update_matched(
         &mut self,
-        results: &[Document],
+        candidates: Vec<Candidate>,
         merge: &Merge,
+        key: &MergeKey,
         context: &Context,
     ) -> Result<()> {
         let (mut statements, mut charge, mut bytes) = (Vec::new(), self.docs.charge(), 0);
         let evaluator = self.docs.core.evaluator();
         let mut parsed = Movable::new((merge.clone(), context.fork()));
-        for result in results {
-            let Some(id) = result.get("_id") else { continue };
+        for (result, _) in &candidates {
             let update = evaluator.apply(&mut parsed, result, |(merge, context), result| {
                 update_of(result, merge, context)
             });
-            let Some((update, constants)) = update.await? else { continue };
+            let (update, constants) = update.await?;
             bytes += constants.as_ref().map_or(0, Document::byte_len);
             charge.resize(bytes, Activity::Running)?;
             let action =
                 Action::Update { update, array_filters: Vec::new(), constants, upsert: false };
-            // Ids are unique by their bytes, whatever the collection's collation.
-            let collation = Some(doc! { "locale": "simple" });
-            let filter = doc! { "_id": { "$eq": id } };
-            statements.push(Modify { collation, ..Modify::new(filter, action) }.into());
+            statements.push(key.modify(result, action).into());
             self.docs.core.rt.yield_if_needed().await;
         }
-        let matched =
-            check(self.send(Write { statements, ordered: true, ..Write::default() }).await?)?;
-        if matches!(merge.when_not_matched, WhenNotMatched::Fail) && matched < results.len() as u64
-        {
-            let message =
-                "$merge found no document in the target collection for one of its results";
-            return Err(DocumentError::failed(MERGE_WITHOUT_MATCH, message));
+        let outcomes = self.send(Write { statements, ordered: true, ..Write::default() }).await?;
+        for (outcome, (_, if_unmatched)) in outcomes.into_iter().zip(candidates) {
+            let unmatched = if_unmatched.filter(|_| outcome.count == 0);
+            if let Some(error) = outcome.error.map(|error| *error).or(unmatched) {
+                return Err(error.into());
+            }
         }
         Ok(())
     }
@@ -183,33 +190,43 @@ fn update_of(
     result: &Document,
     merge: &Merge,
     context: &Context,
-) -> millpond_query::Result<Option<(Value, Option<Document>)>> {
+) -> millpond_query::Result<(Value, Option<Document>)> {
     Ok(match &merge.when_matched {
-        WhenMatched::KeepExisting | WhenMatched::Fail => None,
-        WhenMatched::Replace => {
-            Some((value!([{ "$replaceWith": "$$new" }]), Some(doc! { "new": result })))
+        // This changes nothing, and reports whether there is a match.
+        WhenMatched::KeepExisting | WhenMatched::Fail => {
+            (value!([{ "$replaceWith": "$$ROOT" }]), None)
         }
-        WhenMatched::Merge => Some((
+        WhenMatched::Replace => (
+            value!([{ "$replaceWith": { "$mergeObjects": [{ "_id": "$_id" }, "$$new"] } }]),
+            Some(doc! { "new": result }),
+        ),
+        WhenMatched::Merge => (
             value!([{ "$replaceWith": { "$mergeObjects": ["$$ROOT", "$$new"] } }]),
             Some(doc! { "new": result }),
-        )),
+        ),
         WhenMatched::Pipeline(stages) => {
             let variables = merge.variables(result, context)?;
             let values = variables.iter().filter_map(|(name, literal)| {
                 Some((name, literal.as_document()?.get("$literal")?))
             });
-            Some((stages.clone().into(), Some(values.collect())))
+            (stages.clone().into(), Some(values.collect()))
         }
     })
 }
 
-fn check_merge_key(result: &Document) -> Result<()> {
-    let code = match result.get("_id") {
-        Some(id) if id.is_nullish() && !id.is_null() => MERGE_ON_NULL,
-        Some(id) if id.as_array().is_some() => MERGE_ON_ARRAY,
-        _ => return Ok(()),
+/// Returns the options of the collection that `$out` creates in place of one with `old`.
+fn options_for_out(old: Option<Document>, time_series: Option<&Document>) -> Result<Document> {
+    let (old, time_series) = match (old, time_series) {
+        (old, None) => return Ok(old.unwrap_or_default()),
+        (None, Some(option)) => return Ok(doc! { "timeseries": option }),
+        (Some(old), Some(option)) => (old, option),
     };
-    Err(DocumentError::failed(code, "the `on` field of $merge cannot be undefined or an array"))
+    let (code, why) = match old.get("timeseries").and_then(|option| option.as_document()) {
+        None => (OUT_TO_OTHER_KIND, "is not a time series"),
+        Some(option) if option.as_bytes() == time_series.as_bytes() => return Ok(old),
+        Some(_) => (OUT_TO_OTHER_SERIES, "has other 'timeseries' options"),
+    };
+    Err(DocumentError::failed(code, format!("the collection that $out would replace {why}")))
 }
 
 /// Returns the number of documents written or matched, or the first error.

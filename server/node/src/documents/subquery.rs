@@ -8,7 +8,7 @@ use super::{
     error::Result,
     query::{Access, Enclosing, ReadOptions},
 };
-use crate::cursors::{Cursor, OpenSubquery};
+use crate::cursors::{Cursor, OpenSubquery, Position};
 use millpond_bson::{Array, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Code, Error, request::Subquery};
@@ -53,7 +53,8 @@ impl<R: Rt> Documents<'_, R> {
         if let Some(inner) = &mut query.cursor.scope {
             inner.output.clone_from(&scope.output);
         }
-        let is_scan = query.plan.access == Access::CollectionScan;
+        let uses_index = query.cursor.position().is_some_and(Position::uses_index);
+        let is_scan = query.plan.access == Access::CollectionScan && !uses_index;
         Ok(OpenSubquery { cursor: query.cursor, is_scan })
     }
 }

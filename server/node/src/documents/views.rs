@@ -10,11 +10,9 @@ use super::{
     resolve::{Target, options_of},
 };
 use crate::cursors::List;
-use millpond_bson::{
-    Array, ArrayBuilder, ArrayRef, Document, DocumentBuilder, ValueRef, doc,
-};
+use millpond_bson::{Array, ArrayBuilder, ArrayRef, Document, DocumentBuilder, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
-use millpond_query::{plan::Hint, Code, Collator, pipeline::Find};
+use millpond_query::{Code, Collator, pipeline::Find, plan::Hint};
 use millpond_runtime::Rt;
 use std::collections::BTreeSet;
 

@@ -17,8 +17,8 @@ use millpond_bson::key::Direction;
 use millpond_query::{Code, Error, KeyRange, plan::Leg};
 use millpond_runtime::Rt;
 use millpond_shard::{
-    CommitTime, Order, PlanRequest, Planned, ReadConcern, Response, Scan, Scanned, evaluate::Matcher,
-    planning::Read, time::AHEAD_MS_MAX,
+    CommitTime, Order, PlanRequest, Planned, ReadConcern, Response, Scan, Scanned,
+    evaluate::Matcher, planning::Read, time::AHEAD_MS_MAX,
 };
 use std::time::Duration;
 

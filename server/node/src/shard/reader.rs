@@ -28,7 +28,12 @@ impl Found {
     /// Returns the fields that an index entry has copied, as if they were the document.
     pub(super) fn copy(&self) -> Option<Entry> {
         let copy = Document::from_bytes(self.value.clone()).ok()?;
-        Some(Entry { offset: Offset(0), position: None, bytes: copy.byte_len(), document: Some(copy) })
+        Some(Entry {
+            offset: Offset(0),
+            position: None,
+            bytes: copy.byte_len(),
+            document: Some(copy),
+        })
     }
 }
 

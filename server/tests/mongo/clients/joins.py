@@ -1,4 +1,4 @@
-"""Joins, and sorts and groups that use temporary files.
+"""Joins, outputs, and sorts and groups that use temporary files.
 
 joins.py SERVER DATA_DIRECTORY
 """
@@ -29,6 +29,44 @@ def all_forms_of_lookup_agree():
     for stage in (SACKS, {"$lookup": correlated}, {"$lookup": both}):
         found = [ids(mill["sacks"]) for mill in db.mills.aggregate([stage], batchSize=7)]
         assert found == [list(range(mill, 200, 40)) for mill in range(30)]
+
+
+def lookup_uses_an_index():
+    db.sacks.create_index("mill")
+    all_forms_of_lookup_agree()
+    [index] = db.sacks.aggregate([{"$indexStats": {}}, {"$match": {"name": "mill_1"}}])
+    assert index["accesses"]["ops"] >= 3 * 30, index
+
+
+def merge_matches_by_a_unique_index():
+    def merge(results, **options):
+        db.aggregate([{"$documents": results}, {"$merge": {"into": "totals", "on": "k"} | options}])
+
+    with fails(51183):
+        merge([])
+    for field in ("k", "other"):
+        db.totals.create_index(field, unique=True)
+    db.totals.insert_one({"_id": 1, "k": "a", "other": 1})
+    merge([{"k": "a", "other": 2}, {"_id": 2, "k": "b", "other": 3}], whenMatched="replace")
+    for mode in ("merge", "keepExisting"):
+        with fails(11000):
+            merge([{"k": "c", "other": 3}], whenMatched=mode)
+    merge([{"k": "b", "other": 4}], whenMatched="keepExisting")
+    expected = [{"_id": 1, "k": "a", "other": 2}, {"_id": 2, "k": "b", "other": 3}]
+    assert list(db.totals.find()) == expected
+
+
+def out_creates_a_time_series():
+    def out(field):
+        target = {"db": db.name, "coll": "levels", "timeseries": {"timeField": field}}
+        db.aggregate([{"$documents": [{field: "$$NOW"}]}, {"$out": target}])
+
+    for _ in range(2):
+        out("at")
+    assert db.levels.options()["timeseries"]["granularity"] == "seconds"
+    assert db.levels.count_documents({}) == 1
+    with fails(7406103):
+        out("other")
 
 
 def graph_and_union_nest():
@@ -71,6 +109,9 @@ def large_sorts_and_groups_spill():
 
 
 all_forms_of_lookup_agree()
+lookup_uses_an_index()
+merge_matches_by_a_unique_index()
+out_creates_a_time_series()
 graph_and_union_nest()
 subqueries_read_the_snapshot()
 cross_join_ends_at_its_deadline()
