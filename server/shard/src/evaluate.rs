@@ -52,7 +52,9 @@ impl Matcher {
         effort: Effort,
     ) -> Result<Self> {
         let context = context(scan.variables.as_ref(), scan.now_ms, time, seed, effort)?;
-        Self::parse(&scan.filter, scan.collation.as_ref(), context)
+        // The router has accepted the filter. It may be that of a subquery, whose constants can fail
+        // in branches that no document takes.
+        Self::parse(&scan.filter, scan.collation.as_ref(), context.with_nesting(1))
     }
 
     fn parse(filter: &Document, collation: Option<&Document>, context: Context) -> Result<Self> {

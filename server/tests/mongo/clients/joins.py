@@ -38,6 +38,14 @@ def lookup_uses_an_index():
     assert index["accesses"]["ops"] >= 3 * 30, index
 
 
+def condition_guards_the_use_of_a_variable():
+    size = {"$cond": [{"$isArray": "$$v"}, {"$size": "$$v"}, "$$v"]}
+    match = {"$match": {"mill": 1, "$expr": {"$eq": ["$kg", size]}}}
+    stage = {"from": "sacks", "let": {"v": "$v"}, "pipeline": [match], "as": "sacks"}
+    found = db.aggregate([{"$documents": [{"v": [0]}, {"v": 41}]}, {"$lookup": stage}])
+    assert [ids(result["sacks"]) for result in found] == [[1], [41]]
+
+
 def merge_matches_by_a_unique_index():
     def merge(results, **options):
         db.aggregate([{"$documents": results}, {"$merge": {"into": "totals", "on": "k"} | options}])
@@ -110,6 +118,7 @@ def large_sorts_and_groups_spill():
 
 all_forms_of_lookup_agree()
 lookup_uses_an_index()
+condition_guards_the_use_of_a_variable()
 merge_matches_by_a_unique_index()
 out_creates_a_time_series()
 graph_and_union_nest()
