@@ -16,6 +16,8 @@
 //! next free ones; `__meta` is group 1 in log directory 0 and is known before the first record is
 //! read.
 
+mod account;
+mod accounts;
 mod acls;
 pub mod cluster;
 mod collections;
@@ -36,6 +38,8 @@ pub mod settings;
 mod tests;
 mod users;
 
+pub use account::{Account, AccountChange, RoleChange};
+pub use accounts::{ROLES_MAX, USER_DROPS_PER_CHANGE_MAX};
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
 pub use cluster::Hosting;
 pub use collections::{
@@ -253,6 +257,7 @@ pub struct Catalog {
     counts: Counts,
     quotas: BTreeMap<QuotaEntity, Quota>,
     users: BTreeMap<String, BTreeMap<Mechanism, Credential>>,
+    accounts: BTreeMap<String, Account>,
     fake_credentials: Option<FakeCredentials>,
     acls: Acls,
     nodes: BTreeMap<u64, Node>,
@@ -283,6 +288,7 @@ impl Catalog {
             counts: Counts::default(),
             quotas: BTreeMap::new(),
             users: BTreeMap::new(),
+            accounts: BTreeMap::new(),
             fake_credentials: None,
             acls: Acls::default(),
             nodes: BTreeMap::new(),
@@ -490,6 +496,13 @@ impl Catalog {
             }
             MetaRecord::User(user, mechanism, credential) => {
                 self.put_credential(user, mechanism, credential);
+                Ok(Vec::new())
+            }
+            MetaRecord::Account(user, account) => {
+                match account {
+                    Some(account) => self.accounts.insert(user, account),
+                    None => self.accounts.remove(&user),
+                };
                 Ok(Vec::new())
             }
             MetaRecord::Acl(acl, is_present) => {

@@ -14,6 +14,8 @@
 //!   user-quota/[..]  {"v":1,"produce_bytes_per_s":0,"fetch_bytes_per_s":1000}
 //!   user/<m>/<name>  {"v":1,"iterations":15000,"salt":"00ff","stored_key":"00ff",
 //!                     "server_key":"00ff"}
+//!   account/<name>   {"v":1,"id":[7,..],"database":"shop","custom_data":[],
+//!                     "roles":[{"database":"shop","role":"read"}]}
 //!   login-secret     {"v":1,"secret":"00ff"}
 //!   acl/[..]         {"v":1}
 //!   ids              {"v":1,"group":19,"topic":4,"producer":2000,"node":2,"replica":7,
@@ -45,8 +47,8 @@
 //! A record with an unknown version `v` is rejected.
 
 use super::{
-    CatalogError, Collection, FOUNDER, Ids, LogDirId, META, Namespace, Node, Partition, Quota,
-    QuotaEntity, Replica, Replicas, Sharding, Topic, TopicSettings,
+    Account, CatalogError, Collection, FOUNDER, Ids, LogDirId, META, Namespace, Node, Partition,
+    Quota, QuotaEntity, Replica, Replicas, Sharding, Topic, TopicSettings,
 };
 use crate::{
     keyed::{BadRecord, Record},
@@ -72,6 +74,7 @@ pub(super) enum MetaRecord {
     Topic(String, Option<Topic>),
     Quota(QuotaEntity, Option<Quota>),
     User(String, Mechanism, Option<Credential>),
+    Account(String, Option<Account>),
     /// An ACL and whether it is present (`false` for a tombstone).
     Acl(Acl, bool),
     Ids(Ids),
@@ -139,6 +142,13 @@ struct UserValue {
     salt: String,
     stored_key: String,
     server_key: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct AccountValue {
+    v: u32,
+    #[serde(flatten)]
+    account: Account,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -241,6 +251,11 @@ pub(super) fn user(name: &str, mechanism: Mechanism, credential: Option<&Credent
         json(&UserValue { v: VERSION, iterations: c.iterations, salt, stored_key, server_key })
     });
     Record { key: format!("user/{}/{name}", mechanism.name()).into(), value }
+}
+
+pub(super) fn account(name: &str, account: Option<&Account>) -> Record {
+    let value = account.map(|it| json(&AccountValue { v: VERSION, account: it.clone() }));
+    Record { key: format!("account/{name}").into(), value }
 }
 
 pub(super) fn login_secret(secret: &[u8; 32]) -> Record {
@@ -363,6 +378,10 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
         let credential =
             value.map(|v| read_user(mechanism, &parse(key, v)?).map_err(bad)).transpose()?;
         return Ok(MetaRecord::User(name.to_owned(), mechanism, credential));
+    }
+    if let Some(name) = text.strip_prefix("account/") {
+        let value = value.map(|v| parse::<AccountValue>(key, v)).transpose()?;
+        return Ok(MetaRecord::Account(name.to_owned(), value.map(|v| v.account)));
     }
     if let Some(id) = text.strip_prefix("node/") {
         let id =

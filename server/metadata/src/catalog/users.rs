@@ -85,6 +85,11 @@ impl Catalog {
             more += usize::from(self.credential(name, mechanism).is_none());
             records.push(records::user(name, mechanism, Some(&credential)));
         }
+        let loses_all = existing.is_some_and(|kept| kept.keys().all(|it| named.contains(it)));
+        if loses_all && request.keep.is_empty() && self.accounts.contains_key(name) {
+            // A later user of this name must not inherit the roles.
+            records.push(records::account(name, None));
+        }
         let all: usize = self.users.values().map(BTreeMap::len).sum();
         if more > 0 && all + more > CREDENTIALS_MAX {
             return Err(CatalogError::Full {

@@ -390,18 +390,31 @@ impl Acls {
         resource: ResourceType,
         name: &str,
     ) -> bool {
-        let mut allowed = false;
+        self.decide(principal, host, operation, resource, name) == Some(Permission::Allow)
+    }
+
+    /// Like [`Acls::allows`], but returns `None` if no ACL applies.
+    #[must_use]
+    pub fn decide(
+        &self,
+        principal: &str,
+        host: &str,
+        operation: Operation,
+        resource: ResourceType,
+        name: &str,
+    ) -> Option<Permission> {
+        let mut decision = None;
         for rule in self
             .rules_for(principal, resource)
             .flat_map(|rules| rules.matching(name))
             .filter(|rule| rule.applies_to(host, operation))
         {
             if rule.permission == Permission::Deny {
-                return false;
+                return Some(Permission::Deny);
             }
-            allowed = true;
+            decision = Some(Permission::Allow);
         }
-        allowed
+        decision
     }
 
     /// Returns whether `principal` may perform `operation` on at least one possible resource of

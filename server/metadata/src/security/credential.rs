@@ -11,6 +11,7 @@
 //! verify that proof.
 
 use ring::{digest, hmac, pbkdf2};
+use serde::{Deserialize, Serialize};
 use std::{fmt, num::NonZeroU32};
 
 /// Minimum iteration count, as in Kafka.
@@ -32,7 +33,7 @@ pub const PASSWORD_BYTES_MAX: usize = 1_024;
 pub(super) const SALT_BYTES: usize = 28;
 
 /// A SCRAM mechanism.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Mechanism {
     /// RFC 7677.
     ScramSha256,
@@ -111,7 +112,7 @@ impl Mechanism {
 }
 
 /// A user's stored credential for one mechanism.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
     /// Salt for key derivation, so that equal passwords yield different keys.
     pub salt: Vec<u8>,

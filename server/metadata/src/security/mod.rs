@@ -10,12 +10,14 @@
 //! - `base64`: the encoding that SCRAM uses
 //! - `principal`: mapping of certificates to users
 //! - [`acl`]: access control lists
+//! - [`role`]: MongoDB's built-in roles
 
 pub mod acl;
 mod base64;
 mod credential;
 mod fake;
 mod principal;
+pub mod role;
 mod scram;
 
 pub use credential::{
@@ -47,6 +49,13 @@ pub fn random<const N: usize>() -> [u8; N] {
 /// Returns the first bytes of the SHA-256 of a principal, which stand for it in stored sessions.
 #[must_use]
 pub fn fingerprint(principal: &str) -> [u8; 8] {
+    let hash = digest(principal);
+    std::array::from_fn(|n| hash[n])
+}
+
+/// Returns the SHA-256 of a principal, which identifies it in lists of sessions.
+#[must_use]
+pub fn digest(principal: &str) -> [u8; 32] {
     let hash = ring::digest::digest(&ring::digest::SHA256, principal.as_bytes());
     std::array::from_fn(|n| hash.as_ref()[n])
 }
