@@ -8,6 +8,7 @@
     reason = "this thread blocks so that the cores do not have to"
 )]
 
+use millpond_node::logging;
 use millpond_runtime::FxHashMap;
 use std::{
     io::{self, Write},
@@ -78,7 +79,10 @@ impl LogQueue {
             for item in queued {
                 // There is nowhere to log a write error.
                 let _ = match item {
-                    Item::Line(line) => out.write_all(&line),
+                    Item::Line(line) => {
+                        logging::keep_line(&line);
+                        out.write_all(&line)
+                    }
                     Item::Flush(done) => out.flush().map(|()| _ = done.try_send(())),
                 };
                 let dropped = lines_dropped();

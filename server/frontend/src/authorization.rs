@@ -1,4 +1,5 @@
-//! ACL checks (`--authorize`), which every handler makes before it acts or reveals anything.
+//! Checks of ACLs and roles (`--authorize`), which every handler makes before it acts or reveals
+//! anything.
 //!
 //! Kafka handlers make their own checks; `native::permissions` covers native requests. Requests
 //! between nodes are not checked, because a node authorizes a client's request before forwarding
@@ -25,7 +26,7 @@ impl<R: Rt> Frontend<R> {
     ) -> bool {
         (resource != ResourceType::Topic || !is_secret(conn, operation, name))
             && self.decide(conn, |principal, host| {
-                self.core.catalog.borrow().acls().allows(principal, host, operation, resource, name)
+                self.core.catalog.borrow().allows(principal, host, operation, resource, name)
             })
     }
 
@@ -42,7 +43,7 @@ impl<R: Rt> Frontend<R> {
         resource: ResourceType,
     ) -> bool {
         self.decide(conn, |principal, host| {
-            self.core.catalog.borrow().acls().allows_some(principal, host, operation, resource)
+            self.core.catalog.borrow().allows_some(principal, host, operation, resource)
         })
     }
 

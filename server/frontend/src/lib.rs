@@ -313,6 +313,12 @@ impl<R: Rt> Frontend<R> {
         self.core.rt.spawn("write", class, writing);
     }
 
+    /// Returns the id of a connection within the node. Some of MongoDB's drivers read it as a
+    /// positive 32-bit number.
+    fn connection_id(&self, conn: &Conn<R>) -> u64 {
+        (conn.id * self.core.cores() as u64 + u64::from(self.core.id().0)) % i32::MAX as u64 + 1
+    }
+
     /// Whether the client must still authenticate before it is served.
     fn needs_authentication(&self, conn: &Conn<R>) -> bool {
         self.core.config.authenticate && !conn.is_authenticated()
@@ -343,6 +349,7 @@ impl<R: Rt> Frontend<R> {
     fn task_ended(&self, conn: &Conn<R>) {
         if conn.one_task_ended() {
             self.conns.borrow_mut().remove(&conn.id);
+            self.core.activity.disconnect(self.connection_id(conn));
             self.core.counters.borrow_mut().connections -= 1;
         }
     }

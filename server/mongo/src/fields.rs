@@ -20,7 +20,7 @@ use std::fmt;
 pub(crate) const FIELDS_MAX: usize = 256;
 
 /// The arguments that every command accepts, and that [`crate::Common`] reads.
-const COMMON: [&str; 14] = [
+pub(crate) const COMMON: [&str; 14] = [
     "$db",
     "lsid",
     "$clusterTime",

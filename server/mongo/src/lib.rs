@@ -10,6 +10,7 @@
 //! - [`Common`], [`concern`]: the arguments that every command accepts
 //! - [`command`]: the typed commands
 //! - [`reply`]: replies, errors and their labels
+//! - [`md5`]: the hash of collections and files
 //! - [`fail_point`]: injected failures, for the test suites of drivers
 //!
 //! Every error is a [`millpond_query::Error`] with the code that MongoDB returns.
@@ -21,6 +22,7 @@ pub mod concern;
 pub mod fail_point;
 mod fields;
 pub mod frame;
+pub mod md5;
 pub mod reply;
 mod request;
 

@@ -2,9 +2,9 @@
 
 use crate::{
     COMMAND_BYTES_MAX, STATEMENTS_MAX, ensure,
-    fields::{FIELDS_MAX, Fields},
+    fields::{COMMON, FIELDS_MAX, Fields},
 };
-use millpond_bson::{Document, DocumentBuilder, ValueRef};
+use millpond_bson::{Document, DocumentBuilder, StrRef, ValueRef};
 use millpond_query::{Code, Error, Result};
 use std::sync::Arc;
 
@@ -100,8 +100,14 @@ impl Request {
             .sum()
     }
 
-    pub(crate) fn body(&self) -> &Document {
+    /// Returns the command without its document sequences.
+    pub fn body(&self) -> &Document {
         &self.body
+    }
+
+    /// Returns the fields other than the first one and the common arguments.
+    pub(crate) fn own_fields(&self) -> impl Iterator<Item = (StrRef<'_>, ValueRef<'_>)> {
+        self.body.iter().skip(1).filter(|(name, _)| !COMMON.iter().any(|common| *name == *common))
     }
 
     /// Returns the command's own arguments.

@@ -22,6 +22,7 @@ pub mod validator;
 
 use crate::{
     NodeConfig, Shared,
+    activity::Activity,
     config::log_dir_name,
     core::{
         append_queues::{ForwardedQueue, TransferQueues},
@@ -78,6 +79,8 @@ pub struct Core<R: Rt> {
     pub quotas: RefCell<Quotas>,
     /// Metrics of this core.
     pub counters: RefCell<CoreSnapshot>,
+    /// The commands on documents that the clients of this core run.
+    pub activity: Activity,
     pub(crate) mesh: Mesh<R>,
 
     /// Logs and Raft drivers.
@@ -135,6 +138,7 @@ impl<R: Rt> Core<R> {
             memory: Memory::new(plan),
             quotas: RefCell::new(Quotas::new()),
             counters: RefCell::new(CoreSnapshot::new(rt.core().0)),
+            activity: Activity::new(NodeId(identity.node_id), rt.core(), mesh.len()),
             mesh: Mesh::new(rt.core(), mesh),
             shards: Shards::new(rt.clone(), directories.collect(), &plan),
             log_dirs,

@@ -13,9 +13,11 @@
 //! - writes: [`mod@write`]; [`output`], [`merge_key`] and [`staging`] for `$out` and `$merge`
 //! - reads: [`query`], [`planning`] and [`pushdown`] plan, [`batch`] executes, [`cursor`]
 //!   continues, [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
+//! - administration: [`accounts`] changes users, [`inspect`] lists cursors and links
 //! - other cores and nodes: [`routing`] calls, [`serve`] responds, with the types of [`messages`]
 //! - [`concurrent`], [`retry`], [`reservation`] and [`error`] are shared by all of these
 
+mod accounts;
 mod batch;
 mod capped;
 mod concurrent;
@@ -24,6 +26,7 @@ mod ddl;
 mod error;
 mod expiry;
 mod indexes;
+mod inspect;
 mod merge_key;
 mod messages;
 mod options;
@@ -52,6 +55,7 @@ pub use batch::Batch;
 pub use cursor::{CursorOptions, Sessions};
 pub use ddl::Created;
 pub use error::DocumentError;
+pub use inspect::{IdleCursor, LinkCounts};
 pub use query::{Access, Enclosing, Explained, Query, ReadOptions};
 pub use resolve::{SYSTEM_VIEWS, options_of, shard_key_of};
 pub use stats::storage_stats;

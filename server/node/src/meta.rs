@@ -14,7 +14,8 @@ use crate::{
     shared::Stage,
 };
 use millpond_metadata::catalog::{
-    CatalogError, CollectionChange, LogDirId, META_GROUP, Node, NodeState, Plan, Replica, Topic,
+    AccountChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node, NodeState, Plan,
+    Replica, Topic,
 };
 use millpond_runtime::{CoreId, GroupId, Rt, Term, rt::timeout};
 use millpond_wire::messages::{
@@ -43,6 +44,8 @@ pub enum Change {
     Quota(AlterQuota),
     /// Alter a user's credentials.
     User(AlterUser),
+    /// Create, change or delete users together with their roles.
+    Account(AccountChange),
     /// Add and remove ACLs.
     Acls(AlterAcls),
     /// Register a new node, or update the address of the node with the given id.
@@ -155,6 +158,7 @@ impl<R: Rt> Core<R> {
             }
             Change::Quota(c) => catalog.plan_quota(c),
             Change::User(c) => catalog.plan_user(c),
+            Change::Account(c) => catalog.plan_account(c),
             Change::Acls(c) => catalog.plan_acls(c),
             Change::Node(id, at) => catalog.plan_node(*id, at.clone()).map(|(id, plan)| {
                 done.node = id;

@@ -61,6 +61,18 @@ fn joins_and_spilled_sorts_return_their_results() {
 }
 
 #[test]
+fn administrators_inspect_the_node_and_manage_users() {
+    let mut node = Node::new(None, None);
+    node.serve();
+    run("admin.py", &[&node.address(), "open"]);
+    node.kill();
+    node.extra_args =
+        ["--authenticate", "--authorize", "--enable-test-commands"].map(String::from).into();
+    node.serve();
+    run("admin.py", &[&node.address(), "secured"]);
+}
+
+#[test]
 fn hostile_messages_harm_no_other_client() {
     let node = Node::start();
     run("hostile.py", &[&node.core_address(0)]);

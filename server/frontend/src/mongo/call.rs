@@ -158,6 +158,39 @@ impl<'a, R: Rt> Call<'a, R> {
             .try_for_each(|it| self.authorize(&[Operation::Read], &it))
     }
 
+    /// Fails unless ACLs allow an operation on the cluster.
+    pub(super) fn authorize_cluster(&self, operation: Operation) -> Result<()> {
+        ensure!(
+            self.frontend.may_cluster(self.conn, operation),
+            Code::UNAUTHORIZED,
+            "not authorized: {} needs the right '{}' on the cluster",
+            self.caller.user,
+            operation.name()
+        );
+        Ok(())
+    }
+
+    /// Returns the address of this node.
+    pub(super) fn host(&self) -> String {
+        format!("{}:{}", self.frontend.core.config.advertise, self.frontend.port)
+    }
+
+    /// Replies with the array `name` of those entries that match `filter`, up to 16 MiB of them.
+    pub(super) async fn reply_with_list(
+        &self,
+        name: &str,
+        list: List,
+        filter: &Document,
+    ) -> Result {
+        let query = self.documents().list(String::new(), list, filter).await?;
+        let all =
+            CursorOptions { batch_size: Some(u64::MAX), single_batch: true, ..<_>::default() };
+        let Batch { documents, permit, .. } = self.documents().open(query, all).await?;
+        let mut fields = DocumentBuilder::new();
+        fields.append(name, documents);
+        Ok(Reply { fields, time: None, permit })
+    }
+
     /// Opens a cursor and returns its first batch.
     pub(super) async fn open(&self, query: Query, cursor: Cursor) -> Result {
         let Cursor { batch_size, single_batch, no_timeout, is_tailable, awaits_data } = cursor;

@@ -2,8 +2,8 @@
 
 use super::{
     call::{Call, Result},
-    collections, diagnostics, fail_point, handshake, indexes, listings, options, reads, sessions,
-    writes,
+    checks, collections, diagnostics, fail_point, handshake, host, indexes, listings, operations,
+    options, reads, sessions, settings, status, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -11,7 +11,7 @@ use millpond_metadata::security::acl::Operation::{
     self, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write,
 };
 use millpond_mongo::Trait::{self, Admin, Reads, Retryable, Snapshot, Stable, Writes};
-use millpond_node::metrics::RequestKind;
+use millpond_node::{activity::Class, metrics::RequestKind};
 use millpond_query::Error;
 use millpond_runtime::Rt;
 use std::pin::Pin;
@@ -113,16 +113,45 @@ commands! {
 
     ping => diagnostics::ping, Anonymous, [Stable];
     buildInfo | buildinfo => diagnostics::build_info, Anonymous, [];
-    connectionStatus => diagnostics::connection_status, Anonymous, [];
+    connectionStatus => users::connection_status, Anonymous, [];
     whatsmyuri => diagnostics::client_address, Anonymous, [];
     isdbgrid => diagnostics::is_router, User, [];
     listCommands => list_commands, User, [];
-    getParameter => diagnostics::get_parameter, User, [Admin];
+    getParameter => settings::get_parameter, User, [Admin];
     getDefaultRWConcern => diagnostics::default_concerns, User, [Admin];
     getCmdLineOpts => diagnostics::options, Cluster(DescribeConfigs), [Admin];
-    getLog => diagnostics::get_log, Cluster(Describe), [Admin];
-    hostInfo => diagnostics::host_info, Cluster(Describe), [];
-    serverStatus => diagnostics::server_status, Cluster(Describe), [];
+    getLog => settings::get_log, Cluster(Describe), [Admin];
+    hostInfo => host::host_info, Cluster(Describe), [];
+    serverStatus => status::server_status, Cluster(Describe), [];
+    top => status::top, Cluster(Describe), [Admin];
+    connPoolStats => status::connection_pools, Cluster(Describe), [];
+    currentOp => operations::current_op, InHandler, [Admin];
+    killOp => operations::kill, InHandler, [Admin];
+    validate => checks::validate, Collection(&[Read]), [];
+    dbHash | dbhash => checks::db_hash, InHandler, [];
+    dataSize | datasize => checks::data_size, InHandler, [];
+    filemd5 => checks::file_md5, InHandler, [];
+
+    createUser => users::create, Cluster(Alter), [Writes];
+    updateUser => users::update, Cluster(Alter), [Writes];
+    dropUser => users::drop, Cluster(Alter), [Writes];
+    dropAllUsersFromDatabase => users::drop_all, Cluster(Alter), [Writes];
+    grantRolesToUser => users::grant, Cluster(Alter), [Writes];
+    revokeRolesFromUser => users::revoke, Cluster(Alter), [Writes];
+    invalidateUserCache => users::refresh, Cluster(Describe), [Admin];
+    usersInfo => users::users_info, InHandler, [];
+    rolesInfo => users::roles_info, User, [];
+
+    profile => settings::profile, InHandler, [];
+    setParameter => settings::set_parameter, Cluster(AlterConfigs), [Admin];
+    getClusterParameter => settings::get_cluster_parameter, User, [Admin];
+    setClusterParameter => settings::set_cluster_parameter, Cluster(AlterConfigs), [Admin];
+    setFeatureCompatibilityVersion =>
+        settings::set_compatibility, Cluster(AlterConfigs), [Admin, Writes];
+    logRotate => settings::rotate_log, Cluster(AlterConfigs), [Admin];
+    fsync => settings::fsync, Cluster(AlterConfigs), [Admin];
+    fsyncUnlock => settings::fsync_unlock, Cluster(AlterConfigs), [Admin];
+    dropConnections => settings::drop_connections, Cluster(AlterConfigs), [Admin];
     configureFailPoint => fail_point::configure, Cluster(Alter), [Admin];
 }
 
@@ -130,12 +159,21 @@ commands! {
 const UNSUPPORTED: [(&str, &[&str]); 6] = [
     ("a multi-document transaction", &["commitTransaction", "abortTransaction"]),
     ("sharding a collection", &["enableSharding", "shardCollection", "reshardCollection"]),
-    ("checking on request", &["validate", "checkMetadataConsistency"]),
+    ("checking on request", &["checkMetadataConsistency"]),
     ("server-side JavaScript", &["mapReduce", "mapreduce"]),
-    ("inspecting operations", &["currentOp", "killOp", "top", "profile"]),
+    ("a command of mongod's storage engine", &["autoCompact", "lockInfo"]),
     (
-        "managing users other than with `millpond user`",
-        &["createUser", "updateUser", "dropUser", "usersInfo"],
+        "a custom role (use built-in roles or ACLs)",
+        &[
+            "createRole",
+            "updateRole",
+            "dropRole",
+            "dropAllRolesFromDatabase",
+            "grantPrivilegesToRole",
+            "revokePrivilegesFromRole",
+            "grantRolesToRole",
+            "revokeRolesFromRole",
+        ],
     ),
 ];
 
@@ -166,10 +204,23 @@ impl Row {
         self.traits.contains(&property)
     }
 
+    /// Returns the class under which statistics count the command.
+    pub(super) fn class(&self) -> Class {
+        match self.id {
+            Id::find => Class::Query,
+            Id::getMore => Class::GetMore,
+            Id::insert => Class::Insert,
+            Id::update => Class::Update,
+            Id::delete => Class::Delete,
+            _ => Class::Command,
+        }
+    }
+
     /// Whether the command runs a query, which may take long and ends when its client is gone.
     pub(super) fn is_query(&self) -> bool {
         use Id::{aggregate, count, distinct, explain, find, getMore};
         matches!(self.id, find | aggregate | count | distinct | getMore | explain)
+            || matches!(self.id, Id::validate | Id::dbHash | Id::dataSize | Id::filemd5)
     }
 }
 
@@ -177,6 +228,7 @@ async fn list_commands<R: Rt>(_: &Call<'_, R>) -> Result {
     let describe = |row: &Row| {
         doc! {
             "requiresAuth": row.right != Anonymous,
+            "secondaryOk": true,
             "adminOnly": row.has(Admin),
             "apiVersions": Vec::from_iter(row.has(Stable).then_some("1")),
             "deprecatedApiVersions": [],

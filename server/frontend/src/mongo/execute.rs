@@ -5,9 +5,10 @@
 use super::{
     call::{Call, Reply, Result},
     commands::{self, Right, Row},
-    fail_point,
+    fail_point, tracking,
 };
 use crate::{Frontend, conn::Conn};
+use futures_lite::future::or;
 use millpond_bson::Document;
 use millpond_metadata::quota::Direction;
 use millpond_mongo::{
@@ -48,7 +49,16 @@ pub(crate) async fn execute<R: Rt>(
     let mut envelope = Envelope::default();
     let result = match admit(frontend, conn, row, request) {
         Ok(common) => {
-            run(&Call::new(frontend, conn, request, common, began), row, &mut envelope).await
+            let call = Call::new(frontend, conn, request, common, began);
+            let running = tracking::begin(&call, row, began);
+            let killed = async {
+                running.killed().await;
+                Err(Error::new(Code::INTERRUPTED, "operation was interrupted").into())
+            };
+            let result = or(run(&call, row, &mut envelope), killed).await;
+            let took_ns = frontend.core.rt.mono().saturating_sub(began);
+            tracking::finish(&call, row, result.is_ok(), took_ns);
+            result
         }
         Err(error) => Err(error),
     };
@@ -113,15 +123,7 @@ fn authorize<R: Rt>(call: &Call<'_, R>, right: Right) -> Result<()> {
         _ if !call.frontend.core.config.security.authorize => {}
         Right::Anonymous | Right::User | Right::InHandler => {}
         Right::Collection(operations) => call.authorize(operations, &call.namespace()?)?,
-        Right::Cluster(operation) => {
-            ensure!(
-                call.frontend.may_cluster(call.conn, operation),
-                Code::UNAUTHORIZED,
-                "not authorized: {} needs the right '{}' on the cluster",
-                call.caller.user,
-                operation.name()
-            );
-        }
+        Right::Cluster(operation) => call.authorize_cluster(operation)?,
     }
     Ok(())
 }

@@ -19,9 +19,7 @@ pub(super) async fn hello<R: Rt>(call: &Call<'_, R>) -> Result {
     if let Some(name) = hello.application {
         conn.set_client(name);
     }
-    // Unique in the node. Some drivers read it as a positive 32-bit number.
-    let id = conn.id * frontend.core.cores() as u64 + u64::from(frontend.core.id().0);
-    let id = id % i32::MAX as u64 + 1;
+    let id = frontend.connection_id(conn);
     let mut reply = describe::hello(&hello, id, call.rt().wall_ms(), frontend.frame_bytes_max);
     if let Some(request) = hello.speculative.filter(|request| request.name() == "saslStart") {
         // Without this field the driver sends the same command again, and receives its error.

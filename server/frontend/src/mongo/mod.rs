@@ -8,9 +8,12 @@
 //! - [`commands`]: the table of commands; start here
 //! - [`handshake`], [`writes`], [`reads`], [`explain`], [`collections`], [`indexes`], [`listings`],
 //!   [`sessions`], [`diagnostics`], [`fail_point`]: the handlers
+//! - [`users`], [`operations`], [`status`], [`settings`], [`host`], [`checks`]: the handlers for
+//!   administrators; [`tracking`] records what they report
 //! - [`call`]: the argument and the result of a handler
 
 mod call;
+mod checks;
 mod collections;
 mod commands;
 mod diagnostics;
@@ -18,13 +21,19 @@ mod execute;
 mod explain;
 mod fail_point;
 mod handshake;
+mod host;
 mod indexes;
 mod listings;
 mod memory;
+mod operations;
 mod options;
 mod reads;
 mod sessions;
+mod settings;
+mod status;
+mod tracking;
 mod transport;
+mod users;
 mod writes;
 
 pub(crate) use memory::CommandPools;

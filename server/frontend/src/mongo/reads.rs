@@ -90,20 +90,14 @@ async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Resu
     input.iter().try_for_each(|input| call.authorize(&[Read], input))?;
     let mut options = read_options(call, aggregate.options);
     options.explains |= aggregate.explain;
-    let query = call.documents().aggregate(database, input.as_ref(), stages, &options).await?;
+    let mut query = call.documents().aggregate(database, input.as_ref(), stages, &options).await?;
     call.authorize_reads(&query.foreign_collections())?;
     ensure!(
         !call.common.is_strict || (!aggregate.explain && query.source().is_none_or(is_stable)),
         Code::API_STRICT_ERROR,
         "this aggregation is not part of the Stable API"
     );
-    match query.source() {
-        Some(Source::CurrentOp(_)) => return Err(Error::unsupported("$currentOp").into()),
-        Some(Source::ListLocalSessions(_)) => {
-            return Err(Error::unsupported("$listLocalSessions").into());
-        }
-        _ => {}
-    }
+    super::operations::feed(call, &mut query).await?;
     if let Some(output) = query.output() {
         let is_linearizable = options.concern == ReadConcern::Linearizable;
         ensure!(!is_linearizable, Code::INVALID_OPTIONS, "$out and $merge cannot be linearizable");

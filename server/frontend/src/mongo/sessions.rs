@@ -1,5 +1,5 @@
-//! Sessions. There is no registry of them: a session exists in its cursors, and in the shards that
-//! remember its last retryable write. Both expire by themselves.
+//! Sessions. The cluster has no registry of them: a session exists in its cursors, and in the shards
+//! that remember its last retryable write. Both expire by themselves.
 
 use super::call::{Call, Reply, Result};
 use millpond_bson::{Value, doc};

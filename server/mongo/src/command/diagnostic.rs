@@ -2,9 +2,8 @@
 
 use crate::{
     Request, ensure,
-    fields::{Fields, Flag, read_fields},
+    fields::{Flag, read_fields},
 };
-use millpond_bson::{Document, DocumentBuilder, doc};
 use millpond_query::{Code, Result};
 
 /// Checks a command that has only the common arguments.
@@ -33,28 +32,4 @@ pub fn get_log(request: &Request) -> Result<&str> {
 pub fn connection_status(request: &Request) -> Result<bool> {
     read_fields!(request.arguments(), { "showPrivileges" => shows: Flag });
     Ok(shows.0)
-}
-
-/// Parses `getParameter`, and returns those of `parameters` that it requests.
-pub fn get_parameter(request: &Request, parameters: &Document) -> Result<DocumentBuilder> {
-    read_fields!(Fields::new("getParameter", request.value().as_document().unwrap_or_default()), {
-        "allParameters" => all: Option<bool>,
-        "showDetails" => details: Option<bool>,
-    });
-    let all = all == Some(true) || request.value().as_str() == Some("*");
-    let mut found = DocumentBuilder::new();
-    for (name, value) in
-        parameters.iter().filter(|(name, _)| all || request.body().contains_key(name))
-    {
-        if details == Some(true) {
-            found.append(
-                name,
-                doc! {"value": value, "settableAtRuntime": false, "settableAtStartup": false},
-            );
-        } else {
-            found.append(name, value);
-        }
-    }
-    ensure!(!found.is_empty(), Code::INVALID_OPTIONS, "no such parameter");
-    Ok(found)
 }

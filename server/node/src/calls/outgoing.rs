@@ -19,7 +19,7 @@ use std::{
     rc::Rc,
     time::Duration,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// Timeout of connecting, and of the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,12 +46,34 @@ pub(crate) struct Links {
     cluster: u64,
     links: RefCell<BTreeMap<(Destination, CallClass), Rc<Link>>>,
     responses: Rc<Pool>,
+    opened: Cell<u64>,
 }
 
 impl Links {
     /// Creates links that stop reading while the callers hold `response_bytes` of responses.
     pub(crate) fn new(cluster: u64, response_bytes: usize) -> Self {
-        Self { cluster, links: RefCell::default(), responses: Rc::new(Pool::new(response_bytes)) }
+        let responses = Rc::new(Pool::new(response_bytes));
+        Self { cluster, links: RefCell::default(), responses, opened: Cell::new(0) }
+    }
+
+    /// The number of links that were ever opened.
+    pub(crate) fn opened(&self) -> u64 {
+        self.opened.get()
+    }
+
+    /// Returns the node of each open link, and the number of calls that wait on it.
+    pub(crate) fn open(&self) -> Vec<(NodeId, usize)> {
+        let links = self.links.borrow();
+        let open = links.iter().filter(|(_, link)| link.broken.get().is_none());
+        open.map(|((to, _), link)| (to.node, link.waiting.borrow().len())).collect()
+    }
+
+    /// Closes the links to these nodes. Their calls fail, and the next call opens a new link.
+    pub(crate) fn close(&self, nodes: &[NodeId]) {
+        for (_, link) in self.links.borrow().iter().filter(|((to, _), _)| nodes.contains(&to.node))
+        {
+            link.close.notify_one();
+        }
     }
 
     /// Sends a request and waits for its response for as long as the link lives. `address` is only
@@ -97,8 +119,13 @@ impl Links {
         let link = Rc::clone(links.entry((to, class)).or_default());
         let (running, pool, runtime) = (Rc::clone(&link), Rc::clone(&self.responses), rt.clone());
         drop(links);
+        self.opened.set(self.opened.get() + 1);
         rt.spawn("call link", SchedulingClass::Serve, async move {
-            let Err(why) = Box::pin(running.run(&runtime, at, handshake, &pool)).await;
+            let closed = async {
+                running.close.notified().await;
+                Err("it was closed on request".to_owned())
+            };
+            let Err(why) = or(Box::pin(running.run(&runtime, at, handshake, &pool)), closed).await;
             tracing::debug!(node = to.node.0, why, "call link closed");
             running.broken.get_or_init(|| why);
             running.waiting.take();
@@ -112,6 +139,7 @@ struct Link {
     channel: Channel,
     last_id: Cell<u64>,
     waiting: RefCell<FxHashMap<u64, oneshot::Sender<Message>>>,
+    close: Notify,
     /// Why the link has ended.
     broken: OnceCell<String>,
 }

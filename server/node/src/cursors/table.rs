@@ -92,6 +92,13 @@ impl CursorTable {
         self.entries.borrow().contains_key(&id)
     }
 
+    /// Returns the cursors that are not computing a batch, with the time of their last use.
+    pub(crate) fn idle(&self, count_max: usize) -> Vec<(CursorId, Owner, Nanos)> {
+        let entries = self.entries.borrow();
+        let idle = entries.iter().filter(|(_, entry)| entry.cursor.is_some()).take(count_max);
+        idle.map(|(id, entry)| (*id, entry.owner.clone(), entry.last_used)).collect()
+    }
+
     /// Adds a cursor under an unused id.
     pub(crate) fn insert(
         &self,

@@ -17,7 +17,7 @@ use millpond_bson::DOCUMENT_BYTES_MAX;
 use millpond_metadata::security::random;
 use millpond_query::Pipeline;
 use millpond_runtime::{Nanos, NodeId, Rt, SchedulingClass};
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{borrow::Borrow, rc::Rc, sync::Arc, time::Duration};
 
 /// Default number of documents in a first batch.
 const FIRST_BATCH_DOCUMENTS: u64 = 101;
@@ -174,14 +174,17 @@ impl<R: Rt> Documents<'_, R> {
         users: Vec<String>,
         sessions: Vec<[u8; 16]>,
     ) -> Result<()> {
-        let is_killed = Arc::new(move |owner: &Owner| {
-            selects(&users, &owner.user) && owner.session.is_some_and(|id| selects(&sessions, &id))
+        let is_killed = Arc::new(move |session: &[u8; 16], user: &str| {
+            selects(&users, user) && selects(&sessions, session)
         });
         for id in self.core.core_ids() {
             let is_killed = Arc::clone(&is_killed);
-            self.core
-                .at(id, |core| async move { core.router.cursors.kill_where(&*is_killed) })
-                .await?;
+            let kill = async move |core: Rc<Core<R>>| {
+                let is_owner = |it: &Owner| it.session.is_some_and(|id| is_killed(&id, &it.user));
+                core.router.cursors.kill_where(is_owner);
+                core.activity.end_sessions(&*is_killed);
+            };
+            self.core.at(id, kill).await?;
         }
         Ok(())
     }
@@ -265,6 +268,6 @@ impl<R: Rt> Core<R> {
 }
 
 /// Whether a sorted list is empty or has the item.
-fn selects<T: Ord>(list: &[T], item: &T) -> bool {
-    list.is_empty() || list.binary_search(item).is_ok()
+fn selects<T: Ord + ?Sized>(list: &[impl Borrow<T>], item: &T) -> bool {
+    list.is_empty() || list.binary_search_by(|other| other.borrow().cmp(item)).is_ok()
 }

@@ -127,12 +127,16 @@ impl<R: Rt> Documents<'_, R> {
         if targets.is_empty() { Ok(()) } else { self.await_all_nodes().await }
     }
 
-    /// Commits a change, and waits until this node has applied it.
     pub(super) async fn change(self, change: CollectionChange) -> Result<()> {
+        self.commit(Control::Change(CatalogChange(change))).await
+    }
+
+    /// Commits a change of the catalog, and waits until this node has applied it.
+    pub(super) async fn commit(self, change: Control) -> Result<()> {
         let mut retries = Retries::default();
         loop {
             let leader = self.core.leaders.leader_of(META_GROUP).unwrap_or(self.this_node());
-            match self.control(leader, Control::Change(CatalogChange(change.clone()))).await {
+            match self.control(leader, change.clone()).await {
                 Ok(_) if leader == self.this_node() => return Ok(()),
                 Ok(_) => return self.catch_up().await.map_err(|error| error.or_applied(true)),
                 Err(error) => retries.pause(self.core, error).await?,

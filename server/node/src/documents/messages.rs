@@ -65,6 +65,8 @@ pub(super) enum Control {
     KillCursor(CursorId, String),
     /// Closes the cursors of sessions. Both lists are sorted, and an empty one matches everything.
     KillSessions { users: Vec<String>, sessions: Vec<[u8; 16]> },
+    /// Changes users, at the catalog's leader. Holds an encoded `AccountChange`.
+    Account(Bytes),
 }
 
 /// A [`CollectionChange`] with an encoding.
@@ -74,7 +76,7 @@ pub(super) struct CatalogChange(pub(super) CollectionChange);
 wire_enum!(Call { 1 => Shard(shard, request), 2 => GetMore(request), 3 => Control(request) });
 wire_enum!(Control {
     1 => Change(change), 2 => CatchUp, 3 => KillCursor(id, user),
-    4 => KillSessions { users, sessions }
+    4 => KillSessions { users, sessions }, 16 => Account(change)
 });
 wire_enum!(DocumentError {
     1 => Failed(error), 2 => Unavailable { why, maybe_applied }, 3 => TimedOut

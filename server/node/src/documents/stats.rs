@@ -47,14 +47,16 @@ impl<R: Rt> Documents<'_, R> {
         namespace: &Namespace,
         wanted: &CollStats,
     ) -> Result<List> {
-        if wanted.latency_stats || wanted.query_exec_stats {
-            return Err(
-                QueryError::unsupported("$collStats with latencyStats or queryExecStats").into()
-            );
+        if wanted.query_exec_stats {
+            return Err(QueryError::unsupported("$collStats with queryExecStats").into());
         }
         let mut stats = DocumentBuilder::new();
         stats.append("ns", namespace.as_str()).append("host", self.host());
         stats.append("localTime", Value::DateTime(self.core.record_ms()));
+        if wanted.latency_stats {
+            let latencies = self.latency_stats(namespace.as_str(), wanted.histograms).await?;
+            stats.append("latencyStats", latencies);
+        }
         if wanted.storage_stats || wanted.count {
             let totals =
                 self.totals(namespace).await?.ok_or_else(|| DocumentError::not_found(namespace))?;

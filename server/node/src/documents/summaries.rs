@@ -96,6 +96,15 @@ impl<R: Rt> Documents<'_, R> {
         Ok(query.plan)
     }
 
+    /// Runs a query to its end, passes each result to `visit`, and returns their number.
+    pub async fn for_each(
+        self,
+        mut query: Query,
+        visit: impl AsyncFnMut(&Document) -> Result<()>,
+    ) -> Result<u64> {
+        Ok(self.drain(&mut query.cursor, visit).await?.value)
+    }
+
     /// Passes all results to `visit`, and returns their number.
     async fn drain(
         self,

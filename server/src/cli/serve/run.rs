@@ -12,7 +12,10 @@ use crate::{
 };
 use millpond_log::LogConfig;
 use millpond_metadata::security::{self, FakeCredentials};
-use millpond_node::NodeConfig;
+use millpond_node::{
+    NodeConfig,
+    logging::{self, Verbosity},
+};
 use millpond_raft::RaftConfig;
 use millpond_runtime::{
     halt,
@@ -25,7 +28,7 @@ use millpond_runtime::{
 use std::{fs, io::IsTerminal, net::SocketAddr, os::unix::fs::PermissionsExt, time::Duration};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::{
-    EnvFilter, filter::LevelFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt,
+    EnvFilter, filter::LevelFilter, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
 /// Maximum connections per core. An idle connection costs a few KiB.
@@ -127,6 +130,17 @@ impl Settings {
             .with_writer(queue)
             .with_target(false)
             .with_ansi(std::io::stderr().is_terminal());
+        let ((filter, handle), configured) = (reload::Layer::new(filter), self.log.clone());
+        logging::on_verbosity(move |Verbosity { level, is_quiet }| {
+            let directives = match level {
+                ..=0 if is_quiet => "warn",
+                ..=0 => &configured,
+                1 => "info,millpond=debug",
+                2.. => "info,millpond=trace",
+            };
+            // The subscriber lives as long as the process, so this does not fail.
+            let _ = handle.reload(EnvFilter::new(directives));
+        });
         let started = match self.log_format {
             LogFormat::Text => tracing_subscriber::registry().with(filter).with(text).try_init(),
             LogFormat::Json => {

@@ -1,0 +1,206 @@
+//! Commands that read all documents of a collection to check, hash or measure them.
+//!
+//! They take no locks. A result may include concurrent changes.
+
+use super::call::{Call, Reply, Result, compute, not_found};
+use millpond_bson::{Array, Document, DocumentBuilder, Value, ValueRef, array, doc};
+use millpond_metadata::{
+    catalog::{Collection, Namespace},
+    security::acl::Operation::{Describe, Read},
+};
+use millpond_mongo::{
+    ID_INDEX,
+    command::maintenance::{self, DataSize},
+    ensure,
+    md5::Md5,
+    reply::{count, describe, with_fields},
+};
+use millpond_node::documents::{ReadOptions, options_of};
+use millpond_query::{Code, pipeline::Find};
+use millpond_runtime::Rt;
+use millpond_shard::Totals;
+use std::{collections::BTreeSet, mem, sync::Arc};
+
+/// Memory of one collection in the reply to `dbHash`, in bytes.
+const HASHED_COLLECTION_BYTES: usize = 2048;
+const CHUNKS_OUT_OF_ORDER: Code = Code(10040);
+
+/// Returns a collection that is not a view, if it exists.
+async fn stored<R: Rt>(call: &Call<'_, R>, name: &Namespace) -> Result<Option<Arc<Collection>>> {
+    let collection = call.documents().collection(name).await?;
+    let is_view = collection.as_deref().is_some_and(is_view);
+    ensure!(!is_view, Code::COMMAND_NOT_SUPPORTED_ON_VIEW, "{name} is a view");
+    Ok(collection)
+}
+
+fn is_view(collection: &Collection) -> bool {
+    options_of(collection).contains_key("viewOn")
+}
+
+/// Options under which strings compare as bytes, whatever the collection's collation.
+fn binary_order() -> ReadOptions {
+    ReadOptions { collation: Some(doc! {"locale": "simple"}), ..ReadOptions::default() }
+}
+
+/// Adds a part of a document to a hash.
+async fn hash_part<R: Rt>(
+    call: &Call<'_, R>,
+    hash: &mut Md5,
+    document: &Document,
+    part: fn(&Document) -> &[u8],
+) -> Result<()> {
+    let (mut state, bytes, document) = (mem::take(hash), document.byte_len(), document.clone());
+    let job = move || {
+        state.update(part(&document));
+        state
+    };
+    *hash = compute(call.rt(), bytes, job).await?;
+    Ok(())
+}
+
+/// Hashes the BSON of each collection in the order of `_id`, as MongoDB does.
+pub(super) async fn db_hash<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (began, named) =
+        (call.rt().mono(), BTreeSet::from_iter(maintenance::db_hash(call.request)?));
+    let mut collections = call.documents().collections(call.database()?).await?;
+    collections.retain(|it| named.is_empty() || named.contains(it.namespace.collection()));
+    collections.sort_by(|a, b| a.namespace.cmp(&b.namespace));
+    let (mut of_all, mut hashes) = (Md5::default(), Vec::new());
+    for collection in collections.iter().filter(|it| !is_view(it)) {
+        call.rt().yield_if_needed().await;
+        if !call.may(Describe, &collection.namespace) {
+            continue;
+        }
+        call.authorize(&[Read], &collection.namespace)?;
+        let find = Find { sort: doc! {"_id": 1}, ..Find::default() };
+        let query = call.documents().find(&collection.namespace, &find, &binary_order()).await?;
+        let mut hash = Md5::default();
+        let add = async |it: &Document| hash_part(call, &mut hash, it, Document::as_bytes).await;
+        call.documents().for_each(query, add).await?;
+        let hash = hash.finish();
+        of_all.update(hash.as_bytes());
+        hashes.push((collection, hash));
+    }
+    let pool = call.frontend.core.memory.fetch_responses();
+    let permit = Some(pool.take(hashes.len() * HASHED_COLLECTION_BYTES).await);
+    let each = || hashes.iter().map(|(it, hash)| (it.namespace.collection(), it, hash));
+    let is_capped = |it: &Collection| options_of(it).get("capped").is_some_and(|it| it.is_truthy());
+    let fields = doc! {
+        "host": call.host(),
+        "collections": Document::from_iter(each().map(|(name, _, hash)| (name, hash))),
+        "capped": Array::from_iter(each().filter(|(_, it, _)| is_capped(it)).map(|it| it.0)),
+        "uuids": Document::from_iter(each().map(|(name, it, _)| (name, Value::uuid(it.uuid)))),
+        "md5": of_all.finish(),
+        "timeMillis": count((call.rt().mono() - began) / 1_000_000),
+    };
+    Ok(Reply { permit, ..fields.into() })
+}
+
+/// Hashes a file of GridFS.
+pub(super) async fn file_md5<R: Rt>(call: &Call<'_, R>) -> Result {
+    let chunks = format!("{}.chunks", maintenance::file_md5(call.request)?);
+    let namespace = Namespace::new(call.common.database, &chunks)?;
+    call.authorize(&[Read], &namespace)?;
+    let filter = doc! {"files_id": {"$eq": call.request.value()}};
+    let find = Find { filter, sort: doc! {"n": 1}, ..Find::default() };
+    let query = call.documents().find(&namespace, &find, &ReadOptions::default()).await?;
+    let (mut hash, mut next) = (Md5::default(), 0);
+    let add = async |chunk: &Document| {
+        let is_next = chunk.get("n").and_then(|n| n.as_i64()) == Some(next);
+        ensure!(is_next, CHUNKS_OUT_OF_ORDER, "chunk {next} of the file is missing");
+        next += 1;
+        hash_part(call, &mut hash, chunk, data_of).await
+    };
+    let chunks = call.documents().for_each(query, add).await?;
+    Ok(doc! {"numChunks": count(chunks), "md5": hash.finish()}.into())
+}
+
+fn data_of(chunk: &Document) -> &[u8] {
+    chunk.get("data").and_then(|data| data.as_binary()).unwrap_or_default()
+}
+
+pub(super) async fn data_size<R: Rt>(call: &Call<'_, R>) -> Result {
+    let DataSize { namespace, range, is_estimate } = maintenance::data_size(call.request)?;
+    let (namespace, began) = (Namespace::parse(namespace)?, call.rt().mono());
+    call.authorize(&[if range.is_some() { Read } else { Describe }], &namespace)?;
+    stored(call, &namespace).await?;
+    let totals = match range {
+        None => call.documents().totals(&namespace).await?.unwrap_or_default(),
+        Some((min, max)) => {
+            let find = Find { filter: between(&min, &max), ..Find::default() };
+            let query = call.documents().find(&namespace, &find, &binary_order()).await?;
+            let mut totals = Totals::default();
+            let add = async |document: &Document| {
+                totals.bytes += document.byte_len() as u64;
+                Ok(())
+            };
+            totals.documents = call.documents().for_each(query, add).await?;
+            totals
+        }
+    };
+    Ok(Reply::from(doc! {
+        "size": totals.bytes as i64,
+        "numObjects": totals.documents as i64,
+        "millis": ((call.rt().mono() - began) / 1_000_000) as i64,
+        "estimate": is_estimate,
+    }))
+}
+
+/// Returns the filter for the keys from `min` to before `max`. Arrays compare as keys do.
+fn between(min: &Document, max: &Document) -> Document {
+    let key = Array::from_iter(min.iter().map(|(name, _)| format!("${name}")));
+    let values =
+        |bound: &Document| doc! {"$literal": Array::from_iter(bound.iter().map(|it| it.1))};
+    let bounds = array![{"$gte": [&key, values(min)]}, {"$lt": [&key, values(max)]}];
+    doc! {"$expr": {"$and": bounds}}
+}
+
+/// Reads every document from the leader, which verifies the checksums of the store, and checks its
+/// BSON and the collection's validator.
+pub(super) async fn validate<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (namespace, is_metadata_only) = (call.namespace()?, maintenance::validate(call.request)?);
+    let collection = stored(call, &namespace).await?.ok_or_else(|| not_found(&namespace))?;
+    let (documents, options) = (call.documents(), options_of(&collection));
+    let mut reply = with_fields(&doc! {
+        "ns": namespace.as_str(),
+        "uuid": Value::uuid(collection.uuid),
+    });
+    let (mut keys, mut errors, mut warnings) = (Document::new(), Vec::new(), Vec::new());
+    if !is_metadata_only {
+        let read = ReadOptions::default();
+        let mut corrupt = 0;
+        let check = async |document: &Document| {
+            let bytes = document.clone().into_bytes();
+            let is_valid = move || Document::from_bytes(bytes).is_ok();
+            corrupt += u64::from(!compute(call.rt(), document.byte_len(), is_valid).await?);
+            Ok(())
+        };
+        let query = documents.find(&namespace, &Find::default(), &read).await?;
+        let records = documents.for_each(query, check).await?;
+        let rejected = match options.get("validator") {
+            Some(ValueRef::Document(validator)) if !validator.is_empty() => {
+                let find = Find { filter: doc! {"$nor": [validator]}, ..Find::default() };
+                documents.count(&namespace, &find, &read).await?.value
+            }
+            _ => 0,
+        };
+        errors.extend((corrupt > 0).then(|| format!("{corrupt} documents are not valid BSON")));
+        warnings.extend((rejected > 0).then(|| format!("{rejected} documents fail the validator")));
+        reply.append("nInvalidDocuments", count(corrupt));
+        reply.append("nNonCompliantDocuments", count(rejected)).append("nrecords", count(records));
+        keys = doc! {ID_INDEX: count(records)};
+    }
+    let mut details = DocumentBuilder::new();
+    details.append(ID_INDEX, doc! {"valid": true, "spec": describe::id_index(&options)});
+    reply.append_all(&doc! {
+        "nIndexes": 1,
+        "keysPerIndex": keys,
+        "indexDetails": details.finish(),
+        "valid": errors.is_empty(),
+        "repaired": false,
+        "repairMode": "None",
+        "warnings": warnings,
+        "errors": errors,
+    });
+    Ok(reply.into())
+}

@@ -1,0 +1,133 @@
+//! The parameters, the log and the links of this node. Changes last until it restarts.
+
+use super::call::{Call, Reply, Result};
+use crate::sasl::SaslMechanism;
+use millpond_bson::{Value, doc, value};
+use millpond_metadata::security::acl::Operation::{AlterConfigs, DescribeConfigs};
+use millpond_mongo::{
+    command::{
+        diagnostic, maintenance,
+        parameter::{self, Settable, Setting},
+    },
+    reply::{count, describe},
+};
+use millpond_node::logging::{self, SlowCommands};
+use millpond_query::{Code, Error};
+use millpond_runtime::{NodeId, Rt};
+use std::collections::BTreeSet;
+
+pub(super) async fn get_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
+    use Settable::{AtRuntime, AtStartup, Never};
+    let mechanisms = SaslMechanism::all(call.conn.transport_security.get());
+    let mechanisms = Vec::from_iter(mechanisms.map(SaslMechanism::name));
+    let (verbosity, config) = (logging::verbosity(), &call.frontend.core.config);
+    let parameters = [
+        ("acceptApiVersion2", value!(false), Never),
+        ("allowDiskUseByDefault", value!(true), Never),
+        ("authenticationMechanisms", Value::from(mechanisms), Never),
+        ("enableTestCommands", value!(config.mongo.test_commands), AtStartup),
+        (
+            "featureCompatibilityVersion",
+            value!({"version": describe::COMPATIBILITY_VERSION}),
+            Never,
+        ),
+        ("localLogicalSessionTimeoutMinutes", value!(describe::SESSION_MINUTES), Never),
+        ("logLevel", value!(verbosity.level), AtRuntime),
+        ("quiet", value!(verbosity.is_quiet), AtRuntime),
+        ("requireApiVersion", value!(false), Never),
+    ];
+    Ok(parameter::get(call.request, &parameters)?.into())
+}
+
+pub(super) async fn set_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
+    let settings = parameter::set(call.request)?;
+    let previous = logging::change_verbosity(|verbosity| {
+        for setting in &settings {
+            match *setting {
+                Setting::LogLevel(level) => verbosity.level = level,
+                Setting::Quiet(is_quiet) => verbosity.is_quiet = is_quiet,
+            }
+        }
+    });
+    Ok(match settings.first() {
+        Some(Setting::Quiet(_)) => doc! {"was": previous.is_quiet}.into(),
+        _ => doc! {"was": previous.level}.into(),
+    })
+}
+
+/// Reports and changes which commands are logged as slow.
+pub(super) async fn profile<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (change, was) = (parameter::profile(call.request)?, SlowCommands::get());
+    if change.threshold_ms.is_some() || change.sample_rate.is_some() {
+        call.authorize_cluster(AlterConfigs)?;
+        let threshold_ms = change.threshold_ms.unwrap_or(was.threshold_ms);
+        SlowCommands { threshold_ms, sample_rate: change.sample_rate.unwrap_or(was.sample_rate) }
+            .set();
+    }
+    Ok(doc! {"was": 0, "slowms": was.threshold_ms, "sampleRate": was.sample_rate}.into())
+}
+
+pub(super) async fn set_compatibility<R: Rt>(call: &Call<'_, R>) -> Result {
+    parameter::set_compatibility(call.request)?;
+    Ok(Reply::default())
+}
+
+pub(super) async fn get_cluster_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
+    parameter::get_of_cluster(call.request)?;
+    Ok(doc! {"clusterParameters": []}.into())
+}
+
+pub(super) async fn set_cluster_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
+    Err(parameter::set_of_cluster(call.request).into())
+}
+
+/// Serves the latest lines of the log. None are set apart as the warnings that mongosh shows.
+pub(super) async fn get_log<R: Rt>(call: &Call<'_, R>) -> Result {
+    match diagnostic::get_log(call.request)? {
+        "*" => Ok(doc! {"names": ["global", "startupWarnings"]}.into()),
+        "startupWarnings" => Ok(doc! {"totalLinesWritten": 0, "log": []}.into()),
+        "global" => {
+            call.authorize_cluster(DescribeConfigs)?;
+            let pool = call.frontend.core.memory.fetch_responses();
+            let permit = Some(pool.take(2 * logging::LATEST_BYTES_MAX).await);
+            let (written, lines) = logging::latest_lines();
+            let fields = doc! {"totalLinesWritten": count(written), "log": Vec::from(lines)};
+            Ok(Reply { permit, ..fields.into() })
+        }
+        _ => Err(Error::new(Code::OPERATION_FAILED, "there is no log of this name").into()),
+    }
+}
+
+/// The log goes to standard error. As in MongoDB, such a log has no file to rotate.
+pub(super) async fn rotate_log<R: Rt>(call: &Call<'_, R>) -> Result {
+    maintenance::log_rotate(call.request)?;
+    Ok(Reply::default())
+}
+
+/// Every acknowledged write is already synced. `numFiles` is a constant of the protocol.
+pub(super) async fn fsync<R: Rt>(call: &Call<'_, R>) -> Result {
+    maintenance::fsync(call.request)?;
+    Ok(doc! {"numFiles": 1}.into())
+}
+
+pub(super) async fn fsync_unlock<R: Rt>(_: &Call<'_, R>) -> Result {
+    Err(Error::new(Code::ILLEGAL_OPERATION, "the server is not locked").into())
+}
+
+/// Closes the links over which this node forwards commands to the named nodes.
+pub(super) async fn drop_connections<R: Rt>(call: &Call<'_, R>) -> Result {
+    let core = &call.frontend.core;
+    let named = BTreeSet::from_iter(maintenance::drop_connections(call.request)?);
+    let nodes: Vec<_> = (core.catalog.borrow().nodes())
+        .filter(|(_, node)| {
+            let hosts = [node.host.clone(), node.ip.to_string()];
+            hosts.iter().any(|host| named.contains(&(host, node.port)))
+        })
+        .map(|(id, _)| NodeId(id))
+        .collect();
+    for id in core.core_ids() {
+        let nodes = nodes.clone();
+        core.at(id, async move |core| core.close_links(&nodes)).await?;
+    }
+    Ok(Reply::default())
+}

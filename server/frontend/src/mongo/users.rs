@@ -1,0 +1,321 @@
+//! Users and roles. Changing any user takes `Alter` on the cluster, the right that also grants ACLs,
+//! so no command here gives a client more than it could already obtain.
+
+use super::call::{Call, Reply, Result};
+use millpond_bson::{Document, DocumentBuilder, Value, doc};
+use millpond_metadata::{
+    catalog::{Account, AccountChange, Catalog, Namespace, RoleChange, USER_DROPS_PER_CHANGE_MAX},
+    security::{
+        self, Credential, ITERATIONS_DEFAULT, Mechanism, PASSWORD_BYTES_MAX, USER_BYTES_MAX,
+        acl::Operation,
+        role::{Grant, Role, Scope},
+    },
+};
+use millpond_mongo::{
+    command::{
+        diagnostic,
+        user::{self, Name, Selection, User},
+    },
+    ensure,
+    reply::count,
+};
+use millpond_node::documents::List;
+use millpond_query::{Code, Error};
+use millpond_runtime::Rt;
+use std::{collections::BTreeSet, num::NonZeroU32, rc::Rc};
+
+/// The database of the users that log in with a certificate.
+const EXTERNAL: &str = "$external";
+const USER_EXISTS: Code = Code(51003);
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(ITERATIONS_DEFAULT).expect("it is positive");
+
+pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (database, user) = (database(call)?, user::user(call.request)?);
+    let roles = user.roles.as_deref().ok_or_else(|| Error::bad_value("'roles' is required"))?;
+    let has_login = user.password.is_some() || database == EXTERNAL;
+    ensure!(has_login, Code::BAD_VALUE, "'pwd' is required outside {EXTERNAL}");
+    let account = Account {
+        id: Some(uuid::Builder::from_random_bytes(security::random()).into_uuid().into_bytes()),
+        database: database.into(),
+        roles: grants(database, roles)?,
+        custom_data: user.custom_data.map(|data| data.as_bytes().into()).unwrap_or_default(),
+    };
+    let name = checked_name(user.name)?;
+    if let Some(existing) = database_of(call, name).await? {
+        let message = format!("User \"{name}@{existing}\" already exists");
+        return Err(Error::new(USER_EXISTS, message).into());
+    }
+    let credentials = credentials(call, &user).await?;
+    commit(call, AccountChange::Create { name: name.into(), account, credentials }).await
+}
+
+pub(super) async fn update<R: Rt>(call: &Call<'_, R>) -> Result {
+    let user = user::user(call.request)?;
+    let has_change = user.password.is_some() || user.roles.is_some() || user.custom_data.is_some();
+    ensure!(has_change, Code::BAD_VALUE, "give at least one of 'pwd', 'roles' and 'customData'");
+    let name = existing_subject(call).await?;
+    let roles = user.roles.as_deref().map(|roles| grants(call.common.database, roles));
+    let change = AccountChange::Update {
+        name,
+        roles: roles.transpose()?.map(RoleChange::Replace),
+        credentials: credentials(call, &user).await?,
+        custom_data: user.custom_data.map(|data| data.as_bytes().into()),
+    };
+    commit(call, change).await
+}
+
+pub(super) async fn grant<R: Rt>(call: &Call<'_, R>) -> Result {
+    change_roles(call, RoleChange::Grant).await
+}
+
+pub(super) async fn revoke<R: Rt>(call: &Call<'_, R>) -> Result {
+    change_roles(call, RoleChange::Revoke).await
+}
+
+async fn change_roles<R: Rt>(call: &Call<'_, R>, how: fn(BTreeSet<Grant>) -> RoleChange) -> Result {
+    let roles = Some(how(grants(call.common.database, &user::roles(call.request)?)?));
+    let name = existing_subject(call).await?;
+    commit(call, AccountChange::Update { name, credentials: Vec::new(), roles, custom_data: None })
+        .await
+}
+
+pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
+    diagnostic::no_arguments(call.request)?;
+    commit(call, AccountChange::Drop(vec![existing_subject(call).await?])).await
+}
+
+pub(super) async fn drop_all<R: Rt>(call: &Call<'_, R>) -> Result {
+    diagnostic::no_arguments(call.request)?;
+    let database = database(call)?;
+    let names = call.documents().read_catalog(|it| names_of(it, Some(database))).await?;
+    for some in names.chunks(USER_DROPS_PER_CHANGE_MAX) {
+        commit(call, AccountChange::Drop(some.to_vec())).await?;
+    }
+    Ok(doc! {"n": count(names.len() as u64)}.into())
+}
+
+/// Waits until this node has every change of users. No other copy of them exists.
+pub(super) async fn refresh<R: Rt>(call: &Call<'_, R>) -> Result {
+    call.documents().read_catalog(|_| Reply::default()).await
+}
+
+async fn commit<R: Rt>(call: &Call<'_, R>, change: AccountChange) -> Result {
+    call.documents().change_accounts(&change).await?;
+    let (command, by) = (call.request.name(), &*call.caller.user);
+    tracing::info!(command, user = call.request.value().as_str(), by, "users changed");
+    Ok(Reply::default())
+}
+
+fn database<'a, R: Rt>(call: &'a Call<'_, R>) -> Result<&'a str> {
+    if call.common.database == EXTERNAL { Ok(EXTERNAL) } else { call.database() }
+}
+
+fn checked_name(name: &str) -> Result<&str> {
+    let is_valid = (1..=USER_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
+    let why = "bytes, and no control characters";
+    ensure!(is_valid, Code::BAD_VALUE, "a user's name has 1 to {USER_BYTES_MAX} {why}");
+    Ok(name)
+}
+
+async fn database_of<R: Rt>(call: &Call<'_, R>, user: &str) -> Result<Option<String>> {
+    call.documents().read_catalog(|it| Some(it.account(user)?.database.clone())).await
+}
+
+/// Returns the user that the command names, which must exist in the command's database.
+async fn existing_subject<R: Rt>(call: &Call<'_, R>) -> Result<String> {
+    let (database, name) = (database(call)?, checked_name(user::subject(call.request)?)?);
+    let exists = database_of(call, name).await?.is_some_and(|it| it == database);
+    ensure!(exists, Code::USER_NOT_FOUND, "User \"{name}@{database}\" not found");
+    Ok(name.into())
+}
+
+fn names_of(catalog: &Catalog, database: Option<&str>) -> Vec<String> {
+    catalog.users_of(database).into_iter().map(str::to_owned).collect()
+}
+
+fn grants(default_database: &str, roles: &[Name<'_>]) -> Result<BTreeSet<Grant>> {
+    let grant = |Name { name, database }: &Name<'_>| {
+        let database = database.unwrap_or(default_database);
+        Namespace::check_database(database)?;
+        let grant = Grant { database: database.into(), role: checked_name(name)?.into() };
+        if grant.definition().is_none() && *name == "userAdmin" {
+            return Err(Error::unsupported("userAdmin on another database than admin").into());
+        }
+        let is_known = grant.definition().is_some();
+        ensure!(is_known, Code::ROLE_NOT_FOUND, "Could not find role: {name}@{database}");
+        Ok(grant)
+    };
+    roles.iter().map(grant).collect()
+}
+
+/// Derives the keys of the password, if there is one, for the clients of all protocols.
+async fn credentials<R: Rt>(
+    call: &Call<'_, R>,
+    user: &User<'_>,
+) -> Result<Vec<(Mechanism, Credential)>> {
+    let Some(password) = user.password else { return Ok(Vec::new()) };
+    let is_external = call.common.database == EXTERNAL;
+    ensure!(!is_external, Code::BAD_VALUE, "a user of {EXTERNAL} has no password");
+    let fits = password.len() <= PASSWORD_BYTES_MAX;
+    ensure!(fits, Code::BAD_VALUE, "a password has at most {PASSWORD_BYTES_MAX} bytes");
+    let (password, is_sha256_only) = (password.as_bytes().to_vec(), user.is_sha256_only);
+    let derive = move || {
+        let normalized = security::normalize_password(&password);
+        let sha256 = (Mechanism::ScramSha256, normalized.as_ref().unwrap_or(&password));
+        let sha512 = (!is_sha256_only).then_some((Mechanism::ScramSha512, &password));
+        let all = [sha256].into_iter().chain(sha512);
+        all.map(|(it, password)| (it, Credential::of_password(it, password, ITERATIONS))).collect()
+    };
+    let derived = call.rt().offload("derive the keys of a password", derive).await;
+    Ok(derived.map_err(|error| Error::new(Code::INTERNAL_ERROR, error.to_string()))?)
+}
+
+pub(super) async fn users_info<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (database, info) = (database(call)?, user::users_info(call.request)?);
+    let own = call.conn.user();
+    let is_own = |it: &Name<'_>| own.as_deref() == Some(it.name);
+    if !matches!(&info.selection, Selection::Named(names) if names.iter().all(is_own)) {
+        call.authorize_cluster(Operation::Describe)?;
+    }
+    let select = |catalog: &Catalog| match &info.selection {
+        Selection::All => names_of(catalog, None),
+        Selection::Database => names_of(catalog, Some(database)),
+        Selection::Named(names) => {
+            let exists = |it: &&Name<'_>| {
+                let database = it.database.unwrap_or(database);
+                catalog.account(it.name).is_some_and(|account| account.database == database)
+            };
+            names.iter().filter(exists).map(|it| it.name.to_owned()).collect()
+        }
+    };
+    let names = call.documents().read_catalog(select).await?;
+    let bytes = names.iter().map(|name| size_of::<String>() + name.len()).sum();
+    let (core, shows) = (Rc::downgrade(&call.frontend.core), Shown::from(&info));
+    let describe =
+        move |name: String| describe_user(&core.upgrade()?.catalog.borrow(), &name, shows);
+    call.reply_with_list(
+        "users",
+        List::lazy(names.into_iter().filter_map(describe), bytes),
+        &info.filter,
+    )
+    .await
+}
+
+/// The optional parts of a user's description.
+#[derive(Clone, Copy)]
+struct Shown {
+    privileges: bool,
+    custom_data: bool,
+}
+
+impl From<&user::UsersInfo<'_>> for Shown {
+    fn from(info: &user::UsersInfo<'_>) -> Self {
+        Self { privileges: info.shows_privileges, custom_data: info.shows_custom_data }
+    }
+}
+
+fn describe_user(catalog: &Catalog, name: &str, shows: Shown) -> Option<Document> {
+    let account = catalog.account(name)?;
+    let mechanisms = catalog.user(name).into_iter().flat_map(|it| it.keys()).map(|it| it.name());
+    let mut user = DocumentBuilder::new();
+    user.append("_id", format!("{}.{name}", account.database));
+    user.append_some("userId", account.id.map(Value::uuid));
+    user.append("user", name).append("db", &account.database);
+    let custom_data = Document::from_bytes(account.custom_data.clone()).ok();
+    user.append_some("customData", custom_data.filter(|_| shows.custom_data));
+    user.append("roles", role_names(&account));
+    user.array("mechanisms", |all| all.extend(mechanisms));
+    if shows.privileges {
+        user.append("inheritedRoles", role_names(&account));
+        user.append(
+            "inheritedPrivileges",
+            Vec::from_iter(account.roles.iter().flat_map(privileges)),
+        );
+    }
+    Some(user.finish())
+}
+
+fn role_names(account: &Account) -> Vec<Document> {
+    account.roles.iter().map(|grant| doc! {"role": &grant.role, "db": &grant.database}).collect()
+}
+
+pub(super) async fn roles_info<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (database, info) = (database(call)?, user::roles_info(call.request)?);
+    let names = match info.selection {
+        Selection::Named(names) => names,
+        _ if !info.shows_builtin => Vec::new(),
+        _ => Role::ALL.iter().map(|role| Name { name: role.name, database: None }).collect(),
+    };
+    let describe = |name: &Name<'_>| {
+        let grant = grants(database, &[*name]).ok()?.pop_first()?;
+        let mut role = DocumentBuilder::new();
+        role.append("role", &grant.role).append("db", &grant.database);
+        role.append_all(&doc! {"isBuiltin": true, "roles": [], "inheritedRoles": []});
+        if info.shows_privileges {
+            role.append("privileges", privileges(&grant));
+            role.append("inheritedPrivileges", privileges(&grant));
+        }
+        Some(role.finish())
+    };
+    let roles: Vec<_> = names.iter().filter_map(describe).collect();
+    call.reply_with_list("roles", roles.into(), &Document::new()).await
+}
+
+/// Reports the user and its roles. What ACLs add or deny is not included.
+pub(super) async fn connection_status<R: Rt>(call: &Call<'_, R>) -> Result {
+    let shows_privileges = diagnostic::connection_status(call.request)?;
+    let (name, catalog) = (call.conn.user(), call.frontend.core.catalog.borrow());
+    let account = name.as_deref().and_then(|name| catalog.account(name)).unwrap_or_default();
+    let user = name.map(|name| doc! {"user": name, "db": &account.database});
+    let mut reply = DocumentBuilder::new();
+    reply.document("authInfo", |info| {
+        info.array("authenticatedUsers", |users| users.extend(user));
+        info.append("authenticatedUserRoles", role_names(&account));
+        if shows_privileges {
+            let all = account.roles.iter().flat_map(privileges);
+            info.array("authenticatedUserPrivileges", |array| array.extend(all));
+        }
+    });
+    Ok(reply.into())
+}
+
+/// Returns what a role allows, in MongoDB's terms. Tools choose by this what they offer.
+fn privileges(grant: &Grant) -> Vec<Document> {
+    let Some(role) = grant.definition() else { return Vec::new() };
+    let database = if role.scope == Scope::Database { &grant.database } else { "" };
+    let on_collections = role.on_collections.iter().flat_map(|it| collection_actions(*it));
+    let on_cluster = role.on_cluster.iter().flat_map(|it| cluster_actions(*it));
+    let all = [
+        (doc! {"db": database, "collection": ""}, Vec::from_iter(on_collections)),
+        (doc! {"cluster": true}, Vec::from_iter(on_cluster)),
+    ];
+    let granted = all.into_iter().filter(|(_, actions)| !actions.is_empty());
+    granted.map(|(resource, actions)| doc! {"resource": resource, "actions": actions}).collect()
+}
+
+fn collection_actions(operation: Operation) -> &'static [&'static str] {
+    match operation {
+        Operation::Read => &["find", "dbHash", "validate"],
+        Operation::Write => &["insert", "update", "remove"],
+        Operation::Create => &["createCollection"],
+        Operation::Delete => &["dropCollection", "dropDatabase"],
+        Operation::Alter => &["createIndex", "dropIndex"],
+        Operation::Describe => &["collStats", "dbStats", "listCollections", "listIndexes"],
+        Operation::AlterConfigs => &["collMod"],
+        _ => &[],
+    }
+}
+
+fn cluster_actions(operation: Operation) -> &'static [&'static str] {
+    match operation {
+        Operation::Alter => {
+            &["createUser", "dropUser", "changePassword", "grantRole", "revokeRole"]
+        }
+        Operation::Describe => {
+            &["connPoolStats", "hostInfo", "inprog", "serverStatus", "top", "viewUser"]
+        }
+        Operation::DescribeConfigs => &["getCmdLineOpts", "getLog"],
+        Operation::AlterConfigs => &["dropConnections", "fsync", "killop", "setParameter"],
+        _ => &[],
+    }
+}
