@@ -23,7 +23,7 @@ pub struct ReadConcern {
     /// The state to read.
     pub state: millpond_shard::ReadConcern,
     /// Whether the level is another than `local`, which all commands accept.
-    pub(crate) has_level: bool,
+    pub has_level: bool,
 }
 
 impl ReadConcern {

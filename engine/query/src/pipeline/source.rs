@@ -26,6 +26,11 @@ pub enum Source {
     CurrentOp(CurrentOp),
     /// `$listLocalSessions`: one document for each session of the node.
     ListLocalSessions(ListLocalSessions),
+    /// `$listClusterCatalog`: one document for each collection of the database, or of all.
+    ClusterCatalog {
+        /// Whether the shards of each collection are listed.
+        lists_shards: bool,
+    },
 }
 
 impl Source {
@@ -40,6 +45,17 @@ impl Source {
             }
             b"$currentOp" => Self::CurrentOp(CurrentOp::parse(spec)?),
             b"$listLocalSessions" => Self::ListLocalSessions(ListLocalSessions::parse(spec)?),
+            b"$listClusterCatalog" => {
+                const OPTIONS: Signature = Signature::new(
+                    9_621_302,
+                    40415,
+                    &[optional("shards"), optional("balancingConfiguration")],
+                );
+                let [shards, balancing] = OPTIONS.arguments("$listClusterCatalog", spec)?;
+                // No collection has a balancer to describe.
+                boolean("balancingConfiguration", balancing, false)?;
+                Self::ClusterCatalog { lists_shards: boolean("shards", shards, false)? }
+            }
             _ => return Ok(None),
         }))
     }
@@ -53,6 +69,9 @@ impl Source {
     pub fn check_namespace(&self, database: &str, has_collection: bool) -> Result<()> {
         match (self.needs_collection(), has_collection) {
             (true, false) => fail!(73, "the pipeline requires a collection, not {{aggregate: 1}}"),
+            (false, true) if matches!(self, Self::ClusterCatalog { .. }) => {
+                fail!(9_621_301, "$listClusterCatalog requires {{aggregate: 1}}")
+            }
             (false, true) => fail!(73, "the first stage requires {{aggregate: 1}}"),
             _ if matches!(self, Self::CurrentOp(_)) && database != "admin" => {
                 fail!(73, "$currentOp can only run on the database 'admin'")

@@ -10,7 +10,10 @@ use millpond_metadata::{
 };
 use millpond_mongo::{
     ID_INDEX,
-    command::maintenance::{self, DataSize},
+    command::{
+        maintenance::{self, DataSize},
+        options::Kind,
+    },
     ensure,
     md5::Md5,
     reply::{count, describe, with_fields},
@@ -34,7 +37,7 @@ async fn stored<R: Rt>(call: &Call<'_, R>, name: &Namespace) -> Result<Option<Ar
 }
 
 fn is_view(collection: &Collection) -> bool {
-    options_of(collection).contains_key("viewOn")
+    Kind::of(&options_of(collection)) == Kind::View
 }
 
 /// Options under which strings compare as bytes, whatever the collection's collation.

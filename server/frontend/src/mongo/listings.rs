@@ -8,13 +8,14 @@ use millpond_metadata::{
 };
 use millpond_mongo::{
     command::{collection, diagnostic, options::Kind},
+    ensure,
     reply::{describe, with_fields},
 };
 use millpond_node::{
-    documents::{List, SYSTEM_VIEWS, options_of, storage_stats},
+    documents::{List, SYSTEM_VIEWS, options_of, shard_key_of, storage_stats},
     evaluator::Movable,
 };
-use millpond_query::{Context, Filter, filter::refuse_searches};
+use millpond_query::{Code, Context, Filter, filter::refuse_searches};
 use millpond_runtime::Rt;
 use millpond_shard::Totals;
 use std::sync::Arc;
@@ -64,6 +65,36 @@ pub(super) async fn collections<R: Rt>(call: &Call<'_, R>) -> Result {
         .map(move |it| entry(it.namespace.collection(), Some(it.uuid), &options_of(&it)))
         .chain(has_views.then(|| entry(SYSTEM_VIEWS, None, &Document::new())));
     call.open_list(List::lazy(entries, bytes), &listing.filter, listing.cursor).await
+}
+
+/// Returns the input of `$listClusterCatalog`, which covers all databases if it runs on `admin`.
+pub(super) async fn cluster_catalog<R: Rt>(call: &Call<'_, R>, lists_shards: bool) -> Result<List> {
+    let is_local = !call.common.read_concern.has_level;
+    ensure!(is_local, Code::INVALID_OPTIONS, "$listClusterCatalog needs the read concern local");
+    let databases = match call.database()? {
+        ADMIN => call.documents().databases().await?,
+        name => vec![name.to_owned()],
+    };
+    let mut all = Vec::new();
+    for database in databases {
+        for collection in visible(call, &database).await? {
+            let catalog = call.frontend.core.catalog.borrow();
+            let shards = catalog.collection(&collection.namespace).map(|it| it.partitions.len());
+            all.push((collection, shards.filter(|_| lists_shards)));
+        }
+    }
+    let bytes = size_of_val(all.as_slice());
+    let entries = all.into_iter().map(|(collection, shards)| {
+        let (namespace, key) = (&collection.namespace, shard_key_of(&collection));
+        let listed = describe::collection("", Some(collection.uuid), &options_of(&collection));
+        let mut entry = with_fields(&doc! {"ns": namespace.as_str(), "db": namespace.database()});
+        entry.extend(listed.iter().filter(|(field, _)| *field != "name"));
+        entry.append("sharded", key.is_some()).append_some("shardKey", key);
+        let names = shards.map(|count| Vec::from_iter((0..count).map(|n| format!("shard{n}"))));
+        entry.append_some("shards", names);
+        entry.finish()
+    });
+    Ok(List::lazy(entries, bytes))
 }
 
 pub(super) async fn databases<R: Rt>(call: &Call<'_, R>) -> Result {

@@ -19,11 +19,11 @@ use millpond_mongo::{
 use millpond_node::{
     Core,
     activity::{Class, Client, Operation, OperationId},
-    documents::{IdleCursor, List, Query},
+    documents::{IdleCursor, List},
 };
 use millpond_query::{
     Code, Error,
-    pipeline::{CurrentOp, ListLocalSessions, Source},
+    pipeline::{CurrentOp, ListLocalSessions},
 };
 use millpond_runtime::{Nanos, Rt};
 use std::{collections::BTreeMap, rc::Rc};
@@ -87,18 +87,8 @@ pub(super) async fn current_op<R: Rt>(call: &Call<'_, R>) -> Result {
     call.reply_with_list("inprog", list(call, &wanted).await?, &request.filter).await
 }
 
-/// Gives a query its input, if it begins with `$currentOp` or `$listLocalSessions`.
-pub(super) async fn feed<R: Rt>(call: &Call<'_, R>, query: &mut Query) -> Result<()> {
-    let input = match query.source() {
-        Some(Source::CurrentOp(wanted)) => Box::pin(list(call, wanted)).await?,
-        Some(Source::ListLocalSessions(of)) => Box::pin(sessions(call, of)).await?,
-        _ => return Ok(()),
-    };
-    query.feed(input);
-    Ok(())
-}
-
-async fn list<R: Rt>(call: &Call<'_, R>, wanted: &CurrentOp) -> Result<List> {
+/// Returns the input of `$currentOp`.
+pub(super) async fn list<R: Rt>(call: &Call<'_, R>, wanted: &CurrentOp) -> Result<List> {
     if wanted.all_users {
         call.authorize_cluster(Describe)?;
     }
@@ -246,7 +236,8 @@ pub(super) async fn kill<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(doc! {"info": "attempting to kill op"}.into())
 }
 
-async fn sessions<R: Rt>(call: &Call<'_, R>, of: &ListLocalSessions) -> Result<List> {
+/// Returns the input of `$listLocalSessions`.
+pub(super) async fn sessions<R: Rt>(call: &Call<'_, R>, of: &ListLocalSessions) -> Result<List> {
     let mut users: Vec<_> = of.users.iter().map(|user| format!("User:{}", user.name)).collect();
     if users.is_empty() {
         users.push(call.caller.user.to_string());

@@ -3,6 +3,7 @@
 use super::{
     call::{Call, Reply, Result, check_writable},
     explain::Consumer,
+    listings, operations,
 };
 use millpond_bson::{DocumentBuilder, Timestamp, ValueRef, doc};
 use millpond_metadata::{
@@ -18,7 +19,7 @@ use millpond_mongo::{
     ensure, reply,
 };
 use millpond_node::documents::{Caller, DocumentError, Query, ReadOptions};
-use millpond_query::{Code, Error, pipeline::Source};
+use millpond_query::{Code, pipeline::Source};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
 
@@ -97,13 +98,27 @@ async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Resu
         Code::API_STRICT_ERROR,
         "this aggregation is not part of the Stable API"
     );
-    super::operations::feed(call, &mut query).await?;
+    feed(call, &mut query).await?;
     if let Some(output) = query.output() {
         let is_linearizable = options.concern == ReadConcern::Linearizable;
         ensure!(!is_linearizable, Code::INVALID_OPTIONS, "$out and $merge cannot be linearizable");
         authorize_output(call, output, stages.iter().last()).await?;
     }
     Ok(query)
+}
+
+/// Gives a query its input, if that describes the server.
+async fn feed<R: Rt>(call: &Call<'_, R>, query: &mut Query) -> Result<()> {
+    let input = match query.source() {
+        Some(Source::CurrentOp(wanted)) => Box::pin(operations::list(call, wanted)).await?,
+        Some(Source::ListLocalSessions(of)) => Box::pin(operations::sessions(call, of)).await?,
+        Some(Source::ClusterCatalog { lists_shards }) => {
+            Box::pin(listings::cluster_catalog(call, *lists_shards)).await?
+        }
+        _ => return Ok(()),
+    };
+    query.feed(input);
+    Ok(())
 }
 
 fn is_stable(source: &Source) -> bool {

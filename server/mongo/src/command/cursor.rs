@@ -53,6 +53,8 @@ pub fn get_more(request: &Request) -> Result<GetMore<'_>> {
         "getMore" => id: i64,
         "collection" => collection: &str,
         "batchSize" => batch_size: Option<u64>,
+        // Replication sends it when it reads an oplog. It has no effect on other cursors.
+        "term" => _: Option<i64>,
         "maxTimeMS" => wait: Option<Milliseconds>,
     });
     let wait_ms = wait.map(|wait| wait.0).filter(|ms| *ms > 0);
