@@ -18,8 +18,12 @@ use millpond_mongo::{
     md5::Md5,
     reply::{count, describe, with_fields},
 };
-use millpond_node::documents::{ReadOptions, options_of};
-use millpond_query::{Code, pipeline::Find};
+use millpond_node::documents::{Explained, ReadOptions, options_of};
+use millpond_query::{
+    Code,
+    pipeline::Find,
+    plan::{Hint, Hints},
+};
 use millpond_runtime::Rt;
 use millpond_shard::Totals;
 use std::{collections::BTreeSet, mem, sync::Arc};
@@ -158,52 +162,112 @@ fn between(min: &Document, max: &Document) -> Document {
     doc! {"$expr": {"$and": bounds}}
 }
 
-/// Reads every document from the leader, which verifies the checksums of the store, and checks its
-/// BSON and the collection's validator.
+/// What `validate` has found.
+#[derive(Default)]
+struct Findings {
+    counts: DocumentBuilder,
+    keys_per_index: DocumentBuilder,
+    errors: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// Reads every document and index entry from the leader, which verifies the checksums of the store.
 pub(super) async fn validate<R: Rt>(call: &Call<'_, R>) -> Result {
     let (namespace, is_metadata_only) = (call.namespace()?, maintenance::validate(call.request)?);
     let collection = stored(call, &namespace).await?.ok_or_else(|| not_found(&namespace))?;
-    let (documents, options) = (call.documents(), options_of(&collection));
+    let indexes = call.documents().indexes(&namespace).await?.unwrap_or_default();
+    let options = options_of(&collection);
+    let mut found = Findings::default();
+    if !is_metadata_only {
+        let records = check_documents(call, &namespace, &options, &mut found).await?;
+        for index in indexes.iter().filter(|it| it.is_ready && has_every_document(&it.spec)) {
+            check_index(call, &namespace, name_of(&index.spec), records, &mut found).await?;
+        }
+    }
+    let id_index = describe::id_index(&options);
+    let specs = [&id_index].into_iter().chain(indexes.iter().map(|index| &index.spec));
+    let details = Document::from_iter(specs.map(|spec| (name_of(spec), doc! {"spec": spec})));
     let mut reply = with_fields(&doc! {
         "ns": namespace.as_str(),
         "uuid": Value::uuid(collection.uuid),
-    });
-    let (mut keys, mut errors, mut warnings) = (Document::new(), Vec::new(), Vec::new());
-    if !is_metadata_only {
-        let read = ReadOptions::default();
-        let mut corrupt = 0;
-        let check = async |document: &Document| {
-            let bytes = document.clone().into_bytes();
-            let is_valid = move || Document::from_bytes(bytes).is_ok();
-            corrupt += u64::from(!compute(call.rt(), document.byte_len(), is_valid).await?);
-            Ok(())
-        };
-        let query = documents.find(&namespace, &Find::default(), &read).await?;
-        let records = documents.for_each(query, check).await?;
-        let rejected = match options.get("validator") {
-            Some(ValueRef::Document(validator)) if !validator.is_empty() => {
-                let find = Find { filter: doc! {"$nor": [validator]}, ..Find::default() };
-                documents.count(&namespace, &find, &read).await?.value
-            }
-            _ => 0,
-        };
-        errors.extend((corrupt > 0).then(|| format!("{corrupt} documents are not valid BSON")));
-        warnings.extend((rejected > 0).then(|| format!("{rejected} documents fail the validator")));
-        reply.append("nInvalidDocuments", count(corrupt));
-        reply.append("nNonCompliantDocuments", count(rejected)).append("nrecords", count(records));
-        keys = doc! {ID_INDEX: count(records)};
-    }
-    let mut details = DocumentBuilder::new();
-    details.append(ID_INDEX, doc! {"valid": true, "spec": describe::id_index(&options)});
-    reply.append_all(&doc! {
-        "nIndexes": 1,
-        "keysPerIndex": keys,
-        "indexDetails": details.finish(),
-        "valid": errors.is_empty(),
+        "nIndexes": count(indexes.len() as u64 + 1),
+        "keysPerIndex": found.keys_per_index.finish(),
+        "indexDetails": details,
+        "valid": found.errors.is_empty(),
         "repaired": false,
         "repairMode": "None",
-        "warnings": warnings,
-        "errors": errors,
+        "warnings": found.warnings,
+        "errors": found.errors,
     });
+    reply.append_all(&found.counts.finish());
     Ok(reply.into())
+}
+
+/// Checks the BSON of each document and the collection's validator, and counts the documents.
+async fn check_documents<R: Rt>(
+    call: &Call<'_, R>,
+    namespace: &Namespace,
+    options: &Document,
+    found: &mut Findings,
+) -> Result<u64> {
+    let (documents, read) = (call.documents(), ReadOptions::default());
+    let mut corrupt = 0;
+    let check = async |document: &Document| {
+        let bytes = document.clone().into_bytes();
+        let is_valid = move || Document::from_bytes(bytes).is_ok();
+        corrupt += u64::from(!compute(call.rt(), document.byte_len(), is_valid).await?);
+        Ok(())
+    };
+    let query = documents.find(namespace, &Find::default(), &read).await?;
+    let records = documents.for_each(query, check).await?;
+    let rejected = match options.get("validator") {
+        Some(ValueRef::Document(validator)) if !validator.is_empty() => {
+            let find = Find { filter: doc! {"$nor": [validator]}, ..Find::default() };
+            documents.count(namespace, &find, &read).await?.value
+        }
+        _ => 0,
+    };
+    found.errors.extend((corrupt > 0).then(|| format!("{corrupt} documents are not valid BSON")));
+    found.warnings.extend((rejected > 0).then(|| format!("{rejected} documents fail the validator")));
+    found.counts.append("nInvalidDocuments", count(corrupt));
+    found.counts.append("nNonCompliantDocuments", count(rejected));
+    found.counts.append("nrecords", count(records));
+    found.keys_per_index.append(ID_INDEX, count(records));
+    Ok(records)
+}
+
+/// Checks that an index leads to as many documents as the collection has.
+async fn check_index<R: Rt>(
+    call: &Call<'_, R>,
+    namespace: &Namespace,
+    name: &str,
+    records: u64,
+    found: &mut Findings,
+) -> Result<()> {
+    let hints = Hints { hint: Some(Hint::Name(name.into())), ..Hints::default() };
+    let options = ReadOptions { hints, explains: true, ..ReadOptions::default() };
+    let query = call.documents().find(namespace, &Find::default(), &options).await?;
+    let Explained { keys, returned, .. } = call.documents().explain(query, true).await?;
+    found.keys_per_index.append(name, count(keys));
+    if returned != records {
+        found.warnings.push(format!(
+            "the index {name} has {returned} of {records} documents: \
+             it is damaged, unless there were concurrent writes"
+        ));
+    }
+    Ok(())
+}
+
+fn name_of(spec: &Document) -> &str {
+    spec.get("name").and_then(|name| name.as_str()).unwrap_or_default()
+}
+
+/// Whether a query for all documents can use an index.
+fn has_every_document(spec: &Document) -> bool {
+    let is_set = |option| spec.get(option).is_some_and(|value| value.is_truthy());
+    let key = spec.get("key").and_then(|key| key.as_document()).unwrap_or_default();
+    let is_plain = key.iter().all(|(path, kind)| {
+        !path.as_bytes().ends_with(b"$**") && (kind.is_number() || kind.as_str() == Some("hashed"))
+    });
+    is_plain && !["sparse", "hidden", "partialFilterExpression"].into_iter().any(is_set)
 }

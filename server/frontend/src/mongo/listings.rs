@@ -1,7 +1,7 @@
 //! Lists and sizes of databases and collections. They include only what the client may describe.
 
 use super::call::{Call, Reply, Result, not_found};
-use millpond_bson::{ArrayBuilder, Document, doc};
+use millpond_bson::{Array, ArrayBuilder, Document, doc};
 use millpond_metadata::{
     catalog::{Collection, Namespace},
     security::acl::Operation::Describe,
@@ -18,7 +18,7 @@ use millpond_node::{
 use millpond_query::{Code, Context, Filter, filter::refuse_searches};
 use millpond_runtime::Rt;
 use millpond_shard::Totals;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The database that exists without collections.
 const ADMIN: &str = "admin";
@@ -78,23 +78,29 @@ pub(super) async fn cluster_catalog<R: Rt>(call: &Call<'_, R>, lists_shards: boo
     let mut all = Vec::new();
     for database in databases {
         for collection in visible(call, &database).await? {
-            let catalog = call.frontend.core.catalog.borrow();
-            let shards = catalog.collection(&collection.namespace).map(|it| it.partitions.len());
-            all.push((collection, shards.filter(|_| lists_shards)));
+            let nodes = lists_shards.then(|| nodes_of(call, &collection.namespace));
+            all.push((collection, nodes));
         }
     }
     let bytes = size_of_val(all.as_slice());
-    let entries = all.into_iter().map(|(collection, shards)| {
+    let entries = all.into_iter().map(|(collection, nodes)| {
         let (namespace, key) = (&collection.namespace, shard_key_of(&collection));
         let listed = describe::collection("", Some(collection.uuid), &options_of(&collection));
         let mut entry = with_fields(&doc! {"ns": namespace.as_str(), "db": namespace.database()});
         entry.extend(listed.iter().filter(|(field, _)| *field != "name"));
         entry.append("sharded", key.is_some()).append_some("shardKey", key);
-        let names = shards.map(|count| Vec::from_iter((0..count).map(|n| format!("shard{n}"))));
-        entry.append_some("shards", names);
+        entry.append_some("shards", nodes);
         entry.finish()
     });
     Ok(List::lazy(entries, bytes))
+}
+
+/// Returns the nodes that hold a collection, by their names in `listShards`.
+fn nodes_of<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Array {
+    let catalog = call.frontend.core.catalog.borrow();
+    let shards = catalog.collection(namespace).into_iter().flat_map(|topic| &topic.partitions);
+    let nodes = BTreeSet::from_iter(shards.flat_map(|shard| shard.nodes()));
+    nodes.iter().map(|id| format!("node{id}")).collect()
 }
 
 pub(super) async fn databases<R: Rt>(call: &Call<'_, R>) -> Result {

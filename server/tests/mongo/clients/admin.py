@@ -26,7 +26,9 @@ def checks_read_the_documents(shop):
     assert shop.command("dbHash")["collections"] == {"orders": expected}
     size = shop.command("dataSize", "shop.orders", min={"_id": 10}, max={"_id": 20})
     assert (size["numObjects"], size["size"]) == (10, sum(map(len, encoded[10:20])))
+    shop.orders.create_index("text")
     checked = shop.command("validate", "orders")
+    assert checked["keysPerIndex"] == {"_id_": 100, "text_1": 100} and not checked["warnings"]
     assert checked["valid"] and checked["nrecords"] == 100
     shop.fs.chunks.insert_many([{"files_id": 1, "n": n, "data": b"%d" % n} for n in (1, 0)])
     assert shop.command("filemd5", 1)["md5"] == hashlib.md5(b"01").hexdigest()
