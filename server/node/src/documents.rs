@@ -60,7 +60,6 @@ pub use query::{Access, Enclosing, Explained, Query, ReadOptions};
 pub use resolve::{SYSTEM_VIEWS, options_of, shard_key_of};
 pub use stats::storage_stats;
 pub use summaries::Computed;
-pub use views::View;
 pub use write::Written;
 
 use crate::{core::Core, cursors::Charge};

@@ -3,7 +3,7 @@
 use super::{
     call::{Call, Result},
     checks, collections, diagnostics, fail_point, handshake, host, indexes, listings, operations,
-    options, reads, sessions, settings, status, users, writes,
+    options, reads, sessions, settings, stable_api, status, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -94,6 +94,7 @@ commands! {
     convertToCapped => options::convert_to_capped, InHandler, [Writes];
     cloneCollectionAsCapped => options::clone_as_capped, Collection(&[Read]), [Writes];
     compact => collections::compact, InHandler, [];
+    validateDBMetadata => stable_api::validate_metadata, InHandler, [];
     drop => collections::drop_collection, Collection(&[Delete]), [Stable, Writes];
     dropDatabase => collections::drop_database, InHandler, [Stable, Writes];
     renameCollection => collections::rename, InHandler, [Admin, Writes];

@@ -30,6 +30,7 @@ mod options;
 mod reads;
 mod sessions;
 mod settings;
+mod stable_api;
 mod status;
 mod tracking;
 mod transport;

@@ -1,7 +1,6 @@
 //! Creates collections and views, and changes their options.
 
 use super::call::{Call, Reply, Result, check_uuid, check_writable, not_found};
-use millpond_bson::Document;
 use millpond_metadata::{
     catalog::Namespace,
     security::acl::Operation::{Create, Delete, Read, Write},
@@ -10,7 +9,7 @@ use millpond_mongo::{
     command::{coll_mod, collection, create},
     ensure,
 };
-use millpond_node::documents::{View, options_of};
+use millpond_node::documents::options_of;
 use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
 
@@ -21,8 +20,8 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
     let namespace = call.namespace()?;
     let options = create::create(call.request, call.rt().wall_ms())?;
     check_writable(&namespace)?;
-    authorize_view(call, &namespace, &options)?;
-    call.documents().check_options(&namespace, &options).await?;
+    // The readers of a view need no right on its inputs, so its author needs `Read` on all of them.
+    call.documents().check_options(&namespace, &options, |all| call.authorize_reads(all)).await?;
     let created = call.documents().create(&namespace, &options).await?;
     ensure!(
         options_of(&created.collection) == options,
@@ -30,12 +29,6 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
         "collection {namespace} already exists with other options"
     );
     Ok(Reply::default())
-}
-
-/// The readers of a view need no right on its inputs, so its author needs `Read` on all of them.
-fn authorize_view<R: Rt>(call: &Call<'_, R>, name: &Namespace, options: &Document) -> Result<()> {
-    let Some(view) = View::of(name, options)? else { return Ok(()) };
-    view.inputs()?.iter().try_for_each(|input| call.authorize(&[Read], input))
 }
 
 pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {
@@ -47,10 +40,9 @@ pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {
         check_uuid(&namespace, found.as_deref(), change.uuid)?;
         let collection = found.ok_or_else(|| not_found(&namespace))?;
         let options = change.apply(&options_of(&collection))?;
-        if change.changes_view() {
-            authorize_view(call, &namespace, &options)?;
+        if change.changes_options() {
+            documents.check_options(&namespace, &options, |all| call.authorize_reads(all)).await?;
         }
-        documents.check_options(&namespace, &options).await?;
         if let (Some(index), None) = (change.index, &reply) {
             let changed = super::indexes::modify(call, &namespace, index, change.is_dry_run);
             reply = Some(Reply::from(changed.await?));

@@ -68,11 +68,6 @@ impl CollMod<'_> {
         !self.changes.is_empty() || self.buckets.is_some()
     }
 
-    /// Whether the source or the pipeline of a view changes.
-    pub fn changes_view(&self) -> bool {
-        self.changes.contains_key("viewOn") || self.changes.contains_key("pipeline")
-    }
-
     /// Returns the new options of a collection. Fails if a change does not apply to its kind.
     pub fn apply(&self, old: &Document) -> Result<Document> {
         let kind = Kind::of(old);

@@ -67,6 +67,8 @@ pub(crate) struct Scope {
     pub(crate) database: String,
     /// The collection to which the outermost pipeline merges its results.
     pub(crate) output: Option<Namespace>,
+    /// In a read of a view: the collections that the caller's own stages join.
+    pub(crate) joined_by_caller: Option<Vec<String>>,
 }
 
 /// A subquery that may have more results.
@@ -137,6 +139,12 @@ impl Cursor {
 
     pub(crate) fn position(&self) -> Option<&Position> {
         if let Input::Shard(position) = &self.input { Some(position) } else { None }
+    }
+
+    /// The collections that the caller joins, and needs the right to read.
+    pub(crate) fn foreign_collections(&self) -> Vec<String> {
+        let own = self.scope.as_ref().and_then(|scope| scope.joined_by_caller.clone());
+        own.or_else(|| self.pipeline().map(Pipeline::foreign_collections)).unwrap_or_default()
     }
 
     /// Whether the cursor stays open at the end of its collection.

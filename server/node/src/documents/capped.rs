@@ -97,6 +97,10 @@ impl<R: Rt> Documents<'_, R> {
         if source.is_view() || old.contains_key("timeseries") {
             return Err(DocumentError::of_view(from));
         }
+        if to.is_none() && source.collection.sharding.is_some() {
+            let message = "a sharded collection cannot be capped";
+            return Err(DocumentError::failed(Code::ILLEGAL_OPERATION, message));
+        }
         if let Some(to) = to
             && self.resolve(to).await?.is_some()
         {

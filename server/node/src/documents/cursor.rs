@@ -15,7 +15,7 @@ use crate::{
 };
 use millpond_bson::DOCUMENT_BYTES_MAX;
 use millpond_metadata::security::random;
-use millpond_query::Pipeline;
+use millpond_query::Error as QueryError;
 use millpond_runtime::{Nanos, NodeId, Rt, SchedulingClass};
 use std::{borrow::Borrow, rc::Rc, sync::Arc, time::Duration};
 
@@ -215,10 +215,7 @@ impl<R: Rt> Core<R> {
         let began = self.rt.mono();
         if wait.is_some() && !cursor.awaits_data {
             in_use.check_in(cursor, began);
-            return Err(millpond_query::Error::bad_value(
-                "maxTimeMS of a getMore requires awaitData",
-            )
-            .into());
+            return Err(QueryError::bad_value("maxTimeMS of a getMore requires awaitData").into());
         }
         let time_left = time_left.into_iter().chain(cursor.time_left).min();
         let deadline = time_left.map(|left| began.saturating_add(left));
@@ -237,7 +234,7 @@ impl<R: Rt> Core<R> {
             true => Box::pin(docs.await_batch(&mut cursor, limits, wait)).await?,
             false => docs.next_batch(&mut cursor, limits).await?,
         };
-        batch.foreign = cursor.pipeline().map_or_else(Vec::new, Pipeline::foreign_collections);
+        batch.foreign = cursor.foreign_collections();
         if progress == Progress::Exhausted {
             return Ok(batch);
         }

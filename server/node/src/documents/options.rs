@@ -18,7 +18,14 @@ use millpond_shard::rules::{self, Validator};
 
 impl<R: Rt> Documents<'_, R> {
     /// Fails unless the validator, or the definition of a view, in these options is valid.
-    pub async fn check_options(self, namespace: &Namespace, options: &Document) -> Result<()> {
+    ///
+    /// `authorize` receives the names of the collections that a view reads.
+    pub async fn check_options(
+        self,
+        namespace: &Namespace,
+        options: &Document,
+        authorize: impl FnOnce(&[String]) -> Result<()>,
+    ) -> Result<()> {
         if options.byte_len() > OPTIONS_BYTES_MAX {
             let message = "the options of a collection can have at most 64 KiB";
             return Err(DocumentError::failed(Code::BSON_OBJECT_TOO_LARGE, message));
@@ -45,6 +52,10 @@ impl<R: Rt> Documents<'_, R> {
             let message = "the pipeline of a view cannot have $out or $merge";
             return Err(DocumentError::failed(Code::OPTION_NOT_SUPPORTED_ON_VIEW, message));
         }
+        let mut inputs = pipeline.foreign_collections();
+        inputs.push(view.source.collection().to_owned());
+        drop(pipeline);
+        authorize(&inputs)?;
         self.check_inputs(namespace, &view).await
     }
 

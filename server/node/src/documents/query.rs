@@ -142,7 +142,7 @@ impl Query {
     /// The collections of its database that the query's subqueries may read, at any depth.
     #[must_use]
     pub fn foreign_collections(&self) -> Vec<String> {
-        self.cursor.pipeline().map_or_else(Vec::new, Pipeline::foreign_collections)
+        self.cursor.foreign_collections()
     }
 
     /// Fails if the source needs an input that was not [fed](Self::feed).
@@ -158,7 +158,7 @@ impl Query {
         let database = self.namespace.split('.').next().unwrap_or_default().to_owned();
         let output =
             self.output.clone().filter(|_| matches!(pipeline.sink(), Some(Sink::Merge(_))));
-        self.cursor.scope = Some(Box::new(Scope { database, output }));
+        self.cursor.scope = Some(Box::new(Scope { database, output, joined_by_caller: None }));
         *self.cursor = self.cursor.through(pipeline, spec_bytes)?;
         Ok(self)
     }

@@ -12,7 +12,7 @@ use super::{
 use crate::cursors::List;
 use millpond_bson::{Array, ArrayBuilder, ArrayRef, Document, DocumentBuilder, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
-use millpond_query::{Code, Collator, pipeline::Find, plan::Hint};
+use millpond_query::{Code, Collator, Pipeline, pipeline::Find, plan::Hint};
 use millpond_runtime::Rt;
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ const DEPTH_MAX: usize = 20;
 
 /// The definition of a view.
 #[derive(Clone, Debug)]
-pub struct View {
+pub(super) struct View {
     pub(super) source: Namespace,
     pub(super) stages: Array,
     /// With all defaults; `None` for the simple collation.
@@ -30,7 +30,7 @@ pub struct View {
 
 impl View {
     /// Returns the definition in the options of a collection, if that is a view.
-    pub fn of(namespace: &Namespace, options: &Document) -> Result<Option<Self>> {
+    pub(super) fn of(namespace: &Namespace, options: &Document) -> Result<Option<Self>> {
         let Some(source) = options.get("viewOn").and_then(ValueRef::as_str) else {
             return Ok(None);
         };
@@ -44,7 +44,7 @@ impl View {
     }
 
     /// Returns the collections and views that this one reads directly.
-    pub fn inputs(&self) -> Result<BTreeSet<Namespace>> {
+    fn inputs(&self) -> BTreeSet<Namespace> {
         let mut inputs = BTreeSet::from([self.source.clone()]);
         let mut pipelines = vec![self.stages.view()];
         while let Some(stages) = pipelines.pop() {
@@ -61,16 +61,11 @@ impl View {
                     _ => continue,
                 };
                 pipelines.extend(options.get("pipeline").and_then(ValueRef::as_array));
-                inputs.extend(from.map(|from| self.input(from)).transpose()?);
+                let name = from.and_then(ValueRef::as_str);
+                inputs.extend(name.and_then(|it| Namespace::new(self.source.database(), it).ok()));
             }
         }
-        Ok(inputs)
-    }
-
-    fn input(&self, from: ValueRef<'_>) -> Result<Namespace> {
-        let part = |name| from.as_document()?.get(name)?.as_str();
-        let name = from.as_str().or(part("coll")).unwrap_or_default();
-        Ok(Namespace::new(part("db").unwrap_or(self.source.database()), name)?)
+        inputs
     }
 
     fn check_collation(&self, other: Option<&Document>) -> Result<()> {
@@ -139,6 +134,16 @@ impl<R: Rt> Documents<'_, R> {
         let planned = Box::pin(self.aggregate(namespace.database(), source, all.view(), &options));
         let mut query = planned.await?;
         query.namespace = namespace.to_string();
+        if !query.foreign_collections().is_empty() {
+            // The joins of the view itself were authorized when it was defined.
+            let own = stages.to_array();
+            let parse =
+                move |context| Ok(Pipeline::parse(own.view(), context)?.foreign_collections());
+            let joined = self.parse(None, &options, parse).await?;
+            if let Some(scope) = &mut query.cursor.scope {
+                scope.joined_by_caller = Some(joined);
+            }
+        }
         Ok(query)
     }
 
@@ -161,7 +166,7 @@ impl<R: Rt> Documents<'_, R> {
     /// Concurrent definitions can still form a cycle. Reads then end at the maximum depth.
     pub(super) async fn check_inputs(self, namespace: &Namespace, view: &View) -> Result<()> {
         self.catch_up().await?;
-        let (mut level, mut depth) = (view.inputs()?, 1);
+        let (mut level, mut depth) = (view.inputs(), 1);
         while !level.is_empty() {
             check_depth(depth)?;
             if level.contains(namespace) {
@@ -171,7 +176,7 @@ impl<R: Rt> Documents<'_, R> {
             for name in std::mem::take(&mut level) {
                 if let Some(input) = self.lookup(&name).map(|it| it.view()).transpose()?.flatten() {
                     input.check_collation(view.collation.as_ref())?;
-                    level.extend(input.inputs()?);
+                    level.extend(input.inputs());
                 }
                 self.core.rt.yield_if_needed().await;
             }

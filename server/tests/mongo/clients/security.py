@@ -72,9 +72,6 @@ def every_namespace_of_a_command_is_authorized():
     ]:
         with fails(13):
             ann.shop.command(command)
-    with fails(13):
-        peek = {"$unionWith": {"db": "shop", "coll": "secrets"}}
-        ann.ann.command("create", "peek", viewOn="a", pipeline=[peek])
     inserts = [{"insert": n, "document": {}} for n in (0, 1)]
     for command in [
         {"bulkWrite": 1, "ops": inserts, "nsInfo": [{"ns": "ann.a"}, {"ns": "shop.orders"}]},
@@ -114,6 +111,17 @@ def revoked_right_ends_a_join():
         cursor.next()
 
 
+def view_needs_the_rights_of_its_author():
+    join = [{"$unionWith": "foreign"}]
+    for definition in ({"viewOn": "foreign"}, {"viewOn": "local", "pipeline": join}):
+        with fails(13):
+            ann.ann.command("create", "peek", **definition)
+    root.ann.command("create", "granted", viewOn="local", pipeline=join)
+    assert len(list(ann.ann.granted.aggregate([], batchSize=0))) == 1
+    with fails(13):
+        ann.ann.granted.aggregate(join)
+
+
 monitor, silent, opened = Raw(server, tls), Raw(server, tls), time.monotonic()
 assert monitor.command({"hello": 1})["ok"] and silent.command({"ping": 1})["ok"]
 root, ann = connect("root", "secret"), connect("ann", "chapter\u00a0\u2163")
@@ -125,6 +133,7 @@ every_namespace_of_a_command_is_authorized()
 listings_and_cursors_are_private()
 allowed_commands_work()
 revoked_right_ends_a_join()
+view_needs_the_rights_of_its_author()
 # The login timeout closes a connection, unless it is a driver's monitor.
 assert silent.exchange(b"") is None and time.monotonic() - opened > 5
 assert monitor.command({"hello": 1})["ok"]
