@@ -109,6 +109,8 @@ pub(super) async fn rename<R: Rt>(call: &Call<'_, R>) -> Result {
         Code::ILLEGAL_OPERATION,
         "a rename cannot involve a system collection"
     );
+    let is_oplog = to.as_str().starts_with("local.oplog.");
+    ensure!(!is_oplog, Code::ILLEGAL_OPERATION, "the name {to} is reserved");
     let is_within = rename.target_uuid.is_none() || from.database() == to.database();
     ensure!(is_within, Code::INVALID_OPTIONS, "a UUID as 'dropTarget' requires one database");
     let source = call.documents().collection(&from).await?;

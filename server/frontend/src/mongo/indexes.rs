@@ -20,6 +20,9 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
     let documents = call.documents();
     let existing = documents.collection(&namespace).await?;
     let options = existing.as_deref().map(options_of).unwrap_or_default();
+    if Kind::of(&options) == Kind::View {
+        return Err(DocumentError::of_view(&namespace));
+    }
     let mut indexes = parse_all(call, specs, collation_of(&options)).await?;
     indexes.retain(|index| !index.is_id());
     if existing.is_none() {
@@ -48,6 +51,11 @@ pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
 pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
     let (namespace, listing) = (call.namespace()?, index::list_indexes(call.request)?);
     let mut specs = specs_of(call, &namespace).await?;
+    let collection = call.documents().collection(&namespace).await?;
+    if collection.is_some_and(|it| Kind::of(&options_of(&it)) == Kind::TimeSeries) {
+        // MongoDB has no index on the `_id` of measurements, and tools must not try to create one.
+        specs.remove(0);
+    }
     if listing.has_build_info {
         specs = specs.into_iter().map(|spec| doc! {"spec": spec}).collect();
     }

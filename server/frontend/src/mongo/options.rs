@@ -10,7 +10,7 @@ use millpond_mongo::{
     ensure,
 };
 use millpond_node::documents::options_of;
-use millpond_query::{Code, Error};
+use millpond_query::{Code, Error, index::Index};
 use millpond_runtime::Rt;
 
 /// Attempts of a `collMod` whose collection other commands keep changing.
@@ -28,6 +28,12 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
         Code::NAMESPACE_EXISTS,
         "collection {namespace} already exists with other options"
     );
+    let collation = options.get("collation").and_then(|spec| Some(spec.as_document()?.to_document()));
+    // A field whose name no index can have gets none.
+    let index = create::default_index(&options).filter(|_| created.is_new);
+    if let Some(index) = index.and_then(|spec| Index::parse(&spec, collation.as_ref()).ok()) {
+        call.documents().create_indexes(&namespace, &[index]).await?;
+    }
     Ok(Reply::default())
 }
 

@@ -104,6 +104,13 @@ pub fn create(request: &Request, now_ms: i64) -> Result<Document> {
     Ok(options::changed(&Document::new(), &all))
 }
 
+/// Returns the index that a time series with metadata gets when it is created.
+pub fn default_index(options: &Document) -> Option<Document> {
+    let series = options.get("timeseries")?.as_document()?;
+    let (meta, time) = (series.get("metaField")?.as_str()?, series.get("timeField")?.as_str()?);
+    Some(doc! {"key": {meta: 1, time: 1}, "name": format!("{meta}_1_{time}_1")})
+}
+
 /// Returns a collation with all its defaults; `None` for the simple one.
 fn normalized_collation(spec: &Document) -> Result<Option<Document>> {
     ensure!(!spec.is_empty(), Code::IDL_FAILED_TO_PARSE, "a collation requires 'locale'");

@@ -74,7 +74,10 @@ pub fn build(message_bytes_max: usize) -> Document {
 /// Returns the specification of the index on `_id` of a collection with these options.
 pub fn id_index(options: &Document) -> Document {
     let mut index = DocumentBuilder::new();
-    index.append("v", 2).append("key", doc! {"_id": 1}).append("name", ID_INDEX);
+    match options.get("clusteredIndex").and_then(|spec| spec.as_document()) {
+        Some(spec) => index.append_all(spec).append("clustered", true),
+        None => index.append("v", 2).append("key", doc! {"_id": 1}).append("name", ID_INDEX),
+    };
     index.append_some("collation", options.get("collation"));
     index.finish()
 }
