@@ -58,7 +58,6 @@ pub use error::DocumentError;
 pub use inspect::{IdleCursor, LinkCounts};
 pub use query::{Access, Enclosing, Explained, Query, ReadOptions};
 pub use resolve::{SYSTEM_VIEWS, options_of, shard_key_of};
-pub use stats::storage_stats;
 pub use summaries::Computed;
 pub use write::Written;
 

@@ -12,7 +12,7 @@ use millpond_mongo::{
     reply::{describe, with_fields},
 };
 use millpond_node::{
-    documents::{List, SYSTEM_VIEWS, options_of, shard_key_of, storage_stats},
+    documents::{List, SYSTEM_VIEWS, options_of, shard_key_of},
     evaluator::Movable,
 };
 use millpond_query::{Code, Context, Filter, filter::refuse_searches};
@@ -173,6 +173,6 @@ pub(super) async fn collection_stats<R: Rt>(call: &Call<'_, R>) -> Result {
     let totals = call.documents().totals(&namespace).await?;
     let totals = totals.ok_or_else(|| not_found(&namespace))?;
     let mut reply = with_fields(&doc! {"ns": namespace.as_str(), "sharded": false});
-    reply.append_all(&storage_stats(totals, scale));
+    reply.append_all(&call.documents().storage_stats(&namespace, totals, scale).await?);
     Ok(reply.into())
 }

@@ -28,7 +28,8 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
         Code::NAMESPACE_EXISTS,
         "collection {namespace} already exists with other options"
     );
-    let collation = options.get("collation").and_then(|spec| Some(spec.as_document()?.to_document()));
+    let collation =
+        options.get("collation").and_then(|spec| Some(spec.as_document()?.to_document()));
     // A field whose name no index can have gets none.
     let index = create::default_index(&options).filter(|_| created.is_new);
     if let Some(index) = index.and_then(|spec| Index::parse(&spec, collation.as_ref()).ok()) {

@@ -3,13 +3,16 @@
 use super::{
     Documents,
     error::{DocumentError, Result},
+    resolve::options_of,
 };
 use crate::cursors::List;
 use millpond_bson::{Document, DocumentBuilder, Number, Value, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Error as QueryError, pipeline::CollStats};
 use millpond_runtime::Rt;
-use millpond_shard::{CommitTime, Operation, ReadConcern, Response, Totals, indexes::IndexStatus};
+use millpond_shard::{
+    CommitTime, Operation, ReadConcern, Response, Totals, indexes::IndexStatus, rules::Rules,
+};
 
 impl<R: Rt> Documents<'_, R> {
     /// Returns the number and the size of a collection's documents; `None` if it does not exist.
@@ -60,13 +63,54 @@ impl<R: Rt> Documents<'_, R> {
         if wanted.storage_stats || wanted.count {
             let totals =
                 self.totals(namespace).await?.ok_or_else(|| DocumentError::not_found(namespace))?;
-            stats.append_some(
-                "storageStats",
-                wanted.storage_stats.then(|| storage_stats(totals, wanted.scale)),
-            );
+            if wanted.storage_stats {
+                let storage = self.storage_stats(namespace, totals, wanted.scale).await?;
+                stats.append("storageStats", storage);
+            }
             stats.append_some("count", wanted.count.then(|| number(totals.documents)));
         }
         Ok(vec![stats.finish()].into())
+    }
+
+    /// Returns MongoDB's `storageStats` of a collection, with sizes in units of `scale` bytes.
+    ///
+    /// Sizes are those before compression. Documents are stored by `_id`, so that index has none.
+    pub async fn storage_stats(
+        self,
+        namespace: &Namespace,
+        totals: Totals,
+        scale: i32,
+    ) -> Result<Document> {
+        let collection = self.collection(namespace).await?;
+        let cap = collection.and_then(|collection| Rules::of(&options_of(&collection)).cap);
+        let indexes = self.indexes(namespace).await?.unwrap_or_default();
+        let scaled = |bytes: u64| number(bytes / scale.max(1) as u64);
+        let (mut sizes, mut builds) = (DocumentBuilder::new(), Vec::new());
+        sizes.append("_id_", 0);
+        for index in &indexes {
+            let name = index.spec.get("name").and_then(|name| name.as_str()).unwrap_or_default();
+            sizes.append(name, scaled(index.bytes));
+            builds.extend((!index.is_ready).then_some(name));
+        }
+        let index_bytes: u64 = indexes.iter().map(|index| index.bytes).sum();
+        let mut stats = DocumentBuilder::new();
+        stats.append("size", scaled(totals.bytes)).append("count", number(totals.documents));
+        stats.append_some("avgObjSize", totals.bytes.checked_div(totals.documents).map(number));
+        stats.append("numOrphanDocs", 0).append("storageSize", scaled(totals.bytes));
+        stats.append("freeStorageSize", 0).append("capped", cap.is_some());
+        if let Some(Totals { documents, bytes }) = cap {
+            stats.append("max", number(if documents == u64::MAX { 0 } else { documents }));
+            stats.append("maxSize", scaled(bytes));
+        }
+        stats.append_all(&doc! {
+            "nindexes": number(indexes.len() as u64 + 1),
+            "indexBuilds": builds,
+            "totalIndexSize": scaled(index_bytes),
+            "indexSizes": sizes.finish(),
+            "totalSize": scaled(totals.bytes + index_bytes),
+            "scaleFactor": scale
+        });
+        Ok(stats.finish())
     }
 
     /// Describes each index. Accesses by `_id` are not counted: their period begins with the call.
@@ -93,30 +137,6 @@ impl<R: Rt> Documents<'_, R> {
         let port = self.core.catalog.borrow().node(self.this_node().0).map(|node| node.port);
         format!("{}:{}", config.advertise, port.unwrap_or(config.listen.port()))
     }
-}
-
-/// Returns MongoDB's `storageStats`, with sizes in units of `scale` bytes.
-///
-/// All sizes are those of the BSON. Documents are stored by `_id`, so that index takes no space.
-#[must_use]
-pub fn storage_stats(totals: Totals, scale: i32) -> Document {
-    let size = number(totals.bytes / scale.max(1) as u64);
-    let mut stats = DocumentBuilder::new();
-    stats.append("size", size).append("count", number(totals.documents));
-    stats.append_some("avgObjSize", totals.bytes.checked_div(totals.documents).map(number));
-    stats.append_all(&doc! {
-        "numOrphanDocs": 0,
-        "storageSize": size,
-        "freeStorageSize": 0,
-        "capped": false,
-        "nindexes": 1,
-        "indexBuilds": [],
-        "totalIndexSize": 0,
-        "indexSizes": { "_id_": 0 },
-        "totalSize": size,
-        "scaleFactor": scale
-    });
-    stats.finish()
 }
 
 fn number(count: u64) -> Number {
