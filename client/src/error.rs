@@ -53,7 +53,7 @@ pub(crate) mod command_code {
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
 #[non_exhaustive]
 pub struct WriteError {
-    /// The document's position in the input of `insert_many`; otherwise 0.
+    /// The document's position in the input of `insert_many` or `run_write`; otherwise 0.
     pub index: usize,
     /// MongoDB's error code.
     pub code: i32,

@@ -52,6 +52,11 @@ impl<T: DeserializeOwned> Cursor<T> {
         self.next().await.transpose()
     }
 
+    /// Like [`Cursor::try_next`], but returns the document's BSON exactly as it was received.
+    pub async fn try_next_bytes(&mut self) -> Result<Option<Bytes>> {
+        std::future::poll_fn(|cx| self.raw.poll_next(cx)).await.transpose()
+    }
+
     /// Returns all remaining documents, or the first error.
     pub async fn try_collect<C: Default + Extend<T>>(mut self) -> Result<C> {
         let mut all = C::default();

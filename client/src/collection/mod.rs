@@ -44,6 +44,7 @@ mod cursor;
 mod find;
 mod find_and_modify;
 mod insert;
+mod raw_write;
 mod reply;
 mod update;
 
@@ -51,6 +52,7 @@ pub use cursor::Cursor;
 pub use find::{Aggregate, CountDocuments, Find, FindOne};
 pub use find_and_modify::{FindOneAndDelete, FindOneAndUpdate, ReturnDocument};
 pub use insert::{InsertMany, InsertManyResult, InsertOneResult};
+pub use raw_write::WriteResult;
 pub use update::{Delete, DeleteResult, Update, UpdateModifications, UpdateResult};
 
 use crate::{client::Client, error::Result};

@@ -168,6 +168,7 @@ impl ProducerBuilder {
             wake: Notify::new(),
             closing: AtomicBool::new(false),
             failure: Mutex::default(),
+            delivered_records: AtomicU64::new(0),
             next_sink: AtomicU64::new(0),
             retired: Mutex::default(),
             epochs: Mutex::default(),

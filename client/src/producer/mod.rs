@@ -100,6 +100,7 @@ pub(crate) struct Shared {
     closing: AtomicBool,
     /// The first failure since the last flush.
     failure: Mutex<Option<Error>>,
+    delivered_records: AtomicU64,
     next_sink: AtomicU64,
     /// Queues of deleted topics that may still have batches in flight.
     retired: Mutex<Vec<Arc<Sink>>>,
@@ -242,6 +243,12 @@ impl Producer {
         let failure =
             self.handle.shared.failure.lock().expect("no code panics while it holds this lock");
         failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// Number of records whose delivery has succeeded.
+    #[must_use]
+    pub fn delivered_records(&self) -> u64 {
+        self.handle.shared.delivered_records.load(Ordering::Relaxed)
     }
 
     /// Memory of records that are not delivered yet, in bytes.
@@ -585,12 +592,14 @@ impl Shared {
         freed: usize,
     ) {
         self.capacity.add_permits(freed);
-        for send_queue::Finished { done, outcome } in finished {
+        for send_queue::Finished { done, records, outcome } in finished {
             if let Err(error) = &outcome {
                 self.failure
                     .lock()
                     .expect("no code panics while it holds this lock")
                     .get_or_insert_with(|| error.clone());
+            } else {
+                self.delivered_records.fetch_add(records.into(), Ordering::Relaxed);
             }
             done.complete(outcome);
         }

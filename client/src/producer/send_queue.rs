@@ -135,6 +135,7 @@ pub(crate) enum Outcome {
 #[must_use = "the deliveries of a finished batch must be completed"]
 pub(crate) struct Finished {
     pub(crate) done: Arc<Completion>,
+    pub(crate) records: u32,
     pub(crate) outcome: Result<Acked, Error>,
 }
 
@@ -438,12 +439,16 @@ impl SendQueue {
         match outcome {
             Outcome::Acked(acked) => {
                 (self.failures, self.redirects, self.last_acked_at) = (0, 0, Some(now));
-                (Some(Finished { done, outcome: Ok(acked) }), charged)
+                (Some(Finished { done, records: batch.count, outcome: Ok(acked) }), charged)
             }
             Outcome::Failed(error) => {
                 self.gap |= idempotent;
                 (
-                    Some(Finished { done, outcome: Err(with_effect(error, batch.maybe_done)) }),
+                    Some(Finished {
+                        done,
+                        records: batch.count,
+                        outcome: Err(with_effect(error, batch.maybe_done)),
+                    }),
                     charged,
                 )
             }
@@ -500,6 +505,7 @@ impl SendQueue {
                 let maybe_done = batch.maybe_done || batch.frame.get().is_none_or(Sent::is_written);
                 finished.push(Finished {
                     done: batch.done,
+                    records: batch.count,
                     outcome: Err(timed_out(config, batch.last, maybe_done)),
                 });
                 self.gap |= config.producer_id.is_some();
@@ -512,6 +518,7 @@ impl SendQueue {
                 freed += batch.charged;
                 finished.push(Finished {
                     done: batch.done,
+                    records: batch.count,
                     outcome: Err(timed_out(config, batch.last, batch.maybe_done)),
                 });
             }
@@ -520,6 +527,7 @@ impl SendQueue {
             freed += open.charged;
             finished.push(Finished {
                 done: open.done,
+                records: open.count,
                 outcome: Err(timed_out(config, open.last, false)),
             });
         }
@@ -535,6 +543,7 @@ impl SendQueue {
             freed += batch.charged;
             finished.push(Finished {
                 done: batch.done,
+                records: batch.count,
                 outcome: Err(with_effect(error.clone(), batch.maybe_done)),
             });
         }
