@@ -72,6 +72,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
     (
         "millpond",
         &[
+            "millpond-bson",
             "millpond-client",
             "millpond-coordinator",
             "millpond-frontend",
@@ -83,14 +84,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-store",
             "millpond-wire",
         ],
-        &[
-            "millpond-batch",
-            "millpond-bench",
-            "millpond-bson",
-            "millpond-kafka",
-            "millpond-query",
-            "millpond-shard",
-        ],
+        &["millpond-batch", "millpond-bench", "millpond-kafka", "millpond-query", "millpond-shard"],
     ),
 ];
 
