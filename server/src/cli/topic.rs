@@ -348,13 +348,28 @@ impl Alter {
             replication: self.replication,
             ..AlterTopic::default()
         };
-        let (topic, changed) = remote.alter_topic(request).await?;
+        let (topic, changed) =
+            remote.alter_topic(request).await.map_err(|fail| self.advise(fail))?;
         let text = format!(
             "{} {}",
             topic.name,
             if changed { "changed" } else { "is unchanged: it already has this configuration" }
         );
         out.either(&json!({ "topic": to_json(&topic, &[]), "changed": changed }), text)
+    }
+
+    /// Corrects the advice for a missing collection, which `topic create` cannot create.
+    fn advise(&self, mut fail: Fail) -> Fail {
+        if fail.code == Some(Code::UnknownTopic)
+            && self.set.iter().any(|(name, _)| name.starts_with("documents."))
+            && let Some((database, collection)) = self.name.split_once('.')
+        {
+            fail.advice = format!(
+                "create the collection first, in mongosh with \
+                 `db.getSiblingDB({database:?}).createCollection({collection:?})`"
+            );
+        }
+        fail
     }
 }
 

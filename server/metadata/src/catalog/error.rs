@@ -44,6 +44,16 @@ pub enum CatalogError {
         /// The violated rule.
         why: String,
     },
+    /// The setting has the same value for all collections.
+    #[error("setting {name} cannot be `{value}`: for a collection it is always {fixed}")]
+    FixedSetting {
+        /// The setting.
+        name: &'static str,
+        /// The requested value.
+        value: String,
+        /// The value that it has.
+        fixed: &'static str,
+    },
     /// The partition count is invalid.
     #[error("topic {name} cannot have {requested} partitions: {why}")]
     BadPartitions {
@@ -193,6 +203,7 @@ impl CatalogError {
             | Self::BadNamespace { .. }
             | Self::UnknownSetting { .. }
             | Self::BadSetting { .. }
+            | Self::FixedSetting { .. }
             | Self::BadPartitions { .. }
             | Self::Internal { .. }
             | Self::Full { .. }
@@ -217,7 +228,9 @@ impl CatalogError {
             | Self::BadNamespace { .. }
             | Self::NotACollection { .. }
             | Self::Internal { .. } => Argument::Topic,
-            Self::UnknownSetting { .. } | Self::BadSetting { .. } => Argument::Setting,
+            Self::UnknownSetting { .. } | Self::BadSetting { .. } | Self::FixedSetting { .. } => {
+                Argument::Setting
+            }
             Self::BadPartitions { requested, .. } if *requested > PARTITIONS_PER_TOPIC_MAX => {
                 Argument::Limit
             }
@@ -265,6 +278,11 @@ impl CatalogError {
                 }
                 None => "correct the value".into(),
             },
+            Self::FixedSetting { name, .. } if name.starts_with("retention.") => {
+                "set documents.history.ms, the time for which replaced versions and tombstones stay"
+                    .into()
+            }
+            Self::FixedSetting { .. } => "leave this setting out".into(),
             Self::BadPartitions { .. } => "request a different partition count".into(),
             Self::TopicExists { .. } => {
                 "choose another name, or use --if-not-exists to accept that it exists".into()

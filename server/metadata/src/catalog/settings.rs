@@ -108,12 +108,16 @@ impl Kind {
 
     /// Returns `value` if a topic of this kind may have it.
     fn check(self, spec: &Spec, value: String) -> Result<String, CatalogError> {
-        let why = match self.value_in(FIXED_FOR_COLLECTIONS, spec) {
-            Some(fixed) if fixed != value => format!("for a collection it is always {fixed}"),
-            _ if !self.has(spec) => "the topic is not a collection".to_owned(),
-            _ => return Ok(value),
-        };
-        Err(CatalogError::BadSetting { name: spec.name.into(), value, why })
+        match self.value_in(FIXED_FOR_COLLECTIONS, spec) {
+            Some(fixed) if fixed != value => {
+                Err(CatalogError::FixedSetting { name: spec.name, value, fixed })
+            }
+            _ if !self.has(spec) => {
+                let why = "the topic is not a collection".to_owned();
+                Err(CatalogError::BadSetting { name: spec.name.into(), value, why })
+            }
+            _ => Ok(value),
+        }
     }
 }
 
