@@ -1,4 +1,4 @@
-//! Reads lines from a file or standard input on a dedicated thread, decompressing them if needed.
+//! Reads a file or standard input on a dedicated thread, decompressing it if needed.
 
 use flate2::bufread::MultiGzDecoder;
 use std::{
@@ -34,20 +34,32 @@ impl Chunk {
     }
 }
 
-/// A source of lines.
-pub(super) struct Input {
+/// The bytes of an input.
+pub(super) type Reader = BufReader<Box<dyn Read>>;
+
+/// A source of chunks, by default of lines.
+pub(super) struct Input<T = Chunk> {
     /// The name for messages: a path, or `standard input`.
     pub(super) name: String,
     /// The file's size on disk, if known.
     pub(super) bytes_total: Option<u64>,
     bytes_read: Arc<AtomicU64>,
-    chunks: mpsc::Receiver<io::Result<Chunk>>,
+    chunks: mpsc::Receiver<io::Result<T>>,
 }
 
 impl Input {
-    /// Opens `path`, or standard input for `-` and none. Data that starts with the magic bytes of
-    /// zstd or gzip is decompressed.
+    /// Opens `path`, or standard input for `-` and none, as lines that may be compressed.
     pub(super) fn open(path: Option<&Path>) -> io::Result<Self> {
+        Self::spawn(path, |source, send| read_lines(decompress(source)?, send))
+    }
+}
+
+impl<T: Send + 'static> Input<T> {
+    /// Opens `path`, or standard input for `-` and none, and splits it into chunks with `read`.
+    pub(super) fn spawn(
+        path: Option<&Path>,
+        read: impl FnOnce(Reader, &mpsc::Sender<io::Result<T>>) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<Self> {
         let path: Option<PathBuf> = path.filter(|p| *p != Path::new("-")).map(Path::to_owned);
         let (source, bytes_total): (Box<dyn Read + Send>, _) = match &path {
             Some(path) => {
@@ -57,12 +69,12 @@ impl Input {
             }
             None => (Box::new(io::stdin()), None),
         };
-        let name = path.map_or_else(|| "standard input".into(), |p| p.display().to_string());
+        let name = name_of(path.as_deref());
         let bytes_read = Arc::new(AtomicU64::new(0));
         let counted = Counted { source, count: Arc::clone(&bytes_read) };
         let (send, chunks) = mpsc::channel(READAHEAD_CHUNKS);
         thread::Builder::new().name("input".into()).spawn(move || {
-            if let Err(e) = read_all(counted, &send) {
+            if let Err(e) = read(buffered(counted), &send) {
                 // Sending fails only if the receiver is gone.
                 let _ = send.blocking_send(Err(e));
             }
@@ -70,8 +82,8 @@ impl Input {
         Ok(Self { name, bytes_total, bytes_read, chunks })
     }
 
-    /// The next lines; `None` at the end.
-    pub(super) async fn next(&mut self) -> io::Result<Option<Chunk>> {
+    /// The next chunk; `None` at the end.
+    pub(super) async fn next(&mut self) -> io::Result<Option<T>> {
         self.chunks.recv().await.transpose()
     }
 
@@ -94,25 +106,30 @@ impl Read for Counted {
     }
 }
 
-fn read_all(source: Counted, send: &mpsc::Sender<io::Result<Chunk>>) -> io::Result<()> {
-    const ZSTD: [u8; 4] = 0xfd2f_b528_u32.to_le_bytes();
-    const GZIP: [u8; 3] = [0x1f, 0x8b, 8];
-    let mut source = BufReader::with_capacity(1 << 20, source);
-    let start = source.fill_buf()?;
-    if start.starts_with(&ZSTD) {
-        let plain = zstd::Decoder::with_buffer(source)?;
-        return read_lines(BufReader::with_capacity(1 << 20, plain), send);
-    }
-    if start.starts_with(&GZIP) {
-        return read_lines(BufReader::with_capacity(1 << 20, MultiGzDecoder::new(source)), send);
-    }
-    read_lines(source, send)
+/// Returns the name of an input for messages.
+pub(super) fn name_of(path: Option<&Path>) -> String {
+    path.map_or_else(|| "standard input".into(), |p| p.display().to_string())
 }
 
-fn read_lines(
-    mut source: BufReader<impl Read>,
-    send: &mpsc::Sender<io::Result<Chunk>>,
-) -> io::Result<()> {
+fn buffered(source: impl Read + 'static) -> Reader {
+    BufReader::with_capacity(1 << 20, Box::new(source))
+}
+
+/// Decompresses data that starts with the magic bytes of zstd or gzip.
+pub(super) fn decompress(mut source: Reader) -> io::Result<Reader> {
+    const ZSTD: [u8; 4] = 0xfd2f_b528_u32.to_le_bytes();
+    const GZIP: [u8; 3] = [0x1f, 0x8b, 8];
+    let start = source.fill_buf()?;
+    if start.starts_with(&ZSTD) {
+        return Ok(buffered(zstd::Decoder::with_buffer(source)?));
+    }
+    if start.starts_with(&GZIP) {
+        return Ok(buffered(MultiGzDecoder::new(source)));
+    }
+    Ok(source)
+}
+
+fn read_lines(mut source: Reader, send: &mpsc::Sender<io::Result<Chunk>>) -> io::Result<()> {
     let mut number = 0u64;
     loop {
         let mut chunk = Chunk { bytes: Vec::with_capacity(CHUNK_BYTES + 4096), ends: Vec::new() };

@@ -7,6 +7,7 @@
 //! - `fail`: exit codes and error messages
 //! - `out`: standard output
 //! - `input`: lines from files
+//! - `documents`: JSON, CSV and BSON files
 //! - `fields`: keys and timestamps in JSON
 //! - `progress`: the progress bar
 //!
@@ -24,11 +25,14 @@ mod cluster;
 mod consume;
 mod dev_cluster;
 mod doctor;
+mod documents;
+mod export;
 mod fail;
 mod fields;
 mod global;
 mod group;
 mod health;
+mod import;
 mod init;
 mod input;
 mod inspect;
@@ -84,6 +88,8 @@ enum Command {
     Produce(produce::Produce),
     Consume(consume::Consume),
     Replay(replay::Replay),
+    Import(import::Import),
+    Export(export::Export),
     #[command(subcommand)]
     Group(group::Group),
     #[command(subcommand)]
@@ -151,6 +157,8 @@ fn run(cli: Cli) -> Result {
         Command::Produce(args) => block_on(args.run(&global, &mut out))?,
         Command::Consume(args) => block_on(args.run(&global, &mut out))?,
         Command::Replay(args) => block_on(args.run(&global, &mut out))?,
+        Command::Import(args) => block_on(args.run(&global, &mut out))?,
+        Command::Export(args) => block_on(args.run(&global, &mut out))?,
         Command::Init(args) => args.run(&mut out)?,
         Command::Certificate(args) => args.run(&mut out)?,
         Command::Doctor(args) => args.run(&mut out)?,

@@ -4,9 +4,9 @@ use super::{
     Global,
     fail::{Fail, Result},
     fields::{Fields, Found},
-    input::Input,
+    input::{self, Input},
     out::Out,
-    progress::Progress,
+    progress::{Progress, thousands},
     remote::{Outgoing, Producer, ProducerOptions, Remote},
     units::{self, show_time},
 };
@@ -14,10 +14,7 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use millpond_client::messages::TopicInfo;
 use serde_json::json;
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 /// Write records to a topic, one per line
 #[derive(Args)]
@@ -111,7 +108,7 @@ impl Produce {
     pub(super) async fn run(self, global: &Global, out: &mut Out) -> Result {
         let source = self.file.as_deref();
         let mut input = Input::open(source)
-            .map_err(|e| Fail::io(format_args!("read {}", named(source)), &e))?;
+            .map_err(|e| Fail::io(format_args!("read {}", input::name_of(source)), &e))?;
         let remote = Remote::connect(global).await?;
         let (topic, _) = remote.describe_topic(&self.topic).await?;
         if let Some(p) = self.partition.filter(|p| *p as usize >= topic.partitions.len()) {
@@ -134,7 +131,7 @@ impl Produce {
         // Wait for the sent records even after an error, so that the summary is accurate.
         let acked = producer.finish().await;
         progress.finish();
-        let reported = self.summary(out, &progress, stats.bad, acked.is_ok());
+        let reported = self.summary(out, &progress, stats.bad, producer.acknowledged());
         if let Some(warning) = stats.oldest_ms.and_then(|ms| too_old(&topic, ms)) {
             out.note(warning);
         }
@@ -214,11 +211,13 @@ impl Produce {
         })
     }
 
-    fn summary(&self, out: &mut Out, progress: &Progress, bad: u64, all_acked: bool) -> Result {
+    fn summary(&self, out: &mut Out, progress: &Progress, bad: u64, acked: u64) -> Result {
+        let all_acked = acked == progress.records;
         if out.json {
             return out.value(&json!({
                 "topic": self.topic,
                 "records": progress.records,
+                "acknowledged": acked,
                 "all_acknowledged": all_acked,
                 "bytes": progress.bytes,
                 "skipped": bad,
@@ -228,8 +227,14 @@ impl Produce {
             }));
         }
         let skipped = if bad > 0 { format!(", {bad} bad lines skipped") } else { String::new() };
-        let lost = if all_acked { "" } else { "; not all of them were acknowledged" };
-        out.note(format!("{}{skipped}{lost}", progress.summary()));
+        let written = match all_acked {
+            true => progress.summary(),
+            false => {
+                let (acked, sent) = (thousands(acked), thousands(progress.records));
+                format!("{acked} of {sent} records were acknowledged")
+            }
+        };
+        out.note(format!("{written}{skipped}"));
         Ok(())
     }
 }
@@ -256,8 +261,4 @@ fn too_old(topic: &TopicInfo, oldest_ms: i64) -> Option<String> {
             topic.name
         )
     })
-}
-
-fn named(path: Option<&Path>) -> String {
-    path.map_or_else(|| "standard input".into(), |p| p.display().to_string())
 }

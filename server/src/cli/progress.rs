@@ -11,6 +11,8 @@ use std::{
 pub(super) struct Progress {
     bar: ProgressBar,
     begun: Instant,
+    /// What is counted, in the plural.
+    unit: &'static str,
     pub(super) records: u64,
     pub(super) bytes: u64,
 }
@@ -30,7 +32,17 @@ impl Progress {
         bar.set_style(
             ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()),
         );
-        Self { bar, begun: Instant::now(), records: 0, bytes: 0 }
+        Self { bar, begun: Instant::now(), unit: "records", records: 0, bytes: 0 }
+    }
+
+    /// Names what is counted, if it is not records.
+    pub(super) fn of(self, unit: &'static str) -> Self {
+        Self { unit, ..self }
+    }
+
+    /// Hides the bar while `print` writes to stderr.
+    pub(super) fn suspend(&self, print: impl FnOnce()) {
+        self.bar.suspend(print);
     }
 
     /// Adds to the record and byte counts.
@@ -75,13 +87,14 @@ impl Progress {
     }
 
     fn moved(&self) -> String {
-        format!("{} records, {}", thousands(self.records), Size(self.bytes))
+        format!("{} {}, {}", thousands(self.records), self.unit, Size(self.bytes))
     }
 
     fn speed(&self) -> String {
         format!(
-            "{} records/s, {}/s",
+            "{} {}/s, {}/s",
             thousands(self.records_per_s() as u64),
+            self.unit,
             Size(self.bytes_per_s() as u64)
         )
     }

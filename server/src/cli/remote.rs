@@ -122,8 +122,13 @@ impl Producer {
     }
 
     /// Waits until everything is acknowledged.
-    pub(super) async fn finish(self) -> Result {
+    pub(super) async fn finish(&self) -> Result {
         Ok(self.producer.close().await?)
+    }
+
+    /// Returns the number of records that were acknowledged so far.
+    pub(super) fn acknowledged(&self) -> u64 {
+        self.producer.delivered_records()
     }
 }
 
@@ -151,6 +156,15 @@ impl Remote {
 
     /// Connects as a client in `rack`. An empty string means no rack.
     pub(super) async fn connect_from(global: &Global, rack: &str) -> Result<Self> {
+        Self::open(global, rack, API_TIMEOUT).await
+    }
+
+    /// Connects with another timeout for each request.
+    pub(super) async fn connect_with_timeout(global: &Global, timeout: Duration) -> Result<Self> {
+        Self::open(global, "", timeout).await
+    }
+
+    async fn open(global: &Global, rack: &str, timeout: Duration) -> Result<Self> {
         let builder = match &global.tls_ca {
             None => Client::builder(),
             Some(ca) => {
@@ -176,7 +190,8 @@ impl Remote {
             .bootstrap(&global.server.join(","))
             .client_id(&global.client_id)
             .connect_timeout(CONNECT_TIMEOUT)
-            .api_timeout(API_TIMEOUT)
+            .request_timeout(timeout)
+            .api_timeout(timeout)
             .fail_on_full_disk()
             .connect()
             .await?;

@@ -2,6 +2,7 @@
 //! command against a real server.
 
 mod command;
+mod documents;
 mod offline;
 mod runtime;
 mod served;

@@ -11,24 +11,24 @@ use std::{
 };
 
 /// Runs commands against one server.
-struct Cli(String);
+pub(super) struct Cli(String);
 
 impl Cli {
-    fn run(&self, args: &[&str]) -> CommandOutput {
+    pub(super) fn run(&self, args: &[&str]) -> CommandOutput {
         self.run_with(args, "")
     }
 
-    fn run_with(&self, args: &[&str], input: &str) -> CommandOutput {
+    pub(super) fn run_with(&self, args: &[&str], input: &str) -> CommandOutput {
         run_with(&[args, &["--server", &self.0]].concat(), input.as_bytes())
     }
 
     /// Runs a command with `--json` that must succeed.
-    fn json(&self, args: &[&str]) -> Vec<Value> {
+    pub(super) fn json(&self, args: &[&str]) -> Vec<Value> {
         self.run(&[args, &["--json"]].concat()).ok().json()
     }
 }
 
-fn at(node: &Node) -> Cli {
+pub(super) fn at(node: &Node) -> Cli {
     Cli(node.address())
 }
 

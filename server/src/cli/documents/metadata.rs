@@ -1,0 +1,164 @@
+//! The options and indexes of a collection, which `NAME.metadata.json` holds beside `NAME.bson`.
+//!
+//! The file is one document of canonical Extended JSON, as `mongodump` writes it.
+
+use super::{Namespace, output::Output};
+use crate::cli::{
+    fail::{Fail, Result},
+    input,
+};
+use millpond_bson::json::{self, Mode};
+use millpond_client::{
+    Client, Error,
+    bson::{self, Bson, Document, doc},
+};
+use std::{
+    fs::File,
+    io::{self, BufReader, Read},
+    path::{Path, PathBuf},
+};
+
+/// Largest file that is read, in bytes.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// MongoDB's error code for a collection that exists with other options.
+const NAMESPACE_EXISTS: i32 = 48;
+
+/// The definition of a collection or a view.
+#[derive(Debug)]
+pub(in crate::cli) struct Metadata {
+    /// `collection`, `view` or `timeseries`.
+    kind: String,
+    options: Document,
+    indexes: Vec<Document>,
+}
+
+impl Metadata {
+    /// Returns the path of the file that belongs to a dump, if the dump has the usual extension.
+    /// Both files have the same compression.
+    pub(in crate::cli) fn path_beside(dump: &Path) -> Option<PathBuf> {
+        let (name, compression) = dump.to_str()?.rsplit_once(".bson")?;
+        let is_usual = ["", ".gz", ".zst"].contains(&compression);
+        is_usual.then(|| format!("{name}.metadata.json{compression}").into())
+    }
+
+    /// Reads the file, or returns `None` if it does not exist.
+    pub(in crate::cli) fn read(path: &Path) -> Result<Option<Self>> {
+        let read = || -> io::Result<Self> {
+            let source = input::decompress(BufReader::new(Box::new(File::open(path)?)))?;
+            let text = io::read_to_string(source.take(FILE_BYTES_MAX))?;
+            let document = parse(&text).map_err(io::Error::other)?;
+            Ok(Self::of(&document))
+        };
+        match read() {
+            Ok(metadata) => Ok(Some(metadata)),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(e) => Err(Fail::io(format_args!("read {}", path.display()), &e)),
+        }
+    }
+
+    /// Reads the file's document, or an entry of `listCollections`.
+    fn of(document: &Document) -> Self {
+        Self {
+            kind: document.get_str("type").unwrap_or("collection").into(),
+            options: document.get_document("options").cloned().unwrap_or_default(),
+            indexes: documents_in(document, "indexes"),
+        }
+    }
+
+    /// Writes the file.
+    pub(in crate::cli) fn write(&self, path: &Path, namespace: &Namespace) -> Result {
+        let document = doc! {
+            "options": &self.options,
+            "indexes": &self.indexes,
+            "collectionName": &namespace.collection,
+            "type": &self.kind,
+        };
+        let bytes = document.to_vec().expect("the parts were decoded from BSON");
+        let text = json::to_string(&millpond_bson::Document::from_trusted(bytes), Mode::Canonical);
+        let mut output = Output::create(path)?;
+        output.write(text.as_bytes())?;
+        output.finish()
+    }
+
+    /// Requests the definition from the server. Fails if there is no such collection.
+    pub(in crate::cli) async fn fetch(client: &Client, namespace: &Namespace) -> Result<Self> {
+        let Namespace { database, collection } = namespace;
+        let list = async |command| -> Result<Vec<Document>> {
+            let reply = client.run_command(database, command).await?;
+            let cursor = reply.get_document("cursor");
+            Ok(cursor.map(|cursor| documents_in(cursor, "firstBatch")).unwrap_or_default())
+        };
+        let listed = list(doc! {"listCollections": 1, "filter": {"name": collection}}).await?;
+        let Some(mut metadata) = listed.first().map(Self::of) else {
+            let message = format!("there is no collection {namespace}");
+            return Err(Fail::new(message, "see `millpond topic list`"));
+        };
+        if !metadata.is_view() {
+            // A collection has fewer indexes than a first batch holds.
+            metadata.indexes = list(doc! {"listIndexes": collection}).await?;
+        }
+        Ok(metadata)
+    }
+
+    pub(in crate::cli) fn is_view(&self) -> bool {
+        self.options.contains_key("viewOn")
+    }
+
+    /// Creates the collection and its indexes, and returns the failures of indexes. A collection
+    /// that exists keeps its options.
+    pub(in crate::cli) async fn restore(
+        &self,
+        client: &Client,
+        namespace: &Namespace,
+    ) -> Result<Vec<Fail>> {
+        let Namespace { database, collection } = namespace;
+        let mut create = doc! {"create": collection};
+        create.extend(self.options.clone());
+        match client.run_command(database, create).await {
+            Ok(_) | Err(Error::Command { code: NAMESPACE_EXISTS, .. }) => {}
+            Err(error) => {
+                let advice = "give --no-metadata to import only the documents";
+                return Err(Fail { advice: advice.into(), ..error.into() });
+            }
+        }
+        let mut failures = Vec::new();
+        for index in self.secondary_indexes() {
+            let name = index.get_str("name").unwrap_or_default().to_owned();
+            let command = doc! {"createIndexes": collection, "indexes": [index]};
+            match client.run_command(database, command).await {
+                Err(Error::Command { message, .. }) => {
+                    failures.push(Fail::new(format!("index {name}: {message}"), ""));
+                }
+                done => drop(done?),
+            }
+        }
+        Ok(failures)
+    }
+
+    /// Returns the indexes that `create` does not create, as `createIndexes` takes them.
+    fn secondary_indexes(&self) -> impl Iterator<Item = Document> {
+        let is_primary = |index: &Document| {
+            index.get_str("name").is_ok_and(|name| name == "_id_")
+                || index.contains_key("clustered")
+        };
+        self.indexes.iter().filter(move |index| !is_primary(index)).cloned().map(|mut index| {
+            index.remove("ns");
+            // Otherwise the index would inherit the collection's collation.
+            if self.options.contains_key("collation") && !index.contains_key("collation") {
+                index.insert("collation", doc! {"locale": "simple"});
+            }
+            index
+        })
+    }
+}
+
+/// Parses a document of Extended JSON into the client's type.
+pub(in crate::cli) fn parse(text: &str) -> Result<Document, String> {
+    let document = json::parse_document(text).map_err(|error| error.to_string())?;
+    bson::Document::from_reader(document.as_bytes()).map_err(|error| error.to_string())
+}
+
+fn documents_in(document: &Document, field: &str) -> Vec<Document> {
+    let elements = document.get_array(field).into_iter().flatten();
+    elements.filter_map(Bson::as_document).cloned().collect()
+}
