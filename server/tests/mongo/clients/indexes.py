@@ -120,7 +120,7 @@ def check_costs(size):
     assert examined(it, {"$or": [{"a": 1}, {"b": 2, "c": -2}]}) == (2, 2, 2)
     # The index on b has an equality, but the trial finds that on a more selective.
     assert examined(it, {"a": {"$lt": 5}, "b": 3}) == (1, 5, 5)
-    assert examined(it, {}, hint="a_1", min=[("a", 7)], max=[("a", 9)]) == (2, 2, 2)
+    assert examined(it, {}, hint="a_1", min={"a": 7}, max={"a": 9}) == (2, 2, 2)
 
 
 def check_unique():
