@@ -14,6 +14,7 @@ pub mod maintenance;
 pub mod operation;
 pub mod options;
 pub mod parameter;
+pub mod plan_cache;
 pub mod read;
 pub mod session;
 mod time_series;

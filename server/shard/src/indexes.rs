@@ -14,6 +14,7 @@ use millpond_bson::{Document, ValueRef, doc};
 use millpond_query::{
     Code, Error, Result,
     index::{Index, IndexId},
+    plan::IndexFilter,
 };
 use std::sync::Arc;
 
@@ -151,6 +152,12 @@ pub enum IndexCommand {
     Drop(Vec<String>),
     /// Replaces options of the index with this name. They do not change its keys.
     Alter(String, Document),
+    /// Forgets the leader's cached plan of a shape, or all.
+    ClearPlans(Option<u64>),
+    /// Adds an index filter at the leader, in place of one for the same shape.
+    SetFilter(IndexFilter),
+    /// Removes the leader's index filter of a shape, or all.
+    ClearFilters(Option<u64>),
 }
 
 /// The response to an [`IndexCommand`].
@@ -158,6 +165,8 @@ pub enum IndexCommand {
 pub struct IndexList {
     /// The indexes after the command, without that on `_id`.
     pub indexes: Vec<IndexStatus>,
+    /// The index filters after the command.
+    pub filters: Vec<IndexFilter>,
     /// The time of the shard.
     pub time: CommitTime,
 }

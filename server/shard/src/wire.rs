@@ -19,7 +19,7 @@ use millpond_bson::{Document, Value, doc, key::Direction};
 use millpond_query::{
     Code, Error as QueryError, KeyRange,
     index::IndexId,
-    plan::{Access, Hint, Hints, Leg},
+    plan::{Access, Hint, Hints, IndexFilter, Leg},
 };
 use millpond_runtime::{NodeId, Offset};
 
@@ -148,9 +148,11 @@ wire_struct!(Access { legs, direction, is_sorted, is_covered, repeats });
 wire_struct!(Leg { index, ranges });
 wire_struct!(IndexId { 0 });
 wire_enum!(IndexCommand {
-    1 => List, 2 => Create(specs), 3 => Resume, 4 => Drop(names), 5 => Alter(name, options)
+    1 => List, 2 => Create(specs), 3 => Resume, 4 => Drop(names), 5 => Alter(name, options),
+    6 => ClearPlans(shape), 7 => SetFilter(filter), 8 => ClearFilters(shape)
 });
-wire_struct!(IndexList { time, indexes });
+wire_struct!(IndexList { time, indexes, filters });
+wire_struct!(IndexFilter { shape, indexes, description });
 wire_struct!(IndexStatus { spec, is_ready, bytes, accesses, since_ms });
 
 wire_struct!(Error { maybe_applied, kind });

@@ -146,14 +146,15 @@ impl Node {
     }
 
     /// Hashes the operators and paths, and none of the values.
-    pub(crate) fn hash_shape(&self, hasher: &mut impl Hasher) {
+    pub(crate) fn shape(&self) -> u64 {
+        let hasher = &mut xxhash_rust::xxh3::Xxh3Default::new();
         discriminant(self).hash(hasher);
         match self {
             Self::And(nodes) | Self::Or(nodes) => {
-                nodes.len().hash(hasher);
-                nodes.iter().for_each(|node| node.hash_shape(hasher));
+                // A sum does not depend on the order.
+                nodes.iter().map(Self::shape).fold(0, u64::wrapping_add).hash(hasher);
             }
-            Self::Not(node) => node.hash_shape(hasher),
+            Self::Not(node) => node.shape().hash(hasher),
             Self::Field(path, predicate) => {
                 path.parts().iter().for_each(|name| name.as_bytes().hash(hasher));
                 discriminant(predicate).hash(hasher);
@@ -163,6 +164,7 @@ impl Node {
             }
             _ => {}
         }
+        hasher.finish()
     }
 
     pub(super) fn all(nodes: Vec<Self>) -> Self {

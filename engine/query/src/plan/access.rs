@@ -20,6 +20,16 @@ pub enum Hint {
     Pattern(Document),
 }
 
+impl Hint {
+    pub(super) fn names(&self, index: &Index) -> bool {
+        match self {
+            Self::Name(name) => index.name() == name,
+            Self::Pattern(pattern) => index.has_pattern(pattern),
+            Self::Natural(_) => false,
+        }
+    }
+}
+
 /// What a client prescribes of a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hints {

@@ -10,6 +10,7 @@ mod access;
 mod bounds;
 mod partial;
 mod scan;
+mod shape;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +25,7 @@ use self::scan::{Scan, Scanner};
 pub use self::{
     access::{Access, Available, Hint, Hints, Leg},
     bounds::prefix_range,
+    shape::{IndexFilter, hash_without_constants, shape_of},
 };
 use crate::{
     Code, Context, Filter, KeyRange, Result, Sort,
@@ -99,7 +101,7 @@ impl Query<'_> {
     /// Returns a hash of the query without its values. Queries of one shape tend to suit one plan.
     pub fn shape(&self) -> u64 {
         let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
-        self.filter.root().hash_shape(&mut hasher);
+        hasher.write_u64(self.filter.root().shape());
         for (path, direction) in self.sort.map_or(&[][..], Sort::fields) {
             hasher.write(format!("{path} {direction:?}").as_bytes());
         }
@@ -133,11 +135,7 @@ impl Query<'_> {
             let limits = scan::limited(min.map(id_of).transpose()?, max.map(id_of).transpose()?)?;
             return Ok(self.by_id(ranges::intersection(&self.filter.id_ranges(), &[limits])));
         }
-        let mut named = indexes.iter().filter(|found| match hint {
-            Hint::Name(name) => found.index.name() == name,
-            Hint::Pattern(pattern) => found.index.has_pattern(pattern),
-            Hint::Natural(_) => false,
-        });
+        let mut named = indexes.iter().filter(|found| hint.names(&found.index));
         let available = match (named.next(), named.next()) {
             (Some(one), None) => one,
             (None, _) => fail!(Code::BAD_VALUE, "the hint names no existing index"),

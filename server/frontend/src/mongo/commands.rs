@@ -3,7 +3,7 @@
 use super::{
     call::{Call, Result},
     checks, collections, diagnostics, fail_point, handshake, host, indexes, listings, operations,
-    options, reads, sessions, settings, stable_api, status, users, writes,
+    options, plan_cache, reads, sessions, settings, stable_api, status, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -101,6 +101,10 @@ commands! {
     createIndexes => indexes::create, Collection(&[Alter]), [Stable, Writes];
     dropIndexes | deleteIndexes => indexes::drop, Collection(&[Alter]), [Stable, Writes];
     listIndexes => indexes::list, Collection(&[Describe]), [Stable];
+    planCacheClear => plan_cache::clear, Collection(&[Alter]), [];
+    planCacheSetFilter => plan_cache::set_filter, Collection(&[Alter]), [];
+    planCacheClearFilters => plan_cache::clear_filters, Collection(&[Alter]), [];
+    planCacheListFilters => plan_cache::list_filters, Collection(&[Read]), [];
     listCollections => listings::collections, InHandler, [Stable];
     listDatabases => listings::databases, InHandler, [Admin, Stable];
     dbStats | dbstats => listings::database_stats, InHandler, [];

@@ -1,11 +1,22 @@
 //! The reply to `explain`: the shard's plan, inside the stages that the command adds to it.
 
-use super::call::{Call, Result};
+use super::{
+    call::{Call, Result, compute},
+    plan_cache,
+};
 use millpond_bson::{Array, Document, DocumentBuilder, ValueRef, doc};
-use millpond_mongo::reply::{count, describe::VERSION, with_fields};
+use millpond_metadata::catalog::Namespace;
+use millpond_mongo::{
+    Request,
+    command::plan_cache::Example,
+    reply::{count, describe::VERSION, with_fields},
+};
 use millpond_node::documents::{Access, Explained, Query};
-use millpond_query::pipeline::Find;
+use millpond_query::{pipeline::Find, plan::hash_without_constants};
 use millpond_runtime::Rt;
+
+/// The longest command that the reply repeats.
+const COMMAND_BYTES_MAX: usize = 1 << 20;
 
 /// What a command does with the documents that it reads.
 pub(super) enum Consumer {
@@ -18,6 +29,7 @@ pub(super) enum Consumer {
 /// Describes the plan of a query and, if it is to `execute`, its statistics. Nothing is written.
 pub(super) async fn describe<R: Rt>(
     call: &Call<'_, R>,
+    request: &Request,
     query: Query,
     consumer: Consumer,
     execute: bool,
@@ -36,14 +48,10 @@ pub(super) async fn describe<R: Rt>(
     let unplanned = if explained.access == Access::List { "QUEUED_DATA" } else { "EOF" };
     let read = winner.first().cloned().unwrap_or_else(|| doc! {"stage": unplanned});
     let plan = wrap(read, &find, &command, &explained);
-    let mut cursor = with_fields(&doc! {
-        "queryPlanner": {
-            "namespace": namespace,
-            "parsedQuery": &find.filter,
-            "winningPlan": &plan,
-            "rejectedPlans": rejected.to_vec(),
-        },
-    });
+    let mut planner = with_fields(&doc! {"namespace": namespace, "parsedQuery": &find.filter});
+    planner.append_all(&shape_fields(call, request, find).await?);
+    planner.append("winningPlan", &plan).append("rejectedPlans", rejected.to_vec());
+    let mut cursor = with_fields(&doc! {"queryPlanner": planner.finish()});
     cursor
         .append_some("executionStats", execute.then(|| statistics(&plan, &explained, elapsed_ms)));
     let mut reply = with_fields(&doc! {"explainVersion": "1"});
@@ -54,8 +62,38 @@ pub(super) async fn describe<R: Rt>(
     }
     let host = call.frontend.core.config.advertise.as_str();
     let server = doc! {"host": host, "port": i32::from(call.frontend.port), "version": VERSION};
-    reply.append("serverInfo", server);
+    let described = without_generic_arguments(request);
+    let (bytes, hashed) = (described.byte_len(), described.clone());
+    let hash = compute(call.rt(), bytes, move || hash_without_constants(hashed.view())).await?;
+    reply.append("queryShapeHash", format!("{hash:032X}"));
+    reply.append_some("command", (bytes <= COMMAND_BYTES_MAX).then_some(described));
+    reply.append("serverInfo", server).append("serverParameters", Document::new());
     Ok(reply.into())
+}
+
+/// Returns the key of a query in the plan cache, and whether an index filter restricts the query.
+async fn shape_fields<R: Rt>(call: &Call<'_, R>, request: &Request, find: Find) -> Result<Document> {
+    let Ok(collection) = request.collection() else { return Ok(Document::new()) };
+    let namespace = Namespace::new(call.common.database, collection)?;
+    let collation = request.body().get("collation").and_then(ValueRef::as_document);
+    let collation = collation.filter(|it| !it.is_empty()).map(|it| it.to_document());
+    Ok(match plan_cache::describe(call, &namespace, Example { find, collation }).await? {
+        Some((shape, has_filter)) => {
+            let hash = format!("{:08X}", shape as u32);
+            doc! {"indexFilterSet": has_filter, "queryHash": &hash, "planCacheShapeHash": &hash}
+        }
+        None => doc! {"indexFilterSet": false},
+    })
+}
+
+fn without_generic_arguments(request: &Request) -> Document {
+    let mut command = DocumentBuilder::new();
+    for (name, value) in request.body() {
+        if !name.starts_with(b"$") && name != "lsid" && name != "comment" {
+            command.append(name, value);
+        }
+    }
+    command.finish()
 }
 
 /// Splits a pipeline into the leading stages that a find could express, and the others.

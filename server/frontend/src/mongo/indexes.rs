@@ -111,6 +111,6 @@ async fn parse_all<R: Rt>(
     Ok(compute(call.rt(), bytes, parse).await??)
 }
 
-fn collation_of(options: &Document) -> Option<Document> {
+pub(super) fn collation_of(options: &Document) -> Option<Document> {
     Some(options.get("collation")?.as_document()?.to_document())
 }

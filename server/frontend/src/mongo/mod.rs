@@ -27,6 +27,7 @@ mod listings;
 mod memory;
 mod operations;
 mod options;
+mod plan_cache;
 mod reads;
 mod sessions;
 mod settings;

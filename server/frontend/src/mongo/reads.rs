@@ -74,7 +74,7 @@ pub(super) async fn aggregate<R: Rt>(call: &Call<'_, R>) -> Result {
     let consumer = Consumer::Pipeline(aggregate.stages.clone());
     let query = plan_aggregate(call, aggregate).await?;
     if explains {
-        return super::explain::describe(call, query, consumer, false).await;
+        return super::explain::describe(call, call.request, query, consumer, false).await;
     }
     let output = query.output().cloned();
     let reply = call.open(query, cursor.unwrap_or_default()).await?;
@@ -161,7 +161,7 @@ pub(super) async fn explain<R: Rt>(call: &Call<'_, R>) -> Result {
             (consumer, plan_find(call, &namespace, find).await?)
         }
     };
-    super::explain::describe(call, query, consumer, execute).await
+    super::explain::describe(call, &command, query, consumer, execute).await
 }
 
 pub(super) async fn get_more<R: Rt>(call: &Call<'_, R>) -> Result {

@@ -10,7 +10,7 @@ use super::{
 };
 use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
-use millpond_query::{Code, index::Index};
+use millpond_query::{Code, index::Index, plan::IndexFilter};
 use millpond_runtime::Rt;
 use millpond_shard::{
     Operation, Response, ShardId,
@@ -66,6 +66,22 @@ impl<R: Rt> Documents<'_, R> {
         check_shard_key(&target, &index.with_options(&options)?)?;
         let alter = IndexCommand::Alter(index.name().to_owned(), options);
         self.command_all(&target, alter).await.map(drop)
+    }
+
+    /// Executes a command about cached plans or index filters at the leaders of all shards, and
+    /// returns the index filters of the first.
+    pub async fn command_planners(
+        self,
+        namespace: &Namespace,
+        command: IndexCommand,
+    ) -> Result<Vec<IndexFilter>> {
+        let Some(target) = self.resolve(namespace).await? else { return Ok(Vec::new()) };
+        let responses = self.at_shards(target.shards(), &Operation::Indexes(command)).await?;
+        match responses.and_then(|all| all.into_iter().next()) {
+            Some(Response::Indexes(list)) => Ok(list.filters),
+            Some(_) => Err(DocumentError::unexpected_response()),
+            None => Ok(Vec::new()),
+        }
     }
 
     /// Gives `to` the indexes of the collection `from`, if that exists.

@@ -33,6 +33,7 @@ pub(crate) async fn execute<R: Rt>(
     shard: &Execution<'_, R>,
     command: IndexCommand,
 ) -> Result<Response> {
+    let plans = &shard.replica.indexes().trees.plans;
     match command {
         IndexCommand::List => {}
         IndexCommand::Create(specs) => create(shard, &specs).await?,
@@ -50,6 +51,9 @@ pub(crate) async fn execute<R: Rt>(
             .await?;
         }
         IndexCommand::Alter(name, options) => alter(shard, &name, &options).await?,
+        IndexCommand::ClearPlans(shape) => plans.borrow_mut().clear(shape),
+        IndexCommand::SetFilter(filter) => plans.borrow_mut().set_filter(filter)?,
+        IndexCommand::ClearFilters(shape) => plans.borrow_mut().clear_filters(shape),
     }
     shard.confirm_leadership().await?;
     let (set, mut indexes) = (shard.indexes_for_write().await?, Vec::new());
@@ -58,7 +62,8 @@ pub(crate) async fn execute<R: Rt>(
         let (spec, is_ready) = (definition.index.spec().clone(), definition.phase == Phase::Ready);
         indexes.push(IndexStatus { spec, is_ready, bytes: tree.state().bytes, accesses, since_ms });
     }
-    Ok(Response::Indexes(IndexList { indexes, time: shard.replica.storage().state().time }))
+    let (filters, time) = (plans.borrow().filters().to_vec(), shard.replica.storage().state().time);
+    Ok(Response::Indexes(IndexList { indexes, filters, time }))
 }
 
 /// Changes the definitions, and waits until the change is applied.
@@ -74,7 +79,7 @@ async fn edit<R: Rt, T>(
         let end = shard.leader.pending(|pending| pending.stage_indexes(record, shard.now()))?;
         append::start(&shard.partition, &shard.leader);
         shard.leader.wait_applied(end).await?;
-        shard.replica.indexes().trees.plans.borrow_mut().clear();
+        shard.replica.indexes().trees.plans.borrow_mut().clear(None);
     }
     Ok(output)
 }

@@ -1,10 +1,17 @@
-//! The winners of a shard's recent trials, by the shape of their queries.
+//! The winners of a shard's recent trials and its index filters, by the shape of their queries.
+//!
+//! Both are only in the memory of one replica, as in MongoDB.
 
-use millpond_query::{index::IndexId, plan::Access};
+use millpond_query::{
+    Error, Result,
+    index::IndexId,
+    plan::{Access, IndexFilter},
+};
 use std::collections::VecDeque;
 
 /// The shapes that a shard remembers. A further one replaces the oldest.
 const SHAPES_MAX: usize = 64;
+const FILTERS_MAX: usize = 16;
 
 /// The plan that won a trial.
 #[derive(Clone, Debug)]
@@ -28,6 +35,7 @@ impl Winner {
 #[derive(Debug, Default)]
 pub(super) struct PlanCache {
     winners: VecDeque<(u64, Winner)>,
+    filters: Vec<IndexFilter>,
 }
 
 impl PlanCache {
@@ -43,7 +51,27 @@ impl PlanCache {
         self.winners.push_back((shape, winner));
     }
 
-    pub(super) fn clear(&mut self) {
-        self.winners.clear();
+    /// Forgets the winner of one shape, or all.
+    pub(super) fn clear(&mut self, shape: Option<u64>) {
+        self.winners.retain(|(other, _)| shape.is_some_and(|shape| shape != *other));
+    }
+
+    pub(super) fn filters(&self) -> &[IndexFilter] {
+        &self.filters
+    }
+
+    pub(super) fn set_filter(&mut self, filter: IndexFilter) -> Result<()> {
+        self.clear_filters(Some(filter.shape));
+        if self.filters.len() == FILTERS_MAX {
+            return Err(Error::bad_value(format!("a collection can have {FILTERS_MAX} index filters")));
+        }
+        self.filters.push(filter);
+        Ok(())
+    }
+
+    /// Removes the filter of one shape, or all.
+    pub(super) fn clear_filters(&mut self, shape: Option<u64>) {
+        self.filters.retain(|filter| shape.is_some_and(|shape| shape != filter.shape));
+        self.clear(shape);
     }
 }

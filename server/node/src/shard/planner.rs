@@ -7,7 +7,7 @@
 use super::{execution::Execution, failure::Result, plan_cache::Winner, reader::Reader};
 use crate::evaluator::{Movable, Parsed};
 use millpond_bson::Document;
-use millpond_query::plan::{Access, Available};
+use millpond_query::plan::{Access, Available, IndexFilter};
 use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, indexes::Phase, planning::Selection};
 
@@ -43,8 +43,7 @@ impl<R: Rt> Planner<'_, R> {
     ) -> Result<Choice> {
         let shard = self.shard;
         let indexes = self.available(it.query().hints.hint.is_some()).await?;
-        let list = |it: &mut S, indexes: &Vec<Available>| it.query().candidates(indexes);
-        let mut candidates = shard.evaluator.apply(it, &indexes, list).await?;
+        let mut candidates = self.candidates(it, &indexes).await?;
         if candidates.len() > 1 {
             let winner = self.winner(it, &candidates).await?;
             candidates[..=winner].rotate_right(1);
@@ -74,6 +73,19 @@ impl<R: Rt> Planner<'_, R> {
             }
         }
         Ok(all)
+    }
+
+    /// Lists the ways to read a statement, within the index filter of its shape.
+    async fn candidates<S: Selection + Parsed>(
+        &self,
+        it: &mut Movable<S>,
+        indexes: &[Available],
+    ) -> Result<Vec<Access>> {
+        let filters = self.shard.replica.indexes().trees.plans.borrow().filters().to_vec();
+        let list = |it: &mut S, (indexes, filters): &(Vec<Available>, Vec<IndexFilter>)| {
+            it.query().candidates_within(indexes, filters)
+        };
+        Ok(self.shard.evaluator.apply(it, &(indexes.to_vec(), filters), list).await?)
     }
 
     /// Returns the position of the best candidate.

@@ -123,6 +123,15 @@ def check_costs(size):
     assert examined(it, {}, hint="a_1", min={"a": 7}, max={"a": 9}) == (2, 2, 2)
 
 
+def check_index_filters():
+    it, query = db.costs100, {"a": {"$lt": 5}, "b": 3}
+    db.command("planCacheSetFilter", it.name, query=query, indexes=["b_1_c_-1"])
+    assert len(db.command("planCacheListFilters", it.name)["filters"]) == 1
+    assert examined(it, {"b": 4, "a": {"$lt": 5}}, hint="a_1") == (1, 10, 10)
+    db.command("planCacheClearFilters", it.name, query=query)
+    assert examined(it, query) == (1, 5, 5)
+
+
 def check_unique():
     users = db.users
     users.insert_many([{"mail": "a"}, {"mail": "a"}])
@@ -156,6 +165,7 @@ for _ in range(queries // 2):
     compare(plain, indexed)
 check_costs(100)
 check_costs(documents)
+check_index_filters()
 check_unique()
 files = gridfs.GridFS(db)
 file = files.put(b"x" * 600_000)

@@ -173,7 +173,7 @@ impl<R: Rt> Directory<R> {
                 return writer.advance(Some(Bytes::copy_from_slice(&id)), time).await;
             }
         }
-        replica.indexes().trees.plans.borrow_mut().clear();
+        replica.indexes().trees.plans.borrow_mut().clear(None);
         writer.advance(None, time).await
     }
 
