@@ -73,6 +73,12 @@ fn administrators_inspect_the_node_and_manage_users() {
 }
 
 #[test]
+fn pipelines_compute_windows_buckets_and_facets() {
+    let node = Node::start();
+    run("stages.py", &[&node.core_address(0)]);
+}
+
+#[test]
 fn hostile_messages_harm_no_other_client() {
     let node = Node::start();
     run("hostile.py", &[&node.core_address(0)]);

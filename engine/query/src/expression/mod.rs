@@ -11,6 +11,8 @@ mod format;
 mod operators;
 mod optimizer;
 mod parser;
+#[cfg(test)]
+mod reference;
 pub(crate) mod statistics;
 pub(crate) mod syntax;
 #[cfg(test)]

@@ -85,6 +85,11 @@ pub(crate) struct Parameter {
 }
 
 impl Parameter {
+    #[cfg(test)]
+    pub(super) fn is_required(&self) -> bool {
+        self.missing_code.is_some()
+    }
+
     pub(super) const fn with(self, role: Role) -> Self {
         Self { role, ..self }
     }

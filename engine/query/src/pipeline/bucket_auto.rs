@@ -134,6 +134,9 @@ impl BucketAuto {
             return Ok(false);
         }
         let is_larger = context.compare_charged(key.view(), bucket.last.view())?.is_gt();
+        if is_larger && let Some(series) = self.granularity {
+            context.charge(series.steps(number(&bucket.last)))?;
+        }
         Ok(is_larger
             && self.granularity.is_none_or(|series| number(key) >= series.up(number(&bucket.last))))
     }

@@ -81,6 +81,14 @@ impl Granularity {
         fail!(code, "a granularity requires numbers that are not negative, found {key}")
     }
 
+    /// Returns the work of rounding `value`.
+    pub(super) fn steps(self, value: Number) -> usize {
+        match (self, value) {
+            (Self::PowersOfTwo, Number::Decimal128(_)) => 5000,
+            _ => 100,
+        }
+    }
+
     /// Returns the smallest preferred number above `value`. Zero and infinity stay as they are.
     pub(super) fn up(self, value: Number) -> Number {
         self.first_where(value, |preferred| preferred > value)
