@@ -17,6 +17,7 @@ pub mod parameter;
 pub mod plan_cache;
 pub mod read;
 pub mod session;
+pub mod sharding;
 mod time_series;
 pub mod user;
 pub mod write;

@@ -6,6 +6,7 @@
 mod budget;
 mod cursor;
 mod position;
+mod scatter;
 mod seen;
 mod spill;
 mod table;
@@ -16,6 +17,7 @@ pub(crate) use budget::{Activity, Budget, Charge};
 pub use cursor::List;
 pub(crate) use cursor::{Cursor, Input, OpenSubquery, Scope, bytes_of};
 pub(crate) use position::Position;
+pub(crate) use scatter::{Order, Scatter};
 pub(crate) use seen::SeenIds;
 pub(crate) use spill::{BlockOperation, SpillFile, SpillJob};
 pub(crate) use table::{CursorId, CursorTable, Owner, not_found};

@@ -13,6 +13,7 @@
 //! - writes: [`mod@write`]; [`output`], [`merge_key`] and [`staging`] for `$out` and `$merge`
 //! - reads: [`query`], [`planning`] and [`pushdown`] plan, [`batch`] executes, [`cursor`]
 //!   continues, [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
+//! - sharded collections: [`sharding`] makes them, [`distribute`] writes, [`gather`] reads
 //! - administration: [`accounts`] changes users, [`inspect`] lists cursors and links
 //! - other cores and nodes: [`routing`] calls, [`serve`] responds, with the types of [`messages`]
 //! - [`concurrent`], [`retry`], [`reservation`] and [`error`] are shared by all of these
@@ -23,8 +24,10 @@ mod capped;
 mod concurrent;
 mod cursor;
 mod ddl;
+mod distribute;
 mod error;
 mod expiry;
+mod gather;
 mod indexes;
 mod inspect;
 mod merge_key;
@@ -39,6 +42,7 @@ mod resolve;
 mod retry;
 mod routing;
 mod serve;
+mod sharding;
 mod spill;
 mod staging;
 mod stats;

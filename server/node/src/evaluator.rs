@@ -5,7 +5,7 @@
 //! at a time, which bounds their memory. The pool may have a single thread, which the log needs
 //! too, so a pause of the same length follows each job.
 
-use millpond_query::{Code, Context, Effort, Error, Result};
+use millpond_query::{Code, Context, Effort, Error, Pipeline, Result};
 use millpond_runtime::{Rt, SchedulingClass};
 use millpond_shard::{
     CommitTime, Modify, Write,
@@ -44,6 +44,12 @@ impl Parsed for Plan {
 impl Parsed for Read {
     fn context(&self) -> &Context {
         self.query().context
+    }
+}
+
+impl Parsed for Pipeline {
+    fn context(&self) -> &Context {
+        self.context()
     }
 }
 

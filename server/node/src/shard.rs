@@ -12,8 +12,8 @@
 //!
 //! Each layer uses only those listed after it:
 //! 1. Requests: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
-//!    [`rules`]; [`read`]; [`index_commands`]. They share [`capped`], the [`planner`], the
-//!    [`reader`] and an [`execution`].
+//!    [`rules`]; [`read`] and [`reduce`]; [`index_commands`]; [`seal`]. They share [`capped`], the
+//!    [`planner`], the [`reader`] and an [`execution`].
 //! 2. The shards of a log directory: [`directory`], and its background tasks.
 //! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`] and the task in [`append`]; its
 //!    [`indexes`].
@@ -38,8 +38,10 @@ mod plan_cache;
 mod planner;
 pub(crate) mod read;
 mod reader;
+pub(crate) mod reduce;
 mod replica;
 mod rules;
+pub(crate) mod seal;
 mod storage;
 pub(crate) mod write;
 

@@ -5,7 +5,7 @@ use crate::{
     cursors::Charge,
     shard::{
         execution::{Execution, Host},
-        index_commands, read,
+        index_commands, read, reduce, seal,
         write::Writer,
     },
 };
@@ -64,6 +64,10 @@ async fn execute<R: Rt>(
         Operation::Indexes(command) => {
             Ok(or(Box::pin(index_commands::execute(&shard, command)), expire(timer)).await?)
         }
+        Operation::Reduce(scan, reduction) => {
+            Ok(or(Box::pin(reduce::reduce(&shard, scan, reduction)), expire(timer)).await?)
+        }
+        Operation::Seal => Ok(or(seal::seal(&shard), expire(timer)).await?),
         Operation::Write(write) => {
             let mut writer = Writer::new(&shard, &write);
             let result = or(writer.run(), expire(timer)).await;

@@ -1,8 +1,9 @@
 //! Parses statements, and decides what they do to a document.
 
 use crate::{
+    key::ShardKey,
     record::{Change, ChangeKind},
-    request::{Action, Image, Modify, ScanFilter, Transaction},
+    request::{Action, Image, Modify, ScanFilter, Step, Transaction},
     response::Outcome,
     time::CommitTime,
 };
@@ -100,6 +101,8 @@ pub struct Plan {
     hints: Hints,
     required_rank: Option<Vec<u8>>,
     projection: Option<Projection>,
+    shard_key: Option<ShardKey>,
+    rank_max: Option<Bytes>,
     /// Whether all matches change.
     pub multi: bool,
     /// Whether a document is inserted if none matches.
@@ -152,6 +155,11 @@ impl Plan {
             hints: modify.hint.clone().into(),
             required_rank: None,
             projection,
+            shard_key: modify.shard_key.as_ref().map(ShardKey::parse).transpose()?,
+            rank_max: match &modify.step {
+                Some(Step::Execute { rank_max, .. }) => rank_max.clone(),
+                _ => None,
+            },
             multi,
             upsert,
             returns,
@@ -162,6 +170,11 @@ impl Plan {
     /// Returns the context of the statement.
     pub fn context(&self) -> &Context {
         &self.matcher.context
+    }
+
+    /// Returns the statement's filter.
+    pub fn filter(&self) -> &Filter {
+        &self.matcher.filter
     }
 
     /// Returns ranges that contain the keys of all matches.
@@ -178,7 +191,10 @@ impl Plan {
     pub fn rank(&self, document: &Document) -> Result<Option<Vec<u8>>> {
         match &self.sort {
             _ if !self.matcher.matches(document)? => Ok(None),
-            Some(sort) => sort.key(document, &self.matcher.context).map(Some),
+            Some(sort) => {
+                let rank = sort.key(document, &self.matcher.context)?;
+                Ok(self.rank_max.as_ref().is_none_or(|max| rank[..] <= max[..]).then_some(rank))
+            }
             None => Ok(Some(Vec::new())),
         }
     }
@@ -218,6 +234,9 @@ impl Plan {
         let kind = if update.is_replacement() { ChangeKind::Replace } else { ChangeKind::Update };
         let updated = update.apply(document, &self.matcher.filter, &self.matcher.context)?;
         if let Some(updated) = &updated {
+            self.shard_key
+                .iter()
+                .try_for_each(|key| key.check_update(document, &updated.document))?;
             self.check_projection(Image::After, &updated.document)?;
         }
         Ok(updated.map_or(Verdict::Unchanged, |updated| {
@@ -233,6 +252,7 @@ impl Plan {
     pub fn upserted(&self, new_id: ObjectId) -> Result<Change> {
         let update = self.update.as_ref().ok_or_else(|| Error::bad_value("a delete cannot upsert"));
         let document = update?.upsert(&self.matcher.filter, new_id, &self.matcher.context)?;
+        self.shard_key.iter().try_for_each(|key| key.check_upsert(self.filter(), &document))?;
         self.check_projection(Image::After, &document)?;
         insertion(document)
     }

@@ -18,14 +18,18 @@
 //! - [`indexes`], [`planning`]: the definitions of indexes, and requests for plans
 //! - [`pending`]: a leader's changes that are not applied yet
 //! - [`view`]: the changes as consumers of the collection's topic receive them
+//! - [`key`], [`ballot`], [`reduction`]: where the writes and reads of a sharded collection run
 
+pub mod ballot;
 pub mod entry;
 pub mod error;
 pub mod evaluate;
 pub mod indexes;
+pub mod key;
 pub mod pending;
 pub mod planning;
 pub mod record;
+pub mod reduction;
 pub mod request;
 pub mod response;
 pub mod rules;
@@ -37,9 +41,9 @@ pub mod wire;
 
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{
-    Action, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Request, Scan, ScanFilter,
-    SessionId, ShardId, Statement, Transaction, Write,
+    Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Reduction, Request,
+    Scan, ScanFilter, SessionId, ShardId, Statement, Step, Transaction, Write,
 };
-pub use response::{Outcome, Planned, Response, Scanned, Totals, Written};
+pub use response::{Offer, Outcome, Planned, Response, Scanned, Totals, Written};
 pub use time::{CommitTime, HybridClock};
 pub use wire::Wire;

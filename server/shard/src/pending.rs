@@ -8,7 +8,7 @@
 use crate::{
     entry::{Entry, INLINE_BYTES_MAX},
     indexes::RECORD_KEY,
-    record::{Change, ChangeKind},
+    record::{Change, ChangeKind, SEAL_KEY},
     request::SessionId,
     response::Totals,
     state::State,
@@ -197,6 +197,19 @@ impl<M> Pending<M> {
         }
     }
 
+    /// Stages a seal, unless the shard has documents or is sealed. The caller stages nothing more
+    /// once [`State::sealed_at`] reports it.
+    pub fn seal_if_empty(&mut self, now: CommitTime) {
+        if self.state.totals.documents == 0 && self.state.sealed_at().is_none() {
+            self.push(&Change {
+                time: self.next_time(now),
+                previous: self.state.ceiling_offset,
+                totals: self.state.totals,
+                ..Change::new(ChangeKind::Ceiling, Bytes::from_static(SEAL_KEY))
+            });
+        }
+    }
+
     fn push(&mut self, change: &Change) {
         let (offset, bytes) = (self.state.end, change.bytes_max());
         let has_documents = change.document.is_some() && change.kind.changes_document();
@@ -281,6 +294,23 @@ mod tests {
         assert_eq!(pending.version(b"a").flatten().map(|entry| entry.offset), Some(Offset(1)));
         pending.release(Offset(2));
         assert_eq!(pending.version(b"a"), None);
+    }
+
+    #[test]
+    fn only_an_empty_shard_is_sealed_and_no_record_follows() {
+        let (mut used, mut empty) =
+            (Pending::new(State::default()), Pending::new(State::default()));
+        put(&mut used, "a", 100);
+        for pending in [&mut used, &mut empty] {
+            pending.seal_if_empty(CommitTime(5));
+            pending.seal_if_empty(CommitTime(6));
+        }
+        empty.close_time(CommitTime::from_ms(9_000));
+        assert_eq!(used.state().sealed_at(), None);
+        assert_eq!(
+            (empty.state().sealed_at(), empty.state().end),
+            (Some(CommitTime(5)), Offset(1))
+        );
     }
 
     #[test]

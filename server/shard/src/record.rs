@@ -33,6 +33,9 @@ const COLLECTION: u32 = 0;
 /// Bytes of a record besides its key and its documents, at most.
 const OVERHEAD_BYTES_MAX: usize = 136;
 
+/// The key of the ceiling that seals a shard. No `_id` has it.
+pub(crate) const SEAL_KEY: &[u8] = b"\0seal";
+
 const HAS_ID: u16 = 1;
 const HAS_ORIGIN: u16 = 2;
 const IS_FIRST: u16 = 4;
@@ -50,8 +53,8 @@ pub enum ChangeKind {
     Replace,
     /// Removes a document.
     Delete,
-    /// Changes no document: later leaders commit only after [`Change::ceiling`]. The key and the
-    /// value are empty, and consumers do not receive the record.
+    /// Changes no document: later leaders commit only after [`Change::ceiling`]. The value is
+    /// empty, and so is the key unless the record seals the shard. Consumers do not receive it.
     Ceiling,
     /// Changes no document: the value replaces the [definitions](crate::indexes::Definitions) of the
     /// shard's indexes. Consumers do not receive the record.
@@ -127,10 +130,14 @@ impl Change {
         }
     }
 
-    /// Returns the time that a [`ChangeKind::Ceiling`] reserves: one second after its own.
+    /// Returns the time that a [`ChangeKind::Ceiling`] reserves: one second after its own, or all
+    /// time if it is a seal.
     #[must_use]
     pub fn ceiling(&self) -> Option<CommitTime> {
-        (self.kind == ChangeKind::Ceiling).then(|| CommitTime(self.time.0.saturating_add(1 << 32)))
+        (self.kind == ChangeKind::Ceiling).then(|| match &self.key[..] {
+            SEAL_KEY => CommitTime::END,
+            _ => CommitTime(self.time.0.saturating_add(1 << 32)),
+        })
     }
 
     /// An upper bound of the record's size.

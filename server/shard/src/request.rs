@@ -42,6 +42,10 @@ pub enum Operation {
     Plan(Box<PlanRequest>),
     /// Lists or changes the indexes.
     Indexes(IndexCommand),
+    /// Reads a page, and returns the results of a pipeline in place of its documents.
+    Reduce(Scan, Reduction),
+    /// Closes the shard to writes for ever, unless it has documents. Responds as `Stats` does.
+    Seal,
 }
 
 /// Statements that execute one after the other. The change of each document is atomic.
@@ -109,6 +113,33 @@ pub struct Modify {
     pub returns: Option<Image>,
     /// The projection that the caller applies to that version. If it would fail, nothing changes.
     pub fields: Option<Document>,
+    /// The pattern of the collection's shard key, which the statement must not change.
+    pub shard_key: Option<Document>,
+    /// Set if several shards can match, and only one may change a document.
+    pub step: Option<Step>,
+}
+
+/// A step of a statement that changes one document at one of several shards.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    /// Changes nothing, and responds with an [`Offer`](crate::Offer).
+    Probe(Ballot),
+    /// Executes the statement.
+    Execute {
+        /// The ballot of the probe.
+        ballot: Ballot,
+        /// A document that sorts after this rank does not match: another shard has a better one.
+        rank_max: Option<Bytes>,
+    },
+}
+
+/// The identity of one round of probes. Later rounds have higher ballots: see [`crate::ballot`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ballot {
+    /// The time at which the round began.
+    pub time: CommitTime,
+    /// Orders the rounds of one time.
+    pub random: u64,
 }
 
 impl Modify {
@@ -124,6 +155,8 @@ impl Modify {
             hint: None,
             returns: None,
             fields: None,
+            shard_key: None,
+            step: None,
         }
     }
 }
@@ -215,6 +248,17 @@ pub struct PlanRequest {
     pub concern: ReadConcern,
     /// Whether to describe the plans. The choice is then neither cached nor counted.
     pub explains: bool,
+}
+
+/// A pipeline through which a shard passes each page of a scan: see [`crate::reduction`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Reduction {
+    /// The stages.
+    pub stages: Vec<Document>,
+    /// Their collation.
+    pub collation: Option<Document>,
+    /// The value of `$$NOW`.
+    pub now_ms: i64,
 }
 
 /// A filter that the shard evaluates.

@@ -42,6 +42,26 @@ pub struct Outcome {
     pub document: Option<Document>,
     /// Why the statement failed. One with `multi` keeps the changes that it had made.
     pub error: Option<Box<millpond_query::Error>>,
+    /// The response to a [`Step`](crate::Step) that has not executed the statement.
+    pub offer: Option<Box<Offer>>,
+}
+
+/// What a shard can do for a statement that changes one document at one of several shards.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Offer {
+    /// The shard has no match.
+    Nothing,
+    /// The shard's first match.
+    Match {
+        /// Its sort key; empty without a sort.
+        rank: Bytes,
+        /// The key of its `_id`.
+        key: Bytes,
+        /// Whether an earlier attempt has gone beyond the statement, which then changes nothing.
+        is_passed: bool,
+    },
+    /// The ballot is too low. The next one must be later than this time.
+    Outbid(CommitTime),
 }
 
 /// A page of a scan.

@@ -29,6 +29,12 @@ pub struct State {
 wire_struct!(State { end, time, totals, ceiling, ceiling_offset, indexes_offset });
 
 impl State {
+    /// Returns the time at which the shard was sealed, if it was. No record follows a seal.
+    #[must_use]
+    pub fn sealed_at(&self) -> Option<CommitTime> {
+        (self.ceiling == CommitTime::END).then_some(self.time)
+    }
+
     /// Extends the prefix by the record at `offset`.
     pub fn advance(&mut self, offset: Offset, change: &Change) {
         (self.end, self.time, self.totals) = (offset.plus(1), change.time, change.totals);

@@ -8,10 +8,10 @@ use crate::{
     error::{Error, ErrorKind, Malformed},
     indexes::{IndexCommand, IndexList, IndexStatus},
     request::{
-        Action, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Request, Scan,
-        ScanFilter, SessionId, ShardId, Statement, Transaction, Write,
+        Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Reduction,
+        Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, Transaction, Write,
     },
-    response::{Outcome, Planned, Response, Scanned, Totals, Written},
+    response::{Offer, Outcome, Planned, Response, Scanned, Totals, Written},
     time::CommitTime,
 };
 use bytes::{Buf, Bytes};
@@ -98,7 +98,10 @@ pub use {wire_enum, wire_struct};
 
 wire_struct!(ShardId { topic_id, number });
 wire_struct!(Request { timeout_ms, cluster_time, operation });
-wire_enum!(Operation { 1 => Write(write), 2 => Scan(scan), 3 => Stats(concern), 10 => Plan(query), 11 => Indexes(command) });
+wire_enum!(Operation {
+    1 => Write(write), 2 => Scan(scan), 3 => Stats(concern), 10 => Plan(query),
+    11 => Indexes(command), 16 => Reduce(scan, reduction), 17 => Seal
+});
 wire_struct!(Write {
     ordered,
     variables,
@@ -111,7 +114,20 @@ wire_struct!(Write {
 wire_struct!(Transaction { session, number });
 wire_struct!(SessionId { uuid, user });
 wire_enum!(Statement { 1 => Insert(document), 2 => Modify(modify) });
-wire_struct!(Modify { filter, action, multi, sort, collation, hint, returns, fields });
+wire_struct!(Modify {
+    filter,
+    action,
+    multi,
+    sort,
+    collation,
+    hint,
+    returns,
+    fields,
+    shard_key,
+    step
+});
+wire_enum!(Step { 1 => Probe(ballot), 2 => Execute { ballot, rank_max } });
+wire_struct!(Ballot { time, random });
 wire_enum!(Action { 1 => Update { update, array_filters, constants, upsert }, 2 => Delete });
 wire_enum!(Image { 1 => Before, 2 => After });
 wire_struct!(Scan {
@@ -128,6 +144,7 @@ wire_struct!(Scan {
 });
 wire_enum!(Order { 1 => Keys, 2 => Insertion, 3 => Tail });
 wire_struct!(ScanFilter { filter, collation, variables, now_ms });
+wire_struct!(Reduction { stages, collation, now_ms });
 wire_struct!(KeyRange { start, end });
 wire_enum!(Direction { 1 => Ascending, 2 => Descending });
 wire_enum!(ReadConcern {
@@ -136,7 +153,8 @@ wire_enum!(ReadConcern {
 
 wire_enum!(Response { 1 => Written(written), 2 => Scanned(page), 3 => Stats(totals, time), 10 => Planned(plan), 11 => Indexes(list) });
 wire_struct!(Written { time, outcomes });
-wire_struct!(Outcome { count, modified, upserted, document, error });
+wire_struct!(Outcome { count, modified, upserted, document, error, offer });
+wire_enum!(Offer { 1 => Nothing, 2 => Match { rank, key, is_passed }, 3 => Outbid(time) });
 wire_struct!(Scanned { time, examined, keys, resume_after, documents });
 wire_struct!(Totals { documents, bytes });
 
@@ -157,7 +175,8 @@ wire_struct!(IndexStatus { spec, is_ready, bytes, accesses, since_ms });
 
 wire_struct!(Error { maybe_applied, kind });
 wire_enum!(ErrorKind {
-    1 => UnknownShard, 2 => NotLeader(node), 3 => Unavailable(why), 4 => TimedOut, 5 => Failed(why)
+    1 => UnknownShard, 2 => NotLeader(node), 3 => Unavailable(why), 4 => TimedOut, 5 => Failed(why),
+    16 => Sealed(time)
 });
 wire_struct!(QueryError { code, message, details });
 

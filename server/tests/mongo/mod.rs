@@ -93,3 +93,9 @@ fn indexes_change_no_result_across_a_kill() {
         node.serve();
     });
 }
+
+#[test]
+fn sharded_collections_behave_like_unsharded_ones() {
+    let node = Node::start();
+    run("sharding.py", &[&node.core_address(0), &node.core_address(1)]);
+}

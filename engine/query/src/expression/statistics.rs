@@ -85,6 +85,33 @@ impl Sum {
         }
     }
 
+    /// Returns the state, for a sum that continues elsewhere without being rounded.
+    pub(crate) fn to_partial(&self) -> Value {
+        let (high, low) = ((self.integers >> 64) as i64, self.integers as i64);
+        let doubles = self.has_double.then_some(self.doubles);
+        let (count, compensation) = (self.count, self.compensation);
+        let decimals = self.decimals.map(Number::Decimal128);
+        millpond_bson::array![count, high, low, self.has_int64, doubles, compensation, decimals]
+            .into()
+    }
+
+    /// Adds the result of [`Sum::to_partial`]. Other values have no defined effect.
+    pub(crate) fn merge(&mut self, partial: ValueRef<'_>) {
+        let mut parts = partial.as_array().into_iter().flat_map(|parts| parts.iter());
+        let [count, high, low, has_int64, doubles, compensation, decimals] =
+            std::array::from_fn(|_| parts.next().unwrap_or_default());
+        let [count, high, low] = [count, high, low].map(|part| part.as_i64().unwrap_or(0));
+        self.count = self.count.saturating_add(count);
+        self.integers =
+            self.integers.saturating_add(i128::from(high) << 64 | i128::from(low as u64));
+        self.has_int64 |= has_int64.is_truthy();
+        doubles.as_f64().into_iter().for_each(|term| self.add_double(term));
+        self.compensation += compensation.as_f64().unwrap_or(0.0);
+        if let Some(Number::Decimal128(term)) = decimals.as_number() {
+            self.decimals = Some(self.decimals.unwrap_or(Decimal128::ZERO) + term);
+        }
+    }
+
     pub(crate) fn average(self) -> Option<Number> {
         let count = self.count;
         (count > 0).then(|| self.total() / count.into())

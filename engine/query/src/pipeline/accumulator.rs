@@ -34,6 +34,10 @@ pub(super) struct Accumulator {
 pub(super) enum Kind {
     Sum,
     Average,
+    /// The state of a sum or an average at one shard, and the two ways to finish such states.
+    PartialSum,
+    MergeSums,
+    MergeAverages,
     PopulationDeviation,
     SampleDeviation,
     First,
@@ -125,7 +129,11 @@ impl Accumulator {
     /// Returns the state for a new group. `n` may refer to the fields of its `id`.
     pub(super) fn start(&self, id: &Value, context: &Context) -> Result<State> {
         Ok(match &self.kind {
-            Kind::Sum | Kind::Average => State::Sum(Sum::default()),
+            Kind::Sum
+            | Kind::Average
+            | Kind::PartialSum
+            | Kind::MergeSums
+            | Kind::MergeAverages => State::Sum(Sum::default()),
             Kind::PopulationDeviation | Kind::SampleDeviation => {
                 State::Deviation(Deviation::default())
             }
@@ -191,6 +199,7 @@ impl Accumulator {
                 _,
                 Kind::Extreme(_) | Kind::MergeObjects | Kind::Select { order: Order::Value, .. },
             ) if value.is_nullish() => {}
+            (State::Sum(sum), Kind::MergeSums | Kind::MergeAverages) => sum.merge(value),
             (State::Sum(sum), _) => number.into_iter().for_each(|number| sum.add(number)),
             (State::Deviation(sum), _) => number.into_iter().for_each(|number| sum.add(number)),
             (State::Samples(samples), _) => samples.extend(value.as_f64()),
@@ -225,7 +234,8 @@ impl Accumulator {
 
     pub(super) fn finish(&self, state: State, context: &Context) -> Result<Value> {
         Ok(match (state, &self.kind) {
-            (State::Sum(sum), Kind::Average) => sum.average().into(),
+            (State::Sum(sum), Kind::PartialSum) => sum.to_partial(),
+            (State::Sum(sum), Kind::Average | Kind::MergeAverages) => sum.average().into(),
             (State::Sum(sum), _) => sum.total().into(),
             (State::Deviation(deviation), Kind::SampleDeviation) => deviation.of_sample().into(),
             (State::Deviation(deviation), _) => deviation.of_population().into(),
@@ -276,6 +286,9 @@ impl<'spec> Call<'_, 'spec> {
         match self.name {
             "$sum" => plain(Kind::Sum),
             "$avg" => plain(Kind::Average),
+            "$_partialSum" => plain(Kind::PartialSum),
+            "$_mergeSums" => plain(Kind::MergeSums),
+            "$_mergeAverages" => plain(Kind::MergeAverages),
             "$stdDevPop" => plain(Kind::PopulationDeviation),
             "$stdDevSamp" => plain(Kind::SampleDeviation),
             "$first" => plain(Kind::First),

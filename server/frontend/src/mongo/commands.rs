@@ -3,7 +3,7 @@
 use super::{
     call::{Call, Result},
     checks, collections, diagnostics, fail_point, handshake, host, indexes, listings, operations,
-    options, plan_cache, reads, sessions, settings, stable_api, status, users, writes,
+    options, plan_cache, reads, sessions, settings, sharding, stable_api, status, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -110,6 +110,10 @@ commands! {
     dbStats | dbstats => listings::database_stats, InHandler, [];
     collStats | collstats => listings::collection_stats, Collection(&[Describe]), [];
 
+    enableSharding | enablesharding => sharding::enable, User, [Admin, Writes];
+    shardCollection | shardcollection => sharding::shard_collection, InHandler, [Admin, Writes];
+    listShards | listshards => sharding::list_shards, Cluster(Describe), [Admin];
+
     startSession => sessions::start, User, [];
     refreshSessions => sessions::refresh, User, [Stable];
     endSessions => sessions::end, User, [Stable];
@@ -163,7 +167,10 @@ commands! {
 /// Commands of MongoDB that are refused by name, with the feature that they belong to.
 const UNSUPPORTED: [(&str, &[&str]); 6] = [
     ("a multi-document transaction", &["commitTransaction", "abortTransaction"]),
-    ("sharding a collection", &["enableSharding", "shardCollection", "reshardCollection"]),
+    (
+        "changing a shard key",
+        &["reshardCollection", "refineCollectionShardKey", "unshardCollection"],
+    ),
     ("checking on request", &["checkMetadataConsistency"]),
     ("server-side JavaScript", &["mapReduce", "mapreduce"]),
     ("a command of mongod's storage engine", &["autoCompact", "lockInfo"]),

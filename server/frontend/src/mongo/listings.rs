@@ -172,7 +172,9 @@ pub(super) async fn collection_stats<R: Rt>(call: &Call<'_, R>) -> Result {
     let (namespace, scale) = (call.namespace()?, diagnostic::scale(call.request)?);
     let totals = call.documents().totals(&namespace).await?;
     let totals = totals.ok_or_else(|| not_found(&namespace))?;
-    let mut reply = with_fields(&doc! {"ns": namespace.as_str(), "sharded": false});
+    let collection = call.documents().collection(&namespace).await?;
+    let is_sharded = collection.is_some_and(|collection| collection.sharding.is_some());
+    let mut reply = with_fields(&doc! {"ns": namespace.as_str(), "sharded": is_sharded});
     reply.append_all(&call.documents().storage_stats(&namespace, totals, scale).await?);
     Ok(reply.into())
 }

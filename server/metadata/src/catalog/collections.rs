@@ -29,6 +29,14 @@ pub enum CollectionChange {
     Create(Collection),
     /// Drops those of at most [`DROPS_PER_CHANGE_MAX`] collections that exist, by their topic ids.
     Drop(Vec<u64>),
+    /// Gives a collection the shards of another one, which disappears. Nothing changes unless both
+    /// exist and have the same UUID and options.
+    Replace {
+        /// The topic id of the collection that keeps its name and its topic's settings.
+        topic_id: u64,
+        /// The topic id of the other one.
+        by: u64,
+    },
     /// Renames a collection.
     Rename(Rename),
     /// Replaces the options of a collection.
@@ -99,6 +107,9 @@ impl Catalog {
     ) -> Result<Plan, CatalogError> {
         match change {
             CollectionChange::Create(new) => self.plan_new_collection(new, replication, log_dirs),
+            CollectionChange::Replace { topic_id, by } => Ok(self
+                .plan_new_shards(*topic_id, *by)
+                .unwrap_or(Plan { records: Vec::new(), topic: None })),
             CollectionChange::Drop(topic_ids) => self.plan_drops(topic_ids),
             CollectionChange::Rename(rename) => self.plan_rename(rename),
             CollectionChange::Alter(alter) => self.plan_options(alter),
@@ -196,13 +207,34 @@ impl Catalog {
             collection: Some(Arc::new(collection)),
             ..source.clone()
         };
+        Ok(self.planned_rename(source, renamed))
+    }
+
+    fn plan_new_shards(&self, topic_id: u64, by: u64) -> Option<Plan> {
+        let (replaced, source) = (self.topic_by_id(topic_id)?, self.topic_by_id(by)?);
+        let (old, new) = (replaced.collection.as_ref()?, source.collection.as_ref()?);
+        if topic_id == by || old.uuid != new.uuid || old.options != new.options {
+            return None;
+        }
+        let collection = Collection { sharding: new.sharding.clone(), ..Collection::clone(old) };
+        let renamed = Topic {
+            name: replaced.name.clone(),
+            topic_id: self.ids.topic,
+            settings: replaced.settings.clone(),
+            collection: Some(Arc::new(collection)),
+            ..source.clone()
+        };
+        Some(self.planned_rename(source, renamed))
+    }
+
+    fn planned_rename(&self, source: &Topic, renamed: Topic) -> Plan {
         // The new record comes first and takes the groups, so that the tombstone drops none.
         let records = vec![
             records::topic(&renamed),
             records::topic_tombstone(&source.name),
             records::ids(Ids { topic: self.ids.topic + 1, ..self.ids.after_deletion() }),
         ];
-        Ok(Plan { records, topic: Some(renamed) })
+        Plan { records, topic: Some(renamed) }
     }
 
     /// Returns the name that the catalog still has for a collection that was renamed to `topic`.

@@ -3,6 +3,7 @@
 use super::{
     budget::{Activity, Charge},
     position::Position,
+    scatter::Scatter,
     spill::SpillFile,
 };
 use crate::evaluator::Evaluator;
@@ -60,6 +61,7 @@ pub(crate) enum Input {
     Nothing,
     List(List),
     Shard(Position),
+    Shards(Box<Scatter>),
 }
 
 /// Where the subqueries of a pipeline run.
@@ -137,8 +139,24 @@ impl Cursor {
         self.pipeline.as_deref()
     }
 
+    /// The position at the only shard, or at the first.
     pub(crate) fn position(&self) -> Option<&Position> {
-        if let Input::Shard(position) = &self.input { Some(position) } else { None }
+        self.positions().next()
+    }
+
+    /// The position at each shard that the query reads.
+    pub(crate) fn positions(&self) -> impl Iterator<Item = &Position> {
+        let (one, several) = match &self.input {
+            Input::Shard(position) => (Some(position), None),
+            Input::Shards(scatter) => (None, Some(scatter.positions())),
+            _ => (None, None),
+        };
+        one.into_iter().chain(several.into_iter().flatten())
+    }
+
+    /// The latest time of any page; `None` before the first.
+    pub(crate) fn time(&self) -> Option<CommitTime> {
+        self.positions().filter_map(Position::time).max()
     }
 
     /// The collections that the caller joins, and needs the right to read.
@@ -209,8 +227,9 @@ impl Cursor {
         self.page_bytes = 0;
         let next = match &mut self.input {
             Input::Shard(position) if !position.is_finished() => return Step::NeedsInput,
+            Input::Shards(scatter) if !scatter.is_finished() => return Step::NeedsInput,
             Input::List(list) => list.documents.next(),
-            Input::Shard(_) | Input::Nothing => None,
+            Input::Shard(_) | Input::Shards(_) | Input::Nothing => None,
         };
         match (&mut self.pipeline, next) {
             (None, next) => return next.map_or(Step::Done, Step::Document),
@@ -222,7 +241,9 @@ impl Cursor {
 
     /// Takes in the page that the position requested.
     pub(crate) fn push_page(&mut self, mut page: Scanned) {
-        if let Input::Shard(position) = &mut self.input {
+        if let Input::Shards(scatter) = &mut self.input {
+            scatter.advance();
+        } else if let Input::Shard(position) = &mut self.input {
             position.advance(&page);
             position.remove_repeats(&mut page.documents);
         }
@@ -276,6 +297,7 @@ impl Cursor {
             Input::Nothing => 0,
             Input::List(list) => list.retained_bytes,
             Input::Shard(position) => position.memory_bytes(),
+            Input::Shards(scatter) => scatter.memory_bytes(),
         }
     }
 }

@@ -20,6 +20,8 @@ const PAGE_BYTES: u32 = 512 << 10;
 const PAGE_DOCUMENTS_MAX: u64 = 4096;
 /// Maximum key ranges in one request, so that a huge `$in` is not sent again with every page.
 pub(super) const PAGE_RANGES_MAX: usize = 256;
+/// Memory of the ranges that are copied for each shard.
+const COPIED_BYTES_MAX: usize = 32 << 10;
 
 /// The position of a scan.
 #[derive(Debug)]
@@ -111,11 +113,39 @@ impl Position {
         }
     }
 
+    pub(crate) fn direction(&self) -> Direction {
+        self.direction
+    }
+
+    /// Whether the shard may return a document more than once.
+    pub(crate) fn repeats(&self) -> bool {
+        self.seen.is_some()
+    }
+
     /// Removes the documents that the scan has met before, under another key.
     pub(super) fn remove_repeats(&mut self, documents: &mut Vec<Document>) {
-        if let Some(seen) = &mut self.seen {
-            documents.retain(|new| seen.insert(&key::encode(new.get("_id").unwrap_or_default())));
-        }
+        documents.retain(|document| self.is_new(document));
+    }
+
+    /// Notes a document of the scan, and returns whether this is its first time.
+    pub(super) fn is_new(&mut self, document: &Document) -> bool {
+        let id = || key::encode(document.get("_id").unwrap_or_default());
+        self.seen.as_mut().is_none_or(|seen| seen.insert(&id()))
+    }
+
+    /// Returns the same scan by `_id` of another shard. Many ranges are joined, because each copy
+    /// would hold them all: the pipeline applies the filter again.
+    pub(crate) fn at(&self, shard: ShardId, concern: ReadConcern) -> Self {
+        let ranges = match &self.ranges[..] {
+            [a, .., b] if self.ranges_bytes > COPIED_BYTES_MAX => vec![KeyRange {
+                start: a.start.clone().min(b.start.clone()),
+                end: a.end.clone().max(b.end.clone()),
+            }],
+            all if self.direction == Direction::Ascending => all.iter().rev().cloned().collect(),
+            all => all.to_vec(),
+        };
+        let new = Self::new(Arc::clone(&self.collection), shard, ranges, self.direction, concern);
+        Self { filter: self.filter.clone(), ..new }
     }
 
     /// Makes a scan that has not begun read all of a capped collection, in the order of insertion.
@@ -198,7 +228,7 @@ impl Position {
         self.keys
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let seen = self.seen.as_ref().map_or(0, SeenIds::memory_bytes);
         self.ranges_bytes + seen + self.resume_after.as_ref().map_or(0, Bytes::len)
     }

@@ -4,6 +4,7 @@ use super::{
     Documents,
     error::{DocumentError, Result},
     reservation::Reservation,
+    resolve::Target,
 };
 use crate::{
     budget::MemoryPermit,
@@ -18,6 +19,7 @@ use millpond_query::{
 };
 use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, Operation, Response, Scanned};
+use std::sync::Arc;
 
 /// Bytes that an array adds to an element, at most: its type, and its index as text.
 const ELEMENT_BYTES: usize = 9;
@@ -96,27 +98,52 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Reads the page at the cursor's position, without moving it.
     async fn read_page(self, cursor: &mut Cursor, documents_max: u64) -> Result<Scanned> {
-        while let Input::Shard(position) = &mut cursor.input {
-            let scan = Operation::Scan(position.next_page(documents_max));
-            match self.at_shard(position.shard, &scan).await? {
-                Some(Response::Scanned(page)) => return Ok(page),
-                Some(_) => return Err(DocumentError::unexpected_response()),
-                None if position.time().is_some() => return Err(DocumentError::collection_gone()),
-                None => {}
-            }
-            // Nothing was read yet, so the query can take place after the drop or the rename.
-            match self.resolve(&position.collection.namespace).await? {
-                Some(now)
-                    if now.collection.options == position.collection.options
-                        && now.collection.sharding == position.collection.sharding =>
-                {
-                    position.shard.topic_id = now.topic_id;
+        loop {
+            let page = match &mut cursor.input {
+                Input::Shard(position) => {
+                    let scan = Operation::Scan(position.next_page(documents_max));
+                    match self.at_shard(position.shard, &scan).await? {
+                        Some(Response::Scanned(page)) => Some(page),
+                        Some(_) => return Err(DocumentError::unexpected_response()),
+                        None => None,
+                    }
                 }
-                Some(_) => return Err(DocumentError::collection_gone()),
-                None => cursor.input = Input::Nothing,
+                Input::Shards(scatter) => {
+                    let page = Box::pin(self.gather(scatter, documents_max)).await?;
+                    cursor.charge_running()?;
+                    page
+                }
+                _ => Some(Scanned::default()),
+            };
+            match page {
+                Some(page) => return Ok(page),
+                None => Box::pin(self.follow_name(cursor)).await?,
             }
         }
-        Ok(Scanned::default())
+    }
+
+    /// Lets a query that has read nothing yet take place after the drop or the rename of its
+    /// collection. Any other fails.
+    async fn follow_name(self, cursor: &mut Cursor) -> Result<()> {
+        let unread = cursor.position().filter(|_| cursor.time().is_none());
+        let old = Arc::clone(&unread.ok_or_else(DocumentError::collection_gone)?.collection);
+        let Some(Target { topic_id, collection }) = self.resolve(&old.namespace).await? else {
+            cursor.input = Input::Nothing;
+            return Ok(());
+        };
+        match &mut cursor.input {
+            // The collection was empty when it was sharded.
+            input if collection.uuid == old.uuid && collection.sharding != old.sharding => {
+                *input = Input::Nothing
+            }
+            _ if collection.options != old.options || collection.sharding != old.sharding => {
+                return Err(DocumentError::collection_gone());
+            }
+            Input::Shard(position) => position.shard.topic_id = topic_id,
+            Input::Shards(all) => all.positions_mut().for_each(|at| at.shard.topic_id = topic_id),
+            _ => {}
+        }
+        Ok(())
     }
 }
 
@@ -274,7 +301,7 @@ impl<R: Rt> BatchBuilder<'_, R> {
 
     /// Reads the first page of a snapshot read whose first batch is empty: that decides its time.
     async fn fix_snapshot(&mut self) -> Result<()> {
-        let is_unread = self.cursor.position().is_some_and(|position| position.time().is_none());
+        let is_unread = self.cursor.position().is_some() && self.cursor.time().is_none();
         if self.cursor.snapshot.is_some() && is_unread {
             self.add_input().await?;
         }
@@ -298,7 +325,7 @@ impl<R: Rt> BatchBuilder<'_, R> {
 
     fn finish(mut self) -> Batch {
         self.memory.shrink(self.memory_bytes);
-        let read_at = self.cursor.position().and_then(|position| position.time());
+        let read_at = self.cursor.time();
         Batch {
             cursor: 0,
             documents: self.results,

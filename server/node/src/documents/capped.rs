@@ -10,7 +10,7 @@ use super::{
 };
 use crate::cursors::{Cursor, Input};
 use millpond_bson::{Document, DocumentBuilder};
-use millpond_metadata::catalog::Namespace;
+use millpond_metadata::catalog::{Collection, Namespace};
 use millpond_query::{Code, pipeline::Find};
 use millpond_runtime::{Nanos, Rt};
 use millpond_shard::{Order, ReadConcern, SessionId, Statement, Transaction, Write};
@@ -109,7 +109,9 @@ impl<R: Rt> Documents<'_, R> {
         }
         let mut options = DocumentBuilder::new();
         options.append_all(cap).extend(COPIED.iter().filter_map(|it| Some((it, old.get(it)?))));
-        let staging = self.create_staging(&options.finish()).await?;
+        let (namespace, options) = (from.clone(), options.finish().into_bytes());
+        let capped = Collection { namespace, uuid: self.new_uuid(), options, sharding: None };
+        let staging = self.create_staging(capped).await?;
         let before = self.read_totals(from, ReadConcern::Linearizable).await?;
         let caller = super::Caller { bypasses_validation: true, ..self.caller.clone() };
         self.core.documents(&caller).copy(from, &staging.target).await?;

@@ -91,6 +91,13 @@ impl<R: Rt> Documents<'_, R> {
         self.await_all_nodes().await
     }
 
+    /// Gives a collection the shards of a staging collection, unless either has changed.
+    pub(super) async fn replace_shards(self, old: &Target, staging: &Target) -> Result<()> {
+        let (topic_id, by) = (old.topic_id, staging.topic_id);
+        self.change(CollectionChange::Replace { topic_id, by }).await?;
+        self.await_all_nodes().await
+    }
+
     pub(super) async fn create_with(
         self,
         namespace: &Namespace,
@@ -99,7 +106,12 @@ impl<R: Rt> Documents<'_, R> {
     ) -> Result<Target> {
         let options = if options.is_empty() { Bytes::new() } else { options.clone().into_bytes() };
         let new = Collection { namespace: namespace.clone(), uuid, options, sharding: None };
-        let mut retries = Retries::default();
+        self.create_exactly(new).await
+    }
+
+    /// Creates a collection, or returns the one that has its name.
+    pub(super) async fn create_exactly(self, new: Collection) -> Result<Target> {
+        let (namespace, mut retries) = (&new.namespace, Retries::default());
         loop {
             self.change(CollectionChange::Create(new.clone())).await?;
             if let Some(target) = self.lookup(namespace) {

@@ -9,7 +9,7 @@ use super::{
     resolve::{Target, shard_key_of},
 };
 use millpond_bson::Document;
-use millpond_metadata::catalog::Namespace;
+use millpond_metadata::catalog::{Collection, Namespace};
 use millpond_query::{Code, index::Index, plan::IndexFilter};
 use millpond_runtime::Rt;
 use millpond_shard::{
@@ -37,7 +37,7 @@ impl<R: Rt> Documents<'_, R> {
         indexes: &[Index],
     ) -> Result<(usize, usize)> {
         let target = self.existing(namespace).await?;
-        indexes.iter().try_for_each(|index| check_shard_key(&target, index))?;
+        indexes.iter().try_for_each(|index| check_shard_key(&target.collection, index))?;
         let before = self.command_first(&target, IndexCommand::List).await?;
         let specs = indexes.iter().map(|index| index.spec().clone()).collect();
         let created = self.command_all(&target, IndexCommand::Create(specs)).await;
@@ -63,7 +63,7 @@ impl<R: Rt> Documents<'_, R> {
         options: Document,
     ) -> Result<()> {
         let target = self.existing(namespace).await?;
-        check_shard_key(&target, &index.with_options(&options)?)?;
+        check_shard_key(&target.collection, &index.with_options(&options)?)?;
         let alter = IndexCommand::Alter(index.name().to_owned(), options);
         self.command_all(&target, alter).await.map(drop)
     }
@@ -89,6 +89,9 @@ impl<R: Rt> Documents<'_, R> {
         let indexes = self.indexes(from).await?.unwrap_or_default();
         let specs: Vec<_> =
             indexes.into_iter().filter(|it| it.is_ready).map(|it| it.spec).collect();
+        for spec in &specs {
+            check_shard_key(&to.collection, &Index::parse(spec, None)?)?;
+        }
         if !specs.is_empty() {
             self.command_all(to, IndexCommand::Create(specs)).await?;
         }
@@ -148,8 +151,8 @@ fn add_up(mut sum: Vec<IndexStatus>, more: Vec<IndexStatus>) -> Vec<IndexStatus>
 }
 
 /// Fails for a unique index whose equal keys could be in different shards.
-fn check_shard_key(target: &Target, index: &Index) -> Result<()> {
-    let Some(shard_key) = shard_key_of(&target.collection) else { return Ok(()) };
+pub(super) fn check_shard_key(collection: &Collection, index: &Index) -> Result<()> {
+    let Some(shard_key) = shard_key_of(collection) else { return Ok(()) };
     let mut fields = index.pattern().iter().map(|(path, _)| path);
     let leads = shard_key.iter().all(|(path, _)| fields.next() == Some(path));
     if index.refuses_duplicates() && !(leads && index.option("collation").is_none()) {

@@ -3,6 +3,7 @@
 use super::{
     Documents,
     error::{DocumentError, Result},
+    resolve::shard_key_of,
 };
 use millpond_bson::{Document, DocumentBuilder, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
@@ -35,8 +36,12 @@ impl<R: Rt> Documents<'_, R> {
         let is_set = |spec: &Document, option| spec.get(option).is_some_and(ValueRef::is_truthy);
         let mut unique = self.indexes(into).await?.unwrap_or_default();
         unique.retain(|index| is_set(&index.spec, "unique"));
-        let (paths, has_unique_indexes) = (paths.to_vec(), !unique.is_empty());
+        let (mut paths, has_unique_indexes) = (paths.to_vec(), !unique.is_empty());
         if paths == ["_id"] {
+            // Only together with the shard key is an id unique in a sharded collection.
+            let shard_key = self.collection(into).await?.and_then(|found| shard_key_of(&found));
+            let fields = shard_key.iter().flatten().map(|(path, _)| path.to_string());
+            paths.extend(fields.filter(|path| path != "_id"));
             // Ids are unique by their bytes, whatever the collation.
             return Ok(MergeKey { paths, collation: None, is_sparse: false, has_unique_indexes });
         }

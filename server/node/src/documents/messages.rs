@@ -34,7 +34,8 @@ impl Call {
                 Operation::Write(_) if bytes <= SMALL_WRITE_BYTES => CallClass::SmallWrite,
                 Operation::Write(_) => CallClass::LargeWrite,
                 Operation::Scan(_) | Operation::Stats(_) | Operation::Plan(_) => CallClass::Read,
-                Operation::Indexes(_) => CallClass::Read,
+                Operation::Indexes(_) | Operation::Reduce(..) => CallClass::Read,
+                Operation::Seal => CallClass::SmallWrite,
             },
             Self::GetMore(_) => CallClass::Cursor,
             Self::Control(_) => CallClass::Control,
@@ -117,6 +118,11 @@ impl Wire for CatalogChange {
                 sharding.as_ref().map(|sharding| sharding.key.clone()).put(out);
                 sharding.iter().for_each(|sharding| sharding.shards.put(out));
             }
+            CollectionChange::Replace { topic_id, by } => {
+                out.push(8);
+                topic_id.put(out);
+                by.put(out);
+            }
             CollectionChange::Drop(topic_ids) => {
                 out.push(2);
                 topic_ids.put(out);
@@ -148,6 +154,7 @@ impl Wire for CatalogChange {
                     None => None,
                 },
             }),
+            8 => CollectionChange::Replace { topic_id: Wire::take(input)?, by: Wire::take(input)? },
             2 => CollectionChange::Drop(Wire::take(input)?),
             3 => CollectionChange::Rename(Rename {
                 topic_id: Wire::take(input)?,

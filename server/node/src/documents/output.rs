@@ -16,7 +16,7 @@ use crate::{
     evaluator::Movable,
 };
 use millpond_bson::{Document, Value, doc, value};
-use millpond_metadata::catalog::Namespace;
+use millpond_metadata::catalog::{Collection, Namespace};
 use millpond_query::{
     Code, Context, Error, Pipeline,
     pipeline::{Merge, Sink, WhenMatched, WhenNotMatched},
@@ -53,8 +53,14 @@ impl<R: Rt> Documents<'_, R> {
                 "$out cannot replace a capped collection",
             ));
         }
+        let new = Collection {
+            namespace: into.clone(),
+            uuid: self.new_uuid(),
+            options: if options.is_empty() { Default::default() } else { options.into_bytes() },
+            sharding: old.and_then(|old| old.sharding.clone()),
+        };
         self.core.catalog.borrow().collection_or_vacancy(into)?;
-        let staging = self.create_staging(&options).await?;
+        let staging = self.create_staging(new).await?;
         self.copy_indexes(into, &staging.target).await?;
         let mut writer = Writer::new(self, Recipient::Exactly(&staging.target));
         while let Some(batch) = writer.next_results(cursor).await? {

@@ -38,20 +38,11 @@ impl<R: Rt> Documents<'_, R> {
         self,
         query: &mut Query,
         pipeline: &mut Pipeline,
-        Selection { filter, collation, outputs }: Selection,
+        selection: Selection,
         options: &ReadOptions,
     ) -> Result<()> {
         let Input::Shard(position) = &mut query.cursor.input else { return Ok(()) };
-        let (variables, now_ms) = (options.variables.clone(), pipeline.context().now_ms());
-        let request = Operation::Plan(Box::new(PlanRequest {
-            filter: ScanFilter { filter, collation, variables, now_ms },
-            sort: pipeline.leading_sort().map(sort_spec).unwrap_or_default(),
-            hints: options.hints.clone(),
-            outputs,
-            limit: pipeline.match_limit(),
-            concern: options.concern,
-            explains: options.explains,
-        }));
+        let request = plan_request(pipeline, selection, options);
         let planned = match self.at_shard(position.shard, &request).await? {
             Some(Response::Planned(planned)) => planned,
             Some(_) => return Err(DocumentError::unexpected_response()),
@@ -65,6 +56,25 @@ impl<R: Rt> Documents<'_, R> {
         position.follow(planned.access, planned.time);
         Ok(())
     }
+}
+
+/// Returns the request for the plan of a pipeline's start.
+pub(super) fn plan_request(
+    pipeline: &Pipeline,
+    selection: Selection,
+    options: &ReadOptions,
+) -> Operation {
+    let Selection { filter, collation, outputs } = selection;
+    let (variables, now_ms) = (options.variables.clone(), pipeline.context().now_ms());
+    Operation::Plan(Box::new(PlanRequest {
+        filter: ScanFilter { filter, collation, variables, now_ms },
+        sort: pipeline.leading_sort().map(sort_spec).unwrap_or_default(),
+        hints: options.hints.clone(),
+        outputs,
+        limit: pipeline.match_limit(),
+        concern: options.concern,
+        explains: options.explains,
+    }))
 }
 
 fn sort_spec(sort: &Sort) -> Document {

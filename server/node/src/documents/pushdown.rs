@@ -1,8 +1,12 @@
 //! What a scan may conclude from the text of a query. Every answer errs on the safe side.
 
-use millpond_bson::{ArrayRef, Document, DocumentRef, ValueRef};
-use millpond_query::Context;
-use millpond_shard::ScanFilter;
+use super::{
+    error::Result,
+    resolve::{Target, shard_key_of},
+};
+use millpond_bson::{Array, ArrayRef, Document, DocumentRef, ValueRef, doc};
+use millpond_query::{Context, Pipeline, pipeline::Find};
+use millpond_shard::{ScanFilter, ShardId, key::ShardKey};
 
 /// A larger filter is not worth sending and parsing for every page.
 const FILTER_BYTES_MAX: usize = 8 << 10;
@@ -25,6 +29,26 @@ pub(super) fn scan_filter(
         variables: None,
         now_ms,
     })
+}
+
+/// Returns the shards that can have input for a pipeline. There is at least one.
+pub(super) fn shards_for(target: &Target, pipeline: &Pipeline) -> Result<Vec<ShardId>> {
+    let Some((pattern, filter)) = shard_key_of(&target.collection).zip(pipeline.leading_filter())
+    else {
+        return Ok(target.shards().collect());
+    };
+    let (key, count) = (ShardKey::parse(&pattern)?, target.collection.shard_count());
+    let numbers = key.shards_for(filter, pipeline.context(), count);
+    Ok(numbers.into_iter().map(|number| target.shard(number)).collect())
+}
+
+/// Returns the stages of a find that a shard could execute: those of a sort with a limit.
+pub(super) fn stages_of(find: &Find) -> Array {
+    let count = find.limit.and_then(|limit| i64::try_from(limit.checked_add(find.skip)?).ok());
+    let Some(count) = count.filter(|_| !find.sort.is_empty()) else { return Array::new() };
+    [doc! { "$match": &find.filter }, doc! { "$sort": &find.sort }, doc! { "$limit": count }]
+        .into_iter()
+        .collect()
 }
 
 /// Returns the filter of a pipeline's first stage; an empty one if that is not a `$match`.
@@ -53,7 +77,7 @@ fn mentions(spec: DocumentRef<'_>, word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use millpond_bson::{array, doc};
+    use millpond_bson::array;
 
     #[test]
     fn only_repeatable_filters_go_to_the_shard() {

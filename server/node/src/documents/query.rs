@@ -4,12 +4,12 @@ use super::{
     Documents,
     error::Result,
     planning::{Selection, needs_plan, outputs_of_projection, outputs_of_stages},
-    pushdown::{keeps_ids, leading_match, scan_filter},
-    resolve::{Target, is_computed},
+    pushdown::{keeps_ids, leading_match, scan_filter, shards_for, stages_of},
+    resolve::{SHARDED_LIST, Target, is_computed},
 };
 use crate::cursors::{Cursor, Input, List, Position, Scope};
 use millpond_bson::{
-    ArrayRef, Document, DocumentRef, Timestamp, ValueRef,
+    Array, ArrayRef, Document, DocumentRef, Timestamp, ValueRef,
     key::{self, Direction},
 };
 use millpond_metadata::catalog::Namespace;
@@ -178,7 +178,11 @@ impl<R: Rt> Documents<'_, R> {
         }
         let name = namespace.as_str().to_owned();
         let is_plain = options.is_plain() && target.as_ref().and_then(Target::collation).is_none();
-        if is_plain && let Some(range) = exact_range(find) {
+        let is_sharded = target.as_ref().is_some_and(Target::is_sharded);
+        if is_plain
+            && !is_sharded
+            && let Some(range) = exact_range(find)
+        {
             return Ok(self.scan(name, target, vec![range], None, options));
         }
         let natural = natural_order(&find.sort);
@@ -200,9 +204,12 @@ impl<R: Rt> Documents<'_, R> {
             options.hints.hint = Some(Hint::Natural(direction));
         }
         let filter = find.filter.clone();
+        let stages = if is_sharded { stages_of(&find) } else { Array::new() };
         let parse = move |context| Pipeline::find(&find, context);
         let mut pipeline = self.parse(target.as_ref(), &options, parse).await?;
-        let query = self.scan_for(&mut pipeline, filter.view(), name, target, &options).await?;
+        let query = self
+            .scan_for(&mut pipeline, filter.view(), stages.view(), name, target, &options)
+            .await?;
         let query = if natural.is_some() { query.in_natural_order() } else { query };
         query.through(pipeline, spec_bytes)
     }
@@ -242,7 +249,8 @@ impl<R: Rt> Documents<'_, R> {
                 options.concern = ReadConcern::Snapshot;
             }
             options.outputs = outputs_of_stages(stages);
-            self.scan_for(&mut pipeline, leading_match(stages), name, target, &options).await?
+            self.scan_for(&mut pipeline, leading_match(stages), stages, name, target, &options)
+                .await?
         } else {
             self.scan(name, None, Vec::new(), None, options)
         };
@@ -255,6 +263,9 @@ impl<R: Rt> Documents<'_, R> {
                 query.feed(self.collection_stats(of, &wanted).await?)
             }
             (Source::IndexStats, Some(of)) => query.feed(self.index_stats(of).await?),
+            (Source::Collection, Some(name)) if lists_views && name.as_str() == SHARDED_LIST => {
+                query.feed(self.sharded_collections().await?)
+            }
             (Source::Collection, _) if lists_views => {
                 query.feed(self.view_definitions(database).await?)
             }
@@ -319,27 +330,42 @@ impl<R: Rt> Documents<'_, R> {
         }
     }
 
-    /// Plans the scan that feeds a pipeline which begins with `filter`.
+    /// Plans the scan that feeds a pipeline which begins with `filter`. The shards of a sharded
+    /// collection may execute some of `stages`, with which the pipeline begins.
     async fn scan_for(
         self,
         pipeline: &mut Pipeline,
         filter: DocumentRef<'_>,
+        stages: ArrayRef<'_>,
         namespace: String,
         target: Option<Target>,
         options: &ReadOptions,
     ) -> Result<Query> {
         let (collation, is_planned) =
             (options.collation_in(target.as_ref()), needs_plan(pipeline, options));
-        let order = if is_planned { None } else { pipeline.take_id_order() };
+        // A list may take the place of a missing collection, and has no order.
+        let order = if is_planned || target.is_none() { None } else { pipeline.take_id_order() };
+        let sharded = target.as_ref().filter(|target| target.is_sharded());
+        let shards = sharded.map(|target| shards_for(target, pipeline)).transpose()?;
         let mut query = self.scan(namespace, target, ranges_of(pipeline), order, options);
         if let Input::Shard(position) = &mut query.cursor.input
             && query.plan.access != Access::IdLookup
         {
             position.filter = scan_filter(filter, collation.clone(), pipeline.context());
         }
-        if is_planned {
+        let selection = is_planned.then(|| {
             let (filter, outputs) = (filter.to_document(), options.outputs.clone());
-            let selection = Selection { filter, collation, outputs };
+            Selection { filter, collation, outputs }
+        });
+        match (shards.as_deref(), &mut query.cursor.input) {
+            (Some([only]), Input::Shard(position)) => position.shard = *only,
+            (Some(shards), _) => {
+                let spread = self.spread(&mut query, pipeline, shards, stages, selection, options);
+                return Box::pin(spread).await.map(|()| query);
+            }
+            (None, _) => {}
+        }
+        if let Some(selection) = selection {
             Box::pin(self.follow_plan(&mut query, pipeline, selection, options)).await?;
         }
         Ok(query)

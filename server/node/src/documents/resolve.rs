@@ -17,6 +17,8 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 
 /// The name under which the views of a database can be read.
 pub const SYSTEM_VIEWS: &str = "system.views";
+/// The list of the sharded collections, which tools read.
+pub(super) const SHARDED_LIST: &str = "config.collections";
 /// Length of a lease on the catalog. It outlasts a usual election of the catalog's leader.
 pub(super) const LEASE: Duration = Duration::from_secs(2);
 /// Interval between renewals of a lease that is in use.
@@ -34,13 +36,19 @@ pub(super) struct Target {
 
 /// Whether the documents under a name are computed, so that no shard has them.
 pub(super) fn is_computed(namespace: &Namespace, target: Option<&Target>) -> bool {
-    target.map_or(namespace.collection() == SYSTEM_VIEWS, Target::is_view)
+    let is_list = namespace.collection() == SYSTEM_VIEWS || namespace.as_str() == SHARDED_LIST;
+    target.map_or(is_list, Target::is_view)
 }
 
 impl Target {
     /// Returns the address of one of the collection's shards.
     pub(super) fn shard(&self, number: u32) -> ShardId {
         ShardId { topic_id: self.topic_id, number }
+    }
+
+    /// Whether the collection has more than one shard.
+    pub(super) fn is_sharded(&self) -> bool {
+        self.collection.shard_count() > 1
     }
 
     /// Returns the addresses of all shards, in order. There is at least one.

@@ -64,7 +64,11 @@ impl<R: Rt> Documents<'_, R> {
             if error.maybe_applied && write.is_some_and(|write| write.transaction.is_none()) {
                 return Err(error.into());
             }
-            failed.push(to.node);
+            if let ErrorKind::Sealed(since) = error.kind {
+                Box::pin(self.reopen_if_abandoned(id.topic_id, since)).await?;
+            } else {
+                failed.push(to.node);
+            }
             hint = match error.kind {
                 ErrorKind::NotLeader(leader) => leader.filter(|node| !failed.contains(node)),
                 _ => None,
@@ -111,7 +115,9 @@ impl<R: Rt> Documents<'_, R> {
             cluster_time: self.core.cluster_time(),
         };
         let response = if to.node == self.this_node() {
-            if let Operation::Scan(scan) = &mut request.operation {
+            if let Operation::Scan(scan) = &mut request.operation
+                && !self.core.has_several_shards(id)
+            {
                 // It would save no traffic, and burden the one core that the shard has.
                 scan.filter = None;
             }
@@ -170,6 +176,10 @@ impl<R: Rt> Core<R> {
         self.watch_at(owner, move |core| async move { core.execute_on_shard(group, request).await })
             .await
             .map_err(|stopped| unavailable(&stopped, true))?
+    }
+
+    fn has_several_shards(&self, id: ShardId) -> bool {
+        self.with_shard(ShardId { number: 1, ..id }, |_| ()).is_some()
     }
 
     /// Reads the placement of a shard.

@@ -1,12 +1,11 @@
-//! The collections that `$out` fills before it renames them: `__staging.<node>-<random>`.
+//! The collections that `$out` and `shardCollection` prepare: `__staging.<node>-<random>`.
 //!
 //! No ACL gives access to that database. The node that creates such a collection also drops it if
 //! the command fails, or at its next start.
 
 use super::{Caller, Documents, error::Result, resolve::Target};
 use crate::core::Core;
-use millpond_bson::Document;
-use millpond_metadata::catalog::{Namespace, STAGING};
+use millpond_metadata::catalog::{Collection, Namespace, STAGING};
 use millpond_runtime::{Rt, SchedulingClass};
 use std::{rc::Rc, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
@@ -21,10 +20,11 @@ pub(super) struct Staging {
 }
 
 impl<R: Rt> Documents<'_, R> {
-    pub(super) async fn create_staging(self, options: &Document) -> Result<Staging> {
-        let uuid = self.new_uuid();
-        let name = format!("{}-{:032x}", self.this_node(), u128::from_be_bytes(uuid));
-        let target = self.create_with(&Namespace::new(STAGING, &name)?, uuid, options).await?;
+    /// Creates a collection that is like `model`, except for its name.
+    pub(super) async fn create_staging(self, model: Collection) -> Result<Staging> {
+        let name = format!("{}-{:032x}", self.this_node(), u128::from_be_bytes(self.new_uuid()));
+        let namespace = Namespace::new(STAGING, &name)?;
+        let target = self.create_exactly(Collection { namespace, ..model }).await?;
         let (core, left, (in_use, unused)) =
             (Rc::clone(self.core), target.clone(), oneshot::channel());
         self.core.rt.spawn("drop staging", SchedulingClass::Serve, async move {

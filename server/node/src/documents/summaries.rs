@@ -12,7 +12,7 @@ use crate::{
     cursors::{Activity, Cursor},
     evaluator::Movable,
 };
-use millpond_bson::{Array, Document};
+use millpond_bson::{Array, Document, array};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Distinct, pipeline::Find};
 use millpond_runtime::Rt;
@@ -49,9 +49,32 @@ impl<R: Rt> Documents<'_, R> {
                 totals.documents.saturating_sub(find.skip).min(find.limit.unwrap_or(u64::MAX));
             return Ok(Computed { value, time, snapshot: None, permit: None });
         }
+        if find.limit.is_none()
+            && self.collection(namespace).await?.is_some_and(|found| found.shard_count() > 1)
+        {
+            return Box::pin(self.count_at_shards(namespace, find, options)).await;
+        }
         let options = ReadOptions { outputs: Some(Vec::new()), ..options.clone() };
         let mut query = self.find(namespace, find, &options).await?;
         self.drain(&mut query.cursor, async |_| Ok(())).await
+    }
+
+    /// Counts by an aggregation, for which each shard returns only its number.
+    async fn count_at_shards(
+        self,
+        namespace: &Namespace,
+        find: &Find,
+        options: &ReadOptions,
+    ) -> Result<Computed<u64>> {
+        let stages = array![{ "$match": &find.filter }, { "$count": "n" }];
+        let query = self.aggregate(namespace.database(), Some(namespace), stages.view(), options);
+        let mut count = 0;
+        let read = async |result: &Document| {
+            count = result.get("n").and_then(|n| n.as_i64()).unwrap_or(0) as u64;
+            Ok(())
+        };
+        let drained = self.drain(&mut query.await?.cursor, read).await?;
+        Ok(Computed { value: count.saturating_sub(find.skip), ..drained })
     }
 
     /// Returns the different values that the matching documents have at the path `key`, in order.
@@ -89,9 +112,10 @@ impl<R: Rt> Documents<'_, R> {
     pub async fn explain(self, mut query: Query, execute: bool) -> Result<Explained> {
         if execute {
             query.plan.returned = self.drain(&mut query.cursor, async |_| Ok(())).await?.value;
-            let position = query.cursor.position();
-            query.plan.examined = position.map_or(0, |position| position.examined());
-            query.plan.keys = position.map_or(0, |position| position.keys());
+            for position in query.cursor.positions() {
+                query.plan.examined += position.examined();
+                query.plan.keys += position.keys();
+            }
         }
         Ok(query.plan)
     }

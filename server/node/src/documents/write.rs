@@ -5,7 +5,7 @@ use super::{
     error::{DocumentError, Result},
     query::ReadOptions,
     reservation::Reservation,
-    resolve::Target,
+    resolve::{Target, shard_key_of},
 };
 use crate::{budget::MemoryPermit, cursors::Activity, evaluator::Movable};
 use millpond_bson::Document;
@@ -136,7 +136,16 @@ impl<R: Rt> Documents<'_, R> {
                 return Ok(self.refused_by_view(&target, write));
             }
             let collated = with_options(write, target.collation(), self.rules_of(&target));
-            match self.at_shard(target.shard(0), collated.as_ref().unwrap_or(&part)).await? {
+            let operation = collated.as_ref().unwrap_or(&part);
+            if let (Some(key), Operation::Write(write)) =
+                (shard_key_of(&target.collection), operation)
+            {
+                match Box::pin(self.distribute(&target, key, write)).await? {
+                    Some(written) => return Ok(written),
+                    None => continue,
+                }
+            }
+            match self.at_shard(target.shard(0), operation).await? {
                 Some(Response::Written(written)) => return Ok(written),
                 Some(_) => return Err(DocumentError::unexpected_response()),
                 None => {}

@@ -19,7 +19,7 @@ use crate::{
 use millpond_bson::{Document, ObjectId};
 use millpond_query::index::IndexId;
 use millpond_runtime::{GroupId, Nanos, Offset, Rt};
-use millpond_shard::{CommitTime, HybridClock, entry::Entry};
+use millpond_shard::{CommitTime, ErrorKind, HybridClock, ballot::Ballots, entry::Entry};
 use millpond_store::Time;
 use std::{
     cell::{Cell, RefCell},
@@ -59,6 +59,7 @@ pub(crate) struct Resources {
     pub(super) pending: Pool,
     /// Memory for documents that scans are reading from the log.
     loads: Pool,
+    pub(super) ballots: RefCell<Ballots>,
     counters: RefCell<DocumentSnapshot>,
     last_object_id: Cell<Option<u64>>,
     clock_awaited_since: Cell<Option<Nanos>>,
@@ -70,6 +71,7 @@ impl Resources {
             clock: HybridClock::default(),
             pending: Pool::new(plan.pending_writes),
             loads: Pool::new(plan.document_loads),
+            ballots: RefCell::default(),
             counters: RefCell::default(),
             last_object_id: Cell::new(None),
             clock_awaited_since: Cell::new(None),
@@ -164,6 +166,12 @@ impl<'a, R: Rt> Execution<'a, R> {
         let unique = last.get().map_or_else(|| self.rt().rand(), |last| last.wrapping_add(1));
         last.set(Some(unique));
         ObjectId::new((self.host.now_ms() / 1000) as u32, unique)
+    }
+
+    /// Fails if the shard is sealed. Call it before staging a record, without an await in between.
+    pub(super) fn check_unsealed(&self) -> Result<()> {
+        let sealed_at = self.leader.pending(|pending| pending.state().sealed_at())?;
+        sealed_at.map_or(Ok(()), |time| Err(ErrorKind::Sealed(time)))
     }
 
     /// Confirms with a quorum that no other leader has acknowledged a write.

@@ -76,6 +76,7 @@ async fn edit<R: Rt, T>(
     let output = change(&mut definitions)?;
     let record = definitions.encode();
     if record != set.definitions.encode() {
+        shard.check_unsealed()?;
         let end = shard.leader.pending(|pending| pending.stage_indexes(record, shard.now()))?;
         append::start(&shard.partition, &shard.leader);
         shard.leader.wait_applied(end).await?;

@@ -11,7 +11,7 @@ use super::{failure::Result, locks::Locks};
 use crate::budget::MemoryPermit;
 use bytes::Bytes;
 use millpond_runtime::{Offset, Term};
-use millpond_shard::{ErrorKind, pending::Pending, state::State};
+use millpond_shard::{CommitTime, ErrorKind, pending::Pending, state::State};
 use std::cell::{Cell, RefCell};
 use tokio::sync::Notify;
 
@@ -30,6 +30,8 @@ pub(super) struct Leader {
     changed: Notify,
     /// In a capped collection: the key of a position up to which all documents are deleted.
     evicted_through: RefCell<Option<Bytes>>,
+    /// The time of the first ballot's arrival. Earlier ballots may have gone to other leaders.
+    ballots_since: Cell<Option<CommitTime>>,
 }
 
 impl Leader {
@@ -46,6 +48,7 @@ impl Leader {
             applied: Cell::new(state.end),
             changed: Notify::new(),
             evicted_through: RefCell::default(),
+            ballots_since: Cell::new(None),
         }
     }
 
@@ -63,6 +66,13 @@ impl Leader {
 
     pub(super) fn set_evicted_through(&self, position: Option<Bytes>) {
         self.evicted_through.replace(position);
+    }
+
+    /// Returns the time since which this leader knows all ballots. The first call sets it to `now`.
+    pub(super) fn ballots_since(&self, now: CommitTime) -> CommitTime {
+        let since = self.ballots_since.get().unwrap_or(now);
+        self.ballots_since.set(Some(since));
+        since
     }
 
     /// Calls `access` with the staged changes. Fails once the leadership has ended.

@@ -30,7 +30,8 @@ use millpond_bson::Document;
 use millpond_query::{Code, Context, Error};
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{
-    CommitTime, ErrorKind, Image, Modify, Outcome, Response, Statement, Write, Written,
+    CommitTime, ErrorKind, Image, Modify, Offer, Outcome, Response, Statement, Step, Write,
+    Written,
     entry::Entry,
     evaluate::{self, Outcomes, Plan, Verdict, count_change},
     planning::Selection,
@@ -174,11 +175,43 @@ impl<'a, R: Rt> Writer<'a, R> {
                 Ok(())
             }
             (Statement::Modify(modify), None) => {
+                self.outcome.offer = self.begin_step(modify).map(Box::new);
+                if let Some(Offer::Outbid(_)) = self.outcome.offer.as_deref() {
+                    return Ok(());
+                }
                 let plan = self.shard.evaluator.plan(modify, self.write, context);
                 self.modify(&mut Movable::new(plan.await?)).await
             }
             (Statement::Modify(modify), Some(executed)) => self.recall(modify, executed).await,
         }
+    }
+
+    /// Checks the ballot of a statement. Returns an offer unless it is to change a document.
+    fn begin_step(&self, modify: &Modify) -> Option<Offer> {
+        let (shard, step) = (self.shard, modify.step.as_ref()?);
+        let (Step::Probe(ballot) | Step::Execute { ballot, .. }) = step;
+        if let Some(transaction) = self.write.transaction {
+            let since = shard.leader.ballots_since(shard.now());
+            let mut ballots = shard.resources.ballots.borrow_mut();
+            if let Err(time) = ballots.admit(transaction.session, *ballot, since) {
+                return Some(Offer::Outbid(time));
+            }
+        }
+        matches!(step, Step::Probe(_)).then_some(Offer::Nothing)
+    }
+
+    /// Offers a document if it matches, instead of changing it.
+    async fn offer(
+        &mut self,
+        plan: &mut Movable<Plan>,
+        key: &Bytes,
+        found: &Document,
+    ) -> Result<Found> {
+        let rank = self.shard.evaluator.apply(plan, found, |plan, found| plan.rank(found)).await?;
+        let Some(rank) = rank else { return Ok(Found::NoMatch) };
+        let (rank, key, is_passed) = (rank.into(), key.clone(), self.is_passed());
+        self.outcome.offer = Some(Box::new(Offer::Match { rank, key, is_passed }));
+        Ok(Found::Match)
     }
 
     /// Reports a statement as the earlier attempt that executed it did.
@@ -320,6 +353,9 @@ impl<'a, R: Rt> Writer<'a, R> {
         loop {
             let mut memory = pool.take(bytes).await;
             let before = shard.load(&entry).await?;
+            if self.outcome.offer.is_some() {
+                return Box::pin(self.offer(plan, key, &before)).await;
+            }
             plan.set_time(shard.host.now_ms(), self.next_time()?);
             let key = key.clone();
             let evaluate = move |plan: &mut Plan, before: &Document| plan.evaluate(&key, before);
@@ -399,6 +435,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         memory: MemoryPermit,
     ) -> Result<()> {
         let shard = self.shard;
+        shard.check_unsealed()?;
         if change.document.is_some() && shard.directory.is_disk_low() {
             return Err(disk_full());
         }

@@ -1,0 +1,233 @@
+//! Reads several shards: plans their scans and their stages, and requests their pages.
+
+use super::{
+    Documents,
+    concurrent::{IN_FLIGHT_MAX, try_join_all},
+    error::{DocumentError, Result},
+    planning::{Selection, plan_request},
+    query::{Explained, Query, ReadOptions},
+};
+use crate::{
+    cursors::{Activity, Charge, Input, Order, Position, Scatter, bytes_of},
+    evaluator::Movable,
+};
+use millpond_bson::{
+    ArrayRef, Document,
+    key::{self, Direction},
+};
+use millpond_query::Pipeline;
+use millpond_runtime::Rt;
+use millpond_shard::{
+    CommitTime, Operation, ReadConcern, Reduction, Response, Scanned, ShardId,
+    reduction::{self, Split},
+};
+use std::cell::Cell;
+
+/// Size of the pages that are read at once. Beyond it they are discarded, and read again later.
+const ROUND_BYTES_MAX: usize = 8 << 20;
+
+impl<R: Rt> Documents<'_, R> {
+    /// Extends a query's scan of one shard to several, each with its own plan if there is a
+    /// `selection`. What the shards take over of `stages` is removed from the pipeline.
+    pub(super) async fn spread(
+        self,
+        query: &mut Query,
+        pipeline: &mut Pipeline,
+        shards: &[ShardId],
+        stages: ArrayRef<'_>,
+        selection: Option<Selection>,
+        options: &ReadOptions,
+    ) -> Result<()> {
+        let Input::Shard(first) = &query.cursor.input else { return Ok(()) };
+        let mut options = options.clone();
+        if options.concern == ReadConcern::Snapshot {
+            options.concern = ReadConcern::At(self.common_time(shards).await?);
+        }
+        let mut positions: Vec<_> =
+            shards.iter().map(|id| first.at(*id, options.concern)).collect();
+        let mut order = match first.direction() {
+            direction if query.plan.sorted_by_scan => Order::Id(direction),
+            direction => Order::Natural(direction),
+        };
+        if let Some(selection) = selection {
+            let request = plan_request(pipeline, selection, &options);
+            self.follow_plans(&mut positions, &request, &mut query.plan).await?;
+            if let Some(sort) = pipeline.leading_sort().filter(|_| query.plan.sorted_by_scan) {
+                order = Order::Sort(sort.clone(), Box::new(pipeline.context().fork()));
+                pipeline.remove_leading_sort();
+            }
+        }
+        // The shards lack the variables, and only the router recognises a repeated document.
+        let may_reduce = matches!(order, Order::Natural(_))
+            && options.variables.as_ref().is_none_or(Document::is_empty)
+            && !positions.iter().any(Position::repeats);
+        let reduction =
+            if may_reduce { self.divide(pipeline, stages, &mut order).await? } else { None };
+        query.cursor.input = Input::Shards(Box::new(Scatter::new(positions, order, reduction)));
+        query.cursor.snapshot = self.snapshot_time(options.concern);
+        Ok(())
+    }
+
+    /// Makes each position follow the plan of its shard. `explained` gets that of the first.
+    async fn follow_plans(
+        self,
+        positions: &mut [Position],
+        request: &Operation,
+        explained: &mut Explained,
+    ) -> Result<()> {
+        let follow = async |(index, position): (usize, &mut Position)| {
+            let planned = match self.at_shard(position.shard, request).await? {
+                Some(Response::Planned(planned)) => planned,
+                Some(_) => return Err(DocumentError::unexpected_response()),
+                // The first page looks the collection up again.
+                None => return Ok((false, Vec::new(), self.charge())),
+            };
+            let (is_sorted, mut memory) = (planned.access.is_sorted, self.charge());
+            position.follow(planned.access, planned.time);
+            memory.resize(position.memory_bytes(), Activity::Running)?;
+            Ok((is_sorted, if index == 0 { planned.plans } else { Vec::new() }, memory))
+        };
+        let all = try_join_all(&self.core.rt, positions.iter_mut().enumerate().map(follow)).await?;
+        explained.sorted_by_scan = all.iter().all(|(is_sorted, ..)| *is_sorted);
+        explained.plans = all.into_iter().flat_map(|(_, plans, _)| plans).collect();
+        Ok(())
+    }
+
+    /// Returns the stages for the shards, if there are any. Partial groups change the pipeline,
+    /// and need no order.
+    async fn divide(
+        self,
+        pipeline: &mut Pipeline,
+        stages: ArrayRef<'_>,
+        order: &mut Order,
+    ) -> Result<Option<Reduction>> {
+        let context = pipeline.context().fork();
+        let (collation, now_ms) = (context.collation().cloned(), context.now_ms());
+        let reduction = |stages| Reduction { stages, collation, now_ms };
+        let Some(Split { at_shards, at_router }) = reduction::groups(stages) else {
+            return Ok(reduction::top(stages).map(reduction));
+        };
+        let evaluator = self.core.evaluator();
+        let parse = evaluator.parse(move |effort| {
+            let context = context.clone();
+            context.set_effort(effort);
+            Pipeline::parse(at_router.view(), context)
+        });
+        *pipeline = self.until_deadline(async { Ok(parse.await?) }).await?;
+        *order = Order::Any;
+        Ok(Some(reduction(at_shards)))
+    }
+
+    /// Returns a time for a snapshot of several shards, which follows every acknowledged write.
+    async fn common_time(self, shards: &[ShardId]) -> Result<CommitTime> {
+        let stats = Operation::Stats(ReadConcern::Linearizable);
+        let responses = self.at_shards(shards.iter().copied(), &stats).await?;
+        let times = responses.into_iter().flatten().filter_map(|response| match response {
+            Response::Stats(_, time) => Some(time),
+            _ => None,
+        });
+        Ok(times.fold(self.core.cluster_time(), CommitTime::max))
+    }
+
+    /// Reads from the shards that the merge is waiting for, and returns its next page, which may be
+    /// empty. Returns `None` if the collection was dropped or renamed.
+    ///
+    /// The caller charges the scatter's memory before its next await.
+    pub(super) async fn gather(
+        self,
+        scatter: &mut Scatter,
+        documents: u64,
+    ) -> Result<Option<Scanned>> {
+        let count = (ROUND_BYTES_MAX / scatter.largest_page.max(1)).clamp(1, IN_FLIGHT_MAX);
+        let (streams, round) = (scatter.to_read(count), Round::default());
+        let reads =
+            streams.iter().map(|index| self.read_stream(scatter, *index, documents, &round));
+        let pages = try_join_all(&self.core.rt, reads).await?;
+        for (index, page) in streams.iter().zip(pages) {
+            match page {
+                Read::Page(page, keys, _memory) => scatter.push(*index, page, keys),
+                Read::Discarded => {}
+                Read::Gone => return Ok(None),
+            }
+        }
+        if !streams.is_empty() {
+            scatter.largest_page = round.largest.get();
+        }
+        Ok(Some(scatter.page()))
+    }
+
+    async fn read_stream(
+        self,
+        scatter: &Scatter,
+        index: usize,
+        documents: u64,
+        round: &Round,
+    ) -> Result<Read> {
+        let (position, operation) = scatter.next_page(index, documents);
+        let page = match self.at_shard(position.shard, &operation).await? {
+            Some(Response::Scanned(page)) => page,
+            Some(_) => return Err(DocumentError::unexpected_response()),
+            None => return Ok(Read::Gone),
+        };
+        let mut bytes = page.documents.iter().map(bytes_of).sum();
+        if !round.accept(bytes) {
+            return Ok(Read::Discarded);
+        }
+        let (mut memory, mut keys) = (self.charge(), Vec::with_capacity(page.documents.len()));
+        memory.resize(bytes, Activity::Running)?;
+        let mut sort = match scatter.order() {
+            Order::Sort(sort, context) => Some(Movable::new((sort.clone(), context.fork()))),
+            _ => None,
+        };
+        for document in &page.documents {
+            let mut key = Vec::new();
+            if let Some(sort) = &mut sort {
+                let evaluator = self.core.evaluator();
+                key = evaluator
+                    .apply(sort, document, |(sort, context), d| sort.key(d, context))
+                    .await?;
+                bytes += key.len();
+                memory.resize(bytes, Activity::Running)?;
+            }
+            append_id(&mut key, document, scatter.order());
+            keys.push(key);
+            self.core.rt.yield_if_needed().await;
+        }
+        Ok(Read::Page(page, keys, memory))
+    }
+}
+
+/// Completes the merge key of a document. Within a sort, `_id` orders the ties.
+fn append_id(key: &mut Vec<u8>, document: &Document, order: &Order) {
+    let direction = match order {
+        Order::Any => return,
+        Order::Natural(direction) | Order::Id(direction) => *direction,
+        Order::Sort(..) => Direction::Ascending,
+    };
+    key::append_with(key, document.get("_id").unwrap_or_default(), direction, None);
+}
+
+/// The result of one request.
+enum Read {
+    /// A page with its merge keys and its memory.
+    Page(Scanned, Vec<Vec<u8>>, Charge),
+    Discarded,
+    Gone,
+}
+
+/// The sizes of the pages that are read at once.
+#[derive(Default)]
+struct Round {
+    accepted: Cell<usize>,
+    largest: Cell<usize>,
+}
+
+impl Round {
+    /// Returns whether a page is kept. The first one always is.
+    fn accept(&self, bytes: usize) -> bool {
+        self.largest.update(|largest| largest.max(bytes));
+        let fits = self.accepted.get() == 0 || self.accepted.get() + bytes <= ROUND_BYTES_MAX;
+        self.accepted.update(|accepted| accepted + if fits { bytes } else { 0 });
+        fits
+    }
+}

@@ -1,0 +1,287 @@
+//! The shard key: which shard has a document, and which shards can match a filter.
+//!
+//! ```text
+//!   shard = XXH3-64(key::encode(value of the hashed field)) * shards / 2^64
+//! ```
+//!
+//! Equal values have equal keys, so 1 and 1.0 are on the same shard. A missing value counts as
+//! null. Stored documents were placed by this formula: it must not change.
+
+use millpond_bson::{Document, ObjectId, Timestamp, Type, ValueRef, compare, key};
+use millpond_query::{
+    Code, Context, Error, Filter, Path, Result,
+    filter::{Comparison, Node, Predicate},
+};
+use std::collections::BTreeSet;
+use xxhash_rust::xxh3::xxh3_64;
+
+const FIELDS_MAX: usize = 32;
+const PATTERN_BYTES_MAX: usize = 1024;
+/// Size limit of each value of a shard key.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+/// Bytes of a filter's values that are hashed, at most. Further conditions exclude no shard.
+const HASHED_BYTES_MAX: usize = 256 << 10;
+/// What each value adds to these bytes, besides its size.
+const VALUE_OVERHEAD_BYTES: usize = 16;
+
+/// The fields that place a document. They cannot change, and none of them leads through an array.
+#[derive(Clone, Debug)]
+pub struct ShardKey {
+    fields: Vec<Path>,
+    /// The index of the field whose hash selects the shard.
+    hashed: usize,
+}
+
+impl ShardKey {
+    /// Parses a pattern such as `{country: 1, user: "hashed"}`. Exactly one field is hashed.
+    pub fn parse(pattern: &Document) -> Result<Self> {
+        let invalid = |why: &str| Error::bad_value(format!("invalid shard key {pattern}: {why}"));
+        if pattern.byte_len() > PATTERN_BYTES_MAX {
+            return Err(Error::bad_value("the pattern of the shard key is too long"));
+        } else if !(1..=FIELDS_MAX).contains(&pattern.len()) {
+            return Err(invalid("it must have 1 to 32 fields"));
+        }
+        let (mut fields, mut hashed) = (Vec::<Path>::new(), None);
+        for (name, kind) in pattern {
+            let path = Path::parse(name).map_err(|error| invalid(&error.message))?;
+            let overlaps =
+                |other: &Path| path.parts().iter().zip(other.parts()).all(|(a, b)| a == b);
+            if fields.iter().any(overlaps) {
+                return Err(invalid("a field repeats or contains another"));
+            } else if kind.as_str() != Some("hashed") && kind.as_i32() != Some(1) {
+                return Err(invalid("each field must be 1 or \"hashed\""));
+            } else if !kind.is_number() && hashed.replace(fields.len()).is_some() {
+                return Err(invalid("only one field can be hashed"));
+            }
+            fields.push(path);
+        }
+        let ranged = || Error::unsupported("a shard key without a hashed field");
+        Ok(Self { fields, hashed: hashed.ok_or_else(ranged)? })
+    }
+
+    /// Returns the fields, in the order of the pattern.
+    #[must_use]
+    pub fn fields(&self) -> &[Path] {
+        &self.fields
+    }
+
+    /// Whether the hashed field is `_id`, which the router must then generate.
+    #[must_use]
+    pub fn hashes_id(&self) -> bool {
+        self.fields[self.hashed].is_id()
+    }
+
+    /// Returns the value of each field. Fails if one cannot be part of a shard key.
+    pub fn values<'a>(&self, document: &'a Document) -> Result<Vec<ValueRef<'a>>> {
+        self.fields.iter().map(|path| value_at(path, document)).collect()
+    }
+
+    /// Returns which of `shards` shards stores a document.
+    pub fn shard_of(&self, document: &Document, shards: u32) -> Result<u32> {
+        Ok(shard_of_value(self.values(document)?[self.hashed], shards))
+    }
+
+    /// Returns the shards that can have a match, in order. There is at least one.
+    #[must_use]
+    pub fn shards_for(&self, filter: &Filter, context: &Context, shards: u32) -> Vec<u32> {
+        let mut search = Search {
+            path: &self.fields[self.hashed],
+            context,
+            shards,
+            bytes_left: HASHED_BYTES_MAX,
+        };
+        match search.of_node(filter.root()) {
+            None => (0..shards).collect(),
+            Some(some) if some.is_empty() => vec![0],
+            Some(some) => some.into_iter().collect(),
+        }
+    }
+
+    /// Returns the shard of an upsert. Fails unless its filter gives each field one value.
+    pub fn shard_of_upsert(&self, filter: &Filter, context: &Context, shards: u32) -> Result<u32> {
+        let value = self.equalities(filter)?[self.hashed];
+        check_value(&self.fields[self.hashed], value)?;
+        if depends_on_collation(value, context) {
+            let message = "an upsert with text in the shard key needs the simple collation";
+            return Err(Error::new(Code::SHARD_KEY_NOT_FOUND, message));
+        }
+        Ok(shard_of_value(value, shards))
+    }
+
+    /// Fails unless an update keeps the shard key.
+    pub fn check_update(&self, before: &Document, after: &Document) -> Result<()> {
+        self.check_kept(&self.values(before)?, after)
+    }
+
+    /// Fails unless the document of an upsert has the shard key that its filter was routed by.
+    pub fn check_upsert(&self, filter: &Filter, inserted: &Document) -> Result<()> {
+        self.check_kept(&self.equalities(filter)?, inserted)
+    }
+
+    fn check_kept(&self, values: &[ValueRef<'_>], document: &Document) -> Result<()> {
+        for (path, value) in self.fields.iter().zip(values) {
+            if compare(*value, value_at(path, document)?).is_ne() {
+                let message = format!("the update would modify the shard key's field '{path}'");
+                return Err(Error::new(Code::IMMUTABLE_FIELD, message));
+            }
+        }
+        Ok(())
+    }
+
+    fn equalities<'a>(&self, filter: &'a Filter) -> Result<Vec<ValueRef<'a>>> {
+        let value_of = |field: &Path| {
+            let mut equalities = filter.root().conjuncts().iter().filter_map(Node::as_equality);
+            let found = equalities.find(|(path, _)| *path == field);
+            found.map(|(_, value)| value.view()).ok_or_else(|| {
+                let message = format!(
+                    "an upsert needs the whole shard key, and its filter has no value for '{field}'"
+                );
+                Error::new(Code::SHARD_KEY_NOT_FOUND, message)
+            })
+        };
+        self.fields.iter().map(value_of).collect()
+    }
+}
+
+/// Returns a new `_id` that belongs to the shard which `statement` selects, whatever the time and
+/// the random number are. So all attempts of an insert meet at the shard that remembers them.
+#[must_use]
+pub fn id_for(statement: &[u8], shards: u32, seconds: u32, random: u64) -> Option<ObjectId> {
+    /// Candidates for each shard. All of them miss with a probability of e^-64.
+    const TRIES: u64 = 64;
+    let wanted = shard_of_hash(xxh3_64(statement), shards);
+    (0..TRIES * u64::from(shards))
+        .map(|step| ObjectId::new(seconds, random.wrapping_add(step)))
+        .find(|id| shard_of_value(ValueRef::ObjectId(*id), shards) == wanted)
+}
+
+fn shard_of_value(value: ValueRef<'_>, shards: u32) -> u32 {
+    let value = if value.is_nullish() { ValueRef::Null } else { value };
+    shard_of_hash(xxh3_64(&key::encode(value)), shards)
+}
+
+fn shard_of_hash(hash: u64, shards: u32) -> u32 {
+    ((u128::from(hash) * u128::from(shards)) >> 64) as u32
+}
+
+fn value_at<'a>(path: &Path, document: &'a Document) -> Result<ValueRef<'a>> {
+    let mut value = ValueRef::from(document);
+    for name in path.parts() {
+        value = match value {
+            ValueRef::Document(fields) => fields.get(name).unwrap_or(ValueRef::Null),
+            ValueRef::Array(_) => break,
+            _ => ValueRef::Null,
+        };
+    }
+    check_value(path, value).map(|()| value)
+}
+
+fn check_value(path: &Path, value: ValueRef<'_>) -> Result<()> {
+    let what = match value {
+        ValueRef::Array(_) => "be an array or lead through one",
+        // The shard would replace it with the time of the insert.
+        ValueRef::Timestamp(time) if time == Timestamp::default() => "be the empty timestamp",
+        _ if value.byte_len() > VALUE_BYTES_MAX => "be larger than 16 KiB",
+        _ => return Ok(()),
+    };
+    let message = format!("the shard key's field '{path}' cannot {what}");
+    Err(Error::new(Code::SHARD_KEY_NOT_FOUND, message))
+}
+
+/// Whether values with other hashes may equal `value` in a statement.
+fn depends_on_collation(value: ValueRef<'_>, context: &Context) -> bool {
+    use Type::{CodeWithScope, Document, String, Symbol};
+    context.collator().is_some()
+        && matches!(value.kind(), String | Symbol | Document | CodeWithScope)
+}
+
+/// Derives shards from the conditions on the hashed field. `None` stands for all shards.
+struct Search<'a> {
+    path: &'a Path,
+    context: &'a Context,
+    shards: u32,
+    bytes_left: usize,
+}
+
+impl Search<'_> {
+    fn of_node(&mut self, node: &Node) -> Option<BTreeSet<u32>> {
+        match node {
+            Node::And(nodes) => {
+                nodes.iter().filter_map(|node| self.of_node(node)).reduce(|a, b| &a & &b)
+            }
+            Node::Or(nodes) => nodes.iter().try_fold(BTreeSet::new(), |mut all, node| {
+                all.extend(self.of_node(node)?);
+                Some(all)
+            }),
+            Node::Field(path, predicate) if path == self.path => match predicate {
+                Predicate::Compare(Comparison::Eq, value) => {
+                    Some([self.of_value(value.view())?].into())
+                }
+                Predicate::In(set, regexes) if regexes.is_empty() => {
+                    set.values().iter().map(|value| self.of_value(value.view())).collect()
+                }
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    fn of_value(&mut self, value: ValueRef<'_>) -> Option<u32> {
+        self.bytes_left = self.bytes_left.checked_sub(value.byte_len() + VALUE_OVERHEAD_BYTES)?;
+        (!depends_on_collation(value, self.context)).then(|| shard_of_value(value, self.shards))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use millpond_bson::doc;
+    use millpond_query::Collator;
+
+    fn key() -> ShardKey {
+        ShardKey::parse(&doc! { "a.b": "hashed" }).expect("valid")
+    }
+
+    fn shard_of(value: impl millpond_bson::Encode) -> u32 {
+        key().shard_of(&doc! { "a": { "b": value } }, 1024).expect("valid")
+    }
+
+    #[test]
+    fn equal_values_share_a_shard() {
+        // The published XXH3 of no bytes is 0x2d06_8005_38d3_94c2.
+        assert_eq!(shard_of_hash(xxh3_64(b""), 256), 0x2d);
+        assert_eq!([shard_of(1_i64), shard_of(1.0)], [shard_of(1); 2]);
+        assert_eq!(key().shard_of(&doc! { "a": 5 }, 1024), Ok(shard_of(ValueRef::Null)));
+    }
+
+    #[test]
+    fn arrays_are_refused() {
+        for document in [doc! { "a": [{ "b": 1 }] }, doc! { "a": { "b": [] } }] {
+            let code = key().shard_of(&document, 4).map_err(|error| error.code);
+            assert_eq!(code, Err(Code::SHARD_KEY_NOT_FOUND));
+        }
+    }
+
+    #[test]
+    fn only_equalities_exclude_shards() {
+        let collator = Collator::parse(&doc! { "locale": "en", "strength": 1 }).expect("valid");
+        let context = Context::default().with_collator(collator);
+        let shards = |filter: Document| {
+            key().shards_for(&Filter::parse(&filter, &context).expect("valid"), &context, 1024)
+        };
+        let both = Vec::from_iter(BTreeSet::from([shard_of(1), shard_of(2)]));
+        assert_eq!(shards(doc! { "a.b": 1, "c": 2 }), [shard_of(1)]);
+        assert_eq!(shards(doc! { "a.b": { "$in": [1, 2] } }), both);
+        assert_eq!(shards(doc! { "$or": [{ "a.b": 1 }, { "a.b": 2 }] }), both);
+        assert_eq!(shards(doc! { "$or": [{ "a.b": 1 }, { "c": 2 }] }).len(), 1024);
+        assert_eq!(shards(doc! { "a.b": { "$ne": 1 } }).len(), 1024);
+        assert_eq!(shards(doc! { "a.b": "Ann" }).len(), 1024);
+    }
+
+    #[test]
+    fn ids_of_one_statement_share_a_shard() {
+        let ids = [(1, 2), (3, 4 << 40)].map(|(time, random)| id_for(b"x", 1024, time, random));
+        assert_ne!(ids[0], ids[1]);
+        assert_eq!(shard_of(ids[0].expect("found")), shard_of(ids[1].expect("found")));
+    }
+}
