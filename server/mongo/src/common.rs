@@ -93,9 +93,14 @@ impl<'a> Common<'a> {
     }
 
     fn check(&self, name: &str, traits: &[Trait]) -> Result<()> {
+        // The drivers' tests look for these words.
+        ensure!(
+            !self.is_strict || traits.contains(&Trait::Stable),
+            Code::API_STRICT_ERROR,
+            "the command {name} is not in API Version 1"
+        );
         let invalid = Code::INVALID_OPTIONS;
         let uses = [
-            (self.is_strict, Trait::Stable, Code::API_STRICT_ERROR, "apiStrict"),
             (self.read_concern.has_level, Trait::Reads, invalid, "this read concern"),
             (self.read_concern.is_snapshot(), Trait::Snapshot, invalid, "read concern snapshot"),
             (self.write_concern.is_some(), Trait::Writes, invalid, "a write concern"),
