@@ -11,7 +11,7 @@ use std::{
 
 use millpond_bson::{Document, DocumentRef, Str, Timestamp, Value, ValueRef, compare_with, key};
 
-use crate::{Code, Collator, Error, Result, error::fail, request::Mailbox};
+use crate::{Code, Collator, Error, Result, error::fail, metadata::Metadata, request::Mailbox};
 
 /// The work for one document: enough for some passes over the largest document.
 const STEPS_MAX: u64 = 64 << 20;
@@ -57,6 +57,9 @@ pub struct Context {
     is_checking: bool,
     allows_disk_use: bool,
     mailbox: Mailbox,
+    collection: Option<String>,
+    search_indexes: Option<Vec<Document>>,
+    metadata: Metadata,
     random_state: Cell<u64>,
     /// The value of `random_state` when the last evaluation began.
     first_random_state: Cell<u64>,
@@ -122,6 +125,8 @@ impl Context {
         let mut inner = Self {
             nesting: self.nesting + 1,
             is_checking: true,
+            search_indexes: None,
+            metadata: Metadata::default(),
             steps: Cell::new(0),
             began_at: Cell::new(None),
             reserved_bytes: Cell::new(0),
@@ -164,6 +169,31 @@ impl Context {
     pub(crate) fn pause_if_due(&self) -> Result<()> {
         let spent = self.began_at.get().map_or(0, |began_at| self.steps.get() - began_at);
         if spent > PAUSE_STEPS { Err(self.mailbox.pause()) } else { Ok(()) }
+    }
+
+    /// Sets the name of the collection, which the inputs of `$rankFusion` read.
+    pub fn with_collection(self, collection: Option<String>) -> Self {
+        Self { collection, ..self }
+    }
+
+    pub(crate) fn collection(&self) -> Option<&str> {
+        self.collection.as_deref()
+    }
+
+    /// Sets the specifications of the collection's text and vector indexes.
+    ///
+    /// Without them, parsing a search fails with `IndexNotFound`. So a caller can leave them out at
+    /// first, and get them only for a query that has this error.
+    pub fn with_search_indexes(self, search_indexes: Option<Vec<Document>>) -> Self {
+        Self { search_indexes, ..self }
+    }
+
+    pub(crate) fn search_indexes(&self) -> Option<&[Document]> {
+        self.search_indexes.as_deref()
+    }
+
+    pub(crate) fn metadata(&self) -> &Metadata {
+        &self.metadata
     }
 
     /// Sets the effort of the following evaluations.

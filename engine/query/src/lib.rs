@@ -10,11 +10,14 @@
 //! |---|---|
 //! | `code`, `error`, `argument` | errors, and the reading of arguments |
 //! | `request` | the subqueries and temporary blocks that stages request from their caller |
+//! | `metadata` | the scores of the current document, which `$meta` reads |
 //! | `collation`, `context`, `path`, `pattern` | string order, budgets, dotted paths, regexes |
 //! | `sort`, `distinct`, `storage` | sort keys, distinct values, the rules for stored documents |
 //! | `expression` | aggregation expressions |
+//! | `text` | text indexes and `$text` |
 //! | `filter` | query operators, and the `_id` ranges that they imply |
 //! | `projection` | projections of `find`; `$project`, `$addFields`, `$unset` |
+//! | `vector` | vector indexes and `$vectorSearch` |
 //! | `index` | specifications of indexes, and the keys of a document |
 //! | `plan` | the indexes and keys that a query can read |
 //! | `pipeline` | aggregation stages |
@@ -30,6 +33,7 @@ mod expression;
 mod fallible;
 pub mod filter;
 pub mod index;
+mod metadata;
 mod path;
 mod pattern;
 pub mod pipeline;
@@ -40,7 +44,9 @@ mod sort;
 mod storage;
 #[cfg(test)]
 mod tests;
+pub mod text;
 mod update;
+pub mod vector;
 
 pub use code::Code;
 pub use collation::Collator;

@@ -9,10 +9,16 @@ use millpond_bson::{
 };
 
 use crate::{
-    Code, Context, Path, Result, argument::lenient_integer, error::fail, path::array_index,
+    Code, Context, Path, Result,
+    argument::lenient_integer,
+    error::fail,
+    metadata::{SCORE, TEXT_SCORE, VECTOR_SCORE},
+    path::array_index,
 };
 
 const FIELDS_MAX: usize = 32;
+/// The start of the path that stands for a score. No field of a sort can have this name.
+const META: &str = "$meta";
 
 /// An order of documents by up to 32 fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +35,8 @@ impl Sort {
         let mut fields = Vec::new();
         for (name, order) in spec {
             if let ValueRef::Document(meta) = order {
-                check_meta(meta)?;
+                let score = score_path(meta)?.map(|path| (path, Direction::Descending));
+                fields.extend(score.filter(|score| !fields.contains(score)));
                 continue;
             }
             let direction = match lenient_integer(order) {
@@ -41,7 +48,7 @@ impl Sort {
             let path = Path::parse(name)?;
             if fields.iter().any(|(other, _)| *other == path) {
                 fail!(7472500, "the sort names '{path}' twice");
-            } else if fields.len() == FIELDS_MAX {
+            } else if fields.len() >= FIELDS_MAX {
                 fail!(13103, "a sort can have at most {FIELDS_MAX} fields");
             }
             fields.push((path, direction));
@@ -73,6 +80,18 @@ impl Sort {
         &self.fields
     }
 
+    /// Leaves out the scores that the stages before the sort do not provide, or fails for them.
+    pub fn with_provided_scores(self, context: &Context) -> Result<Self> {
+        let mut fields = Vec::with_capacity(self.fields.len());
+        for field in self.fields {
+            let provides = |name: &Str| context.metadata().provides(&name.to_str_lossy());
+            if score_name(&field.0).map_or(Ok(true), provides)? {
+                fields.push(field);
+            }
+        }
+        Ok(Self { fields })
+    }
+
     /// Returns the direction of a scan by `_id` that yields this order, if there is one.
     pub fn id_direction(&self, context: &Context) -> Option<Direction> {
         let (path, direction) = self.fields.first()?;
@@ -84,8 +103,13 @@ impl Sort {
     /// Fails if two fields lead through different arrays.
     pub fn key(&self, document: &Document, context: &Context) -> Result<Vec<u8>> {
         let _evaluation = context.begin();
-        let cursors =
-            self.fields.iter().map(|(path, _)| follow(document.into(), path.parts(), context));
+        let cursors = self.fields.iter().map(|(path, _)| match score_name(path) {
+            None => follow(document.into(), path.parts(), context),
+            Some(name) => {
+                let score = context.metadata().get(name).and_then(|score| score.as_f64());
+                Ok(Cursor::Value(score.map_or(ValueRef::Null, ValueRef::Double)))
+            }
+        });
         self.first_key(&cursors.collect::<Result<Vec<_>>>()?, context)
     }
 
@@ -124,16 +148,25 @@ impl Sort {
     }
 }
 
-/// Checks `{$meta: name}`. No document has such a score, so the field leaves the order as it is.
-fn check_meta(spec: DocumentRef<'_>) -> Result<()> {
-    let Some((_, kind)) = spec.first().filter(|(name, _)| name == "$meta") else {
+/// Returns the path that stands for `{$meta: name}`, or `None` if no document has such a score.
+fn score_path(spec: DocumentRef<'_>) -> Result<Option<Path>> {
+    let Some((_, kind)) = spec.first().filter(|(name, _)| name == META) else {
         fail!(17312, "$meta is the only expression that a sort accepts");
     };
     match kind.as_str() {
         _ if spec.len() > 1 => fail!(Code::FAILED_TO_PARSE, "$meta must be the only field"),
-        Some("randVal" | "searchScore" | "vectorSearchScore") => Ok(()),
-        Some("textScore" | "geoNearDistance") => fail!(40218, "the query provides no {kind}"),
+        Some("randVal" | "searchScore") => Ok(None),
+        Some(name @ (SCORE | TEXT_SCORE | VECTOR_SCORE | "geoNearDistance")) => {
+            Path::split(format!("{META}.{name}")).map(Some)
+        }
         _ => fail!(31138, "cannot sort by the metadata {kind}"),
+    }
+}
+
+fn score_name(path: &Path) -> Option<&Str> {
+    match path.parts() {
+        [first, name] if first == META => Some(name),
+        _ => None,
     }
 }
 

@@ -16,6 +16,7 @@ pub mod options;
 pub mod parameter;
 pub mod plan_cache;
 pub mod read;
+pub mod search_index;
 pub mod session;
 pub mod sharding;
 mod time_series;

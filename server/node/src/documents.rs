@@ -41,6 +41,7 @@ mod reservation;
 mod resolve;
 mod retry;
 mod routing;
+mod search;
 mod serve;
 mod sharding;
 mod spill;

@@ -34,6 +34,7 @@ mod index_tree;
 mod indexes;
 mod leader;
 mod locks;
+mod nearest;
 mod plan_cache;
 mod planner;
 pub(crate) mod read;

@@ -58,7 +58,11 @@ impl Matcher {
         Self::parse(&scan.filter, scan.collation.as_ref(), context.with_nesting(1))
     }
 
-    fn parse(filter: &Document, collation: Option<&Document>, context: Context) -> Result<Self> {
+    pub(crate) fn parse(
+        filter: &Document,
+        collation: Option<&Document>,
+        context: Context,
+    ) -> Result<Self> {
         let context = context.with_collator(collation.map(Collator::parse).transpose()?.flatten());
         Ok(Self { filter: Filter::parse(filter, &context)?, context })
     }

@@ -15,6 +15,7 @@ use millpond_query::{
     Code, Error, Result,
     index::{Index, IndexId},
     plan::IndexFilter,
+    vector::VectorIndex,
 };
 use std::sync::Arc;
 
@@ -184,4 +185,12 @@ pub struct IndexStatus {
     pub accesses: u64,
     /// The time from which this replica has counted, in milliseconds since 1970.
     pub since_ms: i64,
+}
+
+impl IndexStatus {
+    /// Whether this is a vector index, which the commands on ordinary indexes ignore.
+    #[must_use]
+    pub fn is_for_vectors(&self) -> bool {
+        VectorIndex::definition_in(&self.spec).is_some()
+    }
 }

@@ -1,11 +1,12 @@
 //! The statements that a shard plans. Only the shard knows its indexes and their keys.
 
 use crate::{
-    evaluate::{Matcher, Plan},
-    request::PlanRequest,
+    evaluate::{Matcher, Plan, context},
+    request::{PlanRequest, ScanFilter},
     time::CommitTime,
 };
-use millpond_query::{Effort, Result, Sort, plan::Query};
+use millpond_bson::Document;
+use millpond_query::{Collator, Context, Effort, Result, Sort, plan::Query, vector::VectorSearch};
 
 /// A parsed statement that selects documents.
 pub trait Selection {
@@ -25,13 +26,31 @@ impl Read {
     /// Parses a request that reads at `time`.
     pub fn parse(
         request: &PlanRequest,
+        search_indexes: Vec<Document>,
         time: CommitTime,
         seed: u64,
         effort: Effort,
     ) -> Result<Self> {
-        let matcher = Matcher::for_scan(&request.filter, time, seed, effort)?;
+        let ScanFilter { filter, collation, variables, now_ms } = &request.filter;
+        let context = context(variables.as_ref(), *now_ms, time, seed, effort)?;
+        let context = context.with_search_indexes(Some(search_indexes));
+        let matcher = Matcher::parse(filter, collation.as_ref(), context)?;
         Ok(Self { matcher, sort: Sort::parse_find(&request.sort)?, request: request.clone() })
     }
+}
+
+/// Parses the argument of a `$vectorSearch`. Returns `None` if its index is missing.
+pub fn parse_vector_search(
+    spec: &Document,
+    collation: Option<&Document>,
+    search_indexes: Vec<Document>,
+    effort: Effort,
+) -> Result<Option<(VectorSearch, Context)>> {
+    let collator = collation.map(Collator::parse).transpose()?.flatten();
+    let context =
+        Context::default().with_collator(collator).with_search_indexes(Some(search_indexes));
+    context.set_effort(effort);
+    Ok(VectorSearch::parse(spec.into(), &context)?.map(|search| (search, context)))
 }
 
 impl Selection for Read {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use millpond_bson::{Document, Value, key::Direction};
 use millpond_query::{
     KeyRange,
+    filter::has_text,
     index::IndexId,
     plan::{Hint, Hints},
 };
@@ -65,6 +66,17 @@ pub struct Write {
     pub first_statement: u32,
     /// The options of the collection, if [`crate::rules::select`] finds any to enforce.
     pub rules: Option<Document>,
+}
+
+impl Write {
+    /// Whether a filter has `$text`, and so needs the collection's text index to be parsed.
+    #[must_use]
+    pub fn has_text(&self) -> bool {
+        self.statements.iter().any(|statement| match statement {
+            Statement::Insert(_) => false,
+            Statement::Modify(modify) => has_text(modify.filter.view()) == Ok(true),
+        })
+    }
 }
 
 /// A session of one user. Users that choose the same UUID do not share a session.
@@ -234,6 +246,8 @@ pub enum Order {
 /// A query whose documents a shard is about to read.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PlanRequest {
+    /// The argument of a `$vectorSearch`, which takes the place of filter, sort and hints.
+    pub vector_search: Option<Document>,
     /// The condition on the documents.
     pub filter: ScanFilter,
     /// The order of the results; empty for any.

@@ -158,7 +158,7 @@ wire_enum!(Offer { 1 => Nothing, 2 => Match { rank, key, is_passed }, 3 => Outbi
 wire_struct!(Scanned { time, examined, keys, resume_after, documents });
 wire_struct!(Totals { documents, bytes });
 
-wire_struct!(PlanRequest { filter, sort, hints, outputs, limit, concern, explains });
+wire_struct!(PlanRequest { vector_search, filter, sort, hints, outputs, limit, concern, explains });
 wire_struct!(Planned { time, access, plans });
 wire_struct!(Hints { hint, min, max });
 wire_enum!(Hint { 1 => Natural(direction), 2 => Name(name), 3 => Pattern(key) });

@@ -79,6 +79,13 @@ fn pipelines_compute_windows_buckets_and_facets() {
 }
 
 #[test]
+fn searches_find_text_and_vectors() {
+    let node = Node::start();
+    run("search.py", &[&node.core_address(0)]);
+    run("recall.py", &[&node.core_address(0), "2000", "32", "5"]);
+}
+
+#[test]
 fn hostile_messages_harm_no_other_client() {
     let node = Node::start();
     run("hostile.py", &[&node.core_address(0)]);

@@ -39,6 +39,7 @@ fn fold(node: &mut Node, context: &Context) -> Result<()> {
                     *node = Node::Constant(Some(value));
                     return Ok(());
                 }
+                Prepared::Varying => return Ok(()),
                 prepared => operation.prepared = prepared,
             }
             is_constant && !matches!(operation.operator.syntax, Syntax::Random)

@@ -79,6 +79,8 @@ pub(super) enum Prepared {
     Nothing,
     /// The result, which the other operands cannot change.
     Result(Value),
+    /// The result differs between documents, although the operands are constant.
+    Varying,
     Pattern(Box<Pattern>),
     Zone(Zone),
 }

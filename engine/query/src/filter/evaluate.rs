@@ -8,6 +8,7 @@ use super::{Comparison, Node, Predicate, RegexTest};
 use crate::{
     Context, Result,
     fallible::{all, any},
+    metadata::TEXT_SCORE,
     path::array_index,
 };
 
@@ -66,6 +67,12 @@ impl<'a> Matcher<'a> {
             }
             Node::Schema(schema) => schema.accepts(subject, self.context),
             Node::Sample(rate) => Ok(self.context.random_fraction() < *rate),
+            Node::Text(search) => {
+                let score =
+                    search.score(subject.as_document().unwrap_or_default(), self.context)?;
+                self.context.metadata().set_score(TEXT_SCORE, score.unwrap_or(0.0));
+                Ok(score.is_some())
+            }
         }
     }
 

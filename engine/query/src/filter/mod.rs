@@ -10,6 +10,7 @@ pub(crate) mod ranges;
 mod report;
 mod schema;
 mod set;
+mod text;
 mod tree;
 mod types;
 
@@ -22,6 +23,7 @@ pub use self::{
     report::report,
     schema::Schema,
     set::ValueSet,
+    text::has_text,
     tree::{Comparison, Node, Predicate, RegexTest},
     types::TypeSet,
 };
@@ -29,39 +31,47 @@ pub(crate) use self::{
     evaluate::Matcher,
     parse::{Parser, is_value_condition},
 };
-use crate::{Context, Result};
+use crate::{Context, Result, metadata::TEXT_SCORE};
 
 /// A parsed filter. The default matches every document.
 #[derive(Debug)]
 pub struct Filter {
     root: Node,
     is_collated: bool,
+    has_text: bool,
 }
 
 impl Default for Filter {
     fn default() -> Self {
-        Self { root: Node::TRUE, is_collated: false }
+        Self { root: Node::TRUE, is_collated: false, has_text: false }
     }
 }
 
 impl Filter {
-    /// Parses a filter. Refuses `$text`, `$where` and the geospatial operators.
+    /// Parses a filter. Refuses `$where` and the geospatial operators.
     pub fn parse(spec: &Document, context: &Context) -> Result<Self> {
         let _evaluation = context.begin();
+        let has_text = has_text(spec.view())?;
         let root = Parser::new(context).filter(spec.view())?;
-        Ok(Self { root, is_collated: context.collator().is_some() })
+        if has_text {
+            context.metadata().set_score(TEXT_SCORE, 0.0);
+        }
+        Ok(Self { root, is_collated: context.collator().is_some(), has_text })
     }
 
     /// Parses a filter that may not have `$expr`, `$jsonSchema` or `$text`.
     pub(crate) fn parse_restricted(spec: &Document, context: &Context) -> Result<Self> {
         let _evaluation = context.begin();
         let root = Parser::restricted(context).filter(spec.view())?;
-        Ok(Self { root, is_collated: context.collator().is_some() })
+        Ok(Self { root, is_collated: context.collator().is_some(), has_text: false })
     }
 
     /// Returns whether `document` matches. Fails if `$expr` fails or a budget is exceeded.
     pub fn matches(&self, document: &Document, context: &Context) -> Result<bool> {
         let _evaluation = context.begin();
+        if self.has_text {
+            context.metadata().set_score(TEXT_SCORE, 0.0);
+        }
         Matcher::new(context).matches(&self.root, document.into())
     }
 

@@ -5,6 +5,7 @@ use millpond_bson::{DocumentRef, Number, StrRef, ValueRef};
 use super::{BitTest, Comparison, Node, Predicate, RegexTest, Schema, TypeSet, ValueSet};
 use crate::{
     Code, Context, Error, Expression, Path, Pattern, Result, error::fail, path::is_operator,
+    text::TextSearch,
 };
 
 /// Up to this length, `$all` searches for each of its values in turn.
@@ -110,9 +111,9 @@ impl<'a> Parser<'a> {
                 Some(rate @ 0.0..=1.0) => Node::Sample(rate),
                 _ => fail!(Code::BAD_VALUE, "$sampleRate must be a number from 0 to 1"),
             },
-            Clause::Text => {
-                fail!(Code::INDEX_NOT_FOUND, "$text and text indexes are not supported")
-            }
+            // A nested pipeline is parsed again with the indexes of its own collection.
+            Clause::Text if self.context.is_checking() => Node::TRUE,
+            Clause::Text => Node::Text(Box::new(TextSearch::parse(argument, self.context)?)),
             Clause::Where => return Err(Error::unsupported(name)),
         })
     }
@@ -135,7 +136,11 @@ impl<'a> Parser<'a> {
     }
 
     /// Joins the branches of `$or`. Equalities on one path become `$in`.
-    fn alternatives(self, branches: Vec<Node>) -> Result<Node> {
+    fn alternatives(self, mut branches: Vec<Node>) -> Result<Node> {
+        // A document has its text score even if another branch matches too.
+        if let Some(position) = branches.iter().position(|branch| branch.text().is_some()) {
+            branches.swap(0, position);
+        }
         let equalities: Option<Vec<_>> = branches.iter().map(Node::as_equality).collect();
         if let Some(equalities @ [(path, _), _, ..]) = equalities.as_deref()
             && equalities.iter().all(|(other, _)| other == path)

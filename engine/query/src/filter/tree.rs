@@ -12,7 +12,7 @@ use std::{
 use millpond_bson::{Str, Value};
 
 use super::{BitTest, Schema, TypeSet, ValueSet};
-use crate::{Expression, Path, Pattern};
+use crate::{Expression, Path, Pattern, text::TextSearch};
 
 /// A condition on a document or, inside `$elemMatch`, on an array item.
 #[derive(Debug)]
@@ -33,6 +33,8 @@ pub enum Node {
     Schema(Schema),
     /// `$sampleRate`: holds with this probability.
     Sample(f64),
+    /// `$text`. It leaves the score of a match in the context.
+    Text(Box<TextSearch>),
 }
 
 /// A condition on one value, which may be missing.
@@ -165,6 +167,16 @@ impl Node {
             _ => {}
         }
         hasher.finish()
+    }
+
+    /// Returns the `$text` among the [`leaves`](Self::leaves).
+    pub fn text(&self) -> Option<&TextSearch> {
+        match self {
+            Self::Text(search) => Some(search),
+            Self::And(nodes) | Self::Or(nodes) => nodes.iter().find_map(Self::text),
+            Self::Not(node) => node.text(),
+            _ => None,
+        }
     }
 
     pub(super) fn all(nodes: Vec<Self>) -> Self {

@@ -90,7 +90,7 @@ impl super::Index {
     /// Fails for parallel arrays, for an array in a hashed field, and beyond the limits of keys.
     pub fn entries(&self, document: &Document, context: &Context) -> Result<Entries> {
         let (mut keys, mut bytes) = (Vec::new(), 0);
-        let arrays = self.visit_keys(document, context, &mut |key, _| {
+        let mut add = |key: Vec<u8>| {
             bytes += key.len();
             if key.len() > KEY_BYTES_MAX {
                 fail!(17280, "a key of the index {} exceeds {KEY_BYTES_MAX} bytes", self.name);
@@ -99,7 +99,16 @@ impl super::Index {
             }
             keys.push(key);
             Ok(())
-        })?;
+        };
+        if let Some(search) = &self.search {
+            if !self.partial.as_ref().map_or(Ok(true), |it| it.matches(document, context))? {
+                return Ok(Entries::default());
+            }
+            let (found, value) = search.entries(document, context)?;
+            found.into_iter().try_for_each(add)?;
+            return Ok(Entries { keys, value, arrays: ArrayFields::default() });
+        }
+        let arrays = self.visit_keys(document, context, &mut |key, _| add(key))?;
         keys.sort_unstable();
         keys.dedup();
         let value = if keys.len() == 1 { self.copy_of(document) } else { None };

@@ -4,6 +4,7 @@
 //! a wildcard index. [`crate::plan`] derives the keys that a query has to visit.
 
 mod keys;
+mod search;
 mod spec;
 mod wildcard;
 
@@ -15,6 +16,7 @@ use millpond_bson::{
 pub use self::keys::{ArrayFields, Entries};
 pub(crate) use self::{
     keys::{Field, Form},
+    search::Search,
     wildcard::Wildcard,
 };
 use crate::{Code, Collator, Context, Filter, Result, error::fail};
@@ -39,6 +41,7 @@ pub struct Index {
     pattern: Document,
     pub(crate) fields: Vec<Field>,
     pub(crate) wildcard: Option<Wildcard>,
+    pub(crate) search: Option<Search>,
     pub(crate) partial: Option<Filter>,
     pub(crate) collator: Option<Collator>,
     pub(crate) is_sparse: bool,
@@ -75,6 +78,15 @@ impl Index {
         self.name == ID_INDEX
     }
 
+    /// Returns whether this is a text index or a vector index.
+    pub fn is_for_search(&self) -> bool {
+        self.search.is_some()
+    }
+
+    fn is_for_text(&self) -> bool {
+        matches!(self.search, Some(Search::Text(_)))
+    }
+
     /// Returns whether no two documents have the same key.
     pub fn is_unique(&self) -> bool {
         self.option("unique").is_some()
@@ -97,6 +109,7 @@ impl Index {
 
     /// Returns a filter for the documents that have expired at `now_ms`, if this is a TTL index.
     pub fn expired(&self, now_ms: i64) -> Option<Document> {
+        self.fields.first()?;
         let end = now_ms.saturating_sub(self.option("expireAfterSeconds")?.as_i64()? * 1000);
         let mut filter = DocumentBuilder::new();
         filter.document(self.pattern.first()?.0, |date| {
@@ -126,6 +139,7 @@ impl Index {
         let is_same = options.all(|name| name == "v" || name == "background" || is_equal(&name));
         let code = match (self.name == new.name, is_alike) {
             (true, true) if is_same => return Ok(true),
+            _ if self.is_for_text() && new.is_for_text() => Code::INDEX_OPTIONS_CONFLICT,
             (false, false) => return Ok(false),
             (true, false) => Code::INDEX_KEY_SPECS_CONFLICT,
             (_, true) => Code::INDEX_OPTIONS_CONFLICT,

@@ -1,10 +1,13 @@
 //! Validates the specification of an index, with the error codes of `createIndexes`.
 
-use millpond_bson::{Document, DocumentBuilder, DocumentRef, StrRef, ValueRef, key::Direction};
+use millpond_bson::{
+    Document, DocumentBuilder, DocumentRef, StrRef, ValueRef, doc, key::Direction,
+};
 
 use super::{
     ID_INDEX, Index,
     keys::{Field, Form},
+    search::Search,
     wildcard::{WILDCARD, Wildcard},
 };
 use crate::{
@@ -12,6 +15,7 @@ use crate::{
     error::fail,
     filter::{Node, Predicate},
     path::is_operator,
+    vector::VectorIndex,
 };
 
 const FIELDS_MAX: usize = 32;
@@ -23,6 +27,8 @@ impl Index {
     pub fn parse(spec: &Document, default_collation: Option<&Document>) -> Result<Self> {
         if spec.byte_len() > SPEC_BYTES_MAX {
             fail!(INVALID, "the specification of an index must not exceed {SPEC_BYTES_MAX} bytes");
+        } else if let Some(search) = Search::parse(spec)? {
+            return Self::with_search(spec, search, default_collation);
         }
         let mut options = DocumentBuilder::new();
         for (name, value) in spec {
@@ -56,11 +62,49 @@ impl Index {
             wildcard: Wildcard::parse(&fields, options.get("wildcardProjection"))?,
             partial: partial.map(|filter| parse_partial(filter, &collator)).transpose()?,
             is_sparse: options.get("sparse").is_some_and(ValueRef::is_truthy),
+            search: None,
             fields,
             collator,
         };
         index.check_combination(version)?;
         Ok(index)
+    }
+
+    /// Returns the vector index with a name and the `definition` of `createSearchIndexes`.
+    pub fn of_vectors(name: &str, definition: DocumentRef<'_>) -> Result<Self> {
+        // Two indexes cannot have the same key pattern.
+        let spec =
+            doc! {"key": {"_vector": name}, "name": name, (VectorIndex::DEFINITION): definition};
+        Self::parse(&spec, None)
+    }
+
+    /// Parses the options that a search index shares with ordinary ones, and adds its own.
+    fn with_search(
+        spec: &Document,
+        search: Search,
+        default_collation: Option<&Document>,
+    ) -> Result<Self> {
+        let (pattern, options) = match &search {
+            Search::Text(text) => (text.key().clone(), text.options().clone()),
+            Search::Vector(_) => (
+                spec.get("key").and_then(|key| key.as_document()).unwrap_or_default().to_document(),
+                doc! {(VectorIndex::DEFINITION): spec.get(VectorIndex::DEFINITION)},
+            ),
+        };
+        let mut shared = DocumentBuilder::new();
+        shared.extend(spec.iter().filter(|(name, _)| name != "key" && !options.contains_key(name)));
+        shared.append("key", doc! {"any": 1});
+        let plain = Self::parse(&shared.finish(), default_collation)?;
+        if plain.collator.is_some() || plain.refuses_duplicates() {
+            fail!(INVALID, "a text index cannot be unique or have a collation");
+        }
+        let mut listed = DocumentBuilder::new();
+        for (name, value) in &plain.spec {
+            listed.append(name, if name == "key" { (&pattern).into() } else { value });
+        }
+        listed.append_all(&options);
+        let (spec, pattern) = (listed.finish(), pattern.detach());
+        Ok(Self { spec, pattern, fields: Vec::new(), search: Some(search), ..plain })
     }
 
     /// Returns whether `createIndexes` knows an option of this name.
@@ -183,7 +227,6 @@ fn parse_field(name: StrRef<'_>, order: ValueRef<'_>) -> Result<Field> {
         (Some(number), _) if !number.is_zero() && !number.is_nan() => {
             (if is_wildcard { Form::Wildcard } else { Form::Value }, number.is_negative())
         }
-        (_, Some("text")) => return Err(Error::unsupported("a text index")),
         (_, Some("hashed")) if !is_wildcard => (Form::Hash, false),
         (_, Some("2d" | "2dsphere")) if !is_wildcard => {
             return Err(Error::unsupported("a geospatial index"));

@@ -120,6 +120,7 @@ impl Facet {
             }
             (Ok(Step::NeedsInput), None) => pipeline.finish(),
             (Ok(Step::NeedsInput), Some(input)) if !self.is_fed => {
+                pipeline.context().metadata().set(context.metadata().all());
                 pipeline.push(input.clone());
                 self.is_fed = true;
             }

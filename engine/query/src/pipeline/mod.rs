@@ -10,6 +10,7 @@ mod bucket_auto;
 mod densify;
 mod facet;
 mod fill;
+mod fusion;
 mod granularity;
 mod group;
 mod join;
@@ -21,6 +22,8 @@ mod progress;
 mod ranking;
 mod redact;
 mod runs;
+mod scores;
+mod search;
 mod sink;
 mod sorter;
 mod source;
@@ -50,6 +53,7 @@ use crate::{
     Context, Error, Filter, Result, Sort,
     error::fail,
     request::{Request, Requester, Response},
+    vector::VectorSearch,
 };
 
 /// The memory that the stages may hold, unless [`Pipeline::set_memory_limit`] is called.
@@ -148,6 +152,14 @@ impl Pipeline {
     pub fn leading_filter(&self) -> Option<&Filter> {
         match self.stages.first()? {
             Stage::Match(filter) => Some(filter),
+            _ => None,
+        }
+    }
+
+    /// Returns the leading `$vectorSearch`. It needs only the best documents of each shard.
+    pub fn vector_search(&self) -> Option<&VectorSearch> {
+        match self.stages.first()? {
+            Stage::Nearest(search) => Some(search),
             _ => None,
         }
     }

@@ -47,7 +47,7 @@ pub(super) fn stages(specs: ArrayRef<'_>) -> Result<Vec<(StrRef<'_>, ValueRef<'_
 
 /// Parses a sort and accounts for its memory, since a pipeline can have many.
 pub(super) fn parse_sort(spec: &Document, context: &Context) -> Result<Sort> {
-    let sort = Sort::parse(spec)?;
+    let sort = Sort::parse(spec)?.with_provided_scores(context)?;
     context.reserve(sort.fields().iter().map(|(path, _)| path.memory_bytes()).sum())?;
     Ok(sort)
 }

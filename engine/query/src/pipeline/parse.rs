@@ -13,6 +13,8 @@ use super::{
     join::{Join, Union},
     keyed, options,
     redact::Redact,
+    scores::Treatment,
+    search,
     sink::Sink,
     sorter::Sorter,
     source::Source,
@@ -55,20 +57,31 @@ impl Plan {
         let _evaluation = context.begin();
         let filter = Filter::parse(&find.filter, context)?;
         let projection = Projection::parse_find(&find.projection, &find.filter, context)?;
-        let stages = [
-            (!filter.is_empty()).then_some(Stage::Match(filter)),
-            Sort::parse_find(&find.sort)?.map(Stage::sort),
+        let mut stages = Vec::from_iter((!filter.is_empty()).then_some(Stage::Match(filter)));
+        if let Some(sort) = Sort::parse_find(&find.sort)? {
+            let sort = Stage::sort(sort.with_provided_scores(context)?);
+            stages.extend(search::with_metadata(sort, context));
+        }
+        let later = [
             (find.skip > 0).then_some(Stage::Skip(find.skip)),
             find.limit.map(Stage::Limit),
             projection.map(|projection| Stage::Transform(Transform::Project(projection))),
         ];
-        Ok(Self { stages: stages.into_iter().flatten().collect(), ..Self::default() }.optimize())
+        stages.extend(later.into_iter().flatten());
+        Ok(Self { stages, ..Self::default() }.optimize())
     }
 
     pub(super) fn aggregate(specs: ArrayRef<'_>, context: &Context) -> Result<Self> {
         let _evaluation = context.begin();
         let mut plan = Self::default();
         for (position, (name, spec)) in options::stages(specs)?.into_iter().enumerate() {
+            let treatment = Treatment::of(&name);
+            if position > 0 {
+                search::check_later(name, spec)?;
+            }
+            if treatment == Treatment::Loses {
+                context.metadata().clear();
+            }
             if plan.sink.is_some() {
                 fail!(40601, "$out and $merge can only be the last stage of a pipeline");
             } else if let Some(source) = Source::parse(&name, spec)? {
@@ -76,14 +89,23 @@ impl Plan {
                     fail!(40602, "{name} can only be the first stage of a pipeline");
                 } else if source == Source::Documents {
                     plan.stages.push(documents(spec, context)?);
+                } else if source == Source::RankFusion {
+                    plan.stages = search::fusion(spec, check_nested, context)?;
                 }
                 plan.source = source;
             } else if let Some(sink) = Sink::parse(&name, spec, context)? {
                 plan.sink = Some(sink);
             } else if let Some(stages) = composite(&name, spec, context)? {
                 plan.stages.extend(stages);
+            } else if name == "$vectorSearch" {
+                plan.stages = search::nearest(spec, context)?;
+            } else if treatment == Treatment::Reorders {
+                plan.stages.extend(search::with_metadata(stage(name, spec, context)?, context));
             } else {
                 plan.push(stage(name, spec, context)?);
+            }
+            if treatment == Treatment::Consumes {
+                context.metadata().clear();
             }
         }
         Ok(plan.optimize())
@@ -196,7 +218,9 @@ fn bucket(spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
 }
 
 fn facet(spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
+    let metadata = context.metadata().all();
     let build = |stages: ArrayRef<'_>| {
+        context.metadata().set(metadata.clone());
         Ok(Pipeline::new(Plan::aggregate(stages, context)?, context.for_branch()?))
     };
     Ok(Stage::Facet(Box::new(Facet::parse(spec, build, context)?)))

@@ -2,7 +2,7 @@
 
 use millpond_bson::ValueRef;
 
-use super::options::{boolean, mismatch, present, required_string, signature};
+use super::options::{boolean, mismatch, present, required_string, signature, string};
 use crate::{
     Result,
     argument::lenient_integer,
@@ -18,6 +18,10 @@ pub enum Source {
     Collection,
     /// `$documents`: the pipeline contains its input.
     Documents,
+    /// `$rankFusion`: the pipeline reads the collection by subqueries.
+    RankFusion,
+    /// `$listSearchIndexes`: one document for each vector index, or for that with this name.
+    SearchIndexes(Option<String>),
     /// `$collStats`: one document for each shard.
     CollStats(CollStats),
     /// `$indexStats`: one document for each index.
@@ -38,6 +42,8 @@ impl Source {
     pub(super) fn parse(name: &[u8], spec: ValueRef<'_>) -> Result<Option<Self>> {
         Ok(Some(match name {
             b"$documents" => Self::Documents,
+            b"$rankFusion" => Self::RankFusion,
+            b"$listSearchIndexes" => Self::SearchIndexes(parse_index_name(spec)?),
             b"$collStats" => Self::CollStats(CollStats::parse(spec)?),
             b"$indexStats" => {
                 let [] = Signature::new(28803, 28803, &[]).arguments("$indexStats", spec)?;
@@ -62,7 +68,14 @@ impl Source {
 
     /// Returns whether the command names a collection, as opposed to `{aggregate: 1}`.
     pub fn needs_collection(&self) -> bool {
-        matches!(self, Self::Collection | Self::CollStats(_) | Self::IndexStats)
+        matches!(
+            self,
+            Self::Collection
+                | Self::CollStats(_)
+                | Self::IndexStats
+                | Self::RankFusion
+                | Self::SearchIndexes(_)
+        )
     }
 
     /// Checks that the namespace of the command fits this source.
@@ -78,6 +91,16 @@ impl Source {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Parses the argument of `$listSearchIndexes`. The id of an index is its name.
+fn parse_index_name(spec: ValueRef<'_>) -> Result<Option<String>> {
+    const OPTIONS: Signature = Signature::new(9, 40415, &[optional("name"), optional("id")]);
+    let [name, id] = OPTIONS.arguments("$listSearchIndexes", spec)?;
+    match (string("name", name)?, string("id", id)?) {
+        (Some(_), Some(_)) => fail!(72, "$listSearchIndexes cannot have both 'name' and 'id'"),
+        (name, id) => Ok(name.or(id).map(Into::into)),
     }
 }
 

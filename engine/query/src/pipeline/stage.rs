@@ -8,6 +8,7 @@ use super::{
     bucket_auto::BucketAuto,
     densify::Densify,
     facet::Facet,
+    fusion::Fusion,
     group::Group,
     join::{Join, Union},
     keyed::Keyer,
@@ -19,12 +20,15 @@ use super::{
     unwind::Unwind,
     window::Window,
 };
-use crate::{Context, Filter, Result, Sort};
+use crate::{Context, Filter, Result, Sort, metadata::VECTOR_SCORE, vector::VectorSearch};
 
 #[derive(Debug)]
 pub(super) enum Stage {
     Documents(IntoItems),
     Match(Filter),
+    /// Gives each document its exact score. A sort and a limit follow.
+    Nearest(Box<VectorSearch>),
+    Fusion(Box<Fusion>),
     Transform(Transform),
     /// Holds the number of documents that remain to be skipped.
     Skip(u64),
@@ -75,7 +79,13 @@ impl Stage {
             Self::Match(filter) if filter.matches(document, context)? => {
                 return Ok(Flow::Passed);
             }
-            Self::Match(_) | Self::Documents(_) => {}
+            Self::Match(_) | Self::Documents(_) | Self::Fusion(_) => {}
+            Self::Nearest(search) => {
+                if let Some(score) = search.score(document, context)? {
+                    context.metadata().set_score(VECTOR_SCORE, score);
+                    return Ok(Flow::Passed);
+                }
+            }
             Self::Transform(transform) => {
                 return transform.apply(document, context).map(Flow::Next);
             }
@@ -147,6 +157,7 @@ impl Stage {
             Self::Densify(densify) if has_ended => densify.complete(context),
             Self::Densify(densify) => densify.pull(context).map(Into::into),
             Self::Facet(facet) => facet.pull(has_ended, bytes_max, context),
+            Self::Fusion(fusion) => fusion.pull(bytes_max, context).map(Into::into),
             _ => self.pull(context).map(Into::into),
         }
     }
@@ -176,6 +187,7 @@ impl Stage {
             Self::Join(join) => join.memory_bytes(),
             Self::Union(union) => union.memory_bytes(),
             Self::Unwind(unwind) => unwind.memory_bytes(),
+            Self::Fusion(fusion) => fusion.memory_bytes(),
             Self::Group(group) => group.memory_bytes(),
             Self::BucketAuto(buckets) => buckets.memory_bytes(),
             Self::Window(window) => window.memory_bytes(),

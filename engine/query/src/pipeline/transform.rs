@@ -2,7 +2,7 @@
 
 use millpond_bson::{ArrayRef, Document, Value, ValueRef};
 
-use super::options;
+use super::{options, scores};
 use crate::{
     Context, Expression, Projection, Result,
     error::fail,
@@ -18,6 +18,9 @@ const REPLACE_ROOT: Signature = Signature::new(40229, 40415, &[required("newRoot
 pub(super) enum Transform {
     Project(Projection),
     Replace(Expression),
+    /// The two stages around a sort of documents with metadata.
+    AttachMetadata,
+    DetachMetadata,
 }
 
 impl Transform {
@@ -46,6 +49,8 @@ impl Transform {
                 let result = projection.apply(document, context)?;
                 check_depth((&result).into(), context).map(|()| result)
             }
+            Self::AttachMetadata => scores::attach(document, context),
+            Self::DetachMetadata => scores::detach(document, context),
             Self::Replace(root) => {
                 let result = into_document(root.evaluate(document, context)?)?;
                 // A small part would keep all of `document` in memory, unaccounted for.

@@ -13,6 +13,7 @@ mod scan;
 mod shape;
 #[cfg(test)]
 mod tests;
+mod text;
 
 use std::{cmp::Reverse, collections::BTreeMap, hash::Hasher};
 
@@ -66,7 +67,9 @@ impl Query<'_> {
     /// Fails if the hints name no visible index, or one that cannot serve the query.
     pub fn candidates(&self, indexes: &[Available]) -> Result<Vec<Access>> {
         let _evaluation = self.context.begin();
-        if let Some(hint) = &self.hints.hint {
+        if self.filter.root().text().is_some() {
+            return Ok(vec![self.by_text(indexes)?]);
+        } else if let Some(hint) = &self.hints.hint {
             return Ok(vec![self.hinted(hint, indexes)?]);
         } else if self.has_limits() {
             fail!(51173, "min and max require a hint");
@@ -90,7 +93,7 @@ impl Query<'_> {
         let is_on_id = |node: &Node| matches!(node, Node::Field(path, _) if path.is_id());
         let is_ordered = self.sort.is_none_or(|sort| sort.id_direction(self.context).is_some());
         match self.hints.hint {
-            _ if self.has_limits() => false,
+            _ if self.has_limits() || self.filter.root().text().is_some() => false,
             Some(Hint::Natural(_)) => true,
             Some(_) => false,
             None if self.filter.root().conjuncts().iter().all(is_on_id) && is_ordered => true,
@@ -137,6 +140,9 @@ impl Query<'_> {
         }
         let mut named = indexes.iter().filter(|found| hint.names(&found.index));
         let available = match (named.next(), named.next()) {
+            (Some(one), None) if one.index.is_for_search() => {
+                fail!(Code::NO_QUERY_EXECUTION_PLANS, "the hinted index serves only searches")
+            }
             (Some(one), None) => one,
             (None, _) => fail!(Code::BAD_VALUE, "the hint names no existing index"),
             _ => fail!(Code::INDEX_NOT_FOUND, "several indexes fit the hint; use a name"),
@@ -151,6 +157,25 @@ impl Query<'_> {
             fail!(Code::NO_QUERY_EXECUTION_PLANS, "the hinted index cannot serve this query");
         }
         Ok(self.by_index(available, &scanner, scan))
+    }
+
+    /// Returns the only plan for a filter with `$text`.
+    fn by_text(&self, indexes: &[Available]) -> Result<Access> {
+        if *self.hints != Hints::default() {
+            fail!(Code::BAD_VALUE, "$text excludes a hint, min, max and a sort by $natural");
+        }
+        let mut conditions = Vec::from_iter(self.filter.root().conjuncts());
+        if let Some(access) = text::scan(&conditions, indexes, self.context)? {
+            return Ok(access);
+        }
+        conditions.retain(|condition| condition.text().is_some());
+        match self.union_of_scans(&conditions, indexes)? {
+            Some((_, access)) => Ok(access),
+            None => fail!(
+                Code::NO_QUERY_EXECUTION_PLANS,
+                "an $or with $text needs indexes for all branches"
+            ),
+        }
     }
 
     fn by_id(&self, ranges: Vec<KeyRange>) -> Access {
@@ -184,12 +209,15 @@ impl Query<'_> {
         conditions: &[&Node],
         indexes: &[Available],
     ) -> Result<Vec<(Promise, Access)>> {
+        if let Some(access) = text::scan(conditions, indexes, self.context)? {
+            return Ok(vec![(Promise::default(), access)]);
+        }
         let is_collated = self.context.collation().is_some();
         let ids = ranges::of_conditions(conditions.iter().copied(), is_collated);
         let is_lookup = ids.len() <= 1 && ids.iter().all(|range| range.as_point().is_some());
         let bounded = usize::from(!ids.iter().any(KeyRange::is_all));
         let mut all = vec![(Promise { is_lookup, fixed: 0, bounded }, self.by_id(ids))];
-        for available in indexes {
+        for available in indexes.iter().filter(|it| !it.index.is_for_search()) {
             let scanner = Scanner::new(available, self.context);
             let scan = scanner.scan(conditions)?;
             let Scan { fixed, bounded, .. } = scan;

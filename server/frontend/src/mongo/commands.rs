@@ -3,7 +3,8 @@
 use super::{
     call::{Call, Result},
     checks, collections, diagnostics, fail_point, handshake, host, indexes, listings, operations,
-    options, plan_cache, reads, sessions, settings, sharding, stable_api, status, users, writes,
+    options, plan_cache, reads, search_indexes, sessions, settings, sharding, stable_api, status,
+    users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -105,6 +106,9 @@ commands! {
     planCacheSetFilter => plan_cache::set_filter, Collection(&[Alter]), [];
     planCacheClearFilters => plan_cache::clear_filters, Collection(&[Alter]), [];
     planCacheListFilters => plan_cache::list_filters, Collection(&[Read]), [];
+    createSearchIndexes => search_indexes::create, Collection(&[Alter]), [Writes];
+    updateSearchIndex => search_indexes::update, Collection(&[Alter]), [Writes];
+    dropSearchIndex => search_indexes::drop, Collection(&[Alter]), [Writes];
     listCollections => listings::collections, InHandler, [Stable];
     listDatabases => listings::databases, InHandler, [Admin, Stable];
     dbStats | dbstats => listings::database_stats, InHandler, [];

@@ -29,6 +29,7 @@ mod operations;
 mod options;
 mod plan_cache;
 mod reads;
+mod search_indexes;
 mod sessions;
 mod settings;
 mod sharding;

@@ -6,7 +6,7 @@ use crate::{
     fields::{Argument, Fields, Flag, Ignored, read_fields, to_integer},
 };
 use millpond_bson::{Document, DocumentBuilder, DocumentRef, Number, ValueRef};
-use millpond_query::{Code, Error, Result, index::Index};
+use millpond_query::{Code, Error, Result, index::Index, vector::VectorIndex};
 
 const AMBIGUOUS_INDEX_KEY_PATTERN: i32 = 181;
 
@@ -20,6 +20,9 @@ pub fn create_indexes(request: &Request) -> Result<Vec<Document>> {
     });
     ensure!(!specs.is_empty(), Code::BAD_VALUE, "'indexes' cannot be empty");
     ensure!(specs.len() <= INDEXES_MAX, Code::CANNOT_CREATE_INDEX, "too many indexes");
+    let is_for_vectors = specs.iter().any(|spec| spec.contains_key(VectorIndex::DEFINITION));
+    let code = Code::INVALID_INDEX_SPECIFICATION_OPTION;
+    ensure!(is_lenient.0 || !is_for_vectors, code, "use createSearchIndexes for a vector index");
     let known = |spec: DocumentRef<'_>| {
         let mut known = DocumentBuilder::new();
         known.extend(spec.iter().filter(|(name, _)| !is_lenient.0 || Index::is_option(*name)));

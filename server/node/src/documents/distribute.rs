@@ -44,8 +44,11 @@ impl<R: Rt> Documents<'_, R> {
         write: &Write,
     ) -> Result<Option<Written>> {
         let (core, key) = (self.core, ShardKey::parse(&pattern)?);
-        let context =
+        let mut context =
             core.evaluator().context(write, core.record_ms(), core.cluster_time()).await?;
+        if write.has_text() {
+            context = context.with_search_indexes(Some(self.search_indexes(Some(target)).await?));
+        }
         let mut rounds = Rounds {
             docs: self,
             target,

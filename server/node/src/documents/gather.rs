@@ -58,7 +58,9 @@ impl<R: Rt> Documents<'_, R> {
             }
         }
         // The shards lack the variables, and only the router recognises a repeated document.
+        // Scores do not travel with documents.
         let may_reduce = matches!(order, Order::Natural(_))
+            && pipeline.leading_filter().is_none_or(|filter| filter.root().text().is_none())
             && options.variables.as_ref().is_none_or(Document::is_empty)
             && !positions.iter().any(Position::repeats);
         let reduction =

@@ -21,6 +21,15 @@ impl<R: Rt> Documents<'_, R> {
     /// Returns the indexes of a collection, without that on `_id`; `None` if it does not exist.
     /// Sizes and accesses are the sums of all shards.
     pub async fn indexes(self, namespace: &Namespace) -> Result<Option<Vec<IndexStatus>>> {
+        let all = self.all_indexes(namespace).await?;
+        Ok(all.map(|all| all.into_iter().filter(|index| !index.is_for_vectors()).collect()))
+    }
+
+    /// Like [`Self::indexes`], with the vector indexes.
+    pub(super) async fn all_indexes(
+        self,
+        namespace: &Namespace,
+    ) -> Result<Option<Vec<IndexStatus>>> {
         while let Some(target) = self.resolve(namespace).await? {
             if let Some(lists) = self.command_shards(target.shards(), IndexCommand::List).await? {
                 return Ok(lists.into_iter().reduce(add_up));
@@ -46,7 +55,10 @@ impl<R: Rt> Documents<'_, R> {
             let new = indexes.iter().filter(is_new).map(|index| index.name().to_owned());
             self.command_all(&target, IndexCommand::Drop(new.collect())).await?;
         }
-        Ok((before.iter().filter(|index| index.is_ready).count(), created?.len()))
+        let count = |all: &[IndexStatus]| {
+            all.iter().filter(|it| it.is_ready && !it.is_for_vectors()).count()
+        };
+        Ok((count(&before), count(&created?)))
     }
 
     /// Drops those of the indexes with these names that exist.
@@ -86,7 +98,7 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Gives `to` the indexes of the collection `from`, if that exists.
     pub(super) async fn copy_indexes(self, from: &Namespace, to: &Target) -> Result<()> {
-        let indexes = self.indexes(from).await?.unwrap_or_default();
+        let indexes = self.all_indexes(from).await?.unwrap_or_default();
         let specs: Vec<_> =
             indexes.into_iter().filter(|it| it.is_ready).map(|it| it.spec).collect();
         for spec in &specs {
@@ -121,7 +133,7 @@ impl<R: Rt> Documents<'_, R> {
         lists.and_then(|mut lists| lists.pop()).ok_or_else(DocumentError::collection_gone)
     }
 
-    async fn command_shards(
+    pub(super) async fn command_shards(
         self,
         shards: impl IntoIterator<Item = ShardId>,
         command: IndexCommand,

@@ -28,6 +28,7 @@ pub(super) fn needs_plan(pipeline: &Pipeline, options: &ReadOptions) -> bool {
     let (filter, sort) =
         (pipeline.leading_filter().unwrap_or(&everything), pipeline.leading_sort());
     options.explains
+        || pipeline.vector_search().is_some()
         || !plan::Query { filter, sort, hints, outputs: None, context }.needs_no_index()
 }
 
@@ -67,6 +68,7 @@ pub(super) fn plan_request(
     let Selection { filter, collation, outputs } = selection;
     let (variables, now_ms) = (options.variables.clone(), pipeline.context().now_ms());
     Operation::Plan(Box::new(PlanRequest {
+        vector_search: pipeline.vector_search().map(|search| search.spec().clone()),
         filter: ScanFilter { filter, collation, variables, now_ms },
         sort: pipeline.leading_sort().map(sort_spec).unwrap_or_default(),
         hints: options.hints.clone(),

@@ -12,7 +12,7 @@ use millpond_shard::{ScanFilter, ShardId, key::ShardKey};
 const FILTER_BYTES_MAX: usize = 8 << 10;
 
 /// Returns a filter for a shard on another node. The pipeline applies it again, so it must give
-/// the same verdict twice: it has no random numbers, variables or times.
+/// the same verdict twice: it has no random numbers, variables or times, and needs no index.
 pub(super) fn scan_filter(
     filter: DocumentRef<'_>,
     collation: Option<Document>,
@@ -20,6 +20,7 @@ pub(super) fn scan_filter(
 ) -> Option<ScanFilter> {
     let is_pushed = !filter.is_empty()
         && filter.byte_len() <= FILTER_BYTES_MAX
+        && !mentions(filter, "$text")
         && !mentions(filter, "$expr")
         && !mentions(filter, "$sampleRate");
     let now_ms = context.now_ms();

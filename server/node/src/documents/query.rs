@@ -2,7 +2,7 @@
 
 use super::{
     Documents,
-    error::Result,
+    error::{DocumentError, Result},
     planning::{Selection, needs_plan, outputs_of_projection, outputs_of_stages},
     pushdown::{keeps_ids, leading_match, scan_filter, shards_for, stages_of},
     resolve::{SHARDED_LIST, Target, is_computed},
@@ -14,7 +14,7 @@ use millpond_bson::{
 };
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
-    Collator, Context, Error, Filter, KeyRange, Pipeline, bind_variables,
+    Code, Collator, Context, Error, Filter, KeyRange, Pipeline, bind_variables,
     pipeline::{Find, Sink, Source},
     plan::{Hint, Hints},
 };
@@ -227,12 +227,15 @@ impl<R: Rt> Documents<'_, R> {
             None => (format!("{database}.$cmd.aggregate"), None),
         };
         let is_view = target.as_ref().is_some_and(Target::is_view);
-        if let Some(view) = target.as_ref().filter(|_| is_view && !is_about_storage(stages)) {
+        if let Some(view) = target.as_ref().filter(|_| is_view && !takes_view_itself(stages)) {
             return Box::pin(self.aggregate_view(view, stages, options)).await;
         }
         let lists_views = namespace.is_some_and(|name| is_computed(name, target.as_ref()));
         let copy = stages.to_array().detach();
-        let parse = move |context| Pipeline::parse(copy.view(), context);
+        let collection = namespace.map(|namespace| namespace.collection().to_owned());
+        let parse = move |context: Context| {
+            Pipeline::parse(copy.view(), context.with_collection(collection.clone()))
+        };
         let mut pipeline = self.parse(target.as_ref(), options, parse).await?;
         let source = pipeline.source().clone();
         source.check_namespace(database, namespace.is_some())?;
@@ -262,6 +265,9 @@ impl<R: Rt> Documents<'_, R> {
             (Source::CollStats(wanted), Some(of)) => {
                 query.feed(self.collection_stats(of, &wanted).await?)
             }
+            (Source::SearchIndexes(name), Some(of)) => {
+                query.feed(self.list_search_indexes(of, name.as_deref()).await?)
+            }
             (Source::IndexStats, Some(of)) => query.feed(self.index_stats(of).await?),
             (Source::Collection, Some(name)) if lists_views && name.as_str() == SHARDED_LIST => {
                 query.feed(self.sharded_collections().await?)
@@ -269,7 +275,7 @@ impl<R: Rt> Documents<'_, R> {
             (Source::Collection, _) if lists_views => {
                 query.feed(self.view_definitions(database).await?)
             }
-            (Source::Documents, _) => query.plan.access = Access::List,
+            (Source::Documents | Source::RankFusion, _) => query.plan.access = Access::List,
             _ => {}
         }
         Ok(query)
@@ -290,8 +296,24 @@ impl<R: Rt> Documents<'_, R> {
         query.through(self.parse(None, &options, parse).await?, filter.byte_len())
     }
 
-    /// Makes the context of a read, and parses its specification with it.
+    /// Makes the context of a read, and parses its specification with it. Only a search needs the
+    /// collection's indexes for that.
     pub(super) async fn parse<T: Send + 'static>(
+        self,
+        target: Option<&Target>,
+        options: &ReadOptions,
+        parse: impl Fn(Context) -> millpond_query::Result<T> + Clone + Send + 'static,
+    ) -> Result<T> {
+        match self.parse_once(target, options, parse.clone()).await {
+            Err(DocumentError::Failed(error)) if error.code == Code::INDEX_NOT_FOUND => {}
+            result => return result,
+        }
+        let indexes = Some(Box::pin(self.search_indexes(target)).await?);
+        let parse = move |context: Context| parse(context.with_search_indexes(indexes.clone()));
+        Box::pin(self.parse_once(target, options, parse)).await
+    }
+
+    async fn parse_once<T: Send + 'static>(
         self,
         target: Option<&Target>,
         options: &ReadOptions,
@@ -426,10 +448,10 @@ pub(super) fn natural_order(sort: &Document) -> Option<Direction> {
     }
 }
 
-/// Whether a pipeline begins with the statistics of its collection, instead of its documents.
-fn is_about_storage(stages: ArrayRef<'_>) -> bool {
+/// Whether a pipeline begins with a stage that does not take the documents of a view as input.
+fn takes_view_itself(stages: ArrayRef<'_>) -> bool {
     let first = stages.get(0).and_then(|stage| stage.as_document()?.first());
-    first.is_some_and(|(name, _)| name == "$collStats")
+    first.is_some_and(|(name, _)| name == "$collStats" || name == "$rankFusion")
 }
 
 fn output_of(pipeline: &Pipeline, database: &str) -> Result<Option<Namespace>> {

@@ -19,7 +19,9 @@ use crate::{
 use millpond_bson::{Document, ObjectId};
 use millpond_query::index::IndexId;
 use millpond_runtime::{GroupId, Nanos, Offset, Rt};
-use millpond_shard::{CommitTime, ErrorKind, HybridClock, ballot::Ballots, entry::Entry};
+use millpond_shard::{
+    CommitTime, ErrorKind, HybridClock, ballot::Ballots, entry::Entry, indexes::Phase,
+};
 use millpond_store::Time;
 use std::{
     cell::{Cell, RefCell},
@@ -200,6 +202,13 @@ impl<'a, R: Rt> Execution<'a, R> {
                 _ => return Ok(set),
             }
         }
+    }
+
+    /// Returns the specifications of the text and vector indexes that are ready.
+    pub(super) async fn search_indexes(&self) -> Result<Vec<Document>> {
+        let set = self.indexes().await?;
+        let ready = set.definitions.all.iter().filter(|it| it.phase == Phase::Ready);
+        Ok(ready.filter(|it| it.index.is_for_search()).map(|it| it.index.spec().clone()).collect())
     }
 
     /// Waits until this replica has built an index. Returns `None` if the index is dropped.

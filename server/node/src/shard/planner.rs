@@ -42,7 +42,8 @@ impl<R: Rt> Planner<'_, R> {
         it: &mut Movable<S>,
     ) -> Result<Choice> {
         let shard = self.shard;
-        let indexes = self.available(it.query().hints.hint.is_some()).await?;
+        let waits = it.query().hints.hint.is_some() || it.query().filter.root().text().is_some();
+        let indexes = self.available(waits).await?;
         let mut candidates = self.candidates(it, &indexes).await?;
         if candidates.len() > 1 {
             let winner = self.winner(it, &candidates).await?;
@@ -58,7 +59,7 @@ impl<R: Rt> Planner<'_, R> {
     }
 
     /// Returns the indexes that the statement may use. A new leader may still be building some,
-    /// which only a statement with a hint waits for.
+    /// which only a statement with a hint or `$text` waits for.
     async fn available(&self, waits: bool) -> Result<Vec<Available>> {
         let (set, mut all) = (self.shard.indexes().await?, Vec::new());
         for (definition, tree) in set.iter() {

@@ -8,6 +8,7 @@ use super::{
     append, capped,
     execution::Execution,
     failure::{Result, of_partition},
+    nearest,
     planner::{Choice, Planner},
     reader::Reader,
 };
@@ -38,9 +39,14 @@ pub(crate) async fn plan<R: Rt>(
 ) -> Result<Response> {
     let (time, seed) = (read_time(shard, request.concern).await?, shard.rt().rand());
     let _snapshot = shard.replica.storage().pin(time)?;
+    if let Some(spec) = request.vector_search.clone() {
+        let Choice { access, plans } = Box::pin(nearest::plan(shard, &request, spec, time)).await?;
+        return Ok(Response::Planned(Planned { access, time, plans }));
+    }
+    let search_indexes = shard.search_indexes().await?;
     let planner =
         Planner { shard, time: Some(time), limit: request.limit, explains: request.explains };
-    let parse = move |effort| Read::parse(&request, time, seed, effort);
+    let parse = move |effort| Read::parse(&request, search_indexes.clone(), time, seed, effort);
     let mut read = Movable::new(shard.evaluator.parse(parse).await?);
     let Choice { access, plans } = planner.choose(&mut read).await?;
     Ok(Response::Planned(Planned { access, time, plans }))

@@ -124,6 +124,9 @@ impl<'a, R: Rt> Writer<'a, R> {
         }
         let mut context =
             shard.evaluator.context(write, shard.host.now_ms(), self.next_time()?).await?;
+        if write.has_text() {
+            context = context.with_search_indexes(Some(shard.search_indexes().await?));
+        }
         context.set_keep_empty_timestamps(write.keep_empty_timestamps);
         let mut outcomes = Outcomes::default();
         self.charge(context.reserved_bytes())?;

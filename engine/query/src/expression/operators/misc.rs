@@ -3,9 +3,8 @@
 use millpond_bson::{Str, Timestamp, Type, Value};
 
 use crate::{
-    Error,
-    error::fail,
-    expression::tree::{Call, NULL, Outcome, outcome},
+    Result,
+    expression::tree::{Call, NULL, Outcome, Prepared, outcome},
 };
 
 pub(super) fn type_name(call: &Call<'_>) -> Outcome {
@@ -37,16 +36,13 @@ pub(super) fn timestamp_part(call: &Call<'_>, code: i32, part: fn(Timestamp) -> 
     }
 }
 
-/// Evaluates `$meta`. No stage produces metadata.
 pub(super) fn meta(call: &Call<'_>) -> Outcome {
+    Ok(call.context.metadata().get(&call.to_string(call.value(0)?, 17307)?))
+}
+
+/// Checks the name of `$meta`. Metadata that no stage provides is folded to a missing value.
+pub(super) fn prepare_meta(call: &Call<'_>) -> Result<Prepared> {
     let name = call.to_string(call.value(0)?, 17307)?;
-    match name.as_bytes() {
-        b"indexKey" => Ok(None),
-        b"textScore" | b"geoNearDistance" | b"geoNearPoint" => {
-            fail!(40218, "the query requires the metadata '{name}', which is not available")
-        }
-        b"randVal" | b"recordId" | b"sortKey" | b"searchScore" | b"searchHighlights"
-        | b"vectorSearchScore" => Err(Error::unsupported(format!("the metadata '{name}'"))),
-        _ => fail!(17308, "$meta does not know '{name}'"),
-    }
+    let is_provided = call.context.metadata().provides(&name.to_str_lossy())?;
+    Ok(if is_provided { Prepared::Varying } else { Prepared::Nothing })
 }

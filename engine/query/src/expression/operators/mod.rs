@@ -240,6 +240,6 @@ pub(super) static OPERATORS: &[Operator] = &[
     row("$bsonSize", ONE, misc::bson_size),
     row("$toHashedIndexKey", Syntax::Single, hash::hashed_index_key),
     row("$rand", Syntax::Random, |call| outcome(call.context.random_fraction())),
-    row("$meta", Syntax::Literal, misc::meta),
+    row("$meta", Syntax::Literal, misc::meta).prepare(misc::prepare_meta),
     row("$function", Syntax::Unsupported, |_| NULL),
 ];

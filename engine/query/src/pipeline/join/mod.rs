@@ -24,7 +24,10 @@ use std::mem;
 use millpond_bson::{Array, ArrayBuilder, Document, ValueRef};
 
 use self::{graph::Graph, lookup::Lookup};
-pub(super) use self::{subquery::Check, union::Union};
+pub(super) use self::{
+    subquery::{Check, Results, variables},
+    union::Union,
+};
 use super::unwind::{Unwind, with_path};
 use crate::{
     Code, Context, Path, Result,

@@ -49,6 +49,7 @@ impl Nested {
             let code = match (name.as_bytes(), owner) {
                 (b"$out" | b"$merge" | b"$changeStream", "$unionWith") => 31441,
                 (b"$out" | b"$merge", _) => 51047,
+                (b"$vectorSearch", "$lookup") => 51047,
                 (b"$changeStream", _) => 40573,
                 (b"$listSessions", _) => Code::INVALID_NAMESPACE.0,
                 _ => continue,
@@ -88,7 +89,10 @@ pub(super) fn has_own_documents(stages: Option<ValueRef<'_>>) -> bool {
 }
 
 /// Returns the `let` of a subquery: the variables of `context`, then `own`, which hide them.
-pub(super) fn variables(own: &[(&Str, Option<Value>)], context: &Context) -> Result<Document> {
+pub(in crate::pipeline) fn variables(
+    own: &[(&Str, Option<Value>)],
+    context: &Context,
+) -> Result<Document> {
     let own = own.iter().map(|(name, value)| (name.as_bytes(), value.as_ref()));
     let mut all = DocumentBuilder::new();
     for (name, value) in context.variables().chain(own) {
@@ -105,7 +109,7 @@ pub(super) fn variables(own: &[(&Str, Option<Value>)], context: &Context) -> Res
 
 /// The unread results of a subquery.
 #[derive(Debug)]
-pub(super) struct Results {
+pub(in crate::pipeline) struct Results {
     channel: Channel,
     /// The subquery, until its first page has arrived.
     unsent: Option<Subquery>,
@@ -116,7 +120,7 @@ pub(super) struct Results {
 }
 
 impl Results {
-    pub(super) fn new(context: &Context) -> Self {
+    pub(in crate::pipeline) fn new(context: &Context) -> Self {
         Self {
             channel: context.mailbox().channel(),
             unsent: None,
@@ -128,7 +132,7 @@ impl Results {
     }
 
     /// Replaces the results with those of `subquery`.
-    pub(super) fn open(&mut self, subquery: Subquery) {
+    pub(in crate::pipeline) fn open(&mut self, subquery: Subquery) {
         self.set(Vec::new());
         (self.unsent, self.has_more) = (Some(subquery), true);
     }
@@ -140,7 +144,7 @@ impl Results {
     }
 
     /// Returns the next result, and keeps it until [`advance`](Self::advance).
-    pub(super) fn peek(&mut self, context: &Context) -> Result<Option<Document>> {
+    pub(in crate::pipeline) fn peek(&mut self, context: &Context) -> Result<Option<Document>> {
         context.pause_if_due()?;
         while self.page.is_empty() && self.has_more {
             let page = self.channel.page(self.unsent.as_ref())?;
@@ -152,7 +156,7 @@ impl Results {
         Ok(self.page.front().cloned())
     }
 
-    pub(super) fn advance(&mut self) {
+    pub(in crate::pipeline) fn advance(&mut self) {
         self.page.pop_front();
         if self.page.is_empty() {
             (self.page, self.page_bytes) = (VecDeque::new(), 0);
@@ -165,7 +169,7 @@ impl Results {
     }
 
     /// Returns the memory of the page. The caller of the pipeline accounts for the subquery.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(in crate::pipeline) fn memory_bytes(&self) -> usize {
         self.page_bytes
     }
 }
