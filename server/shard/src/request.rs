@@ -106,6 +106,17 @@ pub enum Statement {
     Modify(Box<Modify>),
 }
 
+impl Statement {
+    /// Whether it is an insert or an upsert, which create a missing collection.
+    #[must_use]
+    pub fn may_insert(&self) -> bool {
+        match self {
+            Self::Insert(_) => true,
+            Self::Modify(modify) => matches!(modify.action, Action::Update { upsert: true, .. }),
+        }
+    }
+}
+
 /// An update, a delete or a findAndModify.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Modify {

@@ -71,15 +71,20 @@ async fn authorize_targets<R: Rt>(
     names: Vec<String>,
     writes: &Writes,
 ) -> Result<Vec<Namespace>> {
-    let mut is_read = vec![false; names.len()];
+    let (mut is_read, mut may_insert) = (vec![false; names.len()], vec![false; names.len()]);
     for operation in &writes.operations {
         is_read[operation.target] |= operation.kind() != Kind::Insert;
+        may_insert[operation.target] |= operation.statement.may_insert();
     }
     let mut targets = Vec::with_capacity(names.len());
-    for (name, is_read) in names.into_iter().zip(is_read) {
+    for ((name, is_read), may_insert) in names.into_iter().zip(is_read).zip(may_insert) {
         let namespace = Namespace::parse(&name)?;
         call.authorize(if is_read { &[Read, Write] } else { &[Write] }, &namespace)?;
         check_writable(&namespace)?;
+        let must_exist = may_insert && !call.may(Create, &namespace);
+        if must_exist && call.documents().collection(&namespace).await?.is_none() {
+            call.authorize(&[Create], &namespace)?;
+        }
         targets.push(namespace);
         call.rt().yield_if_needed().await;
     }

@@ -190,7 +190,7 @@ impl<R: Rt> Documents<'_, R> {
             }
         };
         let found = self.resolve(namespace).await?;
-        if found.is_some() || !write.statements.iter().any(may_insert) {
+        if found.is_some() || !write.statements.iter().any(Statement::may_insert) {
             return Ok(found);
         }
         if !may_create {
@@ -208,13 +208,6 @@ pub(super) enum Recipient<'a> {
     Named { namespace: &'a Namespace, may_create: bool },
     /// This one; the write fails once it is dropped or renamed.
     Exactly(&'a Target),
-}
-
-fn may_insert(statement: &Statement) -> bool {
-    match statement {
-        Statement::Insert(_) => true,
-        Statement::Modify(modify) => matches!(modify.action, Action::Update { upsert: true, .. }),
-    }
 }
 
 /// Adds the collation and the rules of a collection to a write; `None` if it has neither.

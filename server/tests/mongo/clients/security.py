@@ -75,6 +75,8 @@ def every_namespace_of_a_command_is_authorized():
     inserts = [{"insert": n, "document": {}} for n in (0, 1)]
     for command in [
         {"bulkWrite": 1, "ops": inserts, "nsInfo": [{"ns": "ann.a"}, {"ns": "shop.orders"}]},
+        # It must not write to the first collection and then fail to create the second.
+        {"bulkWrite": 1, "ops": inserts, "nsInfo": [{"ns": "shop.inbox"}, {"ns": "shop.inbox2"}]},
         {"renameCollection": "shop.secrets", "to": "ann.loot"},
         {"renameCollection": "ann.a", "to": "shop.orders", "dropTarget": True},
         {"killAllSessions": []},
