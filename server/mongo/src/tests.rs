@@ -1,6 +1,6 @@
 use crate::{
     Common, Request, Trait,
-    command::{collection, cursor, explain, index, read, write},
+    command::{cursor, explain, index, read, write},
     compression::Compressor,
     fail_point::FailPoint,
     frame::{self, Frame, FrameError, Message},

@@ -185,7 +185,7 @@ mod tests {
     fn moderate_level_exempts_only_documents_that_were_invalid() {
         let moderate = validator(&doc! {"validator": {"a": 1}, "validationLevel": "moderate"});
         let (valid, invalid) = (doc! {"a": 1}, doc! {"a": 2});
-        let is_refused = |before| moderate.violation(before, &invalid).unwrap().is_some();
+        let is_refused = |before| moderate.violation(before, &invalid).expect("it runs").is_some();
         assert!(is_refused(None) && is_refused(Some(&valid)) && !is_refused(Some(&invalid)));
         let off = doc! {"validator": {"a": 1}, "validationLevel": "off"};
         assert_eq!(Rules::of(&off), Rules::default());
@@ -196,7 +196,7 @@ mod tests {
         let properties = doc! {"a": {"bsonType": "int"}, "b": {"minimum": 1}};
         let schema = doc! {"required": ["a", "c"], "properties": properties};
         let validator = validator(&doc! {"validator": {"$jsonSchema": schema}});
-        let error = validator.violation(None, &doc! {"_id": 7, "a": "x", "b": 1}).unwrap().unwrap();
+        let error = validator.violation(None, &doc! {"_id": 7, "a": "x", "b": 1}).expect("it runs").expect("it is invalid");
         let wrong_type = doc! {
             "operatorName": "bsonType",
             "specifiedAs": {"bsonType": "int"},

@@ -93,6 +93,7 @@ fn long_reads_leave_the_core() {
             documents_max: 1,
             bytes_max: 1,
             concern: ReadConcern::Committed,
+            order: millpond_shard::Order::Keys,
         });
         let shard = docs.lookup(&orders()).expect("it exists").shard(0);
         // Only the request of another node brings its filter to the shard.
