@@ -11,7 +11,7 @@ use millpond_mongo::{
     reply::{count, describe},
 };
 use millpond_node::documents::{DocumentError, options_of};
-use millpond_query::index::Index;
+use millpond_query::{Error, index::Index};
 use millpond_runtime::Rt;
 
 pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
@@ -74,9 +74,10 @@ pub(super) async fn modify<R: Rt>(
     let (change, indexes) = (IndexChange::parse(spec)?, all_of(call, namespace).await?);
     let index = change.selector.find(&indexes)?;
     let (options, reply) = change.apply_to(index)?;
-    if !is_dry_run {
-        call.documents().alter_index(namespace, index, options).await?;
+    if is_dry_run {
+        return Err(Error::unsupported("a dry run of a change to an index").into());
     }
+    call.documents().alter_index(namespace, index, options).await?;
     Ok(reply)
 }
 
