@@ -196,7 +196,10 @@ mod tests {
         let properties = doc! {"a": {"bsonType": "int"}, "b": {"minimum": 1}};
         let schema = doc! {"required": ["a", "c"], "properties": properties};
         let validator = validator(&doc! {"validator": {"$jsonSchema": schema}});
-        let error = validator.violation(None, &doc! {"_id": 7, "a": "x", "b": 1}).expect("it runs").expect("it is invalid");
+        let error = validator
+            .violation(None, &doc! {"_id": 7, "a": "x", "b": 1})
+            .expect("it runs")
+            .expect("it is invalid");
         let wrong_type = doc! {
             "operatorName": "bsonType",
             "specifiedAs": {"bsonType": "int"},

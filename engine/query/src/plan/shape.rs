@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn shapes_ignore_values_and_the_order_of_conditions() {
-        let shape = |filter| shape_of(&Find { filter, ..Find::default() }, None).expect("it is valid");
+        let shape =
+            |filter| shape_of(&Find { filter, ..Find::default() }, None).expect("it is valid");
         assert_eq!(shape(doc! {"a": 1, "b": 2}), shape(doc! {"b": 3, "a": {"$eq": 4}}));
         assert_ne!(shape(doc! {"a": 1}), shape(doc! {"b": 1}));
         assert_ne!(shape(doc! {"a": {"$gt": 1}}), shape(doc! {"a": {"$lt": 1}}));

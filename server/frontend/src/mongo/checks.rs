@@ -228,7 +228,9 @@ async fn check_documents<R: Rt>(
         _ => 0,
     };
     found.errors.extend((corrupt > 0).then(|| format!("{corrupt} documents are not valid BSON")));
-    found.warnings.extend((rejected > 0).then(|| format!("{rejected} documents fail the validator")));
+    found
+        .warnings
+        .extend((rejected > 0).then(|| format!("{rejected} documents fail the validator")));
     found.counts.append("nInvalidDocuments", count(corrupt));
     found.counts.append("nNonCompliantDocuments", count(rejected));
     found.counts.append("nrecords", count(records));

@@ -72,7 +72,11 @@ pub(super) async fn describe<R: Rt>(
 }
 
 /// Returns the key of a query in the plan cache, and whether an index filter restricts the query.
-async fn shape_fields<R: Rt>(call: &Call<'_, R>, request: &Request, find: Find) -> Result<Document> {
+async fn shape_fields<R: Rt>(
+    call: &Call<'_, R>,
+    request: &Request,
+    find: Find,
+) -> Result<Document> {
     let Ok(collection) = request.collection() else { return Ok(Document::new()) };
     let namespace = Namespace::new(call.common.database, collection)?;
     let collation = request.body().get("collation").and_then(ValueRef::as_document);

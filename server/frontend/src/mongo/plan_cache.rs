@@ -81,5 +81,6 @@ async fn options<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result<Opt
 async fn shape<R: Rt>(call: &Call<'_, R>, example: Example, options: &Document) -> Result<u64> {
     let collation = example.collation.or_else(|| collation_of(options));
     // Even a short filter may have a pattern that takes long to compile.
-    Ok(compute(call.rt(), usize::MAX, move || shape_of(&example.find, collation.as_ref())).await??)
+    Ok(compute(call.rt(), usize::MAX, move || shape_of(&example.find, collation.as_ref()))
+        .await??)
 }

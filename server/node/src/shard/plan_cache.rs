@@ -63,7 +63,9 @@ impl PlanCache {
     pub(super) fn set_filter(&mut self, filter: IndexFilter) -> Result<()> {
         self.clear_filters(Some(filter.shape));
         if self.filters.len() == FILTERS_MAX {
-            return Err(Error::bad_value(format!("a collection can have {FILTERS_MAX} index filters")));
+            return Err(Error::bad_value(format!(
+                "a collection can have {FILTERS_MAX} index filters"
+            )));
         }
         self.filters.push(filter);
         Ok(())

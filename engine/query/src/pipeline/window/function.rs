@@ -186,7 +186,9 @@ impl Call<'_> {
             Kind::Sum => Box::new(Total::sum()),
             Kind::Average => Box::new(Total::mean()),
             Kind::PartialSum | Kind::MergeSums | Kind::MergeAverages => {
-                return Err(crate::Error::failed_to_parse("a partial sum is not a window function"));
+                return Err(crate::Error::failed_to_parse(
+                    "a partial sum is not a window function",
+                ));
             }
             Kind::PopulationDeviation => deviation(Inputs::Population),
             Kind::SampleDeviation => deviation(Inputs::Sample),
