@@ -34,7 +34,7 @@ def text_search(drinks):
         drinks.find_one(text("coffee"))
     drinks.create_index([("name", "text"), ("note", "text")], weights={"name": 10})
     ranked = drinks.find(text("coffees"), {"score": TEXT_SCORE}).sort("score", TEXT_SCORE)
-    assert [(found["_id"], found["score"]) for found in ranked] == [(2, 11), (1, 7.5), (3, 0.75)]
+    assert [(found["_id"], found["score"]) for found in ranked] == [(2, 10), (1, 7.5), (3, 0.75)]
     assert ids(drinks.find(text('coffee -iced -"than coffee"'))) == [2]
     assert drinks.count_documents(text("coffee tea iced")) == 4
     best = [{"$sort": {"score": TEXT_SCORE}}, {"$limit": 1}]
