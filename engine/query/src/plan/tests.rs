@@ -52,10 +52,11 @@ impl Random {
         }
     }
 
-    fn filter(&self) -> Document {
+    fn filter(&self, depth: usize) -> Document {
+        let branches = || vec![self.filter(depth - 1), self.filter(depth - 1)];
         match self.below(6) {
-            0 => doc! {"$or": [self.filter(), self.filter()]},
-            1 | 2 => doc! {"$and": [self.filter(), self.filter()]},
+            0 if depth > 0 => doc! {"$or": branches()},
+            1 | 2 if depth > 0 => doc! {"$and": branches()},
             _ => doc! {(self.pick(&PATHS)): self.operator()},
         }
     }
@@ -79,7 +80,7 @@ impl Random {
         };
         let mut spec = DocumentBuilder::new();
         spec.append("key", pattern).append("name", "index").append("sparse", self.below(5) == 0);
-        spec.append_some("partialFilterExpression", (self.below(4) == 0).then(|| self.filter()));
+        spec.append_some("partialFilterExpression", (self.below(4) == 0).then(|| self.filter(1)));
         Index::parse(&spec.finish(), self.collation().as_ref()).ok()
     }
 }
@@ -142,7 +143,7 @@ fn every_plan_reads_all_matches_and_keeps_its_promises() {
         let shard = Shard::new(index, documents);
         for _ in 0..40 {
             let collator = random.collation().and_then(|c| crate::Collator::parse(&c).ok()?);
-            let (text, context) = (random.filter(), Context::default().with_collator(collator));
+            let (text, context) = (random.filter(2), Context::default().with_collator(collator));
             let Ok(filter) = Filter::parse(&text, &context) else { continue };
             let sort = Sort::parse(&random.pattern(&[1.into(), (-1).into()])).expect("a sort");
             for access in shard.plans(&filter, Some(&sort), &context) {
