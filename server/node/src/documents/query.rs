@@ -244,8 +244,9 @@ impl<R: Rt> Documents<'_, R> {
             let mut options = options.clone();
             let merges_into_source =
                 matches!(pipeline.sink(), Some(Sink::Merge(_))) && output.as_ref() == namespace;
+            let writes_behind_scan = keeps_ids(stages) && !needs_plan(&pipeline, &options);
             if merges_into_source
-                && !keeps_ids(stages)
+                && !writes_behind_scan
                 && self.snapshot_time(options.concern).is_none()
             {
                 // The scan would meet the pipeline's own results, possibly for ever.

@@ -31,10 +31,16 @@ impl<R: Rt> Documents<'_, R> {
             let nothing = doc! { "$documents": [] };
             stages = [(&nothing).into()].into_iter().chain(stages.iter()).collect::<Array>();
         }
+        let may_read_output = match (&namespace, &scope.output) {
+            (Some(read), Some(output)) => {
+                read == output || self.resolve(read).await?.is_some_and(|found| found.is_view())
+            }
+            _ => false,
+        };
         let concern = match outer.snapshot_read() {
             Some(time) => ReadConcern::At(time),
             // The scan would meet the results of `$merge`, possibly for ever.
-            None if namespace.is_some() && namespace == scope.output => ReadConcern::Snapshot,
+            None if may_read_output => ReadConcern::Snapshot,
             None => outer.concern,
         };
         let context = pipeline.context();

@@ -64,6 +64,18 @@ def merge_matches_by_a_unique_index():
     assert list(db.totals.find()) == expected
 
 
+def merge_does_not_read_its_own_results():
+    db.own.insert_many({"a": n} for n in range(2500))
+    db.own.create_index("a")
+    move = [{"$match": {"a": {"$gte": 0, "$lt": 30_000}}}, {"$set": {"a": {"$add": ["$a", 10_000]}}}]
+    db.own.aggregate([*move, {"$merge": "own"}])
+    assert db.own.count_documents({"a": {"$gte": 10_000, "$lt": 20_000}}) == 2500
+    db.command("create", "own_view", viewOn="own")
+    copy = [{"$unionWith": "own_view"}, {"$limit": 6000}, {"$unset": "_id"}, {"$merge": "own"}]
+    db.nothing.aggregate(copy)
+    assert db.own.count_documents({}) == 5000
+
+
 def out_creates_a_time_series():
     def out(field):
         target = {"db": db.name, "coll": "levels", "timeseries": {"timeField": field}}
@@ -120,6 +132,7 @@ all_forms_of_lookup_agree()
 lookup_uses_an_index()
 condition_guards_the_use_of_a_variable()
 merge_matches_by_a_unique_index()
+merge_does_not_read_its_own_results()
 out_creates_a_time_series()
 graph_and_union_nest()
 subqueries_read_the_snapshot()
