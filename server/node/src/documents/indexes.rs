@@ -1,7 +1,7 @@
 //! Lists, creates, changes and drops the indexes of a collection. Each shard has its own.
 //!
-//! The first shard's list counts as the collection's, and that shard changes last. So a command that
-//! was interrupted shows as not done, and repeating it completes the other shards.
+//! The first shard changes last, so repeating an interrupted command completes it. Until then, an
+//! index that only some shards have is listed as not ready.
 
 use super::{
     Documents,
@@ -10,7 +10,7 @@ use super::{
 };
 use millpond_bson::Document;
 use millpond_metadata::catalog::{Collection, Namespace};
-use millpond_query::{Code, index::Index, plan::IndexFilter};
+use millpond_query::{Code, Error, index::Index, plan::IndexFilter};
 use millpond_runtime::Rt;
 use millpond_shard::{
     Operation, Response, ShardId,
@@ -50,7 +50,9 @@ impl<R: Rt> Documents<'_, R> {
         let before = self.command_first(&target, IndexCommand::List).await?;
         let specs = indexes.iter().map(|index| index.spec().clone()).collect();
         let created = self.command_all(&target, IndexCommand::Create(specs)).await;
-        if target.shards().len() > 1 && matches!(created, Err(DocumentError::Failed(_))) {
+        if target.shards().len() > 1
+            && matches!(&created, Err(DocumentError::Failed(error)) if !is_conflict(error))
+        {
             let is_new = |index: &&Index| !before.iter().any(|old| name_of(old) == index.name());
             let new = indexes.iter().filter(is_new).map(|index| index.name().to_owned());
             self.command_all(&target, IndexCommand::Drop(new.collect())).await?;
@@ -151,12 +153,23 @@ fn name_of(index: &IndexStatus) -> &str {
     index.spec.get("name").and_then(|name| name.as_str()).unwrap_or_default()
 }
 
+/// Whether a creation failed because another index has the name or the key.
+fn is_conflict(error: &Error) -> bool {
+    [Code::INDEX_OPTIONS_CONFLICT, Code::INDEX_KEY_SPECS_CONFLICT].contains(&error.code)
+}
+
+/// Joins the lists of two shards. An index is ready only if it is so in both.
 fn add_up(mut sum: Vec<IndexStatus>, more: Vec<IndexStatus>) -> Vec<IndexStatus> {
+    for index in &mut sum {
+        index.is_ready &= more.iter().any(|part| part.is_ready && name_of(part) == name_of(index));
+    }
     for part in more {
         if let Some(index) = sum.iter_mut().find(|index| name_of(index) == name_of(&part)) {
             index.bytes += part.bytes;
             index.accesses += part.accesses;
             index.since_ms = index.since_ms.min(part.since_ms);
+        } else {
+            sum.push(IndexStatus { is_ready: false, ..part });
         }
     }
     sum
@@ -175,4 +188,22 @@ pub(super) fn check_shard_key(collection: &Collection, index: &Index) -> Result<
         return Err(DocumentError::failed(Code::CANNOT_CREATE_INDEX, message));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use millpond_bson::doc;
+
+    #[test]
+    fn index_that_a_shard_lacks_is_listed_as_not_ready() {
+        let ready = |name: &str| IndexStatus {
+            spec: doc! {"name": name},
+            is_ready: true,
+            ..IndexStatus::default()
+        };
+        let all = add_up(vec![ready("a"), ready("b")], vec![ready("b"), ready("c")]);
+        let listed = Vec::from_iter(all.iter().map(|index| (name_of(index), index.is_ready)));
+        assert_eq!(listed, [("a", false), ("b", true), ("c", false)]);
+    }
 }
