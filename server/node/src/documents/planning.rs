@@ -7,9 +7,9 @@ use super::{
 };
 use crate::cursors::Input;
 use millpond_bson::{ArrayRef, Document, DocumentBuilder, DocumentRef, ValueRef, key::Direction};
-use millpond_query::{Filter, Pipeline, Sort, plan};
+use millpond_query::{Filter, Pipeline, Sort, plan::{self, Hint}};
 use millpond_runtime::Rt;
-use millpond_shard::{Operation, PlanRequest, Response, ScanFilter};
+use millpond_shard::{Operation, Order, PlanRequest, Response, ScanFilter};
 
 /// The most fields that are worth listing for a covered query. An index has no more.
 const OUTPUTS_MAX: usize = 33;
@@ -54,6 +54,11 @@ impl<R: Rt> Documents<'_, R> {
             pipeline.remove_leading_sort();
         }
         (query.plan.sorted_by_scan, query.plan.plans) = (planned.access.is_sorted, planned.plans);
+        let names_index = matches!(options.hints.hint, Some(Hint::Name(_) | Hint::Pattern(_)));
+        if names_index || pipeline.vector_search().is_some() {
+            // Otherwise a capped collection would be read whole, in the order of insertion.
+            position.set_order(Order::Keys);
+        }
         position.follow(planned.access, planned.time);
         Ok(())
     }

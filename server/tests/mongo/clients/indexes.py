@@ -132,6 +132,13 @@ def check_index_filters():
     assert examined(it, query) == (1, 5, 5)
 
 
+def check_capped():
+    capped = db.create_collection("capped", capped=True, size=10_000)
+    capped.insert_many({"_id": -n} for n in range(9))
+    found = capped.find(hint="_id_", min={"_id": -5}, max={"_id": -3})
+    assert list(found) == [{"_id": -5}, {"_id": -4}]
+
+
 def check_unique():
     users = db.users
     users.insert_many([{"mail": "a"}, {"mail": "a"}])
@@ -166,6 +173,7 @@ for _ in range(queries // 2):
 check_costs(100)
 check_costs(documents)
 check_index_filters()
+check_capped()
 check_unique()
 files = gridfs.GridFS(db)
 file = files.put(b"x" * 600_000)
