@@ -94,7 +94,8 @@ impl Sort {
 
     /// Returns the direction of a scan by `_id` that yields this order, if there is one.
     pub fn id_direction(&self, context: &Context) -> Option<Direction> {
-        let (path, direction) = self.fields.first()?;
+        // Further fields matter in a sharded collection, where an `_id` can occur more than once.
+        let [(path, direction)] = &self.fields[..] else { return None };
         (path.is_id() && context.collator().is_none()).then_some(*direction)
     }
 

@@ -115,6 +115,15 @@ def results_do_not_depend_on_the_shards():
     assert [db.command("collStats", c.name)["sharded"] for c in collections] == [False, True, True]
 
 
+def equal_ids_are_sorted_by_further_fields():
+    twins = shard("twins", {"k": "hashed"})
+    for k in range(12):
+        # Fails for the keys that share a shard.
+        twins.database.command("insert", twins.name, documents=[{"_id": 1, "k": k}])
+    keys = [found["k"] for found in twins.find(sort=[("_id", 1), ("k", -1)])]
+    assert len(keys) > 3 and keys == sorted(keys, reverse=True), keys
+
+
 def the_shard_key_is_checked():
     c = shard("checked", {"a.b": "hashed", "c": 1}, 4)
     c.insert_one({"_id": 1, "a": {"b": 1}, "c": 1})
@@ -246,6 +255,7 @@ def snapshots_outputs_and_renames_cover_all_shards():
 client.admin.command("enableSharding", db.name)
 assert client.admin.command("listShards")["shards"]
 results_do_not_depend_on_the_shards()
+equal_ids_are_sorted_by_further_fields()
 the_shard_key_is_checked()
 an_empty_collection_keeps_its_indexes()
 retries_take_effect_once()
