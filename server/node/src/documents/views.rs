@@ -139,7 +139,8 @@ impl<R: Rt> Documents<'_, R> {
             let own = stages.to_array();
             let parse =
                 move |context| Ok(Pipeline::parse(own.view(), context)?.foreign_collections());
-            let joined = self.parse(None, &options, parse).await?;
+            let target = self.resolve(&innermost.source).await?;
+            let joined = self.parse(target.as_ref(), &options, parse).await?;
             if let Some(scope) = &mut query.cursor.scope {
                 scope.joined_by_caller = Some(joined);
             }
