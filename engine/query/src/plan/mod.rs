@@ -1,7 +1,8 @@
 //! The planner: the ways in which a shard can read the documents that a query needs.
 //!
 //! [`Query::candidates`] lists them, and the shard chooses among them by trial. A plan only narrows
-//! what is read. The query still applies its whole filter, so its results do not depend on the plan.
+//! what is read. The query still applies its whole filter, so its results do not depend on the plan,
+//! except with `min`, `max` or a hint on an index that lacks documents.
 //!
 //! `bounds` derives the keys of one field from a filter, `scan` joins those of an index, and
 //! `partial` checks that a partial index has all matches.
