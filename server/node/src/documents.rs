@@ -43,6 +43,7 @@ mod retry;
 mod routing;
 mod search;
 mod serve;
+mod selection;
 mod sharding;
 mod spill;
 mod staging;

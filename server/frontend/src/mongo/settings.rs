@@ -28,7 +28,7 @@ pub(super) async fn get_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
         ("enableTestCommands", value!(config.mongo.test_commands), AtStartup),
         (
             "featureCompatibilityVersion",
-            value!({"version": describe::COMPATIBILITY_VERSION}),
+            value!({"version": parameter::COMPATIBILITY_VERSION}),
             Never,
         ),
         ("localLogicalSessionTimeoutMinutes", value!(describe::SESSION_MINUTES), Never),

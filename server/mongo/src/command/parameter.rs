@@ -3,10 +3,12 @@
 use crate::{
     Request, ensure,
     fields::{Fields, Flag, NotNull, one_of, read_fields, refuse, to_integer},
-    reply::describe::COMPATIBILITY_VERSION,
 };
 use millpond_bson::{DocumentBuilder, DocumentRef, Number, Value, ValueRef, doc};
 use millpond_query::{Code, Error, Result};
+
+/// The `featureCompatibilityVersion`.
+pub const COMPATIBILITY_VERSION: &str = "8.0";
 
 const UNCONFIRMED_VERSION: Code = Code(7_369_100);
 const UNKNOWN_VERSION: Code = Code(4_926_900);

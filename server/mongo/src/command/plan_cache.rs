@@ -1,7 +1,7 @@
 //! `planCacheClear` and the commands on index filters.
 
-use crate::{Request, ensure, reply::with_fields};
-use millpond_bson::{Document, ValueRef, doc};
+use crate::{Request, ensure};
+use millpond_bson::{Document, DocumentBuilder, ValueRef};
 use millpond_query::{Code, Error, Result, pipeline::Find, plan::Hint};
 
 /// The size of a command that sets an index filter. The leader of each shard keeps it in memory.
@@ -63,7 +63,8 @@ pub fn set_filter(request: &Request) -> Result<SetFilter> {
     };
     let indexes = listed.iter().map(hint).collect::<Result<_>>()?;
     let Find { filter, sort, projection, .. } = &example.find;
-    let mut fields = with_fields(&doc! {"query": filter, "sort": sort, "projection": projection});
+    let mut fields = DocumentBuilder::new();
+    fields.append("query", filter).append("sort", sort).append("projection", projection);
     fields.append_some("collation", example.collation.as_ref());
     fields.append("indexes", ValueRef::Array(listed));
     Ok(SetFilter { example, indexes, description: fields.finish() })

@@ -10,8 +10,6 @@ use millpond_shard::Totals;
 
 /// The version of MongoDB whose protocol is implemented.
 pub const VERSION: &str = "8.0.0";
-/// The `featureCompatibilityVersion`.
-pub const COMPATIBILITY_VERSION: &str = "8.0";
 /// The wire version of [`VERSION`].
 const WIRE_VERSION: i32 = 25;
 /// Time for which a shard remembers the last retryable write of a session.

@@ -4,7 +4,8 @@ use super::{
     Documents,
     concurrent::{IN_FLIGHT_MAX, try_join_all},
     error::{DocumentError, Result},
-    planning::{Selection, plan_request},
+    planning::plan_request,
+    selection::Selection,
     query::{Explained, Query, ReadOptions},
 };
 use crate::{

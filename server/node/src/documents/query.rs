@@ -3,9 +3,9 @@
 use super::{
     Documents,
     error::{DocumentError, Result},
-    planning::{Selection, needs_plan, outputs_of_projection, outputs_of_stages},
     pushdown::{keeps_ids, leading_match, scan_filter, shards_for, stages_of},
     resolve::{SHARDED_LIST, Target, is_computed},
+    selection::{Selection, outputs_of_projection, outputs_of_stages},
 };
 use crate::cursors::{Cursor, Input, List, Position, Scope};
 use millpond_bson::{
@@ -16,7 +16,7 @@ use millpond_metadata::catalog::Namespace;
 use millpond_query::{
     Code, Collator, Context, Error, Filter, KeyRange, Pipeline, bind_variables,
     pipeline::{Find, Sink, Source},
-    plan::{Hint, Hints},
+    plan::{self, Hint, Hints},
 };
 use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, ReadConcern};
@@ -72,6 +72,16 @@ impl ReadOptions {
             && self.hints == Hints::default()
             && !self.explains
     }
+}
+
+/// Whether the shard must plan the reads of a pipeline. Otherwise they follow from `_id`.
+fn needs_plan(pipeline: &Pipeline, options: &ReadOptions) -> bool {
+    let (everything, hints, context) = (Filter::default(), &options.hints, pipeline.context());
+    let (filter, sort) =
+        (pipeline.leading_filter().unwrap_or(&everything), pipeline.leading_sort());
+    options.explains
+        || pipeline.vector_search().is_some()
+        || !plan::Query { filter, sort, hints, outputs: None, context }.needs_no_index()
 }
 
 /// How a query gets its input.
