@@ -33,7 +33,8 @@ impl Read {
     ) -> Result<Self> {
         let ScanFilter { filter, collation, variables, now_ms } = &request.filter;
         let context = context(variables.as_ref(), *now_ms, time, seed, effort)?;
-        let context = context.with_search_indexes(Some(search_indexes));
+        // As in `Matcher::for_scan`, the filter may be that of a subquery.
+        let context = context.with_search_indexes(Some(search_indexes)).with_nesting(1);
         let matcher = Matcher::parse(filter, collation.as_ref(), context)?;
         Ok(Self { matcher, sort: Sort::parse_find(&request.sort)?, request: request.clone() })
     }
