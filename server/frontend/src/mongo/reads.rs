@@ -32,7 +32,9 @@ pub(super) async fn find<R: Rt>(call: &Call<'_, R>) -> Result {
 async fn plan_find<R: Rt>(call: &Call<'_, R>, namespace: &Namespace, find: Find) -> Result<Query> {
     // An empty result would let mongodump write an empty dump of a time series.
     if namespace.collection().starts_with("system.buckets.") {
-        return Err(millpond_query::Error::unsupported("reading the buckets of a time series").into());
+        return Err(
+            millpond_query::Error::unsupported("reading the buckets of a time series").into()
+        );
     }
     let options = read_options(call, find.options);
     call.documents().find(namespace, &find.query, &options).await

@@ -5,8 +5,8 @@ use super::{
     concurrent::{IN_FLIGHT_MAX, try_join_all},
     error::{DocumentError, Result},
     planning::plan_request,
-    selection::Selection,
     query::{Explained, Query, ReadOptions},
+    selection::Selection,
 };
 use crate::{
     cursors::{Activity, Charge, Input, Order, Position, Scatter, bytes_of},
