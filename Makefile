@@ -19,7 +19,7 @@ DOCUMENT_SIM = simulated::documents::documents_are_linearizable
 STORE_SIM = store_matches_the_model
 # Unit tests that take long without optimisation; `make ci` runs them.
 SLOW = ::chaos:: under_contention idle_producers_are_evicted open_transactions_are_bounded \
-	$(STORE_SIM)
+	every_plan_reads $(STORE_SIM)
 # The tests with real processes and real clients that `make test` runs.
 SAMPLE = cli:: native:: readme:: docs:: dependencies:: import_cycles:: cluster::join:: \
 	cluster::killing_nodes crash::kills_under_load kafka::error_codes:: kafka::kcat \
