@@ -1,4 +1,4 @@
-//! Nested pipelines. They are checked with the statement, and parsed anew for each execution.
+//! Nested pipelines. They are checked with the statement, and parsed again for each execution.
 
 use std::collections::VecDeque;
 
