@@ -8,8 +8,8 @@ FLAGS = --locked -j $(JOBS)
 OPTIMIZE = --config .cargo/optimized.toml
 # Tests always select the whole workspace: another selection enables other features of the
 # dependencies, which then compile again.
-TEST = $(CARGO) test --workspace --no-fail-fast $(FLAGS) $(if $(OPTIMIZED),$(OPTIMIZE))
-TEST_OPTIMIZED = $(CARGO) test --workspace --no-fail-fast $(FLAGS) $(OPTIMIZE)
+TEST = $(CARGO) test --workspace --no-fail-fast $(FLAGS)
+TEST_OPTIMIZED = $(TEST) $(OPTIMIZE)
 SIMULATE = JOBS=$(JOBS) $(TEST_OPTIMIZED) --test integration -- --nocapture
 
 LOG_SIM = crash::nothing_acked_is_lost
@@ -31,8 +31,9 @@ ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup build demo quick test ci ci-rest lint kafka-compat sim cluster-sim node-sim \
-	store-sim document-sim mongo-compat mongo-functional cluster-mutants crash-test chaos-test bench
+.PHONY: help setup build demo quick test test-sample test-all ci ci-rest lint kafka-compat sim \
+	cluster-sim node-sim store-sim document-sim mongo-compat mongo-functional cluster-mutants \
+	crash-test chaos-test bench
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
@@ -52,29 +53,34 @@ quick: setup ## Format, lints of the libraries, unit tests and a few simulator s
 	$(TEST) --lib -- $(addprefix --skip ,$(SLOW))
 	SEEDS=2 $(TEST) --test integration -- $(LOG_SIM) $(CLUSTER_SIM) $(NODE_SIM) $(DOCUMENT_SIM)
 
-test: quick ## `quick`, plus real processes and a sample of real clients
+test: $(if $(ALL),test-all,test-sample) ## `quick`, real processes, some real clients [ALL=1]
+
+test-sample: quick
 	$(TEST) --test mock --test process
 	$(TEST) --test integration -- $(SAMPLE)
+
+# Every test once, in one optimised build.
+test-all: lint
+	$(TEST_OPTIMIZED) --tests
+	$(TEST_OPTIMIZED) --doc
 
 ci: ## All checks and tests, optimised
 	.ci/run
 
-# Everything that `make test` leaves out.
-ci-rest: lint
-	$(TEST_OPTIMIZED) --lib -- $(SLOW)
-	$(TEST_OPTIMIZED) --test integration -- $(addprefix --skip ,$(SAMPLE))
-	$(TEST_OPTIMIZED) --doc
-	MILLPOND_RUNTIME=glommio $(TEST_OPTIMIZED) --test integration -- $(ON_GLOMMIO)
-	$(CARGO) build --workspace --bins --test integration $(FLAGS) $(OPTIMIZE)
+# The second runtime and the demo, on the build of `test-all`.
+ci-rest:
+	MILLPOND_RUNTIME=glommio $(TEST_OPTIMIZED) --tests -- $(ON_GLOMMIO)
+	$(CARGO) build --workspace --bin millpond --bin millpond-bench --tests $(FLAGS) $(OPTIMIZE)
 	for runtime in io-uring glommio; do for nodes in 1 3; do \
 		MILLPOND_RUNTIME=$$runtime $(TARGET)/debug/millpond demo --nodes $$nodes \
 			--flights benches/data/flights-sample.ndjson.zst || exit; \
 	done; done
 
-lint: setup ## Lints of tests and benchmarks, API documentation, fuzz targets
+# With `--examples`, rustdoc uses the dependencies that clippy has checked.
+lint: setup ## Format, lints of all targets, API documentation
+	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets $(FLAGS) -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --lib $(FLAGS)
-	$(CARGO) check --manifest-path fuzz/Cargo.toml --bins $(FLAGS) --target-dir $(TARGET)
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --lib --examples $(FLAGS)
 
 kafka-compat: setup ## All scenarios of Kafka's clients and tools, and hostile requests
 	KAFKA_COMPAT=all $(TEST_OPTIMIZED) --test integration -- --nocapture kafka::

@@ -77,7 +77,7 @@ fuzz_target!(|data: &[u8]| {
     let headers: usize = all.iter().map(|r| r.headers().count()).sum();
     assert!(headers * 2 <= LIMITS.bytes_max);
     // Filtering keeps exactly the selected records, unchanged.
-    let keep = |r: &Record| r.offset % 2 == 0;
+    let keep = |r: &Record| r.offset.is_multiple_of(2);
     let kept: Vec<Record> = all.iter().filter(|r| keep(r)).cloned().collect();
     match filter::retain(&batch, LIMITS, Some(77), keep).expect("it was read before") {
         None => assert_eq!(kept.len(), all.len()),

@@ -24,10 +24,10 @@
 #![no_main]
 
 mod kafka_front {
-    pub mod client;
-    pub mod memory;
-    pub mod node;
-    pub mod steps;
+    pub(crate) mod client;
+    pub(crate) mod memory;
+    pub(crate) mod node;
+    pub(crate) mod steps;
 }
 
 use kafka_front::{

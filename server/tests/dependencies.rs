@@ -86,6 +86,26 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
         ],
         &["millpond-batch", "millpond-bench", "millpond-kafka", "millpond-query", "millpond-shard"],
     ),
+    (
+        "millpond-fuzz",
+        &[
+            "millpond",
+            "millpond-batch",
+            "millpond-bson",
+            "millpond-coordinator",
+            "millpond-kafka",
+            "millpond-log",
+            "millpond-metadata",
+            "millpond-mongo",
+            "millpond-node",
+            "millpond-query",
+            "millpond-raft",
+            "millpond-runtime",
+            "millpond-store",
+            "millpond-wire",
+        ],
+        &[],
+    ),
 ];
 
 /// External crates with side effects, and the workspace crates allowed to depend on them.

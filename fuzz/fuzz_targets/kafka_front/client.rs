@@ -88,7 +88,7 @@ impl Drop for Connection {
 }
 
 /// The clients of an input.
-pub struct Clients {
+pub(crate) struct Clients {
     rt: SimRt,
     at: SocketAddr,
     open: [Option<Connection>; 2],
@@ -97,7 +97,7 @@ pub struct Clients {
 
 impl Clients {
     /// Creates the clients, which connect on first use.
-    pub fn new(rt: SimRt, at: SocketAddr) -> Self {
+    pub(crate) fn new(rt: SimRt, at: SocketAddr) -> Self {
         Self { rt, at, open: [None, None], number: 0 }
     }
 
@@ -141,7 +141,7 @@ impl Clients {
     }
 
     /// Executes a step.
-    pub async fn execute(&mut self, Step { on, action: what }: Step) {
+    pub(crate) async fn execute(&mut self, Step { on, action: what }: Step) {
         match what {
             Action::Request(key, version, body, bytewise) => {
                 self.send_request(on, (key, version), &body, bytewise).await
@@ -194,7 +194,7 @@ impl Clients {
     }
 
     /// Waits for the responses and disconnects.
-    pub async fn finish(&mut self) {
+    pub(crate) async fn finish(&mut self) {
         let mut left = RESPONSE_TIMEOUT;
         while !self.open.iter().flatten().all(|connection| connection.state.borrow().is_done()) {
             let waiting: Vec<_> =
@@ -208,7 +208,7 @@ impl Clients {
     }
 
     /// Asserts that a well-behaved client is served.
-    pub async fn probe(&mut self) {
+    pub(crate) async fn probe(&mut self) {
         self.send_request(0, (API_VERSIONS.key, 0), &[], false).await;
         self.send_request(0, (METADATA.key, 1), &[0, 0, 0, 0], false).await;
         let state = Rc::clone(&self.connection(0).await.state);

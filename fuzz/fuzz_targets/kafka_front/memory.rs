@@ -1,4 +1,5 @@
 //! A counting allocator that measures peak memory.
+#![expect(unsafe_code, reason = "an allocator cannot be written without it")]
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -9,7 +10,7 @@ static LIVE: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 
 /// The system allocator with byte counting.
-pub struct Counted;
+pub(crate) struct Counted;
 
 fn record_alloc(bytes: usize) {
     PEAK.fetch_max(LIVE.fetch_add(bytes, Relaxed) + bytes, Relaxed);
@@ -44,13 +45,13 @@ unsafe impl GlobalAlloc for Counted {
 }
 
 /// Resets the peak and returns the bytes currently allocated.
-pub fn begin() -> usize {
+pub(crate) fn begin() -> usize {
     let live = LIVE.load(Relaxed);
     PEAK.store(live, Relaxed);
     live
 }
 
 /// Returns the peak allocation above `before`, in bytes.
-pub fn peak_since(before: usize) -> usize {
+pub(crate) fn peak_since(before: usize) -> usize {
     PEAK.load(Relaxed).saturating_sub(before)
 }

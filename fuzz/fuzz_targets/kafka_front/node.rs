@@ -64,14 +64,14 @@ fn config() -> NodeConfig {
 }
 
 /// A single-core node in the simulator.
-pub struct Node {
+pub(crate) struct Node {
     sim: Sim,
     begun: Rc<RefCell<Option<Started<SimRt>>>>,
 }
 
 impl Node {
     /// Starts a node and waits until it serves.
-    pub fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let (sim, begun) = (Sim::new(1), Rc::new(RefCell::new(None)));
         let here = Rc::clone(&begun);
         sim.node(SERVER).start(CoreId(0), move |rt| async move {
@@ -92,7 +92,7 @@ impl Node {
     }
 
     /// Runs the clients to completion.
-    pub fn run<F: Future<Output = ()> + 'static>(
+    pub(crate) fn run<F: Future<Output = ()> + 'static>(
         &self,
         clients: impl FnOnce(SimRt, SocketAddr) -> F,
     ) {
@@ -102,7 +102,7 @@ impl Node {
     }
 
     /// Asserts that the frontend eventually has no connections and holds no memory.
-    pub fn check_idle(&self) {
+    pub(crate) fn check_idle(&self) {
         let is = || {
             self.begun
                 .borrow()
@@ -116,7 +116,7 @@ impl Node {
     }
 
     /// Asserts that `peak` bytes are within the budget.
-    pub fn check_memory(&self, peak: usize) {
+    pub(crate) fn check_memory(&self, peak: usize) {
         let partitions = self
             .begun
             .borrow()

@@ -10,15 +10,15 @@ const LENGTH_AT: usize = 8;
 const MAGIC_AT: usize = 16;
 
 /// An action on one of the connections.
-pub struct Step {
+pub(crate) struct Step {
     /// Connection index.
-    pub on: usize,
+    pub(crate) on: usize,
     /// Action to perform.
-    pub action: Action,
+    pub(crate) action: Action,
 }
 
 /// Action of a [`Step`].
-pub enum Action {
+pub(crate) enum Action {
     /// A request: its API, its version, its body, and whether it comes byte by byte.
     Request(i16, i16, Vec<u8>, bool),
     /// A request with a wrong length prefix. The first field is the difference, or selects an
@@ -80,7 +80,7 @@ impl Input {
 }
 
 /// The steps of an input.
-pub fn steps(data: Vec<u8>) -> impl Iterator<Item = Step> {
+pub(crate) fn steps(data: Vec<u8>) -> impl Iterator<Item = Step> {
     let mut input = Input { bytes: data.into_iter() };
     std::iter::from_fn(move || input.next())
 }
@@ -125,7 +125,7 @@ fn produce(version: i16, acks: u8, batch: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a request frame with the correlation ID `number`.
-pub fn frame(number: i32, key: i16, version: i16, body: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(number: i32, key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; 4];
     frame.extend(key.to_be_bytes());
     frame.extend(version.to_be_bytes());
