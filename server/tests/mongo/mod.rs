@@ -92,13 +92,20 @@ fn hostile_messages_harm_no_other_client() {
 }
 
 #[test]
-fn indexes_change_no_result_across_a_kill() {
+fn indexes_narrow_reads_and_stay_unique_across_a_kill() {
     let mut node = Node::start();
     let mut program = script("mongo", "indexes.py", &[&node.address()]);
     run_command_with("indexes.py", &mut program, |_| {
         node.kill();
         node.serve();
     });
+}
+
+/// The program starts and kills the server itself, so that long runs need no test harness.
+#[test]
+fn indexes_shards_compactions_and_restarts_change_no_result() {
+    let (program, directory) = (env!("CARGO_BIN_EXE_millpond"), env!("CARGO_TARGET_TMPDIR"));
+    run("random_queries.py", &[program, directory, "--port", &free_ports(2).to_string()]);
 }
 
 #[test]

@@ -1,12 +1,11 @@
-"""Indexes change what a query reads, and never its result.
+"""Indexes reduce what a query reads, and enforce unique keys. See also random_queries.py.
 
-    indexes.py SERVER [QUERIES [DOCUMENTS]]
+    indexes.py SERVER [DOCUMENTS]
 
-QUERIES random queries and writes run with each index and without. The keys that queries examine are
-compared between 100 documents and DOCUMENTS. The server is restarted after a line of output.
+The keys that queries examine are compared between 100 documents and DOCUMENTS. The server is
+restarted after a line of output.
 """
 
-import random
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -16,89 +15,8 @@ from pymongo.errors import DuplicateKeyError
 from support import fails
 
 server = sys.argv[1]
-queries, documents = [int(n) for n in sys.argv[2:]] + [150, 3000][len(sys.argv) - 2 :]
+documents = int(sys.argv[2]) if len(sys.argv) > 2 else 3000
 db = MongoClient(server).indexes
-rng = random.Random(1)
-
-INDEXES = [
-    ([("a", 1)], {}),
-    ([("a", -1), ("b", 1)], {}),
-    ([("b", 1), ("tags", 1)], {}),
-    ([("items.n", 1), ("items.s", -1)], {}),
-    ([("s", 1)], {"sparse": True}),
-    ([("s", -1)], {"collation": {"locale": "en", "strength": 2}}),
-    ([("b", 1)], {"partialFilterExpression": {"a": {"$gt": 3}}}),
-    ([("a", "hashed")], {}),
-    ([("$**", 1)], {}),
-]
-
-
-def scalar():
-    return rng.choice([rng.randrange(8), rng.randrange(8), rng.randrange(16) / 2, None, text()])
-
-
-def text():
-    return rng.choice(["a", "A", "ab", "b", "c"])
-
-
-def document(number):
-    fields = {
-        "a": scalar(),
-        "b": rng.randrange(5),
-        "s": text(),
-        "tags": [scalar() for _ in range(rng.randrange(4))],
-        "items": [{"n": scalar(), "s": text()} for _ in range(rng.randrange(3))],
-        # Some documents are too large to be stored inline.
-        "pad": "x" * rng.choice([0, 0, 0, 5000]),
-    }
-    return {"_id": number} | {name: value for name, value in fields.items() if rng.random() < 0.9}
-
-
-def condition():
-    path = rng.choice(["a", "a", "b", "s", "tags", "items.n", "items.s"])
-    match rng.randrange(9):
-        case 0:
-            return {"$or": [condition(), condition()]}
-        case 1 | 2:
-            return {"$and": [condition(), condition()]}
-        case 3:
-            return {path: {rng.choice(["$in", "$nin"]): [scalar(), scalar()]}}
-        case 4:
-            return {"items": {"$elemMatch": {"n": {"$gte": scalar()}, "s": text()}}}
-        case 5:
-            return {path: rng.choice([{"$exists": rng.random() < 0.5}, {"$regex": "^a"}])}
-    return {path: {rng.choice(["$eq", "$eq", "$ne", "$lt", "$lte", "$gt", "$gte"]): scalar()}}
-
-
-def compare(plain, indexed):
-    """Runs one random read or write on both collections."""
-    query, kind = condition(), rng.randrange(8)
-    order = [(path, rng.choice([1, -1])) for path in rng.sample(["a", "b", "s"], rng.randrange(3))]
-    order.append(("_id", rng.choice([1, -1])))
-    limit, new = rng.choice([0, 0, 3]), document(rng.randrange(150))
-    collation = rng.choice([None, None, {"locale": "en", "strength": 2}])
-    fields = rng.choice([None, {"a": 1, "b": 1}])
-    group = {"$group": {"_id": "$b", "n": {"$sum": 1}}}
-
-    def run(it):
-        match kind:
-            case 0:
-                change = {"$inc": {"b": 1}, "$set": {"tags": new.get("tags")}}
-                return it.update_many(query | {"b": {"$lt": 6}}, change).modified_count
-            case 1:
-                return it.find_one_and_delete(query, sort=order)
-            case 2:
-                return it.replace_one({"_id": new["_id"]}, new, upsert=True).modified_count
-            case 3:
-                return it.count_documents(query, collation=collation)
-            case 4:
-                return list(it.aggregate([{"$match": query}, group, {"$sort": {"_id": 1}}]))
-        options = {"sort": order, "limit": limit, "collation": collation, "batch_size": 20}
-        return list(it.find(query, fields, **options))
-
-    expected = run(plain)
-    for collection in indexed:
-        assert run(collection) == expected, (collection.name, kind, query, order, limit, collation)
 
 
 def examined(collection, query, **options):
@@ -161,15 +79,6 @@ def check_unique():
     users.insert_one({"mail": "a"})
 
 
-initial = [document(number) for number in range(100)]
-plain, indexed = db.plain, [db[f"index{n}"] for n in range(len(INDEXES))] + [db.all]
-for collection in [plain, *indexed]:
-    collection.insert_many(initial)
-for collection, (keys, options) in zip(indexed, INDEXES):
-    collection.create_index(keys, **options)
-    db.all.create_index(keys, **options)
-for _ in range(queries // 2):
-    compare(plain, indexed)
 check_costs(100)
 check_costs(documents)
 check_index_filters()
@@ -181,8 +90,6 @@ file = files.put(b"x" * 600_000)
 print("written", flush=True)
 input()
 
-for _ in range(queries // 2):
-    compare(plain, indexed)
 with fails(11000):
     db.users.insert_one({"mail": "b"})
 assert files.get(file).read() == b"x" * 600_000
