@@ -411,6 +411,23 @@ pub(crate) fn priority_task_runs_first_and_yields_to_others<B: Backend>() {
     });
 }
 
+/// A due timer waits for one further turn of a task whose turns are longer than a slice.
+pub(crate) fn long_turns_do_not_delay_timers<B: Backend>() {
+    run(1, |rt: B, _| async move {
+        let turns = std::rc::Rc::new(std::cell::Cell::new(0));
+        let (task, counter) = (rt.clone(), std::rc::Rc::clone(&turns));
+        rt.spawn("busy", SchedulingClass::Serve, async move {
+            for turn in 1..=20 {
+                std::thread::sleep(Duration::from_millis(2));
+                counter.set(turn);
+                task.yield_if_needed().await;
+            }
+        });
+        rt.sleep(Duration::from_millis(1)).await;
+        assert!(turns.get() <= 2, "the timer waited for {} turns", turns.get());
+    });
+}
+
 /// A socket that always has bytes to receive must not keep other tasks of the core from running.
 pub(crate) fn fast_sender_lets_other_tasks_run<B: Backend>() {
     const BYTES: usize = 4 << 20;

@@ -55,6 +55,8 @@ pub(super) struct Local {
     timers: Rc<RefCell<Timers>>,
     /// End of the current time slice.
     slice_ends: Cell<u64>,
+    /// Whether a task has found the current time slice expired.
+    is_slice_expired: Cell<bool>,
     /// Time that tasks have run.
     busy: Cell<u64>,
     idle_poll: RefCell<IdlePoll>,
@@ -80,7 +82,8 @@ impl Local {
 
     /// Whether the current time slice has expired.
     pub(super) fn should_yield(&self) -> bool {
-        now() >= self.slice_ends.get()
+        self.is_slice_expired.set(now() >= self.slice_ends.get());
+        self.is_slice_expired.get()
     }
 
     /// Yields if the current time slice has expired.
@@ -155,6 +158,7 @@ impl Executor {
             driver: Rc::new(RefCell::new(driver)),
             timers: Rc::default(),
             slice_ends: Cell::new(0),
+            is_slice_expired: Cell::new(false),
             busy: Cell::new(0),
             idle_poll: RefCell::new(IdlePoll::new(idle_poll)),
             contention: RefCell::new(Contention::new()),
@@ -296,13 +300,15 @@ fn run_slice(local: &Local, class: SchedulingClass, slice: u64) -> u64 {
     let began = now();
     let ends = began + slice;
     local.slice_ends.set(ends);
+    local.is_slice_expired.set(false);
     let mut ran = 0_u32;
     while let Some(task) = local.ready.pop(class) {
         task.run();
         ran += 1;
-        if (class == SchedulingClass::Background || ran.is_multiple_of(TASKS_PER_CLOCK_READ))
-            && now() >= ends
-        {
+        let reads_clock =
+            class == SchedulingClass::Background || ran.is_multiple_of(TASKS_PER_CLOCK_READ);
+        // A task that has yielded must not run again before completions and timers are checked.
+        if local.is_slice_expired.get() || reads_clock && now() >= ends {
             break;
         }
     }

@@ -10,6 +10,11 @@ fn priority_task_runs_first_and_yields_to_others() {
     crate::backend_tests::priority_task_runs_first_and_yields_to_others::<super::RingRt>();
 }
 
+#[test]
+fn long_turns_do_not_delay_timers() {
+    crate::backend_tests::long_turns_do_not_delay_timers::<super::RingRt>();
+}
+
 /// A panic in the executor's own loop drops the ring while the kernel may still write into the
 /// memory of a read.
 #[test]
