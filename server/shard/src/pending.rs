@@ -28,6 +28,8 @@ use std::{
 const BATCH_BYTES_MAX: usize = 64 * 1024;
 /// The same, if the batch has a large document: each read of that document reads the whole batch.
 const SHARED_BYTES_MAX: usize = 16 * 1024;
+/// A version with more index keys keeps them in a [`KeyList`].
+const MAPPED_KEYS_MAX: usize = 1024;
 
 /// Staged changes for one log entry.
 #[derive(Debug)]
@@ -43,6 +45,26 @@ pub struct Batch {
 
 /// An index, and a key in it that ends with the key of an `_id`.
 type IndexKey = (IndexId, Bytes);
+
+/// The index keys of one staged version. Staging cannot yield, and it would take too long to add
+/// so many to a map.
+#[derive(Debug)]
+struct KeyList {
+    offset: Offset,
+    id: Bytes,
+    /// Ascending, and without `id` at their end.
+    keys: Vec<(IndexId, Bytes)>,
+}
+
+impl KeyList {
+    fn has_key_in(&self, index: IndexId, range: &KeyRange) -> bool {
+        let is_below = |key: &Bytes, bound: &[u8]| key.iter().chain(&self.id).lt(bound);
+        let first = self.keys.partition_point(|(of, key)| {
+            *of < index || *of == index && is_below(key, &range.start)
+        });
+        self.keys.get(first).is_some_and(|(of, key)| *of == index && is_below(key, &range.end))
+    }
+}
 
 #[derive(Debug)]
 struct Staged<M> {
@@ -66,6 +88,8 @@ pub struct Pending<M> {
     sessions: BTreeMap<SessionId, Offset>,
     /// The index keys of the staged versions, each with its last change: its offset and its key.
     index_keys: BTreeMap<IndexKey, (Offset, Bytes)>,
+    /// The keys that are not in `index_keys`, in the order of their changes.
+    key_lists: VecDeque<KeyList>,
     batches: VecDeque<Batch>,
 }
 
@@ -80,6 +104,7 @@ impl<M> Pending<M> {
             versions: BTreeMap::new(),
             sessions: BTreeMap::new(),
             index_keys: BTreeMap::new(),
+            key_lists: VecDeque::new(),
             batches: VecDeque::new(),
         }
     }
@@ -118,7 +143,8 @@ impl<M> Pending<M> {
     ) -> impl Iterator<Item = &'a Bytes> {
         let entries = self.index_keys.range((index, Bytes::copy_from_slice(&range.start))..);
         let within = entries.take_while(move |((of, key), _)| *of == index && range.contains(key));
-        within.map(|(_, (_, id))| id)
+        let lists = self.key_lists.iter().filter(move |list| list.has_key_in(index, range));
+        within.map(|(_, (_, id))| id).chain(lists.map(|list| &list.id))
     }
 
     /// Returns the offset after the last staged change of a session.
@@ -161,11 +187,16 @@ impl<M> Pending<M> {
         offset
     }
 
-    /// Records the index keys of the version that was staged last.
-    pub fn stage_index_keys(&mut self, keys: &[(IndexId, Bytes)]) {
+    /// Records the index keys of the version that was staged last. Those of each index ascend.
+    pub fn stage_index_keys(&mut self, mut keys: Vec<(IndexId, Bytes)>) {
         let Some(last) = self.staged.back_mut() else { return };
+        if keys.len() > MAPPED_KEYS_MAX {
+            keys.sort_by_key(|(index, _)| *index);
+            self.key_lists.push_back(KeyList { offset: last.offset, id: last.key.clone(), keys });
+            return;
+        }
         for (index, key) in keys {
-            let entry = (*index, Bytes::from([&key[..], &last.key].concat()));
+            let entry = (index, Bytes::from([&key[..], &last.key].concat()));
             self.index_keys.insert(entry.clone(), (last.offset, last.key.clone()));
             last.index_keys.push(entry);
         }
@@ -244,6 +275,7 @@ impl<M> Pending<M> {
 
     /// Forgets the changes before `applied`, which the store now has.
     pub fn release(&mut self, applied: Offset) {
+        while self.key_lists.pop_front_if(|list| list.offset < applied).is_some() {}
         while let Some(staged) = self.staged.pop_front_if(|staged| staged.offset < applied) {
             if self.versions.get(&staged.key).is_some_and(|(last, _)| *last == staged.offset) {
                 self.versions.remove(&staged.key);
@@ -294,6 +326,26 @@ mod tests {
         assert_eq!(pending.version(b"a").flatten().map(|entry| entry.offset), Some(Offset(1)));
         pending.release(Offset(2));
         assert_eq!(pending.version(b"a"), None);
+    }
+
+    #[test]
+    fn few_and_many_index_keys_are_found_until_they_are_applied() {
+        let key = |number: u16| number.to_be_bytes().to_vec();
+        for count in [10, 2 * MAPPED_KEYS_MAX as u16] {
+            let mut pending = Pending::new(State::default());
+            put(&mut pending, "a", 100);
+            let even = (0..count).map(|number| (IndexId(1), Bytes::from(key(2 * number))));
+            pending.stage_index_keys(even.collect());
+            let has = |pending: &Pending<()>, index: u32, number: u16| {
+                let range = KeyRange { start: key(number), end: key(number + 1) };
+                pending.ids_in(IndexId(index), &range).count() > 0
+            };
+            let found = [(1, 0), (1, 4), (1, 5), (1, 2 * count), (0, 4), (2, 4)]
+                .map(|(index, number)| has(&pending, index, number));
+            assert_eq!(found, [true, true, false, false, false, false]);
+            pending.release(Offset(1));
+            assert!(!has(&pending, 1, 4));
+        }
     }
 
     #[test]

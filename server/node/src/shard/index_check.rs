@@ -125,7 +125,7 @@ impl IndexKeys {
 
     /// Makes the keys of the change that was staged last visible to later writes.
     pub(super) fn stage<R: Rt>(self, shard: &Execution<'_, R>) -> Result<()> {
-        shard.leader.pending(|pending| pending.stage_index_keys(&self.keys))
+        shard.leader.pending(|pending| pending.stage_index_keys(self.keys))
     }
 }
 

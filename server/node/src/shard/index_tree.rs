@@ -31,7 +31,9 @@ const TAG: &[u8] = b"index:";
 /// The longest message that fits the state of an incarnation.
 const MESSAGE_BYTES_MAX: usize = 512;
 /// Size from which a batch is written, so that a document with many keys does not hold the core.
-const BATCH_BYTES: usize = 64 << 10;
+const BATCH_BYTES: usize = 16 << 10;
+/// Keys of one document that are examined between two chances to yield.
+const YIELD_KEYS: usize = 256;
 
 /// What the store keeps with the entries of an index.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -133,9 +135,14 @@ impl<'a> TreeWriter<'a> {
         }
         let value = IndexEntry::encode_value(id, &new.value);
         let lacks = |entries: &Entries, key: &Vec<u8>| entries.keys.binary_search(key).is_err();
-        let removed = old.keys.iter().filter(|key| lacks(new, key)).map(|key| (key, None));
-        let added = new.keys.iter().filter(|key| old.value != new.value || lacks(old, key));
-        for (key, value) in removed.chain(added.map(|key| (key, Some(&value)))) {
+        let removed = old.keys.iter().map(|key| lacks(new, key).then_some((key, None)));
+        let is_added = |key: &Vec<u8>| old.value != new.value || lacks(old, key);
+        let added = new.keys.iter().map(|key| is_added(key).then_some((key, Some(&value))));
+        for (examined, change) in (1_usize..).zip(removed.chain(added)) {
+            if examined.is_multiple_of(YIELD_KEYS) {
+                rt.yield_if_needed().await;
+            }
+            let Some((key, value)) = change else { continue };
             let (key, time) = ([key, id].concat(), Time(time.0));
             let pushed = match value {
                 Some(value) => self.batch.put(ENTRIES, &key, time, value),
