@@ -92,6 +92,15 @@ fn hostile_messages_harm_no_other_client() {
 }
 
 #[test]
+fn costly_queries_end_while_another_client_is_served() {
+    let mut node = Node::new(None, None);
+    // With the usual memory, a `$in` with 100,000 values would only be refused.
+    node.memory = "1GiB";
+    node.serve();
+    run("costly.py", &[&node.core_address(0)]);
+}
+
+#[test]
 fn indexes_narrow_reads_and_stay_unique_across_a_kill() {
     let mut node = Node::start();
     let mut program = script("mongo", "indexes.py", &[&node.address()]);
