@@ -27,7 +27,8 @@ fn run(input: &Document) -> Result<()> {
     let document = stored(&part("document"))?;
     let filter = Filter::parse(&part("filter"), &context)?;
     if filter.matches(&document, &context)? {
-        assert!(filter.id_ranges().iter().any(|range| range.contains(&id_key(&document))));
+        let ranges = filter.id_ranges(&context)?;
+        assert!(ranges.iter().any(|range| range.contains(&id_key(&document))));
     }
     if let Some(sort) = Sort::parse_find(&part("sort"))? {
         sort.key(&document, &context)?;

@@ -17,6 +17,8 @@ use crate::{
 };
 
 const FIELDS_MAX: usize = 32;
+/// The work of making the key for one item of an array.
+const ITEM_STEPS: usize = 8;
 /// The start of the path that stands for a score. No field of a sort can have this name.
 const META: &str = "$meta";
 
@@ -125,6 +127,7 @@ impl Sort {
             fail!(Code::BAD_VALUE, "cannot sort with keys that are parallel arrays");
         }
         let key_with = |item| {
+            context.charge(ITEM_STEPS)?;
             let cursors = cursors.iter().map(|cursor| cursor.enter(item, context));
             self.first_key(&cursors.collect::<Result<Vec<_>>>()?, context)
         };

@@ -10,7 +10,7 @@ use crate::{
 use bytes::Bytes;
 use millpond_bson::{Document, ObjectId, ValueRef, doc, key};
 use millpond_query::{
-    Code, Collator, Context, Effort, Error, Filter, KeyRange, Projection, Result, Sort, Update,
+    Code, Collator, Context, Effort, Error, Filter, Projection, Result, Sort, Update,
     bind_variables,
     plan::{Hints, Query},
     prepare_insert,
@@ -179,12 +179,6 @@ impl Plan {
     /// Returns the statement's filter.
     pub fn filter(&self) -> &Filter {
         &self.matcher.filter
-    }
-
-    /// Returns ranges that contain the keys of all matches.
-    #[must_use]
-    pub fn ranges(&self) -> Vec<KeyRange> {
-        self.matcher.filter.id_ranges()
     }
 
     pub(crate) fn selection(&self) -> Query<'_> {

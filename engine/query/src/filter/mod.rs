@@ -33,6 +33,9 @@ pub(crate) use self::{
 };
 use crate::{Context, Result, metadata::TEXT_SCORE};
 
+/// The work up to which [`Filter::id_key`] examines a condition.
+const ID_KEY_STEPS_MAX: usize = 1000;
+
 /// A parsed filter. The default matches every document.
 #[derive(Debug)]
 pub struct Filter {
@@ -89,8 +92,18 @@ impl Filter {
     ///
     /// They may hold other keys too. Keys have no collation, so under a collation a condition on a
     /// string selects all strings.
-    pub fn id_ranges(&self) -> Vec<KeyRange> {
-        ranges::of_node(&self.root, self.is_collated)
+    pub fn id_ranges(&self, context: &Context) -> Result<Vec<KeyRange>> {
+        let _evaluation = context.begin();
+        context.charge(ranges::steps(&self.root))?;
+        Ok(ranges::of_conditions([&self.root], self.is_collated))
+    }
+
+    /// Returns the only `_id` key that can match, if the short conditions leave only one.
+    pub fn id_key(&self) -> Option<Vec<u8>> {
+        let is_short = |node: &&Node| ranges::steps(node) <= ID_KEY_STEPS_MAX;
+        let short = self.root.conjuncts().iter().filter(is_short);
+        let [range] = ranges::of_conditions(short, self.is_collated).try_into().ok()?;
+        range.as_point().is_some().then_some(range.start)
     }
 
     /// Returns whether the filter matches exactly the document with one `_id` key.

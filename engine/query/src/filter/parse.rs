@@ -10,6 +10,8 @@ use crate::{
 
 /// Up to this length, `$all` searches for each of its values in turn.
 const SHORT_ALL_LEN_MAX: usize = 16;
+/// The work of parsing one condition.
+const LEAF_STEPS: usize = 16;
 
 /// Operators that stand in place of a field name.
 #[derive(Clone, Copy)]
@@ -172,6 +174,7 @@ impl<'a> Parser<'a> {
     }
 
     fn leaf(self, path: Option<Path>, predicate: Predicate) -> Result<Node> {
+        self.context.charge(LEAF_STEPS)?;
         self.context.reserve(size_of::<Node>() + path.as_ref().map_or(0, Path::memory_bytes))?;
         Ok(match path {
             Some(path) => Node::Field(path, predicate),
@@ -238,6 +241,7 @@ impl<'a> Parser<'a> {
         };
         let mut regexes = Vec::new();
         for item in items {
+            self.context.charge(2)?;
             if let ValueRef::Regex { pattern, options } = item {
                 regexes.push(self.regex(pattern, options)?);
             } else if item == ValueRef::Undefined || as_operators(item).is_some() {

@@ -6,6 +6,8 @@ use super::{Comparison, Node, Predicate, RegexTest};
 
 /// Further conditions of an `And` do not narrow the ranges, which keeps the work linear.
 const INTERSECTIONS_MAX: usize = 8;
+/// The work of making one range and sorting it among the others.
+const RANGE_STEPS: usize = 16;
 
 /// A range of keys, as [`key::encode`] makes them. The bounds need not be keys themselves.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,29 +56,49 @@ pub(crate) fn may_hold_text(value: ValueRef<'_>) -> bool {
     matches!(value.kind(), Type::String | Type::Symbol | Type::Document | Type::CodeWithScope)
 }
 
-pub(super) fn of_node(node: &Node, is_collated: bool) -> Vec<KeyRange> {
-    let of_child = |node| of_node(node, is_collated);
-    let ranges = match node {
-        Node::And(nodes) => Some(of_conditions(nodes, is_collated)),
-        Node::Or(nodes) => Some(union(nodes.iter().flat_map(of_child).collect())),
-        Node::Field(path, predicate) if path.is_id() => of_predicate(predicate, is_collated),
-        _ => None,
-    };
-    ranges.unwrap_or_else(|| vec![KeyRange::all()])
+/// Estimates the work of deriving the ranges of a condition.
+pub(crate) fn steps(node: &Node) -> usize {
+    match node {
+        Node::And(nodes) | Node::Or(nodes) => nodes.iter().map(steps).sum(),
+        Node::Field(path, Predicate::In(set, regexes)) if path.is_id() => {
+            RANGE_STEPS * (set.values().len() + regexes.len())
+        }
+        Node::Field(path, _) if path.is_id() => RANGE_STEPS,
+        _ => 1,
+    }
 }
 
-/// Returns the ranges of conditions that must all hold.
+/// Returns `None` if the condition allows every key.
+fn of_node(node: &Node, is_collated: bool) -> Option<Vec<KeyRange>> {
+    let ranges = match node {
+        Node::And(nodes) => of_all(nodes, is_collated)?,
+        Node::Or(nodes) => {
+            let branches = nodes.iter().map(|node| of_node(node, is_collated));
+            union(branches.collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
+        }
+        Node::Field(path, predicate) if path.is_id() => of_predicate(predicate, is_collated)?,
+        _ => return None,
+    };
+    Some(ranges).filter(|ranges| !ranges.first().is_some_and(KeyRange::is_all))
+}
+
+/// Returns the ranges of conditions that must all hold. The caller counts their [`steps`].
 pub(crate) fn of_conditions<'a>(
     nodes: impl IntoIterator<Item = &'a Node>,
     is_collated: bool,
 ) -> Vec<KeyRange> {
+    of_all(nodes, is_collated).unwrap_or_else(|| vec![KeyRange::all()])
+}
+
+fn of_all<'a>(
+    nodes: impl IntoIterator<Item = &'a Node>,
+    is_collated: bool,
+) -> Option<Vec<KeyRange>> {
     nodes
         .into_iter()
-        .map(|node| of_node(node, is_collated))
-        .filter(|ranges| !ranges.first().is_some_and(KeyRange::is_all))
+        .filter_map(|node| of_node(node, is_collated))
         .take(INTERSECTIONS_MAX)
         .reduce(|a, b| intersection(&a, &b))
-        .unwrap_or_else(|| vec![KeyRange::all()])
 }
 
 fn of_predicate(predicate: &Predicate, is_collated: bool) -> Option<Vec<KeyRange>> {

@@ -4,6 +4,9 @@ use millpond_bson::{Value, ValueRef};
 
 use crate::{Context, Result};
 
+/// The work of sorting one value among the others.
+const SORT_STEPS: usize = 10;
+
 /// Values that are distinct and sorted under the collation of their statement.
 #[derive(Debug)]
 pub struct ValueSet(Vec<Value>);
@@ -17,6 +20,7 @@ impl ValueSet {
         let mut sorted = Vec::new();
         for value in values {
             context.reserve(2 * size_of::<Value>())?;
+            context.charge(SORT_STEPS)?;
             context.charge_for(value)?;
             sorted.push(value.to_value());
         }

@@ -78,11 +78,11 @@ impl Sorter {
 
     /// Removes the first document, after the last insertion. Returns it with its key.
     pub(super) fn pop(&mut self, context: &Context) -> Result<Option<Record>> {
+        context.charge(ENTRY_STEPS)?;
         let record = match &mut self.disk {
             _ if self.remaining == 0 => None,
             None => pop_record(&mut self.ranking),
             Some(disk) => {
-                context.charge(ENTRY_STEPS)?;
                 if disk.merger.is_none() && (disk.writer.is_some() || !self.ranking.is_empty()) {
                     disk.write_run(&mut self.ranking)?;
                 }

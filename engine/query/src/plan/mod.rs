@@ -38,6 +38,8 @@ use crate::{
 
 /// The most candidates that are worth a trial.
 const CANDIDATES_MAX: usize = 6;
+/// The work of considering one index for one set of conditions, without that of their values.
+const INDEX_STEPS: usize = 40;
 
 /// What a plan depends on.
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +100,7 @@ impl Query<'_> {
             Some(Hint::Natural(_)) => true,
             Some(_) => false,
             None if self.filter.root().conjuncts().iter().all(is_on_id) && is_ordered => true,
-            None => matches!(&self.filter.id_ranges()[..], [one] if one.as_point().is_some()),
+            None => self.filter.id_key().is_some(),
         }
     }
 
@@ -126,7 +128,7 @@ impl Query<'_> {
         let is_id = match hint {
             Hint::Natural(_) if self.has_limits() => fail!(51173, "min and max require an index"),
             Hint::Natural(direction) => {
-                let access = self.by_id(self.filter.id_ranges());
+                let access = self.by_id(self.filter.id_ranges(self.context)?);
                 let direction = if access.is_sorted { access.direction } else { *direction };
                 return Ok(Access { direction, ..access });
             }
@@ -137,7 +139,8 @@ impl Query<'_> {
         };
         if is_id {
             let limits = scan::limited(min.map(id_of).transpose()?, max.map(id_of).transpose()?)?;
-            return Ok(self.by_id(ranges::intersection(&self.filter.id_ranges(), &[limits])));
+            let ids = self.filter.id_ranges(self.context)?;
+            return Ok(self.by_id(ranges::intersection(&ids, &[limits])));
         }
         let mut named = indexes.iter().filter(|found| hint.names(&found.index));
         let available = match (named.next(), named.next()) {
@@ -213,6 +216,8 @@ impl Query<'_> {
         if let Some(access) = text::scan(conditions, indexes, self.context)? {
             return Ok(vec![(Promise::default(), access)]);
         }
+        let id_steps: usize = conditions.iter().copied().map(ranges::steps).sum();
+        self.context.charge(id_steps + INDEX_STEPS * (1 + indexes.len()))?;
         let is_collated = self.context.collation().is_some();
         let ids = ranges::of_conditions(conditions.iter().copied(), is_collated);
         let is_lookup = ids.len() <= 1 && ids.iter().all(|range| range.as_point().is_some());

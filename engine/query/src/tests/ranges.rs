@@ -32,7 +32,9 @@ proptest! {
         let collator = Collator::parse(&doc! {"locale": "en", "strength": 1})?;
         let context = Context::default().with_collator(collator.filter(|_| is_collated));
         let filter = Filter::parse(&spec, &context)?;
-        let ranges = filter.id_ranges();
+        let ranges = filter.id_ranges(&context)?;
+        let point = if let [range] = &ranges[..] { range.as_point() } else { None };
+        prop_assert_eq!(filter.id_key(), point.map(<[u8]>::to_vec));
         prop_assert!(ranges.iter().flat_map(|range| [&range.start, &range.end]).is_sorted());
         for id in ids() {
             let matches = filter.matches(&doc! {"_id": id}, &context)?;
@@ -44,7 +46,10 @@ proptest! {
 
 #[test]
 fn ranges_are_narrow() {
-    let ranges = |spec| Filter::parse(&spec, &Context::default()).expect("a filter").id_ranges();
+    let context = Context::default();
+    let ranges = |spec| {
+        Filter::parse(&spec, &context).and_then(|it| it.id_ranges(&context)).expect("a filter")
+    };
     let points = [2, 3].map(|id| KeyRange::point(key::encode(id)));
     assert_eq!(ranges(doc! {"a": 1, "_id": {"$in": [3, 1, "x", 2], "$gt": 1}}), points);
     assert_eq!(ranges(doc! {"_id": {"$gt": 1, "$lte": 1}}), []);

@@ -84,6 +84,23 @@ fn needs_plan(pipeline: &Pipeline, options: &ReadOptions) -> bool {
         || !plan::Query { filter, sort, hints, outputs: None, context }.needs_no_index()
 }
 
+/// A pipeline with the `_id` ranges of its leading filter. A long `$in` makes these costly to
+/// derive, so that is part of parsing, which can move to the pool.
+struct ParsedQuery {
+    pipeline: Pipeline,
+    ranges: Vec<KeyRange>,
+}
+
+impl ParsedQuery {
+    fn new(pipeline: Pipeline) -> millpond_query::Result<Self> {
+        let ranges = match pipeline.leading_filter() {
+            Some(filter) => filter.id_ranges(pipeline.context())?,
+            None => vec![KeyRange::all()],
+        };
+        Ok(Self { pipeline, ranges })
+    }
+}
+
 /// How a query gets its input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Access {
@@ -215,13 +232,13 @@ impl<R: Rt> Documents<'_, R> {
         }
         let filter = find.filter.clone();
         let stages = if is_sharded { stages_of(&find) } else { Array::new() };
-        let parse = move |context| Pipeline::find(&find, context);
-        let mut pipeline = self.parse(target.as_ref(), &options, parse).await?;
+        let parse = move |context| ParsedQuery::new(Pipeline::find(&find, context)?);
+        let mut parsed = self.parse(target.as_ref(), &options, parse).await?;
         let query = self
-            .scan_for(&mut pipeline, filter.view(), stages.view(), name, target, &options)
+            .scan_for(&mut parsed, filter.view(), stages.view(), name, target, &options)
             .await?;
         let query = if natural.is_some() { query.in_natural_order() } else { query };
-        query.through(pipeline, spec_bytes)
+        query.through(parsed.pipeline, spec_bytes)
     }
 
     /// Plans an aggregation of a collection or, without one, of a source such as `$documents`.
@@ -244,17 +261,19 @@ impl<R: Rt> Documents<'_, R> {
         let copy = stages.to_array().detach();
         let collection = namespace.map(|namespace| namespace.collection().to_owned());
         let parse = move |context: Context| {
-            Pipeline::parse(copy.view(), context.with_collection(collection.clone()))
+            let context = context.with_collection(collection.clone());
+            ParsedQuery::new(Pipeline::parse(copy.view(), context)?)
         };
-        let mut pipeline = self.parse(target.as_ref(), options, parse).await?;
+        let mut parsed = self.parse(target.as_ref(), options, parse).await?;
+        let pipeline = &parsed.pipeline;
         let source = pipeline.source().clone();
         source.check_namespace(database, namespace.is_some())?;
-        let output = output_of(&pipeline, database)?;
+        let output = output_of(pipeline, database)?;
         let mut query = if matches!(source, Source::Collection) {
             let mut options = options.clone();
             let merges_into_source =
                 matches!(pipeline.sink(), Some(Sink::Merge(_))) && output.as_ref() == namespace;
-            let writes_behind_scan = keeps_ids(stages) && !needs_plan(&pipeline, &options);
+            let writes_behind_scan = keeps_ids(stages) && !needs_plan(pipeline, &options);
             if merges_into_source
                 && !writes_behind_scan
                 && self.snapshot_time(options.concern).is_none()
@@ -263,7 +282,7 @@ impl<R: Rt> Documents<'_, R> {
                 options.concern = ReadConcern::Snapshot;
             }
             options.outputs = outputs_of_stages(stages);
-            self.scan_for(&mut pipeline, leading_match(stages), stages, name, target, &options)
+            self.scan_for(&mut parsed, leading_match(stages), stages, name, target, &options)
                 .await?
         } else {
             self.scan(name, None, Vec::new(), None, options)
@@ -271,7 +290,7 @@ impl<R: Rt> Documents<'_, R> {
         query.output = output;
         let spec_bytes =
             stages.byte_len() + options.variables.as_ref().map_or(0, Document::byte_len);
-        let mut query = query.through(pipeline, spec_bytes)?;
+        let mut query = query.through(parsed.pipeline, spec_bytes)?;
         match (source, namespace) {
             (Source::CollStats(wanted), Some(of)) => {
                 query.feed(self.collection_stats(of, &wanted).await?)
@@ -367,7 +386,7 @@ impl<R: Rt> Documents<'_, R> {
     /// collection may execute some of `stages`, with which the pipeline begins.
     async fn scan_for(
         self,
-        pipeline: &mut Pipeline,
+        ParsedQuery { pipeline, ranges }: &mut ParsedQuery,
         filter: DocumentRef<'_>,
         stages: ArrayRef<'_>,
         namespace: String,
@@ -380,7 +399,7 @@ impl<R: Rt> Documents<'_, R> {
         let order = if is_planned || target.is_none() { None } else { pipeline.take_id_order() };
         let sharded = target.as_ref().filter(|target| target.is_sharded());
         let shards = sharded.map(|target| shards_for(target, pipeline)).transpose()?;
-        let mut query = self.scan(namespace, target, ranges_of(pipeline), order, options);
+        let mut query = self.scan(namespace, target, std::mem::take(ranges), order, options);
         if let Input::Shard(position) = &mut query.cursor.input
             && query.plan.access != Access::IdLookup
         {
@@ -468,10 +487,6 @@ fn takes_view_itself(stages: ArrayRef<'_>) -> bool {
 fn output_of(pipeline: &Pipeline, database: &str) -> Result<Option<Namespace>> {
     let Some(into) = pipeline.sink().map(Sink::target) else { return Ok(None) };
     Ok(Some(Namespace::new(into.database.as_deref().unwrap_or(database), &into.collection)?))
-}
-
-fn ranges_of(pipeline: &Pipeline) -> Vec<KeyRange> {
-    pipeline.leading_filter().map_or_else(|| vec![KeyRange::all()], Filter::id_ranges)
 }
 
 fn access_to(ranges: &[KeyRange]) -> Access {

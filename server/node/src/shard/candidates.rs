@@ -38,12 +38,14 @@ enum Source<'a, R: Rt> {
 }
 
 impl<'a, R: Rt> Candidates<'a, R> {
-    pub(super) async fn new(shard: &'a Execution<'a, R>, access: &Access) -> Result<Self> {
-        let source = match access.id_ranges() {
-            Some(ranges) => Source::Ids(ById::new(shard, ranges.to_vec(), access.direction)?),
-            None => Source::Indexes(IndexCandidates::new(shard, access).await?),
+    pub(super) async fn new(shard: &'a Execution<'a, R>, mut access: Access) -> Result<Self> {
+        let is_sorted = access.is_sorted;
+        let source = if access.id_ranges().is_some() {
+            Source::Ids(ById::new(shard, access.legs.remove(0).ranges, access.direction)?)
+        } else {
+            Source::Indexes(IndexCandidates::new(shard, access).await?)
         };
-        Ok(Self { shard, source, is_sorted: access.is_sorted })
+        Ok(Self { shard, source, is_sorted })
     }
 
     /// Returns the next match, and whether all further ones follow it in the statement's sort.

@@ -30,7 +30,7 @@ pub(super) struct IndexCandidates<'a, R: Rt> {
 }
 
 impl<'a, R: Rt> IndexCandidates<'a, R> {
-    pub(super) async fn new(shard: &'a Execution<'a, R>, access: &Access) -> Result<Self> {
+    pub(super) async fn new(shard: &'a Execution<'a, R>, access: Access) -> Result<Self> {
         let (state, mut staged) = (shard.replica.storage().state(), Vec::new());
         shard.leader.pending(|pending| {
             for leg in &access.legs {
@@ -45,11 +45,12 @@ impl<'a, R: Rt> IndexCandidates<'a, R> {
         let (mut seen, mut readers) = (SeenIds::default(), Vec::new());
         staged.retain(|id| seen.insert(id));
         staged.reverse();
-        for leg in access.legs.iter().rev().cloned() {
+        for leg in access.legs.into_iter().rev() {
             let reader = Reader::open(shard, leg, access.direction, state.time, ROWS_EXPECTED);
             readers.push(reader.await?);
         }
-        let (&Access { is_sorted, repeats, .. }, memory) = (access, shard.host.query_memory());
+        let (is_sorted, repeats) = (access.is_sorted, access.repeats);
+        let memory = shard.host.query_memory();
         Ok(Self { shard, staged, readers, end: state.end, is_sorted, repeats, seen, memory })
     }
 

@@ -267,14 +267,13 @@ impl<'a, R: Rt> Writer<'a, R> {
     }
 
     async fn modify(&mut self, plan: &mut Movable<Plan>) -> Result<()> {
-        let (shard, ranges) = (self.shard, plan.ranges());
+        let shard = self.shard;
         let _search;
         self.charge(plan.memory_bytes())?;
-        if let [range] = &ranges[..]
-            && let Some(key) = range.as_point()
+        if let Some(key) = plan.filter().id_key()
             && plan.query().hints.hint.is_none()
         {
-            self.modify_document(plan, &Bytes::copy_from_slice(key)).await?;
+            self.modify_document(plan, &Bytes::copy_from_slice(&key)).await?;
         } else {
             // Concurrent upserts would each insert, and sorted searches would each find the same
             // document and have to start again.
@@ -294,7 +293,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         let access =
             Planner { shard, time: None, limit, explains: false }.choose(plan).await?.access;
         if plan.query().sort.is_none() {
-            let mut candidates = Candidates::new(shard, &access).await?;
+            let mut candidates = Candidates::new(shard, access).await?;
             while let Some((candidate, _)) = candidates.next(plan).await? {
                 if self.modify_document(plan, &candidate.key).await? == Found::Match && !plan.multi
                 {
@@ -302,7 +301,9 @@ impl<'a, R: Rt> Writer<'a, R> {
                 }
             }
         } else {
-            while let Some(candidate) = Candidates::new(shard, &access).await?.best(plan).await? {
+            while let Some(candidate) =
+                Candidates::new(shard, access.clone()).await?.best(plan).await?
+            {
                 plan.require_rank(Some(candidate.rank));
                 if self.modify_document(plan, &candidate.key).await? == Found::Match {
                     break;

@@ -124,11 +124,13 @@ fn increment(filter: Document) -> Modify {
 }
 
 fn scan(filter: Document) -> Scan {
+    let context = Context::default();
+    let ranges = Filter::parse(&filter, &context).and_then(|parsed| parsed.id_ranges(&context));
     Scan {
         order: millpond_shard::Order::Keys,
         index: None,
         is_covered: false,
-        ranges: Filter::parse(&filter, &Context::default()).expect("a valid filter").id_ranges(),
+        ranges: ranges.expect("a valid filter"),
         direction: Direction::Ascending,
         resume_after: None,
         filter: Some(ScanFilter { filter, ..ScanFilter::default() }),
