@@ -1,7 +1,7 @@
 //! What the evaluation of one statement depends on, and its budgets.
 //!
 //! The evaluation of one document cannot yield, so its work and memory are bounded. Work is counted
-//! in steps of some 10 ns, not measured, so that a statement has the same result in every run.
+//! in steps of some 50 ns, not measured, so that a statement has the same result in every run.
 
 use std::{
     cell::Cell,
@@ -16,7 +16,7 @@ use crate::{Code, Collator, Error, Result, error::fail, metadata::Metadata, requ
 /// The work for one document: enough for some passes over the largest document.
 const STEPS_MAX: u64 = 64 << 20;
 /// The work for one document with [`Effort::Brief`]: a few milliseconds.
-const BRIEF_STEPS_MAX: u64 = 250_000;
+const BRIEF_STEPS_MAX: u64 = 150_000;
 /// The parsed form of one statement with [`Effort::Brief`].
 const BRIEF_RESERVED_BYTES_MAX: usize = 4 << 20;
 /// The intermediate values for one document.
@@ -24,7 +24,7 @@ const ALLOCATED_BYTES_MAX: usize = 100 << 20;
 /// The parsed form of one statement.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
 /// The work after which a stage that can pause within one push or pull does so.
-const PAUSE_STEPS: u64 = 50_000;
+const PAUSE_STEPS: u64 = 20_000;
 /// The number of pipelines that can enclose a subquery.
 const NESTING_MAX: u8 = 20;
 /// Up to this size, the work of finding a field is estimated instead of counted.

@@ -62,7 +62,7 @@ pub const MEMORY_BYTES_DEFAULT: usize = 100 << 20;
 /// The size of the largest result.
 const OUTPUT_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + (16 << 10);
 /// The work after which the pipeline pauses: about a millisecond.
-const YIELD_STEPS: u64 = 50_000;
+const YIELD_STEPS: u64 = 20_000;
 
 /// The result of [`Pipeline::step`].
 #[derive(Debug, PartialEq, Eq)]

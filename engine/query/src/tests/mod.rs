@@ -4,3 +4,4 @@ mod limits;
 mod ranges;
 mod requests;
 mod tables;
+mod turns;

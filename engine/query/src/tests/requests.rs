@@ -12,7 +12,7 @@ use crate::{
 };
 
 #[derive(Default)]
-struct Caller {
+pub(super) struct Caller {
     foreign: Vec<Document>,
     /// Whether subqueries are reported as scans.
     is_scan: bool,
@@ -21,10 +21,22 @@ struct Caller {
     queries: Vec<Array>,
     blocks: Vec<Option<Bytes>>,
     memory_peak: usize,
+    /// The work of each turn on the core: up to a yield, a request, a deferral or the end.
+    pub(super) turns: Vec<u64>,
+    /// The work of the steps that were deferred.
+    pub(super) pool_steps: u64,
 }
 
 impl Caller {
-    fn run(&mut self, stages: &Array, input: &[Document]) -> Result<Vec<Document>, i32> {
+    pub(super) fn scanning(foreign: Vec<Document>, memory_limit: usize) -> Self {
+        Self { foreign, is_scan: true, memory_limit: Some(memory_limit), ..Self::default() }
+    }
+
+    pub(super) fn has_spilled(&self) -> bool {
+        !self.blocks.is_empty()
+    }
+
+    pub(super) fn run(&mut self, stages: &Array, input: &[Document]) -> Result<Vec<Document>, i32> {
         self.run_in(Context::default().with_disk_use(true), stages, input)
     }
 
@@ -37,12 +49,19 @@ impl Caller {
         let mut pipeline = Pipeline::parse(stages.view(), context).map_err(|error| error.code.0)?;
         self.memory_limit.into_iter().for_each(|bytes| pipeline.set_memory_limit(bytes));
         let (mut input, mut results, mut open) = (input.iter(), Vec::new(), BTreeMap::new());
+        let mut turn_began = pipeline.context().work_done();
         loop {
             pipeline.context().set_effort(Effort::Brief);
             let mut step = pipeline.step();
+            if !matches!(step, Ok(Step::Document(_) | Step::NeedsInput)) {
+                self.turns.push(pipeline.context().work_done() - turn_began);
+                turn_began = pipeline.context().work_done();
+            }
             if step.as_ref().is_err_and(|error| error.is_deferred()) {
                 pipeline.context().set_effort(Effort::Full);
                 step = pipeline.step();
+                self.pool_steps += pipeline.context().work_done() - turn_began;
+                turn_began = pipeline.context().work_done();
             }
             self.memory_peak = self.memory_peak.max(pipeline.memory_bytes());
             match step.map_err(|error| error.code.0)? {
