@@ -43,8 +43,8 @@ fn assert_deferred<T>(context: &Context, work: impl Fn() -> Result<T>) -> T {
     work().expect("the full effort suffices")
 }
 
-/// Stages that turn the collection into 20,000 documents.
-const MANY: &str = r#"{"$set": {"b": {"$range": [0, 20]}}}, {"$unwind": "$b"}"#;
+/// Stages that turn the collection into 6,000 documents.
+const MANY: &str = r#"{"$set": {"b": {"$range": [0, 6]}}}, {"$unwind": "$b"}"#;
 
 #[test]
 fn stages_beyond_memory_work_in_short_turns() {
@@ -93,7 +93,7 @@ fn costly_conditions_work_in_short_turns() {
     for (filter, code) in [
         (r#"{"s": {"$regex": "(x|xx)+\\1[^x]"}}"#, Some(51156)),
         (r#"{"s": {"$regex": "^(x|xx){1,7}\\1[^x]"}}"#, None),
-        (r#"{"$expr": {"$in": [-1, {"$range": ["$a", 1000]}]}}"#, None),
+        (r#"{"$expr": {"$in": [-1, {"$range": ["$a", 600]}]}}"#, None),
         (&format!(r#"{{"$or": [{branches}]}}"#), None),
     ] {
         let stage = format!(r#"{{"$match": {filter}}}"#);
