@@ -208,10 +208,12 @@ async fn dispatch_frames<R: Rt>(
             return Ok(());
         }
         took = true;
+        let arrived = now;
         if len > LONG_BYTES {
-            // A long command has executed in the meantime.
+            // A long request has waited for its turn, or executed, in the meantime.
             now = frontend.core.rt.mono();
         }
+        receive.held_up = now - arrived;
         conn.wait_for_capacity(now, |conn| !conn.is_full()).await;
         if conn.dead.get() {
             return Err(End::Broken);

@@ -32,6 +32,8 @@ pub(crate) struct ReceiveBuffer {
     pub(crate) buf: BytesMut,
     /// When the partial frame in the buffer began.
     pub(crate) began: Nanos,
+    /// How long the frame before it kept its memory after it had arrived.
+    pub(crate) held_up: Nanos,
     /// Size of the allocation behind `buf`, in bytes.
     size: usize,
     /// The connection's protocol; `None` until the first bytes arrive.
@@ -59,6 +61,7 @@ impl ReceiveBuffer {
         Self {
             buf: BytesMut::new(),
             began: 0,
+            held_up: 0,
             size: 0,
             protocol: None,
             target: IDLE_BYTES,
@@ -195,8 +198,10 @@ impl ReceiveBuffer {
     async fn wait_charge<R: Rt>(&mut self, frontend: &Frontend<R>, size: usize) {
         let Some(missing) = self.missing(size) else { return };
         let memory = async { (Some(frontend.receiving.take(missing).await), None) };
-        let overflow =
-            async { (None, Some(frontend.overflow.take(self.began, self.partial()).await)) };
+        // Connections that queue up slow requests always have a new frame. They would be the newest
+        // for ever, although these frames have been waiting in their sockets.
+        let began = self.began.saturating_sub(self.held_up);
+        let overflow = async { (None, Some(frontend.overflow.take(began, self.partial()).await)) };
         let (memory, overflow) = futures_lite::future::or(memory, overflow).await;
         if let Some(memory) = memory {
             self.add_permit(memory);
