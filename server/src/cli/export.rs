@@ -28,8 +28,9 @@ Formats:
   json  Extended JSON, a document per line. Relaxed JSON does not distinguish
         int32 from int64; canonical JSON keeps every type.
   csv   The fields of --fields, after a header line. Types are lost.
-  bson  The exact documents. With --output NAME.bson, options and indexes go
-        to NAME.metadata.json. `millpond import` and mongorestore read both.
+  bson  The exact documents. With --output NAME.bson, options, indexes and
+        the shard key go to NAME.metadata.json. `millpond import` reads both
+        files, and so does mongorestore, except for sharding and vector indexes.
 
 The export is not a snapshot: it may contain writes that are made while it runs.
 
@@ -89,6 +90,7 @@ enum JsonFormat {
 impl Export {
     pub(super) async fn run(mut self, global: &Global, out: &mut Out) -> Result {
         self.output.take_if(|path| path.as_os_str() == "-");
+        self.fields.iter_mut().for_each(|field| *field = field.trim().to_owned());
         self.check()?;
         let client = Remote::connect_with_timeout(global, self.timeout).await?.client;
         let metadata = Metadata::fetch(&client, &self.namespace).await?;

@@ -20,7 +20,8 @@ pub(super) struct Global {
         hide_env = true,
         default_value = SERVER,
         value_name = "HOST:PORT",
-        value_delimiter = ','
+        value_delimiter = ',',
+        value_parser = parse_server
     )]
     pub(super) server: Vec<String>,
     /// Connect with TLS; authority of the servers, PEM
@@ -125,6 +126,15 @@ fn add_to_subcommands(mut command: Command, path: &str, shared: &[Arg]) -> Comma
         });
     }
     command
+}
+
+/// Refuses a connection string in place of an address.
+fn parse_server(text: &str) -> Result<String, &'static str> {
+    if text.contains("://") {
+        Err("give HOST:PORT, not a connection string")
+    } else {
+        Ok(text.into())
+    }
 }
 
 /// Returns a hidden version of an option that always fails to parse. Silently ignoring an unused

@@ -25,6 +25,10 @@ use std::path::PathBuf;
 
 /// Maximum number of failures that are printed as text. With `--json`, all are printed.
 const FAILURES_SHOWN_MAX: u64 = 100;
+// MongoDB's codes of the refusals that a flag can avoid.
+const SHARD_KEY_NOT_FOUND: i32 = 61;
+const DOCUMENT_VALIDATION_FAILURE: i32 = 121;
+const DUPLICATE_KEY: i32 = 11000;
 
 /// Write documents from JSON, CSV or a BSON dump to a collection
 #[derive(Args)]
@@ -119,7 +123,14 @@ impl Import {
             collection.drop().await?;
         }
         let progress = Progress::new(out, input.bytes_total).of("documents");
-        let mut report = Report { progress, json: out.json, inserted: 0, modified: 0, failed: 0 };
+        let mut report = Report {
+            progress,
+            json: out.json,
+            inserted: 0,
+            modified: 0,
+            failed: 0,
+            first_refusal: None,
+        };
         if let Some(metadata) = metadata {
             for failure in metadata.restore(&client, &self.namespace).await? {
                 report.fail(&failure);
@@ -243,6 +254,7 @@ impl Import {
             for error in written.write_errors {
                 let Some(refused) = run.get(error.index) else { continue };
                 bytes = bytes.saturating_sub(refused.bytes);
+                report.first_refusal.get_or_insert(error.code);
                 let (index, place) = (refused.index, refused.place);
                 failures.push(Failure { index, place, why: error.message });
             }
@@ -273,9 +285,16 @@ impl Import {
         if report.failed > FAILURES_SHOWN_MAX && !report.json {
             message += &format!(", of which {FAILURES_SHOWN_MAX} are shown; --json shows all");
         }
-        let advice = match self.mode() {
-            Mode::Insert => "correct the input; --mode upsert replaces documents that exist",
-            Mode::Upsert | Mode::Merge => "correct the input, and import it again",
+        let advice = match (report.first_refusal, self.mode()) {
+            (Some(DUPLICATE_KEY), Mode::Insert) => "--mode upsert replaces documents that exist",
+            (Some(DOCUMENT_VALIDATION_FAILURE), _) => {
+                "compare the input with the collection's validator, or give --bypass-validation"
+            }
+            (Some(SHARD_KEY_NOT_FOUND), Mode::Upsert | Mode::Merge) => {
+                "add the fields of the shard key to --upsert-fields"
+            }
+            (None, _) if report.progress.records == 0 => "check the file and --format",
+            _ => "correct the input, and import it again",
         };
         Fail::new(message, advice)
     }
@@ -312,6 +331,8 @@ struct Report {
     modified: u64,
     /// Number of documents and indexes that failed.
     failed: u64,
+    /// The code of the first document that the server has refused.
+    first_refusal: Option<i32>,
 }
 
 impl Report {

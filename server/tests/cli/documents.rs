@@ -58,6 +58,28 @@ fn dump_keeps_options_and_indexes() {
 }
 
 #[test]
+fn dump_keeps_sharding_and_vector_indexes() {
+    let (node, dir) = (Node::start(), tempfile::tempdir().expect("a directory"));
+    let at = at(&node);
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let vector = json!({"type": "vector", "path": "v", "numDimensions": 2, "similarity": "cosine"});
+    let metadata = json!({
+        "sharding": {"key": {"_id": "hashed"}, "numInitialChunks": 3},
+        "searchIndexes": [{"name": "near", "type": "vectorSearch", "definition": {"fields": [vector]}}],
+    });
+    fs::write(path("old.metadata.json"), metadata.to_string()).expect("written");
+    fs::write(path("old.bson"), "").expect("written");
+    at.run(&["import", "a.old", &path("old.bson")]).ok();
+    at.run(&["export", "a.old", "--output", &path("new.bson")]).ok();
+    at.run(&["import", "a.new", &path("new.bson")]).ok();
+    at.run(&["export", "a.new", "--output", &path("last.bson")]).ok();
+    let written = fs::read(path("last.metadata.json")).expect("beside the dump");
+    let written: Value = serde_json::from_slice(&written).expect("JSON");
+    assert_eq!(written["sharding"]["numInitialChunks"]["$numberInt"], "3");
+    assert_eq!(written["searchIndexes"][0]["name"], "near");
+}
+
+#[test]
 fn import_reports_bad_lines_and_writes_the_others() {
     let node = Node::start();
     let at = at(&node);

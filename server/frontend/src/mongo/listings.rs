@@ -89,7 +89,8 @@ pub(super) async fn cluster_catalog<R: Rt>(call: &Call<'_, R>, lists_shards: boo
         let mut entry = with_fields(&doc! {"ns": namespace.as_str(), "db": namespace.database()});
         entry.extend(listed.iter().filter(|(field, _)| *field != "name"));
         entry.append("sharded", key.is_some()).append_some("shardKey", key);
-        entry.append_some("shards", nodes);
+        let count = collection.sharding.as_ref().map(|sharding| sharding.shards as i32);
+        entry.append_some("numInitialChunks", count).append_some("shards", nodes);
         entry.finish()
     });
     Ok(List::lazy(entries, bytes))

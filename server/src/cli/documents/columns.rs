@@ -63,7 +63,7 @@ impl Columns {
                     None
                 }
                 Field::Cell { column, kind: (kind, convert) } => {
-                    let invalid = || format!("cell {} is not of type {kind}", column + 1);
+                    let invalid = || format!("the cell of `{name}` is not of type {kind}");
                     Some(convert(cells[*column]).ok_or_else(invalid)?)
                 }
                 Field::Nested(fields) => {

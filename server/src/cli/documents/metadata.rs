@@ -1,6 +1,7 @@
 //! The options and indexes of a collection, which `NAME.metadata.json` holds beside `NAME.bson`.
 //!
-//! The file is one document of canonical Extended JSON, as `mongodump` writes it.
+//! The file is one document of canonical Extended JSON, as `mongodump` writes it. The further
+//! fields `sharding` and `searchIndexes` are ignored by `mongorestore`.
 
 use super::{Namespace, output::Output};
 use crate::cli::{
@@ -30,6 +31,10 @@ pub(in crate::cli) struct Metadata {
     kind: String,
     options: Document,
     indexes: Vec<Document>,
+    /// The arguments of `shardCollection`, if the collection is sharded.
+    sharding: Option<Document>,
+    /// The vector indexes, as `createSearchIndexes` takes them.
+    search_indexes: Vec<Document>,
 }
 
 impl Metadata {
@@ -62,17 +67,25 @@ impl Metadata {
             kind: document.get_str("type").unwrap_or("collection").into(),
             options: document.get_document("options").cloned().unwrap_or_default(),
             indexes: documents_in(document, "indexes"),
+            sharding: document.get_document("sharding").ok().cloned(),
+            search_indexes: documents_in(document, "searchIndexes"),
         }
     }
 
     /// Writes the file.
     pub(in crate::cli) fn write(&self, path: &Path, namespace: &Namespace) -> Result {
-        let document = doc! {
+        let mut document = doc! {
             "options": &self.options,
             "indexes": &self.indexes,
             "collectionName": &namespace.collection,
             "type": &self.kind,
         };
+        if let Some(sharding) = &self.sharding {
+            document.insert("sharding", sharding);
+        }
+        if !self.search_indexes.is_empty() {
+            document.insert("searchIndexes", &self.search_indexes);
+        }
         let bytes = document.to_vec().expect("the parts were decoded from BSON");
         let text = json::to_string(&millpond_bson::Document::from_trusted(bytes), Mode::Canonical);
         let mut output = Output::create(path)?;
@@ -90,12 +103,27 @@ impl Metadata {
         };
         let listed = list(doc! {"listCollections": 1, "filter": {"name": collection}}).await?;
         let Some(mut metadata) = listed.first().map(Self::of) else {
-            let message = format!("there is no collection {namespace}");
-            return Err(Fail::new(message, "see `millpond topic list`"));
+            let message = format!("there is no collection {namespace} that this user may see");
+            return Err(Fail::new(
+                message,
+                "see `millpond topic list`, and check the user's rights",
+            ));
         };
         if !metadata.is_view() {
             // A collection has fewer indexes than a first batch holds.
             metadata.indexes = list(doc! {"listIndexes": collection}).await?;
+            let aggregate = |of: Bson, stages: [Document; 2]| {
+                list(doc! {"aggregate": of, "pipeline": stages.to_vec(), "cursor": {}})
+            };
+            let arguments =
+                doc! {"name": 1, "type": 1, "definition": "$latestDefinition", "_id": 0};
+            let stages = [doc! {"$listSearchIndexes": {}}, doc! {"$project": arguments}];
+            metadata.search_indexes = aggregate(collection.into(), stages).await?;
+            let own = doc! {"ns": namespace.to_string(), "sharded": true};
+            let stages = [doc! {"$listClusterCatalog": {}}, doc! {"$match": own}];
+            metadata.sharding = aggregate(1.into(), stages).await?.first().map(|entry| {
+                doc! {"key": entry.get("shardKey"), "numInitialChunks": entry.get("numInitialChunks")}
+            });
         }
         Ok(metadata)
     }
@@ -104,8 +132,8 @@ impl Metadata {
         self.options.contains_key("viewOn")
     }
 
-    /// Creates the collection and its indexes, and returns the failures of indexes. A collection
-    /// that exists keeps its options.
+    /// Creates the collection, its shards and its indexes, and returns the failures of the last two.
+    /// A collection that exists keeps its options.
     pub(in crate::cli) async fn restore(
         &self,
         client: &Client,
@@ -121,13 +149,22 @@ impl Metadata {
                 return Err(Fail { advice: advice.into(), ..error.into() });
             }
         }
+        let sharding = self.sharding.iter().map(|arguments| {
+            let mut command = doc! {"shardCollection": namespace.to_string()};
+            command.extend(arguments.clone());
+            ("sharding".to_owned(), "admin", command)
+        });
+        let ordinary = self.secondary_indexes().map(|index| ("createIndexes", index));
+        let search = self.search_indexes.iter().map(|it| ("createSearchIndexes", it.clone()));
+        let indexes = ordinary.chain(search).map(|(command, index)| {
+            let what = format!("index {}", index.get_str("name").unwrap_or_default());
+            (what, database.as_str(), doc! {command: collection, "indexes": [index]})
+        });
         let mut failures = Vec::new();
-        for index in self.secondary_indexes() {
-            let name = index.get_str("name").unwrap_or_default().to_owned();
-            let command = doc! {"createIndexes": collection, "indexes": [index]};
+        for (what, database, command) in sharding.chain(indexes) {
             match client.run_command(database, command).await {
                 Err(Error::Command { message, .. }) => {
-                    failures.push(Fail::new(format!("index {name}: {message}"), ""));
+                    failures.push(Fail::new(format!("{what}: {message}"), ""));
                 }
                 done => drop(done?),
             }
