@@ -83,7 +83,10 @@ impl TimeSeries {
     /// Fails unless a measurement has its time.
     pub fn check_document(&self, document: &Document) -> Result<()> {
         let name = &self.time_field;
-        let missing = || Error::bad_value(format!("a measurement needs a date in '{name}'"));
+        let missing = || {
+            let advice = r#"a string is none; in JSON write {"$date": "2026-01-31T12:00:00Z"}"#;
+            Error::bad_value(format!("a measurement needs a date in '{name}' ({advice})"))
+        };
         document.get(name).and_then(ValueRef::as_date_time).map(drop).ok_or_else(missing)
     }
 

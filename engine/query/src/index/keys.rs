@@ -286,7 +286,10 @@ impl Walk<'_> {
         let Some(items) = arrays.next() else { return visit(self, cursors) };
         let address = |items: ArrayRef<'_>| items.as_document().as_bytes().as_ptr();
         if arrays.any(|other| address(other) != address(items)) {
-            fail!(171, "cannot index parallel arrays");
+            fail!(
+                171,
+                "cannot index parallel arrays: only one field of a compound index may be an array"
+            );
         }
         for item in items.iter().chain(items.is_empty().then_some(ValueRef::Undefined)) {
             self.context.charge(4)?;

@@ -55,7 +55,10 @@ impl Language {
     pub(super) fn is_stop_word(self, word: &str) -> bool {
         let list = || {
             let code = if self.code() == "nb" { "no" } else { self.code() };
-            stop_words::lookup(code).unwrap_or_default().iter().copied().collect()
+            // NLTK lists these as halves of contractions, or as auxiliaries.
+            let words = ["can", "don", "haven", "just", "ma", "now", "will", "won"];
+            let all = stop_words::lookup(code).unwrap_or_default().iter().copied();
+            all.filter(|word| code != "en" || !words.contains(word)).collect()
         };
         STOP_WORDS[self.0].get_or_init(list).contains(word)
     }

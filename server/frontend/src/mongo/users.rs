@@ -142,7 +142,8 @@ fn grants(default_database: &str, roles: &[Name<'_>]) -> Result<BTreeSet<Grant>>
             return Err(Error::unsupported("userAdmin on another database than admin").into());
         }
         let is_known = grant.definition().is_some();
-        ensure!(is_known, Code::ROLE_NOT_FOUND, "Could not find role: {name}@{database}");
+        let advice = "roles such as root exist only in the database admin";
+        ensure!(is_known, Code::ROLE_NOT_FOUND, "Could not find role: {name}@{database}; {advice}");
         Ok(grant)
     };
     roles.iter().map(grant).collect()

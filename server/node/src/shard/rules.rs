@@ -37,6 +37,13 @@ impl Enforcer {
     pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
         match (&self.rules.time_series, statement) {
             (Some(series), Statement::Modify(modify)) => Ok(series.check_statement(modify)?),
+            (_, Statement::Modify(modify))
+                if self.rules.cap.is_some()
+                    && modify.sort.as_ref().is_some_and(|sort| sort.contains_key("$natural")) =>
+            {
+                let feature = "a write to a capped collection that is sorted by $natural";
+                Err(millpond_query::Error::unsupported(feature).into())
+            }
             _ => Ok(()),
         }
     }
