@@ -21,6 +21,7 @@ mod parse;
 mod progress;
 mod ranking;
 mod redact;
+mod rewrite;
 mod runs;
 mod scores;
 mod search;
@@ -39,7 +40,9 @@ use std::collections::VecDeque;
 use millpond_bson::{ArrayRef, DOCUMENT_BYTES_MAX, Document, key::Direction};
 
 pub use self::{
+    change_stream::{ChangeStream, ImageMode},
     parse::Find,
+    rewrite::{with_early_filters, with_implied_conditions},
     sink::{Merge, Sink, Target, WhenMatched, WhenNotMatched},
     source::{CollStats, CurrentOp, ListLocalSessions, Source, User},
     transform::UpdatePipeline,

@@ -15,7 +15,7 @@ use millpond_bson::{
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
     Code, Collator, Context, Error, Filter, KeyRange, Pipeline, bind_variables,
-    pipeline::{Find, Sink, Source},
+    pipeline::{Find, Sink, Source, with_early_filters, with_implied_conditions},
     plan::{self, Hint, Hints},
 };
 use millpond_runtime::Rt;
@@ -213,9 +213,11 @@ impl<R: Rt> Documents<'_, R> {
             return Ok(self.scan(name, target, vec![range], None, options));
         }
         let natural = natural_order(&find.sort);
+        // A positional projection would refer to the added conditions too.
+        let implied = with_implied_conditions(find.filter.view()).filter(|_| !has_positional(find));
         // The copies keep the cursor from holding on to the whole request.
         let find = Find {
-            filter: find.filter.detach(),
+            filter: implied.unwrap_or_else(|| find.filter.detach()),
             sort: if natural.is_some() { Document::new() } else { find.sort.detach() },
             projection: find.projection.detach(),
             ..*find
@@ -258,6 +260,8 @@ impl<R: Rt> Documents<'_, R> {
             return Box::pin(self.aggregate_view(view, stages, options)).await;
         }
         let lists_views = namespace.is_some_and(|name| is_computed(name, target.as_ref()));
+        let early = with_early_filters(stages);
+        let stages = early.as_ref().map_or(stages, Array::view);
         let copy = stages.to_array().detach();
         let collection = namespace.map(|namespace| namespace.collection().to_owned());
         let parse = move |context: Context| {
@@ -467,6 +471,10 @@ fn exact_range(find: &Find) -> Option<KeyRange> {
         ) => (name == "_id" && find.limit != Some(0)).then(|| KeyRange::point(key::encode(id))),
         _ => None,
     }
+}
+
+fn has_positional(find: &Find) -> bool {
+    find.projection.iter().any(|(path, _)| path.ends_with(b".$"))
 }
 
 /// Recognises `{$natural: ±1}`: the order of the keys, which no collation changes.

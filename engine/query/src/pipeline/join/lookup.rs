@@ -64,7 +64,8 @@ impl Lookup {
         }
         let stages = stages.unwrap_or_default();
         let nested = Nested::parse("$lookup", from, stages, &names, check, context)?;
-        let correlations = leading_filter(stages).map_or_else(Vec::new, Correlation::all_of);
+        let correlations =
+            leading_filter(nested.stages.view()).map_or_else(Vec::new, Correlation::all_of);
         let foreign = if fields.is_none() && names.is_empty() {
             Foreign::uncorrelated(nested, context)
         } else {

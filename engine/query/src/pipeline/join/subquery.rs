@@ -8,7 +8,7 @@ use crate::{
     Code, Context, Result,
     error::fail,
     expression::writer::COPY_BYTES_PER_STEP,
-    pipeline::{options, source::Source},
+    pipeline::{options, rewrite::with_early_filters, source::Source},
     request::{Channel, Subquery},
 };
 
@@ -65,7 +65,7 @@ impl Nested {
         let is_search = SEARCH_STAGES.iter().any(|name| first.contains_key(name));
         Ok(Self {
             collection: collection.map(Into::into),
-            stages: stages.to_array(),
+            stages: with_early_filters(stages).unwrap_or_else(|| stages.to_array()),
             reads_collection: source == Source::Collection && !is_search,
         })
     }
