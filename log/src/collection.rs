@@ -44,6 +44,16 @@ impl<R: Rt> Log<R> {
         Some(groups.get(group)?.replica.as_ref().map_or(0, |replica| replica.installs))
     }
 
+    /// Returns a time by which every record that compaction may have removed had arrived, in Unix
+    /// milliseconds; `None` if no segment is compacted.
+    #[must_use]
+    pub fn compacted_until_ms(&self, group: GroupId) -> Option<i64> {
+        let sealed = self.log_dir.store.get(group).ok()??.sealed();
+        let last = sealed.iter().rposition(|segment| segment.is_clean())?;
+        let next_created_ms = sealed.get(last + 1).map_or(i64::MAX, |next| next.created_ms);
+        Some(sealed[last].arrived_ms.min(next_created_ms))
+    }
+
     /// Reads the record at `offset`; `None` if compaction has removed it.
     ///
     /// Reads one block, without readahead. The record shares the memory of that block.

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `code`, `error`, `argument` | errors, and the reading of arguments |
 //! | `request` | the subqueries and temporary blocks that stages request from their caller |
+//! | `resume_token` | positions in change streams |
 //! | `metadata` | the scores of the current document, which `$meta` reads |
 //! | `collation`, `context`, `path`, `pattern` | string order, budgets, dotted paths, regexes |
 //! | `sort`, `distinct`, `storage` | sort keys, distinct values, the rules for stored documents |
@@ -40,6 +41,7 @@ pub mod pipeline;
 pub mod plan;
 mod projection;
 pub mod request;
+mod resume_token;
 mod sort;
 mod storage;
 #[cfg(test)]
@@ -59,6 +61,7 @@ pub use path::Path;
 pub use pattern::Pattern;
 pub use pipeline::Pipeline;
 pub use projection::Projection;
+pub use resume_token::{ResumeToken, TokenKind};
 pub use sort::Sort;
 pub use storage::{STORED_DEPTH_MAX, prepare_insert};
 pub use update::{Update, Updated};

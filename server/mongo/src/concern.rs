@@ -27,7 +27,9 @@ pub struct ReadConcern {
 }
 
 impl ReadConcern {
-    pub(crate) fn is_snapshot(self) -> bool {
+    /// Whether it reads the state at one time.
+    #[must_use]
+    pub fn is_snapshot(self) -> bool {
         use millpond_shard::ReadConcern::{At, Snapshot};
         matches!(self.state, Snapshot | At(_))
     }

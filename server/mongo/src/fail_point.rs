@@ -1,9 +1,11 @@
-//! The fail point `failCommand`, with which the test suites of drivers inject errors.
+//! The fail points `failCommand` and `failGetMoreAfterCursorCheckout`, with which the test suites
+//! of drivers inject errors.
 
 use crate::{
     Request,
     common::Milliseconds,
     fields::{Fields, Flag, read_fields, refuse},
+    reply::resumable_labels,
 };
 use millpond_bson::{Array, ArrayRef, Document, DocumentRef, Number, ValueRef};
 use millpond_query::{Code, Error, Result};
@@ -43,7 +45,8 @@ impl FailPoint {
             "mode" => mode: ValueRef<'_>,
             "data" => data: Option<DocumentRef<'_>>,
         });
-        refuse(name != "failCommand", &format!("fail point {name}"))?;
+        let is_of_cursors = name == "failGetMoreAfterCursorCheckout";
+        refuse(name != "failCommand" && !is_of_cursors, &format!("fail point {name}"))?;
         let (skip, times) = skip_and_times(request, mode)?;
         read_fields!(Fields::new("data", data.unwrap_or_default()), {
             "failCommands" => commands: Option<Vec<&str>>,
@@ -57,13 +60,17 @@ impl FailPoint {
         });
         let error =
             |code| Error::new(Code(code), "the command failed by the 'failCommand' failpoint");
-        let fault = Fault {
+        let mut fault = Fault {
             delay_ms: delay.filter(|_| blocks.0).map(|delay| delay.0),
             closes_connection: closes.0,
             error: code.and_then(|code| code.as_i32()).map(error),
             write_concern_error,
             labels: labels.map(|labels| labels.to_array()),
         };
+        let commands = if is_of_cursors { Some(vec!["getMore"]) } else { commands };
+        if is_of_cursors {
+            fault.labels = fault.error.as_ref().and_then(|error| resumable_labels(error.code));
+        }
         let commands = commands.into_iter().flatten().map(str::to_owned).collect();
         Ok(Self { commands, application: application.map(str::to_owned), skip, times, fault })
     }

@@ -29,6 +29,21 @@ const RETRYABLE: [Code; 13] = [
     Code::NOT_PRIMARY_OR_SECONDARY,
 ];
 
+/// Returns the `errorLabels` of a `getMore` after whose failure a driver may resume its change
+/// stream; `None` for other codes.
+pub fn resumable_labels(code: Code) -> Option<Array> {
+    // StaleEpoch, RetryChangeStream and StaleConfig have no constants.
+    let others = [
+        Code::STALE_SHARD_VERSION,
+        Code::FAILED_TO_SATISFY_READ_PREFERENCE,
+        Code(150),
+        Code(234),
+        Code(13388),
+    ];
+    (RETRYABLE.contains(&code) || others.contains(&code))
+        .then(|| Array::from_iter(["ResumableChangeStreamError"]))
+}
+
 /// The parts of a reply that do not depend on the kind of command.
 #[derive(Debug, Default)]
 pub struct Envelope {
@@ -126,6 +141,8 @@ pub struct CursorBatch<'a> {
     pub documents: Vec<Document>,
     /// The time of a snapshot read.
     pub snapshot: Option<CommitTime>,
+    /// For a change stream: the position behind this batch.
+    pub resume_token: Option<Document>,
 }
 
 impl CursorBatch<'_> {
@@ -137,6 +154,7 @@ impl CursorBatch<'_> {
         reply.document("cursor", |cursor| {
             let name = if self.is_first { "firstBatch" } else { "nextBatch" };
             cursor.array(name, |batch| batch.extend(self.documents));
+            cursor.append_some("postBatchResumeToken", self.resume_token);
             cursor.append("id", self.id).append("ns", self.namespace);
             cursor.append_some("atClusterTime", self.snapshot.map(Timestamp::from));
         });

@@ -9,6 +9,7 @@ mod position;
 mod scatter;
 mod seen;
 mod spill;
+mod stream;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -20,4 +21,5 @@ pub(crate) use position::Position;
 pub(crate) use scatter::{Order, Scatter};
 pub(crate) use seen::SeenIds;
 pub(crate) use spill::{BlockOperation, SpillFile, SpillJob};
+pub(crate) use stream::{Coverage, Stream, check_shards};
 pub(crate) use table::{CursorId, CursorTable, Owner, not_found};

@@ -13,6 +13,7 @@
 //! - writes: [`mod@write`]; [`output`], [`merge_key`] and [`staging`] for `$out` and `$merge`
 //! - reads: [`query`], [`planning`] and [`pushdown`] plan, [`batch`] executes, [`cursor`]
 //!   continues, [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
+//! - change streams: [`watch`]
 //! - sharded collections: [`sharding`] makes them, [`distribute`] writes, [`gather`] reads
 //! - administration: [`accounts`] changes users, [`inspect`] lists cursors and links
 //! - other cores and nodes: [`routing`] calls, [`serve`] responds, with the types of [`messages`]
@@ -54,6 +55,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 mod views;
+mod watch;
 mod write;
 
 pub use crate::cursors::List;

@@ -32,6 +32,7 @@ mod apply_metadata;
 pub mod budget;
 pub mod calls;
 mod clock_sync;
+mod collection;
 pub mod config;
 pub mod core;
 mod cursors;

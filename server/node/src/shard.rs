@@ -12,9 +12,11 @@
 //!
 //! Each layer uses only those listed after it:
 //! 1. Requests: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
-//!    [`rules`]; [`read`] and [`reduce`]; [`index_commands`]; [`seal`]. They share [`capped`], the
+//!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`seal`].
+//!    They share [`capped`], the
 //!    [`planner`], the [`reader`] and an [`execution`].
-//! 2. The shards of a log directory: [`directory`], and its background tasks.
+//! 2. The shards of a log directory: [`directory`], its background tasks, and its [`recent`]
+//!    records.
 //! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`] and the task in [`append`]; its
 //!    [`indexes`].
 //! 4. The shard's part of the store: [`storage`], [`cursor`], and each [`index_tree`], with the
@@ -23,6 +25,7 @@
 mod append;
 mod candidates;
 mod capped;
+pub(crate) mod changes;
 mod cursor;
 pub(crate) mod directory;
 pub(crate) mod execution;
@@ -39,6 +42,7 @@ mod plan_cache;
 mod planner;
 pub(crate) mod read;
 mod reader;
+mod recent;
 pub(crate) mod reduce;
 mod replica;
 mod rules;

@@ -4,6 +4,7 @@ use crate::{
     core::Core,
     cursors::Charge,
     shard::{
+        changes,
         execution::{Execution, Host},
         index_commands, read, reduce, seal,
         write::Writer,
@@ -35,6 +36,11 @@ impl<R: Rt> Core<R> {
         self.shards.resources().clock.now(self.physical_ms())
     }
 
+    /// Returns the physical part of commit times, in milliseconds since 1970.
+    pub(crate) fn cluster_ms(&self) -> i64 {
+        self.physical_ms()
+    }
+
     /// Advances the hybrid clock to a time from a client or a peer, unless that is too far ahead.
     pub fn observe_cluster_time(&self, time: CommitTime) {
         self.shards.resources().clock.observe(time, self.physical_ms());
@@ -46,7 +52,13 @@ async fn execute<R: Rt>(
     group: GroupId,
     request: Request,
 ) -> Result<Response, Error> {
-    core.observe_cluster_time(request.cluster_time);
+    // A change must be later than all that its sender has seen, at any shard.
+    let is_write = matches!(request.operation, Operation::Write(_));
+    core.observe_cluster_time(if is_write {
+        request.cluster_time.next()
+    } else {
+        request.cluster_time
+    });
     let found = core.shards.directory(group).zip(core.partition(group));
     let (directory, partition) = found.ok_or(ErrorKind::UnknownShard)?;
     // A request that never waits starts no timer.
@@ -66,6 +78,9 @@ async fn execute<R: Rt>(
         }
         Operation::Reduce(scan, reduction) => {
             Ok(or(Box::pin(reduce::reduce(&shard, scan, reduction)), expire(timer)).await?)
+        }
+        Operation::Changes(request) => {
+            Ok(or(Box::pin(changes::read(&shard, request)), expire(timer)).await?)
         }
         Operation::Seal => Ok(or(seal::seal(&shard), expire(timer)).await?),
         Operation::Write(write) => {

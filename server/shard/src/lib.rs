@@ -17,15 +17,18 @@
 //! - [`rules`]: what the options of a collection demand of a write
 //! - [`indexes`], [`planning`]: the definitions of indexes, and requests for plans
 //! - [`pending`]: a leader's changes that are not applied yet
+//! - `changes`: the changes as change streams report them
 //! - [`view`]: the changes as consumers of the collection's topic receive them
 //! - [`key`], [`ballot`], [`reduction`]: where the writes and reads of a sharded collection run
 
 pub mod ballot;
+mod changes;
 pub mod entry;
 pub mod error;
 pub mod evaluate;
 pub mod indexes;
 pub mod key;
+mod kind;
 pub mod pending;
 pub mod planning;
 pub mod record;
@@ -41,9 +44,9 @@ pub mod wire;
 
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{
-    Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Reduction, Request,
-    Scan, ScanFilter, SessionId, ShardId, Statement, Step, Transaction, Write,
+    Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
+    Reduction, Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, Transaction, Write,
 };
-pub use response::{Offer, Outcome, Planned, Response, Scanned, Totals, Written};
+pub use response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written};
 pub use time::{CommitTime, HybridClock};
 pub use wire::Wire;

@@ -12,12 +12,10 @@
 //!   flag 16384: | position u64 |
 //! ```
 
+pub use crate::kind::ChangeKind;
+
 use crate::{
-    error::Malformed,
-    request::Transaction,
-    response::Totals,
-    time::CommitTime,
-    wire::{Wire, wire_enum},
+    error::Malformed, request::Transaction, response::Totals, time::CommitTime, wire::Wire,
 };
 use bytes::Bytes;
 use millpond_batch::{Builder, Record};
@@ -41,37 +39,6 @@ const HAS_ORIGIN: u16 = 2;
 const IS_FIRST: u16 = 4;
 const HAS_DESCRIPTION: u16 = 8;
 const HAS_POSITION: u16 = 1 << 14;
-
-/// What a record does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChangeKind {
-    /// Adds a document.
-    Insert,
-    /// Changes fields of a document.
-    Update,
-    /// Replaces a document.
-    Replace,
-    /// Removes a document.
-    Delete,
-    /// Changes no document: later leaders commit only after [`Change::ceiling`]. The value is
-    /// empty, and so is the key unless the record seals the shard. Consumers do not receive it.
-    Ceiling,
-    /// Changes no document: the value replaces the [definitions](crate::indexes::Definitions) of the
-    /// shard's indexes. Consumers do not receive the record.
-    Indexes,
-}
-
-wire_enum!(ChangeKind {
-    1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes
-});
-
-impl ChangeKind {
-    /// Whether the record is about a document, and not about the shard itself.
-    #[must_use]
-    pub fn changes_document(self) -> bool {
-        matches!(self, Self::Insert | Self::Update | Self::Replace | Self::Delete)
-    }
-}
 
 /// The statement of a retryable write that made a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

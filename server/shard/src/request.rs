@@ -9,6 +9,7 @@ use millpond_query::{
     index::IndexId,
     plan::{Hint, Hints},
 };
+use millpond_runtime::Offset;
 
 /// The address of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +48,8 @@ pub enum Operation {
     Reduce(Scan, Reduction),
     /// Closes the shard to writes for ever, unless it has documents. Responds as `Stats` does.
     Seal,
+    /// Reads the log, for a change stream.
+    Changes(ReadChanges),
 }
 
 /// Statements that execute one after the other. The change of each document is atomic.
@@ -313,4 +316,23 @@ pub enum ReadConcern {
     Snapshot,
     /// `atClusterTime`: the state at this time, which is the same whenever it is read.
     At(CommitTime),
+}
+
+/// A request for the next committed changes of a shard.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ReadChanges {
+    /// Changes up to this time are left out.
+    pub after: CommitTime,
+    /// [`crate::Changes::next`] of the previous response. Without it, the shard searches for `after`.
+    pub from: Option<Offset>,
+    /// A time that the shard closes first, so that no further change gets it or an earlier one.
+    pub close: Option<CommitTime>,
+    /// How long the shard waits for a change if it has none.
+    pub wait_ms: u32,
+    /// The response ends with the record that reaches this size. With 0 it has none.
+    pub bytes_max: u32,
+    /// Whether to include the versions of documents that the changes have replaced.
+    pub wants_before: bool,
+    /// Whether to include changes of the indexes.
+    pub wants_indexes: bool,
 }

@@ -1,9 +1,10 @@
 //! Responses of a shard. Everything that they report is committed.
 
-use crate::{indexes::IndexList, time::CommitTime};
+use crate::{indexes::IndexList, kind::ChangeKind, time::CommitTime};
 use bytes::Bytes;
 use millpond_bson::{Document, Value};
 use millpond_query::plan::Access;
+use millpond_runtime::Offset;
 
 /// The response to a [`crate::Request`].
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +19,8 @@ pub enum Response {
     Planned(Planned),
     /// The response to a command on indexes.
     Indexes(IndexList),
+    /// The response to a read of the log.
+    Changes(Changes),
 }
 
 /// The results of a write.
@@ -97,4 +100,36 @@ pub struct Totals {
     pub documents: u64,
     /// Bytes of their BSON.
     pub bytes: u64,
+}
+
+/// The response to [`crate::ReadChanges`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Changes {
+    /// The changes, in the order of the log.
+    pub changes: Vec<Changed>,
+    /// The offset at which the next request continues.
+    pub next: Offset,
+    /// All changes from `next` on are later than this time, under any leader.
+    pub closed: CommitTime,
+    /// Whether the shard has further changes already.
+    pub has_more: bool,
+}
+
+/// What change streams need of a record.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Changed {
+    /// The offset of the record.
+    pub offset: Offset,
+    /// Its commit time.
+    pub time: CommitTime,
+    /// What it does.
+    pub kind: ChangeKind,
+    /// Its value; for a delete, `{_id: ...}`.
+    pub document: Document,
+    /// For an update: the `updateDescription`, unless that is too large.
+    pub description: Option<Document>,
+    /// The record that it has made obsolete.
+    pub previous: Option<Offset>,
+    /// The value of that record, if it is requested and log compaction has not removed it.
+    pub before: Option<Document>,
 }

@@ -13,6 +13,9 @@ use std::{cell::Cell, fmt};
 
 /// How far ahead of the physical clock a time from a client or a peer is still adopted.
 pub const AHEAD_MS_MAX: i64 = 250;
+/// How far ahead of the physical clock a time is still waited for. A new leader of a shard is ahead
+/// by up to the length of a ceiling.
+pub const FUTURE_MS_MAX: i64 = 3_000;
 const COUNTER_BITS: u32 = 22;
 /// The latest physical time. It leaves the last day of the range to the counter.
 const PHYSICAL_MS_MAX: i64 = (u32::MAX as i64 - 86_400) * 1000;

@@ -7,11 +7,13 @@
 use crate::{
     error::{Error, ErrorKind, Malformed},
     indexes::{IndexCommand, IndexList, IndexStatus},
+    kind::ChangeKind,
     request::{
-        Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadConcern, Reduction,
-        Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, Transaction, Write,
+        Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
+        Reduction, Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, Transaction,
+        Write,
     },
-    response::{Offer, Outcome, Planned, Response, Scanned, Totals, Written},
+    response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written},
     time::CommitTime,
 };
 use bytes::{Buf, Bytes};
@@ -100,7 +102,8 @@ wire_struct!(ShardId { topic_id, number });
 wire_struct!(Request { timeout_ms, cluster_time, operation });
 wire_enum!(Operation {
     1 => Write(write), 2 => Scan(scan), 3 => Stats(concern), 10 => Plan(query),
-    11 => Indexes(command), 16 => Reduce(scan, reduction), 17 => Seal
+    11 => Indexes(command), 16 => Reduce(scan, reduction), 17 => Seal,
+    18 => Changes(request)
 });
 wire_struct!(Write {
     ordered,
@@ -151,7 +154,10 @@ wire_enum!(ReadConcern {
     1 => Committed, 2 => Linearizable, 3 => After(time), 4 => Snapshot, 5 => At(time)
 });
 
-wire_enum!(Response { 1 => Written(written), 2 => Scanned(page), 3 => Stats(totals, time), 10 => Planned(plan), 11 => Indexes(list) });
+wire_enum!(Response {
+    1 => Written(written), 2 => Scanned(page), 3 => Stats(totals, time), 10 => Planned(plan),
+    11 => Indexes(list), 18 => Changes(page)
+});
 wire_struct!(Written { time, outcomes });
 wire_struct!(Outcome { count, modified, upserted, document, error, offer });
 wire_enum!(Offer { 1 => Nothing, 2 => Match { rank, key, is_passed }, 3 => Outbid(time) });
@@ -172,6 +178,14 @@ wire_enum!(IndexCommand {
 wire_struct!(IndexList { time, indexes, filters });
 wire_struct!(IndexFilter { shape, indexes, description });
 wire_struct!(IndexStatus { spec, is_ready, bytes, accesses, since_ms });
+
+wire_enum!(ChangeKind {
+    1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes
+});
+
+wire_struct!(ReadChanges { after, from, close, wait_ms, bytes_max, wants_before, wants_indexes });
+wire_struct!(Changes { next, closed, has_more, changes });
+wire_struct!(Changed { offset, time, kind, document, description, previous, before });
 
 wire_struct!(Error { maybe_applied, kind });
 wire_enum!(ErrorKind {

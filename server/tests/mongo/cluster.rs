@@ -61,3 +61,13 @@ fn out_and_merge_write_each_result_once() {
 fn memory_stays_within_its_limit() {
     drive("memory.py", "everything", 1, "1024MiB");
 }
+
+#[test]
+fn change_streams_report_each_change() {
+    drive("changes.py", "events", 1, "256MiB");
+}
+
+#[test]
+fn change_streams_keep_their_order_when_nodes_are_killed() {
+    drive("changes.py", "failover", 3, "256MiB");
+}

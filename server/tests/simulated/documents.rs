@@ -8,12 +8,14 @@
 //! - A read returns exactly the state at its time, so a snapshot reads the same again.
 //! - All replicas store the same bytes, and so does a store that is rebuilt from its log.
 //! - Indexes that are created and dropped meanwhile hold exactly the keys of the documents.
+//! - A change stream reports exactly the changes between its tokens, or that its history is lost.
 //!
 //! `SEED`, `SEEDS`, `FIRST` and `JOBS` select the runs as for the parent module.
 //!
 //! - [`schedule`]: the faults of a run
 //! - [`cluster`]: the nodes, and the checks of their stores
 //! - [`clients`]: the workload
+//! - [`watchers`]: the change streams
 //! - [`history`]: what was committed and what the clients saw, and its check
 //! - [`deposed`]: a fixed scenario with a stale leader
 
@@ -22,6 +24,7 @@ mod cluster;
 mod deposed;
 mod history;
 mod schedule;
+mod watchers;
 
 use super::{Outcome, env, run_seeds};
 use cluster::Cluster;
@@ -47,6 +50,9 @@ const REQUIRED_MARKS: &[&str] = &[
     "store compactions",
     "store files damaged",
     "store flushes",
+    "streams behind the history",
+    "streams continued",
+    "streams resumed",
     "writes with an unknown outcome",
     "writes without a change",
 ];

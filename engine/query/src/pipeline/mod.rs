@@ -7,6 +7,7 @@
 mod accumulator;
 mod bucket;
 mod bucket_auto;
+mod change_stream;
 mod densify;
 mod facet;
 mod fill;

@@ -107,8 +107,18 @@ impl Plan {
             if treatment == Treatment::Consumes {
                 context.metadata().clear();
             }
+            if matches!(plan.source, Source::ChangeStream(_)) && !plan.maps_each_document() {
+                fail!(20, "{name} cannot follow $changeStream");
+            }
         }
         Ok(plan.optimize())
+    }
+
+    /// Whether each input gives at most one result, and does so before the next input.
+    fn maps_each_document(&self) -> bool {
+        let maps =
+            |it: &Stage| matches!(it, Stage::Match(_) | Stage::Transform(_) | Stage::Redact(_));
+        self.sink.is_none() && self.stages.iter().all(maps)
     }
 
     /// Appends a stage. A join takes over the `$unwind` of its output.

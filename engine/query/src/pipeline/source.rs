@@ -2,7 +2,10 @@
 
 use millpond_bson::ValueRef;
 
-use super::options::{boolean, mismatch, present, required_string, signature, string};
+use super::{
+    change_stream::ChangeStream,
+    options::{boolean, mismatch, present, required_string, signature, string},
+};
 use crate::{
     Result,
     argument::lenient_integer,
@@ -20,6 +23,8 @@ pub enum Source {
     Documents,
     /// `$rankFusion`: the pipeline reads the collection by subqueries.
     RankFusion,
+    /// `$changeStream`: one document for each change, without an end.
+    ChangeStream(ChangeStream),
     /// `$listSearchIndexes`: one document for each vector index, or for that with this name.
     SearchIndexes(Option<String>),
     /// `$collStats`: one document for each shard.
@@ -42,6 +47,7 @@ impl Source {
     pub(super) fn parse(name: &[u8], spec: ValueRef<'_>) -> Result<Option<Self>> {
         Ok(Some(match name {
             b"$documents" => Self::Documents,
+            b"$changeStream" => Self::ChangeStream(ChangeStream::parse(spec)?),
             b"$rankFusion" => Self::RankFusion,
             b"$listSearchIndexes" => Self::SearchIndexes(parse_index_name(spec)?),
             b"$collStats" => Self::CollStats(CollStats::parse(spec)?),
@@ -81,6 +87,7 @@ impl Source {
     /// Checks that the namespace of the command fits this source.
     pub fn check_namespace(&self, database: &str, has_collection: bool) -> Result<()> {
         match (self.needs_collection(), has_collection) {
+            _ if matches!(self, Self::ChangeStream(_)) => Ok(()),
             (true, false) => fail!(73, "the pipeline requires a collection, not {{aggregate: 1}}"),
             (false, true) if matches!(self, Self::ClusterCatalog { .. }) => {
                 fail!(9_621_301, "$listClusterCatalog requires {{aggregate: 1}}")

@@ -49,9 +49,10 @@ impl From<Document> for Reply {
 }
 
 impl Reply {
-    pub(super) fn of_batch(batch: Batch, namespace: &str, is_first: bool) -> Self {
-        let Batch { cursor: id, documents, time, snapshot, permit, .. } = batch;
-        let fields = CursorBatch { is_first, id, namespace, documents, snapshot }.into_reply();
+    fn of_batch(batch: Batch, namespace: &str, is_first: bool) -> Self {
+        let Batch { cursor: id, documents, time, snapshot, resume_token, permit, .. } = batch;
+        let fields =
+            CursorBatch { is_first, id, namespace, documents, snapshot, resume_token }.into_reply();
         Self { fields, time: Some(time), permit }
     }
 }
@@ -148,14 +149,22 @@ impl<'a, R: Rt> Call<'a, R> {
         Ok(())
     }
 
-    /// Fails unless ACLs allow reading these collections of the database. An invalid name is that of
-    /// no collection.
-    pub(super) fn authorize_reads(&self, collections: &[String]) -> Result<()> {
-        let valid = |name: &String| Namespace::new(self.common.database, name).ok();
-        collections
-            .iter()
-            .filter_map(valid)
-            .try_for_each(|it| self.authorize(&[Operation::Read], &it))
+    /// Fails unless ACLs allow reading these collections. An invalid name is that of no collection.
+    pub(super) fn authorize_reads(&self, namespaces: &[String]) -> Result<()> {
+        if !self.frontend.core.config.security.authorize {
+            return Ok(());
+        }
+        let valid = |name: &String| Namespace::parse(name).ok();
+        for namespace in namespaces.iter().filter_map(valid) {
+            ensure!(
+                self.may(Operation::Describe, &namespace),
+                Code::UNAUTHORIZED,
+                "not authorized: {} needs the right 'read' on each collection that the query reads",
+                self.caller.user
+            );
+            self.authorize(&[Operation::Read], &namespace)?;
+        }
+        Ok(())
     }
 
     /// Fails unless ACLs allow an operation on the cluster.
@@ -197,7 +206,22 @@ impl<'a, R: Rt> Call<'a, R> {
         let namespace = query.namespace().to_owned();
         let options =
             CursorOptions { batch_size, single_batch, no_timeout, is_tailable, awaits_data };
-        Ok(Reply::of_batch(self.documents().open(query, options).await?, &namespace, true))
+        self.reply_with_batch(self.documents().open(query, options).await?, &namespace, true).await
+    }
+
+    /// Returns a batch, or closes its cursor if that reads a collection without the right to.
+    pub(super) async fn reply_with_batch(
+        &self,
+        batch: Batch,
+        namespace: &str,
+        is_first: bool,
+    ) -> Result {
+        if let Err(refusal) = self.authorize_reads(&batch.foreign) {
+            // A further batch would follow a gap.
+            self.documents().kill_cursor(batch.cursor).await?;
+            return Err(refusal);
+        }
+        Ok(Reply::of_batch(batch, namespace, is_first))
     }
 
     /// Opens a cursor over the entries of `list` that match `filter`.

@@ -13,10 +13,11 @@ use millpond_bson::Document;
 use millpond_metadata::quota::Direction;
 use millpond_mongo::{
     Common, Request, Trait, ensure,
-    reply::{Envelope, error_fields},
+    reply::{Envelope, error_fields, resumable_labels},
 };
 use millpond_node::{
-    NodeError, budget::MemoryPermit, documents::DocumentError, metrics::RequestKind,
+    NodeError, activity::Class, budget::MemoryPermit, documents::DocumentError,
+    metrics::RequestKind,
 };
 use millpond_query::{Code, Error};
 use millpond_runtime::{Nanos, Rt};
@@ -111,7 +112,12 @@ async fn run<R: Rt>(call: &Call<'_, R>, row: &Row, envelope: &mut Envelope) -> R
     if core.config.mongo.test_commands {
         Box::pin(fail_point::inject(call, row.names, envelope)).await?;
     }
-    let reply = row.handle(call).await?;
+    let reply = row.handle(call).await.inspect_err(|error| {
+        // Only the cursor's node knows whether it is a change stream. Others ignore the label.
+        if row.class() == Class::GetMore && matches!(error, DocumentError::Unavailable { .. }) {
+            envelope.labels = resumable_labels(Code::HOST_UNREACHABLE);
+        }
+    })?;
     if let Some(error) = call.write_concern_error() {
         envelope.write_concern_error.get_or_insert(error_fields(&error));
     }

@@ -1,6 +1,7 @@
 //! Creates collections and views, and changes their options.
 
 use super::call::{Call, Reply, Result, check_uuid, check_writable, not_found};
+use millpond_bson::Document;
 use millpond_metadata::{
     catalog::Namespace,
     security::acl::Operation::{Create, Delete, Read, Write},
@@ -28,14 +29,26 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
         Code::NAMESPACE_EXISTS,
         "collection {namespace} already exists with other options"
     );
+    if created.is_new {
+        create_default_index(call, &namespace, &options).await?;
+    }
+    Ok(Reply::default())
+}
+
+/// Creates the index that a new collection with these options begins with, if any.
+pub(super) async fn create_default_index<R: Rt>(
+    call: &Call<'_, R>,
+    namespace: &Namespace,
+    options: &Document,
+) -> Result<()> {
     let collation =
         options.get("collation").and_then(|spec| Some(spec.as_document()?.to_document()));
     // A field whose name no index can have gets none.
-    let index = create::default_index(&options).filter(|_| created.is_new);
+    let index = create::default_index(options);
     if let Some(index) = index.and_then(|spec| Index::parse(&spec, collation.as_ref()).ok()) {
-        call.documents().create_indexes(&namespace, &[index]).await?;
+        call.documents().create_indexes(namespace, &[index]).await?;
     }
-    Ok(Reply::default())
+    Ok(())
 }
 
 pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {

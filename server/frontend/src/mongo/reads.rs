@@ -4,6 +4,7 @@ use super::{
     call::{Call, Reply, Result, check_writable},
     explain::Consumer,
     listings, operations,
+    options::create_default_index,
 };
 use millpond_bson::{DocumentBuilder, Timestamp, ValueRef, doc};
 use millpond_metadata::{
@@ -18,7 +19,7 @@ use millpond_mongo::{
     },
     ensure, reply,
 };
-use millpond_node::documents::{Caller, DocumentError, Query, ReadOptions};
+use millpond_node::documents::{Caller, DocumentError, Query, ReadOptions, options_of};
 use millpond_query::{Code, pipeline::Source};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
@@ -82,11 +83,15 @@ pub(super) async fn aggregate<R: Rt>(call: &Call<'_, R>) -> Result {
     if explains {
         return super::explain::describe(call, call.request, query, consumer, false).await;
     }
-    let output = query.output().cloned();
+    let Some(output) = query.output().cloned() else {
+        return call.open(query, cursor.unwrap_or_default()).await;
+    };
+    let is_new = call.documents().collection(&output).await?.is_none();
     let reply = call.open(query, cursor.unwrap_or_default()).await?;
-    if let Some(namespace) = &output {
-        call.note_write(namespace);
+    if is_new && let Some(created) = call.documents().collection(&output).await? {
+        create_default_index(call, &output, &options_of(&created)).await?;
     }
+    call.note_write(&output);
     Ok(reply)
 }
 
@@ -98,11 +103,18 @@ async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Resu
     let mut options = read_options(call, aggregate.options);
     options.explains |= aggregate.explain;
     let mut query = call.documents().aggregate(database, input.as_ref(), stages, &options).await?;
-    call.authorize_reads(&query.foreign_collections())?;
+    call.authorize_reads(&query.foreign_namespaces())?;
     ensure!(
         !call.common.is_strict || (!aggregate.explain && query.source().is_none_or(is_stable)),
         Code::API_STRICT_ERROR,
         "this aggregation is not part of the Stable API"
+    );
+    let is_stream = matches!(query.source(), Some(Source::ChangeStream(_)));
+    let is_snapshot = call.common.read_concern.is_snapshot();
+    ensure!(
+        !(is_stream && is_snapshot),
+        Code::INVALID_OPTIONS,
+        "a change stream cannot read a snapshot"
     );
     feed(call, &mut query).await?;
     if let Some(output) = query.output() {
@@ -130,6 +142,7 @@ async fn feed<R: Rt>(call: &Call<'_, R>, query: &mut Query) -> Result<()> {
 fn is_stable(source: &Source) -> bool {
     match source {
         Source::Collection | Source::Documents => true,
+        Source::ChangeStream(stream) => stream.is_expanded.is_none(),
         Source::CollStats(stats) => !stats.storage_stats,
         _ => false,
     }
@@ -182,12 +195,7 @@ pub(super) async fn get_more<R: Rt>(call: &Call<'_, R>) -> Result {
     let (documents, wait) = (call.frontend.core.documents(&caller), request.wait_ms);
     let wait = wait.map(|ms| ms * 1_000_000);
     let batch = documents.get_more_within(request.id, &namespace, request.batch_size, wait).await?;
-    if let Err(refusal) = call.authorize_reads(&batch.foreign) {
-        // A further batch would follow a gap.
-        call.documents().kill_cursor(request.id).await?;
-        return Err(refusal);
-    }
-    Ok(Reply::of_batch(batch, &namespace, false))
+    call.reply_with_batch(batch, &namespace, false).await
 }
 
 pub(super) async fn kill_cursors<R: Rt>(call: &Call<'_, R>) -> Result {

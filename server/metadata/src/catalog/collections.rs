@@ -7,7 +7,7 @@
 mod tests;
 
 use super::{
-    Catalog, CatalogError, Collection, Ids, Namespace, Plan, Topic, TopicSettings,
+    Catalog, CatalogError, Collection, Ids, Namespace, Plan, Renamed, Topic, TopicSettings,
     cluster::NewReplicas, namespace::topic_prefix, records,
 };
 use bytes::Bytes;
@@ -67,6 +67,8 @@ pub struct Rename {
     pub drop_target: bool,
     /// Idempotency token: random, and not 0.
     pub attempt: u64,
+    /// [`Renamed::time`].
+    pub time: u64,
 }
 
 impl Catalog {
@@ -204,6 +206,7 @@ impl Catalog {
             name,
             topic_id: self.ids.topic,
             attempt: rename.attempt,
+            renamed: Some(Renamed { from: old.namespace.clone(), time: rename.time }),
             collection: Some(Arc::new(collection)),
             ..source.clone()
         };

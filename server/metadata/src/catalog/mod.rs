@@ -132,6 +132,17 @@ pub struct Topic {
     pub provisional: bool,
     /// The collection whose changes the topic holds; `None` for a plain topic.
     pub collection: Option<Arc<Collection>>,
+    /// The rename by which the collection got its name, if any.
+    pub renamed: Option<Renamed>,
+}
+
+/// The last rename of a collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Renamed {
+    /// The name before it.
+    pub from: Namespace,
+    /// The last commit time whose changes count as made under that name.
+    pub time: u64,
 }
 
 /// A collection of documents.
@@ -177,6 +188,7 @@ impl Topic {
             reduced_from: 0,
             provisional: false,
             collection: None,
+            renamed: None,
         }
     }
 
@@ -316,6 +328,11 @@ impl Catalog {
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&Topic> {
         self.topics.get(name).map(Arc::as_ref)
+    }
+
+    /// The topics whose ids are higher than `id`, in the order of their ids.
+    pub fn topics_after(&self, id: u64) -> impl Iterator<Item = &Topic> {
+        self.by_id.range(id.saturating_add(1)..).map(|(_, topic)| &**topic)
     }
 
     /// The topic with this [`Topic::topic_id`].

@@ -35,6 +35,7 @@
 //! - The topic of a collection has `"v":2`, so that a node without a document store rejects it, and
 //!   `"collection":{"namespace":"shop.orders","uuid":"00ff","options":"00ff"}`. A record with the
 //!   UUID and the groups of another collection renames that collection.
+//! - `"renamed":["shop.drafts",77]` has the name before the last rename, and its commit time.
 //! - A sharded collection also has `"shard_key":"00ff"`, and `"v":3`: a node that ignored the key
 //!   would use only the first shard.
 //! - `"provisional":true` marks an empty topic that a collection may replace. It also has `"v":2`:
@@ -100,6 +101,8 @@ struct TopicValue {
     provisional: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     collection: Option<CollectionValue>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    renamed: Option<(String, u64)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -215,6 +218,7 @@ pub(super) fn topic(topic: &Topic) -> Record {
             options: hex(&collection.options),
             shard_key: collection.sharding.as_ref().map(|sharding| hex(&sharding.key)),
         }),
+        renamed: topic.renamed.as_ref().map(|renamed| (renamed.from.to_string(), renamed.time)),
     };
     Record { key: topic_key(&topic.name), value: Some(json(&value)) }
 }
@@ -469,6 +473,12 @@ fn read_topic(
         reduced_from: usize::try_from(value.reduced_from).unwrap_or(0),
         provisional: value.provisional,
         collection: collection.map(Arc::new),
+        renamed: match &value.renamed {
+            Some((from, time)) => {
+                Some(super::Renamed { from: Namespace::parse(from)?, time: *time })
+            }
+            None => None,
+        },
     })
 }
 

@@ -25,7 +25,9 @@ fn parse_index(spec: DocumentRef<'_>) -> Result<Index> {
     });
     match kind.unwrap_or("search") {
         "vectorSearch" => Index::of_vectors(name.unwrap_or("default"), definition),
-        "search" => Err(Error::unsupported("a search index of another type than 'vectorSearch'")),
+        "search" => Err(Error::unsupported(
+            "an Atlas Search index (use a text index, or the type 'vectorSearch')",
+        )),
         other => Err(Error::bad_value(format!("there is no search index of the type '{other}'"))),
     }
 }

@@ -7,18 +7,19 @@ use millpond_metadata::{
 };
 use millpond_runtime::{GroupId, NodeId};
 use std::{
-    cell::{Ref, RefCell},
+    cell::{Cell, Ref, RefCell},
     collections::BTreeSet,
 };
 
 /// The catalog as far as this core has applied it. Only committed metadata changes it.
 pub struct LocalCatalog {
     catalog: RefCell<Catalog>,
+    version: Cell<u64>,
 }
 
 impl LocalCatalog {
     pub(super) fn new() -> Self {
-        Self { catalog: RefCell::new(Catalog::new()) }
+        Self { catalog: RefCell::new(Catalog::new()), version: Cell::new(0) }
     }
 
     /// Borrows the catalog. The borrow must not be held across an await.
@@ -26,10 +27,16 @@ impl LocalCatalog {
         self.catalog.borrow()
     }
 
+    /// A number that increases whenever this copy changes.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.get()
+    }
+
     /// Applies committed records and returns their effects on logs, quotas and peers.
     pub(crate) fn apply(&self, records: &[Record]) -> Result<Vec<Effect>, BadRecord> {
         let mut catalog = self.catalog.borrow_mut();
         let mut effects = Vec::new();
+        self.version.update(|version| version + 1);
         for record in records {
             effects.extend(catalog.apply(&record.key, record.value.as_deref())?);
         }
@@ -44,6 +51,7 @@ impl LocalCatalog {
     /// Replaces the catalog with one that was loaded from the metadata log.
     pub(crate) fn replace(&self, catalog: Catalog) {
         self.catalog.replace(catalog);
+        self.version.update(|version| version + 1);
     }
 
     pub(crate) fn node_state(&self, node: u64) -> Option<NodeState> {

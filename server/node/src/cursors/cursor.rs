@@ -5,6 +5,7 @@ use super::{
     position::Position,
     scatter::Scatter,
     spill::SpillFile,
+    stream::Stream,
 };
 use crate::evaluator::Evaluator;
 use millpond_bson::Document;
@@ -62,6 +63,7 @@ pub(crate) enum Input {
     List(List),
     Shard(Position),
     Shards(Box<Scatter>),
+    Changes(Box<Stream>),
 }
 
 /// Where the subqueries of a pipeline run.
@@ -93,7 +95,7 @@ pub(crate) struct Cursor {
     pub(crate) scope: Option<Box<Scope>>,
     pub(crate) subqueries: BTreeMap<Requester, OpenSubquery>,
     pub(crate) spill_file: Option<SpillFile>,
-    /// Whether a `getMore` at the end of a capped collection waits for new documents.
+    /// Whether a `getMore` at the end of a capped collection or a change stream waits for more.
     pub(crate) awaits_data: bool,
     /// `None` if the input is the result.
     pipeline: Option<Box<Pipeline>>,
@@ -159,7 +161,33 @@ impl Cursor {
         self.positions().filter_map(Position::time).max()
     }
 
-    /// The collections that the caller joins, and needs the right to read.
+    pub(crate) fn stream(&self) -> Option<&Stream> {
+        if let Input::Changes(stream) = &self.input { Some(stream) } else { None }
+    }
+
+    /// For a change stream: the position behind `last`, the last result that was taken.
+    pub(crate) fn resume_token(&self, last: Option<&Document>) -> Option<Document> {
+        let stream = self.stream()?;
+        let is_ahead = !self.ready.is_empty();
+        let of_last = last.filter(|_| is_ahead).and_then(|it| it.get("_id")?.as_document());
+        Some(
+            of_last.map_or_else(
+                || stream.resume_token().to_document(),
+                |it| it.to_document().detach(),
+            ),
+        )
+    }
+
+    /// The full names of the collections that the caller joins or watches, and needs the right to
+    /// read.
+    pub(crate) fn foreign_namespaces(&self) -> Vec<String> {
+        let Some(scope) = &self.scope else { return Vec::new() };
+        let joined = self.foreign_collections().into_iter();
+        let watched = self.stream().into_iter().flat_map(Stream::namespaces);
+        joined.map(|name| format!("{}.{name}", scope.database)).chain(watched).collect()
+    }
+
+    /// The collections that the caller joins.
     pub(crate) fn foreign_collections(&self) -> Vec<String> {
         let own = self.scope.as_ref().and_then(|scope| scope.joined_by_caller.clone());
         own.or_else(|| self.pipeline().map(Pipeline::foreign_collections)).unwrap_or_default()
@@ -179,9 +207,10 @@ impl Cursor {
         };
         match &step {
             Step::Document(result) => {
+                self.stream().map_or(Ok(()), |stream| stream.check_result(result))?;
                 self.page_bytes = self.page_bytes.saturating_sub(bytes_of(result));
             }
-            Step::NeedsInput => return Ok(self.pull_input()),
+            Step::NeedsInput => return self.pull_input(),
             Step::Request | Step::Yield | Step::Done => {}
         }
         Ok(step)
@@ -223,20 +252,24 @@ impl Cursor {
         Ok(())
     }
 
-    fn pull_input(&mut self) -> Step {
+    fn pull_input(&mut self) -> Result<Step, Error> {
         self.page_bytes = 0;
         let next = match &mut self.input {
-            Input::Shard(position) if !position.is_finished() => return Step::NeedsInput,
-            Input::Shards(scatter) if !scatter.is_finished() => return Step::NeedsInput,
+            Input::Shard(position) if !position.is_finished() => return Ok(Step::NeedsInput),
+            Input::Shards(scatter) if !scatter.is_finished() => return Ok(Step::NeedsInput),
+            Input::Changes(stream) if !stream.has_event() && !stream.is_invalidated() => {
+                return Ok(Step::NeedsInput);
+            }
+            Input::Changes(stream) => stream.next_event()?,
             Input::List(list) => list.documents.next(),
             Input::Shard(_) | Input::Shards(_) | Input::Nothing => None,
         };
         match (&mut self.pipeline, next) {
-            (None, next) => return next.map_or(Step::Done, Step::Document),
+            (None, next) => return Ok(next.map_or(Step::Done, Step::Document)),
             (Some(pipeline), Some(document)) => pipeline.push(document),
             (Some(pipeline), None) => pipeline.finish(),
         }
-        Step::Yield
+        Ok(Step::Yield)
     }
 
     /// Takes in the page that the position requested.
@@ -298,6 +331,7 @@ impl Cursor {
             Input::List(list) => list.retained_bytes,
             Input::Shard(position) => position.memory_bytes(),
             Input::Shards(scatter) => scatter.memory_bytes(),
+            Input::Changes(stream) => stream.memory_bytes(),
         }
     }
 }

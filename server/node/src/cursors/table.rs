@@ -15,6 +15,7 @@ const MISSING_SESSION: Code = Code(50737);
 const OTHER_SESSION: Code = Code(50738);
 
 /// A positive number: the low 12 bits of a node's id, 10 bits for the core, and 41 random bits.
+/// It is no secret: only its owner can use a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CursorId(pub(crate) i64);
 

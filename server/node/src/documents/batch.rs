@@ -5,6 +5,7 @@ use super::{
     error::{DocumentError, Result},
     reservation::Reservation,
     resolve::Target,
+    watch::{Patience, Round},
 };
 use crate::{
     budget::MemoryPermit,
@@ -13,11 +14,11 @@ use crate::{
 };
 use millpond_bson::{DOCUMENT_BYTES_MAX, Document};
 use millpond_query::{
-    Code, Pipeline,
+    Code, Error, Pipeline,
     pipeline::Step,
     request::{self, Page, Request, Requester, Subquery},
 };
-use millpond_runtime::Rt;
+use millpond_runtime::{Nanos, Rt};
 use millpond_shard::{CommitTime, Operation, Response, Scanned};
 use std::sync::Arc;
 
@@ -27,6 +28,8 @@ const ELEMENT_BYTES: usize = 9;
 const BATCH_MEMORY_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 /// Factor by which each page of a batch may have more documents than the one before.
 const PAGE_GROWTH: u64 = 4;
+/// How long a change stream that is behind reads on, even if its batch should not wait.
+const CATCH_UP_NS: Nanos = 200_000_000;
 
 /// Results of a query.
 #[derive(Debug, Default)]
@@ -39,9 +42,11 @@ pub struct Batch {
     pub time: CommitTime,
     /// The time that a snapshot read sees.
     pub snapshot: Option<CommitTime>,
-    /// After a `getMore`, the other collections of the database that the query reads. The caller
-    /// checks the right to read them before it passes the documents on.
+    /// The full names of the collections that the query joins or watches. The caller checks the
+    /// right to read them before it passes the documents on.
     pub foreign: Vec<String>,
+    /// For a change stream: the position behind this batch.
+    pub resume_token: Option<Document>,
     /// Memory of the documents, to be held until the response is sent.
     pub permit: Option<MemoryPermit>,
 }
@@ -55,6 +60,8 @@ pub(super) struct Limits {
     pub(super) is_last: bool,
     /// The id by which the cursor can be killed.
     pub(super) id: Option<CursorId>,
+    /// How long a change stream waits for its first event.
+    pub(super) wait: Nanos,
 }
 
 impl Limits {
@@ -62,7 +69,7 @@ impl Limits {
     pub(super) const INTERNAL: Self = Self { bytes_max: 1 << 20, ..Self::of_client(1024) };
 
     pub(super) const fn of_client(documents_max: u64) -> Self {
-        Self { documents_max, bytes_max: DOCUMENT_BYTES_MAX, is_last: false, id: None }
+        Self { documents_max, bytes_max: DOCUMENT_BYTES_MAX, is_last: false, id: None, wait: 0 }
     }
 }
 
@@ -91,6 +98,7 @@ impl<R: Rt> Documents<'_, R> {
             memory_bytes: 0,
             page_documents: needed.min(limits.documents_max).max(1),
             last_page_bytes: 0,
+            first_round: None,
         };
         let progress = self.until_deadline(builder.fill()).await?;
         Ok((builder.finish(), progress))
@@ -161,22 +169,30 @@ struct BatchBuilder<'a, R: Rt> {
     /// Documents to request next. Starts small, so that an idle cursor holds little input.
     page_documents: u64,
     last_page_bytes: usize,
+    /// When a change stream began to read its shards for this batch.
+    first_round: Option<Nanos>,
 }
 
 impl<R: Rt> BatchBuilder<'_, R> {
     async fn fill(&mut self) -> Result<Progress> {
         // A list is read one result ahead, so that its last batch closes the cursor.
-        let reads_ahead = self.cursor.position().is_none() && self.limits.documents_max > 0;
+        let reads_ahead = self.cursor.position().is_none()
+            && self.cursor.stream().is_none()
+            && self.limits.documents_max > 0;
         while reads_ahead || !self.has_all_documents() {
             let step = match self.cursor.step() {
                 Err(error) if error.is_deferred() => {
-                    self.cursor.step_on_pool(self.docs.core.evaluator()).await?;
+                    let stepped = self.cursor.step_on_pool(self.docs.core.evaluator()).await;
+                    stepped.map_err(|error| self.without_contents(error))?;
                     Step::Yield
                 }
-                step => step?,
+                step => step.map_err(|error| self.without_contents(error))?,
             };
             let has_room = match step {
                 Step::Document(result) => self.add(result).await?,
+                Step::NeedsInput if self.cursor.stream().is_some() => {
+                    Box::pin(self.add_events()).await?
+                }
                 Step::NeedsInput => self.add_input().await?,
                 Step::Request => Box::pin(self.serve_request()).await?,
                 Step::Yield => self.pause().await.map(|()| true)?,
@@ -188,6 +204,21 @@ impl<R: Rt> BatchBuilder<'_, R> {
         }
         self.fix_snapshot().await?;
         Ok(Progress::Open)
+    }
+
+    /// Removes the message from an error of the stages of a change stream on several collections.
+    /// It may quote an event, and the caller checks its rights only on a batch.
+    fn without_contents(&self, mut error: Error) -> Error {
+        let is_wide = self.cursor.stream().is_some_and(|stream| !stream.is_one_collection());
+        let quotes_nothing = [Code::CHANGE_STREAM_FATAL_ERROR, Code::NO_MATCHING_DOCUMENT];
+        if is_wide
+            && self.docs.core.config.security.authorize
+            && !quotes_nothing.contains(&error.code)
+        {
+            let message = "a stage failed on an event; watch its collection alone for the reason";
+            error = Error::new(error.code, message);
+        }
+        error
     }
 
     fn has_all_documents(&self) -> bool {
@@ -246,6 +277,24 @@ impl<R: Rt> BatchBuilder<'_, R> {
             results.resize(self.memory_bytes, Activity::Running)?;
             self.memory.wait_for(needed).await;
         }
+    }
+
+    /// Lets a change stream read its shards. Returns false if the batch should end instead.
+    async fn add_events(&mut self) -> Result<bool> {
+        self.pause().await?;
+        let Input::Changes(stream) = &mut self.cursor.input else { return Ok(false) };
+        let now = self.docs.core.rt.mono();
+        let waited = self.first_round.map(|began| now - began);
+        let left = self.limits.wait.saturating_sub(waited.unwrap_or(0));
+        let catches_up = waited.is_none_or(|waited| stream.is_behind() && waited < CATCH_UP_NS);
+        if !self.results.is_empty() || (left == 0 && !catches_up) {
+            return Ok(false);
+        }
+        self.first_round.get_or_insert(now);
+        let patience = Patience { waited: waited.unwrap_or(0), left };
+        let round = self.docs.read_round(stream, patience).await?;
+        self.cursor.charge_running()?;
+        Ok(round == Round::Continues)
     }
 
     /// Executes the I/O that the pipeline requests. Returns false if the batch should end instead.
@@ -328,10 +377,11 @@ impl<R: Rt> BatchBuilder<'_, R> {
         let read_at = self.cursor.time();
         Batch {
             cursor: 0,
+            resume_token: self.cursor.resume_token(self.results.last()),
             documents: self.results,
             time: read_at.unwrap_or_else(|| self.docs.core.cluster_time()),
             snapshot: self.cursor.snapshot_read(),
-            foreign: Vec::new(),
+            foreign: self.cursor.foreign_namespaces(),
             permit: self.memory.into_permit(),
         }
     }

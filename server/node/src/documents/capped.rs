@@ -70,6 +70,9 @@ impl<R: Rt> Documents<'_, R> {
         wait: Option<Nanos>,
     ) -> Result<(Batch, Progress)> {
         let (rt, wait) = (&self.core.rt, wait.unwrap_or(WAIT_DEFAULT_NS));
+        if cursor.stream().is_some() {
+            return self.next_batch(cursor, Limits { wait, ..limits }).await;
+        }
         let began = rt.mono();
         loop {
             let (batch, progress) = self.next_batch(cursor, limits).await?;

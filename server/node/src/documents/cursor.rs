@@ -14,7 +14,6 @@ use crate::{
     cursors::{CursorId, Owner, bytes_of, not_found},
 };
 use millpond_bson::DOCUMENT_BYTES_MAX;
-use millpond_metadata::security::random;
 use millpond_query::Error as QueryError;
 use millpond_runtime::{Nanos, NodeId, Rt, SchedulingClass};
 use std::{borrow::Borrow, rc::Rc, sync::Arc, time::Duration};
@@ -75,7 +74,7 @@ impl<R: Rt> Documents<'_, R> {
         }
         cursor.charge_idle()?;
         // The time limit of a tailable cursor is that of its first batch.
-        cursor.time_left = self.time_left().filter(|_| !options.is_tailable);
+        cursor.time_left = self.time_left().filter(|_| !options.is_tailable && !cursor.awaits_data);
         let idle_max = if options.no_timeout { IDLE_WITHOUT_TIMEOUT_MAX } else { IDLE_MAX };
         let (id, owner, now) = (self.new_cursor_id(), self.owner(namespace), self.core.rt.mono());
         self.core.router.cursors.insert(id, owner, cursor, now, idle_max.as_nanos() as Nanos);
@@ -195,7 +194,7 @@ impl<R: Rt> Documents<'_, R> {
 
     fn new_cursor_id(self) -> CursorId {
         loop {
-            let id = CursorId::new(self.this_node(), self.core.id(), u64::from_le_bytes(random()));
+            let id = CursorId::new(self.this_node(), self.core.id(), self.core.rt.rand());
             if !self.core.router.cursors.contains(id) {
                 return id;
             }
@@ -230,11 +229,10 @@ impl<R: Rt> Core<R> {
             bytes_max: DOCUMENT_BYTES_MAX.min(bytes_max as usize),
             ..Limits::of_client(documents_max)
         };
-        let (mut batch, progress) = match cursor.awaits_data {
+        let (batch, progress) = match cursor.awaits_data {
             true => Box::pin(docs.await_batch(&mut cursor, limits, wait)).await?,
             false => docs.next_batch(&mut cursor, limits).await?,
         };
-        batch.foreign = cursor.foreign_collections();
         if progress == Progress::Exhausted {
             return Ok(batch);
         }

@@ -86,7 +86,9 @@ impl<R: Rt> Documents<'_, R> {
         drop_target: bool,
     ) -> Result<()> {
         let attempt = self.core.rt.rand().max(1);
-        let rename = Rename { topic_id: source.topic_id, to: to.clone(), drop_target, attempt };
+        let time = self.common_time(&Vec::from_iter(source.shards())).await?.0;
+        let rename =
+            Rename { topic_id: source.topic_id, to: to.clone(), drop_target, attempt, time };
         self.change(CollectionChange::Rename(rename)).await?;
         self.await_all_nodes().await
     }

@@ -121,8 +121,8 @@ impl<R: Rt> Documents<'_, R> {
         Ok(Some(reduction(at_shards)))
     }
 
-    /// Returns a time for a snapshot of several shards, which follows every acknowledged write.
-    async fn common_time(self, shards: &[ShardId]) -> Result<CommitTime> {
+    /// Returns a time that follows every acknowledged write to these shards.
+    pub(super) async fn common_time(self, shards: &[ShardId]) -> Result<CommitTime> {
         let stats = Operation::Stats(ReadConcern::Linearizable);
         let responses = self.at_shards(shards.iter().copied(), &stats).await?;
         let times = responses.into_iter().flatten().filter_map(|response| match response {

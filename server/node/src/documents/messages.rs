@@ -34,7 +34,9 @@ impl Call {
                 Operation::Write(_) if bytes <= SMALL_WRITE_BYTES => CallClass::SmallWrite,
                 Operation::Write(_) => CallClass::LargeWrite,
                 Operation::Scan(_) | Operation::Stats(_) | Operation::Plan(_) => CallClass::Read,
-                Operation::Indexes(_) | Operation::Reduce(..) => CallClass::Read,
+                Operation::Indexes(_) | Operation::Reduce(..) | Operation::Changes(_) => {
+                    CallClass::Read
+                }
                 Operation::Seal => CallClass::SmallWrite,
             },
             Self::GetMore(_) => CallClass::Cursor,
@@ -93,6 +95,7 @@ impl Wire for Batch {
         self.snapshot.put(out);
         self.documents.put(out);
         self.foreign.put(out);
+        self.resume_token.put(out);
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
@@ -102,6 +105,7 @@ impl Wire for Batch {
             snapshot: Wire::take(input)?,
             documents: Wire::take(input)?,
             foreign: Wire::take(input)?,
+            resume_token: Wire::take(input)?,
             permit: None,
         })
     }
@@ -127,12 +131,13 @@ impl Wire for CatalogChange {
                 out.push(2);
                 topic_ids.put(out);
             }
-            CollectionChange::Rename(Rename { topic_id, to, drop_target, attempt }) => {
+            CollectionChange::Rename(Rename { topic_id, to, drop_target, attempt, time }) => {
                 out.push(3);
                 topic_id.put(out);
                 to.to_string().put(out);
                 drop_target.put(out);
                 attempt.put(out);
+                time.put(out);
             }
             CollectionChange::Alter(Alter { topic_id, expected, options }) => {
                 out.push(16);
@@ -161,6 +166,7 @@ impl Wire for CatalogChange {
                 to: take_namespace(input)?,
                 drop_target: Wire::take(input)?,
                 attempt: Wire::take(input)?,
+                time: Wire::take(input)?,
             }),
             16 => CollectionChange::Alter(Alter {
                 topic_id: Wire::take(input)?,

@@ -12,14 +12,14 @@ use millpond_bson::{Document, ValueRef};
 use millpond_metadata::catalog::{
     Alter, Collection, CollectionChange, Namespace, OPTIONS_BYTES_MAX,
 };
-use millpond_query::{Code, Pipeline};
+use millpond_query::{Code, Pipeline, pipeline::Source};
 use millpond_runtime::Rt;
 use millpond_shard::rules::{self, Validator};
 
 impl<R: Rt> Documents<'_, R> {
     /// Fails unless the validator, or the definition of a view, in these options is valid.
     ///
-    /// `authorize` receives the names of the collections that a view reads.
+    /// `authorize` receives the full names of the collections that a view reads.
     pub async fn check_options(
         self,
         namespace: &Namespace,
@@ -48,14 +48,16 @@ impl<R: Rt> Documents<'_, R> {
         let parse = move |context| Pipeline::parse(stages.view(), context);
         let pipeline = self.parse(None, &read, parse).await?;
         pipeline.source().check_namespace(namespace.database(), true)?;
-        if pipeline.sink().is_some() {
-            let message = "the pipeline of a view cannot have $out or $merge";
+        if pipeline.sink().is_some() || matches!(pipeline.source(), Source::ChangeStream(_)) {
+            let message = "the pipeline of a view cannot have $out, $merge or $changeStream";
             return Err(DocumentError::failed(Code::OPTION_NOT_SUPPORTED_ON_VIEW, message));
         }
         let mut inputs = pipeline.foreign_collections();
         inputs.push(view.source.collection().to_owned());
         drop(pipeline);
-        authorize(&inputs)?;
+        authorize(&Vec::from_iter(
+            inputs.iter().map(|name| format!("{}.{name}", namespace.database())),
+        ))?;
         self.check_inputs(namespace, &view).await
     }
 

@@ -7,7 +7,7 @@ use super::{
     resolve::{SHARDED_LIST, Target, is_computed},
     selection::{Selection, outputs_of_projection, outputs_of_stages},
 };
-use crate::cursors::{Cursor, Input, List, Position, Scope};
+use crate::cursors::{Coverage, Cursor, Input, List, Position, Scope};
 use millpond_bson::{
     Array, ArrayRef, Document, DocumentRef, Timestamp, ValueRef,
     key::{self, Direction},
@@ -166,10 +166,10 @@ impl Query {
         (self.cursor.input, self.plan.access) = (Input::List(list), Access::List);
     }
 
-    /// The collections of its database that the query's subqueries may read, at any depth.
+    /// The full names of the collections that the query watches, or joins at any depth.
     #[must_use]
-    pub fn foreign_collections(&self) -> Vec<String> {
-        self.cursor.foreign_collections()
+    pub fn foreign_namespaces(&self) -> Vec<String> {
+        self.cursor.foreign_namespaces()
     }
 
     /// Fails if the source needs an input that was not [fed](Self::feed).
@@ -308,6 +308,19 @@ impl<R: Rt> Documents<'_, R> {
             }
             (Source::Collection, _) if lists_views => {
                 query.feed(self.view_definitions(database).await?)
+            }
+            (Source::ChangeStream(_), Some(of)) if is_view => {
+                return Err(DocumentError::of_view(of));
+            }
+            (Source::ChangeStream(_), _) if options.explains => {
+                return Err(Error::unsupported("explaining a change stream").into());
+            }
+            (Source::ChangeStream(wanted), _) => {
+                let coverage = Coverage::new(database, namespace, wanted.is_cluster_wide)?;
+                let stream = self.until_deadline(self.open_stream(wanted, coverage)).await?;
+                (query.cursor.input, query.plan.access) =
+                    (Input::Changes(stream.into()), Access::List);
+                query.cursor.awaits_data = true;
             }
             (Source::Documents | Source::RankFusion, _) => query.plan.access = Access::List,
             _ => {}
@@ -489,7 +502,9 @@ pub(super) fn natural_order(sort: &Document) -> Option<Direction> {
 /// Whether a pipeline begins with a stage that does not take the documents of a view as input.
 fn takes_view_itself(stages: ArrayRef<'_>) -> bool {
     let first = stages.get(0).and_then(|stage| stage.as_document()?.first());
-    first.is_some_and(|(name, _)| name == "$collStats" || name == "$rankFusion")
+    first.is_some_and(|(name, _)| {
+        ["$collStats", "$rankFusion", "$changeStream"].iter().any(|it| name == *it)
+    })
 }
 
 fn output_of(pipeline: &Pipeline, database: &str) -> Result<Option<Namespace>> {

@@ -9,6 +9,7 @@ use super::{
     error::{DocumentError, Result},
     retry::Retries,
 };
+pub use crate::collection::{options_of, shard_key_of};
 use millpond_bson::Document;
 use millpond_metadata::catalog::{Collection, Namespace, STAGING};
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
@@ -67,21 +68,6 @@ impl Target {
     }
 }
 
-/// Returns the pattern of a collection's shard key, such as `{user: "hashed"}`, if it is sharded.
-#[must_use]
-pub fn shard_key_of(collection: &Collection) -> Option<Document> {
-    Some(Document::from_trusted(collection.sharding.as_ref()?.key.clone()))
-}
-
-/// Returns the options of a collection.
-#[must_use]
-pub fn options_of(collection: &Collection) -> Document {
-    match &collection.options {
-        options if options.is_empty() => Document::new(),
-        options => Document::from_trusted(options.clone()),
-    }
-}
-
 impl<R: Rt> Documents<'_, R> {
     /// Returns the collection of this name, if it exists.
     pub async fn collection(self, namespace: &Namespace) -> Result<Option<Arc<Collection>>> {
@@ -135,11 +121,14 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Fails if the collection that had this topic id was dropped or renamed.
     pub(super) async fn check_exists(self, topic_id: u64) -> Result<()> {
-        if !self.use_lease() {
-            self.catch_up().await?;
-        }
+        self.hold_lease().await?;
         let exists = self.core.catalog.borrow().topic_by_id(topic_id).is_some();
         if exists { Ok(()) } else { Err(DocumentError::collection_gone()) }
+    }
+
+    /// Waits until the local catalog has every drop and rename that was acknowledged.
+    pub(super) async fn hold_lease(self) -> Result<()> {
+        if self.use_lease() { Ok(()) } else { self.catch_up().await }
     }
 
     /// Looks a collection up in the local catalog, however old that is.

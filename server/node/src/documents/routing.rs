@@ -123,6 +123,10 @@ impl<R: Rt> Documents<'_, R> {
             }
             self.core.execute_on_this_node(id, request).await?
         } else {
+            if let Operation::Changes(read) = &mut request.operation {
+                // A waiting call would hold memory that the other node needs for reads.
+                read.wait_ms = 0;
+            }
             let called = self.call::<Result<_, ShardError>>(to, Call::Shard(id, request)).await;
             called.map_err(|error| unavailable(&error, error.was_sent))??
         };
@@ -132,6 +136,7 @@ impl<R: Rt> Documents<'_, R> {
             Response::Stats(_, time) => *time,
             Response::Planned(plan) => plan.time,
             Response::Indexes(list) => list.time,
+            Response::Changes(page) => page.closed,
         });
         Ok(response)
     }

@@ -1,4 +1,4 @@
-//! Long evaluations, on one node in the simulator.
+//! Long evaluations and the cost of change streams, on one node in the simulator.
 
 use super::{Caller, CursorOptions, DocumentError, Documents, ReadOptions, error::Result};
 use crate::startup::tests::{NODE, core};
@@ -149,5 +149,36 @@ fn time_limit_ends_the_wait_for_the_pool() {
             let results = aggregate(core.documents(&caller), doc! {"$set": {"v": value}}, doc! {});
             assert_eq!(results.await, Err(DocumentError::TimedOut));
         }
+    });
+}
+
+#[test]
+fn reads_of_the_log_do_not_depend_on_the_number_of_change_streams() {
+    const WRITES: usize = 10;
+    run(async |docs| {
+        let log_dir =
+            docs.core.catalog.borrow().collection(&orders()).map(|it| it.partitions[0].log_dir);
+        let log = docs.core.log_dirs.log(log_dir.expect("it exists")).expect("it is local");
+        let reads = || log.stats().reads_tail + log.stats().reads_segments;
+        let (stages, mut counts) = (array![{"$changeStream": {}}], Vec::new());
+        for watchers in [1, 100, 1000] {
+            let mut cursors = Vec::new();
+            for _ in 0..watchers {
+                let (name, options) = (orders(), ReadOptions::default());
+                let query = docs.aggregate("shop", Some(&name), stages.view(), &options).await;
+                let first = docs.open(query.expect("it is valid"), CursorOptions::default()).await;
+                cursors.push(first.expect("the stream opens").cursor);
+            }
+            let before = reads();
+            for _ in 0..WRITES {
+                assert_eq!(execute(docs, write(Statement::Insert(doc! {}))).await, Ok(1));
+            }
+            for cursor in cursors {
+                let batch = docs.get_more(cursor, "shop.orders", None).await.expect("it is open");
+                assert_eq!(batch.documents.len(), WRITES);
+            }
+            counts.push(reads() - before);
+        }
+        assert_eq!(counts, [WRITES as u64; 3], "each write is read once, to be applied");
     });
 }

@@ -134,7 +134,7 @@ impl<R: Rt> Documents<'_, R> {
         let planned = Box::pin(self.aggregate(namespace.database(), source, all.view(), &options));
         let mut query = planned.await?;
         query.namespace = namespace.to_string();
-        if !query.foreign_collections().is_empty() {
+        if !query.cursor.foreign_collections().is_empty() {
             // The joins of the view itself were authorized when it was defined.
             let own = stages.to_array();
             let parse =

@@ -14,6 +14,7 @@ use super::{
     failure::{Result, of_store, unavailable},
     index_tree::IndexTrees,
     indexes::Indexes,
+    recent::Recent,
     replica::Replica,
     storage::Storage,
 };
@@ -21,7 +22,7 @@ use crate::{evaluator::Turn, metrics::DocumentSnapshot};
 use millpond_log::Log;
 use millpond_raft::Driver;
 use millpond_runtime::{FxHashMap, GroupId, Offset, Rt, SchedulingClass};
-use millpond_shard::{ErrorKind, Wire};
+use millpond_shard::{Changed, ErrorKind, Wire};
 use millpond_store::{Incarnation, IncarnationInfo, Store};
 use owner::Owner;
 use queue::GroupQueue;
@@ -68,6 +69,7 @@ pub(crate) struct Directory<R: Rt> {
     /// Shards with records to apply, and those of them whose records are no longer in memory.
     advanced: GroupQueue,
     behind: GroupQueue,
+    recent: RefCell<Recent>,
     has_tasks: Cell<bool>,
     /// Whether the store is damaged and not reset yet.
     is_damaged: Cell<bool>,
@@ -96,6 +98,7 @@ impl<R: Rt> Directory<R> {
             activated: Notify::new(),
             advanced: GroupQueue::default(),
             behind: GroupQueue::default(),
+            recent: RefCell::default(),
             has_tasks: Cell::new(false),
             is_damaged: Cell::new(false),
             is_disk_low: Cell::new(false),
@@ -195,6 +198,11 @@ impl<R: Rt> Directory<R> {
 
     pub(super) fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Returns a record of a watched shard, if it was applied recently.
+    pub(super) fn recent(&self, group: GroupId, offset: Offset) -> Option<Changed> {
+        self.recent.borrow().get(group, offset)
     }
 
     /// Whether a group is a shard in this directory.

@@ -20,7 +20,11 @@ use millpond_bson::{Document, ObjectId};
 use millpond_query::index::IndexId;
 use millpond_runtime::{GroupId, Nanos, Offset, Rt};
 use millpond_shard::{
-    CommitTime, ErrorKind, HybridClock, ballot::Ballots, entry::Entry, indexes::Phase,
+    CommitTime, ErrorKind, HybridClock,
+    ballot::Ballots,
+    entry::Entry,
+    indexes::Phase,
+    time::{AHEAD_MS_MAX, FUTURE_MS_MAX},
 };
 use millpond_store::Time;
 use std::{
@@ -60,7 +64,7 @@ pub(crate) struct Resources {
     /// Memory for changes, from before their document is read until they are applied.
     pub(super) pending: Pool,
     /// Memory for documents that scans are reading from the log.
-    loads: Pool,
+    pub(super) loads: Pool,
     pub(super) ballots: RefCell<Ballots>,
     counters: RefCell<DocumentSnapshot>,
     last_object_id: Cell<Option<u64>>,
@@ -160,6 +164,17 @@ impl<'a, R: Rt> Execution<'a, R> {
     /// The time of the core's hybrid clock.
     pub(super) fn now(&self) -> CommitTime {
         self.resources.clock.now(self.host.physical_ms())
+    }
+
+    /// Waits until every node would adopt `time`, so that writes which follow a response with it get
+    /// later times at all shards. A new leader may be that far ahead.
+    pub(super) async fn await_clocks(&self, time: CommitTime) {
+        // Half of the tolerance is left for the difference between clocks.
+        let early_ms = time.ms() - self.host.physical_ms() - AHEAD_MS_MAX / 2;
+        if (1..=FUTURE_MS_MAX).contains(&early_ms) {
+            self.rt().sleep(Duration::from_millis(early_ms as u64)).await;
+        }
+        self.resources.clock.observe(time, self.host.physical_ms());
     }
 
     /// Returns an `_id` for a document without one.

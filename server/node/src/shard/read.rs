@@ -19,7 +19,9 @@ use millpond_query::{Code, Error, KeyRange, plan::Leg};
 use millpond_runtime::Rt;
 use millpond_shard::{
     CommitTime, Order, PlanRequest, Planned, ReadConcern, Response, Scan, Scanned,
-    evaluate::Matcher, planning::Read, time::AHEAD_MS_MAX,
+    evaluate::Matcher,
+    planning::Read,
+    time::{AHEAD_MS_MAX, FUTURE_MS_MAX},
 };
 use std::time::Duration;
 
@@ -28,9 +30,6 @@ const PAGE_BYTES_MAX: usize = 16 << 20;
 /// Documents and bytes examined at which a page ends.
 const EXAMINED_MAX: u64 = 100_000;
 const EXAMINED_BYTES_MAX: usize = 64 << 20;
-/// How far ahead of the clock a snapshot time may be. The read waits for the clock. A new leader of
-/// another shard is ahead by up to the length of a ceiling.
-const FUTURE_MS_MAX: i64 = 3_000;
 
 /// Chooses the keys that the scans of a query read.
 pub(crate) async fn plan<R: Rt>(
@@ -159,7 +158,7 @@ async fn catch_up<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
 }
 
 /// Waits until the state at `time` is final, under this leader and all later ones.
-async fn close<R: Rt>(shard: &Execution<'_, R>, time: CommitTime) -> Result<CommitTime> {
+pub(super) async fn close<R: Rt>(shard: &Execution<'_, R>, time: CommitTime) -> Result<CommitTime> {
     let state = shard.replica.storage().state();
     if time <= state.time {
         return Ok(time);

@@ -22,6 +22,8 @@ pub(super) struct Replica {
     /// Why the last attempt to apply records failed.
     failure: RefCell<Option<ErrorKind>>,
     unused_ticks: Cell<u8>,
+    /// Whether a change stream has read the shard since it was last idle.
+    is_watched: Cell<bool>,
 }
 
 impl Replica {
@@ -33,6 +35,7 @@ impl Replica {
             leader: RefCell::default(),
             failure: RefCell::default(),
             unused_ticks: Cell::new(0),
+            is_watched: Cell::new(false),
         }
     }
 
@@ -93,6 +96,14 @@ impl Replica {
 
     pub(super) fn has_failed(&self) -> bool {
         self.failure.borrow().is_some()
+    }
+
+    pub(super) fn note_watched(&self) {
+        self.is_watched.set(true);
+    }
+
+    pub(super) fn is_watched(&self) -> bool {
+        self.is_watched.get()
     }
 
     pub(super) fn note_used(&self) {

@@ -105,12 +105,11 @@ impl Storage {
         Ok(changes)
     }
 
-    /// Applies [`Storage::new_changes`] atomically. Returns their number.
-    pub(super) fn apply_changes(&self, changes: &[(Offset, Change)]) -> Result<usize> {
+    /// Applies [`Storage::new_changes`] atomically.
+    pub(super) fn apply_changes(&self, changes: &[(Offset, Change)]) -> Result<()> {
         let mut state = self.state();
         changes.iter().for_each(|(offset, change)| state.advance(*offset, change));
-        self.write(&self.entries(changes).map_err(of_store)?, state)?;
-        Ok(changes.len())
+        self.write(&self.entries(changes).map_err(of_store)?, state)
     }
 
     /// Passes over the offsets before `end`, whose records log compaction has removed.

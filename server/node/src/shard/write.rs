@@ -102,7 +102,7 @@ impl<'a, R: Rt> Writer<'a, R> {
             // Without a commit of its own, nothing shows that the write saw the newest versions.
             shard.confirm_leadership().await?;
         }
-        shard.resources.clock.observe(seen.time, shard.host.physical_ms());
+        shard.await_clocks(seen.time).await;
         Ok(Response::Written(Written { outcomes, time: seen.time }))
     }
 

@@ -9,6 +9,7 @@ import time
 
 from confluent_kafka.admin import AclBinding, AdminClient
 from pymongo import MongoClient
+from pymongo.errors import OperationFailure
 from support import Raw, fails
 
 server, ca = sys.argv[1:]
@@ -61,6 +62,7 @@ def every_namespace_of_a_command_is_authorized():
         {"aggregate": "orders", "pipeline": [{"$out": "inbox"}], "cursor": {}},
         {"aggregate": "orders", "pipeline": [{"$merge": "secrets"}], "cursor": {}},
         *({"aggregate": "orders", "pipeline": [stage], "cursor": {}} for stage in joins),
+        *({"aggregate": of, "pipeline": [{"$changeStream": {}}], "cursor": {}} for of in ("secrets", 1)),
         {"insert": "orders", "documents": [{}]},
         {"insert": "inbox", "documents": [{}], "bypassDocumentValidation": True},
         {"cloneCollectionAsCapped": "secrets", "toCollection": "inbox", "size": 1},
@@ -113,6 +115,26 @@ def revoked_right_ends_a_join():
         cursor.next()
 
 
+def stream_ends_at_a_collection_that_it_may_not_read():
+    root.ann2.open.insert_one({})
+    allow([("ann2.open", "READ")])
+    # The error of this stage would show the document.
+    stream = ann.ann2.watch([{"$set": {"leak": {"$toInt": "$fullDocument.secret"}}}])
+    root.ann2.closed.insert_one({"secret": "x"})
+    with fails(13):
+        stream.next()
+    root.ann2.closed.drop()
+    stream = ann.ann2.watch([{"$set": {"leak": {"$toInt": "$fullDocument.secret"}}}])
+    allow([("ann2.open", "READ")], "DENY")
+    root.ann2.open.insert_one({"secret": "hidden"})
+    try:
+        stream.next()
+    except OperationFailure as error:
+        assert "hidden" not in str(error)
+    else:
+        raise AssertionError("the stream went on")
+
+
 def view_needs_the_rights_of_its_author():
     join = [{"$unionWith": "foreign"}]
     for definition in ({"viewOn": "foreign"}, {"viewOn": "local", "pipeline": join}):
@@ -136,6 +158,7 @@ listings_and_cursors_are_private()
 allowed_commands_work()
 revoked_right_ends_a_join()
 view_needs_the_rights_of_its_author()
+stream_ends_at_a_collection_that_it_may_not_read()
 # The login timeout closes a connection, unless it is a driver's monitor.
 assert silent.exchange(b"") is None and time.monotonic() - opened > 5
 assert monitor.command({"hello": 1})["ok"]

@@ -1,6 +1,6 @@
 //! Clients that write and read a few documents. Each request runs on a random core of any node.
 
-use super::history::{History, KEYS, Operation, Seen, field};
+use super::history::{History, KEYS, Operation, Seen, Watch, field};
 use crate::simulated::{history::History as Marks, nodes::RunningCores};
 use futures_lite::future::zip;
 use millpond_bson::{Document, doc};
@@ -45,7 +45,7 @@ pub(super) struct Workload {
 
 /// One session.
 pub(super) struct Client {
-    rt: SimRt,
+    pub(super) rt: SimRt,
     workload: Rc<Workload>,
     number: usize,
     /// The time of the latest change that the session has made or read.
@@ -54,9 +54,27 @@ pub(super) struct Client {
 }
 
 impl Client {
+    pub(super) fn new(rt: SimRt, workload: Rc<Workload>, number: usize) -> Self {
+        Self { rt, workload, number, time: CommitTime::default(), snapshot: None }
+    }
+
+    pub(super) fn marks(&self) -> Rc<Marks> {
+        Rc::clone(&self.workload.marks)
+    }
+
+    pub(super) fn record_watch(&self, watch: Watch) {
+        self.workload.history.borrow_mut().watches.push(watch);
+    }
+
+    /// Returns a token that any change stream has had.
+    pub(super) fn old_token(&self) -> Option<Document> {
+        let watches = &self.workload.history.borrow().watches;
+        watches.get(self.below(watches.len() + 1)).map(|watch| watch.from.clone())
+    }
+
     pub(super) async fn run(rt: SimRt, workload: Rc<Workload>, number: usize) {
-        let marks = Rc::clone(&workload.marks);
-        let mut this = Self { rt, workload, number, time: CommitTime::default(), snapshot: None };
+        let mut this = Self::new(rt, workload, number);
+        let marks = this.marks();
         marks.busy.set(marks.busy.get() + 1);
         while !marks.stopping.get() {
             if this.below(5) < 3 {
@@ -71,7 +89,7 @@ impl Client {
         marks.busy.set(marks.busy.get() - 1);
     }
 
-    fn below(&self, n: usize) -> usize {
+    pub(super) fn below(&self, n: usize) -> usize {
         (self.rt.rand() % n as u64) as usize
     }
 
@@ -85,7 +103,7 @@ impl Client {
     }
 
     /// Runs `request` on a random core, as a connection would.
-    async fn call<T: 'static>(
+    pub(super) async fn call<T: 'static>(
         &self,
         request: impl AsyncFnOnce(Documents<'_, SimRt>) -> Result<T> + 'static,
     ) -> Result<T> {

@@ -3,6 +3,7 @@
 use super::{
     clients::{CLIENT_COUNT, COLLECTION, Client, Workload, namespace},
     schedule::{HISTORY, Plan, Step},
+    watchers::Watcher,
 };
 use crate::simulated::{
     Outcome,
@@ -82,6 +83,11 @@ impl Cluster {
         for number in 0..CLIENT_COUNT {
             let workload = Rc::clone(&this.workload);
             this.nodes.sim.node(CLIENTS).start(CoreId(0), |rt| Client::run(rt, workload, number));
+        }
+        for (number, watcher) in (CLIENT_COUNT..).zip(Watcher::ALL) {
+            let workload = Rc::clone(&this.workload);
+            let watch = |rt| watcher.run(Client::new(rt, workload, number));
+            this.nodes.sim.node(CLIENTS).start(CoreId(0), watch);
         }
         if this.replicas().iter().any(|replica| !replica.log.is_replica(replica.group)) {
             this.nodes.history.mark("collections that began unreplicated");

@@ -5,6 +5,7 @@
 //! That proves linearizability without a search.
 
 use millpond_bson::Document;
+use millpond_query::{ResumeToken, TokenKind};
 use millpond_runtime::Offset;
 use millpond_shard::{
     CommitTime, Totals,
@@ -42,6 +43,13 @@ pub(super) struct Operation {
     pub(super) seen: Seen,
 }
 
+/// A batch of a change stream, with the tokens before and after it.
+pub(super) struct Watch {
+    pub(super) from: Document,
+    pub(super) events: Vec<Document>,
+    pub(super) to: Document,
+}
+
 /// A version of a document.
 #[derive(Clone, Debug, Default)]
 struct Version {
@@ -58,6 +66,7 @@ pub(super) struct History {
     pub(super) operations: Vec<Operation>,
     /// What reads returned for a key, and the time that they reported.
     pub(super) reads: Vec<(usize, CommitTime, Option<Document>)>,
+    pub(super) watches: Vec<Watch>,
 }
 
 pub(super) fn field(document: &Document, name: &str) -> u64 {
@@ -77,8 +86,28 @@ impl History {
             let version = versions[*key].iter().rfind(|version| version.time <= *time).unwrap();
             assert!(*read == version.document, "wrong read of document {key} at {time}");
         }
+        self.watches.iter().for_each(|watch| self.check_watch(watch));
         let last = versions.iter().filter_map(|versions| versions.last());
         last.filter_map(|last| Some((last.offset, last.document.clone()?))).collect()
+    }
+
+    /// Checks that a batch has exactly the changes between its tokens.
+    fn check_watch(&self, Watch { from, events, to }: &Watch) {
+        let time_of = |token: &Document| {
+            let token = ResumeToken::parse(token.view()).unwrap();
+            assert!(matches!(token.kind, TokenKind::Record | TokenKind::Mark));
+            CommitTime(token.time)
+        };
+        let (from, to) = (time_of(from), time_of(to));
+        assert!(from <= to, "a change stream went back from {from} to {to}");
+        let between = self.log.iter().filter(|it| from < it.time && it.time <= to);
+        let changes = between.filter(|change| change.kind.changes_document());
+        let expected = Vec::from_iter(changes.map(|change| (change.time, change.document.clone())));
+        let reported = Vec::from_iter(events.iter().map(|event| {
+            let document = |name| Some(event.get(name)?.as_document()?.to_document());
+            (time_of(&document("_id").unwrap()), document("fullDocument"))
+        }));
+        assert!(reported == expected, "wrong events from {from} to {to}");
     }
 
     /// Replays the log. The first version of each key is its absence.

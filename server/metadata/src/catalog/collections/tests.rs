@@ -46,7 +46,13 @@ fn ns(name: &str) -> Namespace {
 }
 
 fn rename(topic_id: u64, to: &str, drop_target: bool) -> CollectionChange {
-    CollectionChange::Rename(Rename { topic_id, to: ns(to), drop_target, attempt: topic_id })
+    CollectionChange::Rename(Rename {
+        topic_id,
+        to: ns(to),
+        drop_target,
+        attempt: topic_id,
+        time: 7,
+    })
 }
 
 #[test]

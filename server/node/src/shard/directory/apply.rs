@@ -10,6 +10,7 @@ use crate::shard::{
 };
 use millpond_log::{ReadLimits, ReadOut};
 use millpond_runtime::{GroupId, Offset, Rt};
+use millpond_shard::record::Change;
 use std::rc::Rc;
 
 const MEMORY_TURN: ReadLimits = ReadLimits { bytes_max: 256 << 10, end: Offset(u64::MAX) };
@@ -25,7 +26,9 @@ impl<R: Rt> Directory<R> {
             let group = self.advanced.pop().await;
             let Some(replica) = self.lagging(group) else { continue };
             match self.log.read_tail(group, replica.applied(), MEMORY_TURN) {
-                Some(read) => self.end_turn(group, &replica, self.apply(&replica, read).await),
+                Some(read) => {
+                    self.end_turn(group, &replica, self.apply(group, &replica, read).await)
+                }
                 None => self.behind.push(group),
             }
         }
@@ -38,7 +41,7 @@ impl<R: Rt> Directory<R> {
             let group = self.behind.pop().await;
             let Some(replica) = self.lagging(group) else { continue };
             let result = match self.read_segments(group, &replica).await {
-                Ok(Some(read)) => self.apply(&replica, read).await,
+                Ok(Some(read)) => self.apply(group, &replica, read).await,
                 other => other.map(drop),
             };
             self.end_turn(group, &replica, result);
@@ -96,22 +99,34 @@ impl<R: Rt> Directory<R> {
     }
 
     /// Applies records, up to one that defines indexes. The shard's own task continues from there.
-    async fn apply(&self, replica: &Replica, read: ReadOut) -> Result<()> {
+    async fn apply(&self, group: GroupId, replica: &Replica, read: ReadOut) -> Result<()> {
         let storage = replica.storage();
         for batch in &read.batches {
             self.store.ready().await.map_err(of_store)?;
             if replica.indexes().need_task(storage) {
                 return Ok(());
             }
-            self.note_applied(replica, storage.apply_changes(&storage.new_changes(batch)?)?);
+            self.apply_changes(group, replica, &storage.new_changes(batch)?)?;
             self.rt().yield_if_needed().await;
         }
         if replica.indexes().need_task(storage) { Ok(()) } else { storage.skip_to(read.next) }
     }
 
-    pub(super) fn note_applied(&self, replica: &Replica, records: usize) {
-        self.records_applied.set(self.records_applied.get() + records as u64);
+    /// Writes changes to the store, and wakes the writes and the change streams that wait for them.
+    pub(super) fn apply_changes(
+        &self,
+        group: GroupId,
+        replica: &Replica,
+        changes: &[(Offset, Change)],
+    ) -> Result<()> {
+        replica.storage().apply_changes(changes)?;
+        self.records_applied.update(|records| records + changes.len() as u64);
+        if replica.is_watched() {
+            let mut recent = self.recent.borrow_mut();
+            changes.iter().for_each(|(offset, change)| recent.add(group, *offset, change));
+        }
         replica.note_applied();
+        Ok(())
     }
 
     /// Queues the next turn. After a failure, the next maintenance tick does that.

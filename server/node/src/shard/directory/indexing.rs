@@ -102,8 +102,7 @@ impl<R: Rt> Directory<R> {
             replica.indexes().discard();
         }
         self.store.ready().await.map_err(of_store)?;
-        self.note_applied(replica, storage.apply_changes(&changes)?);
-        Ok(())
+        self.apply_changes(group, replica, &changes)
     }
 
     /// Writes the index entries of changes that are about to be applied. Returns false if a version

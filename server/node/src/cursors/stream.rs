@@ -1,0 +1,188 @@
+//! A change stream: the input of a pipeline that begins with `$changeStream`. Decision 0034 gives
+//! the reasons.
+//!
+//! - [`coverage`]: the names that it watches
+//! - [`roster`]: the collections that have these names, and the changes of the catalog
+//! - [`merge`]: the order of the events of all shards
+//! - [`event`]: their form for clients
+
+mod coverage;
+mod event;
+mod merge;
+mod roster;
+
+pub(crate) use coverage::Coverage;
+
+use event::Event;
+use merge::Merge;
+use millpond_bson::{Document, ValueRef};
+use millpond_metadata::catalog::Catalog;
+use millpond_query::{
+    Code, Error, ResumeToken, TokenKind,
+    pipeline::{ChangeStream, ImageMode},
+};
+use millpond_shard::{Changes, CommitTime, ReadChanges, ShardId};
+use roster::Roster;
+
+/// The most shards that one stream reads.
+const SHARDS_MAX: usize = 4096;
+/// Size of the responses of all shards in one round, unless they are many.
+const ROUND_BYTES: usize = 512 << 10;
+const RESPONSE_BYTES_MIN: usize = 1 << 10;
+
+/// How far a stream has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Open,
+    /// Its collection was removed. The next event is the last.
+    Removed,
+    Invalidated,
+}
+
+/// The state of a change stream.
+pub(crate) struct Stream {
+    options: ChangeStream,
+    roster: Roster,
+    merge: Merge,
+    phase: Phase,
+    /// The token of the last event, or the start.
+    position: ResumeToken,
+    /// The version of the local catalog that the roster reflects.
+    pub(crate) catalog_version: u64,
+}
+
+impl Stream {
+    /// Opens a stream at the position in its options or, without one, after the time `now`.
+    pub(crate) fn open(
+        options: ChangeStream,
+        coverage: Coverage,
+        now: CommitTime,
+        catalog: &Catalog,
+        catalog_version: u64,
+    ) -> Result<Self, Error> {
+        let start = options.start.unwrap_or(ResumeToken::new(now.0, TokenKind::Mark, [0; 16]));
+        let mut merge = Merge::new(start);
+        let is_removed = coverage.is_one_collection() && start.kind == TokenKind::Removal;
+        let phase = if is_removed { Phase::Removed } else { Phase::Open };
+        let roster = Roster::open(coverage, options.is_expanded(), catalog, &mut merge)?;
+        let this = Self { options, roster, merge, phase, position: start, catalog_version };
+        check_shards(this.shards()).map(|()| this)
+    }
+
+    /// Applies the changes of the catalog. Returns whether the stream reads a further collection.
+    pub(crate) fn follow(&mut self, catalog: &Catalog) -> Result<bool, Error> {
+        let has_grown = self.roster.follow(catalog, &mut self.merge)?;
+        check_shards(self.shards()).map(|()| has_grown)
+    }
+
+    pub(crate) fn is_one_collection(&self) -> bool {
+        self.roster.coverage().is_one_collection()
+    }
+
+    /// The number of shards that the stream reads.
+    pub(crate) fn shards(&self) -> usize {
+        self.merge.feeds().len()
+    }
+
+    /// The names of the collections that the stream reads.
+    pub(crate) fn namespaces(&self) -> Vec<String> {
+        let first_shards = self.merge.feeds().iter().filter(|feed| feed.shard.number == 0);
+        first_shards.map(|feed| feed.collection.namespace.to_string()).collect()
+    }
+
+    /// Returns the next round of requests, each with the number that [`Self::push`] takes. Only
+    /// the request of a stream that has one shard waits there.
+    pub(crate) fn requests(&self, wait_ms: u32) -> Vec<(usize, ShardId, ReadChanges)> {
+        self.merge.requests(&ReadChanges {
+            wait_ms: if self.shards() == 1 { wait_ms } else { 0 },
+            bytes_max: (ROUND_BYTES / self.shards().max(1)).max(RESPONSE_BYTES_MIN) as u32,
+            wants_before: self.options.before != ImageMode::Off,
+            wants_indexes: self.options.is_expanded(),
+            ..ReadChanges::default()
+        })
+    }
+
+    /// Takes in a response of the last round. Call it before the next [`Self::follow`].
+    pub(crate) fn push(&mut self, request: usize, response: Changes) {
+        self.merge.push(request, response);
+    }
+
+    /// Returns the time up to which events are waiting and could be released, if there is any.
+    pub(crate) fn releasable(&self) -> Option<CommitTime> {
+        Some(self.merge.closed().min(self.merge.goal())).filter(|time| *time > self.merge.horizon())
+    }
+
+    /// Releases the events up to `limit` whose place in the order is final.
+    pub(crate) fn release(&mut self, limit: CommitTime) {
+        self.merge.advance(limit);
+    }
+
+    /// Whether another round would make progress without waiting for a new change.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.merge.is_behind()
+    }
+
+    /// Whether [`Self::next_event`] returns an event.
+    pub(crate) fn has_event(&self) -> bool {
+        self.phase == Phase::Removed || (self.phase == Phase::Open && self.merge.has_event())
+    }
+
+    pub(crate) fn is_invalidated(&self) -> bool {
+        self.phase == Phase::Invalidated
+    }
+
+    /// Returns the next event that is released.
+    pub(crate) fn next_event(&mut self) -> Result<Option<Document>, Error> {
+        let last = ResumeToken { kind: TokenKind::Invalidate, ..self.position };
+        let next = match self.phase {
+            Phase::Open => self.merge.pop(),
+            Phase::Removed => Some((last, Event::Invalidate)),
+            Phase::Invalidated => None,
+        };
+        let Some((token, event)) = next else { return Ok(None) };
+        self.position = token;
+        self.phase = match token.kind {
+            TokenKind::Removal if self.is_one_collection() => Phase::Removed,
+            TokenKind::Invalidate => Phase::Invalidated,
+            _ => Phase::Open,
+        };
+        event.render(&token, &self.options).map(Some)
+    }
+
+    /// Fails unless a result of the pipeline still has the token of the last event as its `_id`.
+    pub(crate) fn check_result(&self, result: &Document) -> Result<(), Error> {
+        let token = self.position.to_document();
+        if result.get("_id") == Some(ValueRef::Document(token.view())) {
+            return Ok(());
+        }
+        let message = "the pipeline has changed the _id of an event, which is its resume token";
+        let labels = millpond_bson::doc! {"errorLabels": ["NonResumableChangeStreamError"]};
+        Err(Error::new(Code::CHANGE_STREAM_FATAL_ERROR, message).with_details(labels))
+    }
+
+    /// Returns the position behind all that [`Self::next_event`] has returned.
+    pub(crate) fn resume_token(&self) -> ResumeToken {
+        if self.has_event() || self.phase != Phase::Open {
+            return self.position;
+        }
+        // With the UUID, a stream that resumes finds out whether its collection was removed.
+        let uuid = self.position.existing_collection().or(self.roster.only_uuid());
+        let uuid = uuid.filter(|_| self.is_one_collection()).unwrap_or_default();
+        self.position.max(ResumeToken::new(self.merge.horizon().0, TokenKind::Mark, uuid))
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.merge.memory_bytes()
+    }
+}
+
+/// Fails if one stream cannot read so many shards.
+pub(crate) fn check_shards(count: usize) -> Result<(), Error> {
+    if count <= SHARDS_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "a change stream can cover {SHARDS_MAX} shards, not {count}: watch fewer collections"
+    );
+    Err(Error::new(Code::CHANGE_STREAM_FATAL_ERROR, message))
+}

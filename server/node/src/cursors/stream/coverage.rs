@@ -1,0 +1,75 @@
+//! The collections that a change stream covers.
+
+use crate::collection::options_of;
+use millpond_metadata::catalog::{Catalog, Collection, Namespace, STAGING, Topic};
+use millpond_query::{Code, Error};
+use millpond_shard::ShardId;
+
+/// The databases whose changes are not reported.
+const INTERNAL: [&str; 4] = ["admin", "config", "local", STAGING];
+
+/// The names that a stream watches.
+#[derive(Clone, Debug)]
+pub(crate) enum Coverage {
+    Collection(Namespace),
+    Database(String),
+    Cluster,
+}
+
+impl Coverage {
+    /// Returns the coverage of an aggregation of a collection, or of its whole database.
+    pub(crate) fn new(
+        database: &str,
+        collection: Option<&Namespace>,
+        is_cluster_wide: bool,
+    ) -> Result<Self, Error> {
+        match collection {
+            None if is_cluster_wide && database == "admin" => Ok(Self::Cluster),
+            _ if is_cluster_wide => {
+                let message =
+                    "'allChangesForCluster' requires {aggregate: 1} on the database admin";
+                Err(Error::new(Code::INVALID_OPTIONS, message))
+            }
+            None if !INTERNAL.contains(&database) => Ok(Self::Database(database.to_owned())),
+            Some(name) if Self::Cluster.contains(name) => Ok(Self::Collection(name.clone())),
+            _ => {
+                let message = "internal databases and system collections have no change streams";
+                Err(Error::new(Code::INVALID_NAMESPACE, message))
+            }
+        }
+    }
+
+    pub(crate) fn is_one_collection(&self) -> bool {
+        matches!(self, Self::Collection(_))
+    }
+
+    pub(super) fn contains(&self, name: &Namespace) -> bool {
+        let is_internal =
+            INTERNAL.contains(&name.database()) || name.collection().starts_with("system.");
+        match self {
+            Self::Collection(only) => only == name,
+            Self::Database(only) => only == name.database() && !is_internal,
+            Self::Cluster => !is_internal,
+        }
+    }
+
+    /// Whether a collection is watched. A view has no changes.
+    pub(super) fn covers(&self, collection: &Collection) -> bool {
+        self.contains(&collection.namespace) && !options_of(collection).contains_key("viewOn")
+    }
+
+    /// Returns the shards of the covered collections.
+    pub(crate) fn shards(&self, catalog: &Catalog) -> Vec<ShardId> {
+        let of_topic = |topic: &Topic| {
+            let covered = topic.collection.as_deref().filter(|it| self.covers(it));
+            let (topic_id, count) = (topic.topic_id, covered.map_or(0, Collection::shard_count));
+            (0..count).map(move |number| ShardId { topic_id, number })
+        };
+        match self {
+            Self::Collection(name) => {
+                catalog.collection(name).into_iter().flat_map(of_topic).collect()
+            }
+            _ => catalog.topics().flat_map(of_topic).collect(),
+        }
+    }
+}

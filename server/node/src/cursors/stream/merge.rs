@@ -1,0 +1,192 @@
+//! Merges the changes of several shards in the order of their commit times.
+//!
+//! Each response of a shard has a *closed* time, which none of its further changes precedes. The
+//! *horizon* is the earliest of these: the order of all events up to it is final. A quiet shard is
+//! asked to close the time of the latest waiting event, so it holds no event back.
+
+use super::event::Event;
+use millpond_metadata::catalog::Collection;
+use millpond_query::{ResumeToken, TokenKind};
+use millpond_runtime::Offset;
+use millpond_shard::{Changes, CommitTime, ReadChanges, ShardId};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Memory of a [`Feed`] and of its request, in bytes.
+const FEED_BYTES: usize = 256;
+
+/// The reading of one shard.
+pub(super) struct Feed {
+    pub(super) shard: ShardId,
+    /// The collection under the name that its events report.
+    pub(super) collection: Arc<Collection>,
+    /// The last time that is reported; earlier than [`CommitTime::END`] after a rename.
+    pub(super) until: CommitTime,
+    after: CommitTime,
+    next: Option<Offset>,
+    closed: CommitTime,
+    last_event: CommitTime,
+    has_more: bool,
+}
+
+/// The feeds of a stream, and the events that they have produced.
+pub(super) struct Merge {
+    /// The position of the client when the stream was opened.
+    start: ResumeToken,
+    feeds: Vec<Feed>,
+    waiting: BTreeMap<ResumeToken, Event>,
+    waiting_bytes: usize,
+    horizon: CommitTime,
+    /// The time of the latest event so far, up to which the horizon should advance.
+    goal: CommitTime,
+}
+
+impl Merge {
+    pub(super) fn new(start: ResumeToken) -> Self {
+        let is_complete = start.kind == TokenKind::Mark;
+        let horizon = CommitTime(start.time.saturating_sub(u64::from(!is_complete)));
+        let (feeds, waiting, goal) = Default::default();
+        Self { start, feeds, waiting, waiting_bytes: 0, horizon, goal }
+    }
+
+    pub(super) fn start(&self) -> ResumeToken {
+        self.start
+    }
+
+    pub(super) fn horizon(&self) -> CommitTime {
+        self.horizon
+    }
+
+    pub(super) fn goal(&self) -> CommitTime {
+        self.goal
+    }
+
+    pub(super) fn feeds(&self) -> &[Feed] {
+        &self.feeds
+    }
+
+    pub(super) fn feeds_of(&mut self, topic_id: u64) -> impl Iterator<Item = &mut Feed> {
+        self.feeds.iter_mut().filter(move |feed| feed.shard.topic_id == topic_id)
+    }
+
+    /// Starts to read the changes that a collection has after one time, and up to another.
+    pub(super) fn add_feeds(
+        &mut self,
+        topic_id: u64,
+        collection: &Arc<Collection>,
+        after: CommitTime,
+        until: CommitTime,
+    ) {
+        self.feeds.extend((0..collection.shard_count()).map(|number| Feed {
+            shard: ShardId { topic_id, number },
+            collection: Arc::clone(collection),
+            until,
+            after,
+            next: None,
+            closed: after,
+            last_event: CommitTime::default(),
+            has_more: true,
+        }));
+    }
+
+    /// Removes the feeds that `keeps` refuses. Returns a time that none of their events exceeds.
+    pub(super) fn retain_feeds(&mut self, keeps: impl Fn(&Feed) -> bool) -> CommitTime {
+        let removed = self.feeds.extract_if(.., |feed| !keeps(feed));
+        removed.map(|feed| feed.last_event).fold(self.horizon, CommitTime::max)
+    }
+
+    /// Adds an event, unless the client has had it before the stream was opened.
+    pub(super) fn add(&mut self, token: ResumeToken, event: Event) {
+        if token > self.start {
+            self.goal = self.goal.max(CommitTime(token.time));
+            self.waiting_bytes += event.memory_bytes();
+            let replaced = self.waiting.insert(token, event);
+            self.waiting_bytes -= replaced.as_ref().map_or(0, Event::memory_bytes);
+        }
+    }
+
+    /// Removes the waiting events whose tokens `is_void` accepts.
+    pub(super) fn discard(&mut self, is_void: impl Fn(&ResumeToken) -> bool) {
+        let removed = self.waiting.extract_if(.., |token, _| is_void(token));
+        self.waiting_bytes -= removed.map(|(_, event)| event.memory_bytes()).sum::<usize>();
+    }
+
+    /// Returns the requests for the feeds that have no waiting events, each with its feed's index.
+    /// If there is a goal beyond the horizon, only the feeds that are short of it are read.
+    pub(super) fn requests(&self, model: &ReadChanges) -> Vec<(usize, ShardId, ReadChanges)> {
+        let close = Some(self.goal).filter(|goal| *goal > self.horizon);
+        let is_due = |feed: &Feed| {
+            feed.last_event <= self.horizon && close.is_none_or(|goal| feed.closed < goal)
+        };
+        let request = |(index, feed): (usize, &Feed)| {
+            let request = ReadChanges {
+                after: feed.after,
+                from: feed.next,
+                close,
+                wait_ms: if close.is_none() { model.wait_ms } else { 0 },
+                // Every shard has the indexes, and the first one changes last.
+                wants_indexes: model.wants_indexes && feed.shard.number == 0,
+                ..*model
+            };
+            (index, feed.shard, request)
+        };
+        self.feeds.iter().enumerate().filter(|(_, feed)| is_due(feed)).map(request).collect()
+    }
+
+    /// Takes in the response to the request for a feed.
+    pub(super) fn push(&mut self, index: usize, page: Changes) {
+        let feed = &mut self.feeds[index];
+        (feed.next, feed.has_more) = (Some(page.next), page.has_more);
+        feed.closed = feed.closed.max(page.closed);
+        // A gap in the log matters only beyond what has been read.
+        feed.after = feed.after.max(page.closed);
+        let (collection, shard, until) =
+            (Arc::clone(&feed.collection), feed.shard.number, feed.until);
+        for changed in page.changes.into_iter().take_while(|changed| changed.time <= until) {
+            let record = ResumeToken::new(changed.time.0, TokenKind::Record, collection.uuid);
+            let token = ResumeToken { shard, offset: changed.offset.0, ..record };
+            let event = if changed.kind.changes_document() {
+                Event::Document(Arc::clone(&collection), changed)
+            } else if let Some((operation, description)) = changed.describe_indexes() {
+                Event::notice(operation, &collection, description)
+            } else {
+                continue;
+            };
+            if token > self.start {
+                self.feeds[index].last_event = CommitTime(token.time);
+            }
+            self.add(token, event);
+        }
+    }
+
+    /// Returns the time to which the feeds allow the horizon to advance.
+    pub(super) fn closed(&self) -> CommitTime {
+        let open = self.feeds.iter().filter(|feed| feed.closed < feed.until);
+        open.map(|feed| feed.closed).min().unwrap_or(self.goal)
+    }
+
+    /// Advances the horizon as far as the feeds allow, and at most to `limit`.
+    pub(super) fn advance(&mut self, limit: CommitTime) {
+        self.horizon = self.horizon.max(self.closed().min(limit));
+        self.feeds.retain(|feed| feed.closed < feed.until);
+    }
+
+    /// Whether a round of requests would make progress without waiting for a new change.
+    pub(super) fn is_behind(&self) -> bool {
+        self.goal > self.horizon || self.feeds.iter().any(|feed| feed.has_more)
+    }
+
+    pub(super) fn has_event(&self) -> bool {
+        self.waiting.first_key_value().is_some_and(|(token, _)| token.time <= self.horizon.0)
+    }
+
+    /// Removes the first event, if its place in the order is final.
+    pub(super) fn pop(&mut self) -> Option<(ResumeToken, Event)> {
+        let (token, event) = self.has_event().then(|| self.waiting.pop_first())??;
+        self.waiting_bytes -= event.memory_bytes();
+        Some((token, event))
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.waiting_bytes + self.feeds.len() * FEED_BYTES
+    }
+}

@@ -1,0 +1,145 @@
+//! Reads the applied records of a shard for a change stream.
+//!
+//! Offsets have no gaps until log compaction removes a record. A stream that would pass over such a
+//! record fails, instead of leaving its event out.
+
+use super::{
+    execution::Execution,
+    failure::{Result, of_log, unavailable},
+    read,
+};
+use millpond_batch::{DecompressLimits, records};
+use millpond_log::ReadLimits;
+use millpond_query::{Code, Error};
+use millpond_runtime::{Offset, Rt, rt::timeout};
+use millpond_shard::{
+    Changed, Changes, CommitTime, ReadChanges, Response,
+    record::{Change, ChangeKind},
+    time::FUTURE_MS_MAX,
+};
+use std::{collections::VecDeque, time::Duration};
+
+/// Size at which a response ends, whatever the request allows.
+const BYTES_MAX: usize = 1 << 20;
+
+/// Returns the next changes.
+pub(crate) async fn read<R: Rt>(
+    shard: &Execution<'_, R>,
+    request: ReadChanges,
+) -> Result<Response> {
+    shard.replica.note_watched();
+    if let Some(time) = request.close {
+        read::close(shard, time).await?;
+    }
+    let from = match request.from {
+        Some(offset) => offset,
+        None => seek(shard, request.after).await?,
+    };
+    if request.wait_ms > 0 && shard.replica.applied() <= from {
+        let (limit, applied) = (request.wait_ms.into(), shard.leader.wait_applied(from.plus(1)));
+        timeout(shard.rt(), Duration::from_millis(limit), applied).await.unwrap_or(Ok(()))?;
+    }
+    let (state, bytes_max) =
+        (shard.replica.storage().state(), BYTES_MAX.min(request.bytes_max as usize));
+    let mut records =
+        Records { shard, next: from, end: state.end, bytes_max, read: <_>::default() };
+    let (mut page, mut bytes) = (Changes { next: from, ..Changes::default() }, 0);
+    while bytes < bytes_max
+        && let Some(mut record) = records.next().await?
+    {
+        if record.offset > page.next {
+            check_gap(shard, request.after, record.time)?;
+        }
+        (page.next, page.closed) = (record.offset.plus(1), record.time);
+        let is_index = record.kind == ChangeKind::Indexes && request.wants_indexes;
+        let is_wanted = record.time > request.after && (is_index || record.kind.changes_document());
+        if is_wanted
+            && (is_index || request.wants_before)
+            && let Some(previous) = record.previous
+        {
+            record.before = match shard.directory.recent(shard.partition.group, previous) {
+                Some(replaced) => Some(replaced.document),
+                None => shard.read_from_log(previous).await?.map(|replaced| replaced.detach()),
+            };
+        }
+        bytes += record.memory_bytes();
+        page.changes.extend(is_wanted.then_some(record));
+        shard.rt().yield_if_needed().await;
+    }
+    page.has_more = bytes >= bytes_max && page.next < state.end;
+    if !page.has_more {
+        page.closed = state.time.max(request.close.unwrap_or_default());
+    }
+    Ok(Response::Changes(page))
+}
+
+/// Returns an offset that no record later than `after` precedes.
+async fn seek<R: Rt>(shard: &Execution<'_, R>, after: CommitTime) -> Result<Offset> {
+    let state = shard.replica.storage().state();
+    if after >= state.time {
+        return Ok(state.end);
+    }
+    let found = shard.partition.log.offset_for_time(shard.partition.group, after.ms()).await;
+    let first = found.map_err(of_log)?.map_or(state.end, |(offset, _)| offset.min(state.end));
+    // The record before the first shows whether any was removed in between.
+    Ok(Offset(first.0.saturating_sub(1)))
+}
+
+/// Fails unless the removed records that precede one at `time` cannot be later than `after`.
+fn check_gap<R: Rt>(shard: &Execution<'_, R>, after: CommitTime, time: CommitTime) -> Result<()> {
+    let compacted_ms = shard.partition.log.compacted_until_ms(shard.partition.group);
+    let is_in_history = |ms: i64| ms.saturating_add(FUTURE_MS_MAX) < after.ms();
+    if time <= after.next() || compacted_ms.is_some_and(is_in_history) {
+        return Ok(());
+    }
+    let message = format!(
+        "the change stream cannot continue: log compaction has removed changes of {} before {time}",
+        shard.host.namespace(shard.partition.group)
+    );
+    Err(Error::new(Code::CHANGE_STREAM_HISTORY_LOST, message).into())
+}
+
+/// The records of a range of offsets, from memory if possible.
+struct Records<'a, R: Rt> {
+    shard: &'a Execution<'a, R>,
+    next: Offset,
+    end: Offset,
+    bytes_max: usize,
+    /// Records before `next` that were read from the log.
+    read: VecDeque<(Offset, Change)>,
+}
+
+impl<R: Rt> Records<'_, R> {
+    async fn next(&mut self) -> Result<Option<Changed>> {
+        while self.read.is_empty() && self.next < self.end {
+            if let Some(record) = self.shard.directory.recent(self.shard.partition.group, self.next)
+            {
+                self.next = self.next.plus(1);
+                return Ok(Some(record));
+            }
+            self.read_log().await?;
+        }
+        Ok(self.read.pop_front().map(|(offset, change)| Changed::of(offset, &change)))
+    }
+
+    async fn read_log(&mut self) -> Result<()> {
+        let (partition, wanted) = (&self.shard.partition, self.next..self.end);
+        let _memory = self.shard.resources.loads.take(BYTES_MAX).await;
+        let limits = ReadLimits { bytes_max: self.bytes_max, end: self.end };
+        let read = partition.log.read(partition.group, self.next, limits).await.map_err(of_log)?;
+        if read.next <= self.next {
+            return Err(unavailable("its log returned no records"));
+        }
+        for batch in &read.batches {
+            for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
+                let record = record.map_err(unavailable)?;
+                if wanted.contains(&Offset(record.offset)) {
+                    let change = Change::decode(&record).map_err(unavailable)?;
+                    self.read.push_back((Offset(record.offset), change));
+                }
+            }
+        }
+        self.next = read.next;
+        Ok(())
+    }
+}

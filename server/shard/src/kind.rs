@@ -1,0 +1,28 @@
+//! The kinds of records in the log of a shard.
+
+/// What a record does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// Adds a document.
+    Insert,
+    /// Changes fields of a document.
+    Update,
+    /// Replaces a document.
+    Replace,
+    /// Removes a document.
+    Delete,
+    /// Changes no document: later leaders commit only after [its ceiling](crate::record::Change::ceiling). The value is
+    /// empty, and so is the key unless the record seals the shard. Consumers do not receive it.
+    Ceiling,
+    /// Changes no document: the value replaces the [definitions](crate::indexes::Definitions) of the
+    /// shard's indexes. Consumers do not receive the record.
+    Indexes,
+}
+
+impl ChangeKind {
+    /// Whether the record is about a document, and not about the shard itself.
+    #[must_use]
+    pub fn changes_document(self) -> bool {
+        matches!(self, Self::Insert | Self::Update | Self::Replace | Self::Delete)
+    }
+}
