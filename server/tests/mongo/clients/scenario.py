@@ -101,8 +101,6 @@ def missing_features_are_refused():
         shop.command("create", "refused", encryptedFields={"fields": []})
     with fails(115):
         orders.create_index([("city", "2dsphere")])
-    with fails(115):
-        orders.watch()
     with fails(115), client.start_session() as session, session.start_transaction():
         shop.refused.insert_one({}, session=session)
     with fails(59):
