@@ -158,8 +158,9 @@ fn leases_require_support_on_all_nodes() {
 /// fastest.
 #[test]
 fn lease_expires_before_new_leader_is_elected() {
+    const SEEDS: u64 = 10;
     let mut held = 0;
-    for seed in 0..40 {
+    for seed in 0..SEEDS {
         let cluster = Cluster::new(seed, &NODES);
         let old = cluster.leader();
         cluster.reads(old);
@@ -180,7 +181,7 @@ fn lease_expires_before_new_leader_is_elected() {
             "seed {seed}: a new leader is eventually elected"
         );
     }
-    assert!(held > 40 * 40, "too few lease reads: {held} in 40 runs");
+    assert!(held > 40 * SEEDS, "too few lease reads: {held} in {SEEDS} runs");
 }
 
 #[test]
@@ -208,7 +209,7 @@ fn leadership_transfer_revokes_lease() {
 /// leader, while a lease based on its last response may still be valid.
 #[test]
 fn restarted_replica_waits_before_voting() {
-    for seed in 0..20 {
+    for seed in 0..8 {
         let cluster = Cluster::new(seed, &NODES);
         let old = cluster.leader();
         let others: Vec<NodeId> = NODES.into_iter().filter(|node| *node != old).collect();

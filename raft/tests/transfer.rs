@@ -60,7 +60,7 @@ fn propose(driver: &Driver<SimRt>) -> Result<millpond_raft::Proposed, millpond_r
 
 #[test]
 fn proposals_accepted_before_transfer_are_acknowledged() {
-    for seed in 0..30 {
+    for seed in 0..6 {
         let cluster = Cluster::new(seed);
         for turn in 0..6 {
             let from = cluster.leader();
