@@ -60,7 +60,7 @@ test-sample: quick
 	$(TEST) --test integration -- $(SAMPLE)
 
 # Every test once, in one optimised build.
-test-all: lint
+test-all: setup
 	$(TEST_OPTIMIZED) --tests
 	$(TEST_OPTIMIZED) --doc
 
