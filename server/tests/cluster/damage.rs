@@ -43,7 +43,11 @@ fn corrupt(files: &[PathBuf], at: i64) {
     for path in files {
         let file = File::options().read(true).write(true).open(path).expect("there");
         let len = file.metadata().expect("known").len();
-        let at = if at < 0 { len.saturating_sub(at.unsigned_abs()) } else { at as u64 };
+        // A segment that was just created is still empty.
+        if len <= at.unsigned_abs() {
+            continue;
+        }
+        let at = if at < 0 { len - at.unsigned_abs() } else { at as u64 };
         let mut byte = [0];
         file.read_exact_at(&mut byte, at).expect("read");
         file.write_all_at(&[byte[0] ^ 4], at).expect("written");

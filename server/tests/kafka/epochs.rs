@@ -245,6 +245,30 @@ impl PartitionClient {
     }
 }
 
+/// Waits until all servers report the same leader, in an epoch after `after`. Returns its ID and
+/// epoch.
+pub(crate) fn agreed_leader(
+    servers: &[impl AsRef<str>],
+    topic: &'static str,
+    after: i32,
+) -> (i32, i32) {
+    let end = Instant::now() + TIMEOUT;
+    loop {
+        let leader = |server: &str| {
+            let mut client = PartitionClient::new(server, topic);
+            (client.list(-1, -1).0 != UNKNOWN_TOPIC_OR_PARTITION).then(|| client.leader())
+        };
+        let all = Vec::from_iter(servers.iter().map(|server| leader(server.as_ref())));
+        match all[0] {
+            Some((id, epoch)) if id > 0 && epoch > after && all.iter().all(|it| *it == all[0]) => {
+                return (id, epoch);
+            }
+            _ => assert!(Instant::now() < end, "the leaders of {topic} differ: {all:?}"),
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 /// An unreplicated partition has a single epoch.
 pub(crate) fn single_node_has_one_epoch(server: &str, topic: &'static str) {
     let mut at = PartitionClient::new(server, topic);

@@ -431,14 +431,10 @@ async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
             .expect("created");
     }
     for topic in ["everywhere", "somewhere", "__consumer_offsets"] {
-        let all: Vec<(i32, i32)> = servers
-            .iter()
-            .map(|server| epochs::PartitionClient::new(server, topic).leader())
-            .collect();
-        assert!(all.iter().all(|result| *result == all[0] && result.1 > 0), "{topic}: {all:?}");
+        epochs::agreed_leader(&servers, topic, 0);
     }
     admin.admin().delete_topic("somewhere", false).await.expect("deleted");
-    let before = epochs::PartitionClient::new(&servers[0], "everywhere").leader();
+    let before = epochs::agreed_leader(&servers, "everywhere", 0);
     epochs::PartitionClient::new(&servers[before.0 as usize - 1], "everywhere").produce(5);
     nodes[before.0 as usize - 1].kill();
     let rest: Vec<&String> = servers
@@ -447,13 +443,9 @@ async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
         .filter(|(n, _)| *n as i32 + 1 != before.0)
         .map(|(_, server)| server)
         .collect();
-    let result: Vec<(i32, i32)> = rest
-        .iter()
-        .map(|server| epochs::PartitionClient::new(server, "everywhere").leader_after(before))
-        .collect();
-    assert_eq!(result[0], result[1]);
-    let (now, mut at) =
-        (result[0], epochs::PartitionClient::new(&servers[result[0].0 as usize - 1], "everywhere"));
+    let now = epochs::agreed_leader(&rest, "everywhere", before.1);
+    assert_ne!(now.0, before.0);
+    let mut at = epochs::PartitionClient::new(&servers[now.0 as usize - 1], "everywhere");
     at.produce(3);
     let ((_, old), (_, new)) = (before, now);
     assert_eq!(
