@@ -73,7 +73,7 @@ use crate::{core::Core, cursors::Charge};
 use error::Result;
 use millpond_metadata::security::fingerprint;
 use millpond_runtime::{Nanos, NodeId, Rt, rt::timeout};
-use millpond_shard::{SessionId, Transaction};
+use millpond_shard::{SessionId, TransactionId};
 use std::{rc::Rc, time::Duration};
 
 /// The client for which a command executes.
@@ -92,9 +92,9 @@ pub struct Caller {
 impl Caller {
     /// Returns the identity of a retryable write; `None` without a session.
     #[must_use]
-    pub fn transaction(&self, number: u64) -> Option<Transaction> {
+    pub fn transaction_id(&self, number: u64) -> Option<TransactionId> {
         let session = SessionId { uuid: self.session?, user: fingerprint(&self.user) };
-        Some(Transaction { session, number })
+        Some(TransactionId { session, number })
     }
 }
 

@@ -153,7 +153,7 @@ impl<R: Rt> Evaluator<'_, R> {
         write: &Write,
         context: &Context,
     ) -> Result<Plan> {
-        let transaction = write.transaction;
+        let transaction = write.retry_id;
         context.set_effort(Effort::Brief);
         match Plan::parse(modify, transaction, context.fork()) {
             Err(error) if error.is_deferred() => {}

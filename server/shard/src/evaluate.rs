@@ -3,7 +3,7 @@
 use crate::{
     key::ShardKey,
     record::{Change, ChangeKind},
-    request::{Action, Image, Modify, ScanFilter, Step, Transaction},
+    request::{Action, Image, Modify, ScanFilter, Step, TransactionId},
     response::Outcome,
     time::CommitTime,
 };
@@ -121,7 +121,7 @@ impl Plan {
     /// Parses a statement in a copy of its write's [`context`].
     pub fn parse(
         modify: &Modify,
-        transaction: Option<Transaction>,
+        transaction: Option<TransactionId>,
         mut context: Context,
     ) -> Result<Self> {
         let Modify { multi, returns, .. } = *modify;

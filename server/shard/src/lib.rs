@@ -45,7 +45,8 @@ pub mod wire;
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{
     Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
-    Reduction, Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, Transaction, Write,
+    Reduction, Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, TransactionId,
+    Write,
 };
 pub use response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written};
 pub use time::{CommitTime, HybridClock};

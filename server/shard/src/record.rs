@@ -15,7 +15,7 @@
 pub use crate::kind::ChangeKind;
 
 use crate::{
-    error::Malformed, request::Transaction, response::Totals, time::CommitTime, wire::Wire,
+    error::Malformed, request::TransactionId, response::Totals, time::CommitTime, wire::Wire,
 };
 use bytes::Bytes;
 use millpond_batch::{Builder, Record};
@@ -44,7 +44,7 @@ const HAS_POSITION: u16 = 1 << 14;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// The write.
-    pub transaction: Transaction,
+    pub transaction: TransactionId,
     /// The id of the statement.
     pub statement: u32,
     /// Whether this is the first change of the write in this shard.
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn changes_round_trip_within_their_size_bound() {
         let session = SessionId { uuid: [1; 16], user: [2; 8] };
-        let transaction = Transaction { session, number: 3 };
+        let transaction = TransactionId { session, number: 3 };
         let update = Change {
             document: Some(doc! { "_id": 1, "a": 2 }),
             time: CommitTime::from_ms(5_000),

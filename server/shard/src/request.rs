@@ -64,8 +64,8 @@ pub struct Write {
     /// Stores top-level timestamps of zero as they are (`bypassEmptyTsReplacement`).
     pub keep_empty_timestamps: bool,
     /// Makes the write retryable: each statement changes a document at most once.
-    pub transaction: Option<Transaction>,
-    /// Id of the first statement within the transaction; the others follow.
+    pub retry_id: Option<TransactionId>,
+    /// Id of the first statement within the retryable write; the others follow.
     pub first_statement: u32,
     /// The options of the collection, if [`crate::rules::select`] finds any to enforce.
     pub rules: Option<Document>,
@@ -93,7 +93,7 @@ pub struct SessionId {
 
 /// The identity of a retryable write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Transaction {
+pub struct TransactionId {
     /// The session.
     pub session: SessionId,
     /// The `txnNumber`, which increases within the session.

@@ -11,7 +11,7 @@
 
 use crate::{
     record::{Change, ChangeKind},
-    request::{SessionId, Transaction},
+    request::{SessionId, TransactionId},
     wire::{Wire, wire_struct},
 };
 use millpond_query::{Error, KeyRange};
@@ -57,7 +57,7 @@ impl Run {
     ///
     /// # Errors
     /// `TransactionTooOld` if the transaction is older than that write.
-    pub fn is_retried_by(&self, transaction: &Transaction) -> Result<bool, Error> {
+    pub fn is_retried_by(&self, transaction: &TransactionId) -> Result<bool, Error> {
         let (requested, newest) = (transaction.number, self.number);
         if requested < newest {
             let message = format!("txnNumber {requested} is older than the session's {newest}");
@@ -140,7 +140,7 @@ pub struct History {
 
 impl History {
     /// Adds a run of the session, unless it belongs to another write than `transaction`.
-    pub fn add(&mut self, transaction: &Transaction, run: Run) {
+    pub fn add(&mut self, transaction: &TransactionId, run: Run) {
         if run.number == transaction.number {
             self.runs.insert(run.first_statement, run);
         }
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn history_has_exactly_the_statements_that_wrote() {
-        let transaction = Transaction { session: SessionId::default(), number: 5 };
+        let transaction = TransactionId { session: SessionId::default(), number: 5 };
         let insert = |(offset, statement)| {
             let origin = Some(Origin { transaction, statement, is_first: statement == 1 });
             (Offset(offset), Change { origin, ..Change::new(ChangeKind::Insert, "key".into()) })

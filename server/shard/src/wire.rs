@@ -10,7 +10,7 @@ use crate::{
     kind::ChangeKind,
     request::{
         Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
-        Reduction, Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, Transaction,
+        Reduction, Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, TransactionId,
         Write,
     },
     response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written},
@@ -109,12 +109,12 @@ wire_struct!(Write {
     ordered,
     variables,
     keep_empty_timestamps,
-    transaction,
+    retry_id,
     first_statement,
     rules,
     statements
 });
-wire_struct!(Transaction { session, number });
+wire_struct!(TransactionId { session, number });
 wire_struct!(SessionId { uuid, user });
 wire_enum!(Statement { 1 => Insert(document), 2 => Modify(modify) });
 wire_struct!(Modify {

@@ -120,7 +120,7 @@ async fn execute_runs<R: Rt>(
     projection: Option<&Document>,
 ) -> Result<Written> {
     let Writes { operations, ordered, variables, keep_empty_timestamps } = writes;
-    let transaction = call.common.txn_number.and_then(|number| call.caller.transaction(number));
+    let retry_id = call.common.txn_number.and_then(|number| call.caller.transaction_id(number));
     let (mut operations, mut all) = (operations.into_iter().peekable(), Written::default());
     while let Some(Operation { target, statement }) = operations.next() {
         let joins = |next: &Operation| next.target == target;
@@ -132,7 +132,7 @@ async fn execute_runs<R: Rt>(
             ordered,
             variables,
             keep_empty_timestamps,
-            transaction,
+            retry_id,
             first_statement,
             ..millpond_shard::Write::default()
         };

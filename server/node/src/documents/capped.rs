@@ -13,7 +13,7 @@ use millpond_bson::{Document, DocumentBuilder};
 use millpond_metadata::catalog::{Collection, Namespace};
 use millpond_query::{Code, pipeline::Find};
 use millpond_runtime::{Nanos, Rt};
-use millpond_shard::{Order, ReadConcern, SessionId, Statement, Transaction, Write};
+use millpond_shard::{Order, ReadConcern, SessionId, Statement, TransactionId, Write};
 use std::time::Duration;
 
 /// How long a `getMore` with `awaitData` waits, unless it has a time of its own.
@@ -134,7 +134,7 @@ impl<R: Rt> Documents<'_, R> {
             let write = Write {
                 statements: batch.documents.iter().cloned().map(Statement::Insert).collect(),
                 keep_empty_timestamps: true,
-                transaction: Some(Transaction { session, number }),
+                retry_id: Some(TransactionId { session, number }),
                 ..Write::default()
             };
             let written = self.write_to(Recipient::Exactly(to), write).await?;

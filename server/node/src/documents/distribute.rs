@@ -153,7 +153,7 @@ impl<R: Rt> Rounds<'_, R> {
         }
         let core = self.docs.core;
         let (seconds, random) = ((core.record_ms() / 1000) as u32, core.rt.rand());
-        let id = match self.write.transaction {
+        let id = match self.write.retry_id {
             None => Some(ObjectId::new(seconds, random)),
             Some(transaction) => {
                 let statement = [transaction.encode(), self.id_at(position).encode()].concat();

@@ -22,7 +22,7 @@ use millpond_query::{
     pipeline::{Merge, Sink, WhenMatched, WhenNotMatched},
 };
 use millpond_runtime::Rt;
-use millpond_shard::{Action, Outcome, SessionId, Statement, Transaction, Write};
+use millpond_shard::{Action, Outcome, SessionId, Statement, TransactionId, Write};
 
 const MERGE_WITHOUT_MATCH: Code = Code(13113);
 const OUT_TO_CAPPED: Code = Code(17152);
@@ -101,7 +101,7 @@ type Candidate = (Document, Option<Error>);
 struct Writer<'a, R: Rt> {
     docs: Documents<'a, R>,
     recipient: Recipient<'a>,
-    transaction: Transaction,
+    transaction: TransactionId,
     progress: Progress,
 }
 
@@ -111,7 +111,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         Self {
             docs,
             recipient,
-            transaction: Transaction { session, number: 0 },
+            transaction: TransactionId { session, number: 0 },
             progress: Progress::Open,
         }
     }
@@ -133,7 +133,7 @@ impl<'a, R: Rt> Writer<'a, R> {
 
     async fn send(&mut self, write: Write) -> Result<Vec<Outcome>> {
         self.transaction.number += 1;
-        let write = Write { transaction: Some(self.transaction), ..write };
+        let write = Write { retry_id: Some(self.transaction), ..write };
         Ok(self.docs.write_to(self.recipient, write).await?.outcomes)
     }
 

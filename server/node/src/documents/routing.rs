@@ -61,7 +61,7 @@ impl<R: Rt> Documents<'_, R> {
                 Err(error) => error,
             };
             error.maybe_applied &= write.is_some();
-            if error.maybe_applied && write.is_some_and(|write| write.transaction.is_none()) {
+            if error.maybe_applied && write.is_some_and(|write| write.retry_id.is_none()) {
                 return Err(error.into());
             }
             if let ErrorKind::Sealed(since) = error.kind {

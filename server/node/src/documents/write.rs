@@ -37,7 +37,7 @@ impl<R: Rt> Documents<'_, R> {
     /// Executes any number of statements in order. An insert or an upsert creates a missing
     /// collection if `may_create` is set, and fails otherwise.
     ///
-    /// A request whose outcome is unknown is repeated only if the write has a transaction.
+    /// A request whose outcome is unknown is repeated only if the write has a `retry_id`.
     pub async fn write(
         self,
         namespace: &Namespace,

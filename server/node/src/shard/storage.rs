@@ -10,7 +10,7 @@ use millpond_bson::Document;
 use millpond_query::KeyRange;
 use millpond_runtime::Offset;
 use millpond_shard::{
-    CommitTime, Malformed, Transaction, Wire,
+    CommitTime, Malformed, TransactionId, Wire,
     entry::{Entry, position_key},
     indexes::RECORD_KEY,
     record::{Change, ChangeKind},
@@ -246,7 +246,7 @@ impl Storage {
     /// Returns what `statements` of a write have changed. Fails if its session has a newer write.
     pub(super) async fn history(
         &self,
-        transaction: &Transaction,
+        transaction: &TransactionId,
         statements: Range<u32>,
     ) -> Result<History> {
         let decode = |value| Run::decode(value).map_err(unavailable);

@@ -110,7 +110,7 @@ impl<'a, R: Rt> Writer<'a, R> {
     async fn execute_all(&mut self) -> Result<(Vec<Outcome>, State)> {
         let (shard, write, leader) = (self.shard, self.write, &self.shard.leader);
         let _session;
-        if let Some(transaction) = &write.transaction {
+        if let Some(transaction) = &write.retry_id {
             _session = leader.locks().lock(Resource::Session(transaction.session)).await;
             if let Some(end) = leader.pending(|p| p.session_end(&transaction.session))? {
                 leader.wait_applied(end).await?;
@@ -193,7 +193,7 @@ impl<'a, R: Rt> Writer<'a, R> {
     fn begin_step(&self, modify: &Modify) -> Option<Offer> {
         let (shard, step) = (self.shard, modify.step.as_ref()?);
         let (Step::Probe(ballot) | Step::Execute { ballot, .. }) = step;
-        if let Some(transaction) = self.write.transaction {
+        if let Some(transaction) = self.write.retry_id {
             let since = shard.leader.ballots_since(shard.now());
             let mut ballots = shard.resources.ballots.borrow_mut();
             if let Err(time) = ballots.admit(transaction.session, *ballot, since) {
@@ -447,7 +447,7 @@ impl<'a, R: Rt> Writer<'a, R> {
             let message = "the document is too large for the journal files of this server";
             return Err(Error::new(Code::BSON_OBJECT_TOO_LARGE, message).into());
         }
-        change.origin = self.write.transaction.map(|transaction| Origin {
+        change.origin = self.write.retry_id.map(|transaction| Origin {
             transaction,
             statement: self.statement,
             is_first: self.history.is_empty() && self.first_staged.is_none(),

@@ -222,7 +222,7 @@ fn retry_repeats_the_outcomes_in_a_race_and_after_a_restart() {
         all.statements
             .extend([returning(Image::Before), returning(Image::After), upsert].map(Into::into));
         let session = SessionId { uuid: [7; 16], user: [user; 8] };
-        Write { transaction: Some(Transaction { session, number }), ..all }
+        Write { retry_id: Some(TransactionId { session, number }), ..all }
     };
     let sim = Sim::new(6);
     let raced = run(&sim, async move |shard| shard.race(3, attempt(1, 5)).await);
@@ -363,7 +363,7 @@ fn dropped_collection_leaves_nothing_in_the_store() {
 fn retry_changes_nothing_before_the_last_recorded_statement() {
     run(&Sim::new(13), async |shard| {
         let part = |first_statement, statements: Vec<Statement>| Write {
-            transaction: Some(Transaction { session: SessionId::default(), number: 1 }),
+            retry_id: Some(TransactionId { session: SessionId::default(), number: 1 }),
             first_statement,
             ..write(statements)
         };

@@ -25,7 +25,7 @@ fn requests_round_trip() {
     let write = Write {
         keep_empty_timestamps: true,
         statements: vec![Statement::Insert(doc! { "_id": 1 }), modify.into()],
-        transaction: Some(Transaction { session: SessionId::default(), number: 7 }),
+        retry_id: Some(TransactionId { session: SessionId::default(), number: 7 }),
         ..Write::default()
     };
     let scan = Scan {

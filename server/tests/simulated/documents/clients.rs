@@ -167,7 +167,7 @@ impl Client {
         keys.dedup();
         let write = Write {
             statements: keys.iter().map(|key| self.statement(id, *key, is_retryable)).collect(),
-            transaction: self.caller().transaction(id).filter(|_| is_retryable),
+            retry_id: self.caller().transaction_id(id).filter(|_| is_retryable),
             ..Write::default()
         };
         match self.send(&write).await {
@@ -198,13 +198,13 @@ impl Client {
                 Ok((written.outcomes, written.time))
             })
         };
-        if write.transaction.is_some() && self.below(6) == 0 {
+        if write.retry_id.is_some() && self.below(6) == 0 {
             self.workload.marks.mark("racing retries");
             let (first, second) = zip(attempt(), attempt()).await;
             return second.or(first);
         }
         let first = attempt().await;
-        if write.transaction.is_none() || (first.is_ok() && self.below(8) > 0) {
+        if write.retry_id.is_none() || (first.is_ok() && self.below(8) > 0) {
             return first;
         }
         self.workload.marks.mark("retries");
