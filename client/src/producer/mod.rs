@@ -20,7 +20,8 @@ mod sender;
 
 pub use builder::ProducerBuilder;
 pub use delivery::{Delivered, Delivery};
-pub use partitioner::{Choice, Partitioner, murmur2, partition_of_key};
+pub use millpond_batch::partitioner::{murmur2, partition_of_key};
+pub use partitioner::{Choice, Partitioner};
 pub use record::ProducerRecord;
 
 use crate::{

@@ -26,6 +26,7 @@
 //! - [`builder`]: building batches
 //! - [`filter`]: removing records for compaction
 //! - [`marker`]: transaction markers
+//! - [`partitioner`]: the partition of a key
 //! - [`validate`]: validating produced batches
 
 pub mod builder;
@@ -34,6 +35,7 @@ mod error;
 pub mod filter;
 pub mod header;
 pub mod marker;
+pub mod partitioner;
 pub mod record;
 pub mod records;
 pub mod scan;
