@@ -7,10 +7,7 @@
 //!
 //! Ballots are only in memory. A shard refuses those that are older than what it remembers.
 
-use crate::{
-    request::{Ballot, SessionId},
-    time::CommitTime,
-};
+use crate::{request::Ballot, time::CommitTime, transaction::SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Sessions that a core remembers.

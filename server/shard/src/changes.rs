@@ -4,8 +4,9 @@ use crate::{
     indexes::{Definitions, Phase},
     record::{Change, ChangeKind},
     response::Changed,
+    transaction::TransactionId,
 };
-use millpond_bson::{Document, DocumentBuilder, ValueRef, doc};
+use millpond_bson::{Document, DocumentBuilder, Value, ValueRef, doc};
 use millpond_query::{
     Code, Error, Result,
     pipeline::{ChangeStream, ImageMode},
@@ -22,7 +23,10 @@ impl Changed {
         let document = change.document.as_ref().or(change.deleted_id.as_ref());
         Self {
             offset,
-            time: change.time,
+            time: change.commit_time(),
+            logged: change.time,
+            closed: change.backlog.closed(change.time),
+            transaction: change.committed.map(|committed| committed.transaction),
             kind: change.kind,
             document: document.map(Document::detach).unwrap_or_default(),
             description: change.description.as_ref().map(Document::detach),
@@ -62,6 +66,10 @@ impl Changed {
         event: &mut DocumentBuilder,
     ) -> Result<()> {
         let has_images = collection_options.contains_key("changeStreamPreAndPostImages");
+        if let Some(TransactionId { session, number }) = self.transaction {
+            event.append("lsid", doc! {"id": Value::uuid(session.uuid)});
+            event.append("txnNumber", number as i64);
+        }
         event.append("documentKey", self.document_key(shard_key));
         match self.description.as_ref().filter(|_| self.kind == ChangeKind::Update) {
             Some(description) => {

@@ -3,9 +3,10 @@
 use crate::{
     key::ShardKey,
     record::{Change, ChangeKind},
-    request::{Action, Image, Modify, ScanFilter, Step, TransactionId},
+    request::{Action, Image, Modify, ScanFilter, Step},
     response::Outcome,
     time::CommitTime,
+    transaction::TransactionId,
 };
 use bytes::Bytes;
 use millpond_bson::{Document, ObjectId, ValueRef, doc, key};
@@ -121,11 +122,11 @@ impl Plan {
     /// Parses a statement in a copy of its write's [`context`].
     pub fn parse(
         modify: &Modify,
-        transaction: Option<TransactionId>,
+        retry_id: Option<TransactionId>,
         mut context: Context,
     ) -> Result<Self> {
         let Modify { multi, returns, .. } = *modify;
-        if multi && transaction.is_some() {
+        if multi && retry_id.is_some() {
             let message = "a retryable write cannot change more than one document per statement";
             return Err(Error::new(Code::INVALID_OPTIONS, message));
         }
@@ -309,7 +310,7 @@ pub fn count_change(
     match kind {
         ChangeKind::Insert => outcome.upserted = after.map(|new| Box::new(id_of(new).detach())),
         ChangeKind::Update | ChangeKind::Replace => outcome.modified += 1,
-        ChangeKind::Delete | ChangeKind::Ceiling | ChangeKind::Indexes => {}
+        _ => {}
     }
     outcome.document = returns.and_then(|image| match image {
         Image::Before => before.cloned(),

@@ -17,6 +17,13 @@ pub enum ChangeKind {
     /// Changes no document: the value replaces the [definitions](crate::indexes::Definitions) of the
     /// shard's indexes. Consumers do not receive the record.
     Indexes,
+    /// Changes no document yet: the value is a [prepared](crate::transaction::Prepared) transaction.
+    Prepare,
+    /// Follows the changes of a transaction, and makes its session remember the commit. The value is
+    /// null.
+    Commit,
+    /// Removes a prepared transaction. The value is null.
+    End,
 }
 
 impl ChangeKind {
@@ -24,5 +31,11 @@ impl ChangeKind {
     #[must_use]
     pub fn changes_document(self) -> bool {
         matches!(self, Self::Insert | Self::Update | Self::Replace | Self::Delete)
+    }
+
+    /// Whether the value is null, so that log compaction removes the record in the end.
+    #[must_use]
+    pub fn is_tombstone(self) -> bool {
+        matches!(self, Self::Delete | Self::Commit | Self::End)
     }
 }

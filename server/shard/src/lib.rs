@@ -11,6 +11,7 @@
 //! Modules, in reading order:
 //! - [`time`]: commit times and the hybrid clock
 //! - [`request`], [`response`], [`error`]: what a shard executes; [`wire`] encodes them
+//! - [`transaction`]: how several shards and topics commit together
 //! - [`record`]: a change in the log
 //! - [`entry`], [`session`], [`state`]: what applying a change puts into the store
 //! - [`evaluate`]: what a statement does to a document
@@ -39,15 +40,16 @@ pub mod rules;
 pub mod session;
 pub mod state;
 pub mod time;
+pub mod transaction;
 pub mod view;
 pub mod wire;
 
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{
     Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
-    Reduction, Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, TransactionId,
-    Write,
+    Reduction, Request, Scan, ScanFilter, ShardId, Statement, Step, Write,
 };
 pub use response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written};
 pub use time::{CommitTime, HybridClock};
+pub use transaction::{SessionId, TransactionId};
 pub use wire::Wire;

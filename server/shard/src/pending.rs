@@ -8,11 +8,11 @@
 use crate::{
     entry::{Entry, INLINE_BYTES_MAX},
     indexes::RECORD_KEY,
-    record::{Change, ChangeKind, SEAL_KEY},
-    request::SessionId,
+    record::{Backlog, Change, ChangeKind, Committed, SEAL_KEY},
     response::Totals,
     state::State,
     time::CommitTime,
+    transaction::{SessionId, TransactionId},
 };
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, HEADER_BYTES};
@@ -20,7 +20,7 @@ use millpond_bson::Document;
 use millpond_query::{KeyRange, index::IndexId};
 use millpond_runtime::Offset;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Bound,
 };
 
@@ -72,10 +72,10 @@ struct Staged<M> {
     key: Bytes,
     session: Option<SessionId>,
     index_keys: Vec<IndexKey>,
-    _memory: M,
+    _memory: Option<M>,
 }
 
-/// The staged changes of one leader. Each holds an `M`, the caller's permit for its memory.
+/// The staged changes of one leader. Each may hold an `M`, the caller's permit for its memory.
 #[derive(Debug)]
 pub struct Pending<M> {
     state: State,
@@ -91,12 +91,18 @@ pub struct Pending<M> {
     /// The keys that are not in `index_keys`, in the order of their changes.
     key_lists: VecDeque<KeyList>,
     batches: VecDeque<Batch>,
+    /// Whether all records join the last batch, whatever its size.
+    is_atomic: bool,
+    /// The number of prepared transactions, and the times of those that are not resolved.
+    prepared: u32,
+    unresolved: BTreeSet<CommitTime>,
 }
 
 impl<M> Pending<M> {
-    /// Begins after `state`, which must be that of the leader's whole log.
+    /// Begins after `state`, which must be that of the leader's whole log. The caller reports the
+    /// unresolved ones of the `prepared` transactions by [`Pending::set_unresolved`].
     #[must_use]
-    pub fn new(state: State) -> Self {
+    pub fn new(state: State, prepared: u32) -> Self {
         Self {
             state,
             closed: state.time.max(state.ceiling),
@@ -106,6 +112,9 @@ impl<M> Pending<M> {
             index_keys: BTreeMap::new(),
             key_lists: VecDeque::new(),
             batches: VecDeque::new(),
+            is_atomic: false,
+            prepared,
+            unresolved: BTreeSet::new(),
         }
     }
 
@@ -159,7 +168,7 @@ impl<M> Pending<M> {
         mut change: Change,
         replaced: Option<&Entry>,
         now: CommitTime,
-        memory: M,
+        memory: Option<M>,
     ) -> Offset {
         let offset = self.state.end;
         let position = replaced.map_or(change.position.map(|_| offset), |entry| entry.position);
@@ -173,7 +182,7 @@ impl<M> Pending<M> {
         change.time = self.next_time(now);
         change.previous = replaced.map(|entry| entry.offset);
         change.totals = replace(self.state.totals, replaced, version.as_ref());
-        self.push(&change);
+        self.push(&mut change);
         let session = change.origin.map(|origin| origin.transaction.session);
         self.sessions.extend(session.map(|session| (session, offset)));
         self.versions.insert(change.key.clone(), (offset, version));
@@ -204,7 +213,7 @@ impl<M> Pending<M> {
 
     /// Stages new definitions of the indexes. Returns the offset after their record.
     pub fn stage_indexes(&mut self, definitions: Document, now: CommitTime) -> Offset {
-        self.push(&Change {
+        self.push(&mut Change {
             document: Some(definitions),
             time: self.next_time(now),
             previous: self.state.indexes_offset,
@@ -219,7 +228,7 @@ impl<M> Pending<M> {
     pub fn close_time(&mut self, time: CommitTime) {
         self.closed = self.closed.max(time);
         if time > self.state.time.max(self.state.ceiling) {
-            self.push(&Change {
+            self.push(&mut Change {
                 time: self.closed.next(),
                 previous: self.state.ceiling_offset,
                 totals: self.state.totals,
@@ -232,7 +241,7 @@ impl<M> Pending<M> {
     /// once [`State::sealed_at`] reports it.
     pub fn seal_if_empty(&mut self, now: CommitTime) {
         if self.state.totals.documents == 0 && self.state.sealed_at().is_none() {
-            self.push(&Change {
+            self.push(&mut Change {
                 time: self.next_time(now),
                 previous: self.state.ceiling_offset,
                 totals: self.state.totals,
@@ -241,13 +250,83 @@ impl<M> Pending<M> {
         }
     }
 
-    fn push(&mut self, change: &Change) {
+    /// Gives all further records a time after `time`. Unlike [`Pending::close_time`], this does
+    /// not bind later leaders until one of them is in the log.
+    pub fn observe(&mut self, time: CommitTime) {
+        self.closed = self.closed.max(time);
+    }
+
+    /// Calls `stage`, and puts all records that it stages into one batch.
+    pub fn atomically(&mut self, stage: impl FnOnce(&mut Self)) {
+        let records = Builder::new(Compression::None, 0);
+        if self.batches.back().is_none_or(|last| last.records.len() >= SHARED_BYTES_MAX) {
+            let (base_offset, bytes_max) = (self.state.end, BATCH_BYTES_MAX);
+            self.batches.push_back(Batch { records, base_offset, has_documents: false, bytes_max });
+        }
+        self.is_atomic = true;
+        stage(self);
+        self.is_atomic = false;
+    }
+
+    /// Stages the record that [prepares](Change::preparing) a transaction. Returns its offset and
+    /// its time.
+    pub fn stage_prepare(
+        &mut self,
+        record: Change,
+        has_changes: bool,
+        now: CommitTime,
+    ) -> (Offset, CommitTime) {
+        let (offset, time) = (self.state.end, self.next_time(now));
+        self.prepared += 1;
+        self.set_unresolved(time, has_changes);
+        self.push(&mut Change { time, totals: self.state.totals, ..record });
+        (offset, time)
+    }
+
+    /// Sets whether the transaction that was prepared at `time` has changes that are not staged.
+    pub fn set_unresolved(&mut self, time: CommitTime, is_unresolved: bool) {
+        if is_unresolved {
+            self.unresolved.insert(time);
+        } else {
+            self.unresolved.remove(&time);
+        }
+    }
+
+    /// Stages the record by which a session remembers the commit of its transaction.
+    pub fn stage_commit(&mut self, committed: Committed, now: CommitTime) {
+        self.push(&mut Change {
+            time: self.next_time(now),
+            totals: self.state.totals,
+            committed: Some(committed),
+            ..Change::about(ChangeKind::Commit, committed.transaction)
+        });
+    }
+
+    /// Stages the removal of the transaction that was prepared at this offset and time.
+    pub fn stage_end(&mut self, id: TransactionId, at: (Offset, CommitTime), now: CommitTime) {
+        self.prepared = self.prepared.saturating_sub(1);
+        self.set_unresolved(at.1, false);
+        self.push(&mut Change {
+            time: self.next_time(now),
+            previous: Some(at.0),
+            totals: self.state.totals,
+            ..Change::about(ChangeKind::End, id)
+        });
+    }
+
+    fn push(&mut self, change: &mut Change) {
+        let unresolved_since = self.unresolved.first().copied();
+        change.backlog = Backlog { count: self.prepared, unresolved_since };
         let (offset, bytes) = (self.state.end, change.bytes_max());
-        let has_documents = change.document.is_some() && change.kind.changes_document();
+        // A transaction has checked the disk before its commit, which must not fail afterwards.
+        let has_documents = change.document.is_some()
+            && change.kind.changes_document()
+            && change.committed.is_none();
         let is_large = change.document.as_ref().is_some_and(|d| d.byte_len() > INLINE_BYTES_MAX);
         let bytes_max = if is_large { SHARED_BYTES_MAX } else { BATCH_BYTES_MAX };
-        let fits =
-            |batch: &mut Batch| batch.records.len() + bytes <= batch.bytes_max.min(bytes_max);
+        let fits = |batch: &mut Batch| {
+            self.is_atomic || batch.records.len() + bytes <= batch.bytes_max.min(bytes_max)
+        };
         let mut batch = self.batches.pop_back_if(fits).unwrap_or_else(|| Batch {
             records: Builder::new(Compression::None, HEADER_BYTES + bytes),
             base_offset: offset,
@@ -313,12 +392,12 @@ mod tests {
         let document = Some(doc! { "a": "x".repeat(bytes - 13) });
         let change = Change { document, ..Change::new(ChangeKind::Replace, key.into()) };
         let replaced = pending.version(key.as_bytes()).flatten();
-        pending.stage(change, replaced.as_ref(), CommitTime::default(), ());
+        pending.stage(change, replaced.as_ref(), CommitTime::default(), Some(()));
     }
 
     #[test]
     fn version_stays_until_its_own_change_is_applied() {
-        let mut pending = Pending::new(State::default());
+        let mut pending = Pending::new(State::default(), 0);
         put(&mut pending, "a", 100);
         put(&mut pending, "a", 30);
         assert_eq!(pending.state().totals, Totals { documents: 1, bytes: 30 });
@@ -332,7 +411,7 @@ mod tests {
     fn few_and_many_index_keys_are_found_until_they_are_applied() {
         let key = |number: u16| number.to_be_bytes().to_vec();
         for count in [10, 2 * MAPPED_KEYS_MAX as u16] {
-            let mut pending = Pending::new(State::default());
+            let mut pending = Pending::new(State::default(), 0);
             put(&mut pending, "a", 100);
             let even = (0..count).map(|number| (IndexId(1), Bytes::from(key(2 * number))));
             pending.stage_index_keys(even.collect());
@@ -351,7 +430,7 @@ mod tests {
     #[test]
     fn only_an_empty_shard_is_sealed_and_no_record_follows() {
         let (mut used, mut empty) =
-            (Pending::new(State::default()), Pending::new(State::default()));
+            (Pending::new(State::default(), 0), Pending::new(State::default(), 0));
         put(&mut used, "a", 100);
         for pending in [&mut used, &mut empty] {
             pending.seal_if_empty(CommitTime(5));
@@ -367,7 +446,7 @@ mod tests {
 
     #[test]
     fn large_documents_get_small_batches() {
-        let mut pending = Pending::new(State::default());
+        let mut pending = Pending::new(State::default(), 0);
         let sizes = [[4_000; 10].as_slice(), &[7_000, 7_000, 4_000, 1 << 20, 20]].concat();
         sizes.into_iter().for_each(|bytes| put(&mut pending, "a", bytes));
         let batches = std::iter::from_fn(|| pending.take_batch());
@@ -379,12 +458,12 @@ mod tests {
 
     #[test]
     fn one_ceiling_covers_a_second_and_binds_the_next_leader() {
-        let (mut pending, slow_clock) = (Pending::<()>::new(State::default()), CommitTime(0));
+        let (mut pending, slow_clock) = (Pending::<()>::new(State::default(), 0), CommitTime(0));
         let [first, last] = [5_000, 5_900].map(CommitTime::from_ms);
         pending.close_time(first);
         pending.close_time(last);
         assert_eq!(pending.state().end, Offset(1));
         assert_eq!(pending.next_time(slow_clock), last.next());
-        assert!(Pending::<()>::new(pending.state()).next_time(slow_clock) > last);
+        assert!(Pending::<()>::new(pending.state(), 0).next_time(slow_clock) > last);
     }
 }

@@ -10,16 +10,22 @@
 //!   flag 2: | session 24 | txnNumber u64 | statement u32 |     flag 4: first of its txnNumber
 //!   flag 8: | update description |
 //!   flag 16384: | position u64 |
+//!   flag 32: | session 24 | txnNumber u64 | commit time u64 |
+//!   flag 64: | prepared transactions u32 | 0, or 1 and the time of the oldest unresolved one u64 |
 //! ```
 
 pub use crate::kind::ChangeKind;
 
 use crate::{
-    error::Malformed, request::TransactionId, response::Totals, time::CommitTime, wire::Wire,
+    error::Malformed,
+    response::Totals,
+    time::CommitTime,
+    transaction::{Intent, Prepared, TransactionId},
+    wire::{Wire, wire_struct},
 };
 use bytes::Bytes;
 use millpond_batch::{Builder, Record};
-use millpond_bson::Document;
+use millpond_bson::{Document, ValueRef, doc};
 use millpond_runtime::Offset;
 
 /// Name of the record header.
@@ -29,7 +35,7 @@ const NO_PREVIOUS: Offset = Offset(u64::MAX);
 /// Reserved for logs with several collections.
 const COLLECTION: u32 = 0;
 /// Bytes of a record besides its key and its documents, at most.
-const OVERHEAD_BYTES_MAX: usize = 136;
+const OVERHEAD_BYTES_MAX: usize = 160;
 
 /// The key of the ceiling that seals a shard. No `_id` has it.
 pub(crate) const SEAL_KEY: &[u8] = b"\0seal";
@@ -38,7 +44,40 @@ const HAS_ID: u16 = 1;
 const HAS_ORIGIN: u16 = 2;
 const IS_FIRST: u16 = 4;
 const HAS_DESCRIPTION: u16 = 8;
+const HAS_TRANSACTION: u16 = 32;
+const HAS_BACKLOG: u16 = 64;
 const HAS_POSITION: u16 = 1 << 14;
+const KNOWN_FLAGS: u16 = (2 * HAS_DESCRIPTION - 1) | HAS_TRANSACTION | HAS_BACKLOG | HAS_POSITION;
+
+/// The transaction that a record belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Committed {
+    /// The transaction.
+    pub transaction: TransactionId,
+    /// The time from which its changes are visible. It is not later than the record's own.
+    pub time: CommitTime,
+}
+
+/// The transactions that a shard has prepared and not ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// Their number.
+    pub count: u32,
+    /// The earliest time at which one was prepared whose changes are not all in the log.
+    pub unresolved_since: Option<CommitTime>,
+}
+
+wire_struct!(Committed { transaction, time });
+wire_struct!(Backlog { count, unresolved_since });
+
+impl Backlog {
+    /// Returns the time that all further commit times exceed, if all further records are logged
+    /// after `logged`.
+    #[must_use]
+    pub fn closed(self, logged: CommitTime) -> CommitTime {
+        self.unresolved_since.map_or(logged, |since| logged.min(since.previous()))
+    }
+}
 
 /// The statement of a retryable write that made a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +99,7 @@ pub struct Change {
     pub key: Bytes,
     /// The document after the change.
     pub document: Option<Document>,
-    /// The commit time.
+    /// The time of the record, which increases with its offset. See [`Change::commit_time`].
     pub time: CommitTime,
     /// The record that this one makes obsolete.
     pub previous: Option<Offset>,
@@ -74,6 +113,20 @@ pub struct Change {
     pub description: Option<Document>,
     /// In a capped collection: the offset of the document's insert.
     pub position: Option<Offset>,
+    /// For a change of a transaction, and for a [`ChangeKind::Commit`]: the transaction.
+    pub committed: Option<Committed>,
+    /// The prepared transactions of the shard after the record.
+    pub backlog: Backlog,
+}
+
+impl From<Intent> for Change {
+    fn from(Intent { kind, key, document, description, .. }: Intent) -> Self {
+        let change = Self { description, ..Self::new(kind, key) };
+        match kind {
+            ChangeKind::Delete => Self { deleted_id: Some(document), ..change },
+            _ => Self { document: Some(document), ..change },
+        }
+    }
 }
 
 impl Change {
@@ -94,7 +147,38 @@ impl Change {
             origin: None,
             description: None,
             position: None,
+            committed: None,
+            backlog: Backlog::default(),
         }
+    }
+
+    /// Returns a record about a transaction, without a value. No `_id` has its key.
+    #[must_use]
+    pub fn about(kind: ChangeKind, transaction: TransactionId) -> Self {
+        let prefix: &[u8] = if kind == ChangeKind::Commit { b"\0commit" } else { b"\0prepare" };
+        Self::new(kind, [prefix, &transaction.encode()].concat().into())
+    }
+
+    /// Returns the record that prepares a transaction.
+    #[must_use]
+    pub fn preparing(prepared: &Prepared) -> Self {
+        let document = Some(doc! {"v": ValueRef::Binary { subtype: 0, bytes: &prepared.encode() }});
+        Self { document, ..Self::about(ChangeKind::Prepare, prepared.id) }
+    }
+
+    /// Returns the change of a document as an intent to replace the version at `previous`.
+    #[must_use]
+    pub fn into_intent(self, previous: Option<Offset>) -> Intent {
+        let Self { kind, key, document, deleted_id, description, .. } = self;
+        // The copy does not keep the request in memory.
+        let document = document.or(deleted_id).unwrap_or_default().detach();
+        Intent { kind, key, document, description, previous }
+    }
+
+    /// Returns the time from which the change is visible.
+    #[must_use]
+    pub fn commit_time(&self) -> CommitTime {
+        self.committed.map_or(self.time, |committed| committed.time)
     }
 
     /// Returns the time that a [`ChangeKind::Ceiling`] reserves: one second after its own, or all
@@ -130,7 +214,9 @@ impl Change {
             | flag(HAS_ORIGIN, self.origin.is_some())
             | flag(IS_FIRST, self.origin.is_some_and(|origin| origin.is_first))
             | flag(HAS_DESCRIPTION, self.description.is_some())
-            | flag(HAS_POSITION, self.position.is_some());
+            | flag(HAS_POSITION, self.position.is_some())
+            | flag(HAS_TRANSACTION, self.committed.is_some())
+            | flag(HAS_BACKLOG, self.backlog.count > 0);
         let mut out = Vec::with_capacity(2 * OVERHEAD_BYTES_MAX);
         VERSION.put(&mut out);
         self.kind.put(&mut out);
@@ -152,6 +238,12 @@ impl Change {
         if let Some(position) = self.position {
             position.put(&mut out);
         }
+        if let Some(committed) = self.committed {
+            committed.put(&mut out);
+        }
+        if self.backlog.count > 0 {
+            self.backlog.put(&mut out);
+        }
         out
     }
 
@@ -168,10 +260,10 @@ impl Change {
         }
         let (kind, flags) = (ChangeKind::take(input)?, u16::take(input)?);
         let (time, previous) = (CommitTime::take(input)?, Offset::take(input)?);
-        if u32::take(input)? != COLLECTION || flags & !HAS_POSITION >= 2 * HAS_DESCRIPTION {
+        if u32::take(input)? != COLLECTION || flags & !KNOWN_FLAGS != 0 {
             return Err(Malformed("change: unknown collection or flag"));
         }
-        if record.value.is_none() != (kind == ChangeKind::Delete) {
+        if record.value.is_none() != kind.is_tombstone() {
             return Err(Malformed("change: the value contradicts the kind"));
         }
         let has = |flag| flags & flag != 0;
@@ -191,8 +283,17 @@ impl Change {
             origin: has(HAS_ORIGIN).then(|| origin(input)).transpose()?,
             description: has(HAS_DESCRIPTION).then(|| Document::take(input)).transpose()?,
             position: has(HAS_POSITION).then(|| Offset::take(input)).transpose()?,
+            committed: has(HAS_TRANSACTION).then(|| Wire::take(input)).transpose()?,
+            backlog: has(HAS_BACKLOG).then(|| Wire::take(input)).transpose()?.unwrap_or_default(),
         })
     }
+}
+
+/// Decodes the value of a record that [`Change::preparing`] has made.
+pub fn decode_prepared(value: Document) -> Result<Prepared, Malformed> {
+    let whole = value.clone().into_bytes();
+    let encoded = value.get("v").and_then(|encoded| encoded.as_binary());
+    Prepared::decode(whole.slice_ref(encoded.ok_or(Malformed("prepared transaction"))?))
 }
 
 /// Returns the offset of the record that `record` makes obsolete, for log compaction.
@@ -203,7 +304,7 @@ pub fn previous_version(record: &Record) -> Result<Option<Offset>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::SessionId;
+    use crate::SessionId;
     use millpond_batch::{Compression, DecompressLimits, HEADER_BYTES, records};
     use millpond_bson::doc;
 
@@ -229,6 +330,9 @@ mod tests {
         };
         let deleted_id = Some(doc! { "_id": 1.0 });
         let delete = Change { deleted_id, ..Change::new(ChangeKind::Delete, "key".into()) };
+        let backlog = Backlog { count: 2, unresolved_since: Some(CommitTime(8)) };
+        let committed = Some(Committed { transaction, time: CommitTime(9) });
+        let delete = Change { committed, backlog, ..delete };
         for change in [update, delete, Change::new(ChangeKind::Ceiling, Bytes::new())] {
             let mut batch = Builder::new(Compression::None, 0);
             change.append_to(&mut batch);

@@ -1,6 +1,10 @@
 //! Requests to the leader of a shard. Filters and updates travel as BSON and are parsed there.
 
-use crate::{indexes::IndexCommand, time::CommitTime};
+use crate::{
+    indexes::IndexCommand,
+    time::CommitTime,
+    transaction::{Command, Membership, TransactionId},
+};
 use bytes::Bytes;
 use millpond_bson::{Document, Value, key::Direction};
 use millpond_query::{
@@ -29,6 +33,8 @@ pub struct Request {
     pub timeout_ms: u32,
     /// The latest time that the sender has seen. A time too far ahead is ignored.
     pub cluster_time: CommitTime,
+    /// The transaction within which a read or a write executes.
+    pub membership: Option<Membership>,
 }
 
 /// What a request executes. Each variant has its variant of [`crate::Response`].
@@ -50,6 +56,11 @@ pub enum Operation {
     Seal,
     /// Reads the log, for a change stream.
     Changes(ReadChanges),
+    /// Takes a step towards the end of a transaction.
+    Transaction(TransactionId, Command),
+    /// Appends a batch of [events](crate::transaction::Events) once. The recipient is a partition of
+    /// a plain topic. Responds as `Transaction` does.
+    Publish(Bytes),
 }
 
 /// Statements that execute one after the other. The change of each document is atomic.
@@ -80,24 +91,6 @@ impl Write {
             Statement::Modify(modify) => has_text(modify.filter.view()) == Ok(true),
         })
     }
-}
-
-/// A session of one user. Users that choose the same UUID do not share a session.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SessionId {
-    /// The `id` of the `lsid`.
-    pub uuid: [u8; 16],
-    /// The first bytes of a cryptographic hash of the user's name.
-    pub user: [u8; 8],
-}
-
-/// The identity of a retryable write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TransactionId {
-    /// The session.
-    pub session: SessionId,
-    /// The `txnNumber`, which increases within the session.
-    pub number: u64,
 }
 
 /// One statement of a write.

@@ -1,6 +1,11 @@
-//! Responses of a shard. Everything that they report is committed.
+//! Responses of a shard. Everything that they report is committed, or is their transaction's own.
 
-use crate::{indexes::IndexList, kind::ChangeKind, time::CommitTime};
+use crate::{
+    indexes::IndexList,
+    kind::ChangeKind,
+    time::CommitTime,
+    transaction::{Joined, Status, TransactionId},
+};
 use bytes::Bytes;
 use millpond_bson::{Document, Value};
 use millpond_query::plan::Access;
@@ -21,6 +26,8 @@ pub enum Response {
     Indexes(IndexList),
     /// The response to a read of the log.
     Changes(Changes),
+    /// The response to a command on a transaction.
+    Transaction(Status),
 }
 
 /// The results of a write.
@@ -30,6 +37,8 @@ pub struct Written {
     pub outcomes: Vec<Outcome>,
     /// The `operationTime`: at or after every change that the write made or saw.
     pub time: CommitTime,
+    /// Set for a write in a transaction.
+    pub joined: Option<Joined>,
 }
 
 /// The result of one statement.
@@ -122,6 +131,12 @@ pub struct Changed {
     pub offset: Offset,
     /// Its commit time.
     pub time: CommitTime,
+    /// The time at which it was written to the log. That is later for a change of a transaction.
+    pub logged: CommitTime,
+    /// All further records have a later commit time than this.
+    pub closed: CommitTime,
+    /// The transaction that has made it.
+    pub transaction: Option<TransactionId>,
     /// What it does.
     pub kind: ChangeKind,
     /// Its value; for a delete, `{_id: ...}`.

@@ -4,6 +4,7 @@
 //!   | session 24 |                               the first run of the session's newest write
 //!   | session 24 | statement u32, big-endian |   a later run, of that write or of an older one
 //!   | session 24 | ff ff ff ff ff |              a copy of the last of the later runs
+//!   | session 24 | ff ff ff ff ff ff |           the session's newest committed transaction
 //! ```
 //!
 //! A write of one statement costs one entry, and an `insertMany` one for each batch. A run points
@@ -11,17 +12,15 @@
 
 use crate::{
     record::{Change, ChangeKind},
-    request::{SessionId, TransactionId},
+    transaction::{SessionId, TransactionId},
     wire::{Wire, wire_struct},
 };
-use millpond_query::{Error, KeyRange};
+use millpond_query::{Code, Error, KeyRange};
 use millpond_runtime::Offset;
 use std::{collections::BTreeMap, ops::Range};
 
 /// Maximum length of a run.
 const RUN_STATEMENTS_MAX: u32 = 1024;
-/// MongoDB's `TransactionTooOld`.
-const TRANSACTION_TOO_OLD: i32 = 225;
 
 /// Consecutive statements of one write with consecutive records. Only inserts form longer runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +60,7 @@ impl Run {
         let (requested, newest) = (transaction.number, self.number);
         if requested < newest {
             let message = format!("txnNumber {requested} is older than the session's {newest}");
-            return Err(Error::new(TRANSACTION_TOO_OLD, message));
+            return Err(Error::new(Code::TRANSACTION_TOO_OLD, message));
         }
         Ok(requested == newest)
     }
@@ -86,6 +85,12 @@ pub fn first_key(session: &SessionId) -> Vec<u8> {
 #[must_use]
 pub fn last_key(session: &SessionId) -> Vec<u8> {
     [&first_key(session)[..], &[0xff; 5]].concat()
+}
+
+/// Returns the key of the [commit](crate::record::Committed) of a session's newest transaction.
+#[must_use]
+pub fn commit_key(session: &SessionId) -> Vec<u8> {
+    [&first_key(session)[..], &[0xff; 6]].concat()
 }
 
 /// Returns the keys of the later runs of a session that may include any of `statements`.

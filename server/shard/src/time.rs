@@ -5,8 +5,8 @@
 //!   | seconds since 1970  | milliseconds   | counter   |
 //! ```
 //!
-//! The bits are those of a BSON timestamp. Within a shard, times increase strictly with the offset,
-//! whatever the clocks do.
+//! The bits are those of a BSON timestamp. Within a shard, the times of records increase strictly
+//! with the offset, whatever the clocks do. The changes of a transaction share one commit time.
 
 use millpond_bson::Timestamp;
 use std::{cell::Cell, fmt};
@@ -45,6 +45,12 @@ impl CommitTime {
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
+    }
+
+    /// Returns the latest time before this one.
+    #[must_use]
+    pub fn previous(self) -> Self {
+        Self(self.0.saturating_sub(1))
     }
 }
 

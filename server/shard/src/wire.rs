@@ -10,11 +10,14 @@ use crate::{
     kind::ChangeKind,
     request::{
         Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
-        Reduction, Request, Scan, ScanFilter, SessionId, ShardId, Statement, Step, TransactionId,
-        Write,
+        Reduction, Request, Scan, ScanFilter, ShardId, Statement, Step, Write,
     },
     response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written},
     time::CommitTime,
+    transaction::{
+        Command, Event, Events, Intent, Joined, Manifest, Membership, Prepared, Publisher,
+        SessionId, Status, TransactionId, View,
+    },
 };
 use bytes::{Buf, Bytes};
 use millpond_bson::{Document, Value, doc, key::Direction};
@@ -23,7 +26,7 @@ use millpond_query::{
     index::IndexId,
     plan::{Access, Hint, Hints, IndexFilter, Leg},
 };
-use millpond_runtime::{NodeId, Offset};
+use millpond_runtime::{GroupId, NodeId, Offset};
 
 const TRUNCATED: Malformed = Malformed("value: it ends too early");
 
@@ -99,11 +102,11 @@ macro_rules! wire_enum {
 pub use {wire_enum, wire_struct};
 
 wire_struct!(ShardId { topic_id, number });
-wire_struct!(Request { timeout_ms, cluster_time, operation });
+wire_struct!(Request { timeout_ms, cluster_time, membership, operation });
 wire_enum!(Operation {
     1 => Write(write), 2 => Scan(scan), 3 => Stats(concern), 10 => Plan(query),
     11 => Indexes(command), 16 => Reduce(scan, reduction), 17 => Seal,
-    18 => Changes(request)
+    18 => Changes(request), 19 => Transaction(id, command), 20 => Publish(batch)
 });
 wire_struct!(Write {
     ordered,
@@ -156,9 +159,9 @@ wire_enum!(ReadConcern {
 
 wire_enum!(Response {
     1 => Written(written), 2 => Scanned(page), 3 => Stats(totals, time), 10 => Planned(plan),
-    11 => Indexes(list), 18 => Changes(page)
+    11 => Indexes(list), 18 => Changes(page), 19 => Transaction(status)
 });
-wire_struct!(Written { time, outcomes });
+wire_struct!(Written { time, joined, outcomes });
 wire_struct!(Outcome { count, modified, upserted, document, error, offer });
 wire_enum!(Offer { 1 => Nothing, 2 => Match { rank, key, is_passed }, 3 => Outbid(time) });
 wire_struct!(Scanned { time, examined, keys, resume_after, documents });
@@ -180,12 +183,40 @@ wire_struct!(IndexFilter { shape, indexes, description });
 wire_struct!(IndexStatus { spec, is_ready, bytes, accesses, since_ms });
 
 wire_enum!(ChangeKind {
-    1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes
+    1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes,
+    7 => Prepare, 8 => Commit, 9 => End
 });
 
 wire_struct!(ReadChanges { after, from, close, wait_ms, bytes_max, wants_before, wants_indexes });
 wire_struct!(Changes { next, closed, has_more, changes });
-wire_struct!(Changed { offset, time, kind, document, description, previous, before });
+wire_struct!(Changed {
+    offset,
+    time,
+    logged,
+    closed,
+    transaction,
+    kind,
+    document,
+    description,
+    previous,
+    before
+});
+
+wire_struct!(Membership { id, began, router, view, holds_locks, has_joined });
+wire_struct!(View { time, is_pinned });
+wire_struct!(Joined { view, holds_locks });
+wire_enum!(Command {
+    1 => Join, 2 => Prepare(after, manifest), 3 => Query, 4 => Resolve(time), 5 => End
+});
+wire_enum!(Status {
+    1 => Done, 2 => Prepared(time, manifest), 3 => Committed(time), 4 => Aborted(why)
+});
+wire_struct!(Manifest { participants, events });
+wire_struct!(Events { topic_id, partition, publisher, records });
+wire_struct!(Event { key, value, headers });
+wire_struct!(Publisher { id, epoch });
+wire_struct!(Prepared { id, manifest, intents });
+wire_struct!(Intent { kind, key, document, description, previous });
 
 wire_struct!(Error { maybe_applied, kind });
 wire_enum!(ErrorKind {
@@ -196,6 +227,7 @@ wire_struct!(QueryError { code, message, details });
 
 wire_struct!(Code { 0 });
 wire_struct!(CommitTime { 0 });
+wire_struct!(GroupId { 0 });
 wire_struct!(NodeId { 0 });
 wire_struct!(Offset { 0 });
 wire_enum!(Option<T> { 0 => None, 1 => Some(value) });
@@ -293,6 +325,17 @@ impl<T: Wire> Wire for Box<T> {
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         T::take(input).map(Self::new)
+    }
+}
+
+impl<A: Wire, B: Wire> Wire for (A, B) {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        self.1.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok((A::take(input)?, B::take(input)?))
     }
 }
 

@@ -154,6 +154,7 @@ fn debezium_event(
         ChangeKind::Delete => "d",
         _ => "u",
     };
+    let time = change.commit_time();
     doc! {
         "before": null,
         "after": after,
@@ -161,15 +162,15 @@ fn debezium_event(
         "source": {
             "connector": "mongodb",
             "name": "millpond",
-            "ts_ms": change.time.ms(),
+            "ts_ms": time.ms(),
             "snapshot": "false",
             "db": database,
             "collection": collection,
             // Debezium's `ord` is an int32. This is the counter within the millisecond.
-            "ord": change.time.0.wrapping_sub(CommitTime::from_ms(change.time.ms()).0) as i32,
+            "ord": time.0.wrapping_sub(CommitTime::from_ms(time.ms()).0) as i32,
         },
         "op": operation,
-        "ts_ms": change.time.ms(),
+        "ts_ms": time.ms(),
         "transaction": null,
     }
 }

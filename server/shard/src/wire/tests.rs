@@ -42,8 +42,14 @@ fn requests_round_trip() {
     };
     let hints = Some(Hint::Name("a_1".into())).into();
     let plan = Operation::Plan(Box::new(PlanRequest { hints, ..PlanRequest::default() }));
-    for operation in [Operation::Write(write), Operation::Scan(scan), plan] {
-        check(&Request { operation, timeout_ms: 5, cluster_time: CommitTime(6) });
+    let headers = vec![(Bytes::from_static(b"name"), None)];
+    let records = vec![Event { key: Some("key".into()), value: None, headers }];
+    let events = vec![Events { topic_id: 1, partition: 2, publisher: Publisher::new(3), records }];
+    let manifest = Manifest { participants: vec![GroupId(4)], events };
+    let id = TransactionId { session: SessionId::default(), number: 7 };
+    let prepare = Operation::Transaction(id, Command::Prepare(CommitTime(8), manifest));
+    for operation in [Operation::Write(write), Operation::Scan(scan), plan, prepare] {
+        check(&Request { operation, timeout_ms: 5, cluster_time: CommitTime(6), membership: None });
     }
 }
 
@@ -55,7 +61,11 @@ fn responses_and_errors_round_trip() {
         ..Outcome::default()
     };
     let results = [
-        Ok(Response::Written(Written { outcomes: vec![outcome], time: CommitTime(1) })),
+        Ok(Response::Written(Written {
+            outcomes: vec![outcome],
+            time: CommitTime(1),
+            joined: None,
+        })),
         Ok(Response::Scanned(Scanned { documents: vec![doc! { "a": 1 }], ..Scanned::default() })),
         Err(Error { kind: ErrorKind::NotLeader(Some(NodeId(2))), maybe_applied: true }),
     ];
