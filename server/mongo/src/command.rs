@@ -20,5 +20,6 @@ pub mod search_index;
 pub mod session;
 pub mod sharding;
 mod time_series;
+pub mod transaction;
 pub mod user;
 pub mod write;

@@ -4,7 +4,7 @@ use crate::{
     Request,
     concern::{ReadConcern, WriteConcern},
     ensure,
-    fields::{Argument, Field, Ignored, Uuid, one_of, read_fields, refuse},
+    fields::{Argument, Field, Ignored, Uuid, one_of, read_fields},
 };
 use millpond_bson::{ArrayRef, DocumentRef, Number, Timestamp, ValueRef};
 use millpond_query::{Code, Error, Result};
@@ -25,6 +25,19 @@ pub enum Trait {
     Writes,
     /// Accepts a `txnNumber`, which makes it a retryable write.
     Retryable,
+    /// Can be part of a transaction.
+    Transactional,
+    /// Commits or aborts a transaction.
+    Ends,
+}
+
+/// The place of a command in a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InTransaction {
+    /// The `txnNumber`.
+    pub number: u64,
+    /// Whether the command is the first.
+    pub starts: bool,
 }
 
 /// The common arguments of a command.
@@ -36,6 +49,8 @@ pub struct Common<'a> {
     pub session: Option<[u8; 16]>,
     /// The number of a retryable write within the session.
     pub txn_number: Option<u64>,
+    /// The transaction of the command, which then is no retryable write.
+    pub transaction: Option<InTransaction>,
     /// The latest time that the client has seen.
     pub cluster_time: Option<CommitTime>,
     /// The `maxTimeMS`, unless it is 0.
@@ -69,7 +84,7 @@ impl<'a> Common<'a> {
             "startTransaction" => starts: Option<bool>,
             "bypassDocumentValidation" => bypass: Ignored<'_>,
         });
-        refuse(autocommit.or(starts).is_some(), "a multi-document transaction")?;
+        let transaction = InTransaction::of(txn_number, autocommit, starts)?;
         ensure!(
             version.is_some() || is_strict.or(deprecation_errors).is_none(),
             4_886_600,
@@ -80,7 +95,8 @@ impl<'a> Common<'a> {
         let common = Self {
             database,
             session: session.map(|session| session.0),
-            txn_number,
+            txn_number: txn_number.filter(|_| transaction.is_none()),
+            transaction,
             cluster_time: cluster_time.map(|time| time.0.into()),
             time_ms_max: time_max.map(|ms| ms.0).filter(|ms| *ms > 0),
             read_concern: read_concern.unwrap_or_default(),
@@ -100,9 +116,13 @@ impl<'a> Common<'a> {
             "the command {name} is not in API Version 1"
         );
         let invalid = Code::INVALID_OPTIONS;
+        // The read concern of a transaction is not that of its first command.
+        let read =
+            if self.transaction.is_some() { ReadConcern::default() } else { self.read_concern };
+        self.check_transaction(name, traits)?;
         let uses = [
-            (self.read_concern.has_level, Trait::Reads, invalid, "this read concern"),
-            (self.read_concern.is_snapshot(), Trait::Snapshot, invalid, "read concern snapshot"),
+            (read.has_level, Trait::Reads, invalid, "this read concern"),
+            (read.is_snapshot(), Trait::Snapshot, invalid, "read concern snapshot"),
             (self.write_concern.is_some(), Trait::Writes, invalid, "a write concern"),
             (self.txn_number.is_some(), Trait::Retryable, Code(50768), "a txnNumber"),
         ];
@@ -113,7 +133,8 @@ impl<'a> Common<'a> {
                 "{name} does not accept {argument}"
             );
         }
-        let has_session = self.txn_number.is_none() || self.session.is_some();
+        let has_session =
+            (self.txn_number.is_none() && self.transaction.is_none()) || self.session.is_some();
         ensure!(has_session, invalid, "'txnNumber' requires 'lsid'");
         ensure!(
             self.database == "admin" || !traits.contains(&Trait::Admin),
@@ -121,6 +142,53 @@ impl<'a> Common<'a> {
             "{name} must be run on the database admin"
         );
         Ok(())
+    }
+
+    fn check_transaction(&self, name: &str, traits: &[Trait]) -> Result<()> {
+        let (invalid, ends) = (Code::INVALID_OPTIONS, traits.contains(&Trait::Ends));
+        let Some(InTransaction { starts, .. }) = self.transaction else {
+            ensure!(!ends, invalid, "{name} must be run within a transaction");
+            return Ok(());
+        };
+        ensure!(
+            traits.contains(&Trait::Transactional) || (ends && !starts),
+            Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION,
+            "cannot run '{name}' in a multi-document transaction"
+        );
+        ensure!(
+            ends || self.write_concern.is_none(),
+            invalid,
+            "only the commit or the abort of a transaction can have a write concern"
+        );
+        ensure!(
+            starts || self.read_concern == ReadConcern::default(),
+            invalid,
+            "only the first command in a transaction may specify a readConcern"
+        );
+        ensure!(
+            self.read_concern.state != millpond_shard::ReadConcern::Linearizable,
+            invalid,
+            "the read concern of a transaction must be local, majority or snapshot"
+        );
+        Ok(())
+    }
+}
+
+impl InTransaction {
+    fn of(
+        number: Option<u64>,
+        autocommit: Option<bool>,
+        starts: Option<bool>,
+    ) -> Result<Option<Self>> {
+        let message = match (number, autocommit, starts) {
+            (_, None, None) => return Ok(None),
+            (Some(number), Some(false), None | Some(true)) => {
+                return Ok(Some(Self { number, starts: starts.is_some() }));
+            }
+            (None, ..) => "'autocommit' and 'startTransaction' require 'txnNumber'",
+            _ => "a transaction requires 'autocommit: false', and no 'startTransaction: false'",
+        };
+        Err(Error::new(Code::INVALID_OPTIONS, message))
     }
 }
 

@@ -26,7 +26,7 @@ pub mod md5;
 pub mod reply;
 mod request;
 
-pub use common::{Common, Trait};
+pub use common::{Common, InTransaction, Trait};
 pub use request::Request;
 
 /// Maximum statements of one write command.

@@ -29,6 +29,22 @@ const RETRYABLE: [Code; 13] = [
     Code::NOT_PRIMARY_OR_SECONDARY,
 ];
 
+/// The errors after which a whole transaction may succeed when it is run again.
+const TRANSIENT: [Code; 6] = [
+    Code::WRITE_CONFLICT,
+    Code::LOCK_TIMEOUT,
+    Code::NO_SUCH_TRANSACTION,
+    Code::SNAPSHOT_TOO_OLD,
+    Code::SNAPSHOT_UNAVAILABLE,
+    Code::PREPARED_TRANSACTION_IN_PROGRESS,
+];
+
+/// Whether an error of a statement is a reason to run its transaction again.
+#[must_use]
+pub fn is_transient(code: Code) -> bool {
+    TRANSIENT.contains(&code)
+}
+
 /// Returns the `errorLabels` of a `getMore` after whose failure a driver may resume its change
 /// stream; `None` for other codes.
 pub fn resumable_labels(code: Code) -> Option<Array> {
@@ -51,8 +67,10 @@ pub struct Envelope {
     pub operation_time: CommitTime,
     /// The latest time that the node has seen.
     pub cluster_time: CommitTime,
-    /// Whether the command has a `txnNumber`.
+    /// Whether the command is a retryable write, a commit or an abort.
     pub is_retryable_write: bool,
+    /// Whether the command belongs to a transaction.
+    pub is_in_transaction: bool,
     /// Whether the command is known to have written nothing.
     pub wrote_nothing: bool,
     /// The reason why the write concern is not confirmed.
@@ -90,7 +108,12 @@ impl Envelope {
 
     fn labels_of(&self, code: Code) -> Array {
         let retry = self.is_retryable_write && RETRYABLE.contains(&code);
+        // With a write concern error, it is not certain that the transaction was aborted.
+        let is_transient = self.is_in_transaction
+            && self.write_concern_error.is_none()
+            && (is_transient(code) || (!self.is_retryable_write && RETRYABLE.contains(&code)));
         let usual = [
+            is_transient.then_some("TransientTransactionError"),
             retry.then_some("RetryableWriteError"),
             (retry && self.wrote_nothing).then_some("NoWritesPerformed"),
         ];

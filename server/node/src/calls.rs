@@ -26,7 +26,7 @@ use millpond_runtime::NodeId;
 /// The first bytes of a call link.
 pub const MAGIC: [u8; 4] = *b"MPCL";
 /// Version of the messages and their bodies.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 /// Memory that every call is assumed to take at both ends: its task and a small response.
 pub(crate) const CALL_BYTES: usize = 4 << 10;
@@ -45,18 +45,20 @@ pub(crate) enum CallClass {
     /// The next batch of a cursor, which may take calls of the class `Read`.
     Cursor,
     Control,
+    /// A step of a commit, which reads and writes may be waiting for.
+    Commit,
 }
 
 impl CallClass {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Read, Self::SmallWrite, Self::LargeWrite, Self::Cursor, Self::Control];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Read, Self::SmallWrite, Self::LargeWrite, Self::Cursor, Self::Control, Self::Commit];
 
     /// Its part of the memory for serving calls, in sixteenths. The rest is for responses.
     fn share(self) -> usize {
         match self {
             Self::SmallWrite | Self::LargeWrite => 4,
             Self::Read => 2,
-            Self::Cursor | Self::Control => 1,
+            Self::Cursor | Self::Control | Self::Commit => 1,
         }
     }
 }

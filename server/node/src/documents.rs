@@ -13,6 +13,7 @@
 //! - writes: [`mod@write`]; [`output`], [`merge_key`] and [`staging`] for `$out` and `$merge`
 //! - reads: [`query`], [`planning`] and [`pushdown`] plan, [`batch`] executes, [`cursor`]
 //!   continues, [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
+//! - transactions: [`transaction`] starts and aborts, [`events`] adds events, [`commit`] commits
 //! - change streams: [`watch`]
 //! - sharded collections: [`sharding`] makes them, [`distribute`] writes, [`gather`] reads
 //! - administration: [`accounts`] changes users, [`inspect`] lists cursors and links
@@ -22,11 +23,13 @@
 mod accounts;
 mod batch;
 mod capped;
+mod commit;
 mod concurrent;
 mod cursor;
 mod ddl;
 mod distribute;
 mod error;
+mod events;
 mod expiry;
 mod gather;
 mod indexes;
@@ -54,6 +57,7 @@ mod summaries;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod views;
 mod watch;
 mod write;
@@ -63,18 +67,20 @@ pub use batch::Batch;
 pub use cursor::{CursorOptions, Sessions};
 pub use ddl::Created;
 pub use error::DocumentError;
+pub use events::Destination;
 pub use inspect::{IdleCursor, LinkCounts};
 pub use query::{Access, Enclosing, Explained, Query, ReadOptions};
 pub use resolve::{SYSTEM_VIEWS, options_of, shard_key_of};
 pub use summaries::Computed;
+pub use transaction::{RecoveryToken, Step};
 pub use write::Written;
 
-use crate::{core::Core, cursors::Charge};
+use crate::{core::Core, cursors::Charge, transactions::Transaction};
 use error::Result;
 use millpond_metadata::security::fingerprint;
 use millpond_runtime::{Nanos, NodeId, Rt, rt::timeout};
 use millpond_shard::{SessionId, TransactionId};
-use std::{rc::Rc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
 /// The client for which a command executes.
 #[derive(Clone, Debug, Default)]
@@ -87,10 +93,12 @@ pub struct Caller {
     pub deadline: Option<Nanos>,
     /// Whether the writes of the command ignore validators.
     pub bypasses_validation: bool,
+    /// The transaction that the command belongs to: see [`Step::caller`].
+    pub transaction: Option<Arc<Transaction>>,
 }
 
 impl Caller {
-    /// Returns the identity of a retryable write; `None` without a session.
+    /// Returns the identity of a transaction or a retryable write; `None` without a session.
     #[must_use]
     pub fn transaction_id(&self, number: u64) -> Option<TransactionId> {
         let session = SessionId { uuid: self.session?, user: fingerprint(&self.user) };

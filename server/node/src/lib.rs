@@ -23,7 +23,8 @@
 //! [`shard`] (the partitions that drive a store), [`activity`] (what clients do), [`logging`],
 //! [`internal_topic`], [`remote`] (a connection to another node), [`shared`] (state of all
 //! threads), [`budget`] (memory pools), [`config`], [`metrics`], [`error`], [`failure`], [`calls`]
-//! (pipelined calls between nodes), [`cursors`] (the state of queries) and [`evaluator`] (long
+//! (pipelined calls between nodes), [`cursors`] (the state of queries), [`transactions`] (those on
+//! documents, at their router) and [`evaluator`] (long
 //! evaluations, off the core).
 
 pub mod activity;
@@ -66,6 +67,7 @@ mod shard_requests;
 pub mod shared;
 mod start_offsets;
 pub mod startup;
+pub mod transactions;
 mod trim;
 mod watch;
 

@@ -12,13 +12,12 @@
 //!
 //! Each layer uses only those listed after it:
 //! 1. Requests: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
-//!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`seal`].
-//!    They share [`capped`], the
-//!    [`planner`], the [`reader`] and an [`execution`].
+//!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`seal`]; [`commit`].
+//!    They share [`capped`], the [`planner`], the [`reader`], [`isolation`] and an [`execution`].
 //! 2. The shards of a log directory: [`directory`], its background tasks, and its [`recent`]
 //!    records.
-//! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`] and the task in [`append`]; its
-//!    [`indexes`].
+//! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`], the [`workspace`] of each
+//!    transaction and the task in [`append`]; its [`indexes`].
 //! 4. The shard's part of the store: [`storage`], [`cursor`], and each [`index_tree`], with the
 //!    [`plan_cache`]. [`failure`] converts errors.
 
@@ -26,6 +25,7 @@ mod append;
 mod candidates;
 mod capped;
 pub(crate) mod changes;
+pub(crate) mod commit;
 mod cursor;
 pub(crate) mod directory;
 pub(crate) mod execution;
@@ -35,6 +35,7 @@ mod index_check;
 pub(crate) mod index_commands;
 mod index_tree;
 mod indexes;
+pub(crate) mod isolation;
 mod leader;
 mod locks;
 mod nearest;
@@ -48,6 +49,7 @@ mod replica;
 mod rules;
 pub(crate) mod seal;
 mod storage;
+mod workspace;
 pub(crate) mod write;
 
 pub use storage::Contents;
@@ -91,6 +93,11 @@ impl<R: Rt> Shards<R> {
     /// Returns the shards whose leaders have documents to expire or an index to complete.
     pub(crate) fn to_sweep(&self) -> Vec<GroupId> {
         self.directories.iter().flat_map(|directory| directory.to_sweep()).collect()
+    }
+
+    /// Returns the log directories.
+    pub(crate) fn directories(&self) -> &[Rc<Directory<R>>] {
+        &self.directories
     }
 
     /// Returns the metrics of the shards and their stores.

@@ -3,16 +3,25 @@
 use crate::{
     core::Core,
     cursors::Charge,
+    error::NodeError,
+    partition::CAPACITY_WAIT,
     shard::{
         changes,
+        commit::{self, Overdue},
         execution::{Execution, Host},
-        index_commands, read, reduce, seal,
+        failure::{of_partition, unavailable},
+        index_commands, isolation, read, reduce, seal,
         write::Writer,
     },
 };
 use futures_lite::future::or;
+use millpond_batch::Header;
+use millpond_log::{DiskUse, LogError};
 use millpond_runtime::{GroupId, Rt};
-use millpond_shard::{CommitTime, Error, ErrorKind, Operation, Request, Response};
+use millpond_shard::{
+    CommitTime, Error, ErrorKind, Operation, Request, Response, TransactionId,
+    transaction::{Membership, Status},
+};
 use std::{
     pin::{Pin, pin},
     time::Duration,
@@ -28,6 +37,15 @@ impl<R: Rt> Core<R> {
         request: Request,
     ) -> Pin<Box<dyn Future<Output = Result<Response, Error>> + '_>> {
         Box::pin(execute(self, group, request))
+    }
+
+    /// Returns the transactions of a shard that their routers may have abandoned. Fails unless this
+    /// core leads it.
+    pub(crate) async fn overdue_transactions(
+        &self,
+        group: GroupId,
+    ) -> Result<Vec<(TransactionId, Overdue)>, ErrorKind> {
+        Ok(commit::overdue(&begin(self, group, None).await?))
     }
 
     /// Returns the time of this core's hybrid clock.
@@ -59,15 +77,18 @@ async fn execute<R: Rt>(
     } else {
         request.cluster_time
     });
-    let found = core.shards.directory(group).zip(core.partition(group));
-    let (directory, partition) = found.ok_or(ErrorKind::UnknownShard)?;
     // A request that never waits starts no timer.
     let timeout = Duration::from_millis(request.timeout_ms.into());
     let mut timer = pin!(async { core.rt.sleep(timeout).await });
-    let begin =
-        Execution::begin(core, core.evaluator(), core.shards.resources(), directory, partition);
-    let shard = or(begin, expire(&mut timer)).await?;
-    match request.operation {
+    if let Operation::Publish(batch) = &request.operation {
+        return Ok(or(Box::pin(publish(core, group, batch)), expire(timer)).await?);
+    }
+    let shard = or(begin(core, group, request.membership), expire(&mut timer)).await?;
+    let response = match request.operation {
+        Operation::Publish(_) => unreachable!("it needs no shard"),
+        Operation::Transaction(id, command) => {
+            Ok(or(Box::pin(commit::execute(&shard, id, command)), expire(timer)).await?)
+        }
         Operation::Scan(scan) => Ok(or(read::scan(&shard, scan), expire(timer)).await?),
         Operation::Stats(concern) => Ok(or(read::stats(&shard, concern), expire(timer)).await?),
         Operation::Plan(query) => {
@@ -88,7 +109,47 @@ async fn execute<R: Rt>(
             let result = or(writer.run(), expire(timer)).await;
             result.map_err(|kind| Error { kind, maybe_applied: writer.maybe_applied() })
         }
+    };
+    // A read that has missed its transaction's own changes must not be returned.
+    response.and_then(|response| Ok(isolation::check_joined(&shard).map(|()| response)?))
+}
+
+async fn begin<R: Rt>(
+    core: &Core<R>,
+    group: GroupId,
+    membership: Option<Membership>,
+) -> Result<Execution<'_, R>, ErrorKind> {
+    let found = core.shards.directory(group).zip(core.partition(group));
+    let (directory, partition) = found.ok_or(ErrorKind::UnknownShard)?;
+    let (evaluator, resources) = (core.evaluator(), core.shards.resources());
+    let shard =
+        Execution::begin(core, evaluator, resources, directory, partition, membership).await?;
+    if !shard.is_restored() {
+        Box::pin(commit::restore(&shard)).await?;
     }
+    Ok(shard)
+}
+
+/// Appends the events of a transaction to a plain topic, unless they are there already.
+async fn publish<R: Rt>(
+    core: &Core<R>,
+    group: GroupId,
+    batch: &[u8],
+) -> Result<Response, ErrorKind> {
+    let plain = core.partition(group).filter(|it| !it.log.is_collection(group));
+    let partition = plain.ok_or(ErrorKind::UnknownShard)?;
+    if !partition.log.admits() {
+        partition.log.wait_turn(CAPACITY_WAIT).await;
+    }
+    partition.serves().map_err(of_partition)?;
+    let header = Header::parse(batch).map_err(unavailable)?;
+    // The transaction has committed, so neither a limit nor a full disk may refuse its events.
+    match partition.append_with(batch.into(), header, core.record_ms(), DiskUse::Reserve) {
+        Ok(mut appended) => appended.wait_durable(&partition.log).await.map_err(of_partition)?,
+        Err(NodeError::Log(LogError::ProducerFenced { .. })) => {}
+        Err(error) => return Err(of_partition(error)),
+    }
+    Ok(Response::Transaction(Status::Done))
 }
 
 async fn expire<T>(timer: impl Future<Output = ()>) -> Result<T, ErrorKind> {

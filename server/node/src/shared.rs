@@ -1,6 +1,9 @@
 //! State shared by the cores and the control thread: lifecycle stage, listener ports and metrics.
 
-use crate::{addresses::Addresses, evaluator::Turn, metrics::CoreSnapshot, watch::Watch};
+use crate::{
+    addresses::Addresses, evaluator::Turn, metrics::CoreSnapshot, transactions::Transactions,
+    watch::Watch,
+};
 use millpond_metadata::catalog::DiskGeneration;
 use std::{
     fmt,
@@ -114,8 +117,8 @@ pub struct CorePorts {
     pub own: u16,
 }
 
-/// State shared by all threads of a node. Locks are held briefly, about once a second, and never on
-/// the request path.
+/// State shared by all threads of a node. Locks are held briefly, about once a second, and not on
+/// the request path, except for those of the last two fields.
 #[derive(Debug)]
 pub struct Shared {
     stage: Watch<Stage>,
@@ -131,9 +134,10 @@ pub struct Shared {
     start: AtomicU64,
     /// Addresses of the other nodes by their names.
     pub addresses: Addresses,
+    foreign_contact: Mutex<Option<ForeignContact>>,
     /// Unlike the other locks, this is awaited, and held for as long as an evaluation takes.
     pub(crate) evaluation_turn: Turn,
-    foreign_contact: Mutex<Option<ForeignContact>>,
+    pub(crate) transactions: Transactions,
 }
 
 impl Default for Shared {
@@ -148,6 +152,7 @@ impl Shared {
     pub fn new() -> Self {
         Self {
             stage: Watch::new(Stage::Starting),
+            transactions: Transactions::new(),
             identity: OnceLock::new(),
             drained: Watch::default(),
             listeners: Watch::default(),

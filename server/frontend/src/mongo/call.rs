@@ -8,7 +8,7 @@ use millpond_metadata::{
 };
 use millpond_mongo::{
     Common, Request,
-    command::cursor::Cursor,
+    command::{cursor::Cursor, transaction::TOPICS_DATABASE},
     ensure,
     reply::{CursorBatch, with_fields},
 };
@@ -19,7 +19,7 @@ use millpond_node::{
 use millpond_query::{Code, Error};
 use millpond_runtime::{Nanos, Rt};
 use millpond_shard::CommitTime;
-use std::{cell::Cell, rc::Rc};
+use std::{borrow::Cow, cell::Cell, rc::Rc};
 
 pub(super) type Result<T = Reply> = std::result::Result<T, DocumentError>;
 
@@ -66,6 +66,8 @@ pub(super) struct Call<'a, R: Rt> {
     pub(super) caller: Caller,
     /// The fewest replicas of any collection that the command wrote to.
     replicas: Cell<Option<usize>>,
+    /// Whether a statement of the command has failed, which aborts its transaction.
+    pub(super) has_write_errors: Cell<bool>,
 }
 
 impl<'a, R: Rt> Call<'a, R> {
@@ -81,8 +83,16 @@ impl<'a, R: Rt> Call<'a, R> {
             session: common.session,
             deadline: common.time_ms_max.map(|ms| began + ms * 1_000_000),
             bypasses_validation: common.bypasses_validation,
+            transaction: None,
         };
-        Self { frontend, conn, request, common, caller, replicas: Cell::new(None) }
+        let (replicas, has_write_errors) = Default::default();
+        Self { frontend, conn, request, common, caller, replicas, has_write_errors }
+    }
+
+    /// Returns the same command with another caller.
+    pub(super) fn with_caller(&self, caller: Caller) -> Self {
+        let (replicas, has_write_errors) = Default::default();
+        Self { caller, replicas, has_write_errors, ..*self }
     }
 
     pub(super) fn rt(&self) -> &R {
@@ -127,7 +137,7 @@ impl<'a, R: Rt> Call<'a, R> {
         match operation {
             _ if !frontend.core.config.security.authorize => true,
             Operation::Create => frontend.may_create(conn, &namespace.topic()),
-            _ => frontend.may(conn, operation, ResourceType::Topic, &namespace.topic()),
+            _ => frontend.may(conn, operation, ResourceType::Topic, &topic_of(namespace)),
         }
     }
 
@@ -143,7 +153,7 @@ impl<'a, R: Rt> Call<'a, R> {
                 "not authorized: {} needs the right '{}' on the topic {}",
                 self.caller.user,
                 operation.name(),
-                namespace.topic()
+                topic_of(namespace)
             );
         }
         Ok(())
@@ -247,10 +257,17 @@ impl<'a, R: Rt> Call<'a, R> {
     }
 }
 
+/// Returns the topic of a collection, or the topic that a name in [`TOPICS_DATABASE`] stands for.
+fn topic_of(namespace: &Namespace) -> Cow<'_, str> {
+    let is_topic = namespace.database() == TOPICS_DATABASE;
+    if is_topic { namespace.collection().into() } else { namespace.topic() }
+}
+
 /// Fails for the names that MongoDB reserves. Writing users or views there would have no effect.
 pub(super) fn check_writable(namespace: &Namespace) -> Result<()> {
     let name = namespace.collection();
-    let is_reserved = name.starts_with("system.") && name != "system.js";
+    let is_reserved = (name.starts_with("system.") && name != "system.js")
+        || namespace.database() == TOPICS_DATABASE;
     ensure!(!is_reserved, Code::INVALID_NAMESPACE, "the name {namespace} is reserved");
     Ok(())
 }

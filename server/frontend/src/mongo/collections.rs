@@ -1,6 +1,6 @@
 //! Renames, compacts and drops collections and databases.
 
-use super::call::{Call, Reply, Result, check_uuid, not_found};
+use super::call::{Call, Reply, Result, check_uuid, check_writable, not_found};
 use millpond_bson::doc;
 use millpond_metadata::{
     catalog::{Collection, Namespace},
@@ -109,6 +109,7 @@ pub(super) async fn rename<R: Rt>(call: &Call<'_, R>) -> Result {
         Code::ILLEGAL_OPERATION,
         "a rename cannot involve a system collection"
     );
+    check_writable(&to)?;
     let is_oplog = to.as_str().starts_with("local.oplog.");
     ensure!(!is_oplog, Code::ILLEGAL_OPERATION, "the name {to} is reserved");
     let is_within = rename.target_uuid.is_none() || from.database() == to.database();

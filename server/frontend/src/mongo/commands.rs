@@ -4,14 +4,16 @@ use super::{
     call::{Call, Result},
     checks, collections, diagnostics, fail_point, handshake, host, indexes, listings, operations,
     options, plan_cache, reads, search_indexes, sessions, settings, sharding, stable_api, status,
-    users, writes,
+    transactions, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
 use millpond_metadata::security::acl::Operation::{
     self, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write,
 };
-use millpond_mongo::Trait::{self, Admin, Reads, Retryable, Snapshot, Stable, Writes};
+use millpond_mongo::Trait::{
+    self, Admin, Ends, Reads, Retryable, Snapshot, Stable, Transactional, Writes,
+};
 use millpond_node::{activity::Class, metrics::RequestKind};
 use millpond_query::Error;
 use millpond_runtime::Rt;
@@ -68,22 +70,24 @@ macro_rules! commands {
 
 // A filter reveals documents through counts and errors, so updates and deletes need `Read`.
 commands! {
-    find => reads::find, Collection(&[Read]), [Stable, Reads, Snapshot];
-    insert => writes::insert, Collection(&[Write]), [Stable, Writes, Retryable];
-    update => writes::update, Collection(&[Read, Write]), [Stable, Writes, Retryable];
-    delete => writes::delete, Collection(&[Read, Write]), [Stable, Writes, Retryable];
+    find => reads::find, Collection(&[Read]), [Stable, Reads, Snapshot, Transactional];
+    insert => writes::insert, Collection(&[Write]), [Stable, Writes, Retryable, Transactional];
+    update =>
+        writes::update, Collection(&[Read, Write]), [Stable, Writes, Retryable, Transactional];
+    delete =>
+        writes::delete, Collection(&[Read, Write]), [Stable, Writes, Retryable, Transactional];
     findAndModify | findandmodify =>
-        writes::find_and_modify, Collection(&[Read, Write]), [Stable, Writes, Retryable];
-    bulkWrite => writes::bulk_write, InHandler, [Admin, Stable, Writes, Retryable];
-    aggregate => reads::aggregate, InHandler, [Stable, Reads, Snapshot, Writes];
+        writes::find_and_modify, Collection(&[Read, Write]), [Stable, Writes, Retryable, Transactional];
+    bulkWrite => writes::bulk_write, InHandler, [Admin, Stable, Writes, Retryable, Transactional];
+    aggregate => reads::aggregate, InHandler, [Stable, Reads, Snapshot, Writes, Transactional];
     count => reads::count, Collection(&[Read]), [Stable, Reads];
-    distinct => reads::distinct, Collection(&[Read]), [Reads, Snapshot];
+    distinct => reads::distinct, Collection(&[Read]), [Reads, Snapshot, Transactional];
     // Drivers repeat the read concern of a snapshot session; the cursor keeps its own.
-    getMore => reads::get_more, InHandler, [Stable, Reads, Snapshot];
-    killCursors => reads::kill_cursors, User, [Stable, Reads, Snapshot];
+    getMore => reads::get_more, InHandler, [Stable, Reads, Snapshot, Transactional];
+    killCursors => reads::kill_cursors, User, [Stable, Reads, Snapshot, Transactional];
     explain => reads::explain, InHandler, [Stable];
 
-    hello => handshake::hello, Anonymous, [Stable];
+    hello => handshake::hello, Anonymous, [Stable, Transactional];
     isMaster | ismaster => handshake::hello, Anonymous, [];
     saslStart => handshake::sasl_start, Anonymous, [Stable];
     saslContinue => handshake::sasl_continue, Anonymous, [Stable];
@@ -118,6 +122,8 @@ commands! {
     shardCollection | shardcollection => sharding::shard_collection, InHandler, [Admin, Writes];
     listShards | listshards => sharding::list_shards, Cluster(Describe), [Admin];
 
+    commitTransaction => transactions::commit, User, [Admin, Stable, Writes, Ends];
+    abortTransaction => transactions::abort, User, [Admin, Stable, Writes, Ends];
     startSession => sessions::start, User, [];
     refreshSessions => sessions::refresh, User, [Stable];
     endSessions => sessions::end, User, [Stable];
@@ -169,8 +175,7 @@ commands! {
 }
 
 /// Commands of MongoDB that are refused by name, with the feature that they belong to.
-const UNSUPPORTED: [(&str, &[&str]); 6] = [
-    ("a multi-document transaction", &["commitTransaction", "abortTransaction"]),
+const UNSUPPORTED: [(&str, &[&str]); 5] = [
     (
         "changing a shard key",
         &["reshardCollection", "refineCollectionShardKey", "unshardCollection"],

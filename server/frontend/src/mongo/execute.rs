@@ -5,7 +5,7 @@
 use super::{
     call::{Call, Reply, Result},
     commands::{self, Right, Row},
-    fail_point, tracking,
+    fail_point, tracking, transactions,
 };
 use crate::{Frontend, conn::Conn};
 use futures_lite::future::or;
@@ -102,7 +102,8 @@ fn admit<'a, R: Rt>(
 
 async fn run<R: Rt>(call: &Call<'_, R>, row: &Row, envelope: &mut Envelope) -> Result {
     let core = &call.frontend.core;
-    envelope.is_retryable_write = call.common.txn_number.is_some();
+    envelope.is_retryable_write = call.common.txn_number.is_some() || row.has(Trait::Ends);
+    envelope.is_in_transaction = call.common.transaction.is_some();
     if core.lifecycle.is_catching_up() {
         // Users and ACLs may be stale. A failed heartbeat makes the driver choose another node.
         let why = NodeError::CatchingUp.to_string();
@@ -112,9 +113,18 @@ async fn run<R: Rt>(call: &Call<'_, R>, row: &Row, envelope: &mut Envelope) -> R
     if core.config.mongo.test_commands {
         Box::pin(fail_point::inject(call, row.names, envelope)).await?;
     }
-    let reply = row.handle(call).await.inspect_err(|error| {
+    let handled = match call.common.transaction.filter(|_| !row.has(Trait::Ends)) {
+        None => row.handle(call).await,
+        Some(place) => {
+            Box::pin(transactions::within(call, place, async |call| row.handle(call).await)).await
+        }
+    };
+    let reply = handled.inspect_err(|error| {
         // Only the cursor's node knows whether it is a change stream. Others ignore the label.
-        if row.class() == Class::GetMore && matches!(error, DocumentError::Unavailable { .. }) {
+        if row.class() == Class::GetMore
+            && !envelope.is_in_transaction
+            && matches!(error, DocumentError::Unavailable { .. })
+        {
             envelope.labels = resumable_labels(Code::HOST_UNREACHABLE);
         }
     })?;

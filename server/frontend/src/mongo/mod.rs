@@ -7,7 +7,7 @@
 //! - [`execute`]: one command, whichever protocol carried it
 //! - [`commands`]: the table of commands; start here
 //! - [`handshake`], [`writes`], [`reads`], [`explain`], [`collections`], [`indexes`], [`listings`],
-//!   [`sessions`], [`sharding`], [`diagnostics`], [`fail_point`]: the handlers
+//!   [`sessions`], [`transactions`], [`sharding`], [`diagnostics`], [`fail_point`]: the handlers
 //! - [`users`], [`operations`], [`status`], [`settings`], [`host`], [`checks`]: the handlers for
 //!   administrators; [`tracking`] records what they report
 //! - [`call`]: the argument and the result of a handler
@@ -36,6 +36,7 @@ mod sharding;
 mod stable_api;
 mod status;
 mod tracking;
+mod transactions;
 mod transport;
 mod users;
 mod writes;

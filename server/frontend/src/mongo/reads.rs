@@ -27,6 +27,7 @@ use millpond_shard::ReadConcern;
 pub(super) async fn find<R: Rt>(call: &Call<'_, R>) -> Result {
     let (namespace, find) = (call.namespace()?, read::find(call.request)?);
     let cursor = find.cursor;
+    refuse_in_transaction(call, cursor.is_tailable, "a tailable cursor")?;
     call.open(plan_find(call, &namespace, find).await?, cursor).await
 }
 
@@ -41,9 +42,20 @@ async fn plan_find<R: Rt>(call: &Call<'_, R>, namespace: &Namespace, find: Find)
     call.documents().find(namespace, &find.query, &options).await
 }
 
+fn refuse_in_transaction<R: Rt>(call: &Call<'_, R>, is_used: bool, feature: &str) -> Result<()> {
+    ensure!(
+        !is_used || call.caller.transaction.is_none(),
+        Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION,
+        "{feature} cannot be used in a transaction"
+    );
+    Ok(())
+}
+
 fn read_options<R: Rt>(call: &Call<'_, R>, options: Options) -> ReadOptions {
     let Options { collation, variables, hints, forbids_disk_use } = options;
-    let (concern, explains) = (call.common.read_concern.state, call.request.name() == "explain");
+    let snapshot = call.caller.transaction.as_ref().map(|it| ReadConcern::At(it.pin()));
+    let concern = snapshot.unwrap_or(call.common.read_concern.state);
+    let explains = call.request.name() == "explain";
     ReadOptions {
         collation,
         variables,
@@ -109,6 +121,10 @@ async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Resu
         Code::API_STRICT_ERROR,
         "this aggregation is not part of the Stable API"
     );
+    let reads_documents =
+        matches!(query.source(), None | Some(Source::Collection | Source::Documents));
+    refuse_in_transaction(call, !reads_documents, "the first stage of this pipeline")?;
+    refuse_in_transaction(call, query.output().is_some(), "$out or $merge")?;
     let is_stream = matches!(query.source(), Some(Source::ChangeStream(_)));
     let is_snapshot = call.common.read_concern.is_snapshot();
     ensure!(

@@ -1,5 +1,5 @@
-//! Sessions. The cluster has no registry of them: a session exists in its cursors, and in the shards
-//! that remember its last retryable write. Both expire by themselves.
+//! Sessions. The cluster has no registry of them: a session exists in its cursors, in its
+//! transaction, and in the shards that remember its last write. All expire by themselves.
 
 use super::call::{Call, Reply, Result};
 use millpond_bson::{Value, doc};

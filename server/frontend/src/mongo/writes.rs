@@ -1,14 +1,20 @@
 //! `insert`, `update`, `delete`, `findAndModify` and `bulkWrite`.
 
-use super::call::{Call, Reply, Result, check_writable, compute};
+use super::{
+    call::{self, Call, Reply, Result, compute},
+    transactions,
+};
 use millpond_bson::{Document, doc};
 use millpond_metadata::{
     catalog::Namespace,
     security::acl::Operation::{Create, Read, Write},
 };
 use millpond_mongo::{
-    command::write::{self, BulkWrite, Kind, Operation, Writes},
-    reply::write as reply,
+    command::{
+        transaction::TOPICS_DATABASE,
+        write::{self, BulkWrite, Kind, Operation, Writes},
+    },
+    reply::{is_transient, write as reply},
 };
 use millpond_node::documents::Written;
 use millpond_query::{Code, Error};
@@ -17,6 +23,15 @@ use std::time::Duration;
 
 /// The usual size of a statement's result in a reply, in bytes.
 const RESULT_BYTES: usize = 64;
+
+/// Fails for a name that is reserved, unless it stands for a topic.
+fn check_writable(namespace: &Namespace) -> Result<()> {
+    if is_topic(namespace) { Ok(()) } else { call::check_writable(namespace) }
+}
+
+fn is_topic(namespace: &Namespace) -> bool {
+    namespace.database() == TOPICS_DATABASE
+}
 
 pub(super) async fn insert<R: Rt>(call: &Call<'_, R>) -> Result {
     batch(call, Kind::Insert, call.parse(write::insert).await?).await
@@ -81,7 +96,7 @@ async fn authorize_targets<R: Rt>(
         let namespace = Namespace::parse(&name)?;
         call.authorize(if is_read { &[Read, Write] } else { &[Write] }, &namespace)?;
         check_writable(&namespace)?;
-        let must_exist = may_insert && !call.may(Create, &namespace);
+        let must_exist = may_insert && !is_topic(&namespace) && !call.may(Create, &namespace);
         if must_exist && call.documents().collection(&namespace).await?.is_none() {
             call.authorize(&[Create], &namespace)?;
         }
@@ -121,6 +136,9 @@ async fn execute_runs<R: Rt>(
 ) -> Result<Written> {
     let Writes { operations, ordered, variables, keep_empty_timestamps } = writes;
     let retry_id = call.common.txn_number.and_then(|number| call.caller.transaction_id(number));
+    if let Some(id) = retry_id {
+        call.documents().supersede(id);
+    }
     let (mut operations, mut all) = (operations.into_iter().peekable(), Written::default());
     while let Some(Operation { target, statement }) = operations.next() {
         let joins = |next: &Operation| next.target == target;
@@ -140,9 +158,19 @@ async fn execute_runs<R: Rt>(
         all.permit = None;
         let written = write_to(call, &targets[target], run, projection).await;
         let mut written = written.map_err(|error| error.or_applied(first_statement > 0))?;
+        if call.caller.transaction.is_some()
+            && let Some(error) = written.outcomes.iter().find_map(|it| it.error.as_deref())
+        {
+            // Drivers look for the label of a conflict only on the error of a whole command.
+            if is_transient(error.code) {
+                return Err(error.clone().into());
+            }
+            call.has_write_errors.set(true);
+        }
         all.outcomes.append(&mut written.outcomes);
         (all.time, all.permit) = (all.time.max(written.time), written.permit);
-        if ordered && all.outcomes.last().is_some_and(|last| last.error.is_some()) {
+        let has_failed = all.outcomes.last().is_some_and(|last| last.error.is_some());
+        if (ordered && has_failed) || call.has_write_errors.get() {
             break;
         }
         call.rt().yield_if_needed().await;
@@ -156,6 +184,10 @@ async fn write_to<R: Rt>(
     write: millpond_shard::Write,
     projection: Option<&Document>,
 ) -> Result<Written> {
+    if is_topic(namespace) {
+        let events = transactions::add_events(call, namespace.collection(), write.statements);
+        return Box::pin(events).await;
+    }
     let (documents, may_create) = (call.documents(), call.may(Create, namespace));
     let written = match projection {
         None => documents.write(namespace, write, may_create).await?,

@@ -5,8 +5,13 @@ use crate::{
     config::MemoryPlan,
     cursors::{Budget, CursorTable},
 };
-use millpond_runtime::Nanos;
-use std::{cell::Cell, rc::Rc};
+use millpond_runtime::{GroupId, Nanos};
+use millpond_shard::{TransactionId, transaction::Publisher};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    rc::Rc,
+};
 
 /// The temporary files of a core's queries may be this many times as large as their memory.
 const SPILL_FACTOR: usize = 128;
@@ -25,6 +30,10 @@ pub(crate) struct Router {
     pub(crate) lease_end: Cell<Nanos>,
     /// When the lease is next renewed in the background, if it is in use.
     pub(crate) lease_renewal: Cell<Nanos>,
+    /// The publishers that no commit is using. There are as many as commits ever ran at once.
+    pub(crate) publishers: RefCell<Vec<Publisher>>,
+    /// The overdue transactions of this core's shards that a task is looking after.
+    pub(crate) recovering: RefCell<BTreeSet<(GroupId, TransactionId)>>,
 }
 
 impl Router {
@@ -38,6 +47,8 @@ impl Router {
             serving: ServingPools::new(plan.calls / 4 * 3),
             lease_end: Cell::new(0),
             lease_renewal: Cell::new(0),
+            publishers: RefCell::default(),
+            recovering: RefCell::default(),
         }
     }
 }

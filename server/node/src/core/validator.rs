@@ -13,6 +13,7 @@ use millpond_batch::{
 };
 use millpond_metadata::catalog::TopicSettings;
 use millpond_runtime::Rt;
+use millpond_shard::transaction::Publisher;
 use std::cell::RefCell;
 
 /// A topic's validation rules for produced batches.
@@ -85,7 +86,7 @@ impl Validator {
         scratch.shrink();
         self.scratch.replace(scratch);
         match validated {
-            Ok(validated) => Ok(validated.apply(batch)),
+            Ok(validated) => check_producer(validated.apply(batch)),
             Err(error) => {
                 self.refused.borrow_mut().count(&error);
                 Err(refusal(error))
@@ -120,6 +121,15 @@ impl Validator {
             rt.yield_if_needed().await;
         }
     }
+}
+
+/// Refuses the producer ids with which the server appends the events of transactions.
+fn check_producer(header: Header) -> Result<Header, NodeError> {
+    if !Publisher::reserves(header.producer_id) {
+        return Ok(header);
+    }
+    let reason = format!("the producer id {} is reserved", header.producer_id);
+    Err(NodeError::BatchRejected { reason, advice: "use an id from InitProducerId" })
 }
 
 /// Classifies a validation error for the producer.

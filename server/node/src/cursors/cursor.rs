@@ -7,7 +7,7 @@ use super::{
     spill::SpillFile,
     stream::Stream,
 };
-use crate::evaluator::Evaluator;
+use crate::{evaluator::Evaluator, transactions::Transaction};
 use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
@@ -17,7 +17,10 @@ use millpond_query::{
 };
 use millpond_runtime::{Nanos, Rt};
 use millpond_shard::{CommitTime, ReadConcern, Scanned};
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 /// Memory of an idle cursor without a pipeline, with its entry in the table.
 const CURSOR_BYTES: usize = 1 << 10;
@@ -91,6 +94,8 @@ pub(crate) struct Cursor {
     pub(crate) time_left: Option<Nanos>,
     /// The state that the command reads.
     pub(crate) concern: ReadConcern,
+    /// The transaction whose own changes the later batches see.
+    pub(crate) transaction: Option<Arc<Transaction>>,
     /// `None` without a pipeline.
     pub(crate) scope: Option<Box<Scope>>,
     pub(crate) subqueries: BTreeMap<Requester, OpenSubquery>,
@@ -116,6 +121,7 @@ impl Cursor {
             snapshot: None,
             time_left: None,
             concern: ReadConcern::default(),
+            transaction: None,
             scope: None,
             subqueries: BTreeMap::new(),
             spill_file: None,

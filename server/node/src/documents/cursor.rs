@@ -14,6 +14,7 @@ use crate::{
     cursors::{CursorId, Owner, bytes_of, not_found},
 };
 use millpond_bson::DOCUMENT_BYTES_MAX;
+use millpond_metadata::security::fingerprint;
 use millpond_query::Error as QueryError;
 use millpond_runtime::{Nanos, NodeId, Rt, SchedulingClass};
 use std::{borrow::Borrow, rc::Rc, sync::Arc, time::Duration};
@@ -73,6 +74,7 @@ impl<R: Rt> Documents<'_, R> {
             return Ok(batch);
         }
         cursor.charge_idle()?;
+        cursor.transaction.clone_from(&self.caller.transaction);
         // The time limit of a tailable cursor is that of its first batch.
         cursor.time_left = self.time_left().filter(|_| !options.is_tailable && !cursor.awaits_data);
         let idle_max = if options.no_timeout { IDLE_WITHOUT_TIMEOUT_MAX } else { IDLE_MAX };
@@ -135,7 +137,8 @@ impl<R: Rt> Documents<'_, R> {
         self.control(node, Control::KillCursor(id, self.caller.user.to_string())).await
     }
 
-    /// Closes the cursors of sessions on all nodes. Those of an unreachable node time out instead.
+    /// Closes the cursors and aborts the transactions of sessions on all nodes.
+    /// Those of an unreachable node time out instead.
     pub async fn kill_sessions(self, sessions: Sessions) -> Result<()> {
         let (mut users, mut sessions) = match sessions {
             Sessions::Own(sessions) => (vec![self.caller.user.to_string()], sessions),
@@ -173,6 +176,9 @@ impl<R: Rt> Documents<'_, R> {
         users: Vec<String>,
         sessions: Vec<[u8; 16]>,
     ) -> Result<()> {
+        let mut owners = Vec::from_iter(users.iter().map(|user| fingerprint(user)));
+        owners.sort_unstable();
+        self.abort_transactions_of(|id| selects(&owners, &id.user) && selects(&sessions, &id.uuid));
         let is_killed = Arc::new(move |session: &[u8; 16], user: &str| {
             selects(&users, user) && selects(&sessions, session)
         });
@@ -219,7 +225,13 @@ impl<R: Rt> Core<R> {
         let time_left = time_left.into_iter().chain(cursor.time_left).min();
         let deadline = time_left.map(|left| began.saturating_add(left));
         let (user, session) = (owner.user.into(), owner.session);
-        let caller = Caller { user, session, deadline, ..Caller::default() };
+        let caller = Caller {
+            user,
+            session,
+            deadline,
+            transaction: cursor.transaction.clone(),
+            ..Caller::default()
+        };
         let docs = self.documents(&caller);
         if let Some(position) = cursor.position() {
             docs.check_exists(position.shard.topic_id).await?;

@@ -10,13 +10,17 @@ use millpond_metadata::catalog::{
     Alter, Collection, CollectionChange, Namespace, Rename, Sharding,
 };
 use millpond_runtime::Nanos;
-use millpond_shard::{Malformed, Operation, Request, ShardId, Wire, wire_enum, wire_struct};
+use millpond_shard::{
+    Malformed, Operation, Request, ShardId, TransactionId, Wire, transaction::Command, wire_enum,
+    wire_struct,
+};
 
 /// Largest request of the class [`CallClass::SmallWrite`].
 const SMALL_WRITE_BYTES: usize = 16 << 10;
 
 /// A request to another node, which does not forward it.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
 pub(super) enum Call {
     /// Executes on a shard. Returns `Result<Response, millpond_shard::Error>`.
     Shard(ShardId, Request),
@@ -37,7 +41,8 @@ impl Call {
                 Operation::Indexes(_) | Operation::Reduce(..) | Operation::Changes(_) => {
                     CallClass::Read
                 }
-                Operation::Seal => CallClass::SmallWrite,
+                Operation::Seal | Operation::Transaction(_, Command::Join) => CallClass::SmallWrite,
+                Operation::Transaction(..) | Operation::Publish(_) => CallClass::Commit,
             },
             Self::GetMore(_) => CallClass::Cursor,
             Self::Control(_) => CallClass::Control,
@@ -70,6 +75,8 @@ pub(super) enum Control {
     KillSessions { users: Vec<String>, sessions: Vec<[u8; 16]> },
     /// Changes users, at the catalog's leader. Holds an encoded `AccountChange`.
     Account(Bytes),
+    /// Returns whether the node may still commit a transaction that it has started.
+    IsAlive(TransactionId),
 }
 
 /// A [`CollectionChange`] with an encoding.
@@ -79,7 +86,7 @@ pub(super) struct CatalogChange(pub(super) CollectionChange);
 wire_enum!(Call { 1 => Shard(shard, request), 2 => GetMore(request), 3 => Control(request) });
 wire_enum!(Control {
     1 => Change(change), 2 => CatchUp, 3 => KillCursor(id, user),
-    4 => KillSessions { users, sessions }, 16 => Account(change)
+    4 => KillSessions { users, sessions }, 16 => Account(change), 17 => IsAlive(id)
 });
 wire_enum!(DocumentError {
     1 => Failed(error), 2 => Unavailable { why, maybe_applied }, 3 => TimedOut

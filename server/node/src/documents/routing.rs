@@ -12,8 +12,11 @@ use crate::{
     core::Core,
 };
 use millpond_metadata::catalog::{Hosting, Partition};
-use millpond_runtime::{NodeId, Rt};
-use millpond_shard::{Error as ShardError, ErrorKind, Operation, Request, Response, ShardId, Wire};
+use millpond_runtime::{GroupId, NodeId, Rt};
+use millpond_shard::{
+    CommitTime, Error as ShardError, ErrorKind, Operation, Request, Response, ShardId, Wire,
+    transaction::{Command, Membership, Status},
+};
 use std::rc::Rc;
 
 impl<R: Rt> Documents<'_, R> {
@@ -51,8 +54,16 @@ impl<R: Rt> Documents<'_, R> {
             node: hint.unwrap_or_else(|| self.likely_leader(shard, &mut failed)),
             log_dir: shard.log_dir.0,
         }) {
-            let mut error = match self.attempt(to, id, operation).await {
+            let member = self.membership(id, operation)?;
+            let mut error = match self.attempt(to, id, operation, member.map(|it| it.1)).await {
                 Ok(response) => {
+                    if let (Some((group, _)), Some(transaction), Response::Written(written)) =
+                        (member, &self.caller.transaction, &response)
+                    {
+                        let joined =
+                            written.joined.ok_or_else(DocumentError::unexpected_response)?;
+                        transaction.note_write(group, joined)?;
+                    }
                     if hint.is_some() || !failed.is_empty() {
                         self.refresh_leader(id);
                     }
@@ -76,6 +87,23 @@ impl<R: Rt> Documents<'_, R> {
             retries.pause(self.core, error.into()).await?;
         }
         if retries.maybe_applied() { Err(DocumentError::collection_gone()) } else { Ok(None) }
+    }
+
+    /// Returns a shard's group and what it needs to know of the caller's transaction, if the
+    /// operation takes part in that.
+    fn membership(
+        self,
+        id: ShardId,
+        operation: &Operation,
+    ) -> Result<Option<(GroupId, Membership)>> {
+        let Some(transaction) = &self.caller.transaction else { return Ok(None) };
+        let is_write = match operation {
+            Operation::Write(_) | Operation::Transaction(_, Command::Join) => true,
+            Operation::Scan(_) | Operation::Plan(_) | Operation::Reduce(..) => false,
+            _ => return Ok(None),
+        };
+        let group = self.core.group_of(id).ok_or_else(DocumentError::collection_gone)?;
+        Ok(Some((group, transaction.membership(self.this_node(), group, is_write)?)))
     }
 
     /// Returns the last known leader or, if that has failed, each other replica in turn.
@@ -106,6 +134,7 @@ impl<R: Rt> Documents<'_, R> {
         to: Destination,
         id: ShardId,
         operation: &Operation,
+        membership: Option<Membership>,
     ) -> Result<Response, ShardError> {
         let left_ms =
             self.time_left().and_then(|left| u32::try_from(left.div_ceil(1_000_000)).ok());
@@ -113,6 +142,7 @@ impl<R: Rt> Documents<'_, R> {
             operation: operation.clone(),
             timeout_ms: left_ms.unwrap_or(u32::MAX),
             cluster_time: self.core.cluster_time(),
+            membership,
         };
         let response = if to.node == self.this_node() {
             if let Operation::Scan(scan) = &mut request.operation
@@ -137,6 +167,8 @@ impl<R: Rt> Documents<'_, R> {
             Response::Planned(plan) => plan.time,
             Response::Indexes(list) => list.time,
             Response::Changes(page) => page.closed,
+            Response::Transaction(Status::Prepared(time, _) | Status::Committed(time)) => *time,
+            Response::Transaction(_) => CommitTime::default(),
         });
         Ok(response)
     }
@@ -187,11 +219,14 @@ impl<R: Rt> Core<R> {
         self.with_shard(ShardId { number: 1, ..id }, |_| ()).is_some()
     }
 
-    /// Reads the placement of a shard.
+    pub(super) fn group_of(&self, id: ShardId) -> Option<GroupId> {
+        self.with_shard(id, |shard| shard.group)
+    }
+
+    /// Reads the placement of a shard, or of a partition that receives events.
     fn with_shard<T>(&self, id: ShardId, read: impl FnOnce(&Partition) -> T) -> Option<T> {
         let catalog = self.catalog.borrow();
-        let topic = catalog.topic_by_id(id.topic_id).filter(|topic| topic.collection.is_some())?;
-        topic.partitions.get(id.number as usize).map(read)
+        catalog.topic_by_id(id.topic_id)?.partitions.get(id.number as usize).map(read)
     }
 }
 

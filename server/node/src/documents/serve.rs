@@ -121,6 +121,7 @@ impl<R: Rt> Documents<'_, R> {
                 Ok(self.core.change(Change::Collection(change.0)).await?.changed)
             }
             Control::Account(change) => self.change_accounts_here(&change).await,
+            Control::IsAlive(id) => Ok(self.is_transaction_alive(id)),
             Control::CatchUp => self.catch_up().await.map(|()| true),
             Control::KillCursor(id, user) => self.kill_on_this_node(id, user).await,
             Control::KillSessions { users, sessions } => {

@@ -38,7 +38,10 @@ impl<R: Rt> Core<R> {
     async fn sweep(&self, group: GroupId) -> Result<(), Error> {
         let execute = |operation, timeout_ms| {
             let cluster_time = self.cluster_time();
-            self.execute_on_shard(group, Request { operation, timeout_ms, cluster_time })
+            self.execute_on_shard(
+                group,
+                Request { operation, timeout_ms, cluster_time, membership: None },
+            )
         };
         let listed = execute(Operation::Indexes(IndexCommand::List), EXPIRE_MS_MAX).await?;
         let Response::Indexes(list) = listed else { return Ok(()) };

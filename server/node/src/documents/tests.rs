@@ -98,7 +98,8 @@ fn long_reads_leave_the_core() {
         let shard = docs.lookup(&orders()).expect("it exists").shard(0);
         // Only the request of another node brings its filter to the shard.
         let cluster_time = docs.core.cluster_time();
-        let request = Request { operation: scan, timeout_ms: u32::MAX, cluster_time };
+        let request =
+            Request { operation: scan, timeout_ms: u32::MAX, cluster_time, membership: None };
         let scanned = async { Ok(docs.core.execute_on_this_node(shard, request).await?) };
         let page = off_core(docs, scanned).await;
         assert!(matches!(page, Response::Scanned(page) if page.documents.len() == 1));

@@ -129,8 +129,16 @@ impl<R: Rt> Documents<'_, R> {
         // Each further round follows a drop or a rename of the collection.
         loop {
             let Some(target) = self.target_of(recipient, write).await? else {
+                // A transaction has seen that the collection is empty.
+                if let Some(transaction) = &self.caller.transaction {
+                    transaction.pin();
+                }
                 let outcomes = self.until_deadline(self.parse_only(write)).await?;
-                return Ok(millpond_shard::Written { outcomes, time: self.core.cluster_time() });
+                return Ok(millpond_shard::Written {
+                    outcomes,
+                    time: self.core.cluster_time(),
+                    joined: None,
+                });
             };
             if target.is_view() {
                 return Ok(self.refused_by_view(&target, write));
@@ -158,7 +166,7 @@ impl<R: Rt> Documents<'_, R> {
         let error = Some(Box::new(Error::new(Code::COMMAND_NOT_SUPPORTED_ON_VIEW, message)));
         let count = if write.ordered { 1 } else { write.statements.len() };
         let outcomes = vec![Outcome { error, ..Outcome::default() }; count];
-        millpond_shard::Written { outcomes, time: self.core.cluster_time() }
+        millpond_shard::Written { outcomes, time: self.core.cluster_time(), joined: None }
     }
 
     /// Returns the outcomes of updates and deletes on a collection that does not exist.

@@ -13,6 +13,8 @@ pub struct DocumentSnapshot {
     pub examined: u64,
     /// Records applied to the stores, also by followers and rebuilds.
     pub records_applied: u64,
+    /// Prepared transactions that a shard had to complete, because their router did not.
+    pub transactions_recovered: u64,
     /// Shards used in the last seconds.
     pub shards_active: u64,
     /// Memory of the stores and of pending writes, in bytes.

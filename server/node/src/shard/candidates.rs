@@ -40,7 +40,7 @@ enum Source<'a, R: Rt> {
 impl<'a, R: Rt> Candidates<'a, R> {
     pub(super) async fn new(shard: &'a Execution<'a, R>, mut access: Access) -> Result<Self> {
         let is_sorted = access.is_sorted;
-        let source = if access.id_ranges().is_some() {
+        let source = if access.id_ranges().is_some() && shard.membership.get().is_none() {
             Source::Ids(ById::new(shard, access.legs.remove(0).ranges, access.direction)?)
         } else {
             Source::Indexes(IndexCandidates::new(shard, access).await?)

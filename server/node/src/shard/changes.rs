@@ -6,7 +6,7 @@
 use super::{
     execution::Execution,
     failure::{Result, of_log, unavailable},
-    read,
+    isolation,
 };
 use millpond_batch::{DecompressLimits, records};
 use millpond_log::ReadLimits;
@@ -21,6 +21,8 @@ use std::{collections::VecDeque, time::Duration};
 
 /// Size at which a response ends, whatever the request allows.
 const BYTES_MAX: usize = 1 << 20;
+/// How long a request that closes a time waits for the transactions that were prepared before it.
+const RESOLVED_WAIT: Duration = Duration::from_millis(100);
 
 /// Returns the next changes.
 pub(crate) async fn read<R: Rt>(
@@ -29,7 +31,10 @@ pub(crate) async fn read<R: Rt>(
 ) -> Result<Response> {
     shard.replica.note_watched();
     if let Some(time) = request.close {
-        read::close(shard, time).await?;
+        isolation::close(shard, time, None).await?;
+        // Otherwise the stream would repeat its request at once.
+        let resolved = isolation::await_prepared(shard, None, |_, prepared| prepared <= time);
+        timeout(shard.rt(), RESOLVED_WAIT, resolved).await.unwrap_or(Ok(()))?;
     }
     let from = match request.from {
         Some(offset) => offset,
@@ -39,6 +44,7 @@ pub(crate) async fn read<R: Rt>(
         let (limit, applied) = (request.wait_ms.into(), shard.leader.wait_applied(from.plus(1)));
         timeout(shard.rt(), Duration::from_millis(limit), applied).await.unwrap_or(Ok(()))?;
     }
+    let backlog = shard.replica.storage().backlog();
     let (state, bytes_max) =
         (shard.replica.storage().state(), BYTES_MAX.min(request.bytes_max as usize));
     let mut records =
@@ -48,9 +54,9 @@ pub(crate) async fn read<R: Rt>(
         && let Some(mut record) = records.next().await?
     {
         if record.offset > page.next {
-            check_gap(shard, request.after, record.time)?;
+            check_gap(shard, request.after, record.logged)?;
         }
-        (page.next, page.closed) = (record.offset.plus(1), record.time);
+        (page.next, page.closed) = (record.offset.plus(1), record.closed);
         let is_index = record.kind == ChangeKind::Indexes && request.wants_indexes;
         let is_wanted = record.time > request.after && (is_index || record.kind.changes_document());
         if is_wanted
@@ -68,7 +74,7 @@ pub(crate) async fn read<R: Rt>(
     }
     page.has_more = bytes >= bytes_max && page.next < state.end;
     if !page.has_more {
-        page.closed = state.time.max(request.close.unwrap_or_default());
+        page.closed = backlog.closed(state.time.max(request.close.unwrap_or_default()));
     }
     Ok(Response::Changes(page))
 }

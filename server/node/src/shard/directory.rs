@@ -69,6 +69,8 @@ pub(crate) struct Directory<R: Rt> {
     /// Shards with records to apply, and those of them whose records are no longer in memory.
     advanced: GroupQueue,
     behind: GroupQueue,
+    /// Shards that had transactions at the last maintenance tick.
+    with_transactions: GroupQueue,
     recent: RefCell<Recent>,
     has_tasks: Cell<bool>,
     /// Whether the store is damaged and not reset yet.
@@ -98,6 +100,7 @@ impl<R: Rt> Directory<R> {
             activated: Notify::new(),
             advanced: GroupQueue::default(),
             behind: GroupQueue::default(),
+            with_transactions: GroupQueue::default(),
             recent: RefCell::default(),
             has_tasks: Cell::new(false),
             is_damaged: Cell::new(false),
@@ -165,11 +168,13 @@ impl<R: Rt> Directory<R> {
 
     /// Starts to apply the committed records that the store lacks. Until then the shard is building.
     fn resume(self: &Rc<Self>, group: GroupId) {
-        let applied = self.stored(group).map_or(Offset(0), |stored| stored.progress.applied);
-        if self.holds(group) && applied < self.high_watermark(group) {
+        let progress = self.stored(group).map(|stored| stored.progress).unwrap_or_default();
+        if self.holds(group) && progress.applied < self.high_watermark(group) {
             self.driver.set_building(group, true);
             self.wake(group);
-        } else if self.index_trees.borrow().get(&group).is_some_and(|trees| !trees.are_built()) {
+        } else if Storage::has_backlog(&progress)
+            || self.index_trees.borrow().get(&group).is_some_and(|trees| !trees.are_built())
+        {
             self.wake(group);
         }
     }
@@ -203,6 +208,11 @@ impl<R: Rt> Directory<R> {
     /// Returns a record of a watched shard, if it was applied recently.
     pub(super) fn recent(&self, group: GroupId, offset: Offset) -> Option<Changed> {
         self.recent.borrow().get(group, offset)
+    }
+
+    /// Waits for a shard that has transactions. Each is returned about twice a second.
+    pub(crate) async fn next_with_transactions(&self) -> GroupId {
+        self.with_transactions.pop().await
     }
 
     /// Whether a group is a shard in this directory.

@@ -2,11 +2,12 @@
 
 use super::{
     directory::Directory,
-    failure::{Result, of_log, of_partition, unavailable},
+    failure::{Result, lost_workspace, of_log, of_partition, unavailable},
     index_tree::IndexTree,
     indexes::IndexSet,
     leader::Leader,
     replica::Replica,
+    workspace::Workspace,
 };
 use crate::{
     budget::{MemoryPermit, Pool},
@@ -25,6 +26,7 @@ use millpond_shard::{
     entry::Entry,
     indexes::Phase,
     time::{AHEAD_MS_MAX, FUTURE_MS_MAX},
+    transaction::{Membership, View},
 };
 use millpond_store::Time;
 use std::{
@@ -84,7 +86,7 @@ impl Resources {
         }
     }
 
-    pub(super) fn count(&self, count: impl FnOnce(&mut DocumentSnapshot)) {
+    pub(crate) fn count(&self, count: impl FnOnce(&mut DocumentSnapshot)) {
         count(&mut self.counters.borrow_mut());
     }
 
@@ -110,6 +112,8 @@ pub(crate) struct Execution<'a, R: Rt> {
     pub(super) partition: Rc<Partition<R>>,
     pub(super) replica: Rc<Replica>,
     pub(super) leader: Rc<Leader>,
+    /// The transaction of the request. A write may advance or pin its view.
+    pub(super) membership: Cell<Option<Membership>>,
 }
 
 impl<'a, R: Rt> Execution<'a, R> {
@@ -121,6 +125,7 @@ impl<'a, R: Rt> Execution<'a, R> {
         resources: &'a Resources,
         directory: &'a Rc<Directory<R>>,
         partition: Rc<Partition<R>>,
+        membership: Option<Membership>,
     ) -> Result<Self> {
         let mut waited = Duration::ZERO;
         loop {
@@ -143,6 +148,7 @@ impl<'a, R: Rt> Execution<'a, R> {
                             partition,
                             replica,
                             leader,
+                            membership: Cell::new(membership),
                         });
                     }
                     "its store is catching up on the log"
@@ -240,9 +246,45 @@ impl<'a, R: Rt> Execution<'a, R> {
         }
     }
 
+    /// Whether the leader knows the transactions that its predecessors have prepared.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.leader.is_restored()
+    }
+
+    /// Calls `access` with the workspace of the request's transaction. Fails unless that is open.
+    pub(super) fn workspace<T>(&self, access: impl FnOnce(&mut Workspace) -> T) -> Result<T> {
+        let id = self.membership.get().ok_or_else(lost_workspace)?.id;
+        let found =
+            self.leader.workspaces(|all| all.get_mut(&id).filter(|it| it.is_open()).map(access));
+        Ok(found.ok_or_else(lost_workspace)?)
+    }
+
+    pub(super) fn set_view(&self, view: View) {
+        self.membership.update(|membership| membership.map(|it| Membership { view, ..it }));
+    }
+
+    /// Returns the version that the request's transaction has written; `Some(None)` after a delete.
+    pub(super) fn own_version(&self, key: &[u8]) -> Option<Option<Entry>> {
+        let id = self.membership.get()?.id;
+        self.leader.workspaces(|all| all.get(&id)?.version(key))
+    }
+
+    /// Returns the version of a document that a write sees: in a transaction that of its snapshot.
+    pub(super) async fn visible(&self, key: &[u8]) -> Result<Option<Entry>> {
+        match self.membership.get() {
+            Some(Membership { view, .. }) if self.own_version(key).is_none() => {
+                self.replica.storage().get(key, Time(view.time.0)).await
+            }
+            _ => self.newest(key).await,
+        }
+    }
+
     /// Returns the newest version of a document, which is stable while its lock is held.
     pub(super) async fn newest(&self, key: &[u8]) -> Result<Option<Entry>> {
-        match self.leader.pending(|pending| pending.version(key))? {
+        match self
+            .leader
+            .pending(|pending| self.own_version(key).or_else(|| pending.version(key)))?
+        {
             Some(staged) => Ok(staged),
             None => self.replica.storage().get(key, Time::LATEST).await,
         }

@@ -3,7 +3,7 @@
 use crate::error::NodeError;
 use millpond_log::LogError;
 use millpond_query::{Code, Error};
-use millpond_shard::ErrorKind;
+use millpond_shard::{ErrorKind, transaction::no_such_transaction};
 use millpond_store::StoreError;
 use std::fmt::Display;
 
@@ -16,6 +16,10 @@ pub(crate) fn unavailable(why: impl Display) -> ErrorKind {
 pub(super) fn snapshot_too_old() -> ErrorKind {
     Error::new(Code::SNAPSHOT_TOO_OLD, "the versions of the requested time are no longer kept")
         .into()
+}
+
+pub(super) fn lost_workspace() -> Error {
+    no_such_transaction("a shard has changed its leader or its indexes, or lost its router")
 }
 
 pub(super) fn disk_full() -> ErrorKind {
@@ -37,7 +41,7 @@ pub(super) fn of_log(error: LogError) -> ErrorKind {
     }
 }
 
-pub(super) fn of_partition(error: NodeError) -> ErrorKind {
+pub(crate) fn of_partition(error: NodeError) -> ErrorKind {
     match error {
         NodeError::NotLeader { leader, .. } => ErrorKind::NotLeader(Some(leader)),
         NodeError::NoLeader

@@ -2,6 +2,7 @@
 //!
 //! The search sees the staged keys and the stored ones of one moment. Keys that the write itself
 //! adds are later, so it never meets a document that it has moved ahead of its own position.
+//! A transaction searches its snapshot in this way, also by `_id`.
 
 use super::{execution::Execution, failure::Result, reader::Reader};
 use crate::cursors::{Activity, Charge, SeenIds};
@@ -32,8 +33,9 @@ pub(super) struct IndexCandidates<'a, R: Rt> {
 impl<'a, R: Rt> IndexCandidates<'a, R> {
     pub(super) async fn new(shard: &'a Execution<'a, R>, access: Access) -> Result<Self> {
         let (state, mut staged) = (shard.replica.storage().state(), Vec::new());
+        let snapshot = shard.membership.get().map(|membership| membership.view.time);
         shard.leader.pending(|pending| {
-            for leg in &access.legs {
+            for leg in access.legs.iter().filter(|_| snapshot.is_none()) {
                 for range in &leg.ranges {
                     match leg.index {
                         Some(index) => staged.extend(pending.ids_in(index, range).cloned()),
@@ -46,7 +48,8 @@ impl<'a, R: Rt> IndexCandidates<'a, R> {
         staged.retain(|id| seen.insert(id));
         staged.reverse();
         for leg in access.legs.into_iter().rev() {
-            let reader = Reader::open(shard, leg, access.direction, state.time, ROWS_EXPECTED);
+            let time = snapshot.unwrap_or(state.time);
+            let reader = Reader::open(shard, leg, access.direction, time, ROWS_EXPECTED);
             readers.push(reader.await?);
         }
         let (is_sorted, repeats) = (access.is_sorted, access.repeats);
@@ -54,10 +57,10 @@ impl<'a, R: Rt> IndexCandidates<'a, R> {
         Ok(Self { shard, staged, readers, end: state.end, is_sorted, repeats, seen, memory })
     }
 
-    /// Returns the key of the next document, with its newest version unless it is deleted.
+    /// Returns the key of the next document, with its visible version unless it is deleted.
     pub(super) async fn next_key(&mut self) -> Result<Option<(Bytes, Option<Entry>)>> {
         let Some(id) = self.next_id().await? else { return Ok(None) };
-        let version = self.shard.newest(&id).await?;
+        let version = self.shard.visible(&id).await?;
         Ok(Some((id, version)))
     }
 

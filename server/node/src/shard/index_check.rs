@@ -9,6 +9,7 @@ use super::{
     failure::Result,
     index_tree::IndexTree,
     indexes::{IndexSet, entries_of},
+    isolation,
     locks::{Guard, Resource},
 };
 use bytes::Bytes;
@@ -74,9 +75,13 @@ impl IndexKeys {
                 if kept.binary_search_by(|other| other[..].cmp(key)).is_ok() {
                     continue;
                 }
-                locks.push(shard.leader.locks().lock(Resource::Key(*index, key.clone())).await);
+                let resource = Resource::Key(*index, key.clone());
+                locks.push(isolation::lock(shard, resource.clone()).await?);
                 if self.is_taken(shard, definition, &tree, key).await? {
                     return Err(duplicate_key(shard, &definition.index, after, key).await);
+                }
+                if let Some(membership) = shard.membership.get() {
+                    shard.leader.workspaces(|all| all.grant(membership.id, resource));
                 }
             }
         }
@@ -96,6 +101,10 @@ impl IndexKeys {
         let mut staged: Vec<Bytes> = shard
             .leader
             .pending(|pending| pending.ids_in(definition.id, &range).cloned().collect())?;
+        if shard.membership.get().is_some() {
+            let own = shard.workspace(|own| own.keys_in(Some(definition.id), &range))?;
+            staged.extend(own.into_iter().map(|(_, id)| id));
+        }
         let storage = shard.replica.storage();
         let mut stored = Cursor::new(storage, vec![range], Direction::Ascending, Time::LATEST, 2)
             .in_index(tree.incarnation);
@@ -107,12 +116,15 @@ impl IndexKeys {
                     None => return Ok(false),
                 },
             };
-            if id != self.id
-                && let Some(newest) = shard.newest(&id).await?
-            {
+            if id == self.id {
+                continue;
+            }
+            // A transaction may be about to remove the key.
+            isolation::await_free(shard, &Resource::Document(id.clone())).await?;
+            if let Some(newest) = shard.newest(&id).await? {
                 let (document, _memory) = shard.examine(&newest).await?;
                 if keys_of(shard, definition, Some(&document)).await?.iter().any(|its| its == key) {
-                    return Ok(true);
+                    return isolation::check_visible(shard, &id).await.map(|()| true);
                 }
             }
         }
@@ -123,9 +135,15 @@ impl IndexKeys {
         shard.leader.pending(|pending| pending.state().indexes_offset == self.set.offset)
     }
 
-    /// Makes the keys of the change that was staged last visible to later writes.
-    pub(super) fn stage<R: Rt>(self, shard: &Execution<'_, R>) -> Result<()> {
-        shard.leader.pending(|pending| pending.stage_index_keys(self.keys))
+    /// Returns the keys that no other document may have.
+    pub(super) fn unique(&self) -> impl Iterator<Item = Resource> {
+        let is_unique = |id| self.set.get(id).is_some_and(|(index, _)| index.checks_duplicates());
+        let unique = self.keys.iter().filter(move |(index, _)| is_unique(*index));
+        unique.map(|(index, key)| Resource::Key(*index, key.clone()))
+    }
+
+    pub(super) fn into_keys(self) -> Vec<(IndexId, Bytes)> {
+        self.keys
     }
 }
 

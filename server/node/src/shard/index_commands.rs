@@ -9,6 +9,7 @@ use super::{
     execution::Execution,
     failure::{Result, disk_full, unavailable},
     index_check::duplicate_key,
+    isolation,
 };
 use bytes::Bytes;
 use millpond_bson::{Document, key::Direction};
@@ -66,23 +67,31 @@ pub(crate) async fn execute<R: Rt>(
     Ok(Response::Indexes(IndexList { indexes, filters, time }))
 }
 
-/// Changes the definitions, and waits until the change is applied.
+/// Changes the definitions, and waits until the change is applied. Transactions end before it,
+/// because their changes were checked against the old ones.
 async fn edit<R: Rt, T>(
     shard: &Execution<'_, R>,
-    change: impl FnOnce(&mut Definitions) -> Result<T>,
+    change: impl Fn(&mut Definitions) -> Result<T>,
 ) -> Result<T> {
-    let set = shard.indexes_for_write().await?;
-    let mut definitions = set.definitions.clone();
-    let output = change(&mut definitions)?;
-    let record = definitions.encode();
-    if record != set.definitions.encode() {
+    let mut _drained;
+    loop {
+        let set = shard.indexes_for_write().await?;
+        let mut definitions = set.definitions.clone();
+        let output = change(&mut definitions)?;
+        let record = definitions.encode();
+        if record == set.definitions.encode() {
+            return Ok(output);
+        } else if shard.leader.has_transactions() {
+            _drained = isolation::drain(shard).await?;
+            continue;
+        }
         shard.check_unsealed()?;
         let end = shard.leader.pending(|pending| pending.stage_indexes(record, shard.now()))?;
         append::start(&shard.partition, &shard.leader);
         shard.leader.wait_applied(end).await?;
         shard.replica.indexes().trees.plans.borrow_mut().clear(None);
+        return Ok(output);
     }
-    Ok(output)
 }
 
 async fn create<R: Rt>(shard: &Execution<'_, R>, specs: &[Document]) -> Result<()> {
@@ -203,7 +212,7 @@ async fn alter<R: Rt>(shard: &Execution<'_, R>, name: &str, options: &Document) 
         if found.index.spec() != old.index.spec() {
             return Err(unavailable("another command has changed the index"));
         }
-        found.index = new;
+        found.index = Arc::clone(&new);
         Ok(())
     })
     .await

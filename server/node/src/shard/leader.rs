@@ -7,11 +7,11 @@
 //! A [`Leader`] begins when the store has applied the whole log. It *ends* when the term changes or
 //! a batch cannot be appended; the changes that were not appended by then never take effect.
 
-use super::{failure::Result, locks::Locks};
+use super::{failure::Result, locks::Locks, workspace::Workspaces};
 use crate::budget::MemoryPermit;
 use bytes::Bytes;
 use millpond_runtime::{Offset, Term};
-use millpond_shard::{CommitTime, ErrorKind, pending::Pending, state::State};
+use millpond_shard::{CommitTime, ErrorKind, TransactionId, pending::Pending, state::State};
 use std::cell::{Cell, RefCell};
 use tokio::sync::Notify;
 
@@ -32,15 +32,20 @@ pub(super) struct Leader {
     evicted_through: RefCell<Option<Bytes>>,
     /// The time of the first ballot's arrival. Earlier ballots may have gone to other leaders.
     ballots_since: Cell<Option<CommitTime>>,
+    workspaces: RefCell<Workspaces>,
+    /// Whether the workspaces include the transactions that earlier leaders have prepared.
+    is_restored: Cell<bool>,
+    /// The number of commands that wait for all transactions to end.
+    drains: Cell<usize>,
 }
 
 impl Leader {
-    /// Begins after `state`, which must be that of the whole log.
-    pub(super) fn new(term: Term, state: State) -> Self {
+    /// Begins after `state`, which must be that of the whole log, with so many prepared transactions.
+    pub(super) fn new(term: Term, state: State, prepared: u32) -> Self {
         Self {
             term,
             locks: Locks::default(),
-            pending: RefCell::new(Ok(Pending::new(state))),
+            pending: RefCell::new(Ok(Pending::new(state, prepared))),
             is_appending: Cell::new(false),
             appended: Cell::new(state.end),
             undecided: Cell::new(0),
@@ -49,6 +54,9 @@ impl Leader {
             changed: Notify::new(),
             evicted_through: RefCell::default(),
             ballots_since: Cell::new(None),
+            workspaces: RefCell::default(),
+            is_restored: Cell::new(prepared == 0),
+            drains: Cell::new(0),
         }
     }
 
@@ -81,6 +89,55 @@ impl Leader {
         access: impl FnOnce(&mut Pending<MemoryPermit>) -> T,
     ) -> Result<T> {
         self.pending.borrow_mut().as_mut().map(access).map_err(|cause| cause.clone())
+    }
+
+    /// Calls `access` with the transactions.
+    pub(super) fn workspaces<T>(&self, access: impl FnOnce(&mut Workspaces) -> T) -> T {
+        access(&mut self.workspaces.borrow_mut())
+    }
+
+    pub(super) fn has_transactions(&self) -> bool {
+        !self.workspaces.borrow().is_empty()
+    }
+
+    /// Removes a transaction, and wakes the requests that wait for it.
+    pub(super) fn forget(&self, id: &TransactionId) {
+        self.workspaces.borrow_mut().remove(id);
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn is_restored(&self) -> bool {
+        self.is_restored.get()
+    }
+
+    pub(super) fn set_restored(&self) {
+        self.is_restored.set(true);
+    }
+
+    /// Whether new transactions must wait.
+    pub(super) fn is_draining(&self) -> bool {
+        self.drains.get() > 0
+    }
+
+    pub(super) fn begin_draining(&self) {
+        self.drains.update(|drains| drains + 1);
+    }
+
+    pub(super) fn end_draining(&self) {
+        self.drains.update(|drains| drains - 1);
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until a condition on the transactions or the applied records holds. Fails once the
+    /// leadership has ended.
+    pub(super) async fn wait_until(&self, holds: impl Fn() -> bool) -> Result<()> {
+        loop {
+            let changed = self.changed.notified();
+            if self.pending(|_| ()).map(|()| holds())? {
+                return Ok(());
+            }
+            changed.await;
+        }
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -119,6 +176,7 @@ impl Leader {
     /// Records that the store has the records before `end`. They may be those of a later leader.
     pub(super) fn note_applied(&self, end: Offset) {
         self.applied.set(end);
+        self.workspaces.borrow_mut().release(end);
         if self.pending(|pending| pending.release(end)).is_ok() {
             self.changed.notify_waiters();
         }

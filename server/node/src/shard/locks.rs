@@ -13,6 +13,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 /// What a lock protects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Resource {
+    /// The loading of the prepared transactions by a new leader.
+    Restore,
     /// A session, so that a retry waits for the original write.
     Session(SessionId),
     /// A capped collection, so that only one write at a time deletes its oldest documents.
@@ -23,6 +25,13 @@ pub(super) enum Resource {
     Document(Bytes),
     /// A key of a unique index.
     Key(IndexId, Bytes),
+}
+
+impl Resource {
+    /// The size of its key, if it has one.
+    pub(super) fn key_bytes(&self) -> usize {
+        if let Self::Document(key) | Self::Key(_, key) = self { key.len() } else { 0 }
+    }
 }
 
 /// A mutex, with the number of its guards.

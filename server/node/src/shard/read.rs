@@ -1,13 +1,14 @@
 //! Plans, scans and totals, and the time at which each read concern reads.
 //!
 //! The store holds committed records only, and their times increase with their offsets. So the
-//! state at any time up to that of the last applied record is final. A later time must be closed
-//! first: see [`millpond_shard::pending::Pending::close_time`].
+//! state at any time up to that of the last applied record is final, except for the changes of
+//! prepared transactions. A later time must be closed first. [`isolation`] waits for both.
 
 use super::{
-    append, capped,
+    capped,
     execution::Execution,
     failure::{Result, of_partition},
+    isolation::{self, Scope},
     nearest,
     planner::{Choice, Planner},
     reader::Reader,
@@ -19,11 +20,8 @@ use millpond_query::{Code, Error, KeyRange, plan::Leg};
 use millpond_runtime::Rt;
 use millpond_shard::{
     CommitTime, Order, PlanRequest, Planned, ReadConcern, Response, Scan, Scanned,
-    evaluate::Matcher,
-    planning::Read,
-    time::{AHEAD_MS_MAX, FUTURE_MS_MAX},
+    evaluate::Matcher, planning::Read,
 };
-use std::time::Duration;
 
 /// Size at which a page ends, whatever the request allows.
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -36,9 +34,13 @@ pub(crate) async fn plan<R: Rt>(
     shard: &Execution<'_, R>,
     request: PlanRequest,
 ) -> Result<Response> {
-    let (time, seed) = (read_time(shard, request.concern).await?, shard.rt().rand());
+    let (time, seed) = (read_time(shard, request.concern, None).await?, shard.rt().rand());
     let _snapshot = shard.replica.storage().pin(time)?;
     if let Some(spec) = request.vector_search.clone() {
+        if shard.membership.get().is_some() {
+            let message = "$vectorSearch cannot run in a transaction";
+            return Err(Error::new(Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION, message).into());
+        }
         let Choice { access, plans } = Box::pin(nearest::plan(shard, &request, spec, time)).await?;
         return Ok(Response::Planned(Planned { access, time, plans }));
     }
@@ -53,7 +55,8 @@ pub(crate) async fn plan<R: Rt>(
 
 /// Reads one page.
 pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Result<Response> {
-    let (time, storage) = (read_time(shard, scan.concern).await?, shard.replica.storage());
+    let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
+    let (time, storage) = (read_time(shard, scan.concern, scope).await?, shard.replica.storage());
     let _snapshot = storage.pin(time)?;
     if scan.order != Order::Keys {
         return Box::pin(capped::scan(shard, &scan, time)).await.map(Response::Scanned);
@@ -116,7 +119,7 @@ pub(crate) async fn stats<R: Rt>(
         let message = "the statistics of a collection cannot be read from a snapshot";
         return Err(Error::new(Code::INVALID_OPTIONS, message).into());
     }
-    let time = read_time(shard, concern).await?;
+    let time = read_time(shard, concern, None).await?;
     Ok(Response::Stats(shard.replica.storage().state().totals, time))
 }
 
@@ -134,7 +137,11 @@ fn skip_through(ranges: &mut Vec<KeyRange>, key: &[u8], direction: Direction) {
 }
 
 /// Waits until the store satisfies a read concern, and returns the time to read at.
-async fn read_time<R: Rt>(shard: &Execution<'_, R>, concern: ReadConcern) -> Result<CommitTime> {
+async fn read_time<R: Rt>(
+    shard: &Execution<'_, R>,
+    concern: ReadConcern,
+    scope: Scope<'_>,
+) -> Result<CommitTime> {
     shard.resources.count(|counters| counters.reads += 1);
     let applied = || shard.replica.storage().state().time;
     match concern {
@@ -144,10 +151,14 @@ async fn read_time<R: Rt>(shard: &Execution<'_, R>, concern: ReadConcern) -> Res
         ReadConcern::After(_) | ReadConcern::Linearizable => catch_up(shard).await?,
         ReadConcern::Snapshot => {
             catch_up(shard).await?;
-            return close(shard, shard.now().max(applied())).await;
+            // The commit time of a prepared transaction may be later than this shard's clock.
+            isolation::await_acknowledged(shard, None).await?;
+            let time = shard.now().max(applied());
+            return isolation::settle(shard, time, scope).await.map(|()| time);
         }
-        ReadConcern::At(time) => return close(shard, time).await,
+        ReadConcern::At(time) => return isolation::settle(shard, time, scope).await.map(|()| time),
     }
+    isolation::await_acknowledged(shard, scope).await?;
     Ok(applied())
 }
 
@@ -155,27 +166,4 @@ async fn read_time<R: Rt>(shard: &Execution<'_, R>, concern: ReadConcern) -> Res
 async fn catch_up<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
     shard.confirm_leadership().await?;
     shard.leader.wait_applied(shard.partition.state().map_err(of_partition)?.high_watermark).await
-}
-
-/// Waits until the state at `time` is final, under this leader and all later ones.
-pub(super) async fn close<R: Rt>(shard: &Execution<'_, R>, time: CommitTime) -> Result<CommitTime> {
-    let state = shard.replica.storage().state();
-    if time <= state.time {
-        return Ok(time);
-    }
-    while time > state.ceiling && !shard.resources.clock.observe(time, shard.host.physical_ms()) {
-        let ahead_ms = time.ms() - shard.host.physical_ms();
-        if ahead_ms > FUTURE_MS_MAX {
-            let message = format!("atClusterTime {time} is later than the cluster time");
-            return Err(Error::new(Code::INVALID_OPTIONS, message).into());
-        }
-        shard.rt().sleep(Duration::from_millis((ahead_ms - AHEAD_MS_MAX).max(1) as u64)).await;
-    }
-    let end = shard.leader.pending(|pending| {
-        pending.close_time(time);
-        pending.state().end
-    })?;
-    append::start(&shard.partition, &shard.leader);
-    shard.leader.wait_applied(end).await?;
-    Ok(time)
 }

@@ -1,9 +1,13 @@
 //! Reads documents at one time, in the order of their `_id` or of an index.
+//!
+//! A transaction reads its own versions in place of the stored ones.
 
 use super::{
     cursor::Cursor,
     execution::Execution,
     failure::{Result, unavailable},
+    isolation,
+    workspace::Workspace,
 };
 use bytes::Bytes;
 use millpond_bson::{Document, key::Direction};
@@ -43,6 +47,11 @@ pub(super) struct Reader<'a, R: Rt> {
     cursor: Cursor<'a>,
     documents: Snapshot,
     index: Option<Snapshot>,
+    direction: Direction,
+    /// The keys of the transaction's own versions, each with its document's; the next is the last.
+    own: Vec<(Bytes, Bytes)>,
+    /// The next stored key, if one of `own` precedes it.
+    ahead: Option<Found>,
 }
 
 impl<'a, R: Rt> Reader<'a, R> {
@@ -57,8 +66,10 @@ impl<'a, R: Rt> Reader<'a, R> {
     ) -> Result<Self> {
         let storage = shard.replica.storage();
         let documents = storage.pin(time)?;
+        let own = own_keys(shard, &leg, direction);
         let cursor = Cursor::new(storage, leg.ranges, direction, documents.time(), rows_expected);
-        let Some(id) = leg.index else { return Ok(Self { shard, cursor, documents, index: None }) };
+        let this = Self { shard, cursor, documents, index: None, direction, own, ahead: None };
+        let Some(id) = leg.index else { return Ok(this) };
         let Some(tree) = Box::pin(shard.built_tree(id)).await? else {
             return Err(Error::new(Code::QUERY_PLAN_KILLED, "the query's index was dropped").into());
         };
@@ -66,16 +77,33 @@ impl<'a, R: Rt> Reader<'a, R> {
             return Err(unavailable("its leader has built the index after the time of the read"));
         }
         let index = Some(storage.pin_index(tree.incarnation, time)?);
-        Ok(Self { shard, cursor: cursor.in_index(tree.incarnation), documents, index })
+        Ok(Self { cursor: this.cursor.in_index(tree.incarnation), index, ..this })
     }
 
     /// Whether it is known, without a read, that no key remains.
     pub(super) fn is_finished(&self) -> bool {
-        self.cursor.is_finished()
+        self.cursor.is_finished() && self.own.is_empty() && self.ahead.is_none()
     }
 
     /// Returns the next key.
     pub(super) async fn next(&mut self) -> Result<Option<Found>> {
+        while self.ahead.is_none()
+            && let Some(stored) = self.next_stored().await?
+        {
+            self.ahead = self.shard.own_version(&stored.id).is_none().then_some(stored);
+        }
+        let is_next = |(key, _): &mut (Bytes, Bytes)| {
+            self.ahead.as_ref().is_none_or(|stored| {
+                (*key < stored.key) == (self.direction == Direction::Ascending)
+            })
+        };
+        Ok(match self.own.pop_if(is_next) {
+            Some((key, id)) => Some(Found { key, id, version: None, value: Bytes::new() }),
+            None => self.ahead.take(),
+        })
+    }
+
+    async fn next_stored(&mut self) -> Result<Option<Found>> {
         let rt = self.shard.rt();
         Ok(if self.index.is_some() {
             let next = self.cursor.next_entry(rt).await?;
@@ -93,10 +121,30 @@ impl<'a, R: Rt> Reader<'a, R> {
 
     /// Returns the version of the document that has a key.
     pub(super) async fn fetch(&self, found: &mut Found) -> Result<Entry> {
-        if let Some(version) = found.version.take() {
+        if let Some(version) = found.version.take().or_else(|| self.shard.own_version(&found.id)?) {
             return Ok(version);
         }
+        isolation::check_joined(self.shard)?;
         let version = self.shard.replica.storage().get(&found.id, self.documents.time()).await?;
         version.ok_or_else(|| unavailable("an index entry has no document"))
     }
+}
+
+/// Returns the keys of a leg that the request's transaction has written, the first one last.
+fn own_keys<R: Rt>(
+    shard: &Execution<'_, R>,
+    leg: &Leg,
+    direction: Direction,
+) -> Vec<(Bytes, Bytes)> {
+    if shard.membership.get().is_none() {
+        return Vec::new();
+    }
+    let within = |own: &mut Workspace| {
+        Vec::from_iter(leg.ranges.iter().flat_map(|range| own.keys_in(leg.index, range)))
+    };
+    let mut keys = shard.workspace(within).unwrap_or_default();
+    if direction == Direction::Ascending {
+        keys.reverse();
+    }
+    keys
 }

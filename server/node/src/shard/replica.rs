@@ -66,7 +66,11 @@ impl Replica {
         let mut leader = self.leader.borrow_mut();
         if leader.is_none() && self.applied() == log_end {
             self.storage.note_complete();
-            *leader = Some(Rc::new(Leader::new(term, self.storage.state())));
+            *leader = Some(Rc::new(Leader::new(
+                term,
+                self.storage.state(),
+                self.storage.backlog().count,
+            )));
         }
         Ok(leader.clone())
     }
@@ -98,6 +102,12 @@ impl Replica {
         self.failure.borrow().is_some()
     }
 
+    /// Whether the shard has a prepared transaction, or its leader an open one.
+    pub(super) fn has_transactions(&self) -> bool {
+        self.storage.backlog().count > 0
+            || self.leader.borrow().as_ref().is_some_and(|leader| leader.has_transactions())
+    }
+
     pub(super) fn note_watched(&self) {
         self.is_watched.set(true);
     }
@@ -113,7 +123,7 @@ impl Replica {
     /// Counts a maintenance tick. Returns whether the replica is idle, and no task refers to it.
     pub(super) fn tick(self: &Rc<Self>) -> bool {
         let is_writing = self.leader.borrow().as_ref().is_some_and(|l| Rc::strong_count(l) > 1);
-        let is_used = is_writing || Rc::strong_count(self) > 1;
+        let is_used = is_writing || Rc::strong_count(self) > 1 || self.has_transactions();
         self.unused_ticks.set(if is_used { 0 } else { self.unused_ticks.get().saturating_add(1) });
         self.unused_ticks.get() >= IDLE_TICKS
     }

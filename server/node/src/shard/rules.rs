@@ -6,6 +6,7 @@ use crate::{
     evaluator::Movable,
 };
 use millpond_bson::Document;
+use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
 use millpond_shard::{
     Statement, Totals, Write, evaluate,
@@ -33,6 +34,15 @@ impl Enforcer {
         self.rules.cap
     }
 
+    /// Fails if a transaction cannot write to the collection.
+    pub(super) fn check_transaction(&self) -> Result<()> {
+        if self.rules.cap.is_none() && self.rules.time_series.is_none() {
+            return Ok(());
+        }
+        let message = "a transaction cannot write to a capped collection or a time series";
+        Err(Error::new(Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION, message).into())
+    }
+
     /// Fails if the collection does not allow a statement of this form.
     pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
         match (&self.rules.time_series, statement) {
@@ -42,7 +52,7 @@ impl Enforcer {
                     && modify.sort.as_ref().is_some_and(|sort| sort.contains_key("$natural")) =>
             {
                 let feature = "a write to a capped collection that is sorted by $natural";
-                Err(millpond_query::Error::unsupported(feature).into())
+                Err(Error::unsupported(feature).into())
             }
             _ => Ok(()),
         }

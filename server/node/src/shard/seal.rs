@@ -3,12 +3,13 @@
 //! The seal is a record of the log. It is ordered with all writes and binds later leaders: a write
 //! is either before it, and prevents it, or is refused.
 
-use super::{append, execution::Execution, failure::Result};
+use super::{append, execution::Execution, failure::Result, isolation};
 use millpond_runtime::Rt;
 use millpond_shard::Response;
 
 /// Seals the shard unless it has documents. Returns its totals, which show the outcome.
 pub(crate) async fn seal<R: Rt>(shard: &Execution<'_, R>) -> Result<Response> {
+    let _drained = isolation::drain(shard).await?;
     let state = shard.leader.pending(|pending| {
         pending.seal_if_empty(shard.now());
         pending.state()

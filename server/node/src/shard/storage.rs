@@ -10,10 +10,10 @@ use millpond_bson::Document;
 use millpond_query::KeyRange;
 use millpond_runtime::Offset;
 use millpond_shard::{
-    CommitTime, Malformed, TransactionId, Wire,
+    CommitTime, Malformed, SessionId, TransactionId, Wire,
     entry::{Entry, position_key},
     indexes::RECORD_KEY,
-    record::{Change, ChangeKind},
+    record::{Backlog, Change, ChangeKind, Committed},
     session::{self, History, Run},
     state::State,
 };
@@ -32,6 +32,8 @@ const SESSIONS: Tree = Tree(1);
 const POSITIONS: Tree = Tree(u16::MAX);
 /// Holds one key: the definitions of the indexes.
 const DEFINITIONS: Tree = Tree(2);
+/// The records of the prepared transactions, by their keys: the time, and an [`Entry`].
+const PREPARED: Tree = Tree(3);
 /// One second of commit time.
 const SECOND: u64 = 1 << 32;
 /// The times of sessions are rounded down to this, so that a write replaces the entry of the one
@@ -53,6 +55,8 @@ pub struct Contents {
     pub documents: Vec<Row>,
     /// The runs of the sessions.
     pub sessions: Vec<Row>,
+    /// The number of prepared transactions.
+    pub prepared: usize,
     /// The specification and the entries of each index.
     pub indexes: Vec<(Document, Vec<Row>)>,
 }
@@ -63,6 +67,7 @@ pub(super) struct Storage {
     incarnation: Incarnation,
     snapshot_window: Duration,
     state: Cell<State>,
+    backlog: Cell<Backlog>,
     /// Whether log compaction had removed a record, and its successor may not be applied yet. The
     /// states that the store then passes through never existed, so it keeps no history.
     has_gap: Cell<bool>,
@@ -75,14 +80,24 @@ impl Storage {
         snapshot_window: Duration,
     ) -> Result<Self> {
         let progress = store.incarnation(incarnation).map_err(of_store)?.progress;
-        let (state, has_gap) = decode_progress(progress.state).map_err(unavailable)?;
-        let (state, has_gap) = (Cell::new(state), Cell::new(has_gap));
-        Ok(Self { store, incarnation, snapshot_window, state, has_gap })
+        let (state, has_gap, backlog) = decode_progress(progress.state).map_err(unavailable)?;
+        let (state, has_gap, backlog) = (Cell::new(state), Cell::new(has_gap), Cell::new(backlog));
+        Ok(Self { store, incarnation, snapshot_window, state, backlog, has_gap })
     }
 
     /// The state after the applied records.
     pub(super) fn state(&self) -> State {
         self.state.get()
+    }
+
+    /// The prepared transactions after the applied records.
+    pub(super) fn backlog(&self) -> Backlog {
+        self.backlog.get()
+    }
+
+    /// Whether the shard of a stored incarnation has prepared transactions.
+    pub(super) fn has_backlog(progress: &Progress) -> bool {
+        decode_progress(progress.state.clone()).is_ok_and(|(.., backlog)| backlog.count > 0)
     }
 
     /// Whether the store may hold versions whose successors log compaction has removed.
@@ -109,7 +124,8 @@ impl Storage {
     pub(super) fn apply_changes(&self, changes: &[(Offset, Change)]) -> Result<()> {
         let mut state = self.state();
         changes.iter().for_each(|(offset, change)| state.advance(*offset, change));
-        self.write(&self.entries(changes).map_err(of_store)?, state)
+        let backlog = changes.last().map_or(self.backlog(), |(_, last)| last.backlog);
+        self.write(&self.entries(changes).map_err(of_store)?, state, backlog)
     }
 
     /// Passes over the offsets before `end`, whose records log compaction has removed.
@@ -118,7 +134,7 @@ impl Storage {
             return Ok(());
         }
         self.has_gap.set(true);
-        self.write(&Batch::new(self.incarnation), State { end, ..self.state() })
+        self.write(&Batch::new(self.incarnation), State { end, ..self.state() }, self.backlog())
     }
 
     /// Notes that every committed record is applied, so that history is kept from here on.
@@ -136,30 +152,46 @@ impl Storage {
                 (Some(at), None) => batch.delete(POSITIONS, &at, Time(change.time.0))?,
                 (None, _) => {}
             }
-            if let (ChangeKind::Indexes, Some(definitions)) = (change.kind, &change.document) {
-                batch.put(DEFINITIONS, RECORD_KEY, Time(change.time.0), definitions.as_bytes())?;
-            } else if let Some(document) = &change.document {
-                value.clear();
-                Entry::encode(*offset, change.position, document, &mut value);
-                batch.put(DOCUMENTS, &change.key, Time(change.time.0), &value)?;
-            } else if change.kind == ChangeKind::Delete {
-                batch.delete(DOCUMENTS, &change.key, Time(change.time.0))?;
+            let time = Time(change.commit_time().0);
+            value.clear();
+            match (change.kind, &change.document, change.committed) {
+                (ChangeKind::Indexes, Some(definitions), _) => {
+                    batch.put(DEFINITIONS, RECORD_KEY, time, definitions.as_bytes())?
+                }
+                (ChangeKind::Prepare, Some(transaction), _) => {
+                    change.time.put(&mut value);
+                    Entry::encode(*offset, None, transaction, &mut value);
+                    batch.put(PREPARED, &change.key, time, &value)?;
+                }
+                (ChangeKind::End, ..) => batch.delete(PREPARED, &change.key, time)?,
+                (ChangeKind::Commit, _, Some(committed)) => {
+                    let key = session::commit_key(&committed.transaction.session);
+                    batch.put(SESSIONS, &key, session_time(change), &committed.encode())?;
+                }
+                (ChangeKind::Delete, ..) => batch.delete(DOCUMENTS, &change.key, time)?,
+                (_, Some(document), _) => {
+                    Entry::encode(*offset, change.position, document, &mut value);
+                    batch.put(DOCUMENTS, &change.key, time, &value)?;
+                }
+                (_, None, _) => {}
             }
         }
         for (key, run, first) in session::runs(changes) {
             value.clear();
             run.put(&mut value);
-            let time = Time(first.time.0 - first.time.0 % SESSION_TIME_STEP);
-            batch.put(SESSIONS, &key, time, &value)?;
+            batch.put(SESSIONS, &key, session_time(first), &value)?;
         }
         Ok(batch)
     }
 
-    fn write(&self, batch: &Batch, state: State) -> Result<()> {
+    fn write(&self, batch: &Batch, state: State, backlog: Backlog) -> Result<()> {
         let window = if self.has_gap.get() { 0 } else { self.snapshot_window.as_secs() };
         let mut encoded = Vec::with_capacity(size_of::<State>());
         state.put(&mut encoded);
         self.has_gap.get().put(&mut encoded);
+        if backlog.count > 0 {
+            backlog.put(&mut encoded);
+        }
         let progress = Progress {
             applied: state.end,
             time: Time(state.time.0),
@@ -168,6 +200,7 @@ impl Storage {
         };
         self.store.write(batch, progress).map_err(of_store)?;
         self.state.set(state);
+        self.backlog.set(backlog);
         Ok(())
     }
 
@@ -270,6 +303,28 @@ impl Storage {
         Ok(history)
     }
 
+    /// Returns the newest transaction of a session that has committed in this shard.
+    pub(super) async fn last_commit(&self, session: &SessionId) -> Result<Option<Committed>> {
+        let key = session::commit_key(session);
+        let found = self.store.get(self.incarnation, SESSIONS, &key, Time::LATEST).await;
+        found
+            .map_err(of_store)?
+            .map(|it| Committed::decode(it.value))
+            .transpose()
+            .map_err(unavailable)
+    }
+
+    /// Returns the records of the prepared transactions, each with its time.
+    pub(super) async fn prepared(&self) -> Result<Vec<(Entry, CommitTime)>> {
+        let mut all = Vec::new();
+        let add = |mut row: Row| {
+            let time = CommitTime::take(&mut row.value).map_err(unavailable)?;
+            all.push((Entry::decode(row.value).map_err(unavailable)?, time));
+            Ok(())
+        };
+        self.for_each(Scan::all(self.incarnation, PREPARED), add).await.map(|()| all)
+    }
+
     pub(super) async fn contents(&self, trees: Vec<(Document, Incarnation)>) -> Result<Contents> {
         let state = self.state();
         let rows_of = async |incarnation, tree| {
@@ -285,14 +340,21 @@ impl Storage {
         for (spec, incarnation) in trees {
             indexes.push((spec, rows_of(incarnation, ENTRIES).await?));
         }
-        Ok(Contents { state, documents, sessions, indexes })
+        let prepared = rows_of(self.incarnation, PREPARED).await?.len();
+        Ok(Contents { state, documents, sessions, prepared, indexes })
     }
 }
 
+fn session_time(change: &Change) -> Time {
+    Time(change.time.0 - change.time.0 % SESSION_TIME_STEP)
+}
+
 /// Decodes what [`Storage::write`] keeps with the progress. A new incarnation has nothing there.
-fn decode_progress(mut encoded: Bytes) -> Result<(State, bool), Malformed> {
+fn decode_progress(mut encoded: Bytes) -> Result<(State, bool, Backlog), Malformed> {
     if encoded.is_empty() {
-        return Ok((State::default(), false));
+        return Ok((State::default(), false, Backlog::default()));
     }
-    Ok((State::take(&mut encoded)?, bool::decode(encoded)?))
+    let (state, has_gap) = Wire::take(&mut encoded)?;
+    let backlog = if encoded.is_empty() { Backlog::default() } else { Backlog::decode(encoded)? };
+    Ok((state, has_gap, backlog))
 }

@@ -7,6 +7,9 @@
 //! A retry reports the statements that changed a document from the log. The other statements before
 //! the last of these are *passed*: they are evaluated for their outcome, but must change nothing,
 //! because they would now see the effects of later statements.
+//!
+//! A write in a transaction evaluates its statements in the same way, but keeps the changes in its
+//! workspace. [`isolation`] decides which versions a write sees.
 
 use super::{
     append,
@@ -15,6 +18,7 @@ use super::{
     execution::Execution,
     failure::{Result, disk_full},
     index_check::IndexKeys,
+    isolation,
     locks::Resource,
     planner::Planner,
     rules::Enforcer,
@@ -27,7 +31,7 @@ use crate::{
 use bytes::Bytes;
 use millpond_batch::HEADER_BYTES;
 use millpond_bson::Document;
-use millpond_query::{Code, Context, Error};
+use millpond_query::{Code, Context, Error, index::IndexId};
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{
     CommitTime, ErrorKind, Image, Modify, Offer, Outcome, Response, Statement, Step, Write,
@@ -38,6 +42,7 @@ use millpond_shard::{
     record::{Change, ChangeKind, Origin},
     session::{Executed, History},
     state::State,
+    transaction::Membership,
 };
 
 /// Memory of variables and of a parsed statement that counts as part of the request.
@@ -64,6 +69,8 @@ pub(crate) struct Writer<'a, R: Rt> {
     history: History,
     /// The first change that this attempt has staged.
     first_staged: Option<Offset>,
+    /// Whether this attempt has added a change to its transaction.
+    has_buffered: bool,
     /// The id and the outcome of the running statement.
     statement: u32,
     outcome: Outcome,
@@ -79,6 +86,7 @@ impl<'a, R: Rt> Writer<'a, R> {
             write,
             history: History::default(),
             first_staged: None,
+            has_buffered: false,
             statement: write.first_statement,
             outcome: Outcome::default(),
             parsed: None,
@@ -89,12 +97,16 @@ impl<'a, R: Rt> Writer<'a, R> {
     /// Whether a write that failed or was cancelled may take effect nevertheless.
     pub(crate) fn maybe_applied(&self) -> bool {
         self.first_staged.is_some_and(|offset| self.shard.leader.may_commit(offset))
+            || self.has_buffered
     }
 
     /// Executes the write. If this future is dropped, the staged changes still commit.
     pub(crate) async fn run(&mut self) -> Result<Response> {
         let shard = self.shard;
         shard.resources.count(|counters| counters.writes += 1);
+        if let Some(membership) = shard.membership.get() {
+            return Box::pin(self.run_in_transaction(membership)).await;
+        }
         let (outcomes, seen) = self.execute_all().await?;
         self.parsed = None;
         shard.leader.wait_visible(seen.end).await?;
@@ -103,7 +115,17 @@ impl<'a, R: Rt> Writer<'a, R> {
             shard.confirm_leadership().await?;
         }
         shard.await_clocks(seen.time).await;
-        Ok(Response::Written(Written { outcomes, time: seen.time }))
+        Ok(Response::Written(Written { outcomes, time: seen.time, joined: None }))
+    }
+
+    async fn run_in_transaction(&mut self, membership: Membership) -> Result<Response> {
+        let shard = self.shard;
+        self.rules.check_transaction()?;
+        isolation::join(shard, membership).await?;
+        let (outcomes, _) = self.execute_all().await?;
+        let joined = isolation::leave(shard, shard.membership.get().unwrap_or(membership))?;
+        shard.await_clocks(joined.view.time).await;
+        Ok(Response::Written(Written { outcomes, time: joined.view.time, joined: Some(joined) }))
     }
 
     /// Executes the statements. Returns their outcomes, and the state that these rest on.
@@ -138,7 +160,9 @@ impl<'a, R: Rt> Writer<'a, R> {
                 Err(ErrorKind::Failed(error)) => self.outcome.error = Some(Box::new(error)),
                 result => result?,
             }
-            let is_last = write.ordered && self.outcome.error.is_some();
+            // Any error aborts a transaction.
+            let ends_on_error = write.ordered || shard.membership.get().is_some();
+            let is_last = ends_on_error && self.outcome.error.is_some();
             outcomes.push(std::mem::take(&mut self.outcome));
             self.statement = self.statement.wrapping_add(1);
             if is_last || leader.has_ended() {
@@ -230,7 +254,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         let needs_after = match kind {
             ChangeKind::Insert => true,
             ChangeKind::Update | ChangeKind::Replace => returns == Some(Image::After),
-            ChangeKind::Delete | ChangeKind::Ceiling | ChangeKind::Indexes => false,
+            _ => false,
         };
         let before = read(executed.previous.filter(|_| returns == Some(Image::Before))).await?;
         let after = read(needs_after.then_some(executed.offset)).await?;
@@ -277,7 +301,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         } else {
             // Concurrent upserts would each insert, and sorted searches would each find the same
             // document and have to start again.
-            if plan.upsert || plan.query().sort.is_some() {
+            if (plan.upsert || plan.query().sort.is_some()) && shard.membership.get().is_none() {
                 _search = shard.leader.locks().lock(Resource::Search).await;
             }
             Box::pin(self.modify_matches(plan)).await?;
@@ -290,8 +314,8 @@ impl<'a, R: Rt> Writer<'a, R> {
 
     async fn modify_matches(&mut self, plan: &mut Movable<Plan>) -> Result<()> {
         let (shard, limit) = (self.shard, (!plan.multi).then_some(1));
-        let access =
-            Planner { shard, time: None, limit, explains: false }.choose(plan).await?.access;
+        let time = isolation::begin_search(shard).await?;
+        let access = Planner { shard, time, limit, explains: false }.choose(plan).await?.access;
         if plan.query().sort.is_none() {
             let mut candidates = Candidates::new(shard, access).await?;
             while let Some((candidate, _)) = candidates.next(plan).await? {
@@ -337,8 +361,8 @@ impl<'a, R: Rt> Writer<'a, R> {
     /// Stages an insert atomically, unless its key exists. Returns whether it did.
     async fn insert_if_absent(&mut self, change: &Change) -> Result<bool> {
         let shard = self.shard;
-        let _document = shard.leader.locks().lock(Resource::Document(change.key.clone())).await;
-        if shard.newest(&change.key).await?.is_some() {
+        let (version, _document) = isolation::begin_change(shard, &change.key).await?;
+        if version.is_some() {
             return Ok(false);
         }
         let memory = shard.resources.pending.take(memory_for(change.bytes_max())).await;
@@ -349,8 +373,8 @@ impl<'a, R: Rt> Writer<'a, R> {
     /// Evaluates the statement on the newest version of a document, and stages the change atomically.
     async fn modify_document(&mut self, plan: &mut Movable<Plan>, key: &Bytes) -> Result<Found> {
         let (shard, pool) = (self.shard, &self.shard.resources.pending);
-        let _document = shard.leader.locks().lock(Resource::Document(key.clone())).await;
-        let Some(entry) = shard.newest(key).await? else { return Ok(Found::Nothing) };
+        let (version, _document) = isolation::begin_change(shard, key).await?;
+        let Some(entry) = version else { return Ok(Found::Nothing) };
         // The bytes of a document must not stay in memory without a permit. If the change is larger
         // than expected and the pool is empty, both versions are dropped during the wait.
         let mut bytes = memory_for(entry.bytes + 512);
@@ -398,10 +422,13 @@ impl<'a, R: Rt> Writer<'a, R> {
         replaced: Option<(&Entry, &Document)>,
         memory: MemoryPermit,
     ) -> Result<()> {
+        if let Some(membership) = self.shard.membership.get() {
+            Box::pin(isolation::lock_unchanged(self.shard, membership, &change.key)).await?;
+        }
         let is_plain = self.shard.leader.pending(|p| p.state().indexes_offset.is_none())?;
         match change.document.clone().filter(|_| !is_plain) {
             Some(after) => Box::pin(self.admit_indexed(change, &after, replaced, memory)).await,
-            None => self.stage(change, replaced.map(|(entry, _)| entry), memory),
+            None => self.stage(change, replaced.map(|(entry, _)| entry), Vec::new(), memory),
         }
     }
 
@@ -425,8 +452,7 @@ impl<'a, R: Rt> Writer<'a, R> {
             }
             let _keys = keys.lock_unique(shard, before, after).await?;
             if keys.are_current(shard)? {
-                self.stage(change, entry, memory)?;
-                return keys.stage(shard);
+                return self.stage(change, entry, keys.into_keys(), memory);
             }
         }
     }
@@ -436,6 +462,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         &mut self,
         mut change: Change,
         replaced: Option<&Entry>,
+        index_keys: Vec<(IndexId, Bytes)>,
         memory: MemoryPermit,
     ) -> Result<()> {
         let shard = self.shard;
@@ -447,14 +474,21 @@ impl<'a, R: Rt> Writer<'a, R> {
             let message = "the document is too large for the journal files of this server";
             return Err(Error::new(Code::BSON_OBJECT_TOO_LARGE, message).into());
         }
+        if shard.membership.get().is_some() {
+            self.has_buffered = true;
+            return isolation::buffer(shard, change, replaced, index_keys);
+        }
         change.origin = self.write.retry_id.map(|transaction| Origin {
             transaction,
             statement: self.statement,
             is_first: self.history.is_empty() && self.first_staged.is_none(),
         });
         let now = shard.now();
-        let offset =
-            shard.leader.pending(|pending| pending.stage(change, replaced, now, memory))?;
+        let offset = shard.leader.pending(|pending| {
+            let offset = pending.stage(change, replaced, now, Some(memory));
+            pending.stage_index_keys(index_keys);
+            offset
+        })?;
         self.first_staged.get_or_insert(offset);
         append::start(&shard.partition, &shard.leader);
         Ok(())

@@ -48,7 +48,12 @@ fn run<T: 'static>(sim: &Sim, test: impl AsyncFnOnce(Shard) -> T + 'static) -> T
 impl Shard {
     async fn execute(&self, operation: Operation) -> Result<Response, Error> {
         // Every request carries a hostile time.
-        let request = Request { operation, timeout_ms: 30_000, cluster_time: CommitTime(u64::MAX) };
+        let request = Request {
+            operation,
+            timeout_ms: 30_000,
+            cluster_time: CommitTime(u64::MAX),
+            membership: None,
+        };
         self.core.execute_on_shard(self.group, request).await
     }
 

@@ -115,7 +115,9 @@ impl Merge {
     pub(super) fn requests(&self, model: &ReadChanges) -> Vec<(usize, ShardId, ReadChanges)> {
         let close = Some(self.goal).filter(|goal| *goal > self.horizon);
         let is_due = |feed: &Feed| {
-            feed.last_event <= self.horizon && close.is_none_or(|goal| feed.closed < goal)
+            // The events of a transaction can be later than the closed time of their own feed.
+            feed.last_event.min(feed.closed) <= self.horizon
+                && close.is_none_or(|goal| feed.closed < goal)
         };
         let request = |(index, feed): (usize, &Feed)| {
             let request = ReadChanges {
@@ -141,7 +143,7 @@ impl Merge {
         feed.after = feed.after.max(page.closed);
         let (collection, shard, until) =
             (Arc::clone(&feed.collection), feed.shard.number, feed.until);
-        for changed in page.changes.into_iter().take_while(|changed| changed.time <= until) {
+        for changed in page.changes.into_iter().filter(|changed| changed.time <= until) {
             let record = ResumeToken::new(changed.time.0, TokenKind::Record, collection.uuid);
             let token = ResumeToken { shard, offset: changed.offset.0, ..record };
             let event = if changed.kind.changes_document() {
@@ -152,7 +154,8 @@ impl Merge {
                 continue;
             };
             if token > self.start {
-                self.feeds[index].last_event = CommitTime(token.time);
+                let last = &mut self.feeds[index].last_event;
+                *last = CommitTime(token.time).max(*last);
             }
             self.add(token, event);
         }

@@ -42,6 +42,13 @@ struct Transition<'a> {
     after: Option<&'a Document>,
 }
 
+/// Returns the time of a change in an index. The build may have added the replaced version after
+/// the commit time of a transaction, and the times of a key must not decrease.
+fn time_in(tree: &IndexTree, change: &Change) -> CommitTime {
+    let built_before = tree.state().built_at.filter(|built| *built < change.time);
+    built_before.map_or(change.time, |built| built.max(change.commit_time()))
+}
+
 impl<R: Rt> Directory<R> {
     /// Spawns the shard's own task, unless it is running.
     pub(super) fn start_indexing(self: &Rc<Self>, group: GroupId, replica: &Rc<Replica>) {
@@ -134,10 +141,11 @@ impl<R: Rt> Directory<R> {
                     None => None,
                 },
             };
-            let transition = Transition { id, time: change.time, before: before.as_ref(), after };
             for ((definition, tree), writer) in set.iter().zip(&mut writers) {
                 if tree.has_reached(id) {
-                    self.update_index(definition, writer, &transition).await?;
+                    let (time, before) = (time_in(tree, change), before.as_ref());
+                    self.update_index(definition, writer, &Transition { id, time, before, after })
+                        .await?;
                 }
             }
         }

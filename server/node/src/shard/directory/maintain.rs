@@ -84,6 +84,9 @@ impl<R: Rt> Directory<R> {
             Some(status) => status.serves.then_some(status.term),
             None => (!self.log.is_replica(group)).then_some(Term(0)),
         });
+        if replica.has_transactions() {
+            self.with_transactions.push(group);
+        }
         if replica.has_failed() {
             self.advanced.push(group);
         } else if replica.tick() {

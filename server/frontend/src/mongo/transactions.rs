@@ -1,0 +1,71 @@
+//! Transactions: the commands within one, its events, its commit and its abort.
+
+use super::call::{Call, Reply, Result, compute};
+use millpond_mongo::{
+    InTransaction,
+    command::transaction::{self, encode_token},
+};
+use millpond_node::documents::{RecoveryToken, Written};
+use millpond_query::{Code, Error};
+use millpond_runtime::{GroupId, Rt};
+use millpond_shard::{Outcome, Statement, TransactionId};
+
+/// Runs `handle` within the command's transaction. A failure aborts the transaction.
+pub(super) async fn within<R: Rt>(
+    call: &Call<'_, R>,
+    place: InTransaction,
+    handle: impl AsyncFnOnce(&Call<'_, R>) -> Result,
+) -> Result {
+    let (documents, id) = (call.documents(), id_of(call)?);
+    let step = if place.starts {
+        documents.start_transaction(id, call.common.read_concern.state)?
+    } else {
+        documents.continue_transaction(id)?
+    };
+    let inner = call.with_caller(step.caller(&call.caller));
+    let mut reply = handle(&inner).await?;
+    let token = if inner.has_write_errors.get() { None } else { step.succeed() };
+    reply.fields.append("recoveryToken", encode_token(token.map(|it| (it.shard.0, it.began))));
+    Ok(reply)
+}
+
+pub(super) async fn commit<R: Rt>(call: &Call<'_, R>) -> Result {
+    let time = call.documents().commit_transaction(id_of(call)?, token_of(call)?).await?;
+    Ok(Reply { time: Some(time), ..Reply::default() })
+}
+
+pub(super) async fn abort<R: Rt>(call: &Call<'_, R>) -> Result {
+    call.documents().abort_transaction(id_of(call)?, token_of(call)?).await?;
+    Ok(Reply::default())
+}
+
+fn id_of<R: Rt>(call: &Call<'_, R>) -> Result<TransactionId> {
+    let id = call.common.transaction.and_then(|place| call.caller.transaction_id(place.number));
+    Ok(id.ok_or_else(|| Error::new(Code::INVALID_OPTIONS, "the command has no transaction"))?)
+}
+
+fn token_of<R: Rt>(call: &Call<'_, R>) -> Result<Option<RecoveryToken>> {
+    let token = transaction::ending(call.request)?;
+    Ok(token.map(|(shard, began)| RecoveryToken { shard: GroupId(shard), began }))
+}
+
+/// Adds inserted documents to the transaction, as events for a topic.
+pub(super) async fn add_events<R: Rt>(
+    call: &Call<'_, R>,
+    topic: &str,
+    statements: Vec<Statement>,
+) -> Result<Written> {
+    let (documents, mut written) = (call.documents(), Written::default());
+    let destination = documents.destination(topic).await?;
+    for statement in statements {
+        let Statement::Insert(document) = statement else {
+            return Err(Error::new(Code::ILLEGAL_OPERATION, "events can only be inserted").into());
+        };
+        let parse = compute(call.rt(), document.byte_len(), move || transaction::event(&document));
+        let (event, partition) = parse.await??;
+        documents.add_event(destination, partition, event)?;
+        written.outcomes.push(Outcome { count: 1, ..Outcome::default() });
+        call.rt().yield_if_needed().await;
+    }
+    Ok(written)
+}

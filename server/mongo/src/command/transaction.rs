@@ -1,0 +1,74 @@
+//! `commitTransaction` and `abortTransaction`, and the documents that stand for events.
+
+use crate::{
+    Request, ensure,
+    fields::{Fields, Ignored, read_fields},
+};
+use bytes::Bytes;
+use millpond_bson::{
+    DOCUMENT_BYTES_MAX, Document, DocumentRef, StrRef, Timestamp, ValueRef, doc,
+    json::{self, Mode},
+};
+use millpond_query::{Code, Error, Result};
+use millpond_shard::{CommitTime, transaction::Event};
+
+/// The database whose collections stand for topics. An insert into one adds an event.
+pub const TOPICS_DATABASE: &str = "_topics";
+
+/// Returns the `recoveryToken` for a shard's group and the start of a transaction. One that has
+/// written nothing has an empty token.
+#[must_use]
+pub fn encode_token(token: Option<(u64, CommitTime)>) -> Document {
+    let fields = |(shard, began)| doc! {"shard": shard as i64, "began": Timestamp::from(began)};
+    token.map(fields).unwrap_or_default()
+}
+
+/// Parses a commit or an abort, and returns what [`encode_token`] has put into its token.
+pub fn ending(request: &Request) -> Result<Option<(u64, CommitTime)>> {
+    read_fields!(request.arguments(), { "recoveryToken" => token: Option<DocumentRef<'_>> });
+    read_fields!(Fields::new("recoveryToken", token.unwrap_or_default()), {
+        "shard" => shard: Option<u64>,
+        "began" => began: Option<Timestamp>,
+    });
+    Ok(shard.zip(began.map(Into::into)))
+}
+
+/// Parses `{key, value, headers, partition}`. Returns the event, and any partition that it names.
+///
+/// A string or binary data is sent as it is, null as null, and any other value as relaxed Extended
+/// JSON. Drivers add an `_id`, which is ignored.
+pub fn event(document: &Document) -> Result<(Event, Option<u32>)> {
+    read_fields!(Fields::new("event", document.view()).lenient(), {
+        "key" => key: Ignored<'_>,
+        "value" => value: Ignored<'_>,
+        "headers" => headers: Option<DocumentRef<'_>>,
+        "partition" => partition: Option<u64>,
+    });
+    let known = ["_id", "key", "value", "headers", "partition"];
+    for (name, _) in document {
+        ensure!(
+            known.iter().any(|known| name == *known),
+            Code::BAD_VALUE,
+            "an event has no field '{name}': put its contents into 'value'"
+        );
+    }
+    ensure!(key.or(value).is_some(), Code::BAD_VALUE, "an event needs a 'key' or a 'value'");
+    let header = |(name, value): (StrRef<'_>, _)| {
+        Ok((Bytes::copy_from_slice(name.as_bytes()), bytes_of(Some(value))?))
+    };
+    let headers = headers.into_iter().flatten().map(header).collect::<Result<_>>()?;
+    let event = Event { key: bytes_of(key)?, value: bytes_of(value)?, headers };
+    Ok((event, partition.map(|number| u32::try_from(number).unwrap_or(u32::MAX))))
+}
+
+fn bytes_of(value: Option<ValueRef<'_>>) -> Result<Option<Bytes>> {
+    let mut out = Vec::new();
+    match value {
+        None | Some(ValueRef::Null) => return Ok(None),
+        Some(ValueRef::String(text)) => out.extend_from_slice(text.as_bytes()),
+        Some(ValueRef::Binary { bytes, .. }) => out.extend_from_slice(bytes),
+        Some(other) => json::write(&mut out, other, Mode::Relaxed, DOCUMENT_BYTES_MAX)
+            .map_err(|_| Error::new(Code::TRANSACTION_TOO_LARGE, "the event is too large"))?,
+    }
+    Ok(Some(out.into()))
+}

@@ -1,0 +1,323 @@
+//! Commits transactions, and completes those whose routers have failed.
+//! [`millpond_shard::transaction`] describes the steps.
+
+use super::{
+    Caller, Documents,
+    concurrent::try_join_all,
+    error::{DocumentError, Result},
+    messages::Control,
+    transaction::{RecoveryToken, unknown},
+};
+use crate::{
+    core::Core,
+    shard::commit::Overdue,
+    transactions::{Effects, Phase, Transaction},
+};
+use futures_lite::future::zip;
+use millpond_query::Code;
+use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, rt::timeout};
+use millpond_shard::{
+    CommitTime, Operation, Response, ShardId, TransactionId,
+    transaction::{
+        Command, Decision, Events, Manifest, Publisher, Status, decide, no_such_transaction,
+    },
+};
+use std::{rc::Rc, sync::Arc, time::Duration};
+use tokio::sync::oneshot;
+
+/// How long a shard certainly remembers a commit: the shortest history of its log.
+const REMEMBERED_MS: i64 = 10 * 60_000;
+/// Interval at which a repeated commit looks whether the first has finished.
+const COMMIT_POLL: Duration = Duration::from_millis(5);
+/// How long a shard waits for a router to confirm that a transaction is still open.
+const ROUTER_WITHIN: Duration = Duration::from_secs(1);
+
+impl<R: Rt> Documents<'_, R> {
+    /// Commits a transaction, and returns its commit time. It can be repeated, on any node.
+    ///
+    /// # Errors
+    /// [`DocumentError::Failed`] if it was aborted. After any other error the outcome is unknown.
+    pub async fn commit_transaction(
+        self,
+        id: TransactionId,
+        token: Option<RecoveryToken>,
+    ) -> Result<CommitTime> {
+        let Some(transaction) = self.core.find_transaction(id)? else {
+            return self.recover_outcome(id, token).await;
+        };
+        let begun = transaction.begin_commit().inspect_err(|why| {
+            self.core.abort(&transaction, why.clone());
+        });
+        if let Some(effects) = begun? {
+            let (decided, decision) = oneshot::channel();
+            // The commit goes on if the client leaves.
+            let commit = Rc::clone(self.core).commit(Arc::clone(&transaction), effects, decided);
+            self.core.rt.spawn("commit a transaction", SchedulingClass::Serve, commit);
+            return self.until_deadline(async { decision.await.map_err(|_| in_doubt())? }).await;
+        }
+        self.until_deadline(self.repeat_commit(&transaction)).await
+    }
+
+    async fn repeat_commit(self, transaction: &Transaction) -> Result<CommitTime> {
+        loop {
+            match transaction.phase() {
+                Phase::Open | Phase::Committing => self.core.rt.sleep(COMMIT_POLL).await,
+                Phase::Committed(time) => return Ok(time),
+                Phase::Aborted(why) => return Err(why.into()),
+                Phase::InDoubt => {
+                    let began = transaction.began;
+                    let token = transaction.witness().map(|shard| RecoveryToken { shard, began });
+                    return self.recover_outcome(transaction.id, token).await;
+                }
+            }
+        }
+    }
+
+    /// Finds out from its shards whether a transaction has committed. An open one is aborted.
+    pub(super) async fn recover_outcome(
+        self,
+        id: TransactionId,
+        token: Option<RecoveryToken>,
+    ) -> Result<CommitTime> {
+        let RecoveryToken { shard, began } = token.ok_or_else(unknown)?;
+        let status = self.command(shard, id, Command::Query).await?;
+        let decision = match status {
+            Some(Status::Prepared(_, manifest)) => self.query(id, &manifest.participants).await?,
+            Some(status) => decide([status]),
+            None => return Err(forgotten("a collection of the transaction was dropped")),
+        };
+        match decision {
+            Decision::Resolve(time, _) | Decision::Committed(time) => Ok(time),
+            Decision::Aborted(_) if self.core.cluster_ms() - began.ms() > REMEMBERED_MS => {
+                Err(forgotten("the transaction began more than ten minutes ago"))
+            }
+            Decision::Aborted(why) => Err(why.into()),
+        }
+    }
+
+    /// Decides a transaction that a shard has prepared. A dropped participant does not count.
+    async fn query(self, id: TransactionId, participants: &[GroupId]) -> Result<Decision> {
+        let queries = participants.iter().map(|shard| self.command(*shard, id, Command::Query));
+        Ok(decide(try_join_all(&self.core.rt, queries).await?.into_iter().flatten()))
+    }
+
+    /// Prepares a transaction at all participants. Only the first receives the events.
+    async fn prepare(
+        self,
+        id: TransactionId,
+        after: CommitTime,
+        Manifest { participants, mut events }: Manifest,
+    ) -> Result<Decision> {
+        let prepare = |shard: &GroupId| {
+            let (participants, events) = (participants.clone(), std::mem::take(&mut events));
+            self.command(*shard, id, Command::Prepare(after, Manifest { participants, events }))
+        };
+        let statuses = try_join_all(&self.core.rt, participants.iter().map(prepare)).await?;
+        let dropped = || Status::Aborted(no_such_transaction("one of its collections was dropped"));
+        Ok(decide(statuses.into_iter().map(|status| status.unwrap_or_else(dropped))))
+    }
+
+    /// Carries out a decision at all participants and topics.
+    async fn complete(
+        self,
+        id: TransactionId,
+        shards: &[GroupId],
+        decision: &Decision,
+    ) -> Result<()> {
+        if let Decision::Resolve(time, events) = decision {
+            let rt = &self.core.rt;
+            let resolves = shards.iter().map(|it| self.command(*it, id, Command::Resolve(*time)));
+            let appends = events.iter().map(|events| self.publish(events, *time));
+            let (resolved, published) =
+                zip(try_join_all(rt, resolves), try_join_all(rt, appends)).await;
+            resolved.and(published)?;
+        }
+        self.end_at(id, shards).await
+    }
+
+    /// Makes shards forget a transaction.
+    pub(super) async fn end_at(self, id: TransactionId, shards: &[GroupId]) -> Result<()> {
+        let ends = shards.iter().map(|shard| self.command(*shard, id, Command::End));
+        try_join_all(&self.core.rt, ends).await.map(drop)
+    }
+
+    /// Appends events, unless their topic was deleted.
+    async fn publish(self, events: &Events, time: CommitTime) -> Result<()> {
+        let partition = ShardId { topic_id: events.topic_id, number: events.partition };
+        let append = Operation::Publish(events.batch(time));
+        if self.at_shard(partition, &append).await?.is_none() {
+            self.catch_up().await?;
+            self.at_shard(partition, &append).await?;
+        }
+        Ok(())
+    }
+
+    /// Executes a command at a shard, whatever its name is. Returns `None` if it was dropped.
+    pub(super) async fn command(
+        self,
+        group: GroupId,
+        id: TransactionId,
+        command: Command,
+    ) -> Result<Option<Status>> {
+        let operation = Operation::Transaction(id, command);
+        loop {
+            if self.shard_of(group).is_none() {
+                self.catch_up().await?;
+            }
+            let Some(shard) = self.shard_of(group) else { return Ok(None) };
+            match self.at_shard(shard, &operation).await? {
+                Some(Response::Transaction(status)) => return Ok(Some(status)),
+                Some(_) => return Err(DocumentError::unexpected_response()),
+                None => {}
+            }
+        }
+    }
+
+    fn shard_of(self, group: GroupId) -> Option<ShardId> {
+        let catalog = self.core.catalog.borrow();
+        let (topic, number) = catalog.partition_of(group)?;
+        topic.collection.as_ref().map(|_| ShardId { topic_id: topic.topic_id, number })
+    }
+
+    /// Aborts an open transaction at a shard, unless its router confirms that it is in use.
+    async fn check_router(self, group: GroupId, id: TransactionId, router: NodeId) -> Result<()> {
+        let is_alive = self.control(router, Control::IsAlive(id));
+        if timeout(&self.core.rt, ROUTER_WITHIN, is_alive).await != Ok(Ok(true)) {
+            self.command(group, id, Command::Query).await?;
+        }
+        Ok(())
+    }
+
+    async fn recover(self, group: GroupId, id: TransactionId, overdue: Overdue) -> Result<()> {
+        match overdue {
+            Overdue::Open(router) => self.check_router(group, id, router).await,
+            Overdue::Prepared(participants) => {
+                let decision = self.query(id, &participants).await?;
+                self.complete(id, &participants, &decision).await?;
+                self.core.shards.resources().count(|counters| counters.transactions_recovered += 1);
+                Ok(())
+            }
+        }
+    }
+}
+
+fn in_doubt() -> DocumentError {
+    DocumentError::Unavailable { why: "the server is stopping".into(), maybe_applied: true }
+}
+
+fn forgotten(why: &str) -> DocumentError {
+    DocumentError::failed(
+        Code::INCOMPLETE_TRANSACTION_HISTORY,
+        format!("the outcome is unknown: {why}"),
+    )
+}
+
+impl<R: Rt> Core<R> {
+    /// The task that commits a transaction. It reports the outcome as soon as that is durable.
+    async fn commit(
+        self: Rc<Self>,
+        transaction: Arc<Transaction>,
+        effects: Effects,
+        decided: oneshot::Sender<Result<CommitTime>>,
+    ) {
+        let (caller, id) = (Caller::default(), transaction.id);
+        let report = |outcome: Result<CommitTime>| {
+            transaction.set_phase(match &outcome {
+                Ok(time) => Phase::Committed(*time),
+                Err(DocumentError::Failed(why)) => Phase::Aborted(why.clone()),
+                Err(_) => Phase::InDoubt,
+            });
+            // The client may have left.
+            let _ = decided.send(outcome);
+        };
+        let (documents, after) = (self.documents(&caller), effects.view.time);
+        let publisher = (!effects.events.is_empty()).then(|| self.take_publisher());
+        let (manifest, _memory) = self.manifest_of(id, effects, publisher);
+        let (shards, has_events) = (manifest.participants.clone(), publisher.is_some());
+        if shards.is_empty() {
+            return report(Ok(after));
+        }
+        let decision = match documents.prepare(id, after, manifest).await {
+            Ok(decision) => decision,
+            Err(error) => return report(Err(unknown_outcome(&error))),
+        };
+        let time = match &decision {
+            Decision::Resolve(time, _) | Decision::Committed(time) => *time,
+            Decision::Aborted(why) => {
+                // If the shard that refused were dropped first, the others would commit.
+                let ended = documents.end_at(id, &shards).await;
+                return report(Err(
+                    ended.map_or_else(|it| unknown_outcome(&it), |()| why.clone().into())
+                ));
+            }
+        };
+        self.observe_cluster_time(time);
+        report(Ok(time));
+        let is_complete =
+            matches!(decision, Decision::Committed(_)) && shards.len() == 1 && !has_events;
+        // After a failure the shards complete the transaction, which may still need its publisher.
+        if !is_complete && documents.complete(id, &shards, &decision).await.is_ok() {
+            self.router.publishers.borrow_mut().extend(publisher.and_then(Publisher::next));
+        }
+    }
+
+    fn take_publisher(&self) -> Publisher {
+        self.router.publishers.borrow_mut().pop().unwrap_or_else(|| Publisher::new(self.rt.rand()))
+    }
+
+    /// Chooses the participants of a commit, and releases the transaction's other shards.
+    fn manifest_of(
+        self: &Rc<Self>,
+        id: TransactionId,
+        Effects { mut participants, mut unconfirmed, carrier, events, memory, .. }: Effects,
+        publisher: Option<Publisher>,
+    ) -> (Manifest, impl Sized + use<R>) {
+        participants.extend(carrier.filter(|_| participants.is_empty()));
+        unconfirmed.extend(carrier);
+        unconfirmed.retain(|shard| !participants.contains(shard));
+        self.release_in_background(id, unconfirmed);
+        let events = events.into_iter().filter_map(|((topic_id, partition), outbox)| {
+            Some(Events { topic_id, partition, publisher: publisher?, records: outbox.records })
+        });
+        (Manifest { participants, events: events.collect() }, memory)
+    }
+
+    /// Starts the tasks that look after the overdue transactions of the shards which this core leads.
+    pub(crate) fn start_transaction_recovery(self: &Rc<Self>) {
+        for directory in self.shards.directories() {
+            let (directory, core) = (Rc::clone(directory), Rc::downgrade(self));
+            self.rt.spawn("watch transactions", SchedulingClass::Serve, async move {
+                loop {
+                    let group = directory.next_with_transactions().await;
+                    let Some(core) = core.upgrade() else { return };
+                    if core.partition(group).is_some_and(|shard| shard.serves().is_ok()) {
+                        let recover = Rc::clone(&core).recover_overdue(group);
+                        core.rt.spawn("find transactions", SchedulingClass::Serve, recover);
+                    }
+                }
+            });
+        }
+    }
+
+    /// Spawns a task for each overdue transaction of a shard that has none.
+    async fn recover_overdue(self: Rc<Self>, group: GroupId) {
+        for (id, overdue) in self.overdue_transactions(group).await.unwrap_or_default() {
+            if !self.router.recovering.borrow_mut().insert((group, id)) {
+                continue;
+            }
+            let core = Rc::clone(&self);
+            self.rt.spawn("recover a transaction", SchedulingClass::Serve, async move {
+                let caller = Caller::default();
+                if let Err(error) = core.documents(&caller).recover(group, id, overdue).await {
+                    tracing::warn!(group = group.0, %error, "failed to complete a transaction, will retry");
+                }
+                core.router.recovering.borrow_mut().remove(&(group, id));
+            });
+        }
+    }
+}
+
+/// Converts the failure of a step of a commit, after which the shards may still complete it.
+fn unknown_outcome(error: &DocumentError) -> DocumentError {
+    DocumentError::Unavailable { why: error.to_string(), maybe_applied: true }
+}

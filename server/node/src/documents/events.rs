@@ -1,0 +1,116 @@
+//! Adds events for topics to a transaction.
+//!
+//! The events reach their topics only after the commit, so no consumer sees those of a transaction
+//! that was aborted, whatever its isolation level.
+
+use super::{
+    Documents,
+    error::{DocumentError, Result},
+};
+use crate::transactions::Transaction;
+use millpond_batch::partitioner::partition_of_key;
+use millpond_bson::Document;
+use millpond_metadata::catalog::{Namespace, Topic};
+use millpond_query::{Code, Error};
+use millpond_runtime::Rt;
+use millpond_shard::transaction::{Command, Event, no_such_transaction};
+
+/// The collection whose shard prepares the transactions that change no document. It stays empty.
+const CARRIER: &str = "config.outbox";
+
+/// What the events for a topic must obey.
+#[derive(Clone, Copy, Debug)]
+pub struct Destination {
+    topic_id: u64,
+    partitions: u32,
+    batch_bytes_max: usize,
+    needs_keys: bool,
+}
+
+impl Destination {
+    fn of(topic: &Topic) -> Result<Self> {
+        let (name, settings) = (&topic.name, &topic.settings);
+        let why = if topic.internal || topic.collection.is_some() {
+            "is internal or belongs to a collection"
+        } else if topic.partitions.iter().any(|it| settings.insync_min > it.replication()) {
+            "has fewer replicas than its min.insync.replicas"
+        } else {
+            return Ok(Self {
+                topic_id: topic.topic_id,
+                partitions: topic.partitions.len() as u32,
+                batch_bytes_max: settings.message_bytes_max,
+                needs_keys: settings.compact,
+            });
+        };
+        let message = format!("the topic {name} accepts no events: it {why}");
+        Err(DocumentError::failed(Code::ILLEGAL_OPERATION, message))
+    }
+
+    /// Returns the partition of an event: the chosen one, that of its key, or else that of `any`.
+    fn partition_of(self, event: &Event, chosen: Option<u32>, any: u64) -> Result<u32, Error> {
+        match (chosen, &event.key) {
+            (_, None) if self.needs_keys => Err(Error::bad_value("a compacted topic needs a key")),
+            (Some(chosen), _) if chosen < self.partitions => Ok(chosen),
+            (Some(chosen), _) => {
+                Err(Error::bad_value(format!("the topic has no partition {chosen}")))
+            }
+            (None, Some(key)) => Ok(partition_of_key(key, self.partitions)),
+            (None, None) => Ok((any % u64::from(self.partitions)) as u32),
+        }
+    }
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Prepares the caller's transaction for events to a topic. Fails if the topic does not exist.
+    pub async fn destination(self, name: &str) -> Result<Destination> {
+        let transaction = self.open_transaction()?;
+        let destination = self.find_destination(name).await?;
+        if transaction.witness().is_none() {
+            Box::pin(self.join_carrier(transaction)).await?;
+        }
+        Ok(destination)
+    }
+
+    /// Adds an event to the caller's transaction, for `partition` or else for that of its key.
+    pub fn add_event(self, to: Destination, partition: Option<u32>, event: Event) -> Result<()> {
+        let transaction = self.open_transaction()?;
+        let any = transaction.id.number.wrapping_add(transaction.id.session.uuid[0].into());
+        let partition = to.partition_of(&event, partition, any)?;
+        Ok(transaction.add_event((to.topic_id, partition), event, to.batch_bytes_max)?)
+    }
+
+    fn open_transaction(&self) -> Result<&Transaction> {
+        let message = "events can be inserted only in a transaction; otherwise use a producer";
+        let outside = || DocumentError::failed(Code::ILLEGAL_OPERATION, message);
+        self.caller.transaction.as_deref().ok_or_else(outside)
+    }
+
+    pub(super) async fn find_destination(self, name: &str) -> Result<Destination> {
+        self.hold_lease().await?;
+        if self.core.route(name).is_none() {
+            self.catch_up().await?;
+        }
+        if self.core.route(name).is_some_and(|route| route.provisional) {
+            let permanent = Box::pin(self.core.make_permanent(name)).await;
+            permanent.map_err(|error| no_such_transaction(&error.to_string()))?;
+        }
+        let catalog = self.core.catalog.borrow();
+        let message = || format!("the topic {name} does not exist: create it first");
+        let missing = || DocumentError::failed(Code::NAMESPACE_NOT_FOUND, message());
+        Destination::of(catalog.topic(name).ok_or_else(missing)?)
+    }
+
+    /// Gives a transaction a shard that can prepare its events, and report its outcome.
+    async fn join_carrier(self, transaction: &Transaction) -> Result<()> {
+        let namespace = Namespace::parse(CARRIER)?;
+        let target = match self.resolve(&namespace).await? {
+            Some(target) => target,
+            None => self.create_with(&namespace, self.new_uuid(), &Document::new()).await?,
+        };
+        let group =
+            self.core.group_of(target.shard(0)).ok_or_else(DocumentError::collection_gone)?;
+        let joined = self.command(group, transaction.id, Command::Join).await?;
+        joined.ok_or_else(DocumentError::collection_gone)?;
+        Ok(transaction.note_carrier(group)?)
+    }
+}

@@ -1,0 +1,170 @@
+//! Starts and aborts transactions, and admits their commands. [`super::commit`] commits them.
+
+use super::{
+    Caller, Documents,
+    error::{DocumentError, Result},
+};
+use crate::{
+    core::Core,
+    transactions::{Phase, Transaction},
+};
+use millpond_query::{Code, Error};
+use millpond_runtime::{GroupId, Rt, SchedulingClass};
+use millpond_shard::{
+    CommitTime, ReadConcern, SessionId, TransactionId,
+    transaction::{View, no_such_transaction},
+};
+use std::{rc::Rc, sync::Arc};
+
+/// What another node needs to find the outcome of a transaction: MongoDB's `recoveryToken`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecoveryToken {
+    /// A shard that takes part in the transaction.
+    pub shard: GroupId,
+    /// The start of the transaction.
+    pub began: CommitTime,
+}
+
+/// A command that is executing in a transaction. Dropping it without [`Step::succeed`] aborts the
+/// transaction, because the command may have made some of its changes.
+pub struct Step<R: Rt> {
+    core: Rc<Core<R>>,
+    transaction: Arc<Transaction>,
+    has_succeeded: bool,
+}
+
+impl<R: Rt> Step<R> {
+    /// Returns the caller with which the command executes.
+    #[must_use]
+    pub fn caller(&self, outside: &Caller) -> Caller {
+        Caller { transaction: Some(Arc::clone(&self.transaction)), ..outside.clone() }
+    }
+
+    /// Ends the command, and leaves the transaction open.
+    pub fn succeed(mut self) -> Option<RecoveryToken> {
+        self.has_succeeded = true;
+        let began = self.transaction.began;
+        self.transaction.witness().map(|shard| RecoveryToken { shard, began })
+    }
+}
+
+impl<R: Rt> Drop for Step<R> {
+    fn drop(&mut self) {
+        if !self.has_succeeded {
+            self.core.abort(&self.transaction, no_such_transaction("one of its commands failed"));
+        }
+        self.transaction.end_command();
+    }
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Starts a transaction with its first command. Aborts an earlier one of its session.
+    ///
+    /// It reads a snapshot of the present, or of the time in [`ReadConcern::At`].
+    pub fn start_transaction(self, id: TransactionId, concern: ReadConcern) -> Result<Step<R>> {
+        self.supersede(id);
+        if let ReadConcern::After(time) = concern {
+            self.core.observe_cluster_time(time);
+        }
+        let now = self.core.cluster_time();
+        let view = match concern {
+            ReadConcern::At(time) => View { time, is_pinned: true },
+            _ => View { time: now, is_pinned: false },
+        };
+        self.step(self.core.shared.transactions.start(id, now, view)?)
+    }
+
+    /// Admits a further command of an open transaction.
+    pub fn continue_transaction(self, id: TransactionId) -> Result<Step<R>> {
+        self.step(self.core.find_transaction(id)?.ok_or_else(unknown)?)
+    }
+
+    fn step(self, transaction: Arc<Transaction>) -> Result<Step<R>> {
+        transaction.begin_command()?;
+        Ok(Step { core: Rc::clone(self.core), transaction, has_succeeded: false })
+    }
+
+    /// Aborts the open transaction of a session that has gone on to the number of `id`.
+    pub fn supersede(self, id: TransactionId) {
+        let newest = self.core.shared.transactions.newest(&id.session);
+        if let Some(earlier) = newest.filter(|newest| newest.id < id) {
+            self.core
+                .abort(&earlier, no_such_transaction("its session has used a later txnNumber"));
+        }
+    }
+
+    /// Aborts a transaction. Fails if it was not open.
+    pub async fn abort_transaction(
+        self,
+        id: TransactionId,
+        token: Option<RecoveryToken>,
+    ) -> Result<()> {
+        let Some(transaction) = self.core.find_transaction(id)? else {
+            // The client has lost the router. The shards release their locks sooner this way.
+            return match self.recover_outcome(id, token).await {
+                Ok(_) => Err(DocumentError::failed(
+                    Code::TRANSACTION_COMMITTED,
+                    "the transaction has been committed",
+                )),
+                Err(error) => Err(error),
+            };
+        };
+        if !self.core.abort(&transaction, no_such_transaction("the client has requested it")) {
+            transaction.begin_command()?;
+        }
+        Ok(())
+    }
+
+    /// Whether this node may still commit a transaction that is open at a shard.
+    pub(super) fn is_transaction_alive(self, id: TransactionId) -> bool {
+        let found = self.core.find_transaction(id).ok().flatten();
+        found.is_some_and(|it| matches!(it.phase(), Phase::Open | Phase::Committing))
+    }
+
+    /// Aborts this node's open transactions of some sessions.
+    pub(super) fn abort_transactions_of(self, is_killed: impl Fn(&SessionId) -> bool) {
+        for transaction in self.core.shared.transactions.all() {
+            if is_killed(&transaction.id.session) {
+                self.core.abort(&transaction, no_such_transaction("its session has ended"));
+            }
+        }
+    }
+}
+
+pub(super) fn unknown() -> Error {
+    no_such_transaction("this server does not know it, and may have been restarted")
+}
+
+impl<R: Rt> Core<R> {
+    /// Returns a transaction of this node, which is aborted if it has expired.
+    pub(super) fn find_transaction(
+        self: &Rc<Self>,
+        id: TransactionId,
+    ) -> Result<Option<Arc<Transaction>>> {
+        let found = self.shared.transactions.find(id)?;
+        if let Some(expired) = found.as_ref().filter(|it| it.has_expired(self.cluster_time())) {
+            self.abort(expired, no_such_transaction("it was open for more than 60 seconds"));
+        }
+        Ok(found)
+    }
+
+    /// Aborts a transaction, and releases its locks in the background. Returns whether it was open.
+    pub(super) fn abort(self: &Rc<Self>, transaction: &Transaction, why: Error) -> bool {
+        let Some(effects) = transaction.abort(why) else { return false };
+        let shards = [effects.participants, effects.unconfirmed, Vec::from_iter(effects.carrier)];
+        self.release_in_background(transaction.id, shards.concat());
+        true
+    }
+
+    /// Ends a transaction at shards that have not prepared it.
+    pub(super) fn release_in_background(self: &Rc<Self>, id: TransactionId, shards: Vec<GroupId>) {
+        if shards.is_empty() {
+            return;
+        }
+        let core = Rc::clone(self);
+        self.rt.spawn("abort a transaction", SchedulingClass::Serve, async move {
+            // A shard that misses this finds out by itself.
+            let _ = core.documents(&Caller::default()).end_at(id, &shards).await;
+        });
+    }
+}

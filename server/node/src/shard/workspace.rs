@@ -1,0 +1,282 @@
+//! The transactions that a leader takes part in: their changes, and the locks that these hold.
+//!
+//! A lock here lasts until its transaction ends. Those of [`super::locks`] last for one statement,
+//! and a statement takes that kind first.
+
+use super::locks::Resource;
+use crate::cursors::{Activity, Charge};
+use bytes::Bytes;
+use millpond_bson::DOCUMENT_BYTES_MAX;
+use millpond_query::{Code, Error, KeyRange, index::IndexId};
+use millpond_runtime::{Nanos, NodeId, Offset};
+use millpond_shard::{
+    CommitTime, TransactionId,
+    entry::Entry,
+    transaction::{Intent, Manifest},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
+
+/// Memory of the changes of one transaction at one shard. It admits the largest document.
+const BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
+/// Memory of a workspace, of a lock and of an index key, besides their bytes.
+const OVERHEAD_BYTES: usize = 192;
+
+/// How far a transaction has come at this shard.
+#[derive(Debug)]
+pub(super) enum Phase {
+    /// It accepts statements from this router, and began at this time.
+    Open(NodeId, CommitTime),
+    /// Its changes are staged in one batch, which ends before this offset.
+    Committing(Offset, CommitTime),
+    Prepared(Preparation),
+}
+
+/// A transaction whose [`millpond_shard::record::ChangeKind::Prepare`] record is staged.
+#[derive(Debug)]
+pub(super) struct Preparation {
+    /// The offset and the time of that record.
+    pub(super) offset: Offset,
+    pub(super) time: CommitTime,
+    pub(super) manifest: Manifest,
+    /// The offset after the last of its changes that was staged.
+    pub(super) staged_end: Offset,
+    /// Whether its session still has to remember the commit. It must not once a later transaction
+    /// of the session has committed.
+    pub(super) owes_commit: bool,
+}
+
+/// A change with what staging it needs.
+pub(super) struct Buffered {
+    pub(super) intent: Intent,
+    /// The version that it replaces, without the document.
+    pub(super) replaced: Option<Entry>,
+    /// The index keys of the new version, without the `_id` at their end.
+    pub(super) index_keys: Vec<(IndexId, Bytes)>,
+}
+
+impl Buffered {
+    fn version(&self) -> Option<Entry> {
+        let document = self.intent.after()?.clone();
+        let (offset, bytes) = (Offset(u64::MAX), document.byte_len());
+        Some(Entry { offset, bytes, document: Some(document), position: None })
+    }
+
+    fn index_entries(&self) -> impl Iterator<Item = (IndexId, Bytes)> {
+        let id = &self.intent.key;
+        self.index_keys.iter().map(|(index, key)| (*index, [&key[..], id].concat().into()))
+    }
+
+    fn bytes(&self) -> usize {
+        let Intent { key, document, description, .. } = &self.intent;
+        let of_key = |(_, of): &(_, Bytes)| OVERHEAD_BYTES + 2 * of.len() + key.len();
+        document.byte_len()
+            + description.as_ref().map_or(0, |it| it.byte_len())
+            + self.index_keys.iter().map(of_key).sum::<usize>()
+    }
+}
+
+/// One transaction at one shard.
+pub(super) struct Workspace {
+    pub(super) phase: Phase,
+    /// When this leader began to wait for the end of the phase.
+    pub(super) since: Nanos,
+    /// The changes that are not staged, by the keys of their documents.
+    changes: BTreeMap<Bytes, Buffered>,
+    /// The index entries of these changes, each with the key of its document.
+    index_entries: BTreeMap<(IndexId, Bytes), Bytes>,
+    locks: BTreeSet<Resource>,
+    bytes: usize,
+    memory: Charge,
+}
+
+impl Workspace {
+    pub(super) fn new(phase: Phase, since: Nanos, memory: Charge) -> Self {
+        let (changes, index_entries, locks) = Default::default();
+        Self { phase, since, changes, index_entries, locks, bytes: OVERHEAD_BYTES, memory }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.phase, Phase::Open(..))
+    }
+
+    pub(super) fn holds(&self, lock: &Resource) -> bool {
+        self.locks.contains(lock)
+    }
+
+    pub(super) fn holds_locks(&self) -> bool {
+        !self.locks.is_empty()
+    }
+
+    /// The memory of its changes and locks.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Charges the memory. Fails if the transaction has become too large, and must be aborted.
+    pub(super) fn charge(&mut self) -> Result<(), Error> {
+        if self.bytes > BYTES_MAX {
+            return Err(too_large());
+        }
+        self.memory.resize(self.bytes, Activity::Idle)
+    }
+
+    /// Returns its version of a document that it has changed; `Some(None)` after a delete.
+    pub(super) fn version(&self, key: &[u8]) -> Option<Option<Entry>> {
+        self.changes.get(key).map(Buffered::version)
+    }
+
+    /// Returns its keys in a range of `_id` or of an index, each with the key of its document.
+    pub(super) fn keys_in(&self, index: Option<IndexId>, range: &KeyRange) -> Vec<(Bytes, Bytes)> {
+        let Some(index) = index else {
+            let from = (Bound::Included(&range.start[..]), Bound::Unbounded);
+            let within = self.changes.range::<[u8], _>(from).take_while(|it| range.contains(it.0));
+            let kept = within.filter(|(_, change)| change.intent.after().is_some());
+            return kept.map(|(key, _)| (key.clone(), key.clone())).collect();
+        };
+        let entries = self.index_entries.range((index, Bytes::copy_from_slice(&range.start))..);
+        let within = entries.take_while(|((of, key), _)| *of == index && range.contains(key));
+        within.map(|((_, key), id)| (key.clone(), id.clone())).collect()
+    }
+
+    /// Adds a change, and combines it with an earlier one of the same document.
+    pub(super) fn buffer(&mut self, mut change: Buffered) {
+        if let Some(earlier) = self.changes.remove(&change.intent.key) {
+            self.bytes -= earlier.bytes();
+            earlier.index_entries().for_each(|entry| drop(self.index_entries.remove(&entry)));
+            let Some(intent) = change.intent.combined_with(&earlier.intent) else { return };
+            change = Buffered { intent, replaced: earlier.replaced, ..change };
+        }
+        let key = change.intent.key.clone();
+        self.bytes += change.bytes();
+        self.index_entries.extend(change.index_entries().map(|entry| (entry, key.clone())));
+        self.changes.insert(key, change);
+    }
+
+    pub(super) fn intents(&self) -> impl Iterator<Item = &Intent> {
+        self.changes.values().map(|change| &change.intent)
+    }
+
+    /// Removes the next change to stage. Its memory stays charged until the transaction ends.
+    pub(super) fn take_change(&mut self) -> Option<Buffered> {
+        self.changes.pop_first().map(|(_, change)| change)
+    }
+
+    /// Returns its preparation if the store, whose records end at `applied`, lacks its changes.
+    fn hidden(&self, applied: Offset) -> Option<&Preparation> {
+        let Phase::Prepared(prepared) = &self.phase else { return None };
+        (!self.changes.is_empty() || applied < prepared.staged_end).then_some(prepared)
+    }
+
+    fn locks_document_in(&self, range: &KeyRange) -> bool {
+        let first = self.locks.range(Resource::Document(range.start.clone().into())..).next();
+        matches!(first, Some(Resource::Document(key)) if range.contains(key))
+    }
+}
+
+/// The transactions of a leader.
+#[derive(Default)]
+pub(super) struct Workspaces {
+    all: BTreeMap<TransactionId, Workspace>,
+    holders: BTreeMap<Resource, TransactionId>,
+    /// The transactions in [`Phase::Committing`], by the ends of their batches.
+    committing: BTreeMap<Offset, TransactionId>,
+}
+
+impl Workspaces {
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&TransactionId, &Workspace)> {
+        self.all.iter()
+    }
+
+    pub(super) fn get(&self, id: &TransactionId) -> Option<&Workspace> {
+        self.all.get(id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: &TransactionId) -> Option<&mut Workspace> {
+        self.all.get_mut(id)
+    }
+
+    /// Adds a transaction, unless it is known.
+    pub(super) fn add(&mut self, id: TransactionId, new: impl FnOnce() -> Workspace) {
+        self.all.entry(id).or_insert_with(new);
+    }
+
+    /// Returns the transaction that holds a lock.
+    pub(super) fn holder(&self, lock: &Resource) -> Option<(TransactionId, &Workspace)> {
+        let id = self.holders.get(lock)?;
+        Some((*id, self.all.get(id)?))
+    }
+
+    /// Gives a transaction a lock that no other holds.
+    pub(super) fn grant(&mut self, id: TransactionId, lock: Resource) {
+        let Some(workspace) = self.all.get_mut(&id) else { return };
+        if workspace.locks.insert(lock.clone()) {
+            workspace.bytes += OVERHEAD_BYTES + lock.key_bytes();
+            self.holders.insert(lock, id);
+        }
+    }
+
+    /// Removes a transaction, and releases its locks.
+    pub(super) fn remove(&mut self, id: &TransactionId) {
+        for lock in self.all.remove(id).into_iter().flat_map(|workspace| workspace.locks) {
+            self.holders.remove(&lock);
+        }
+    }
+
+    /// Keeps the locks of a transaction that has committed at `time` until `end` is applied.
+    pub(super) fn set_committing(&mut self, id: TransactionId, end: Offset, time: CommitTime) {
+        if let Some(workspace) = self.all.get_mut(&id) {
+            workspace.phase = Phase::Committing(end, time);
+            self.committing.insert(end, id);
+        }
+    }
+
+    /// Removes the transactions whose only batch ends at or before `applied`.
+    pub(super) fn release(&mut self, applied: Offset) {
+        while let Some(first) = self.committing.first_entry().filter(|it| *it.key() <= applied) {
+            let id = first.remove();
+            self.remove(&id);
+        }
+    }
+
+    /// Notes that the session remembers the commit of `id`, and so of none before it.
+    pub(super) fn note_commit(&mut self, id: TransactionId) {
+        for (_, workspace) in self.all.range_mut(TransactionId { number: 0, ..id }..=id) {
+            if let Phase::Prepared(prepared) = &mut workspace.phase {
+                prepared.owes_commit = false;
+            }
+        }
+    }
+
+    /// Returns the prepared transactions that `counts` accepts and whose changes the store lacks.
+    /// With `ids`, only those that have locked a document in these ranges.
+    pub(super) fn hiding(
+        &self,
+        applied: Offset,
+        ids: Option<&[KeyRange]>,
+        counts: impl Fn(&Preparation) -> bool,
+    ) -> Vec<TransactionId> {
+        let hides = |workspace: &Workspace| {
+            workspace.hidden(applied).is_some_and(&counts)
+                && ids.is_none_or(|ids| ids.iter().any(|it| workspace.locks_document_in(it)))
+        };
+        self.all.iter().filter(|(_, workspace)| hides(workspace)).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether a transaction is prepared, and the store lacks its changes.
+    pub(super) fn is_hiding(&self, id: &TransactionId, applied: Offset) -> bool {
+        self.all.get(id).is_some_and(|workspace| workspace.hidden(applied).is_some())
+    }
+}
+
+/// Returns the error of a transaction whose changes exceed the limit of one shard.
+pub(super) fn too_large() -> Error {
+    let message = "the transaction changes more than 16 MiB of one shard: divide it into several";
+    Error::new(Code::TRANSACTION_TOO_LARGE, message)
+}
