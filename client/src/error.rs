@@ -41,6 +41,9 @@ pub(crate) mod command_code {
     pub(super) const DUPLICATE_KEY: i32 = 11_000;
     pub(super) const OUT_OF_DISK_SPACE: i32 = 14_031;
 
+    /// Errors after which a transaction may succeed when it is run again: `WriteConflict`,
+    /// `SnapshotTooOld` and `NoSuchTransaction`.
+    pub(crate) const TRANSIENT: [i32; 3] = [112, 239, 251];
     /// Errors after which no command has taken effect.
     pub(crate) const BEFORE_EXECUTION: [i32; 3] =
         [UNAUTHORIZED, COMMAND_NOT_FOUND, INVALID_NAMESPACE];

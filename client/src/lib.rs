@@ -15,7 +15,7 @@
 //! - [`admin`], [`producer`]: administration and writing
 //! - `fetch`, `position`: prefetching and start positions
 //! - [`replay`], [`consumer`]: reading
-//! - [`collection`]: documents and queries
+//! - [`collection`]: documents, queries and transactions
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -48,7 +48,7 @@ pub use admin::{Admin, FoundOffset, NewTopic, OffsetSpec, setting};
 /// The types and macros of documents, in the version that [`Collection`] uses.
 pub use bson;
 pub use client::{Client, ClientBuilder, PORT_DEFAULT};
-pub use collection::{Collection, Cursor, ReturnDocument};
+pub use collection::{Collection, Cursor, ReturnDocument, Transaction};
 pub use consumer::{Consumer, ConsumerBuilder, Rebalance, TopicPartition};
 pub use error::{Effect, Error, Result};
 pub use fetch::{

@@ -4,7 +4,11 @@
 //! connection to itself. An operation that is cancelled closes it, which ends a running query.
 
 use crate::conn::Conn;
-use std::sync::{Mutex, MutexGuard};
+use bson::{RawDocumentBuf, Timestamp, raw::cstr, rawdoc};
+use std::sync::{
+    Mutex, MutexGuard,
+    atomic::{AtomicU64, Ordering},
+};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The state that one operation uses at a time.
@@ -17,10 +21,26 @@ pub(crate) struct Session {
     pub(crate) conn: Option<Conn>,
 }
 
+impl Default for Session {
+    fn default() -> Self {
+        Self { id: bson::Uuid::new(), txn_number: 0, conn: None }
+    }
+}
+
+impl Session {
+    /// Adds the session and its current number to a command.
+    pub(crate) fn identify(&self, command: &mut RawDocumentBuf) {
+        command.append(cstr!("lsid"), rawdoc! {"id": bson::Binary::from(self.id)});
+        command.append(cstr!("txnNumber"), self.txn_number);
+    }
+}
+
 /// Sessions that are created on demand and reused, the most recent first.
 pub(crate) struct Pool {
     idle: Mutex<Vec<Session>>,
     permits: Semaphore,
+    /// The latest `operationTime` of any session, with its seconds in the upper half.
+    time: AtomicU64,
 }
 
 /// A session in use. Dropping it without [`Pool::release`] discards the session.
@@ -33,17 +53,35 @@ impl Pool {
     /// Creates a pool of at most `size` sessions. Further operations wait in order.
     pub(crate) fn new(size: usize) -> Self {
         let permits = Semaphore::new(size.clamp(1, Semaphore::MAX_PERMITS));
-        Self { idle: Mutex::default(), permits }
+        Self { idle: Mutex::default(), permits, time: AtomicU64::new(0) }
     }
 
     pub(crate) async fn lease(&self) -> Lease<'_> {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
-        let new = || Session { id: bson::Uuid::new(), txn_number: 0, conn: None };
-        Lease { session: self.idle().pop().unwrap_or_else(new), _permit: permit }
+        Lease { session: self.take(), _permit: permit }
     }
 
     pub(crate) fn release(&self, lease: Lease<'_>) {
-        self.idle().push(lease.session);
+        self.put(lease.session);
+    }
+
+    /// Returns a session beyond the limit, for a transaction. Its body may need further ones.
+    pub(crate) fn take(&self) -> Session {
+        self.idle().pop().unwrap_or_default()
+    }
+
+    pub(crate) fn put(&self, session: Session) {
+        self.idle().push(session);
+    }
+
+    pub(crate) fn observe(&self, Timestamp { time, increment }: Timestamp) {
+        self.time.fetch_max(u64::from(time) << 32 | u64::from(increment), Ordering::Relaxed);
+    }
+
+    /// Returns a time at or after all that the client has written or read.
+    pub(crate) fn time(&self) -> Option<Timestamp> {
+        let bits = Some(self.time.load(Ordering::Relaxed)).filter(|bits| *bits > 0)?;
+        Some(Timestamp { time: (bits >> 32) as u32, increment: bits as u32 })
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Session>> {

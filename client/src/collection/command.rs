@@ -1,6 +1,9 @@
 //! Sends a command to any server, which routes it to the shard, and retries it where that is safe.
 
-use super::reply::Reply;
+use super::{
+    pinned::{Failure, Pinned, is_transient},
+    reply::Reply,
+};
 use crate::{
     client::{Client, RetryPolicy, RetryState, decode_response},
     error::{Effect, Error, Result, command_code},
@@ -52,16 +55,39 @@ impl Access {
     }
 }
 
+/// An encoded command.
+struct Request<'a> {
+    /// The operation, for error messages.
+    doing: &'a str,
+    access: Access,
+    command: Bytes,
+}
+
 /// A collection without the type of its documents.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     client: Client,
     namespace: Arc<str>,
+    transaction: Option<Arc<Pinned>>,
 }
 
 impl Target {
     pub(super) fn new(client: &Client, namespace: &str) -> Self {
-        Self { client: client.clone(), namespace: namespace.into() }
+        Self { client: client.clone(), namespace: namespace.into(), transaction: None }
+    }
+
+    /// Makes all commands part of a transaction.
+    pub(super) fn within(self, transaction: Arc<Pinned>) -> Self {
+        Self { transaction: Some(transaction), ..self }
+    }
+
+    /// Returns the same collection outside of any transaction.
+    pub(super) fn outside(&self) -> Self {
+        Self { transaction: None, ..self.clone() }
+    }
+
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_some()
     }
 
     pub(super) fn namespace(&self) -> &str {
@@ -78,50 +104,108 @@ impl Target {
     }
 
     /// Like [`Target::run`], for an encoded command.
-    pub(super) async fn run_raw(&self, access: Access, command: RawDocumentBuf) -> Result<Reply> {
+    pub(super) async fn run_raw(
+        &self,
+        access: Access,
+        mut command: RawDocumentBuf,
+    ) -> Result<Reply> {
         let name = command.iter().next().and_then(|first| Some(first.ok()?.0.as_str()));
         let doing = format!("{} on {}", name.unwrap_or_default(), self.namespace);
+        if let Some(transaction) = &self.transaction {
+            return self.run_in_transaction(&doing, transaction, command).await;
+        }
         let mut tries = RetryState::new(&doing, self.client.api_timeout(), access.retry_policy());
         let Some(mut lease) = tries.within(self.client.pool().lease()).await else {
             return Err(tries.timed_out().with_effect(Effect::None));
         };
-        let command = self.complete(command, access, &mut lease.session)?;
+        if matches!(access, Access::WriteOne | Access::WriteBatch) {
+            lease.session.txn_number += 1;
+            lease.session.identify(&mut command);
+        }
+        let request = Request { doing: &doing, access, command: self.complete(command)? };
+        let first = self.client.any_endpoint();
+        let result = self.repeat(&request, first, &mut lease.session, &mut tries).await;
+        self.client.pool().release(lease);
+        result
+    }
+
+    /// Sends a command of a transaction once, to the transaction's server.
+    async fn run_in_transaction(
+        &self,
+        doing: &str,
+        transaction: &Pinned,
+        mut command: RawDocumentBuf,
+    ) -> Result<Reply> {
+        let state = &mut *transaction.lock().await;
+        if state.failure.is_some() || state.has_ended {
+            return Err(Error::Invalid(format!("{doing}: the transaction has failed or ended")));
+        }
+        // This stays if the command is invalid or cancelled.
+        state.failure = Some(Failure::Final);
+        state.enrol(&mut command, self.client.pool().time());
+        let request = Request { doing, access: Access::Advance, command: self.complete(command)? };
+        let result = self.attempt(&request, state.endpoint.clone(), &mut state.session).await;
+        state.note(&result);
+        result.map_err(|error| error.with_effect(Effect::None))
+    }
+
+    /// Sends the commit or the abort of the transaction, if that has had a command.
+    pub(super) async fn end_transaction(&self, name: &str, access: Access) -> Result<()> {
+        let Some(transaction) = &self.transaction else { return Ok(()) };
+        let state = &mut *transaction.lock().await;
+        if std::mem::replace(&mut state.has_ended, true) || !state.has_started {
+            return Ok(());
+        }
+        let mut command = encode(&bson::doc! {name: 1})?;
+        state.enrol(&mut command, None);
+        let request = Request { doing: name, access, command: self.complete(command)? };
+        let (first, session) = (state.endpoint.clone(), &mut state.session);
+        if access == Access::Advance {
+            return self.attempt(&request, first, session).await.map(drop);
+        }
+        let mut tries = RetryState::new(name, self.client.api_timeout(), access.retry_policy());
+        self.repeat(&request, first, session, &mut tries).await.map(drop).map_err(|error| {
+            if !is_transient(&error) {
+                return error;
+            }
+            state.failure = Some(Failure::Transient);
+            error.with_effect(Effect::None)
+        })
+    }
+
+    /// Sends a command to `endpoint`, and then to any server for as long as that is safe.
+    async fn repeat(
+        &self,
+        request: &Request<'_>,
+        mut endpoint: (usize, Arc<str>),
+        session: &mut Session,
+        tries: &mut RetryState<'_>,
+    ) -> Result<Reply> {
         let result = loop {
-            let attempt = self.attempt(&doing, access, &command, &mut lease.session);
-            let failed = match tries.within(attempt).await {
+            let failed = match tries.within(self.attempt(request, endpoint, session)).await {
                 Some(Ok(reply)) => break Ok(reply),
                 Some(Err(error)) => error,
                 None => break Err(tries.timed_out()),
             };
-            if let Err(error) = self.client.wait_before_retry(&mut tries, failed).await {
+            if let Err(error) = self.client.wait_before_retry(tries, failed).await {
                 break Err(error);
             }
+            endpoint = self.client.any_endpoint();
         };
-        self.client.pool().release(lease);
-        result.map_err(|error| match access {
+        result.map_err(|error| match request.access {
             Access::Read | Access::Advance => error.with_effect(Effect::None),
             _ if tries.is_maybe_done() => error.with_effect(Effect::Unknown),
             _ => error,
         })
     }
 
-    /// Adds the database and, to a write that may be retried, its session and number.
-    fn complete(
-        &self,
-        mut command: RawDocumentBuf,
-        access: Access,
-        session: &mut Session,
-    ) -> Result<Bytes> {
+    /// Adds the database.
+    fn complete(&self, mut command: RawDocumentBuf) -> Result<Bytes> {
         let Some((database, _)) = self.namespace.split_once('.') else {
             let name = &self.namespace;
             return Err(Error::Invalid(format!("`{name}` is not of the form database.collection")));
         };
         command.append(cstr!("$db"), database);
-        if matches!(access, Access::WriteOne | Access::WriteBatch) {
-            session.txn_number += 1;
-            command.append(cstr!("lsid"), bson::rawdoc! {"id": bson::Binary::from(session.id)});
-            command.append(cstr!("txnNumber"), session.txn_number);
-        }
         check_size("a command", &command, COMMAND_BYTES_MAX)?;
         Ok(command.into_bytes().into())
     }
@@ -129,12 +213,10 @@ impl Target {
     /// Sends a command once, and selects another server if a retry there could succeed.
     async fn attempt(
         &self,
-        doing: &str,
-        access: Access,
-        command: &Bytes,
+        &Request { doing, access, ref command }: &Request<'_>,
+        (position, endpoint): (usize, Arc<str>),
         session: &mut Session,
     ) -> Result<Reply> {
-        let (position, endpoint) = self.client.any_endpoint();
         let kept =
             session.conn.take().filter(|conn| conn.is_alive() && *conn.endpoint() == endpoint);
         let conn = kept.unwrap_or_else(|| self.client.private_conn(&endpoint, Duration::ZERO));
@@ -145,6 +227,11 @@ impl Target {
             session.conn = Some(conn);
             Reply::new(doing, frame.payload.freeze()).check(|code| access.effect_of(code))
         });
+        if let Some(time) =
+            result.as_ref().ok().and_then(|it| it.get("operationTime")?.as_timestamp())
+        {
+            self.client.pool().observe(time);
+        }
         if result.as_ref().is_err_and(Error::is_retryable) {
             self.client.skip_endpoint(position);
         }

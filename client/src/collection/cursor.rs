@@ -126,7 +126,7 @@ impl RawCursor {
         if id == 0 {
             return;
         }
-        let target = self.target.clone();
+        let target = self.target.outside();
         self.runtime.spawn(async move {
             let command = doc! {"killCursors": target.name(), "cursors": [id]};
             if let Err(error) = target.run(Access::Advance, &command).await {

@@ -131,9 +131,33 @@ impl<'a> IntoFuture for CountDocuments<'a> {
             n: u64,
         }
         Box::pin(async move {
-            Ok(self.target.run(Access::Read, &self.fields).await?.fields::<Counted>()?.n)
+            if !self.target.is_in_transaction() {
+                return Ok(self
+                    .target
+                    .run(Access::Read, &self.fields)
+                    .await?
+                    .fields::<Counted>()?
+                    .n);
+            }
+            let command = as_aggregation(self.fields);
+            let mut counts =
+                Cursor::<Counted>::open(self.target, Access::Read, &command, None).await?;
+            Ok(counts.try_next().await?.map_or(0, |counted| counted.n))
         })
     }
+}
+
+/// Converts a `count`, which a transaction does not accept.
+fn as_aggregation(mut count: Document) -> Document {
+    let mut stages = Vec::new();
+    for (field, stage) in [("query", "$match"), ("skip", "$skip"), ("limit", "$limit")] {
+        let argument = count.remove(field).filter(|value| value.as_i64() != Some(0));
+        stages.extend(argument.map(|argument| doc! {stage: argument}));
+    }
+    stages.push(doc! {"$count": "n"});
+    let mut command = doc! {"aggregate": count.remove("count"), "pipeline": stages, "cursor": {}};
+    command.extend(count);
+    command
 }
 
 /// The builder of [`Collection::aggregate`].

@@ -33,6 +33,8 @@
 //! | `update_many`, `delete_many`, `drop`, `$out`, `$merge` | fails with [`Effect::Unknown`] |
 //! | a later batch of a [`Cursor`] | fails; no document is skipped silently |
 //!
+//! [`Client::transaction`] changes several documents, and appends records to topics, atomically.
+//!
 //! A command that runs longer than the [request timeout](crate::ClientBuilder::request_timeout)
 //! counts as a lost reply. Dropping the future of a write does not undo the write.
 //!
@@ -44,8 +46,10 @@ mod cursor;
 mod find;
 mod find_and_modify;
 mod insert;
+mod pinned;
 mod raw_write;
 mod reply;
+mod transaction;
 mod update;
 
 pub use cursor::Cursor;
@@ -53,6 +57,7 @@ pub use find::{Aggregate, CountDocuments, Find, FindOne};
 pub use find_and_modify::{FindOneAndDelete, FindOneAndUpdate, ReturnDocument};
 pub use insert::{InsertMany, InsertManyResult, InsertOneResult};
 pub use raw_write::WriteResult;
+pub use transaction::Transaction;
 pub use update::{Delete, DeleteResult, Update, UpdateModifications, UpdateResult};
 
 use crate::{client::Client, error::Result};

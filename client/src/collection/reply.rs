@@ -1,7 +1,7 @@
 //! The reply to a command, and the errors in it.
 
 use crate::error::{Effect, Error, Result, WriteError};
-use bson::{Bson, RawDocument};
+use bson::{Bson, RawBsonRef, RawDocument};
 use bytes::Bytes;
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -59,6 +59,11 @@ impl Reply {
     /// Deserializes the whole reply.
     pub(super) fn fields<T: DeserializeOwned>(&self) -> Result<T> {
         self.read(|reply| bson::deserialize_from_slice(reply.as_bytes()))
+    }
+
+    /// Returns a field that the reply may have.
+    pub(super) fn get(&self, name: &str) -> Option<RawBsonRef<'_>> {
+        self.read(|reply| reply.get(name)).ok()?
     }
 
     /// Extracts a part that the server must have sent.

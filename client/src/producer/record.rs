@@ -12,12 +12,12 @@
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct ProducerRecord<'a> {
-    pub(super) topic: &'a str,
-    pub(super) partition: Option<u32>,
-    pub(super) timestamp_ms: Option<i64>,
-    pub(super) key: Option<&'a [u8]>,
-    pub(super) value: Option<&'a [u8]>,
-    pub(super) headers: Vec<(&'a str, Option<&'a [u8]>)>,
+    pub(crate) topic: &'a str,
+    pub(crate) partition: Option<u32>,
+    pub(crate) timestamp_ms: Option<i64>,
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) value: Option<&'a [u8]>,
+    pub(crate) headers: Vec<(&'a str, Option<&'a [u8]>)>,
 }
 
 impl<'a> ProducerRecord<'a> {
