@@ -71,3 +71,14 @@ fn change_streams_report_each_change() {
 fn change_streams_keep_their_order_when_nodes_are_killed() {
     drive("changes.py", "failover", 3, "256MiB");
 }
+
+#[test]
+fn transactions_isolate_their_changes_and_events() {
+    drive("transactions.py", "semantics", 1, "1024MiB");
+}
+
+/// For a long run, set `BANK_SECONDS`, and raise `CLIENT_TIMEOUT_SECS`.
+#[test]
+fn transfers_and_their_events_commit_together_when_nodes_are_killed() {
+    drive("transactions.py", "bank", 3, "256MiB");
+}

@@ -3,7 +3,8 @@
 use super::{TIMEOUT, client};
 use crate::{kafka::secure::Certificates, node::Node};
 use millpond_client::{
-    Client, Code, Collection, Effect, Error, Result, ReturnDocument, Tls,
+    Client, Code, Collection, Effect, Error, NewTopic, ProducerRecord, Result, ReturnDocument, Tls,
+    Transaction,
     bson::{Document, doc},
 };
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,42 @@ async fn collection_works_with_serde_types() -> Result<()> {
     writes_that_return_documents(client.collection("shop.returns")).await?;
     errors_report_their_effect(&client).await?;
     long_inserts(client.collection("shop.long")).await?;
+    tokio::spawn(transactions(client.clone())).await.unwrap()?;
     dropped_cursor_is_closed(&client).await
+}
+
+/// Concurrent transactions each read a counter, raise it, and send the value that they read.
+async fn transactions(client: Client) -> Result<()> {
+    client.admin().create_topic(NewTopic::new("counted").partitions(1)).await?;
+    client.collection("shop.counter").insert_one(order(1, 0)).await?;
+    let count = |tx: Transaction| async move {
+        let counter = tx.collection::<Order>("shop.counter");
+        let n = counter.find_one(doc! {"_id": 1}).await?.unwrap().quantity;
+        counter.replace_one(doc! {"_id": 1}, order(1, n + 1)).await?;
+        assert_eq!(counter.count_documents(doc! {"quantity": n + 1}).await?, 1);
+        tx.send(ProducerRecord::to("counted").value(&n.to_string())).await
+    };
+    let mut running = tokio::task::JoinSet::new();
+    for client in std::iter::repeat_n(client.clone(), 8) {
+        running.spawn(async move { client.transaction(count).await });
+    }
+    running.join_all().await.into_iter().collect::<Result<()>>()?;
+
+    let duplicate = client.transaction(|tx| async move {
+        count(tx.clone()).await?;
+        tx.collection("shop.counter").insert_one(order(1, 0)).await
+    });
+    assert!(duplicate.await.is_err_and(|error| error.is_duplicate_key()));
+    // A write waits until the events of the document's last transaction are in their topic.
+    let last = client.collection::<Order>("shop.counter");
+    assert_eq!(last.find_one_and_delete(doc! {"_id": 1}).await?, Some(order(1, 8)));
+    let mut records = client.replay("counted").records().await?;
+    for n in 0..8 {
+        let record = records.next().await.unwrap()?;
+        assert_eq!(record.json::<i32>()?, n);
+    }
+    assert!(records.next().await.is_none());
+    Ok(())
 }
 
 async fn queries(orders: Collection<Order>) -> Result<()> {

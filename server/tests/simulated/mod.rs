@@ -26,6 +26,7 @@
 //! - [`deposed`]: stale leaders
 //! - [`operators`]: lost disks and clock skew
 //! - [`documents`]: a collection under the same faults, and disk faults
+//! - [`transactions`]: a bank with a ledger
 
 mod check;
 mod clients;
@@ -37,6 +38,7 @@ mod nodes;
 mod operators;
 mod rpc;
 mod schedule;
+mod transactions;
 
 use nodes::Nodes;
 use schedule::Schedule;

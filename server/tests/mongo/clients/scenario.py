@@ -101,8 +101,8 @@ def missing_features_are_refused():
         shop.command("create", "refused", encryptedFields={"fields": []})
     with fails(115):
         orders.create_index([("city", "2dsphere")])
-    with fails(115), client.start_session() as session, session.start_transaction():
-        shop.refused.insert_one({}, session=session)
+    with fails(263), client.start_session() as session, session.start_transaction():
+        shop.create_collection("refused", session=session)
     with fails(59):
         client.admin.command("configureFailPoint", "failCommand", mode="off")
     assert "refused" not in shop.list_collection_names()

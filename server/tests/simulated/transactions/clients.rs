@@ -1,0 +1,319 @@
+//! Clients that transfer, read and watch. Each request runs on a core, as a connection's would.
+
+use super::history::{ACCOUNTS, Account, History, Read, Transfer, Verdict};
+use crate::simulated::{history::History as Marks, nodes::RunningCores};
+use millpond_bson::{Document, ValueRef, array, doc};
+use millpond_metadata::catalog::Namespace;
+use millpond_node::{
+    Core,
+    documents::{Batch, Caller, CursorOptions, DocumentError, ReadOptions, RecoveryToken},
+};
+use millpond_query::{Code, pipeline::Find};
+use millpond_runtime::{NodeId, Rt, SchedulingClass, rt::timeout, sim::SimRt};
+use millpond_shard::{
+    Action, CommitTime, Modify, ReadConcern, TransactionId, Write, transaction::Event,
+};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
+
+pub(super) const LEDGER: &str = "ledger";
+pub(super) const CLIENT_COUNT: usize = 4;
+const ATTEMPT: Duration = Duration::from_millis(1_500);
+
+type Result<T> = std::result::Result<T, DocumentError>;
+
+pub(super) fn namespace() -> Namespace {
+    Namespace::parse("bank.accounts").unwrap()
+}
+
+/// What the clients share.
+pub(super) struct Workload {
+    pub(super) cores: Rc<RunningCores>,
+    pub(super) marks: Rc<Marks>,
+    pub(super) history: RefCell<History>,
+    /// The acknowledged transfers of each client.
+    pub(super) acknowledged: [Cell<u64>; CLIENT_COUNT],
+}
+
+/// A command on a core.
+struct Command {
+    core: Rc<Core<SimRt>>,
+    caller: Caller,
+    workload: Rc<Workload>,
+}
+
+impl Command {
+    async fn find(&self, filter: Document, concern: ReadConcern) -> Result<(Vec<Account>, Batch)> {
+        let (documents, find) =
+            (self.core.documents(&self.caller), Find { filter, ..<_>::default() });
+        let options = ReadOptions { concern, ..ReadOptions::default() };
+        let query = documents.find(&namespace(), &find, &options).await?;
+        let batch = documents.open(query, CursorOptions::default()).await?;
+        Ok((batch.documents.iter().map(Account::of).collect(), batch))
+    }
+
+    /// Reads accounts in the transaction, each by itself.
+    async fn read(&self, filters: Vec<Document>) -> Result<(Vec<Account>, CommitTime)> {
+        let (time, mut all) = (self.caller.transaction.as_ref().unwrap().pin(), Vec::new());
+        for filter in filters {
+            all.extend(self.find(filter, ReadConcern::At(time)).await?.0);
+        }
+        Ok((all, time))
+    }
+
+    async fn update(&self, filter: Document, update: Document) -> Result<()> {
+        let (update, array_filters) = (update.into(), Vec::new());
+        let action = Action::Update { update, array_filters, constants: None, upsert: false };
+        let write =
+            Write { statements: vec![Modify::new(filter, action).into()], ..<_>::default() };
+        let mut written =
+            self.core.documents(&self.caller).write(&namespace(), write, false).await?;
+        let outcome = written.outcomes.pop().unwrap();
+        outcome
+            .error
+            .map_or(Ok(()), |error| Err((*error).into()))
+            .map(|()| assert_eq!(outcome.count, 1))
+    }
+
+    /// Returns a filter for an account: by its key, or one that needs a scan or an index.
+    fn filter(&self, number: usize) -> Document {
+        let name = if self.core.rt.rand().is_multiple_of(6) { "number" } else { "_id" };
+        doc! {name: number as i32}
+    }
+
+    /// Makes the changes of a transfer. Half of them compute the balances from what they read.
+    async fn transfer(&self, id: u64, transfer: &Transfer) -> Result<()> {
+        let (rt, Transfer { from, to, amount, .. }) = (&self.core.rt, *transfer);
+        let mut read = Vec::new();
+        if rt.rand().is_multiple_of(2) {
+            let third = rt.rand() as usize % ACCOUNTS;
+            let (accounts, time) =
+                self.read([from, to, third].map(|it| self.filter(it)).into()).await?;
+            read.clone_from(&accounts);
+            self.workload.history.borrow_mut().reads.push(Read { id, time, accounts });
+        }
+        for (place, (number, change)) in [(from, -amount), (to, amount)].into_iter().enumerate() {
+            let push = doc! {"list": id as i64};
+            let update = match read.get(place) {
+                Some(old) => doc! {"$set": {"balance": old.balance + change}, "$push": push},
+                None => doc! {"$inc": {"balance": change}, "$push": push},
+            };
+            self.update(self.filter(number), update).await?;
+        }
+        if rt.rand().is_multiple_of(4) {
+            let (own, _) = self.read(vec![self.filter(from)]).await?;
+            assert_eq!(own[0].list.last(), Some(&id), "a transaction misses its own change");
+        }
+        if transfer.has_event {
+            let documents = self.core.documents(&self.caller);
+            let (key, value) = (Some(from.to_string().into()), Some(id.to_string().into()));
+            let event = Event { key, value, headers: Vec::new() };
+            documents.add_event(documents.destination(LEDGER).await?, None, event)?;
+        }
+        Ok(())
+    }
+}
+
+/// One session.
+pub(super) struct Client {
+    pub(super) rt: SimRt,
+    pub(super) workload: Rc<Workload>,
+    pub(super) number: usize,
+}
+
+impl Client {
+    pub(super) async fn run(self) {
+        let marks = Rc::clone(&self.workload.marks);
+        marks.busy.set(marks.busy.get() + 1);
+        let mut stream = (0, None);
+        while !marks.stopping.get() {
+            match self.below(4) {
+                _ if self.number == CLIENT_COUNT => self.watch(&mut stream).await,
+                0 => self.read_all().await,
+                _ => self.transfer().await,
+            }
+            self.rt.sleep(Duration::from_millis(self.below(150) as u64)).await;
+        }
+        marks.busy.set(marks.busy.get() - 1);
+    }
+
+    fn below(&self, n: usize) -> usize {
+        (self.rt.rand() % n as u64) as usize
+    }
+
+    fn caller(&self) -> Caller {
+        Caller { session: Some([self.number as u8; 16]), ..Caller::default() }
+    }
+
+    fn any_node(&self) -> NodeId {
+        NodeId(1 + self.below(3) as u64)
+    }
+
+    /// Runs `request` on a random core of a node.
+    async fn call<T: 'static>(
+        &self,
+        node: NodeId,
+        request: impl AsyncFnOnce(Command) -> Result<T> + 'static,
+    ) -> Result<T> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let mut cores = self.workload.cores.all();
+        cores.retain(|(of, _)| *of == node);
+        if let Some((_, core)) = cores.get(self.below(cores.len().max(1))).cloned() {
+            let (caller, workload) = (self.caller(), Rc::clone(&self.workload));
+            core.rt.clone().spawn("request", SchedulingClass::Serve, async move {
+                let deadline = Some(core.rt.mono() + ATTEMPT.as_nanos() as u64);
+                let caller = Caller { deadline, ..caller };
+                let _ = sender.send(request(Command { core, caller, workload }).await);
+            });
+        }
+        drop(cores);
+        let response = timeout(&self.rt, ATTEMPT, receiver).await.ok().and_then(|sent| sent.ok());
+        response.unwrap_or(Err(DocumentError::TimedOut))
+    }
+
+    /// Runs `body` as the one command of a new transaction.
+    async fn begin<T: 'static>(
+        &self,
+        node: NodeId,
+        id: TransactionId,
+        body: impl AsyncFnOnce(Command) -> Result<T> + 'static,
+    ) -> Option<(T, Option<RecoveryToken>)> {
+        let begun = self.call(node, async move |command| {
+            let documents = command.core.documents(&command.caller);
+            let step = documents.start_transaction(id, ReadConcern::Committed)?;
+            let value = body(Command { caller: step.caller(&command.caller), ..command }).await?;
+            Ok((value, step.succeed()))
+        });
+        begun.await.inspect_err(|error| self.check_failure(error)).ok()
+    }
+
+    fn check_failure(&self, error: &DocumentError) {
+        let DocumentError::Failed(error) = error else { return };
+        match error.code {
+            Code::WRITE_CONFLICT => self.workload.marks.mark("conflicts"),
+            Code::NO_SUCH_TRANSACTION | Code::TRANSACTION_TOO_OLD | Code::SNAPSHOT_TOO_OLD => {}
+            // A clock was ahead, or an index was dropped.
+            Code::INVALID_OPTIONS | Code::QUERY_PLAN_KILLED => {}
+            _ => panic!("{error:?}"),
+        }
+    }
+
+    async fn transfer(&self) {
+        let (marks, node, from) = (&self.workload.marks, self.any_node(), self.below(ACCOUNTS));
+        let (to, amount) = ((from + 1 + self.below(ACCOUNTS - 1)) % ACCOUNTS, self.below(9) as i64);
+        let (has_event, verdict) = (self.below(3) > 0, Verdict::Aborted);
+        let (number, transfer) = (marks.value(), Transfer { from, to, amount, has_event, verdict });
+        self.workload.history.borrow_mut().transfers.insert(number, transfer);
+        let id = self.caller().transaction_id(number).unwrap();
+        let body = async move |command: Command| command.transfer(number, &transfer).await;
+        let Some(((), token)) = self.begin(node, id, body).await else { return };
+        let verdict = match self.below(12) {
+            0 => return marks.mark("transactions abandoned"),
+            _ => self.commit(node, id, token).await,
+        };
+        self.workload.history.borrow_mut().transfers.get_mut(&number).unwrap().verdict = verdict;
+        if matches!(verdict, Verdict::Committed(_)) {
+            marks.mark("transfers");
+            self.workload.acknowledged[self.number].update(|count| count + 1);
+            self.expect_visible(number, to).await;
+        }
+    }
+
+    /// Commits at the router. Repeats that at any node after a failure, and sometimes without one.
+    async fn commit(
+        &self,
+        router: NodeId,
+        id: TransactionId,
+        token: Option<RecoveryToken>,
+    ) -> Verdict {
+        let attempt = async |node| {
+            let commit = async move |command: Command| {
+                command.core.documents(&command.caller).commit_transaction(id, token).await
+            };
+            match self.call(node, commit).await.inspect_err(|error| self.check_failure(error)) {
+                Ok(time) => Verdict::Committed(time),
+                Err(DocumentError::Failed(_)) => Verdict::Aborted,
+                Err(_) => Verdict::Unknown,
+            }
+        };
+        let (marks, other) = (&self.workload.marks, self.any_node());
+        let (first, second) = match self.below(8) {
+            0 => futures_lite::future::zip(attempt(router), attempt(other)).await,
+            draw => match attempt(router).await {
+                first if first != Verdict::Unknown && draw > 1 => return first,
+                first => (first, attempt(other).await),
+            },
+        };
+        if other != router {
+            marks.mark("commits repeated on another node");
+        }
+        if first == Verdict::Unknown {
+            marks.mark("commits in doubt");
+            return second;
+        }
+        assert!([first, Verdict::Unknown].contains(&second), "{id:?}: {first:?}, then {second:?}");
+        first
+    }
+
+    /// Checks that a read which begins after the reply to a commit sees its change.
+    async fn expect_visible(&self, id: u64, account: usize) {
+        let read = async move |command: Command| {
+            command.find(command.filter(account), ReadConcern::Linearizable).await
+        };
+        if let Ok((accounts, _)) = self.call(self.any_node(), read).await {
+            assert!(
+                accounts[0].list.contains(&id),
+                "transfer {id} is not visible after its commit"
+            );
+        }
+    }
+
+    /// Reads all accounts: in a transaction, or by one query on a snapshot.
+    async fn read_all(&self) {
+        let (id, node) = (self.workload.marks.value(), self.any_node());
+        let found = if self.below(2) == 0 {
+            let each = async |command: Command| {
+                command.read((0..ACCOUNTS).map(|it| command.filter(it)).collect()).await
+            };
+            self.begin(node, self.caller().transaction_id(id).unwrap(), each).await.map(|it| it.0)
+        } else {
+            let all = async |command: Command| command.find(doc! {}, ReadConcern::Snapshot).await;
+            self.call(node, all).await.ok().map(|(all, batch)| (all, batch.snapshot.unwrap()))
+        };
+        if let Some((accounts, time)) = found {
+            assert_eq!(accounts.len(), ACCOUNTS);
+            self.workload.marks.mark("snapshots");
+            self.workload.history.borrow_mut().reads.push(Read { id, time, accounts });
+        }
+    }
+
+    /// Reads a batch of the change stream, which has this cursor and this token.
+    async fn watch(&self, stream: &mut (i64, Option<Document>)) {
+        let (cursor, token) = stream.clone();
+        let next = self.call(self.any_node(), async move |command| {
+            let (documents, name) = (command.core.documents(&command.caller), namespace());
+            if cursor != 0 {
+                return documents
+                    .get_more_within(cursor, name.as_str(), None, Some(80_000_000))
+                    .await;
+            }
+            let token = token.as_ref().map(|token| ValueRef::Document(token.view()));
+            let stages =
+                array![{"$changeStream": {"resumeAfter": token, "fullDocument": "updateLookup"}}];
+            let options = ReadOptions::default();
+            let query = documents.aggregate("bank", Some(&name), stages.view(), &options).await?;
+            documents.open(query, CursorOptions::default()).await
+        });
+        let Ok(batch) = next.await else { return stream.0 = 0 };
+        *stream = (batch.cursor, batch.resume_token);
+        for event in &batch.documents {
+            let time = event.get("clusterTime").unwrap().as_timestamp().unwrap().into();
+            let after = event.get("fullDocument").unwrap().as_document().unwrap().to_document();
+            self.workload.marks.mark("changes watched");
+            self.workload.history.borrow_mut().watched.push((time, Account::of(&after)));
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! The nodes of a run: their start, their faults, and what they hold in the end.
+
+use super::{
+    clients::{CLIENT_COUNT, Client, LEDGER, Workload, namespace},
+    history::{ACCOUNTS, Account, BALANCE},
+};
+use crate::simulated::{
+    Outcome,
+    nodes::{CLIENTS, Nodes, RECOVERY_TIMEOUT},
+    schedule::{Fault, Schedule, fault},
+};
+use millpond_batch::{DecompressLimits, records};
+use millpond_bson::doc;
+use millpond_log::ReadLimits;
+use millpond_metadata::catalog::Partition;
+use millpond_node::{
+    Core, NodeConfig,
+    documents::{Caller, CursorOptions, ReadOptions},
+    meta::Change,
+};
+use millpond_query::{index::Index, pipeline::Find};
+use millpond_runtime::{
+    CoreId, NodeId, Offset, Rt, SchedulingClass,
+    sim::{FaultPlan, ScheduleRng, SimRt},
+};
+use millpond_shard::{ReadConcern, Statement, Write, record};
+use millpond_store::StoreConfig;
+use millpond_wire::messages::{AlterTopic, CreateTopic, Setting};
+use std::{rc::Rc, time::Duration};
+
+const POLL: Duration = Duration::from_millis(100);
+/// How long logs keep replaced records. It outlasts the repetitions of a commit.
+const HISTORY: Duration = Duration::from_secs(10);
+const DELAY_MAX: Duration = Duration::from_millis(2_500);
+
+type SimCore = Rc<Core<SimRt>>;
+
+pub(super) struct Cluster {
+    nodes: Nodes,
+    workload: Rc<Workload>,
+}
+
+fn shrink(config: &mut NodeConfig) {
+    config.documents.store = Some(StoreConfig { memtable_bytes: 16 << 10, ..StoreConfig::tiny() });
+    config.documents.snapshot_window = HISTORY / 2;
+    config.log.journal_file_bytes = 512 << 10;
+    config.log.flush_threshold_bytes = 8 << 10;
+    config.log.history_min = HISTORY;
+    config.log.history_disk_millionths = 0;
+}
+
+/// Creates the accounts and the ledger. It can be repeated.
+async fn open_bank(core: SimCore, shards: u64) -> Option<()> {
+    let (name, caller) = (LEDGER.into(), Caller::default());
+    let topic = CreateTopic { name, partitions: 2, if_not_exists: true, ..CreateTopic::default() };
+    core.change(Change::Create(topic)).await.ok()?;
+    let documents = core.documents(&caller);
+    documents.shard_collection(&namespace(), &doc! {"_id": "hashed"}, Some(shards)).await.ok()?;
+    let short = |name: &str| Setting { name: name.into(), value: "700".into(), ..<_>::default() };
+    let settings = vec![short("segment.ms"), short("delete.retention.ms")];
+    let alter = AlterTopic { name: namespace().to_string(), settings, ..AlterTopic::default() };
+    core.change(Change::Alter(alter)).await.ok()?;
+    let account =
+        |n| Statement::Insert(doc! {"_id": n, "number": n, "balance": BALANCE, "list": []});
+    let write = Write { statements: (0..ACCOUNTS as i32).map(account).collect(), ..<_>::default() };
+    documents.write(&namespace(), write, false).await.ok().map(drop)
+}
+
+impl Cluster {
+    pub(super) fn start(seed: u64) -> Self {
+        let (cores, leases) = (1 + u16::from(seed % 5 == 3), seed % 3 == 1);
+        let nodes = (1..=3).map(NodeId).collect();
+        let schedule = Schedule { seed, nodes, cores, partitions: 0, leases, steps: Vec::new() };
+        let nodes = Nodes::new(&schedule, shrink);
+        let (running, marks) = (Rc::clone(&nodes.cores), Rc::clone(&nodes.history));
+        let (history, acknowledged) = Default::default();
+        let workload = Rc::new(Workload { cores: running, marks, history, acknowledged });
+        let this = Self { nodes, workload };
+        schedule.nodes.iter().for_each(|node| this.nodes.boot(*node));
+        this.nodes.wait_for("all nodes have joined", |health| {
+            health.nodes.len() == 3 && health.nodes.iter().all(|node| node.up)
+        });
+        this.on_any_core("the bank is open", move |core| open_bank(core, 2 + seed % 2));
+        for number in 0..=CLIENT_COUNT {
+            let workload = Rc::clone(&this.workload);
+            let run = move |rt| Client { rt, workload, number }.run();
+            this.nodes.sim.node(CLIENTS).start(CoreId(0), run);
+        }
+        let faults = FaultPlan { wall_jump: 0.0, disk_stall: 0.0, ..FaultPlan::survivable() };
+        this.nodes.sim.set_faults(FaultPlan { link_clog: 0.0002, ..faults });
+        this
+    }
+
+    fn until<T>(&self, what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+        let end = self.nodes.sim.elapsed() + RECOVERY_TIMEOUT;
+        loop {
+            if let Some(result) = attempt() {
+                return result;
+            }
+            assert!(self.nodes.sim.elapsed() < end, "timed out waiting until {what}");
+            self.nodes.perform(&Fault::UpAll);
+            self.nodes.run_for(POLL);
+        }
+    }
+
+    /// Runs `work` on a core, and waits for its result.
+    fn on<T: 'static>(&self, core: &SimCore, work: impl Future<Output = T> + 'static) -> Option<T> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        core.rt.spawn("test", SchedulingClass::Serve, async { drop(sender.send(work.await)) });
+        self.nodes.sim.block_on(CLIENTS, |_| receiver).ok()?.ok()
+    }
+
+    fn on_any_core<T: 'static, F>(&self, what: &str, attempt: impl Fn(SimCore) -> F) -> T
+    where
+        F: Future<Output = Option<T>> + 'static,
+    {
+        let on = |(_, core): (NodeId, SimCore)| self.on(&core, attempt(Rc::clone(&core)))?;
+        self.until(what, || self.nodes.cores.all().into_iter().find_map(on))
+    }
+
+    /// Returns the partitions of a topic, each with the cores that have a replica.
+    fn replicas(&self, topic: &str) -> Vec<(Partition, Vec<SimCore>)> {
+        let cores = Vec::from_iter(self.nodes.cores.all().into_iter().map(|(_, core)| core));
+        let known = |core: &SimCore| Some(core.catalog.borrow().topic(topic)?.partitions.clone());
+        let with_cores = |partition: Partition| {
+            let holds = |core: &&SimCore| core.partition(partition.group).is_some();
+            let cores = cores.iter().filter(holds).cloned().collect();
+            (partition, cores)
+        };
+        cores.iter().find_map(known).into_iter().flatten().map(with_cores).collect()
+    }
+
+    pub(super) fn inject_faults(&self) {
+        let Schedule { seed, nodes, cores, .. } = &self.nodes.schedule;
+        let mut rng = ScheduleRng::new(seed ^ 0x6261_6e6b);
+        for _ in 0..12 + rng.below(8) {
+            self.nodes.run_for(Duration::from_millis(20 + rng.below(1_200)));
+            self.note_recoveries();
+            match rng.below(16) {
+                0..=2 => {
+                    self.transfer_leadership(rng.any(&[LEDGER, "bank.accounts", "bank.accounts"]))
+                }
+                3 => self.change_index(rng.one_in(3)),
+                4 | 5 => self.nodes.perform(&Fault::Heal),
+                6 | 7 => self.nodes.perform(&Fault::UpAll),
+                _ => self.nodes.perform(&match fault(nodes, *cores, &mut rng) {
+                    Fault::JumpClock(node, ms) => Fault::JumpClock(node, ms % 500),
+                    Fault::Clog(from, to, delay) => Fault::Clog(from, to, delay.min(DELAY_MAX)),
+                    other => other,
+                }),
+            }
+        }
+    }
+
+    fn note_recoveries(&self) {
+        let cores = self.nodes.cores.all();
+        if cores.iter().any(|(_, core)| core.shards.snapshot().transactions_recovered > 0) {
+            self.nodes.history.mark("transactions completed by a shard");
+        }
+    }
+
+    fn transfer_leadership(&self, topic: &str) {
+        for (Partition { group, log_dir, .. }, cores) in self.replicas(topic) {
+            for core in cores {
+                let driver = core.log_dirs.driver(log_dir).unwrap().clone();
+                let (marks, random) = (Rc::clone(&self.nodes.history), self.nodes.sim.below(6));
+                core.rt.spawn("transfer", SchedulingClass::Serve, async move {
+                    let voters = driver.members(group).map(|it| it.conf.voters).unwrap_or_default();
+                    if voters.get(random as usize).is_some_and(|to| driver.transfer(group, *to)) {
+                        marks.mark("leadership transfers");
+                    }
+                });
+            }
+        }
+    }
+
+    /// Starts to create or to drop an index whose keys change with each transfer.
+    fn change_index(&self, drops: bool) {
+        let Some((_, core)) = self.nodes.cores.all().pop() else { return };
+        core.rt.clone().spawn("change an index", SchedulingClass::Serve, async move {
+            let (caller, spec) =
+                (Caller::default(), doc! {"name": "n", "key": {"number": 1, "balance": 1}});
+            let (documents, index) = (core.documents(&caller), Index::parse(&spec, None).unwrap());
+            // The reads check the index, whatever the outcome.
+            let _ = match drops {
+                true => documents.drop_indexes(&namespace(), vec!["n".into()]).await,
+                false => documents.create_indexes(&namespace(), &[index]).await.map(drop),
+            };
+        });
+    }
+
+    /// Removes all faults, waits until every client commits again, and stops the clients.
+    pub(super) fn heal(&self) {
+        self.nodes.stop_faults();
+        let (before, marks) = (self.workload.acknowledged.clone(), &self.nodes.history);
+        self.until("all clients commit again", || {
+            let mut counts = self.workload.acknowledged.iter().zip(&before);
+            counts.all(|(now, before)| now > before).then_some(())
+        });
+        marks.stopping.set(true);
+        self.until("the clients have stopped", || (marks.busy.get() == 0).then_some(()));
+    }
+
+    pub(super) fn check(&self) -> Outcome {
+        self.until("all transactions have ended", || self.are_stores_equal().then_some(()));
+        self.note_recoveries();
+        let accounts = self.on_any_core("the accounts are read", async |core| {
+            let (caller, find) =
+                (Caller::default(), Find { sort: doc! {"_id": 1}, ..<_>::default() });
+            let options = ReadOptions { concern: ReadConcern::Linearizable, ..<_>::default() };
+            let query = core.documents(&caller).find(&namespace(), &find, &options).await.ok()?;
+            let batch = core.documents(&caller).open(query, CursorOptions::default()).await.ok()?;
+            Some(Vec::from_iter(batch.documents.iter().map(Account::of)))
+        });
+        let id_of =
+            |event: millpond_batch::Record| str::from_utf8(&event.value?).ok()?.parse().ok();
+        let ledger = self.records(LEDGER).into_iter().map(|event| id_of(event).unwrap());
+        self.workload.history.borrow().check(&accounts, &Vec::from_iter(ledger));
+        for found in self.records("bank.accounts") {
+            let change = record::Change::decode(&found).unwrap();
+            if change.kind.changes_document()
+                && change.committed.is_some_and(|it| it.time == change.time)
+            {
+                self.nodes.history.mark("transfers in one entry");
+            }
+        }
+        (self.nodes.history.marks.borrow().clone(), self.nodes.sim.trace_hash())
+    }
+
+    /// Whether the replicas of each shard have applied its whole log, and have nothing prepared.
+    fn are_stores_equal(&self) -> bool {
+        self.replicas("bank.accounts").into_iter().all(|(Partition { group, .. }, cores)| {
+            let read = |core: &SimCore| {
+                let (end, own) = (core.partition(group)?.state().ok()?.end_offset, Rc::clone(core));
+                let contents = self.on(core, async move { own.shards.contents(group).await })??;
+                (contents.state.end == end && contents.prepared == 0).then_some(contents)
+            };
+            let all = Vec::from_iter(cores.iter().map_while(read));
+            let is_final = all.len() == 3 && all.iter().all(|it| it.state.end == all[0].state.end);
+            for store in all.iter().filter(|_| is_final) {
+                assert_eq!(
+                    (&store.documents, &store.indexes),
+                    (&all[0].documents, &all[0].indexes)
+                );
+            }
+            is_final
+        })
+    }
+
+    /// Returns the records of a topic, from the leader of each partition.
+    fn records(&self, topic: &str) -> Vec<millpond_batch::Record> {
+        let of_partition = |Partition { group, .. }: Partition| {
+            self.on_any_core("the log is read", move |core| async move {
+                let partition = core.partition(group)?;
+                partition.confirm().await.ok()?;
+                let (end, mut next, mut all) =
+                    (partition.state().ok()?.high_watermark, Offset(0), Vec::new());
+                while next < end {
+                    let read =
+                        partition.log.read(group, next, ReadLimits { bytes_max: 1 << 20, end });
+                    let read = read.await.ok()?;
+                    for batch in &read.batches {
+                        all.extend(
+                            records(batch, DecompressLimits::default())
+                                .unwrap()
+                                .map(Result::unwrap),
+                        );
+                    }
+                    next = read.next;
+                }
+                Some(all)
+            })
+        };
+        self.replicas(topic)
+            .into_iter()
+            .flat_map(|(partition, _)| of_partition(partition))
+            .collect()
+    }
+}
