@@ -16,6 +16,7 @@ LOG_SIM = crash::nothing_acked_is_lost
 CLUSTER_SIM = cluster::acknowledged_writes_are_on_every_replica_exactly_once
 NODE_SIM = simulated::client_observations_are_consistent_under_faults
 DOCUMENT_SIM = simulated::documents::documents_are_linearizable
+BANK_SIM = simulated::transactions::
 STORE_SIM = store_matches_the_model
 # Unit tests that take long without optimisation; `make ci` runs them.
 SLOW = ::chaos:: under_contention idle_producers_are_evicted open_transactions_are_bounded \
@@ -32,8 +33,8 @@ ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .PHONY: help setup build demo quick test test-sample test-all ci ci-rest lint kafka-compat sim \
-	cluster-sim node-sim store-sim document-sim mongo-compat mongo-functional cluster-mutants \
-	crash-test chaos-test bench
+	cluster-sim node-sim store-sim document-sim bank-sim mongo-compat mongo-functional \
+	cluster-mutants crash-test chaos-test bench
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
@@ -106,6 +107,9 @@ store-sim: setup ## Simulate crashes of one store [SEEDS=500]
 
 document-sim: setup ## Simulate collections on whole nodes [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE) $(DOCUMENT_SIM)
+
+bank-sim: setup ## Simulate transactions on documents and events [SEEDS=500 FIRST=0, or SEED=]
+	SEEDS=$(or $(SEEDS),500) $(SIMULATE) $(BANK_SIM)
 
 cluster-mutants: setup ## Check that the simulators find injected bugs [SEEDS=1000 ONLY= REPORT=]
 	JOBS=$(JOBS) CARGO="$(CARGO)" raft/scripts/cluster-mutants

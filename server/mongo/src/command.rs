@@ -15,6 +15,7 @@ pub mod operation;
 pub mod options;
 pub mod parameter;
 pub mod plan_cache;
+pub mod projection;
 pub mod read;
 pub mod search_index;
 pub mod session;

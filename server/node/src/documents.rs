@@ -14,6 +14,7 @@
 //! - reads: [`query`], [`planning`] and [`pushdown`] plan, [`batch`] executes, [`cursor`]
 //!   continues, [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
 //! - transactions: [`transaction`] starts and aborts, [`events`] adds events, [`commit`] commits
+//! - collections that are derived from topics: [`projections`]
 //! - change streams: [`watch`]
 //! - sharded collections: [`sharding`] makes them, [`distribute`] writes, [`gather`] reads
 //! - administration: [`accounts`] changes users, [`inspect`] lists cursors and links
@@ -39,6 +40,7 @@ mod messages;
 mod options;
 mod output;
 mod planning;
+mod projections;
 mod pushdown;
 mod query;
 mod reservation;
@@ -69,6 +71,7 @@ pub use ddl::Created;
 pub use error::DocumentError;
 pub use events::Destination;
 pub use inspect::{IdleCursor, LinkCounts};
+pub use projections::{Definition, PROJECTION_OPTION, ProjectionChange};
 pub use query::{Access, Enclosing, Explained, Query, ReadOptions};
 pub use resolve::{SYSTEM_VIEWS, options_of, shard_key_of};
 pub use summaries::Computed;

@@ -80,12 +80,16 @@ async fn execute<R: Rt>(
     // A request that never waits starts no timer.
     let timeout = Duration::from_millis(request.timeout_ms.into());
     let mut timer = pin!(async { core.rt.sleep(timeout).await });
-    if let Operation::Publish(batch) = &request.operation {
-        return Ok(or(Box::pin(publish(core, group, batch)), expire(timer)).await?);
+    match &request.operation {
+        Operation::Publish(batch) => {
+            return Ok(or(Box::pin(publish(core, group, batch)), expire(timer)).await?);
+        }
+        Operation::StableOffset => return Ok(or(stable_offset(core, group), expire(timer)).await?),
+        _ => {}
     }
     let shard = or(begin(core, group, request.membership), expire(&mut timer)).await?;
     let response = match request.operation {
-        Operation::Publish(_) => unreachable!("it needs no shard"),
+        Operation::Publish(_) | Operation::StableOffset => unreachable!("they need no store"),
         Operation::Transaction(id, command) => {
             Ok(or(Box::pin(commit::execute(&shard, id, command)), expire(timer)).await?)
         }
@@ -102,6 +106,9 @@ async fn execute<R: Rt>(
         }
         Operation::Changes(request) => {
             Ok(or(Box::pin(changes::read(&shard, request)), expire(timer)).await?)
+        }
+        Operation::PrepareDrop => {
+            Ok(or(Box::pin(isolation::prepare_drop(&shard)), expire(timer)).await?)
         }
         Operation::Seal => Ok(or(seal::seal(&shard), expire(timer)).await?),
         Operation::Write(write) => {
@@ -130,6 +137,12 @@ async fn begin<R: Rt>(
     Ok(shard)
 }
 
+async fn stable_offset<R: Rt>(core: &Core<R>, group: GroupId) -> Result<Response, ErrorKind> {
+    let partition = core.partition(group).ok_or(ErrorKind::UnknownShard)?;
+    Box::pin(partition.confirm()).await.map_err(of_partition)?;
+    Ok(Response::Offset(partition.state().map_err(of_partition)?.stable_offset))
+}
+
 /// Appends the events of a transaction to a plain topic, unless they are there already.
 async fn publish<R: Rt>(
     core: &Core<R>,
@@ -143,7 +156,7 @@ async fn publish<R: Rt>(
     }
     partition.serves().map_err(of_partition)?;
     let header = Header::parse(batch).map_err(unavailable)?;
-    // The transaction has committed, so neither a limit nor a full disk may refuse its events.
+    // The transaction has committed, so no limit of the topic may refuse its events.
     match partition.append_with(batch.into(), header, core.record_ms(), DiskUse::Reserve) {
         Ok(mut appended) => appended.wait_durable(&partition.log).await.map_err(of_partition)?,
         Err(NodeError::Log(LogError::ProducerFenced { .. })) => {}

@@ -4,11 +4,12 @@
 //! So all cores share this state. It is only in memory: when it is lost, the shards abort the
 //! transaction if it was open, and complete it otherwise.
 
+use millpond_metadata::catalog::Namespace;
 use millpond_query::{Code, Error};
 use millpond_runtime::{GroupId, NodeId};
 use millpond_shard::{
     CommitTime, SessionId, TransactionId,
-    transaction::{Event, Joined, Membership, View, no_such_transaction},
+    transaction::{Event, Joined, Membership, View, no_such_transaction, write_conflict},
 };
 use std::{
     collections::BTreeMap,
@@ -52,6 +53,8 @@ pub(crate) struct Outbox {
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) view: View,
+    /// The topic ids of the collections that it has used.
+    collections: BTreeMap<Namespace, u64>,
     /// The shards at which it holds locks, in the order in which they joined.
     pub(crate) participants: Vec<GroupId>,
     /// The shards that were sent a write, and have not responded.
@@ -159,15 +162,12 @@ impl Transaction {
         view.time
     }
 
-    /// Notes the start of a command. Fails unless the transaction is open and has no other.
-    pub(crate) fn begin_command(&self) -> Result<(), Error> {
+    /// Notes the start of a command, unless another is executing. Returns whether it did. Fails unless
+    /// the transaction is open.
+    pub(crate) fn begin_command(&self) -> Result<bool, Error> {
         let mut state = self.state();
         state.open()?;
-        if std::mem::replace(&mut state.is_busy, true) {
-            let message = "another command of the transaction is executing";
-            return Err(Error::new(Code::CONFLICTING_OPERATION_IN_PROGRESS, message));
-        }
-        Ok(())
+        Ok(!std::mem::replace(&mut state.is_busy, true))
     }
 
     pub(crate) fn end_command(&self) {
@@ -235,9 +235,27 @@ impl Transaction {
         Ok(())
     }
 
-    /// Begins the commit. Returns the effects; `None` if the transaction is not open.
-    pub(crate) fn begin_commit(&self) -> Result<Option<Effects>, Error> {
+    /// Notes the topic id to which a name has led. Fails if it has led to another one before.
+    pub(crate) fn note_collection(&self, name: &Namespace, id: Option<u64>) -> Result<(), Error> {
+        let collections = &mut self.state().effects.collections;
+        match (collections.get(name), id) {
+            (Some(known), _) if Some(*known) != id => {
+                return Err(write_conflict(&format!("{name} was dropped or renamed")));
+            }
+            (None, Some(id)) => _ = collections.insert(name.clone(), id),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Begins the commit, if `check` accepts the effects. Returns these; `None` if the transaction is
+    /// not open.
+    pub(crate) fn begin_commit(
+        &self,
+        check: impl FnOnce(&Effects) -> Result<(), Error>,
+    ) -> Result<Option<Effects>, Error> {
         let mut state = self.state();
+        check(&state.effects)?;
         if state.is_busy && state.phase == Phase::Open {
             return Err(no_such_transaction("its commit arrived during another of its commands"));
         }

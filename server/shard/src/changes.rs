@@ -21,11 +21,16 @@ impl Changed {
     #[must_use]
     pub fn of(offset: Offset, change: &Change) -> Self {
         let document = change.document.as_ref().or(change.deleted_id.as_ref());
+        let mut closed = change.backlog.closed(change.time);
+        if let Some(committed) = change.committed.filter(|_| change.kind.changes_document()) {
+            // Further changes of the transaction may follow, with the same time.
+            closed = closed.min(committed.time.previous());
+        }
         Self {
             offset,
             time: change.commit_time(),
             logged: change.time,
-            closed: change.backlog.closed(change.time),
+            closed,
             transaction: change.committed.map(|committed| committed.transaction),
             kind: change.kind,
             document: document.map(Document::detach).unwrap_or_default(),

@@ -61,6 +61,11 @@ pub enum Operation {
     /// Appends a batch of [events](crate::transaction::Events) once. The recipient is a partition of
     /// a plain topic. Responds as `Transaction` does.
     Publish(Bytes),
+    /// Returns the last stable offset of any partition.
+    StableOffset,
+    /// Waits until the shard has no transactions, and refuses new ones for a while. Responds as
+    /// `Transaction` does.
+    PrepareDrop,
 }
 
 /// Statements that execute one after the other. The change of each document is atomic.

@@ -28,6 +28,8 @@ pub enum Response {
     Changes(Changes),
     /// The response to a command on a transaction.
     Transaction(Status),
+    /// The response to a request for an offset.
+    Offset(Offset),
 }
 
 /// The results of a write.

@@ -106,7 +106,8 @@ wire_struct!(Request { timeout_ms, cluster_time, membership, operation });
 wire_enum!(Operation {
     1 => Write(write), 2 => Scan(scan), 3 => Stats(concern), 10 => Plan(query),
     11 => Indexes(command), 16 => Reduce(scan, reduction), 17 => Seal,
-    18 => Changes(request), 19 => Transaction(id, command), 20 => Publish(batch)
+    18 => Changes(request), 19 => Transaction(id, command), 20 => Publish(batch),
+    21 => StableOffset, 22 => PrepareDrop
 });
 wire_struct!(Write {
     ordered,
@@ -159,7 +160,7 @@ wire_enum!(ReadConcern {
 
 wire_enum!(Response {
     1 => Written(written), 2 => Scanned(page), 3 => Stats(totals, time), 10 => Planned(plan),
-    11 => Indexes(list), 18 => Changes(page), 19 => Transaction(status)
+    11 => Indexes(list), 18 => Changes(page), 19 => Transaction(status), 21 => Offset(offset)
 });
 wire_struct!(Written { time, joined, outcomes });
 wire_struct!(Outcome { count, modified, upserted, document, error, offer });

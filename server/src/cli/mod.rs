@@ -41,6 +41,7 @@ mod out;
 mod password;
 mod produce;
 mod progress;
+mod projection;
 mod quota;
 mod rate_limiter;
 mod recover;
@@ -90,6 +91,8 @@ enum Command {
     Replay(replay::Replay),
     Import(import::Import),
     Export(export::Export),
+    #[command(subcommand)]
+    Projection(projection::Projection),
     #[command(subcommand)]
     Group(group::Group),
     #[command(subcommand)]
@@ -145,6 +148,7 @@ fn run(cli: Cli) -> Result {
     match cli.command {
         Command::Topic(args) => block_on(args.run(&global, &mut out))?,
         Command::Group(args) => block_on(args.run(&global, &mut out))?,
+        Command::Projection(args) => block_on(args.run(&global, &mut out))?,
         Command::Quota(args) => block_on(args.run(&global, &mut out))?,
         Command::User(args) => block_on(args.run(&global, &mut out))?,
         Command::Cluster(args) => block_on(args.run(&global, &mut out))?,

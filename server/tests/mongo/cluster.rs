@@ -82,3 +82,14 @@ fn transactions_isolate_their_changes_and_events() {
 fn transfers_and_their_events_commit_together_when_nodes_are_killed() {
     drive("transactions.py", "bank", 3, "256MiB");
 }
+
+#[test]
+fn projections_follow_their_sources_and_their_commands() {
+    drive("projections.py", "lifecycle", 1, "1024MiB");
+}
+
+/// For a long run, set `PROJECTION_KILLS`, and raise `CLIENT_TIMEOUT_SECS`.
+#[test]
+fn projections_equal_a_recomputation_when_nodes_are_killed() {
+    drive("projections.py", "kills", 3, "256MiB");
+}

@@ -3,8 +3,8 @@
 use super::{
     call::{Call, Result},
     checks, collections, diagnostics, fail_point, handshake, host, indexes, listings, operations,
-    options, plan_cache, reads, search_indexes, sessions, settings, sharding, stable_api, status,
-    transactions, users, writes,
+    options, plan_cache, projections, reads, search_indexes, sessions, settings, sharding,
+    stable_api, status, transactions, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -117,6 +117,11 @@ commands! {
     listDatabases => listings::databases, InHandler, [Admin, Stable];
     dbStats | dbstats => listings::database_stats, InHandler, [];
     collStats | collstats => listings::collection_stats, Collection(&[Describe]), [];
+
+    createProjection => projections::create, Collection(&[Create, Write, Alter]), [Writes];
+    alterProjection => projections::alter, Collection(&[Alter]), [Writes];
+    dropProjection => projections::drop, Collection(&[Delete]), [Writes];
+    listProjections => projections::list, InHandler, [];
 
     enableSharding | enablesharding => sharding::enable, User, [Admin, Writes];
     shardCollection | shardcollection => sharding::shard_collection, InHandler, [Admin, Writes];

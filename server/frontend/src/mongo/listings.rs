@@ -12,7 +12,7 @@ use millpond_mongo::{
     reply::{describe, with_fields},
 };
 use millpond_node::{
-    documents::{List, SYSTEM_VIEWS, options_of, shard_key_of},
+    documents::{List, PROJECTION_OPTION, SYSTEM_VIEWS, options_of, shard_key_of},
     evaluator::Movable,
 };
 use millpond_query::{Code, Context, Filter, filter::refuse_searches};
@@ -57,7 +57,12 @@ pub(super) async fn collections<R: Rt>(call: &Call<'_, R>) -> Result {
     let bytes = collections.capacity() * size_of::<Arc<Collection>>();
     let entry = move |name: &str, uuid, options: &Document| match name_only {
         true => doc! {"name": name, "type": Kind::of(options).name()},
-        false => describe::collection(name, uuid, options),
+        // Tools pass the options to `create`, which would refuse that of a projection.
+        false => describe::collection(
+            name,
+            uuid,
+            &options.iter().filter(|it| it.0 != PROJECTION_OPTION).collect(),
+        ),
     };
     let has_views = collections.iter().any(|collection| is_view(collection));
     let entries = collections

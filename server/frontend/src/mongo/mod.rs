@@ -7,7 +7,8 @@
 //! - [`execute`]: one command, whichever protocol carried it
 //! - [`commands`]: the table of commands; start here
 //! - [`handshake`], [`writes`], [`reads`], [`explain`], [`collections`], [`indexes`], [`listings`],
-//!   [`sessions`], [`transactions`], [`sharding`], [`diagnostics`], [`fail_point`]: the handlers
+//!   [`sessions`], [`transactions`], [`projections`],
+//!   [`sharding`], [`diagnostics`], [`fail_point`]: the handlers
 //! - [`users`], [`operations`], [`status`], [`settings`], [`host`], [`checks`]: the handlers for
 //!   administrators; [`tracking`] records what they report
 //! - [`call`]: the argument and the result of a handler
@@ -28,6 +29,7 @@ mod memory;
 mod operations;
 mod options;
 mod plan_cache;
+mod projections;
 mod reads;
 mod search_indexes;
 mod sessions;

@@ -20,7 +20,7 @@ pub(super) async fn within<R: Rt>(
     let step = if place.starts {
         documents.start_transaction(id, call.common.read_concern.state)?
     } else {
-        documents.continue_transaction(id)?
+        documents.continue_transaction(id).await?
     };
     let inner = call.with_caller(step.caller(&call.caller));
     let mut reply = handle(&inner).await?;

@@ -14,7 +14,7 @@ use crate::{
     transactions::{Effects, Phase, Transaction},
 };
 use futures_lite::future::zip;
-use millpond_query::Code;
+use millpond_query::{Code, Error};
 use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, rt::timeout};
 use millpond_shard::{
     CommitTime, Operation, Response, ShardId, TransactionId,
@@ -45,7 +45,8 @@ impl<R: Rt> Documents<'_, R> {
         let Some(transaction) = self.core.find_transaction(id)? else {
             return self.recover_outcome(id, token).await;
         };
-        let begun = transaction.begin_commit().inspect_err(|why| {
+        let exists = |effects: &Effects| self.check_recipients(effects);
+        let begun = transaction.begin_commit(exists).inspect_err(|why| {
             self.core.abort(&transaction, why.clone());
         });
         if let Some(effects) = begun? {
@@ -56,6 +57,18 @@ impl<R: Rt> Documents<'_, R> {
             return self.until_deadline(async { decision.await.map_err(|_| in_doubt())? }).await;
         }
         self.until_deadline(self.repeat_commit(&transaction)).await
+    }
+
+    /// Fails if a collection or a topic that a transaction has written to no longer exists.
+    fn check_recipients(self, effects: &Effects) -> Result<(), Error> {
+        if effects.participants.iter().any(|shard| self.shard_of(*shard).is_none()) {
+            return Err(no_such_transaction("one of its collections was dropped"));
+        }
+        let catalog = self.core.catalog.borrow();
+        if effects.events.keys().any(|(topic_id, _)| catalog.topic_by_id(*topic_id).is_none()) {
+            return Err(no_such_transaction("one of its topics was deleted"));
+        }
+        Ok(())
     }
 
     async fn repeat_commit(self, transaction: &Transaction) -> Result<CommitTime> {
@@ -82,23 +95,22 @@ impl<R: Rt> Documents<'_, R> {
         let RecoveryToken { shard, began } = token.ok_or_else(unknown)?;
         let status = self.command(shard, id, Command::Query).await?;
         let decision = match status {
-            Some(Status::Prepared(_, manifest)) => self.query(id, &manifest.participants).await?,
-            Some(status) => decide([status]),
-            None => return Err(forgotten("a collection of the transaction was dropped")),
+            Status::Prepared(_, manifest) => self.query(id, &manifest.participants).await?,
+            status => decide([status]),
         };
         match decision {
             Decision::Resolve(time, _) | Decision::Committed(time) => Ok(time),
             Decision::Aborted(_) if self.core.cluster_ms() - began.ms() > REMEMBERED_MS => {
-                Err(forgotten("the transaction began more than ten minutes ago"))
+                Err(forgotten("the transaction began more than ten minutes ago").into())
             }
             Decision::Aborted(why) => Err(why.into()),
         }
     }
 
-    /// Decides a transaction that a shard has prepared. A dropped participant does not count.
+    /// Decides a transaction that a shard has prepared.
     async fn query(self, id: TransactionId, participants: &[GroupId]) -> Result<Decision> {
         let queries = participants.iter().map(|shard| self.command(*shard, id, Command::Query));
-        Ok(decide(try_join_all(&self.core.rt, queries).await?.into_iter().flatten()))
+        Ok(decide(try_join_all(&self.core.rt, queries).await?))
     }
 
     /// Prepares a transaction at all participants. Only the first receives the events.
@@ -112,9 +124,7 @@ impl<R: Rt> Documents<'_, R> {
             let (participants, events) = (participants.clone(), std::mem::take(&mut events));
             self.command(*shard, id, Command::Prepare(after, Manifest { participants, events }))
         };
-        let statuses = try_join_all(&self.core.rt, participants.iter().map(prepare)).await?;
-        let dropped = || Status::Aborted(no_such_transaction("one of its collections was dropped"));
-        Ok(decide(statuses.into_iter().map(|status| status.unwrap_or_else(dropped))))
+        Ok(decide(try_join_all(&self.core.rt, participants.iter().map(prepare)).await?))
     }
 
     /// Carries out a decision at all participants and topics.
@@ -147,26 +157,37 @@ impl<R: Rt> Documents<'_, R> {
         let append = Operation::Publish(events.batch(time));
         if self.at_shard(partition, &append).await?.is_none() {
             self.catch_up().await?;
-            self.at_shard(partition, &append).await?;
+            if self.at_shard(partition, &append).await?.is_none() {
+                let (topic_id, count) = (events.topic_id, events.records.len());
+                tracing::warn!(topic_id, count, "discarding committed events of a deleted topic");
+            }
         }
         Ok(())
     }
 
-    /// Executes a command at a shard, whatever its name is. Returns `None` if it was dropped.
+    /// Executes a command at a shard, whatever its name is.
+    ///
+    /// A drop waits until the shard has no transactions. So a dropped shard has either never prepared
+    /// this one, or has ended it after all participants had resolved it. Nothing is left to resolve in
+    /// both cases, but the client cannot learn which it was.
     pub(super) async fn command(
         self,
         group: GroupId,
         id: TransactionId,
         command: Command,
-    ) -> Result<Option<Status>> {
+    ) -> Result<Status> {
         let operation = Operation::Transaction(id, command);
         loop {
             if self.shard_of(group).is_none() {
                 self.catch_up().await?;
             }
-            let Some(shard) = self.shard_of(group) else { return Ok(None) };
+            let Some(shard) = self.shard_of(group) else {
+                return Ok(Status::Aborted(forgotten(
+                    "a collection of the transaction was dropped",
+                )));
+            };
             match self.at_shard(shard, &operation).await? {
-                Some(Response::Transaction(status)) => return Ok(Some(status)),
+                Some(Response::Transaction(status)) => return Ok(status),
                 Some(_) => return Err(DocumentError::unexpected_response()),
                 None => {}
             }
@@ -205,11 +226,8 @@ fn in_doubt() -> DocumentError {
     DocumentError::Unavailable { why: "the server is stopping".into(), maybe_applied: true }
 }
 
-fn forgotten(why: &str) -> DocumentError {
-    DocumentError::failed(
-        Code::INCOMPLETE_TRANSACTION_HISTORY,
-        format!("the outcome is unknown: {why}"),
-    )
+fn forgotten(why: &str) -> Error {
+    Error::new(Code::INCOMPLETE_TRANSACTION_HISTORY, format!("the outcome is unknown: {why}"))
 }
 
 impl<R: Rt> Core<R> {
@@ -244,11 +262,8 @@ impl<R: Rt> Core<R> {
         let time = match &decision {
             Decision::Resolve(time, _) | Decision::Committed(time) => *time,
             Decision::Aborted(why) => {
-                // If the shard that refused were dropped first, the others would commit.
-                let ended = documents.end_at(id, &shards).await;
-                return report(Err(
-                    ended.map_or_else(|it| unknown_outcome(&it), |()| why.clone().into())
-                ));
+                self.release_in_background(id, shards);
+                return report(Err(why.clone().into()));
             }
         };
         self.observe_cluster_time(time);

@@ -14,10 +14,13 @@ use millpond_metadata::catalog::{
 };
 use millpond_query::Code;
 use millpond_runtime::{Rt, rt::timeout};
+use millpond_shard::Operation;
 use std::{sync::Arc, time::Duration};
 
 /// How much longer than a lease a change waits for it, for clocks that run at different rates.
 const LEASE_MARGIN: Duration = Duration::from_millis(200);
+/// How long a drop waits for the transactions of its collections.
+const TRANSACTIONS_END_WITHIN: Duration = Duration::from_secs(5);
 
 /// Result of [`Documents::create`].
 #[derive(Clone, Debug)]
@@ -85,6 +88,8 @@ impl<R: Rt> Documents<'_, R> {
         to: &Namespace,
         drop_target: bool,
     ) -> Result<()> {
+        let replaced = self.lookup(to).filter(|it| drop_target && it.topic_id != source.topic_id);
+        self.end_transactions(replaced.as_slice()).await;
         let attempt = self.core.rt.rand().max(1);
         let time = self.common_time(&Vec::from_iter(source.shards())).await?.0;
         let rename =
@@ -95,6 +100,7 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Gives a collection the shards of a staging collection, unless either has changed.
     pub(super) async fn replace_shards(self, old: &Target, staging: &Target) -> Result<()> {
+        self.end_transactions(std::slice::from_ref(old)).await;
         let (topic_id, by) = (old.topic_id, staging.topic_id);
         self.change(CollectionChange::Replace { topic_id, by }).await?;
         self.await_all_nodes().await
@@ -136,9 +142,20 @@ impl<R: Rt> Documents<'_, R> {
 
     pub(super) async fn drop_all(self, targets: &[Target]) -> Result<()> {
         for some in targets.chunks(DROPS_PER_CHANGE_MAX) {
+            self.end_transactions(some).await;
             self.change(CollectionChange::Drop(some.iter().map(|t| t.topic_id).collect())).await?;
         }
         if targets.is_empty() { Ok(()) } else { self.await_all_nodes().await }
+    }
+
+    /// Waits until collections that are about to be dropped take part in no transaction. Otherwise
+    /// the other participants could not find its outcome. A shard without a leader is left out.
+    async fn end_transactions(self, targets: &[Target]) {
+        let shards = targets.iter().filter(|it| !it.is_view()).flat_map(Target::shards);
+        let ended = self.at_shards(shards, &Operation::PrepareDrop);
+        if !matches!(timeout(&self.core.rt, TRANSACTIONS_END_WITHIN, ended).await, Ok(Ok(_))) {
+            tracing::warn!("dropping a collection whose transactions may not have ended");
+        }
     }
 
     pub(super) async fn change(self, change: CollectionChange) -> Result<()> {

@@ -13,7 +13,7 @@ use millpond_bson::Document;
 use millpond_metadata::catalog::{Namespace, Topic};
 use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
-use millpond_shard::transaction::{Command, Event, no_such_transaction};
+use millpond_shard::transaction::{Command, Event, Status, no_such_transaction};
 
 /// The collection whose shard prepares the transactions that change no document. It stays empty.
 const CARRIER: &str = "config.outbox";
@@ -109,8 +109,9 @@ impl<R: Rt> Documents<'_, R> {
         };
         let group =
             self.core.group_of(target.shard(0)).ok_or_else(DocumentError::collection_gone)?;
-        let joined = self.command(group, transaction.id, Command::Join).await?;
-        joined.ok_or_else(DocumentError::collection_gone)?;
+        if self.command(group, transaction.id, Command::Join).await? != Status::Done {
+            return Err(DocumentError::collection_gone());
+        }
         Ok(transaction.note_carrier(group)?)
     }
 }

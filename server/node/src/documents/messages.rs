@@ -38,10 +38,13 @@ impl Call {
                 Operation::Write(_) if bytes <= SMALL_WRITE_BYTES => CallClass::SmallWrite,
                 Operation::Write(_) => CallClass::LargeWrite,
                 Operation::Scan(_) | Operation::Stats(_) | Operation::Plan(_) => CallClass::Read,
-                Operation::Indexes(_) | Operation::Reduce(..) | Operation::Changes(_) => {
-                    CallClass::Read
-                }
-                Operation::Seal | Operation::Transaction(_, Command::Join) => CallClass::SmallWrite,
+                Operation::StableOffset
+                | Operation::Indexes(_)
+                | Operation::Reduce(..)
+                | Operation::Changes(_) => CallClass::Read,
+                Operation::Seal
+                | Operation::PrepareDrop
+                | Operation::Transaction(_, Command::Join) => CallClass::SmallWrite,
                 Operation::Transaction(..) | Operation::Publish(_) => CallClass::Commit,
             },
             Self::GetMore(_) => CallClass::Cursor,

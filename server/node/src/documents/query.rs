@@ -328,6 +328,21 @@ impl<R: Rt> Documents<'_, R> {
         Ok(query)
     }
 
+    /// Plans an aggregation of the documents of a list. It joins the collections of `database`.
+    pub(super) async fn aggregate_list(
+        self,
+        database: &str,
+        stages: ArrayRef<'_>,
+        list: List,
+    ) -> Result<Query> {
+        let (options, copy) = (ReadOptions::default(), stages.to_array());
+        let mut query =
+            self.scan(format!("{database}.$cmd.aggregate"), None, Vec::new(), None, &options);
+        query.feed(list);
+        let parse = move |context| Pipeline::parse(copy.view(), context);
+        query.through(self.parse(None, &options, parse).await?, stages.byte_len())
+    }
+
     /// Plans a query for the documents of a list that match a filter.
     pub async fn list(
         self,

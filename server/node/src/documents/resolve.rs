@@ -88,13 +88,15 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     pub(super) async fn resolve(self, namespace: &Namespace) -> Result<Option<Target>> {
-        if self.use_lease()
-            && let Some(target) = self.lookup(namespace)
-        {
-            return Ok(Some(target));
+        let mut found = self.use_lease().then(|| self.lookup(namespace)).flatten();
+        if found.is_none() {
+            self.catch_up().await?;
+            found = self.lookup(namespace);
         }
-        self.catch_up().await?;
-        Ok(self.lookup(namespace))
+        if let Some(transaction) = &self.caller.transaction {
+            transaction.note_collection(namespace, found.as_ref().map(|it| it.topic_id))?;
+        }
+        Ok(found)
     }
 
     pub(super) async fn resolve_all(self, database: &str) -> Result<Vec<Target>> {

@@ -168,7 +168,7 @@ impl<R: Rt> Documents<'_, R> {
             Response::Indexes(list) => list.time,
             Response::Changes(page) => page.closed,
             Response::Transaction(Status::Prepared(time, _) | Status::Committed(time)) => *time,
-            Response::Transaction(_) => CommitTime::default(),
+            Response::Transaction(_) | Response::Offset(_) => CommitTime::default(),
         });
         Ok(response)
     }
@@ -223,7 +223,7 @@ impl<R: Rt> Core<R> {
         self.with_shard(id, |shard| shard.group)
     }
 
-    /// Reads the placement of a shard, or of a partition that receives events.
+    /// Reads the placement of a shard, or of a partition of a plain topic.
     fn with_shard<T>(&self, id: ShardId, read: impl FnOnce(&Partition) -> T) -> Option<T> {
         let catalog = self.catalog.borrow();
         catalog.topic_by_id(id.topic_id)?.partitions.get(id.number as usize).map(read)

@@ -1,5 +1,5 @@
 //! The periodic work of leaders on indexes: deletes the documents that TTL indexes have expired, and
-//! completes the indexes whose `createIndexes` was interrupted.
+//! completes the indexes whose `createIndexes` was interrupted. Also aborts expired transactions.
 
 use crate::core::Core;
 use millpond_query::index::Index;
@@ -24,6 +24,7 @@ impl<R: Rt> Core<R> {
             loop {
                 rt.sleep(INTERVAL).await;
                 let Some(core) = core.upgrade() else { return };
+                core.abort_expired_transactions();
                 for group in core.shards.to_sweep() {
                     rt.yield_if_needed().await;
                     let leads = core.partition(group).is_some_and(|shard| shard.serves().is_ok());

@@ -14,7 +14,10 @@ use millpond_shard::{
     CommitTime, ReadConcern, SessionId, TransactionId,
     transaction::{View, no_such_transaction},
 };
-use std::{rc::Rc, sync::Arc};
+use std::{rc::Rc, sync::Arc, time::Duration};
+
+/// Interval at which a command looks whether the previous one of its transaction has ended.
+const TURN_POLL: Duration = Duration::from_millis(2);
 
 /// What another node needs to find the outcome of a transaction: MongoDB's `recoveryToken`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,17 +74,25 @@ impl<R: Rt> Documents<'_, R> {
             ReadConcern::At(time) => View { time, is_pinned: true },
             _ => View { time: now, is_pinned: false },
         };
-        self.step(self.core.shared.transactions.start(id, now, view)?)
+        let transaction = self.core.shared.transactions.start(id, now, view)?;
+        Ok(self.step(transaction)?.ok_or_else(unknown)?)
     }
 
-    /// Admits a further command of an open transaction.
-    pub fn continue_transaction(self, id: TransactionId) -> Result<Step<R>> {
-        self.step(self.core.find_transaction(id)?.ok_or_else(unknown)?)
+    /// Admits a further command of an open transaction, once no other of its commands is executing.
+    pub async fn continue_transaction(self, id: TransactionId) -> Result<Step<R>> {
+        loop {
+            if let Some(step) = self.step(self.core.find_transaction(id)?.ok_or_else(unknown)?)? {
+                return Ok(step);
+            }
+            self.core.rt.sleep(TURN_POLL).await;
+        }
     }
 
-    fn step(self, transaction: Arc<Transaction>) -> Result<Step<R>> {
-        transaction.begin_command()?;
-        Ok(Step { core: Rc::clone(self.core), transaction, has_succeeded: false })
+    /// Returns `None` while another command is executing.
+    fn step(self, transaction: Arc<Transaction>) -> Result<Option<Step<R>>> {
+        let has_begun = transaction.begin_command()?;
+        let core = Rc::clone(self.core);
+        Ok(has_begun.then(|| Step { core, transaction, has_succeeded: false }))
     }
 
     /// Aborts the open transaction of a session that has gone on to the number of `id`.
@@ -141,11 +152,20 @@ impl<R: Rt> Core<R> {
         self: &Rc<Self>,
         id: TransactionId,
     ) -> Result<Option<Arc<Transaction>>> {
-        let found = self.shared.transactions.find(id)?;
-        if let Some(expired) = found.as_ref().filter(|it| it.has_expired(self.cluster_time())) {
-            self.abort(expired, no_such_transaction("it was open for more than 60 seconds"));
+        Ok(self.shared.transactions.find(id)?.inspect(|found| self.abort_if_expired(found)))
+    }
+
+    /// Aborts the transactions that have expired. No shard may be left to notice that.
+    pub(super) fn abort_expired_transactions(self: &Rc<Self>) {
+        for transaction in self.shared.transactions.all() {
+            self.abort_if_expired(&transaction);
         }
-        Ok(found)
+    }
+
+    fn abort_if_expired(self: &Rc<Self>, transaction: &Transaction) {
+        if transaction.has_expired(self.cluster_time()) {
+            self.abort(transaction, no_such_transaction("it was open for more than 60 seconds"));
+        }
     }
 
     /// Aborts a transaction, and releases its locks in the background. Returns whether it was open.
@@ -156,7 +176,7 @@ impl<R: Rt> Core<R> {
         true
     }
 
-    /// Ends a transaction at shards that have not prepared it.
+    /// Ends a transaction at shards that have nothing to commit.
     pub(super) fn release_in_background(self: &Rc<Self>, id: TransactionId, shards: Vec<GroupId>) {
         if shards.is_empty() {
             return;

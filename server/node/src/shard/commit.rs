@@ -79,7 +79,9 @@ fn prepare<R: Rt>(
     leader.pending(|pending| pending.observe(after))?;
     leader.workspaces(|all| {
         let workspace = all.get_mut(&id).ok_or_else(lost_workspace)?;
-        if workspace.intents().any(|it| it.after().is_some()) && shard.directory.is_disk_low() {
+        let adds_data =
+            workspace.intents().any(|it| it.after().is_some()) || !manifest.events.is_empty();
+        if adds_data && shard.directory.is_disk_low() {
             return Err(disk_full());
         }
         let entry_bytes_max = shard.partition.log.entry_bytes_max();

@@ -9,7 +9,7 @@ use super::{
     failure::Result,
     index_tree::IndexTree,
     indexes::{IndexSet, entries_of},
-    isolation,
+    isolation::{self, Blocked},
     locks::{Guard, Resource},
 };
 use bytes::Bytes;
@@ -49,7 +49,12 @@ impl IndexKeys {
         let (set, mut keys, mut bytes) = (shard.indexes_for_write().await?, Vec::new(), 0);
         for (definition, _) in set.iter() {
             shard.rt().yield_if_needed().await;
-            for key in entries_of(&shard.evaluator, &definition.index, document).await??.keys {
+            let entries = entries_of(&shard.evaluator, &definition.index, document).await??;
+            if shard.membership.get().is_some() && entries.arrays.0 != 0 {
+                // This fails only for the keys of another transaction, which is being restored.
+                let _ = shard.workspace(|own| own.note_arrays(definition.id, entries.arrays));
+            }
+            for key in entries.keys {
                 bytes += key.len() + id.len() + KEY_OVERHEAD_BYTES;
                 keys.push((definition.id, key.into()));
             }
@@ -66,7 +71,7 @@ impl IndexKeys {
         shard: &'a Execution<'_, R>,
         before: Option<&Document>,
         after: &Document,
-    ) -> Result<Vec<Guard<'a>>> {
+    ) -> Result<Result<Vec<Guard<'a>>, Blocked>> {
         let mut locks = Vec::new();
         for (definition, _) in self.set.iter().filter(|(index, _)| index.checks_duplicates()) {
             let Some(tree) = shard.built_tree(definition.id).await? else { continue };
@@ -76,16 +81,23 @@ impl IndexKeys {
                     continue;
                 }
                 let resource = Resource::Key(*index, key.clone());
-                locks.push(isolation::lock(shard, resource.clone()).await?);
-                if self.is_taken(shard, definition, &tree, key).await? {
-                    return Err(duplicate_key(shard, &definition.index, after, key).await);
+                locks.push(shard.leader.locks().lock(resource.clone()).await);
+                if !isolation::is_free(shard, &resource) {
+                    return Ok(Err(Blocked(resource)));
+                }
+                match self.is_taken(shard, definition, &tree, key).await? {
+                    Ok(true) => {
+                        return Err(duplicate_key(shard, &definition.index, after, key).await);
+                    }
+                    Ok(false) => {}
+                    Err(blocked) => return Ok(Err(blocked)),
                 }
                 if let Some(membership) = shard.membership.get() {
                     shard.leader.workspaces(|all| all.grant(membership.id, resource));
                 }
             }
         }
-        Ok(locks)
+        Ok(Ok(locks))
     }
 
     /// Returns whether the newest version of another document has a key.
@@ -95,7 +107,7 @@ impl IndexKeys {
         definition: &Definition,
         tree: &IndexTree,
         key: &Bytes,
-    ) -> Result<bool> {
+    ) -> Result<Result<bool, Blocked>> {
         // Staged keys come first: they are forgotten only once the store has them.
         let range = prefix_range(key.to_vec());
         let mut staged: Vec<Bytes> = shard
@@ -113,18 +125,21 @@ impl IndexKeys {
                 Some(id) => id,
                 None => match stored.next_entry(shard.rt()).await? {
                     Some((_, entry)) => entry.id,
-                    None => return Ok(false),
+                    None => return Ok(Ok(false)),
                 },
             };
             if id == self.id {
                 continue;
             }
             // A transaction may be about to remove the key.
-            isolation::await_free(shard, &Resource::Document(id.clone())).await?;
+            let owner = Resource::Document(id.clone());
+            if !isolation::is_free(shard, &owner) {
+                return Ok(Err(Blocked(owner)));
+            }
             if let Some(newest) = shard.newest(&id).await? {
                 let (document, _memory) = shard.examine(&newest).await?;
                 if keys_of(shard, definition, Some(&document)).await?.iter().any(|its| its == key) {
-                    return isolation::check_visible(shard, &id).await.map(|()| true);
+                    return isolation::check_visible(shard, &id).await.map(|()| Ok(true));
                 }
             }
         }

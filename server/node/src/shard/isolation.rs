@@ -14,13 +14,13 @@ use super::{
 };
 use bytes::Bytes;
 use millpond_query::{Code, Error, KeyRange, index::IndexId};
-use millpond_runtime::{Offset, Rt, rt::timeout};
+use millpond_runtime::{Nanos, Offset, Rt, rt::timeout};
 use millpond_shard::{
-    CommitTime,
+    CommitTime, Response,
     entry::Entry,
     record::Change,
     time::{AHEAD_MS_MAX, FUTURE_MS_MAX},
-    transaction::{Joined, Membership, View, write_conflict},
+    transaction::{Joined, Membership, Status, View, write_conflict},
 };
 use millpond_store::Time;
 use std::time::Duration;
@@ -31,24 +31,22 @@ const COMMIT_WAIT: Duration = Duration::from_secs(5);
 /// The same if it holds locks itself, and the other is open and older. Every deadlock has such a
 /// wait, so none lasts longer.
 const DEADLOCK_WAIT: Duration = Duration::from_millis(20);
+/// How long a shard expects its drop after [`prepare_drop`].
+const DROP_WITHIN_NS: Nanos = 10_000_000_000;
 /// The most ranges for which a read looks for the transactions that concern it.
 const RANGES_MAX: usize = 16;
 
 /// The documents that a read examines: those with an `_id` in these ranges, or any.
 pub(super) type Scope<'a> = Option<&'a [KeyRange]>;
 
+/// A resource that another transaction holds. The write releases its own locks and its memory, waits
+/// with [`await_free`], and then starts again on its document.
+pub(super) struct Blocked(pub(super) Resource);
+
 /// Waits for the lock of a statement, and until no other transaction holds the resource.
-pub(super) async fn lock<'a, R: Rt>(
-    shard: &'a Execution<'_, R>,
-    resource: Resource,
-) -> Result<Guard<'a>> {
+async fn lock<'a, R: Rt>(shard: &'a Execution<'_, R>, resource: Resource) -> Result<Guard<'a>> {
     loop {
-        let locked = shard.leader.locks().lock(resource.clone());
-        // A write may wait for this transaction while it has the lock.
-        let guard = match shard.membership.get() {
-            Some(_) => timeout(shard.rt(), COMMIT_WAIT, locked).await.map_err(|_| in_use())?,
-            None => locked.await,
-        };
+        let guard = shard.leader.locks().lock(resource.clone()).await;
         if is_free(shard, &resource) {
             return Ok(guard);
         }
@@ -128,7 +126,11 @@ async fn advance_to_newest<R: Rt>(
     if let Some(end) = shard.leader.pending(|it| it.version(key).map(|_| it.state().end))? {
         shard.leader.wait_applied(end).await?;
     }
-    if time < storage.state().time && !is_newest_at(shard, key, time).await? {
+    if time >= storage.state().time {
+        return Ok(());
+    }
+    // A document that is absent now and at `time` may have existed in between.
+    if shard.newest(key).await?.is_none() || !is_newest_at(shard, key, time).await? {
         shard.set_view(View { time: storage.state().time, is_pinned: false });
     }
     Ok(())
@@ -204,6 +206,9 @@ pub(super) async fn join<R: Rt>(shard: &Execution<'_, R>, membership: Membership
     if !has_joined {
         let leader = &shard.leader;
         leader.wait_until(|| !leader.is_draining()).await?;
+        if leader.refuses_transactions(shard.rt().mono()) {
+            return Err(write_conflict("the collection is being dropped").into());
+        }
         let (phase, now) = (Phase::Open(router, began), shard.rt().mono());
         leader.workspaces(|all| {
             all.add(id, || Workspace::new(phase, now, shard.host.query_memory()))
@@ -252,6 +257,14 @@ pub(super) async fn drain<'a, R: Rt>(shard: &'a Execution<'a, R>) -> Result<Drai
         open.iter().for_each(|id| leader.forget(id));
     }
     empty().await.map(|()| drained)
+}
+
+/// Ends the transactions of a shard that is about to be dropped, and refuses new ones for a while.
+pub(crate) async fn prepare_drop<R: Rt>(shard: &Execution<'_, R>) -> Result<Response> {
+    let _drained = drain(shard).await?;
+    shard.confirm_leadership().await?;
+    shard.leader.refuse_transactions_until(shard.rt().mono() + DROP_WITHIN_NS);
+    Ok(Response::Transaction(Status::Done))
 }
 
 /// Waits until the store has the changes of the transactions whose clients may have their reply.

@@ -10,7 +10,7 @@
 use super::{failure::Result, locks::Locks, workspace::Workspaces};
 use crate::budget::MemoryPermit;
 use bytes::Bytes;
-use millpond_runtime::{Offset, Term};
+use millpond_runtime::{Nanos, Offset, Term};
 use millpond_shard::{CommitTime, ErrorKind, TransactionId, pending::Pending, state::State};
 use std::cell::{Cell, RefCell};
 use tokio::sync::Notify;
@@ -37,6 +37,8 @@ pub(super) struct Leader {
     is_restored: Cell<bool>,
     /// The number of commands that wait for all transactions to end.
     drains: Cell<usize>,
+    /// Until when the shard expects to be dropped.
+    refuses_until: Cell<Nanos>,
 }
 
 impl Leader {
@@ -57,6 +59,7 @@ impl Leader {
             workspaces: RefCell::default(),
             is_restored: Cell::new(prepared == 0),
             drains: Cell::new(0),
+            refuses_until: Cell::new(0),
         }
     }
 
@@ -117,6 +120,14 @@ impl Leader {
     /// Whether new transactions must wait.
     pub(super) fn is_draining(&self) -> bool {
         self.drains.get() > 0
+    }
+
+    pub(super) fn refuse_transactions_until(&self, end: Nanos) {
+        self.refuses_until.set(end);
+    }
+
+    pub(super) fn refuses_transactions(&self, now: Nanos) -> bool {
+        now < self.refuses_until.get()
     }
 
     pub(super) fn begin_draining(&self) {

@@ -7,7 +7,10 @@
 use super::{execution::Execution, failure::Result, plan_cache::Winner, reader::Reader};
 use crate::evaluator::{Movable, Parsed};
 use millpond_bson::Document;
-use millpond_query::plan::{Access, Available, IndexFilter};
+use millpond_query::{
+    index::ArrayFields,
+    plan::{Access, Available, IndexFilter},
+};
 use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, indexes::Phase, planning::Selection};
 
@@ -70,7 +73,8 @@ impl<R: Rt> Planner<'_, R> {
             }
             if tree.state().built_at.is_some_and(|built| self.time.is_none_or(|at| built <= at)) {
                 let (id, index) = (definition.id, definition.index.clone());
-                all.push(Available { id, index, arrays: tree.arrays() });
+                let own = self.shard.workspace(|own| own.arrays(id).0).unwrap_or(0);
+                all.push(Available { id, index, arrays: ArrayFields(tree.arrays().0 | own) });
             }
         }
         Ok(all)

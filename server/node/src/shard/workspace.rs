@@ -7,7 +7,10 @@ use super::locks::Resource;
 use crate::cursors::{Activity, Charge};
 use bytes::Bytes;
 use millpond_bson::DOCUMENT_BYTES_MAX;
-use millpond_query::{Code, Error, KeyRange, index::IndexId};
+use millpond_query::{
+    Code, Error, KeyRange,
+    index::{ArrayFields, IndexId},
+};
 use millpond_runtime::{Nanos, NodeId, Offset};
 use millpond_shard::{
     CommitTime, TransactionId,
@@ -87,6 +90,8 @@ pub(super) struct Workspace {
     changes: BTreeMap<Bytes, Buffered>,
     /// The index entries of these changes, each with the key of its document.
     index_entries: BTreeMap<(IndexId, Bytes), Bytes>,
+    /// The fields of each index in which its changes have had arrays.
+    arrays: BTreeMap<IndexId, u32>,
     locks: BTreeSet<Resource>,
     bytes: usize,
     memory: Charge,
@@ -94,8 +99,8 @@ pub(super) struct Workspace {
 
 impl Workspace {
     pub(super) fn new(phase: Phase, since: Nanos, memory: Charge) -> Self {
-        let (changes, index_entries, locks) = Default::default();
-        Self { phase, since, changes, index_entries, locks, bytes: OVERHEAD_BYTES, memory }
+        let (changes, index_entries, arrays, locks) = Default::default();
+        Self { phase, since, changes, index_entries, arrays, locks, bytes: OVERHEAD_BYTES, memory }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -139,6 +144,14 @@ impl Workspace {
         let entries = self.index_entries.range((index, Bytes::copy_from_slice(&range.start))..);
         let within = entries.take_while(|((of, key), _)| *of == index && range.contains(key));
         within.map(|((_, key), id)| (key.clone(), id.clone())).collect()
+    }
+
+    pub(super) fn arrays(&self, index: IndexId) -> ArrayFields {
+        ArrayFields(self.arrays.get(&index).copied().unwrap_or(0))
+    }
+
+    pub(super) fn note_arrays(&mut self, index: IndexId, fields: ArrayFields) {
+        *self.arrays.entry(index).or_default() |= fields.0;
     }
 
     /// Adds a change, and combines it with an earlier one of the same document.
@@ -277,6 +290,6 @@ impl Workspaces {
 
 /// Returns the error of a transaction whose changes exceed the limit of one shard.
 pub(super) fn too_large() -> Error {
-    let message = "the transaction changes more than 16 MiB of one shard: divide it into several";
+    let message = "the changes of one shard and the events exceed 16 MiB: divide the transaction";
     Error::new(Code::TRANSACTION_TOO_LARGE, message)
 }

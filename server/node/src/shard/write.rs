@@ -18,7 +18,7 @@ use super::{
     execution::Execution,
     failure::{Result, disk_full},
     index_check::IndexKeys,
-    isolation,
+    isolation::{self, Blocked},
     locks::Resource,
     planner::Planner,
     rules::Enforcer,
@@ -361,20 +361,38 @@ impl<'a, R: Rt> Writer<'a, R> {
     /// Stages an insert atomically, unless its key exists. Returns whether it did.
     async fn insert_if_absent(&mut self, change: &Change) -> Result<bool> {
         let shard = self.shard;
-        let (version, _document) = isolation::begin_change(shard, &change.key).await?;
-        if version.is_some() {
-            return Ok(false);
+        loop {
+            let (version, document) = isolation::begin_change(shard, &change.key).await?;
+            if version.is_some() {
+                return Ok(false);
+            }
+            let memory = shard.resources.pending.take(memory_for(change.bytes_max())).await;
+            let Err(Blocked(resource)) = self.admit(change.clone(), None, memory).await? else {
+                return Ok(true);
+            };
+            drop(document);
+            Box::pin(isolation::await_free(shard, &resource)).await?;
         }
-        let memory = shard.resources.pending.take(memory_for(change.bytes_max())).await;
-        self.admit(change.clone(), None, memory).await?;
-        Ok(true)
     }
 
     /// Evaluates the statement on the newest version of a document, and stages the change atomically.
     async fn modify_document(&mut self, plan: &mut Movable<Plan>, key: &Bytes) -> Result<Found> {
+        loop {
+            match self.try_modify(plan, key).await? {
+                Ok(found) => return Ok(found),
+                Err(Blocked(by)) => Box::pin(isolation::await_free(self.shard, &by)).await?,
+            }
+        }
+    }
+
+    async fn try_modify(
+        &mut self,
+        plan: &mut Movable<Plan>,
+        key: &Bytes,
+    ) -> Result<Result<Found, Blocked>> {
         let (shard, pool) = (self.shard, &self.shard.resources.pending);
         let (version, _document) = isolation::begin_change(shard, key).await?;
-        let Some(entry) = version else { return Ok(Found::Nothing) };
+        let Some(entry) = version else { return Ok(Ok(Found::Nothing)) };
         // The bytes of a document must not stay in memory without a permit. If the change is larger
         // than expected and the pool is empty, both versions are dropped during the wait.
         let mut bytes = memory_for(entry.bytes + 512);
@@ -382,13 +400,13 @@ impl<'a, R: Rt> Writer<'a, R> {
             let mut memory = pool.take(bytes).await;
             let before = shard.load(&entry).await?;
             if self.outcome.offer.is_some() {
-                return Box::pin(self.offer(plan, key, &before)).await;
+                return Box::pin(self.offer(plan, key, &before)).await.map(Ok);
             }
             plan.set_time(shard.host.now_ms(), self.next_time()?);
             let key = key.clone();
             let evaluate = move |plan: &mut Plan, before: &Document| plan.evaluate(&key, before);
             match shard.evaluator.apply(plan, &before, evaluate).await? {
-                Verdict::NoMatch => return Ok(Found::NoMatch),
+                Verdict::NoMatch => return Ok(Ok(Found::NoMatch)),
                 Verdict::Unchanged => {
                     self.outcome.count += 1;
                     self.outcome.document = plan.returns.map(|_| before);
@@ -401,7 +419,11 @@ impl<'a, R: Rt> Writer<'a, R> {
                     }
                     self.rules.admit(shard, Some(&before), &mut change).await?;
                     let (kind, after) = (change.kind, change.document.clone());
-                    self.admit(change, Some((&entry, &before)), memory).await?;
+                    if let Err(blocked) =
+                        self.admit(change, Some((&entry, &before)), memory).await?
+                    {
+                        return Ok(Err(blocked));
+                    }
                     count_change(
                         &mut self.outcome,
                         kind,
@@ -411,7 +433,7 @@ impl<'a, R: Rt> Writer<'a, R> {
                     );
                 }
             }
-            return Ok(Found::Match);
+            return Ok(Ok(Found::Match));
         }
     }
 
@@ -421,14 +443,16 @@ impl<'a, R: Rt> Writer<'a, R> {
         change: Change,
         replaced: Option<(&Entry, &Document)>,
         memory: MemoryPermit,
-    ) -> Result<()> {
+    ) -> Result<Result<(), Blocked>> {
         if let Some(membership) = self.shard.membership.get() {
             Box::pin(isolation::lock_unchanged(self.shard, membership, &change.key)).await?;
         }
         let is_plain = self.shard.leader.pending(|p| p.state().indexes_offset.is_none())?;
         match change.document.clone().filter(|_| !is_plain) {
             Some(after) => Box::pin(self.admit_indexed(change, &after, replaced, memory)).await,
-            None => self.stage(change, replaced.map(|(entry, _)| entry), Vec::new(), memory),
+            None => {
+                self.stage(change, replaced.map(|(entry, _)| entry), Vec::new(), memory).map(Ok)
+            }
         }
     }
 
@@ -438,7 +462,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         after: &Document,
         replaced: Option<(&Entry, &Document)>,
         mut memory: MemoryPermit,
-    ) -> Result<()> {
+    ) -> Result<Result<(), Blocked>> {
         let (shard, pool, (entry, before)) =
             (self.shard, &self.shard.resources.pending, replaced.unzip());
         loop {
@@ -450,9 +474,12 @@ impl<'a, R: Rt> Writer<'a, R> {
                 drop(memory);
                 memory = pool.take(bytes).await;
             }
-            let _keys = keys.lock_unique(shard, before, after).await?;
+            let _keys = match keys.lock_unique(shard, before, after).await? {
+                Ok(locks) => locks,
+                Err(blocked) => return Ok(Err(blocked)),
+            };
             if keys.are_current(shard)? {
-                return self.stage(change, entry, keys.into_keys(), memory);
+                return self.stage(change, entry, keys.into_keys(), memory).map(Ok);
             }
         }
     }

@@ -194,6 +194,7 @@ pub async fn load_catalog<R: Rt>(
     for id in core.core_ids() {
         core.at(id, |core| async move {
             core.start_sweeps();
+            core.start_projections();
             core.start_transaction_recovery();
             start_coordinators(&core).await
         })

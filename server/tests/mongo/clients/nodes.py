@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 
 import bson
 import pymongo
@@ -45,6 +46,22 @@ class Node:
 
 
 NODES = [Node(number + 1, argument) for number, argument in enumerate(sys.argv[3:])]
+
+
+def cli(*args, input=None):
+    command = [os.environ["PROGRAM"], *args, "--server", ",".join(it.address for it in NODES)]
+    return subprocess.run(command, input=input, capture_output=True, check=True, text=True).stdout
+
+
+def values(topic):
+    return cli("replay", topic).splitlines()
+
+
+def until(condition):
+    end = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < end, "timed out"
+        time.sleep(0.05)
 
 
 def largest_document(key):

@@ -3,32 +3,15 @@
 import json
 import os
 import random
-import subprocess
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pymongo
-from nodes import NODES, TEST
+from nodes import NODES, TEST, cli, until, values
 from pymongo.errors import PyMongoError
 from support import fails
-
-
-def cli(*args):
-    command = [os.environ["PROGRAM"], *args, "--server", ",".join(it.address for it in NODES)]
-    return subprocess.run(command, capture_output=True, check=True, text=True).stdout
-
-
-def values(topic):
-    return cli("replay", topic).splitlines()
-
-
-def until(condition):
-    end = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < end, "timed out"
-        time.sleep(0.05)
 
 
 def begin(client):
@@ -126,12 +109,89 @@ def large_transactions_commit_or_are_refused(db):
     assert db.larger.count_documents({}) == 0
 
 
+def a_first_array_is_matched_once(db):
+    db.arrays.create_index("m")
+    with db.client.start_session() as tx, tx.start_transaction():
+        db.arrays.insert_one({"_id": 1, "m": [1, 9], "n": 0}, session=tx)
+        db.arrays.update_many({"m": {"$gte": 1}}, {"$inc": {"n": 1}}, session=tx)
+        assert ids(db.arrays.find({"m": {"$gt": 5, "$lt": 2}}, session=tx)) == [1]
+    assert db.arrays.find_one()["n"] == 1
+
+
+def a_waiting_write_holds_no_locks(db):
+    db.swaps.create_index("u", unique=True)
+    db.swaps.insert_many({"_id": n, "u": n} for n in range(2))
+    tx = begin(db.client)
+    db.swaps.update_one({"_id": 0}, {"$set": {"u": 9}}, session=tx)
+    with ThreadPoolExecutor() as pool:
+        plain = pool.submit(db.swaps.insert_one, {"_id": 7, "u": 0})
+        until(lambda: db.client.admin.command("currentOp", op="insert")["inprog"])
+        db.swaps.update_one({"_id": 1}, {"$set": {"u": 0}}, session=tx)
+        tx.commit_transaction()
+        with fails(11000):
+            plain.result()
+
+
+def a_deleted_document_stays_deleted(db):
+    db.brief.insert_one({"_id": 0})
+    db.other.insert_many({"_id": n, "n": 0} for n in range(2))
+    tx = begin(db.client)
+    db.other.update_one({"_id": 0}, {"$inc": {"n": 1}}, session=tx)
+    db.brief.insert_one({"_id": 1})
+    db.other.update_one({"_id": 1}, {"$inc": {"n": 1}})
+    db.brief.delete_one({"_id": 1})
+    db.brief.update_one({"_id": 1}, {"$set": {"n": 1}}, session=tx)
+    db.other.update_one({"_id": 1}, {"$inc": {"n": 1}}, session=tx)
+    assert ids(db.brief.find(session=tx)) == [0]
+    tx.commit_transaction()
+
+
+def a_drop_aborts_the_transaction(db):
+    db.dropped.insert_one({})
+    reader, writer = begin(db.client), begin(db.client)
+    assert db.dropped.find_one(session=reader)
+    db.kept.insert_one({}, session=writer)
+    db.dropped.insert_one({}, session=writer)
+    db.dropped.drop()
+    with fails(112):
+        db.dropped.find_one(session=reader)
+    with fails(251):
+        writer.commit_transaction()
+
+    cli("topic", "create", "deleted")
+    writer = begin(db.client)
+    db.kept.insert_one({}, session=writer)
+    db.client["_topics"].deleted.insert_one({"value": 1}, session=writer)
+    cli("topic", "delete", "deleted", "--yes")
+    with fails(251):
+        writer.commit_transaction()
+    assert db.kept.count_documents({}) == 0
+
+
+def a_stream_that_catches_up_has_whole_transactions(db):
+    """Several transactions of one log entry span the end of a page."""
+    with db.client.start_session() as tx:
+        db.paged.insert_one({"_id": -1}, session=tx)
+        start = tx.operation_time
+        for first in range(0, 600, 30):
+            batch = [{"_id": first + n, "text": "x" * 5000} for n in range(30)]
+            tx.with_transaction(lambda _: db.paged.insert_many(batch, session=tx))
+    with db.paged.watch(start_at_operation_time=start) as stream:
+        for expected in range(-1, 600):
+            assert stream.next()["documentKey"]["_id"] == expected
+
+
 def semantics():
     db = NODES[0].client.shop
     own_changes_are_seen_through_indexes_and_cursors(db)
     conflicts_wait_or_fail(db)
     events_follow_the_commit(db)
     large_transactions_commit_or_are_refused(db)
+    a_first_array_is_matched_once(db)
+    a_waiting_write_holds_no_locks(db)
+    a_deleted_document_stays_deleted(db)
+    a_drop_aborts_the_transaction(db)
+    a_stream_that_catches_up_has_whole_transactions(db)
 
 
 def bank():

@@ -17,6 +17,7 @@ use millpond_node::{
     Core, NodeConfig,
     documents::{Caller, CursorOptions, ReadOptions},
     meta::Change,
+    shard::Contents,
 };
 use millpond_query::{index::Index, pipeline::Find};
 use millpond_runtime::{
@@ -64,6 +65,12 @@ async fn open_bank(core: SimCore, shards: u64) -> Option<()> {
         |n| Statement::Insert(doc! {"_id": n, "number": n, "balance": BALANCE, "list": []});
     let write = Write { statements: (0..ACCOUNTS as i32).map(account).collect(), ..<_>::default() };
     documents.write(&namespace(), write, false).await.ok().map(drop)
+}
+
+/// Returns the keys and the values of each index. Their times depend on when a replica built it.
+fn index_entries(store: &Contents) -> Vec<Vec<[&[u8]; 2]>> {
+    let of_index = store.indexes.iter().map(|(_, rows)| rows.iter());
+    of_index.map(|rows| rows.map(|row| [&row.key[..], &row.value]).collect()).collect()
 }
 
 impl Cluster {
@@ -238,10 +245,8 @@ impl Cluster {
             let all = Vec::from_iter(cores.iter().map_while(read));
             let is_final = all.len() == 3 && all.iter().all(|it| it.state.end == all[0].state.end);
             for store in all.iter().filter(|_| is_final) {
-                assert_eq!(
-                    (&store.documents, &store.indexes),
-                    (&all[0].documents, &all[0].indexes)
-                );
+                assert!(store.documents == all[0].documents, "the replicas' documents differ");
+                assert!(index_entries(store) == index_entries(&all[0]), "their indexes differ");
             }
             is_final
         })

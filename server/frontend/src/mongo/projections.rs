@@ -1,0 +1,69 @@
+//! Commands on projections. A projection runs with the server's rights, so its author needs the
+//! rights on all that it reads and writes.
+
+use super::call::{Call, Reply, Result, check_writable};
+use millpond_bson::{Document, doc};
+use millpond_metadata::security::acl::{
+    Operation::{self, Describe, Read, Write},
+    ResourceType,
+};
+use millpond_mongo::{command::projection, ensure};
+use millpond_node::documents::{Definition, ProjectionChange};
+use millpond_query::{Code, Error};
+use millpond_runtime::Rt;
+
+pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
+    let name = call.namespace()?;
+    check_writable(&name)?;
+    let definition = Definition::parse(name.database(), &projection::create(call.request))?;
+    authorize_topic(call, Read, &definition.source_topic())?;
+    definition.emitted_topic().map_or(Ok(()), |topic| authorize_topic(call, Write, topic))?;
+    let created =
+        call.documents().create_projection(&name, &definition, |it| call.authorize_reads(it));
+    Ok(doc! {"version": created.await? as i32}.into())
+}
+
+fn authorize_topic<R: Rt>(call: &Call<'_, R>, operation: Operation, topic: &str) -> Result<()> {
+    ensure!(
+        call.frontend.may(call.conn, operation, ResourceType::Topic, topic),
+        Code::UNAUTHORIZED,
+        "not authorized: {} needs the right '{}' on the topic {topic}",
+        call.caller.user,
+        operation.name()
+    );
+    Ok(())
+}
+
+/// Lists the versions of one projection or, with the argument 1, of all in the database.
+pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
+    let only = call.request.value().as_str();
+    let all = call.documents().list_projections(call.database()?, |name| {
+        only.is_none_or(|only| name.collection() == only) && call.may(Describe, name)
+    });
+    call.reply_with_list("projections", all.await?.into(), &Document::new()).await
+}
+
+pub(super) async fn alter<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (action, version) = projection::alter(call.request)?;
+    let change = match action {
+        "pause" => ProjectionChange::Pause,
+        "resume" => ProjectionChange::Resume,
+        "retry" => ProjectionChange::Retry,
+        "wait" => ProjectionChange::Wait,
+        "swap" => ProjectionChange::Swap,
+        "forceSwap" => ProjectionChange::ForceSwap,
+        _ => {
+            return Err(Error::bad_value(
+                "'action' must be pause, resume, retry, wait, swap or forceSwap",
+            )
+            .into());
+        }
+    };
+    let changed = call.documents().change_projection(&call.namespace()?, version, change).await?;
+    Ok(doc! {"version": changed as i32}.into())
+}
+
+pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
+    call.documents().drop_projection(&call.namespace()?, projection::drop(call.request)?).await?;
+    Ok(Reply::default())
+}

@@ -1,0 +1,208 @@
+//! A version of a projection as the catalog holds it, and its progress in each partition.
+
+use super::definition::Definition;
+use crate::documents::{
+    Documents, ReadOptions,
+    error::Result,
+    resolve::{Target, options_of},
+};
+use millpond_bson::{Document, Value, ValueRef, doc};
+use millpond_metadata::catalog::{Catalog, Namespace, Topic};
+use millpond_query::pipeline::Find;
+use millpond_runtime::{Offset, Rt};
+use millpond_shard::ReadConcern;
+
+/// The option of a collection that makes it a version of a projection.
+pub const OPTION: &str = "projection";
+/// The collection with the [`Progress`] of all projections.
+const PROGRESS: &str = "config.projections";
+
+pub(super) fn progress_namespace() -> Namespace {
+    Namespace::parse(PROGRESS).expect("the name is valid")
+}
+
+/// What the commands on a version change.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Controls {
+    pub(super) is_paused: bool,
+    /// The records of the quarantine topic before this offset are processed again.
+    pub(super) retry_end: u64,
+}
+
+/// One version of a projection.
+#[derive(Debug)]
+pub(super) struct Version {
+    /// The collection of its results.
+    pub(super) target: Target,
+    /// The name of the projection, and the number of the version.
+    pub(super) name: Namespace,
+    pub(super) number: u32,
+    pub(super) definition: Definition,
+    /// The id of the source's topic. Another topic of that name is not the source.
+    pub(super) source_id: u64,
+    pub(super) controls: Controls,
+}
+
+/// A partition that a version reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Feed {
+    pub(super) topic_id: u64,
+    pub(super) partition: u32,
+    /// Whether it is that of the quarantine topic.
+    pub(super) is_retry: bool,
+}
+
+/// Splits the name of a version's collection into that of its projection, and its number.
+pub(super) fn split_name(collection: &str) -> Option<(&str, u32)> {
+    let (name, number) = collection.rsplit_once(".v")?;
+    Some((name, number.parse().ok()?))
+}
+
+/// Returns the option of the collection with `uuid`. A copy of the option has no effect.
+pub(super) fn option_of(
+    uuid: [u8; 16],
+    spec: &Document,
+    source_id: u64,
+    controls: Controls,
+) -> Document {
+    doc! {
+        "uuid": Value::uuid(uuid),
+        "definition": spec,
+        "sourceId": source_id as i64,
+        "paused": controls.is_paused,
+        "retryEnd": controls.retry_end as i64,
+    }
+}
+
+impl Version {
+    /// Returns the version that a topic holds, if any.
+    pub(super) fn of_topic(topic: &Topic) -> Option<Self> {
+        Self::of(Target { topic_id: topic.topic_id, collection: topic.collection.clone()? })
+    }
+
+    pub(super) fn of(target: Target) -> Option<Self> {
+        let (options, namespace) = (options_of(&target.collection), &target.collection.namespace);
+        let option = options.get(OPTION)?.as_document()?;
+        let number_at = |name| option.get(name)?.as_i64().map(|number| number as u64);
+        option.get("uuid")?.as_uuid().filter(|uuid| *uuid == target.collection.uuid)?;
+        let (name, number) = split_name(namespace.collection())?;
+        let spec = option.get("definition")?.as_document()?.to_document();
+        let is_paused = option.get("paused")?.is_truthy();
+        Some(Self {
+            name: Namespace::new(namespace.database(), name).ok()?,
+            number,
+            definition: Definition::parse(namespace.database(), &spec).ok()?,
+            source_id: number_at("sourceId")?,
+            controls: Controls { is_paused, retry_end: number_at("retryEnd")? },
+            target,
+        })
+    }
+
+    /// The name of the collection of its results.
+    pub(super) fn namespace(&self) -> &Namespace {
+        &self.target.collection.namespace
+    }
+
+    /// The name of the topic for the records that it cannot process.
+    pub(super) fn quarantine(&self) -> String {
+        format!("{}.quarantine", self.namespace().topic())
+    }
+
+    /// Whether the catalog still has this version, unchanged.
+    pub(super) fn is_current(&self, catalog: &Catalog) -> bool {
+        let now = catalog.topic_by_id(self.target.topic_id).and_then(|it| it.collection.as_ref());
+        now.is_some_and(|now| now.options == self.target.collection.options)
+    }
+
+    /// Returns the partitions that it reads.
+    pub(super) fn feeds(&self, catalog: &Catalog) -> Vec<Feed> {
+        let retried = catalog.topic(&self.quarantine()).filter(|_| self.controls.retry_end > 0);
+        let retry = retried.map(|it| Feed { topic_id: it.topic_id, partition: 0, is_retry: true });
+        let count = catalog.topic_by_id(self.source_id).map_or(0, |it| it.partitions.len() as u32);
+        let feed = |partition| Feed { topic_id: self.source_id, partition, is_retry: false };
+        (0..count).map(feed).chain(retry).collect()
+    }
+
+    /// Returns the filter for the progress of all its feeds.
+    pub(super) fn progress_filter(&self) -> Document {
+        let prefix = self.progress_prefix();
+        doc! {"_id": {"$gt": &prefix, "$lt": format!("{prefix}~")}}
+    }
+
+    /// Returns the `_id` of the progress of a feed.
+    pub(super) fn progress_id(&self, feed: Feed) -> String {
+        let partition = if feed.is_retry { "retry".into() } else { feed.partition.to_string() };
+        self.progress_prefix() + &partition
+    }
+
+    fn progress_prefix(&self) -> String {
+        format!("{:032x}/", u128::from_be_bytes(self.target.collection.uuid))
+    }
+}
+
+/// How far a version has come in one partition. It commits together with the results.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Progress {
+    /// The offset of the next record.
+    pub(super) next: Offset,
+    /// The latest event time so far, in milliseconds since 1970.
+    pub(super) watermark_ms: Option<i64>,
+    /// Records that were read, and those of them that were quarantined, or dropped as late.
+    pub(super) records: u64,
+    pub(super) quarantined: u64,
+    pub(super) late: u64,
+    /// Offsets that retention has deleted before they were read.
+    pub(super) missed: u64,
+    /// Records per second of the last batch, and when that was committed.
+    pub(super) rate: u64,
+    pub(super) updated_ms: i64,
+    /// Why the next batch has failed.
+    pub(super) error: Option<String>,
+}
+
+impl Progress {
+    pub(super) fn of(stored: &Document) -> Self {
+        let count = |name| stored.get(name).and_then(ValueRef::as_i64).unwrap_or(0) as u64;
+        let time = |name| stored.get(name).and_then(ValueRef::as_date_time);
+        Self {
+            next: Offset(count("next")),
+            watermark_ms: time("watermark"),
+            records: count("records"),
+            quarantined: count("quarantined"),
+            late: count("late"),
+            missed: count("missed"),
+            rate: count("rate"),
+            updated_ms: time("updated").unwrap_or(0),
+            error: stored.get("error").and_then(ValueRef::as_str).map(str::to_owned),
+        }
+    }
+
+    pub(super) fn to_document(&self, id: &str) -> Document {
+        doc! {
+            "_id": id,
+            "next": self.next.0 as i64,
+            "watermark": self.watermark_ms.map(ValueRef::DateTime),
+            "records": self.records as i64,
+            "quarantined": self.quarantined as i64,
+            "late": self.late as i64,
+            "missed": self.missed as i64,
+            "rate": self.rate as i64,
+            "updated": ValueRef::DateTime(self.updated_ms),
+            "error": self.error.as_deref(),
+        }
+    }
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Returns the stored progress that matches a filter.
+    pub(super) async fn read_progress(self, filter: Document) -> Result<Vec<Document>> {
+        let (find, mut all) = (Find { filter, ..Find::default() }, Vec::new());
+        let options = ReadOptions { concern: ReadConcern::Linearizable, ..ReadOptions::default() };
+        let add = async |stored: &Document| {
+            all.push(stored.clone());
+            Ok(())
+        };
+        self.for_each(self.find(&progress_namespace(), &find, &options).await?, add).await?;
+        Ok(all)
+    }
+}
