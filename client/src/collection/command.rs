@@ -9,16 +9,21 @@ use crate::{
     error::{Effect, Error, Result, command_code},
     pool::Session,
 };
-use bson::{Document, RawDocumentBuf, raw::cstr};
+use bson::{Document, RawDocumentBuf, Timestamp, raw::cstr, rawdoc};
 use bytes::Bytes;
 use millpond_wire::messages::{Done, Kind};
 use serde::Serialize;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 /// The largest document of a collection.
 const DOCUMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The largest command: a document and the arguments around it.
 const COMMAND_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + 16 * 1024;
+/// The increment of a commit time has the milliseconds above a counter of so many bits.
+const COUNTER_BITS: u32 = 22;
 
 /// What a command does, which determines its retries and the effect of its errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,11 +74,13 @@ pub(super) struct Target {
     client: Client,
     namespace: Arc<str>,
     transaction: Option<Arc<Pinned>>,
+    /// The time that queries read, instead of the present.
+    at: Option<Timestamp>,
 }
 
 impl Target {
     pub(super) fn new(client: &Client, namespace: &str) -> Self {
-        Self { client: client.clone(), namespace: namespace.into(), transaction: None }
+        Self { client: client.clone(), namespace: namespace.into(), transaction: None, at: None }
     }
 
     /// Makes all commands part of a transaction.
@@ -86,8 +93,17 @@ impl Target {
         Self { transaction: None, ..self.clone() }
     }
 
-    pub(super) fn is_in_transaction(&self) -> bool {
-        self.transaction.is_some()
+    /// Returns the same collection at the end of a millisecond, outside of any transaction.
+    pub(super) fn at(&self, time: SystemTime) -> Self {
+        let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let time = u32::try_from(since.as_secs()).unwrap_or(u32::MAX);
+        let increment = ((since.subsec_millis() + 1) << COUNTER_BITS) - 1;
+        Self { at: Some(Timestamp { time, increment }), ..self.outside() }
+    }
+
+    /// Whether queries read a snapshot, which the command `count` cannot.
+    pub(super) fn reads_snapshot(&self) -> bool {
+        self.transaction.is_some() || self.at.is_some()
     }
 
     pub(super) fn namespace(&self) -> &str {
@@ -111,6 +127,17 @@ impl Target {
     ) -> Result<Reply> {
         let name = command.iter().next().and_then(|first| Some(first.ok()?.0.as_str()));
         let doing = format!("{} on {}", name.unwrap_or_default(), self.namespace);
+        let is_query = matches!(name, Some("find" | "aggregate")) && access == Access::Read;
+        match self.at {
+            Some(time) if is_query => {
+                let concern = rawdoc! {"level": "snapshot", "atClusterTime": time};
+                command.append(cstr!("readConcern"), concern);
+            }
+            Some(_) if !matches!(access, Access::Read | Access::Advance) => {
+                return Err(Error::Invalid(format!("{doing}: a past state cannot be changed")));
+            }
+            _ => {}
+        }
         if let Some(transaction) = &self.transaction {
             return self.run_in_transaction(&doing, transaction, command).await;
         }

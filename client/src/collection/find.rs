@@ -131,7 +131,7 @@ impl<'a> IntoFuture for CountDocuments<'a> {
             n: u64,
         }
         Box::pin(async move {
-            if !self.target.is_in_transaction() {
+            if !self.target.reads_snapshot() {
                 return Ok(self
                     .target
                     .run(Access::Read, &self.fields)
@@ -147,7 +147,7 @@ impl<'a> IntoFuture for CountDocuments<'a> {
     }
 }
 
-/// Converts a `count`, which a transaction does not accept.
+/// Converts a `count`, which cannot read a snapshot.
 fn as_aggregation(mut count: Document) -> Document {
     let mut stages = Vec::new();
     for (field, stage) in [("query", "$match"), ("skip", "$skip"), ("limit", "$limit")] {

@@ -34,6 +34,7 @@
 //! | a later batch of a [`Cursor`] | fails; no document is skipped silently |
 //!
 //! [`Client::transaction`] changes several documents, and appends records to topics, atomically.
+//! [`Client::project`] does that exactly once for each record of a topic.
 //!
 //! A command that runs longer than the [request timeout](crate::ClientBuilder::request_timeout)
 //! counts as a lost reply. Dropping the future of a write does not undo the write.
@@ -47,6 +48,7 @@ mod find;
 mod find_and_modify;
 mod insert;
 mod pinned;
+mod projection;
 mod raw_write;
 mod reply;
 mod transaction;
@@ -63,7 +65,7 @@ pub use update::{Delete, DeleteResult, Update, UpdateModifications, UpdateResult
 use crate::{client::Client, error::Result};
 use bson::{Document, doc};
 use command::{Access, Target};
-use std::{fmt, marker::PhantomData};
+use std::{fmt, marker::PhantomData, time::SystemTime};
 
 /// A collection whose documents are serialized from and deserialized to `T`. Cheap to clone.
 ///
@@ -103,6 +105,15 @@ impl<T> Collection<T> {
     #[must_use]
     pub fn clone_with_type<U>(&self) -> Collection<U> {
         Collection { target: self.target.clone(), document: PhantomData }
+    }
+
+    /// Returns the collection as it was at `time`, to the millisecond. Writes to it fail.
+    ///
+    /// Queries fail with `SnapshotTooOld` if the time has left the collection's history, which is seven
+    /// days by default. Beyond a minute they use no index except that of `_id`.
+    #[must_use]
+    pub fn at(&self, time: SystemTime) -> Self {
+        Self { target: self.target.at(time), document: PhantomData }
     }
 
     /// Deletes the collection and its topic, if they exist.

@@ -13,11 +13,12 @@
 //! Each layer uses only those listed after it:
 //! 1. Requests: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
 //!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`seal`]; [`commit`].
-//!    They share [`capped`], the [`planner`], the [`reader`], [`isolation`] and an [`execution`].
+//!    They share [`capped`], the [`planner`], the [`reader`] with [`time_travel`], [`isolation`]
+//!    and an [`execution`].
 //! 2. The shards of a log directory: [`directory`], its background tasks, and its [`recent`]
 //!    records.
 //! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`], the [`workspace`] of each
-//!    transaction and the task in [`append`]; its [`indexes`].
+//!    transaction and the task in [`append`]; its [`indexes`], and its [`past`].
 //! 4. The shard's part of the store: [`storage`], [`cursor`], and each [`index_tree`], with the
 //!    [`plan_cache`]. [`failure`] converts errors.
 
@@ -39,6 +40,7 @@ pub(crate) mod isolation;
 mod leader;
 mod locks;
 mod nearest;
+mod past;
 mod plan_cache;
 mod planner;
 pub(crate) mod read;
@@ -49,6 +51,7 @@ mod replica;
 mod rules;
 pub(crate) mod seal;
 mod storage;
+mod time_travel;
 mod workspace;
 pub(crate) mod write;
 

@@ -11,12 +11,16 @@ use super::{
     out::Out,
     progress::Progress,
     remote::Remote,
+    units::Point,
 };
 use clap::{Args, ValueEnum};
 use millpond_bson::{Document, ValueRef, json};
-use millpond_client::{Client, Cursor, bson};
+use millpond_client::{Client, Cursor, Position, bson};
 use serde_json::json;
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 /// Size at which encoded documents are written, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -32,12 +36,12 @@ Formats:
         the shard key go to NAME.metadata.json. `millpond import` reads both
         files, and so does mongorestore, except for sharding and vector indexes.
 
-The export is not a snapshot: it may contain writes that are made while it runs.
+Without --at, the export may contain writes that are made while it runs.
 
 Examples:
   millpond export shop.orders --query '{\"paid\": true}' --limit 10
   millpond export shop.users --fields name,address.city --output users.csv
-  millpond export shop.orders --output orders.bson.zst")]
+  millpond export shop.orders --at 2h --output orders.bson.zst")]
 pub(super) struct Export {
     /// Database and collection, such as shop.orders
     namespace: Namespace,
@@ -62,6 +66,9 @@ pub(super) struct Export {
     /// Export at most N documents
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     limit: Option<i64>,
+    /// Export the documents as they were at this time, such as 2026-01-31T12:00:00Z, or 2h ago
+    #[arg(long, value_name = "TIME", value_parser = instant)]
+    at: Option<SystemTime>,
     /// Form of Extended JSON [default: relaxed]
     #[arg(long, alias = "jsonFormat", value_enum, value_name = "FORM")]
     json_format: Option<JsonFormat>,
@@ -85,6 +92,13 @@ pub(super) struct Export {
 enum JsonFormat {
     Relaxed,
     Canonical,
+}
+
+fn instant(text: &str) -> Result<SystemTime, String> {
+    match text.parse::<Point>().map(|point| point.0) {
+        Ok(Position::Time(ms)) => Ok(UNIX_EPOCH + Duration::from_millis(ms.max(0) as u64)),
+        _ => Err("give a time such as 2026-01-31T12:00:00Z, or an age such as 2h".into()),
+    }
 }
 
 impl Export {
@@ -135,6 +149,7 @@ impl Export {
 
     async fn find(&self, client: &Client) -> Result<Cursor<bson::Document>> {
         let collection = client.collection(&self.namespace.to_string());
+        let collection = self.at.iter().fold(collection, |collection, time| collection.at(*time));
         let mut find = collection.find(self.query.clone().unwrap_or_default());
         if !self.fields.is_empty() {
             // A column may name an element of an array, which a projection cannot select.

@@ -32,6 +32,7 @@ mod fields;
 mod global;
 mod group;
 mod health;
+mod history;
 mod import;
 mod init;
 mod input;
@@ -91,6 +92,7 @@ enum Command {
     Replay(replay::Replay),
     Import(import::Import),
     Export(export::Export),
+    History(history::History),
     #[command(subcommand)]
     Projection(projection::Projection),
     #[command(subcommand)]
@@ -163,6 +165,7 @@ fn run(cli: Cli) -> Result {
         Command::Replay(args) => block_on(args.run(&global, &mut out))?,
         Command::Import(args) => block_on(args.run(&global, &mut out))?,
         Command::Export(args) => block_on(args.run(&global, &mut out))?,
+        Command::History(args) => block_on(args.run(&global, &mut out))?,
         Command::Init(args) => args.run(&mut out)?,
         Command::Certificate(args) => args.run(&mut out)?,
         Command::Doctor(args) => args.run(&mut out)?,

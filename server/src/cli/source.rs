@@ -22,7 +22,7 @@ const END_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options for reading transactional records.
-#[derive(Args, Clone, Copy)]
+#[derive(Args, Clone, Copy, Default)]
 pub(super) struct Transactions {
     /// Isolation level for records of transactions
     #[arg(long, value_name = "LEVEL", value_enum, default_value_t = Level::ReadCommitted)]
@@ -30,8 +30,9 @@ pub(super) struct Transactions {
 }
 
 /// As Kafka's `isolation.level`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Level {
+    #[default]
     ReadCommitted,
     ReadUncommitted,
 }

@@ -38,6 +38,22 @@ fn exported_documents_are_imported_unchanged() {
 }
 
 #[test]
+fn history_lists_the_versions_of_one_document() {
+    let node = Node::start();
+    let at = at(&node);
+    at.run_with(&["import", "a.b"], "{\"_id\":1,\"n\":1}\n{\"_id\":\"1\"}").ok();
+    at.run_with(&["import", "a.b", "--mode", "upsert"], "{\"_id\":1,\"n\":2}").ok();
+    for format in ["json", "bson", "debezium"] {
+        at.run(&["topic", "alter", "a.b", "--set", &format!("documents.format={format}")]).ok();
+        let versions =
+            at.json(&["history", "a.b", "1"]).into_iter().map(|it| it["document"].clone());
+        assert!(versions.eq([1, 2].map(|n| json!({"_id": 1, "n": n}))), "{format}");
+    }
+    assert_eq!(at.run(&["history", "a.b", "2"]).code, 1);
+    assert_eq!(at.run(&["export", "a.b", "--at", "1h"]).ok().out, "");
+}
+
+#[test]
 fn dump_keeps_options_and_indexes() {
     let (node, dir) = (Node::start(), tempfile::tempdir().expect("a directory"));
     let at = at(&node);

@@ -3,12 +3,15 @@
 use super::{TIMEOUT, client};
 use crate::{kafka::secure::Certificates, node::Node};
 use millpond_client::{
-    Client, Code, Collection, Effect, Error, NewTopic, ProducerRecord, Result, ReturnDocument, Tls,
-    Transaction,
+    Client, Code, Collection, ConsumerRecord, Effect, Error, NewTopic, ProducerRecord, Result,
+    ReturnDocument, Tls, Transaction,
     bson::{Document, doc},
 };
 use serde::{Deserialize, Serialize};
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::{Duration, Instant, SystemTime},
+};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Order {
@@ -32,7 +35,54 @@ async fn collection_works_with_serde_types() -> Result<()> {
     errors_report_their_effect(&client).await?;
     long_inserts(client.collection("shop.long")).await?;
     tokio::spawn(transactions(client.clone())).await.unwrap()?;
+    tokio::spawn(projection(client.clone())).await.unwrap()?;
+    past_states(client.collection("shop.past")).await?;
     dropped_cursor_is_closed(&client).await
+}
+
+/// A projection fails twice before the group has committed an offset, and counts each record once.
+async fn projection(client: Client) -> Result<()> {
+    client.admin().create_topic(NewTopic::new("clicks").partitions(1)).await?;
+    let producer = client.producer().build().await?;
+    for round in 1..=2 {
+        let send =
+            async |value| producer.send(ProducerRecord::to("clicks").value(value)).await?.await;
+        send("click").await?;
+        let failing = &AtomicBool::new(false);
+        let count = |tx: Transaction, records: Vec<ConsumerRecord>| async move {
+            let clicks = records.iter().filter(|it| it.value().is_some_and(|it| it == "click"));
+            let add = doc! {"$inc": {"quantity": clicks.count() as i32}};
+            tx.collection::<Order>("shop.clicks")
+                .update_one(doc! {"_id": 1}, add)
+                .upsert(true)
+                .await?;
+            if failing.load(Relaxed) { Err(Error::Invalid("failed".into())) } else { Ok(()) }
+        };
+        let fail_after_commit = async {
+            let counts = client.collection::<Order>("shop.clicks");
+            while counts.find_one(doc! {"quantity": {"$gte": round}}).await?.is_none() {}
+            failing.store(true, Relaxed);
+            send("other").await?;
+            Ok::<_, Error>(counts)
+        };
+        let (stopped, counts) =
+            tokio::join!(client.project("shop.clicks", "clicks", count), fail_after_commit);
+        assert!(matches!(stopped, Err(Error::Invalid(_))), "{stopped:?}");
+        assert_eq!(counts?.find_one(doc! {}).await?, Some(order(1, round)));
+    }
+    Ok(())
+}
+
+async fn past_states(orders: Collection<Order>) -> Result<()> {
+    let before = orders.at(SystemTime::now() - Duration::from_secs(3600));
+    orders.insert_one(order(1, 1)).await?;
+    assert_eq!(before.count_documents(doc! {}).await?, 0);
+    assert!(before.delete_one(doc! {}).await.is_err());
+    assert_eq!(
+        orders.at(SystemTime::now() + Duration::from_secs(1)).find_one(doc! {}).await?,
+        Some(order(1, 1))
+    );
+    Ok(())
 }
 
 /// Concurrent transactions each read a counter, raise it, and send the value that they read.

@@ -17,7 +17,7 @@ use millpond_shard::{
     record::{Change, ChangeKind},
     time::FUTURE_MS_MAX,
 };
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, ops::Range, time::Duration};
 
 /// Size at which a response ends, whatever the request allows.
 const BYTES_MAX: usize = 1 << 20;
@@ -47,8 +47,7 @@ pub(crate) async fn read<R: Rt>(
     let backlog = shard.replica.storage().backlog();
     let (state, bytes_max) =
         (shard.replica.storage().state(), BYTES_MAX.min(request.bytes_max as usize));
-    let mut records =
-        Records { shard, next: from, end: state.end, bytes_max, read: <_>::default() };
+    let mut records = Records::new(shard, from..state.end, bytes_max);
     let (mut page, mut bytes) = (Changes { next: from, ..Changes::default() }, 0);
     while bytes < bytes_max
         && let Some(mut record) = records.next().await?
@@ -80,7 +79,7 @@ pub(crate) async fn read<R: Rt>(
 }
 
 /// Returns an offset that no record later than `after` precedes.
-async fn seek<R: Rt>(shard: &Execution<'_, R>, after: CommitTime) -> Result<Offset> {
+pub(super) async fn seek<R: Rt>(shard: &Execution<'_, R>, after: CommitTime) -> Result<Offset> {
     let state = shard.replica.storage().state();
     if after >= state.time {
         return Ok(state.end);
@@ -91,11 +90,19 @@ async fn seek<R: Rt>(shard: &Execution<'_, R>, after: CommitTime) -> Result<Offs
     Ok(Offset(first.0.saturating_sub(1)))
 }
 
-/// Fails unless the removed records that precede one at `time` cannot be later than `after`.
-fn check_gap<R: Rt>(shard: &Execution<'_, R>, after: CommitTime, time: CommitTime) -> Result<()> {
+/// Whether the removed records that precede one at `time` can be later than `after`.
+pub(super) fn has_gap_after<R: Rt>(
+    shard: &Execution<'_, R>,
+    after: CommitTime,
+    time: CommitTime,
+) -> bool {
     let compacted_ms = shard.partition.log.compacted_until_ms(shard.partition.group);
     let is_in_history = |ms: i64| ms.saturating_add(FUTURE_MS_MAX) < after.ms();
-    if time <= after.next() || compacted_ms.is_some_and(is_in_history) {
+    time > after.next() && !compacted_ms.is_some_and(is_in_history)
+}
+
+fn check_gap<R: Rt>(shard: &Execution<'_, R>, after: CommitTime, time: CommitTime) -> Result<()> {
+    if !has_gap_after(shard, after, time) {
         return Ok(());
     }
     let message = format!(
@@ -106,7 +113,7 @@ fn check_gap<R: Rt>(shard: &Execution<'_, R>, after: CommitTime, time: CommitTim
 }
 
 /// The records of a range of offsets, from memory if possible.
-struct Records<'a, R: Rt> {
+pub(super) struct Records<'a, R: Rt> {
     shard: &'a Execution<'a, R>,
     next: Offset,
     end: Offset,
@@ -115,8 +122,17 @@ struct Records<'a, R: Rt> {
     read: VecDeque<(Offset, Change)>,
 }
 
-impl<R: Rt> Records<'_, R> {
-    async fn next(&mut self) -> Result<Option<Changed>> {
+impl<'a, R: Rt> Records<'a, R> {
+    /// Prepares to read the log in pieces of `bytes_max`.
+    pub(super) fn new(
+        shard: &'a Execution<'a, R>,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+    ) -> Self {
+        Self { shard, next: offsets.start, end: offsets.end, bytes_max, read: VecDeque::new() }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Changed>> {
         while self.read.is_empty() && self.next < self.end {
             if let Some(record) = self.shard.directory.recent(self.shard.partition.group, self.next)
             {

@@ -65,6 +65,12 @@ impl<R: Rt> Planner<'_, R> {
     /// which only a statement with a hint or `$text` waits for.
     async fn available(&self, waits: bool) -> Result<Vec<Available>> {
         let (set, mut all) = (self.shard.indexes().await?, Vec::new());
+        let storage = self.shard.replica.storage();
+        if !waits && self.time.is_some_and(|time| storage.is_outside_window(time, self.shard.now()))
+        {
+            // Only the documents themselves can be read from the log.
+            return Ok(all);
+        }
         for (definition, tree) in set.iter() {
             if definition.phase != Phase::Ready || definition.index.is_hidden() {
                 continue;

@@ -35,8 +35,9 @@ pub(crate) async fn plan<R: Rt>(
     request: PlanRequest,
 ) -> Result<Response> {
     let (time, seed) = (read_time(shard, request.concern, None).await?, shard.rt().rand());
-    let _snapshot = shard.replica.storage().pin(time)?;
+    let _snapshot = shard.replica.storage().try_pin(time)?;
     if let Some(spec) = request.vector_search.clone() {
+        let _snapshot = shard.replica.storage().pin(time)?;
         if shard.membership.get().is_some() {
             let message = "$vectorSearch cannot run in a transaction";
             return Err(Error::new(Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION, message).into());
@@ -57,8 +58,9 @@ pub(crate) async fn plan<R: Rt>(
 pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Result<Response> {
     let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
     let (time, storage) = (read_time(shard, scan.concern, scope).await?, shard.replica.storage());
-    let _snapshot = storage.pin(time)?;
+    let _snapshot = storage.try_pin(time)?;
     if scan.order != Order::Keys {
+        let _snapshot = storage.pin(time)?;
         return Box::pin(capped::scan(shard, &scan, time)).await.map(Response::Scanned);
     }
     let mut matcher = None;

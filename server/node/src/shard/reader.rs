@@ -1,12 +1,15 @@
 //! Reads documents at one time, in the order of their `_id` or of an index.
 //!
-//! A transaction reads its own versions in place of the stored ones.
+//! A transaction reads its own versions in place of the stored ones. So does a read of a time that the
+//! store no longer has, with the versions that [`time_travel`] finds.
 
 use super::{
     cursor::Cursor,
     execution::Execution,
-    failure::{Result, unavailable},
+    failure::{Result, snapshot_too_old, unavailable},
     isolation,
+    past::Replaced,
+    time_travel,
     workspace::Workspace,
 };
 use bytes::Bytes;
@@ -50,6 +53,8 @@ pub(super) struct Reader<'a, R: Rt> {
     direction: Direction,
     /// The keys of the transaction's own versions, each with its document's; the next is the last.
     own: Vec<(Bytes, Bytes)>,
+    /// For a time that the store no longer has: the versions that feed `own`.
+    replaced: Option<Replaced>,
     /// The next stored key, if one of `own` precedes it.
     ahead: Option<Found>,
 }
@@ -65,10 +70,17 @@ impl<'a, R: Rt> Reader<'a, R> {
         rows_expected: usize,
     ) -> Result<Self> {
         let storage = shard.replica.storage();
-        let documents = storage.pin(time)?;
+        let (documents, replaced) = match storage.try_pin(time)? {
+            Some(documents) => (documents, None),
+            None => {
+                let opened = Box::pin(time_travel::open(shard, &leg, direction, time)).await;
+                opened.map(|(recent, replaced)| (recent, Some(replaced)))?
+            }
+        };
         let own = own_keys(shard, &leg, direction);
         let cursor = Cursor::new(storage, leg.ranges, direction, documents.time(), rows_expected);
-        let this = Self { shard, cursor, documents, index: None, direction, own, ahead: None };
+        let this =
+            Self { shard, cursor, documents, index: None, direction, own, replaced, ahead: None };
         let Some(id) = leg.index else { return Ok(this) };
         let Some(tree) = Box::pin(shard.built_tree(id)).await? else {
             return Err(Error::new(Code::QUERY_PLAN_KILLED, "the query's index was dropped").into());
@@ -82,7 +94,10 @@ impl<'a, R: Rt> Reader<'a, R> {
 
     /// Whether it is known, without a read, that no key remains.
     pub(super) fn is_finished(&self) -> bool {
-        self.cursor.is_finished() && self.own.is_empty() && self.ahead.is_none()
+        self.cursor.is_finished()
+            && self.own.is_empty()
+            && self.ahead.is_none()
+            && self.replaced.as_ref().is_none_or(Replaced::is_finished)
     }
 
     /// Returns the next key.
@@ -90,7 +105,16 @@ impl<'a, R: Rt> Reader<'a, R> {
         while self.ahead.is_none()
             && let Some(stored) = self.next_stored().await?
         {
-            self.ahead = self.shard.own_version(&stored.id).is_none().then_some(stored);
+            let is_stale =
+                self.replaced.as_ref().is_some_and(|it| it.version(&stored.id).is_some());
+            self.ahead =
+                (!is_stale && self.shard.own_version(&stored.id).is_none()).then_some(stored);
+        }
+        while self.own.is_empty()
+            && let Some(replaced) = self.replaced.as_mut().filter(|it| !it.is_finished())
+        {
+            self.own.extend(replaced.step().map(|key| (key.clone(), key)));
+            self.shard.rt().yield_if_needed().await;
         }
         let is_next = |(key, _): &mut (Bytes, Bytes)| {
             self.ahead.as_ref().is_none_or(|stored| {
@@ -123,6 +147,11 @@ impl<'a, R: Rt> Reader<'a, R> {
     pub(super) async fn fetch(&self, found: &mut Found) -> Result<Entry> {
         if let Some(version) = found.version.take().or_else(|| self.shard.own_version(&found.id)?) {
             return Ok(version);
+        }
+        if let Some(offset) = self.replaced.as_ref().and_then(|it| it.version(&found.id)?) {
+            let document = self.shard.read_from_log(offset).await?.ok_or_else(snapshot_too_old)?;
+            let bytes = document.byte_len();
+            return Ok(Entry { offset, bytes, document: Some(document.detach()), position: None });
         }
         isolation::check_joined(self.shard)?;
         let version = self.shard.replica.storage().get(&found.id, self.documents.time()).await?;

@@ -1,6 +1,6 @@
 //! A shard while it is in use. An idle shard has no [`Replica`]: all of its state is in the store.
 
-use super::{failure::Result, indexes::Indexes, leader::Leader, storage::Storage};
+use super::{failure::Result, indexes::Indexes, leader::Leader, past::Pasts, storage::Storage};
 use millpond_runtime::{Offset, Term};
 use millpond_shard::ErrorKind;
 use std::{
@@ -24,6 +24,7 @@ pub(super) struct Replica {
     unused_ticks: Cell<u8>,
     /// Whether a change stream has read the shard since it was last idle.
     is_watched: Cell<bool>,
+    pasts: RefCell<Pasts>,
 }
 
 impl Replica {
@@ -36,6 +37,7 @@ impl Replica {
             failure: RefCell::default(),
             unused_ticks: Cell::new(0),
             is_watched: Cell::new(false),
+            pasts: RefCell::default(),
         }
     }
 
@@ -45,6 +47,10 @@ impl Replica {
 
     pub(super) fn indexes(&self) -> &Indexes {
         &self.indexes
+    }
+
+    pub(super) fn pasts(&self) -> &RefCell<Pasts> {
+        &self.pasts
     }
 
     pub(super) fn installs(&self) -> u32 {
@@ -122,6 +128,7 @@ impl Replica {
 
     /// Counts a maintenance tick. Returns whether the replica is idle, and no task refers to it.
     pub(super) fn tick(self: &Rc<Self>) -> bool {
+        self.pasts.borrow_mut().tick();
         let is_writing = self.leader.borrow().as_ref().is_some_and(|l| Rc::strong_count(l) > 1);
         let is_used = is_writing || Rc::strong_count(self) > 1 || self.has_transactions();
         self.unused_ticks.set(if is_used { 0 } else { self.unused_ticks.get().saturating_add(1) });

@@ -209,6 +209,19 @@ impl Storage {
         self.store.snapshot(self.incarnation, Time(time.0)).map_err(of_store)
     }
 
+    /// As [`Storage::pin`], but returns `None` if the versions of the time are no longer kept.
+    pub(super) fn try_pin(&self, time: CommitTime) -> Result<Option<Snapshot>> {
+        match self.store.snapshot(self.incarnation, Time(time.0)) {
+            Err(StoreError::TooOld { .. }) => Ok(None),
+            pinned => pinned.map(Some).map_err(of_store),
+        }
+    }
+
+    /// Whether the next write, at `now`, ends the versions of `time`.
+    pub(super) fn is_outside_window(&self, time: CommitTime, now: CommitTime) -> bool {
+        now.ms() - time.ms() > self.snapshot_window.as_millis() as i64
+    }
+
     /// Keeps the entries that an index had at a time readable.
     pub(super) fn pin_index(&self, index: Incarnation, time: CommitTime) -> Result<Snapshot> {
         self.store.snapshot(index, Time(time.0)).map_err(of_store)
