@@ -6,21 +6,27 @@
 //! must appear once, in order and unchanged, and no other record may appear.
 //!
 //! Meanwhile, orders are written through MongoDB's protocol. In a cluster, the killed server is the
-//! leader of their collection.
+//! leader of their collection. Transactions commit documents with events, and projections summarise
+//! the flights.
 //!
 //! - `servers`: the server or cluster
 //! - [`load`]: the write phase
 //! - [`replay`]: the read phase
 //! - [`check`]: comparison with the input
 //! - [`orders`]: the documents and their checks
+//! - [`bookings`]: the transactions
+//! - [`statistics`]: the projections
 //! - [`table`]: the final report
 
+mod bookings;
 mod check;
 mod load;
 mod orders;
 mod replay;
 mod servers;
+mod statistics;
 mod table;
+mod verdict;
 
 use crate::{
     args::{Common, DemoArgs},
@@ -45,6 +51,8 @@ use table::Report;
 const TOPIC: &str = "flights";
 /// The header with a record's input index.
 const NUMBER: &str = "n";
+/// How long a transaction is retried, and a projection may take to catch up.
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Runs the demo. The servers and, unless `--keep` is set, the directory are removed even on
 /// failure.
@@ -115,6 +123,9 @@ struct Loaded {
     took: Duration,
     crash: Crash,
     orders: orders::Written,
+    /// The client for documents, whose commands may wait for a projection.
+    patient: Client,
+    booked: bookings::Booked,
 }
 
 /// Timing of the crash and recovery.
@@ -170,6 +181,10 @@ async fn load(
         .partitions(u32::try_from(partitions).context("too many partitions")?)
         .set("retention.ms", "-1");
     client.admin().create_topic(topic).await.context("creating the topic")?;
+    let patient = Client::builder().bootstrap(&deployment.servers());
+    let patient = patient.request_timeout(PATIENCE).api_timeout(PATIENCE).connect().await?;
+    statistics::create(&patient, TOPIC).await?;
+    let bookers = bookings::Bookers::start(&patient).await?;
     let writers = orders::Writers::start(&deployment.servers()).await?;
     let victim = deployment.leader(orders::NAMESPACE).await?;
     let counts = Arc::new(Counts::new(flights.len()));
@@ -201,8 +216,9 @@ async fn load(
     let ways = loading.await.context("loading")??;
     let took = began.elapsed();
     let orders = writers.finish().await?;
+    let (booked, servers) = (bookers.finish().await?, deployment.servers_count());
     bar.finish_and_clear();
-    Ok(Loaded { client, servers: deployment.servers_count(), traces: ways, took, crash, orders })
+    Ok(Loaded { client, servers, traces: ways, took, crash, orders, patient, booked })
 }
 
 /// Kills a server once half the records are acknowledged. Returns the kill time and the number of
@@ -237,6 +253,13 @@ async fn read_back(
 ) -> Result<Report> {
     let acks: Vec<check::Ack> = loaded.traces.iter().map(|trace| trace.ack).collect();
     let sent = Sent { flights, acks: &acks, partitions };
+    // The projections finish first, so that they do not slow the replays down.
+    let verdicts = [
+        loaded.booked.check(&loaded.patient).await.context("checking the transactions")?,
+        statistics::check(&loaded.patient, TOPIC, flights)
+            .await
+            .context("checking the projections")?,
+    ];
     let mut reads: Vec<(String, Read, check::Differences)> = Vec::new();
     // An offset that every partition has.
     let ends = (0..partitions).map(|p| acks.iter().filter(|ack| ack.partition == p).count() as u64);
@@ -262,5 +285,5 @@ async fn read_back(
         reads.push((what, read, differences));
     }
     let orders = loaded.orders.read_back(&loaded.client).await.context("reading the orders")?;
-    Ok(Report::new(&source, flights, loaded, &reads, orders))
+    Ok(Report::new(&source, flights, loaded, &reads, orders, verdicts))
 }

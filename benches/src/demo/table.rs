@@ -1,6 +1,6 @@
 //! Final report of the demo.
 
-use super::{Loaded, check::Differences, load::SendTrace, orders, replay::Read};
+use super::{Loaded, check::Differences, load::SendTrace, orders, replay::Read, verdict::Verdict};
 use crate::{
     flights::{Flight, Source},
     report::table::columns,
@@ -34,6 +34,8 @@ pub(super) struct Report {
     recovery_s: f64,
     replays: Vec<ReplayRow>,
     orders: orders::Report,
+    /// Of the transactions and of the projections.
+    verdicts: [Verdict; 2],
     pub(super) differences: u64,
     listed: Vec<String>,
 }
@@ -65,6 +67,7 @@ impl Report {
         loaded: &Loaded,
         reads: &[(String, Read, Differences)],
         orders: orders::Report,
+        verdicts: [Verdict; 2],
     ) -> Self {
         let crash = &loaded.crash;
         let down = crash.down;
@@ -101,9 +104,11 @@ impl Report {
             recovery_s: crash.recovery.as_secs_f64(),
             replays: reads.iter().map(row).collect(),
             differences: reads.iter().map(|(_, _, differences)| differences.count).sum::<u64>()
-                + orders.differences,
+                + orders.differences
+                + verdicts.iter().map(Verdict::differences).sum::<u64>(),
             listed: listed.chain(orders.listed.iter().cloned()).collect(),
             orders,
+            verdicts,
         }
     }
 
@@ -155,7 +160,8 @@ impl Report {
                 check,
             ]);
         }
-        out + &columns(&table) + "\n" + &self.orders.text()
+        let verdicts: String = self.verdicts.iter().map(Verdict::text).collect();
+        out + &columns(&table) + "\n" + &self.orders.text() + &verdicts
     }
 
     fn steps(&self) -> [String; 3] {
