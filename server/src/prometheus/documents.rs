@@ -8,6 +8,9 @@ const COUNTERS: &[Column] = &[
     ("document_writes", "Write requests executed by shard leaders", |c| c.documents.writes),
     ("document_reads", "Read requests executed by shard leaders", |c| c.documents.reads),
     ("documents_examined", "Documents examined by reads and writes", |c| c.documents.examined),
+    ("transactions_recovered", "Commits that shards completed for a failed or slow node", |c| {
+        c.documents.transactions_recovered
+    }),
     ("store_records_applied", "Records applied to stores", |c| c.documents.records_applied),
     ("store_syncs", "Disk syncs of stores, all in the background", |c| c.documents.store_syncs),
     ("store_written_bytes", "Bytes written by stores", |c| c.documents.store_written_bytes),

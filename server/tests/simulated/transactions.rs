@@ -7,6 +7,7 @@
 //! - A snapshot has exactly the transfers up to its time, so its balances have the same sum.
 //! - The dependencies between transactions have no cycle that snapshot isolation forbids.
 //! - A change stream reports each change once, in the order of the commit times.
+//! - A projection of the ledger has each event once.
 //! - In the end no transaction is left prepared, and all replicas store the same documents.
 //!
 //! `SEED`, `SEEDS`, `FIRST` and `JOBS` select the runs as for the parent module.
@@ -14,10 +15,12 @@
 //! - [`cluster`]: the nodes and their faults
 //! - [`clients`]: the workload
 //! - [`history`]: what the clients saw, and its check
+//! - [`rounds`]: the duration of a commit, without faults
 
 mod clients;
 mod cluster;
 mod history;
+mod rounds;
 
 use super::{Outcome, run_seeds};
 use cluster::Cluster;
@@ -29,16 +32,19 @@ const REQUIRED_MARKS: &[&str] = &[
     "commits in doubt",
     "commits repeated on another node",
     "conflicts",
+    "kills during commits",
     "leadership transfers",
     "power cuts",
     "snapshots",
+    "snapshots from the log",
     "transactions completed by a shard",
     "transfers",
     "transfers in one entry",
 ];
 
 fn run(seed: u64) -> Outcome {
-    let cluster = Cluster::start(seed);
+    let cluster = Cluster::open(seed);
+    cluster.start_clients();
     cluster.inject_faults();
     cluster.heal();
     cluster.check()

@@ -1,7 +1,13 @@
-//! Long evaluations and the cost of change streams, on one node in the simulator.
+//! Long evaluations and the cost of change streams and transactions, on one node in the simulator.
 
-use super::{Caller, CursorOptions, DocumentError, Documents, ReadOptions, error::Result};
-use crate::startup::tests::{NODE, core};
+use super::{
+    Caller, CursorOptions, DocumentError, Documents, ReadOptions, concurrent::try_join_all,
+    error::Result,
+};
+use crate::{
+    meta::Change,
+    startup::tests::{NODE, core},
+};
 use millpond_bson::{Document, array, doc, key::Direction};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::KeyRange;
@@ -12,8 +18,9 @@ use millpond_runtime::{
 };
 use millpond_shard::{
     Action, Image, Modify, Operation, ReadConcern, Request, Response, Scan, ScanFilter, Statement,
-    Write,
+    Write, transaction::Event,
 };
+use millpond_wire::messages::CreateTopic;
 use std::time::Duration;
 
 type Docs<'a> = Documents<'a, SimRt>;
@@ -181,5 +188,44 @@ fn reads_of_the_log_do_not_depend_on_the_number_of_change_streams() {
             counts.push(reads() - before);
         }
         assert_eq!(counts, [WRITES as u64; 3], "each write is read once, to be applied");
+    });
+}
+
+#[test]
+fn commit_of_two_collections_and_an_event_waits_for_one_sync() {
+    run(async |docs| {
+        let (core, stock) = (docs.core, Namespace::parse("shop.stock").expect("a valid name"));
+        let topic = CreateTopic { name: "placed".into(), partitions: 1, ..CreateTopic::default() };
+        core.change(Change::Create(topic)).await.expect("it is created");
+        let log_dir =
+            core.catalog.borrow().collection(&orders()).map(|it| it.partitions[0].log_dir);
+        let log = core.log_dirs.log(log_dir.expect("it exists")).expect("it is local");
+        let place = async |session| {
+            let caller = Caller { session: Some([session; 16]), ..Caller::default() };
+            let id = caller.transaction_id(1).expect("it has a session");
+            let step = docs.start_transaction(id, ReadConcern::Committed)?;
+            let within = step.caller(&caller);
+            let docs = core.documents(&within);
+            for collection in [&orders(), &stock] {
+                docs.write(collection, write(Statement::Insert(doc! {})), true).await?;
+            }
+            docs.add_event(docs.destination("placed").await?, None, Event::default())?;
+            core.documents(&caller).commit_transaction(id, step.succeed()).await
+        };
+        let syncs = async || {
+            core.rt.sleep(Duration::from_millis(200)).await;
+            log.stats().syncs
+        };
+        place(0).await.expect("it commits");
+
+        let before = syncs().await;
+        place(1).await.expect("it commits");
+        assert_eq!(log.stats().syncs - before, 1, "before the reply");
+        assert_eq!(syncs().await - before, 3, "with its resolution and its end");
+
+        let before = syncs().await;
+        try_join_all(&core.rt, (2..18).map(place)).await.expect("they commit");
+        let shared = syncs().await - before;
+        assert!(shared <= 8, "16 concurrent transactions have caused {shared} syncs");
     });
 }

@@ -19,6 +19,9 @@ use std::{
     time::Duration,
 };
 
+/// How long logs keep replaced records. It outlasts the repetitions of a commit. Stores keep them for
+/// half as long.
+pub(super) const HISTORY: Duration = Duration::from_secs(10);
 pub(super) const LEDGER: &str = "ledger";
 pub(super) const CLIENT_COUNT: usize = 4;
 const ATTEMPT: Duration = Duration::from_millis(1_500);
@@ -36,6 +39,8 @@ pub(super) struct Workload {
     pub(super) history: RefCell<History>,
     /// The acknowledged transfers of each client.
     pub(super) acknowledged: [Cell<u64>; CLIENT_COUNT],
+    /// The router of the commit that has begun last.
+    pub(super) last_router: Cell<Option<NodeId>>,
 }
 
 /// A command on a core.
@@ -109,7 +114,8 @@ impl Command {
         }
         if transfer.has_event {
             let documents = self.core.documents(&self.caller);
-            let (key, value) = (Some(from.to_string().into()), Some(id.to_string().into()));
+            let (key, value) =
+                (Some(from.to_string().into()), Some(format!(r#"{{"id":{id}}}"#).into()));
             let event = Event { key, value, headers: Vec::new() };
             documents.add_event(documents.destination(LEDGER).await?, None, event)?;
         }
@@ -239,6 +245,7 @@ impl Client {
                 Err(_) => Verdict::Unknown,
             }
         };
+        self.workload.last_router.set(Some(router));
         let (marks, other) = (&self.workload.marks, self.any_node());
         let (first, second) = match self.below(8) {
             0 => futures_lite::future::zip(attempt(router), attempt(other)).await,
@@ -271,10 +278,27 @@ impl Client {
         }
     }
 
-    /// Reads all accounts: in a transaction, or by one query on a snapshot.
+    /// Reads all accounts: in a transaction, or by one query on a new or an earlier snapshot.
     async fn read_all(&self) {
         let (id, node) = (self.workload.marks.value(), self.any_node());
-        let found = if self.below(2) == 0 {
+        let earlier = {
+            let reads = &self.workload.history.borrow().reads;
+            reads.get(self.below(reads.len() + 1)).map(|read| read.time)
+        };
+        let found = if let Some(time) = earlier.filter(|_| self.below(3) == 0) {
+            let all = async move |command: Command| {
+                let age_ms = command.core.cluster_time().ms() - time.ms();
+                Ok((command.find(doc! {}, ReadConcern::At(time)).await?.0, age_ms))
+            };
+            let found = self.call(node, all).await.ok();
+            if found
+                .as_ref()
+                .is_some_and(|(_, age_ms)| *age_ms > HISTORY.as_millis() as i64 * 3 / 4)
+            {
+                self.workload.marks.mark("snapshots from the log");
+            }
+            found.map(|(all, _)| (all, time))
+        } else if self.below(2) == 0 {
             let each = async |command: Command| {
                 command.read((0..ACCOUNTS).map(|it| command.filter(it)).collect()).await
             };

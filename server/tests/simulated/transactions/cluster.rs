@@ -1,7 +1,7 @@
 //! The nodes of a run: their start, their faults, and what they hold in the end.
 
 use super::{
-    clients::{CLIENT_COUNT, Client, LEDGER, Workload, namespace},
+    clients::{CLIENT_COUNT, Client, HISTORY, LEDGER, Workload, namespace},
     history::{ACCOUNTS, Account, BALANCE},
 };
 use crate::simulated::{
@@ -12,10 +12,10 @@ use crate::simulated::{
 use millpond_batch::{DecompressLimits, records};
 use millpond_bson::doc;
 use millpond_log::ReadLimits;
-use millpond_metadata::catalog::Partition;
+use millpond_metadata::catalog::{Namespace, Partition};
 use millpond_node::{
     Core, NodeConfig,
-    documents::{Caller, CursorOptions, ReadOptions},
+    documents::{Caller, CursorOptions, Definition, ProjectionChange, ReadOptions},
     meta::Change,
     shard::Contents,
 };
@@ -30,8 +30,6 @@ use millpond_wire::messages::{AlterTopic, CreateTopic, Setting};
 use std::{rc::Rc, time::Duration};
 
 const POLL: Duration = Duration::from_millis(100);
-/// How long logs keep replaced records. It outlasts the repetitions of a commit.
-const HISTORY: Duration = Duration::from_secs(10);
 const DELAY_MAX: Duration = Duration::from_millis(2_500);
 
 type SimCore = Rc<Core<SimRt>>;
@@ -48,6 +46,10 @@ fn shrink(config: &mut NodeConfig) {
     config.log.flush_threshold_bytes = 8 << 10;
     config.log.history_min = HISTORY;
     config.log.history_disk_millionths = 0;
+}
+
+fn projection() -> Namespace {
+    Namespace::parse("bank.ids").unwrap()
 }
 
 /// Creates the accounts and the ledger. It can be repeated.
@@ -74,28 +76,44 @@ fn index_entries(store: &Contents) -> Vec<Vec<[&[u8]; 2]>> {
 }
 
 impl Cluster {
-    pub(super) fn start(seed: u64) -> Self {
+    /// Starts the nodes, and opens the bank.
+    pub(super) fn open(seed: u64) -> Self {
         let (cores, leases) = (1 + u16::from(seed % 5 == 3), seed % 3 == 1);
         let nodes = (1..=3).map(NodeId).collect();
         let schedule = Schedule { seed, nodes, cores, partitions: 0, leases, steps: Vec::new() };
         let nodes = Nodes::new(&schedule, shrink);
         let (running, marks) = (Rc::clone(&nodes.cores), Rc::clone(&nodes.history));
-        let (history, acknowledged) = Default::default();
-        let workload = Rc::new(Workload { cores: running, marks, history, acknowledged });
+        let (history, acknowledged, last_router) = Default::default();
+        let workload =
+            Rc::new(Workload { cores: running, marks, history, acknowledged, last_router });
         let this = Self { nodes, workload };
         schedule.nodes.iter().for_each(|node| this.nodes.boot(*node));
         this.nodes.wait_for("all nodes have joined", |health| {
             health.nodes.len() == 3 && health.nodes.iter().all(|node| node.up)
         });
         this.on_any_core("the bank is open", move |core| open_bank(core, 2 + seed % 2));
+        this
+    }
+
+    /// Starts the projection, the clients, and the faults that need no schedule.
+    pub(super) fn start_clients(&self) {
+        self.on_any_core("the projection is created", async |core| {
+            let group = doc! {"$group": {"_id": null, "ids": {"$push": "$id"}}};
+            let spec = doc! {"source": {"topic": LEDGER}, "pipeline": [group]};
+            let (caller, definition) =
+                (Caller::default(), Definition::parse("bank", &spec).unwrap());
+            core.documents(&caller)
+                .create_projection(&projection(), &definition, |_| Ok(()))
+                .await
+                .ok()
+        });
         for number in 0..=CLIENT_COUNT {
-            let workload = Rc::clone(&this.workload);
+            let workload = Rc::clone(&self.workload);
             let run = move |rt| Client { rt, workload, number }.run();
-            this.nodes.sim.node(CLIENTS).start(CoreId(0), run);
+            self.nodes.sim.node(CLIENTS).start(CoreId(0), run);
         }
         let faults = FaultPlan { wall_jump: 0.0, disk_stall: 0.0, ..FaultPlan::survivable() };
-        this.nodes.sim.set_faults(FaultPlan { link_clog: 0.0002, ..faults });
-        this
+        self.nodes.sim.set_faults(FaultPlan { link_clog: 0.0002, ..faults });
     }
 
     fn until<T>(&self, what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
@@ -117,7 +135,7 @@ impl Cluster {
         self.nodes.sim.block_on(CLIENTS, |_| receiver).ok()?.ok()
     }
 
-    fn on_any_core<T: 'static, F>(&self, what: &str, attempt: impl Fn(SimCore) -> F) -> T
+    pub(super) fn on_any_core<T: 'static, F>(&self, what: &str, attempt: impl Fn(SimCore) -> F) -> T
     where
         F: Future<Output = Option<T>> + 'static,
     {
@@ -143,13 +161,14 @@ impl Cluster {
         for _ in 0..12 + rng.below(8) {
             self.nodes.run_for(Duration::from_millis(20 + rng.below(1_200)));
             self.note_recoveries();
-            match rng.below(16) {
+            match rng.below(19) {
                 0..=2 => {
                     self.transfer_leadership(rng.any(&[LEDGER, "bank.accounts", "bank.accounts"]))
                 }
                 3 => self.change_index(rng.one_in(3)),
                 4 | 5 => self.nodes.perform(&Fault::Heal),
                 6 | 7 => self.nodes.perform(&Fault::UpAll),
+                8..=10 => self.kill_during_commit(&mut rng),
                 _ => self.nodes.perform(&match fault(nodes, *cores, &mut rng) {
                     Fault::JumpClock(node, ms) => Fault::JumpClock(node, ms % 500),
                     Fault::Clog(from, to, delay) => Fault::Clog(from, to, delay.min(DELAY_MAX)),
@@ -157,6 +176,39 @@ impl Cluster {
                 }),
             }
         }
+    }
+
+    /// Kills the router of the next commit, or any node, a few steps after the commit has begun.
+    fn kill_during_commit(&self, rng: &mut ScheduleRng) {
+        self.nodes.perform(&Fault::UpAll);
+        self.workload.last_router.set(None);
+        for _ in 0..3_000 {
+            self.nodes.run_for(Duration::from_millis(1));
+            if let Some(router) = self.workload.last_router.get() {
+                let victim = rng.any(&[router, router, NodeId(1), NodeId(2), NodeId(3)]);
+                self.nodes.run_for(Duration::from_micros(rng.below(3_000)));
+                self.nodes.perform(&rng.any(&[Fault::Kill as fn(_) -> _, Fault::Crash])(victim));
+                return self.nodes.history.mark("kills during commits");
+            }
+        }
+    }
+
+    /// Returns the ids in the projection, in order, once it has caught up.
+    fn projected_ids(&self) -> Vec<u64> {
+        self.on_any_core("the projection has caught up", async |core| {
+            let deadline = Some(core.rt.mono() + DELAY_MAX.as_nanos() as u64);
+            let (caller, name) = (Caller { deadline, ..Caller::default() }, projection());
+            let documents = core.documents(&caller);
+            documents.change_projection(&name, None, ProjectionChange::Wait).await.ok()?;
+            let options = ReadOptions { concern: ReadConcern::Linearizable, ..<_>::default() };
+            let query = documents.find(&name, &Find::default(), &options).await.ok()?;
+            let batch = documents.open(query, CursorOptions::default()).await.ok()?;
+            let ids =
+                batch.documents.iter().flat_map(|it| it.get("ids").unwrap().as_array().unwrap());
+            let mut ids = Vec::from_iter(ids.map(|id| id.as_i64().unwrap() as u64));
+            ids.sort_unstable();
+            Some(ids)
+        })
     }
 
     fn note_recoveries(&self) {
@@ -219,10 +271,14 @@ impl Cluster {
             let batch = core.documents(&caller).open(query, CursorOptions::default()).await.ok()?;
             Some(Vec::from_iter(batch.documents.iter().map(Account::of)))
         });
-        let id_of =
-            |event: millpond_batch::Record| str::from_utf8(&event.value?).ok()?.parse().ok();
-        let ledger = self.records(LEDGER).into_iter().map(|event| id_of(event).unwrap());
-        self.workload.history.borrow().check(&accounts, &Vec::from_iter(ledger));
+        let id_of = |event: millpond_batch::Record| {
+            serde_json::from_slice::<serde_json::Value>(&event.value?).ok()?["id"].as_u64()
+        };
+        let mut ledger =
+            Vec::from_iter(self.records(LEDGER).into_iter().map(|it| id_of(it).unwrap()));
+        self.workload.history.borrow().check(&accounts, &ledger);
+        ledger.sort_unstable();
+        assert_eq!(self.projected_ids(), ledger, "the projection differs from the ledger");
         for found in self.records("bank.accounts") {
             let change = record::Change::decode(&found).unwrap();
             if change.kind.changes_document()
