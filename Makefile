@@ -27,8 +27,8 @@ SAMPLE = cli:: native:: readme:: docs:: dependencies:: import_cycles:: cluster::
 	kafka::librdkafka_groups kafka::produced_batches mongo::pymongo
 # The tests that also run on glommio.
 ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
-	cluster::rolling_restart crash::kills_under_load kafka::kcat kafka::all_clients_support_tls \
-	mongo::pymongo
+	cluster::rolling_restart crash::kills_under_load kafka::kcat mongo::pymongo \
+	kafka::clients_authenticate_with_certificates
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:

@@ -79,7 +79,9 @@ impl Programs {
         self.build();
         let path = format!("{0}/classes:{0}/lib/*", self.built().display());
         let mut command = Command::new("timeout");
-        command.args([TIMEOUT_SECS, "java", "-cp", &path, class]).args(args);
+        // The programs are short, so the optimising compiler would only take CPU time.
+        command.args([TIMEOUT_SECS, "java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
+        command.args(["-cp", &path, class]).args(args);
         command
     }
 }

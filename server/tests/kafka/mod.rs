@@ -317,15 +317,15 @@ fn kafka_streams_counts_exactly_once_over_a_kill() {
 }
 
 /// One of three nodes is killed during a transactional consume-transform-produce loop. Each record
-/// must appear in the output once and in order. Then every client's transaction tests run on the
-/// cluster.
+/// must appear in the output once and in order. Then the clients' transaction tests run on the
+/// cluster; those of the pure Python clients only in the full suite.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_outlive_a_node() {
     let (mut nodes, servers, admin) = three_node_cluster().await;
     let servers = servers.join(",");
-    // The full suite uses twice as many records and kills each node three times.
-    let (times, records) = if is_full_suite() { (3, "3000") } else { (1, "1500") };
-    for n in 0..times * nodes.len() {
+    let (kills, records, program_count) =
+        if is_full_suite() { (9, "3000", 3) } else { (1, "1500", 1) };
+    for n in 0..kills {
         let victim = &mut nodes[n % 3];
         python::run_with("exactly_once.py", &[&servers, &format!("once-{n}"), records], |_| {
             victim.kill()
@@ -334,7 +334,8 @@ async fn transactions_outlive_a_node() {
         wait_fully_replicated(&admin).await;
     }
     java::CLIENT.run("Transactions", &[&servers, "java", "3"]);
-    for program in ["transactions.py", "kafka_python_transactions.py", "aiokafka_transactions.py"] {
+    let programs = ["transactions.py", "kafka_python_transactions.py", "aiokafka_transactions.py"];
+    for program in &programs[..program_count] {
         python::run(program, &[&servers, program.split('_').next().unwrap_or("tag"), "3"]);
     }
 }
