@@ -38,6 +38,7 @@ pub(crate) mod command_code {
     const MAX_TIME_MS_EXPIRED: i32 = 50;
     const COMMAND_NOT_FOUND: i32 = 59;
     const INVALID_NAMESPACE: i32 = 73;
+    pub(super) const STALE_EPOCH: i32 = 150;
     pub(super) const DUPLICATE_KEY: i32 = 11_000;
     pub(super) const OUT_OF_DISK_SPACE: i32 = 14_031;
 
@@ -278,6 +279,13 @@ impl Error {
     #[must_use]
     pub fn is_duplicate_key(&self) -> bool {
         matches!(self, Self::Command { code: command_code::DUPLICATE_KEY, .. })
+    }
+
+    /// Whether [`Transaction::commit_offsets`](crate::Transaction::commit_offsets) has found the group
+    /// beyond one of its records.
+    #[must_use]
+    pub fn is_already_processed(&self) -> bool {
+        matches!(self, Self::Command { code: command_code::STALE_EPOCH, .. })
     }
 
     /// Whether retrying the same request may succeed.

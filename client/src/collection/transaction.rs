@@ -9,10 +9,12 @@ use crate::{
     backoff::Backoff,
     client::Client,
     error::{Error, Result},
+    fetch::record::ConsumerRecord,
     producer::ProducerRecord,
 };
 use bson::{Binary, Bson, Document, doc, spec::BinarySubtype};
 use std::{
+    collections::BTreeMap,
     marker::PhantomData,
     sync::Arc,
     time::{Duration, Instant},
@@ -109,6 +111,28 @@ impl Transaction {
         let topic = self.target(&format!("_topics.{}", record.topic));
         let insert = doc! {"insert": record.topic, "documents": [event]};
         topic.run(Access::WriteOne, &insert).await.map(drop)
+    }
+
+    /// Commits the offsets after `records` for a consumer group, together with the transaction.
+    ///
+    /// The consumer must not commit offsets itself: turn auto-commit off. [`Client::project`] is a loop
+    /// around this method.
+    ///
+    /// # Errors
+    /// One for which [`Error::is_already_processed`] holds if the group has passed one of the records.
+    pub async fn commit_offsets(&self, group: &str, records: &[ConsumerRecord]) -> Result<()> {
+        let mut ranges = BTreeMap::new();
+        for record in records {
+            let offset = record.offset() as i64;
+            let (first, last) =
+                ranges.entry((&*record.topic, record.partition)).or_insert((offset, offset));
+            (*first, *last) = (offset.min(*first), offset.max(*last));
+        }
+        let offsets = ranges.into_iter().map(|((topic, partition), (first, last))| {
+            doc! {"topic": topic, "partition": i64::from(partition), "first": first, "next": last + 1}
+        });
+        let command = doc! {"commitOffsets": group, "offsets": offsets.collect::<Vec<_>>()};
+        self.target("admin.$cmd").run(Access::WriteOne, &command).await.map(drop)
     }
 
     fn target(&self, namespace: &str) -> Target {

@@ -88,6 +88,7 @@ codes! {
     112 WRITE_CONFLICT "WriteConflict"
     115 COMMAND_NOT_SUPPORTED "CommandNotSupported"
     117 CONFLICTING_OPERATION_IN_PROGRESS "ConflictingOperationInProgress"
+    150 STALE_EPOCH "StaleEpoch"
     121 DOCUMENT_VALIDATION_FAILURE "DocumentValidationFailure"
     125 COMMAND_FAILED "CommandFailed"
     133 FAILED_TO_SATISFY_READ_PREFERENCE "FailedToSatisfyReadPreference"

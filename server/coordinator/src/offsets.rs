@@ -79,6 +79,18 @@ impl Coordinator {
         Ok(self.commit_by(CommitTime { at_ms: now_ms, expires_ms: None }, request, member))
     }
 
+    /// Returns the commit of those offsets that are beyond the group's. It needs no member.
+    pub fn advance(&self, now_ms: i64, request: &CommitOffsets) -> Commit {
+        let mut request = request.clone();
+        let known = self.offsets.get(&request.group);
+        request.offsets.retain(|new| {
+            let part = Part { topic: self.interned(&new.topic), partition: new.partition };
+            let old = known.and_then(|all| all.get(&part)).filter(|it| self.is_current(&part, it));
+            old.is_none_or(|old| !is_readable(old.offset) || old.offset < new.offset)
+        });
+        self.commit_by(CommitTime { at_ms: now_ms, expires_ms: None }, &request, None)
+    }
+
     /// Validates each offset of a commit whose sender is already validated.
     pub(crate) fn commit_by(
         &self,

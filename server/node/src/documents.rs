@@ -13,7 +13,8 @@
 //! - writes: [`mod@write`]; [`output`], [`merge_key`] and [`staging`] for `$out` and `$merge`
 //! - reads: [`query`], [`planning`] and [`pushdown`] plan, [`batch`] executes, [`cursor`]
 //!   continues, [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
-//! - transactions: [`transaction`] starts and aborts, [`events`] adds events, [`commit`] commits
+//! - transactions: [`transaction`] starts and aborts, [`events`] and [`offsets`] add to one,
+//!   [`commit`] commits
 //! - collections that are derived from topics: [`projections`]
 //! - change streams: [`watch`]
 //! - sharded collections: [`sharding`] makes them, [`distribute`] writes, [`gather`] reads
@@ -37,6 +38,7 @@ mod indexes;
 mod inspect;
 mod merge_key;
 mod messages;
+mod offsets;
 mod options;
 mod output;
 mod planning;
@@ -71,7 +73,8 @@ pub use ddl::Created;
 pub use error::DocumentError;
 pub use events::Destination;
 pub use inspect::{IdleCursor, LinkCounts};
-pub use projections::{Definition, PROJECTION_OPTION, ProjectionChange};
+pub use offsets::LOCKS as OFFSET_LOCKS;
+pub use projections::{Definition, PROJECTION_OPTION, PROJECTION_PROGRESS, ProjectionChange};
 pub use query::{Access, Enclosing, Explained, Query, ReadOptions};
 pub use resolve::{SYSTEM_VIEWS, options_of, shard_key_of};
 pub use summaries::Computed;

@@ -28,7 +28,7 @@ use millpond_runtime::{CoreId, Rt};
 use millpond_wire::messages::{
     Code, CommitOffsets, CommitOffsetsReply, DeleteGroup, DescribeGroup, DescribeGroupReply, Done,
     Failure, FetchOffsets, FetchOffsetsReply, GroupHeartbeat, GroupHeartbeatReply, Kind,
-    ListGroups, ListGroupsReply,
+    ListGroups, ListGroupsReply, Position,
 };
 use std::{future::Future, rc::Rc};
 
@@ -126,6 +126,30 @@ impl<R: Rt> Core<R> {
             handle.write_offset_commit(&here, commit).await
         })
         .await
+    }
+
+    /// Raises an offset to that of a committed transaction on documents, whoever the members are.
+    pub(crate) async fn advance_offset(
+        self: &Rc<Self>,
+        group: String,
+        position: Position,
+    ) -> Result<(), Failure> {
+        let request =
+            CommitOffsets { group: group.clone(), offsets: vec![position], ..<_>::default() };
+        let advance = move |core: Rc<Self>, handle: CoordinatorRef, partition| async move {
+            let here = core.offsets(partition)?;
+            await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
+            handle.wait_applied(&here).await?;
+            let now_ms = core.times().retention_start_ms();
+            let commit = handle.coordinator.borrow().advance(now_ms, &request);
+            if commit.records.is_empty() {
+                here.confirm_in(handle.term()).await?;
+                return Ok(commit.reply);
+            }
+            handle.write_offset_commit(&here, commit).await
+        };
+        let reply = self.with_group(&group, advance).await?;
+        reply.failures.into_iter().find_map(|it| it.failure).map_or(Ok(()), Err)
     }
 
     /// Returns a group's committed offsets.

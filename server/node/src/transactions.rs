@@ -9,7 +9,9 @@ use millpond_query::{Code, Error};
 use millpond_runtime::{GroupId, NodeId};
 use millpond_shard::{
     CommitTime, SessionId, TransactionId,
-    transaction::{Event, Joined, Membership, View, no_such_transaction, write_conflict},
+    transaction::{
+        Event, GroupOffset, Joined, Membership, View, no_such_transaction, write_conflict,
+    },
 };
 use std::{
     collections::BTreeMap,
@@ -29,6 +31,8 @@ const EVENT_BYTES_MAX: usize = 8 << 20;
 const NODE_EVENT_BYTES_MAX: usize = 32 << 20;
 /// Memory of an event besides its size in a batch.
 const EVENT_OVERHEAD_BYTES: usize = 96;
+/// What an offset counts for besides the name of its group. Each costs a request at the commit.
+const OFFSET_OVERHEAD_BYTES: usize = 4096;
 
 /// How far a transaction has come.
 #[derive(Clone, Debug, PartialEq)]
@@ -63,7 +67,9 @@ pub(crate) struct Effects {
     pub(crate) carrier: Option<GroupId>,
     /// Its events, by topic id and partition.
     pub(crate) events: BTreeMap<(u64, u32), Outbox>,
-    /// Their memory.
+    /// The offsets of consumer groups that it commits.
+    pub(crate) offsets: Vec<GroupOffset>,
+    /// The memory of both.
     pub(crate) memory: EventMemory,
 }
 
@@ -232,6 +238,15 @@ impl Transaction {
             return Err(Error::new(Code::TRANSACTION_TOO_LARGE, message));
         }
         outbox.records.push(event);
+        Ok(())
+    }
+
+    /// Adds an offset. Of several for one group and partition, the highest takes effect.
+    pub(crate) fn add_offset(&self, offset: GroupOffset) -> Result<(), Error> {
+        let mut state = self.state();
+        let effects = state.open()?;
+        effects.memory.grow(offset.group.len() + OFFSET_OVERHEAD_BYTES)?;
+        effects.offsets.push(offset);
         Ok(())
     }
 

@@ -120,8 +120,38 @@ pub enum Status {
 pub struct Manifest {
     /// The shards that must prepare it. Unlike the id of a topic, a group survives a rename.
     pub participants: Vec<GroupId>,
-    /// Its events. Only the first participant has them.
+    /// Only the first participant has these.
+    pub outputs: Outputs,
+}
+
+/// What a transaction changes outside of its participants, once it has committed.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Outputs {
+    /// Its events.
     pub events: Vec<Events>,
+    /// The offsets that it commits.
+    pub offsets: Vec<GroupOffset>,
+}
+
+impl Outputs {
+    /// Whether the transaction changes only documents.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.events.is_empty() && self.offsets.is_empty()
+    }
+}
+
+/// An offset of a consumer group in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupOffset {
+    /// The name of the group.
+    pub group: String,
+    /// The id of the topic.
+    pub topic_id: u64,
+    /// The partition.
+    pub partition: u32,
+    /// The offset of the next record to process.
+    pub offset: u64,
 }
 
 /// The events of a transaction for one partition. They become one batch.
@@ -256,7 +286,7 @@ impl Intent {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Decision {
     /// All have prepared the transaction. It has committed at this time, and must be resolved.
-    Resolve(CommitTime, Vec<Events>),
+    Resolve(CommitTime, Outputs),
     /// A participant has ended it, so all have resolved it. It has committed at this time.
     Committed(CommitTime),
     /// It cannot commit any more.
@@ -266,19 +296,20 @@ pub enum Decision {
 /// Decides a transaction from the responses to [`Command::Prepare`] or [`Command::Query`].
 #[must_use]
 pub fn decide(statuses: impl IntoIterator<Item = Status>) -> Decision {
-    let (mut time, mut events, mut refusal) = (CommitTime::default(), Vec::new(), None);
+    let (mut time, mut outputs, mut refusal) = (CommitTime::default(), Outputs::default(), None);
     for status in statuses {
         match status {
             Status::Committed(time) => return Decision::Committed(time),
             Status::Prepared(prepared, mut manifest) => {
                 time = time.max(prepared);
-                events.append(&mut manifest.events);
+                outputs.events.append(&mut manifest.outputs.events);
+                outputs.offsets.append(&mut manifest.outputs.offsets);
             }
             Status::Aborted(why) => refusal = refusal.or(Some(why)),
             Status::Done => refusal = refusal.or(Some(no_such_transaction("it has ended"))),
         }
     }
-    refusal.map_or(Decision::Resolve(time, events), Decision::Aborted)
+    refusal.map_or(Decision::Resolve(time, outputs), Decision::Aborted)
 }
 
 /// Returns the error of a transaction that has not committed and can be run again.
@@ -302,7 +333,7 @@ mod tests {
     fn commit_time_is_the_latest_time_of_a_prepare() {
         let prepared = |time| Status::Prepared(CommitTime(time), Manifest::default());
         let aborted = || Status::Aborted(no_such_transaction(""));
-        let resolve = Decision::Resolve(CommitTime(9), Vec::new());
+        let resolve = Decision::Resolve(CommitTime(9), Outputs::default());
         assert_eq!(decide([prepared(4), prepared(9), prepared(5)]), resolve);
         assert!(matches!(decide([prepared(4), aborted()]), Decision::Aborted(_)));
         // A participant may have forgotten an outcome that another still has.

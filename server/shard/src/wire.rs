@@ -15,8 +15,8 @@ use crate::{
     response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written},
     time::CommitTime,
     transaction::{
-        Command, Event, Events, Intent, Joined, Manifest, Membership, Prepared, Publisher,
-        SessionId, Status, TransactionId, View,
+        Command, Event, Events, GroupOffset, Intent, Joined, Manifest, Membership, Outputs,
+        Prepared, Publisher, SessionId, Status, TransactionId, View,
     },
 };
 use bytes::{Buf, Bytes};
@@ -212,7 +212,9 @@ wire_enum!(Command {
 wire_enum!(Status {
     1 => Done, 2 => Prepared(time, manifest), 3 => Committed(time), 4 => Aborted(why)
 });
-wire_struct!(Manifest { participants, events });
+wire_struct!(Manifest { participants, outputs });
+wire_struct!(Outputs { events, offsets });
+wire_struct!(GroupOffset { group, topic_id, partition, offset });
 wire_struct!(Events { topic_id, partition, publisher, records });
 wire_struct!(Event { key, value, headers });
 wire_struct!(Publisher { id, epoch });

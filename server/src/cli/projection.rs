@@ -6,11 +6,12 @@ use super::{
     fail::{Fail, Result},
     out::Out,
     remote::Remote,
+    topic::confirm,
     units::{POSITIONS, Point},
 };
 use clap::{Args, Subcommand};
 use millpond_client::{
-    Client, Position,
+    Client, Error, Position,
     bson::{self, Bson, Document, doc},
 };
 use serde_json::json;
@@ -39,8 +40,17 @@ pub(super) enum Projection {
     Swap(Swap),
     /// Make the version before the active one active again, once it has caught up
     Rollback(Named),
-    /// Delete a projection or one version, with its documents and its quarantine topic
-    Delete(Versions),
+    Delete(Delete),
+}
+
+/// Delete a projection or one version, with its documents and its quarantine topic
+#[derive(Args)]
+pub(super) struct Delete {
+    #[command(flatten)]
+    versions: Versions,
+    /// Do not ask for confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
 }
 
 /// Create a projection, or a new version beside the active one
@@ -127,10 +137,11 @@ impl Projection {
                 named.alter(client, if force { "forceSwap" } else { "swap" }, version, out).await
             }
             Self::Rollback(named) => named.roll_back(client, out).await,
-            Self::Delete(Versions { named, version }) => {
-                named.command(client, "dropProjection", doc! {"version": version}).await?;
+            Self::Delete(Delete { versions: Versions { named, version }, yes }) => {
                 let what =
                     version.map_or(named.name.to_string(), |it| format!("{}.v{it}", named.name));
+                confirm(yes, &format!("delete {what} with all documents?"))?;
+                named.command(client, "dropProjection", doc! {"version": version}).await?;
                 out.either(&json!({"deleted": what}), format!("deleted {what}"))
             }
         }
@@ -141,7 +152,12 @@ impl Named {
     async fn command(&self, client: &Client, name: &str, fields: Document) -> Result<Document> {
         let mut command = doc! {name: &self.name.collection};
         command.extend(fields);
-        Ok(client.run_command(&self.name.database, command).await?)
+        client.run_command(&self.name.database, command).await.map_err(|error| match &error {
+            Error::Command { message, .. } if !error.is_retryable() => {
+                Fail::new(message.clone(), "see `millpond projection list`")
+            }
+            _ => error.into(),
+        })
     }
 
     /// Returns the descriptions of the versions, the oldest first. There is at least one.

@@ -461,7 +461,7 @@ fn settings(out: &mut Out) -> Result {
 }
 
 /// Asks for confirmation if standard input is a terminal.
-fn confirm(yes: bool, question: &str) -> Result {
+pub(super) fn confirm(yes: bool, question: &str) -> Result {
     if yes || !io::stdin().is_terminal() {
         return Ok(());
     }

@@ -40,7 +40,7 @@ async fn collection_works_with_serde_types() -> Result<()> {
     dropped_cursor_is_closed(&client).await
 }
 
-/// A projection fails twice before the group has committed an offset, and counts each record once.
+/// A projection is restarted after a failure, and counts each record once.
 async fn projection(client: Client) -> Result<()> {
     client.admin().create_topic(NewTopic::new("clicks").partitions(1)).await?;
     let producer = client.producer().build().await?;
@@ -66,10 +66,14 @@ async fn projection(client: Client) -> Result<()> {
             Ok::<_, Error>(counts)
         };
         let (stopped, counts) =
-            tokio::join!(client.project("shop.clicks", "clicks", count), fail_after_commit);
+            tokio::join!(client.project("counters", "clicks", count), fail_after_commit);
         assert!(matches!(stopped, Err(Error::Invalid(_))), "{stopped:?}");
         assert_eq!(counts?.find_one(doc! {}).await?, Some(order(1, round)));
     }
+    let first = &[client.replay("clicks").records().await?.next().await.unwrap()?];
+    let again = client.transaction(|tx| async move { tx.commit_offsets("counters", first).await });
+    assert!(again.await.is_err_and(|error| error.is_already_processed()));
+    assert_eq!(client.admin().committed_offsets("counters").await?[&("clicks".into(), 0)], 3);
     Ok(())
 }
 

@@ -8,6 +8,7 @@
 //! - The dependencies between transactions have no cycle that snapshot isolation forbids.
 //! - A change stream reports each change once, in the order of the commit times.
 //! - A projection of the ledger has each event once.
+//! - Competing consumers process each offset of their group once.
 //! - In the end no transaction is left prepared, and all replicas store the same documents.
 //!
 //! `SEED`, `SEEDS`, `FIRST` and `JOBS` select the runs as for the parent module.
@@ -34,6 +35,7 @@ const REQUIRED_MARKS: &[&str] = &[
     "conflicts",
     "kills during commits",
     "leadership transfers",
+    "offsets refused",
     "power cuts",
     "snapshots",
     "snapshots from the log",

@@ -14,7 +14,10 @@ use millpond_mongo::{
 };
 use millpond_node::{
     budget::MemoryPermit,
-    documents::{Batch, Caller, CursorOptions, DocumentError, Documents, List, Query},
+    documents::{
+        Batch, Caller, CursorOptions, DocumentError, Documents, List, OFFSET_LOCKS,
+        PROJECTION_PROGRESS, Query,
+    },
 };
 use millpond_query::{Code, Error};
 use millpond_runtime::{Nanos, Rt};
@@ -177,6 +180,24 @@ impl<'a, R: Rt> Call<'a, R> {
         Ok(())
     }
 
+    /// Fails unless ACLs allow an operation on a topic or a group.
+    pub(super) fn authorize_resource(
+        &self,
+        operation: Operation,
+        kind: ResourceType,
+        name: &str,
+    ) -> Result<()> {
+        ensure!(
+            self.frontend.may(self.conn, operation, kind, name),
+            Code::UNAUTHORIZED,
+            "not authorized: {} needs the right '{}' on the {} {name}",
+            self.caller.user,
+            operation.name(),
+            if kind == ResourceType::Group { "group" } else { "topic" }
+        );
+        Ok(())
+    }
+
     /// Fails unless ACLs allow an operation on the cluster.
     pub(super) fn authorize_cluster(&self, operation: Operation) -> Result<()> {
         ensure!(
@@ -269,6 +290,13 @@ pub(super) fn check_writable(namespace: &Namespace) -> Result<()> {
     let is_reserved = (name.starts_with("system.") && name != "system.js")
         || namespace.database() == TOPICS_DATABASE;
     ensure!(!is_reserved, Code::INVALID_NAMESPACE, "the name {namespace} is reserved");
+    check_not_internal(namespace)
+}
+
+/// Fails for the collections on which processing records exactly once depends.
+pub(super) fn check_not_internal(namespace: &Namespace) -> Result<()> {
+    let is_internal = [PROJECTION_PROGRESS, OFFSET_LOCKS].contains(&namespace.as_str());
+    ensure!(!is_internal, Code::ILLEGAL_OPERATION, "only the server can change {namespace}");
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Renames, compacts and drops collections and databases.
 
-use super::call::{Call, Reply, Result, check_uuid, check_writable, not_found};
+use super::call::{Call, Reply, Result, check_not_internal, check_uuid, check_writable, not_found};
 use millpond_bson::doc;
 use millpond_metadata::{
     catalog::{Collection, Namespace},
@@ -24,6 +24,7 @@ fn kind_of(collection: &Collection) -> Kind {
 pub(super) async fn drop_collection<R: Rt>(call: &Call<'_, R>) -> Result {
     let (namespace, documents) = (call.namespace()?, call.documents());
     let uuid = collection::drop(call.request)?;
+    check_not_internal(&namespace)?;
     let found = documents.collection(&namespace).await?;
     check_uuid(&namespace, found.as_deref(), uuid)?;
     let Some(collection) = found else {
@@ -74,7 +75,8 @@ pub(super) async fn compact<R: Rt>(call: &Call<'_, R>) -> Result {
 pub(super) async fn drop_database<R: Rt>(call: &Call<'_, R>) -> Result {
     let (database, documents) = (call.database()?, call.documents());
     collection::drop_database(call.request)?;
-    ensure!(database != "admin", Code::ILLEGAL_OPERATION, "the database admin cannot be dropped");
+    let is_internal = ["admin", "config"].contains(&database);
+    ensure!(!is_internal, Code::ILLEGAL_OPERATION, "the database {database} cannot be dropped");
     if !call.frontend.core.config.security.authorize {
         documents.drop_database(database).await?;
         return Ok(Reply::default());
@@ -109,6 +111,7 @@ pub(super) async fn rename<R: Rt>(call: &Call<'_, R>) -> Result {
         Code::ILLEGAL_OPERATION,
         "a rename cannot involve a system collection"
     );
+    check_not_internal(&from)?;
     check_writable(&to)?;
     let is_oplog = to.as_str().starts_with("local.oplog.");
     ensure!(!is_oplog, Code::ILLEGAL_OPERATION, "the name {to} is reserved");

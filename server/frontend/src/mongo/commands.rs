@@ -127,6 +127,7 @@ commands! {
     shardCollection | shardcollection => sharding::shard_collection, InHandler, [Admin, Writes];
     listShards | listshards => sharding::list_shards, Cluster(Describe), [Admin];
 
+    commitOffsets => transactions::commit_offsets, InHandler, [Transactional];
     commitTransaction => transactions::commit, User, [Admin, Stable, Writes, Ends];
     abortTransaction => transactions::abort, User, [Admin, Stable, Writes, Ends];
     startSession => sessions::start, User, [];

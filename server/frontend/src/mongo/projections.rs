@@ -4,34 +4,25 @@
 use super::call::{Call, Reply, Result, check_writable};
 use millpond_bson::{Document, doc};
 use millpond_metadata::security::acl::{
-    Operation::{self, Describe, Read, Write},
-    ResourceType,
+    Operation::{Describe, Read, Write},
+    ResourceType::Topic,
 };
-use millpond_mongo::{command::projection, ensure};
+use millpond_mongo::command::projection;
 use millpond_node::documents::{Definition, ProjectionChange};
-use millpond_query::{Code, Error};
+use millpond_query::Error;
 use millpond_runtime::Rt;
 
 pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
     let name = call.namespace()?;
     check_writable(&name)?;
     let definition = Definition::parse(name.database(), &projection::create(call.request))?;
-    authorize_topic(call, Read, &definition.source_topic())?;
-    definition.emitted_topic().map_or(Ok(()), |topic| authorize_topic(call, Write, topic))?;
+    call.authorize_resource(Read, Topic, &definition.source_topic())?;
+    definition
+        .emitted_topic()
+        .map_or(Ok(()), |topic| call.authorize_resource(Write, Topic, topic))?;
     let created =
         call.documents().create_projection(&name, &definition, |it| call.authorize_reads(it));
     Ok(doc! {"version": created.await? as i32}.into())
-}
-
-fn authorize_topic<R: Rt>(call: &Call<'_, R>, operation: Operation, topic: &str) -> Result<()> {
-    ensure!(
-        call.frontend.may(call.conn, operation, ResourceType::Topic, topic),
-        Code::UNAUTHORIZED,
-        "not authorized: {} needs the right '{}' on the topic {topic}",
-        call.caller.user,
-        operation.name()
-    );
-    Ok(())
 }
 
 /// Lists the versions of one projection or, with the argument 1, of all in the database.

@@ -1,9 +1,10 @@
-//! Transactions: the commands within one, its events, its commit and its abort.
+//! Transactions: the commands within one, its events and offsets, its commit and its abort.
 
 use super::call::{Call, Reply, Result, compute};
+use millpond_metadata::security::acl::{Operation::Read, ResourceType};
 use millpond_mongo::{
     InTransaction,
-    command::transaction::{self, encode_token},
+    command::transaction::{self, Processed, encode_token},
 };
 use millpond_node::documents::{RecoveryToken, Written};
 use millpond_query::{Code, Error};
@@ -68,4 +69,15 @@ pub(super) async fn add_events<R: Rt>(
         call.rt().yield_if_needed().await;
     }
     Ok(written)
+}
+
+/// Adds the offsets of a consumer group to the transaction.
+pub(super) async fn commit_offsets<R: Rt>(call: &Call<'_, R>) -> Result {
+    let (group, offsets) = transaction::offsets(call.request)?;
+    call.authorize_resource(Read, ResourceType::Group, group)?;
+    for Processed { topic, partition, offsets } in offsets {
+        call.authorize_resource(Read, ResourceType::Topic, topic)?;
+        call.documents().add_offset(group, (topic, partition), offsets).await?;
+    }
+    Ok(Reply::default())
 }

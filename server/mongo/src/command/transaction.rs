@@ -1,4 +1,4 @@
-//! `commitTransaction` and `abortTransaction`, and the documents that stand for events.
+//! `commitTransaction`, `abortTransaction` and `commitOffsets`, and the documents that stand for events.
 
 use crate::{
     Request, ensure,
@@ -11,6 +11,7 @@ use millpond_bson::{
 };
 use millpond_query::{Code, Error, Result};
 use millpond_shard::{CommitTime, transaction::Event};
+use std::ops::Range;
 
 /// The database whose collections stand for topics. An insert into one adds an event.
 pub const TOPICS_DATABASE: &str = "_topics";
@@ -31,6 +32,36 @@ pub fn ending(request: &Request) -> Result<Option<(u64, CommitTime)>> {
         "began" => began: Option<Timestamp>,
     });
     Ok(shard.zip(began.map(Into::into)))
+}
+
+/// The records of one partition that a transaction has processed.
+#[derive(Debug)]
+pub struct Processed<'a> {
+    /// The topic.
+    pub topic: &'a str,
+    /// The partition.
+    pub partition: u32,
+    /// From the first record to the next one to read.
+    pub offsets: Range<u64>,
+}
+
+/// Parses `{commitOffsets: GROUP, offsets: [{topic, partition, first, next}]}`.
+pub fn offsets(request: &Request) -> Result<(&str, Vec<Processed<'_>>)> {
+    let unnamed = || Error::bad_value("commitOffsets takes the name of a consumer group");
+    read_fields!(request.arguments(), { "offsets" => entries: Vec<DocumentRef<'_>> });
+    let parse = |entry| {
+        read_fields!(Fields::new("offsets", entry), {
+            "topic" => topic: &str,
+            "partition" => partition: u64,
+            "first" => first: u64,
+            "next" => next: u64,
+        });
+        ensure!(first < next, Code::BAD_VALUE, "'next' must be greater than 'first'");
+        let partition = u32::try_from(partition).unwrap_or(u32::MAX);
+        Ok(Processed { topic, partition, offsets: first..next })
+    };
+    let group = request.value().as_str().ok_or_else(unnamed)?;
+    Ok((group, entries.into_iter().map(parse).collect::<Result<_>>()?))
 }
 
 /// Parses `{key, value, headers, partition}`. Returns the event, and any partition that it names.

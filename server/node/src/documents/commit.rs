@@ -19,7 +19,8 @@ use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, rt::timeout};
 use millpond_shard::{
     CommitTime, Operation, Response, ShardId, TransactionId,
     transaction::{
-        Command, Decision, Events, Manifest, Publisher, Status, decide, no_such_transaction,
+        Command, Decision, Events, Manifest, Outputs, Publisher, Status, decide,
+        no_such_transaction,
     },
 };
 use std::{rc::Rc, sync::Arc, time::Duration};
@@ -113,34 +114,37 @@ impl<R: Rt> Documents<'_, R> {
         Ok(decide(try_join_all(&self.core.rt, queries).await?))
     }
 
-    /// Prepares a transaction at all participants. Only the first receives the events.
+    /// Prepares a transaction at all participants. Only the first receives the outputs.
     async fn prepare(
         self,
         id: TransactionId,
         after: CommitTime,
-        Manifest { participants, mut events }: Manifest,
+        Manifest { participants, mut outputs }: Manifest,
     ) -> Result<Decision> {
         let prepare = |shard: &GroupId| {
-            let (participants, events) = (participants.clone(), std::mem::take(&mut events));
-            self.command(*shard, id, Command::Prepare(after, Manifest { participants, events }))
+            let (participants, outputs) = (participants.clone(), std::mem::take(&mut outputs));
+            self.command(*shard, id, Command::Prepare(after, Manifest { participants, outputs }))
         };
         Ok(decide(try_join_all(&self.core.rt, participants.iter().map(prepare)).await?))
     }
 
-    /// Carries out a decision at all participants and topics.
+    /// Carries out a decision at all participants, topics and groups.
     async fn complete(
         self,
         id: TransactionId,
         shards: &[GroupId],
         decision: &Decision,
     ) -> Result<()> {
-        if let Decision::Resolve(time, events) = decision {
+        if let Decision::Resolve(time, Outputs { events, offsets }) = decision {
             let rt = &self.core.rt;
             let resolves = shards.iter().map(|it| self.command(*it, id, Command::Resolve(*time)));
             let appends = events.iter().map(|events| self.publish(events, *time));
-            let (resolved, published) =
-                zip(try_join_all(rt, resolves), try_join_all(rt, appends)).await;
-            resolved.and(published)?;
+            let advances = offsets
+                .iter()
+                .map(|it| self.at_coordinator(&it.group, Control::AdvanceOffset(it.clone())));
+            let outputs = zip(try_join_all(rt, appends), try_join_all(rt, advances));
+            let (resolved, (published, advanced)) = zip(try_join_all(rt, resolves), outputs).await;
+            resolved.and(published).and(advanced)?;
         }
         self.end_at(id, shards).await
     }
@@ -251,7 +255,7 @@ impl<R: Rt> Core<R> {
         let (documents, after) = (self.documents(&caller), effects.view.time);
         let publisher = (!effects.events.is_empty()).then(|| self.take_publisher());
         let (manifest, _memory) = self.manifest_of(id, effects, publisher);
-        let (shards, has_events) = (manifest.participants.clone(), publisher.is_some());
+        let (shards, has_outputs) = (manifest.participants.clone(), !manifest.outputs.is_empty());
         if shards.is_empty() {
             return report(Ok(after));
         }
@@ -269,7 +273,7 @@ impl<R: Rt> Core<R> {
         self.observe_cluster_time(time);
         report(Ok(time));
         let is_complete =
-            matches!(decision, Decision::Committed(_)) && shards.len() == 1 && !has_events;
+            matches!(decision, Decision::Committed(_)) && shards.len() == 1 && !has_outputs;
         // After a failure the shards complete the transaction, which may still need its publisher.
         if !is_complete && documents.complete(id, &shards, &decision).await.is_ok() {
             self.router.publishers.borrow_mut().extend(publisher.and_then(Publisher::next));
@@ -284,7 +288,7 @@ impl<R: Rt> Core<R> {
     fn manifest_of(
         self: &Rc<Self>,
         id: TransactionId,
-        Effects { mut participants, mut unconfirmed, carrier, events, memory, .. }: Effects,
+        Effects { mut participants, mut unconfirmed, carrier, events, offsets, memory, .. }: Effects,
         publisher: Option<Publisher>,
     ) -> (Manifest, impl Sized + use<R>) {
         participants.extend(carrier.filter(|_| participants.is_empty()));
@@ -294,7 +298,7 @@ impl<R: Rt> Core<R> {
         let events = events.into_iter().filter_map(|((topic_id, partition), outbox)| {
             Some(Events { topic_id, partition, publisher: publisher?, records: outbox.records })
         });
-        (Manifest { participants, events: events.collect() }, memory)
+        (Manifest { participants, outputs: Outputs { events: events.collect(), offsets } }, memory)
     }
 
     /// Starts the tasks that look after the overdue transactions of the shards which this core leads.

@@ -79,8 +79,9 @@ impl<R: Rt> Documents<'_, R> {
         Ok(transaction.add_event((to.topic_id, partition), event, to.batch_bytes_max)?)
     }
 
-    fn open_transaction(&self) -> Result<&Transaction> {
-        let message = "events can be inserted only in a transaction; otherwise use a producer";
+    pub(super) fn open_transaction(&self) -> Result<&Transaction> {
+        let message =
+            "events and offsets need a transaction; otherwise use a producer or a consumer";
         let outside = || DocumentError::failed(Code::ILLEGAL_OPERATION, message);
         self.caller.transaction.as_deref().ok_or_else(outside)
     }

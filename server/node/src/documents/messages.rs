@@ -11,8 +11,9 @@ use millpond_metadata::catalog::{
 };
 use millpond_runtime::Nanos;
 use millpond_shard::{
-    Malformed, Operation, Request, ShardId, TransactionId, Wire, transaction::Command, wire_enum,
-    wire_struct,
+    Malformed, Operation, Request, ShardId, TransactionId, Wire,
+    transaction::{Command, GroupOffset},
+    wire_enum, wire_struct,
 };
 
 /// Largest request of the class [`CallClass::SmallWrite`].
@@ -80,6 +81,10 @@ pub(super) enum Control {
     Account(Bytes),
     /// Returns whether the node may still commit a transaction that it has started.
     IsAlive(TransactionId),
+    /// Returns whether a group's offset is not beyond this one, at its coordinator.
+    CheckOffset { first: GroupOffset, user: String },
+    /// Raises a group's offset to this one, at its coordinator.
+    AdvanceOffset(GroupOffset),
 }
 
 /// A [`CollectionChange`] with an encoding.
@@ -89,7 +94,8 @@ pub(super) struct CatalogChange(pub(super) CollectionChange);
 wire_enum!(Call { 1 => Shard(shard, request), 2 => GetMore(request), 3 => Control(request) });
 wire_enum!(Control {
     1 => Change(change), 2 => CatchUp, 3 => KillCursor(id, user),
-    4 => KillSessions { users, sessions }, 16 => Account(change), 17 => IsAlive(id)
+    4 => KillSessions { users, sessions }, 16 => Account(change), 17 => IsAlive(id),
+    18 => CheckOffset { first, user }, 19 => AdvanceOffset(next)
 });
 wire_enum!(DocumentError {
     1 => Failed(error), 2 => Unavailable { why, maybe_applied }, 3 => TimedOut

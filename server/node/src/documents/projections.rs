@@ -22,4 +22,4 @@ mod worker;
 
 pub use definition::Definition;
 pub use manage::ProjectionChange;
-pub use version::OPTION as PROJECTION_OPTION;
+pub use version::{OPTION as PROJECTION_OPTION, PROGRESS as PROJECTION_PROGRESS};

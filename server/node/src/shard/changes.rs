@@ -97,8 +97,8 @@ pub(super) fn has_gap_after<R: Rt>(
     time: CommitTime,
 ) -> bool {
     let compacted_ms = shard.partition.log.compacted_until_ms(shard.partition.group);
-    let is_in_history = |ms: i64| ms.saturating_add(FUTURE_MS_MAX) < after.ms();
-    time > after.next() && !compacted_ms.is_some_and(is_in_history)
+    let precedes_after = |ms: i64| ms.saturating_add(FUTURE_MS_MAX) < after.ms();
+    time > after.next() && !compacted_ms.is_some_and(precedes_after)
 }
 
 fn check_gap<R: Rt>(shard: &Execution<'_, R>, after: CommitTime, time: CommitTime) -> Result<()> {

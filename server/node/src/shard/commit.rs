@@ -80,13 +80,13 @@ fn prepare<R: Rt>(
     leader.workspaces(|all| {
         let workspace = all.get_mut(&id).ok_or_else(lost_workspace)?;
         let adds_data =
-            workspace.intents().any(|it| it.after().is_some()) || !manifest.events.is_empty();
+            workspace.intents().any(|it| it.after().is_some()) || !manifest.outputs.is_empty();
         if adds_data && shard.directory.is_disk_low() {
             return Err(disk_full());
         }
         let entry_bytes_max = shard.partition.log.entry_bytes_max();
         let is_small = workspace.bytes() <= ONE_ENTRY_BYTES_MAX.min(entry_bytes_max / 4);
-        if is_small && manifest.participants.len() == 1 && manifest.events.is_empty() {
+        if is_small && manifest.participants.len() == 1 && manifest.outputs.is_empty() {
             let (end, time) = leader.pending(|it| commit_at_once(it, workspace, id, now))?;
             all.set_committing(id, end, time);
             all.note_commit(id);

@@ -14,8 +14,9 @@ pub(crate) fn unavailable(why: impl Display) -> ErrorKind {
 }
 
 pub(super) fn snapshot_too_old() -> ErrorKind {
-    Error::new(Code::SNAPSHOT_TOO_OLD, "the versions of the requested time are no longer kept")
-        .into()
+    let message = "the requested time has left the collection's history; or it is more than a \
+        minute ago, and the read needs an index, the order of a capped collection, or a transaction";
+    Error::new(Code::SNAPSHOT_TOO_OLD, message).into()
 }
 
 pub(super) fn lost_workspace() -> Error {

@@ -76,31 +76,36 @@ impl Replaced {
         Self { past, end, ranges: ranges.iter().cloned().collect(), direction }
     }
 
-    /// Returns the record that a changed document had at the time; `Some(None)` if it did not exist.
-    pub(super) fn version(&self, key: &[u8]) -> Option<Option<Offset>> {
-        let first = self.past.borrow().changed.get(key).copied();
-        first.filter(|first| first.offset < self.end).map(|first| first.replaced)
+    /// Returns the record that a changed document had at the time, if it existed.
+    pub(super) fn record(&self, key: &[u8]) -> Option<Offset> {
+        self.past.borrow().changed.get(key)?.replaced
     }
 
     pub(super) fn is_finished(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// Examines the next changed document. Returns its key if it existed at the time.
-    pub(super) fn step(&mut self) -> Option<Bytes> {
-        let is_ascending = self.direction == Direction::Ascending;
-        let at = if is_ascending { 0 } else { self.ranges.len().checked_sub(1)? };
-        let (range, past) = (self.ranges.get_mut(at)?, self.past.borrow());
-        let end = &std::cmp::max(&range.end, &range.start)[..];
-        let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(end));
-        let mut keys = past.changed.range::<[u8], _>(bounds).map(|(key, _)| key.clone());
-        let next = if is_ascending { keys.next() } else { keys.next_back() };
-        match &next {
-            Some(key) if is_ascending => range.start = [key, &[0][..]].concat(),
-            Some(key) => range.end = key.to_vec(),
-            None => drop(self.ranges.remove(at)),
+    /// Returns the key of the next changed document.
+    pub(super) fn next_key(&mut self) -> Option<Bytes> {
+        let (is_ascending, past) = (self.direction == Direction::Ascending, self.past.borrow());
+        loop {
+            let at = if is_ascending { 0 } else { self.ranges.len().checked_sub(1)? };
+            let range = self.ranges.get_mut(at)?;
+            let end = &std::cmp::max(&range.end, &range.start)[..];
+            let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(end));
+            let within = past.changed.range::<[u8], _>(bounds);
+            let mut keys =
+                within.filter(|(_, it)| it.offset < self.end).map(|(key, _)| key.clone());
+            let next = if is_ascending { keys.next() } else { keys.next_back() };
+            match &next {
+                Some(key) if is_ascending => range.start = [key, &[0][..]].concat(),
+                Some(key) => range.end = key.to_vec(),
+                None => drop(self.ranges.remove(at)),
+            }
+            if next.is_some() {
+                return next;
+            }
         }
-        next.filter(|key| self.version(key).flatten().is_some())
     }
 }
 
@@ -121,6 +126,11 @@ impl Pasts {
         self.0.truncate(KEPT_MAX - 1);
         self.0.push_front(Rc::clone(&past));
         past
+    }
+
+    /// Releases the memory of a time.
+    pub(super) fn forget(&mut self, time: CommitTime) {
+        self.0.retain(|past| past.borrow().time != time);
     }
 
     /// Counts a maintenance tick, and forgets the times that are no longer read.

@@ -1,6 +1,6 @@
 //! Plans, scans and totals, and the time at which each read concern reads.
 //!
-//! The store holds committed records only, and their times increase with their offsets. So the
+//! The store holds committed records only, and the times at which they were logged increase. So the
 //! state at any time up to that of the last applied record is final, except for the changes of
 //! prepared transactions. A later time must be closed first. [`isolation`] waits for both.
 

@@ -51,11 +51,11 @@ pub(super) struct Reader<'a, R: Rt> {
     documents: Snapshot,
     index: Option<Snapshot>,
     direction: Direction,
-    /// The keys of the transaction's own versions, each with its document's; the next is the last.
-    own: Vec<(Bytes, Bytes)>,
-    /// For a time that the store no longer has: the versions that feed `own`.
+    /// The keys whose versions are not the stored ones, each with its document's; the next is the last.
+    overlay: Vec<(Bytes, Bytes)>,
+    /// For a time that the store no longer has: the source of `overlay`, key by key.
     replaced: Option<Replaced>,
-    /// The next stored key, if one of `own` precedes it.
+    /// The next stored key, if one of `overlay` precedes it.
     ahead: Option<Found>,
 }
 
@@ -77,10 +77,18 @@ impl<'a, R: Rt> Reader<'a, R> {
                 opened.map(|(recent, replaced)| (recent, Some(replaced)))?
             }
         };
-        let own = own_keys(shard, &leg, direction);
+        let overlay = own_keys(shard, &leg, direction);
         let cursor = Cursor::new(storage, leg.ranges, direction, documents.time(), rows_expected);
-        let this =
-            Self { shard, cursor, documents, index: None, direction, own, replaced, ahead: None };
+        let this = Self {
+            shard,
+            cursor,
+            documents,
+            index: None,
+            direction,
+            overlay,
+            replaced,
+            ahead: None,
+        };
         let Some(id) = leg.index else { return Ok(this) };
         let Some(tree) = Box::pin(shard.built_tree(id)).await? else {
             return Err(Error::new(Code::QUERY_PLAN_KILLED, "the query's index was dropped").into());
@@ -95,36 +103,37 @@ impl<'a, R: Rt> Reader<'a, R> {
     /// Whether it is known, without a read, that no key remains.
     pub(super) fn is_finished(&self) -> bool {
         self.cursor.is_finished()
-            && self.own.is_empty()
+            && self.overlay.is_empty()
             && self.ahead.is_none()
             && self.replaced.as_ref().is_none_or(Replaced::is_finished)
     }
 
     /// Returns the next key.
     pub(super) async fn next(&mut self) -> Result<Option<Found>> {
-        while self.ahead.is_none()
-            && let Some(stored) = self.next_stored().await?
-        {
-            let is_stale =
-                self.replaced.as_ref().is_some_and(|it| it.version(&stored.id).is_some());
-            self.ahead =
-                (!is_stale && self.shard.own_version(&stored.id).is_none()).then_some(stored);
-        }
-        while self.own.is_empty()
-            && let Some(replaced) = self.replaced.as_mut().filter(|it| !it.is_finished())
-        {
-            self.own.extend(replaced.step().map(|key| (key.clone(), key)));
+        loop {
+            while self.ahead.is_none()
+                && let Some(stored) = self.next_stored().await?
+            {
+                self.ahead = self.shard.own_version(&stored.id).is_none().then_some(stored);
+            }
+            if let Some(replaced) = self.replaced.as_mut().filter(|_| self.overlay.is_empty()) {
+                self.overlay.extend(replaced.next_key().map(|key| (key.clone(), key)));
+            }
+            let is_next = |(key, _): &mut (Bytes, Bytes)| {
+                self.ahead.as_ref().is_none_or(|stored| match self.direction {
+                    Direction::Ascending => *key <= stored.key,
+                    Direction::Descending => *key >= stored.key,
+                })
+            };
+            let Some((key, id)) = self.overlay.pop_if(is_next) else {
+                return Ok(self.ahead.take());
+            };
+            self.ahead.take_if(|stored| stored.key == key);
+            if self.replaced.as_ref().is_none_or(|replaced| replaced.record(&id).is_some()) {
+                return Ok(Some(Found { key, id, version: None, value: Bytes::new() }));
+            }
             self.shard.rt().yield_if_needed().await;
         }
-        let is_next = |(key, _): &mut (Bytes, Bytes)| {
-            self.ahead.as_ref().is_none_or(|stored| {
-                (*key < stored.key) == (self.direction == Direction::Ascending)
-            })
-        };
-        Ok(match self.own.pop_if(is_next) {
-            Some((key, id)) => Some(Found { key, id, version: None, value: Bytes::new() }),
-            None => self.ahead.take(),
-        })
     }
 
     async fn next_stored(&mut self) -> Result<Option<Found>> {
@@ -148,7 +157,7 @@ impl<'a, R: Rt> Reader<'a, R> {
         if let Some(version) = found.version.take().or_else(|| self.shard.own_version(&found.id)?) {
             return Ok(version);
         }
-        if let Some(offset) = self.replaced.as_ref().and_then(|it| it.version(&found.id)?) {
+        if let Some(offset) = self.replaced.as_ref().and_then(|it| it.record(&found.id)) {
             let document = self.shard.read_from_log(offset).await?.ok_or_else(snapshot_too_old)?;
             let bytes = document.byte_len();
             return Ok(Entry { offset, bytes, document: Some(document.detach()), position: None });

@@ -35,6 +35,7 @@ pub(super) async fn open<R: Rt>(
     }
     let storage = shard.replica.storage();
     let state = storage.state();
+    // A later time could still gain the changes of a prepared transaction, beyond `state.end`.
     let recent = storage.pin(storage.backlog().closed(state.time))?;
     let past = shard.replica.pasts().borrow_mut().at(time, shard.host.query_memory());
     let known = past.borrow().next;
@@ -48,7 +49,8 @@ pub(super) async fn open<R: Rt>(
             return Err(snapshot_too_old());
         }
         next = record.offset.plus(1);
-        past.borrow_mut().add(&record)?;
+        let added = past.borrow_mut().add(&record);
+        added.inspect_err(|_| shard.replica.pasts().borrow_mut().forget(time))?;
         shard.rt().yield_if_needed().await;
     }
     Ok((recent, Replaced::new(past, state.end, &leg.ranges, direction)))

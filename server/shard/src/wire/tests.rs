@@ -45,7 +45,9 @@ fn requests_round_trip() {
     let headers = vec![(Bytes::from_static(b"name"), None)];
     let records = vec![Event { key: Some("key".into()), value: None, headers }];
     let events = vec![Events { topic_id: 1, partition: 2, publisher: Publisher::new(3), records }];
-    let manifest = Manifest { participants: vec![GroupId(4)], events };
+    let offsets = vec![GroupOffset { group: "g".into(), topic_id: 1, partition: 2, offset: 3 }];
+    let manifest =
+        Manifest { participants: vec![GroupId(4)], outputs: Outputs { events, offsets } };
     let id = TransactionId { session: SessionId::default(), number: 7 };
     let prepare = Operation::Transaction(id, Command::Prepare(CommitTime(8), manifest));
     for operation in [Operation::Write(write), Operation::Scan(scan), plan, prepare] {

@@ -132,6 +132,20 @@ def invalid_definitions_are_refused(db):
             db.command("createProjection", name, **definition)
 
 
+def names_of_others_are_left_alone(db):
+    db["taken.v1"].insert_one({"_id": "secret"})
+    assert project(db, "taken", "ticks", [{"$group": {"_id": 0}}]) == 2
+    assert results(db, "taken") == [{"_id": 0}]
+    db.client.admin.command("renameCollection", "shop.taken.v2", to="other.taken.v2")
+    assert db.client.other.command("listProjections")["projections"] == []
+    with fails(20):
+        db.client.config.projections.drop()
+    project(db, "orphan", "brief", [])
+    cli("topic", "delete", "brief", "--yes")
+    with fails(96):
+        db.command("alterProjection", "orphan", action="swap")
+
+
 def lifecycle():
     db = NODES[0].client.shop
     groups_equal_an_aggregation(db)
@@ -140,6 +154,7 @@ def lifecycle():
     a_collection_is_followed_and_changes_are_emitted(db)
     versions_are_swapped_and_rolled_back(db)
     invalid_definitions_are_refused(db)
+    names_of_others_are_left_alone(db)
 
 
 def kills():

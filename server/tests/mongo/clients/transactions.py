@@ -181,6 +181,24 @@ def a_stream_that_catches_up_has_whole_transactions(db):
             assert stream.next()["documentKey"]["_id"] == expected
 
 
+def offsets_commit_with_the_documents(db):
+    cli("topic", "create", "input", "--partitions", "1")
+    cli("produce", "input", input="a\nb\nc")
+
+    def process(first, end):
+        tx, offsets = begin(db.client), [{"topic": "input", "partition": 0, "first": first, "next": 2}]
+        db.client.admin.command("commitOffsets", "readers", offsets=offsets, session=tx)
+        db.output.insert_one({}, session=tx)
+        getattr(tx, end)()
+
+    process(0, "abort_transaction")
+    process(0, "commit_transaction")
+    with fails(150):
+        process(1, "commit_transaction")
+    assert cli("consume", "input", "--group", "readers", "--until-end") == "c\n"
+    assert db.output.count_documents({}) == 1
+
+
 def semantics():
     db = NODES[0].client.shop
     own_changes_are_seen_through_indexes_and_cursors(db)
@@ -191,6 +209,7 @@ def semantics():
     a_waiting_write_holds_no_locks(db)
     a_deleted_document_stays_deleted(db)
     a_drop_aborts_the_transaction(db)
+    offsets_commit_with_the_documents(db)
     a_stream_that_catches_up_has_whole_transactions(db)
 
 

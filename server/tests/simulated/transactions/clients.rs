@@ -11,7 +11,7 @@ use millpond_node::{
 use millpond_query::{Code, pipeline::Find};
 use millpond_runtime::{NodeId, Rt, SchedulingClass, rt::timeout, sim::SimRt};
 use millpond_shard::{
-    Action, CommitTime, Modify, ReadConcern, TransactionId, Write, transaction::Event,
+    Action, CommitTime, Modify, ReadConcern, Statement, TransactionId, Write, transaction::Event,
 };
 use std::{
     cell::{Cell, RefCell},
@@ -23,6 +23,7 @@ use std::{
 /// half as long.
 pub(super) const HISTORY: Duration = Duration::from_secs(10);
 pub(super) const LEDGER: &str = "ledger";
+pub(super) const GROUP: &str = "auditors";
 pub(super) const CLIENT_COUNT: usize = 4;
 const ATTEMPT: Duration = Duration::from_millis(1_500);
 
@@ -30,6 +31,11 @@ type Result<T> = std::result::Result<T, DocumentError>;
 
 pub(super) fn namespace() -> Namespace {
     Namespace::parse("bank.accounts").unwrap()
+}
+
+/// The collection with a document for each offset that the group has processed.
+pub(super) fn consumed() -> Namespace {
+    Namespace::parse("bank.consumed").unwrap()
 }
 
 /// What the clients share.
@@ -41,6 +47,8 @@ pub(super) struct Workload {
     pub(super) acknowledged: [Cell<u64>; CLIENT_COUNT],
     /// The router of the commit that has begun last.
     pub(super) last_router: Cell<Option<NodeId>>,
+    /// The first offset that the group is not known to have processed.
+    pub(super) next_offset: Cell<u64>,
 }
 
 /// A command on a core.
@@ -138,6 +146,7 @@ impl Client {
         while !marks.stopping.get() {
             match self.below(4) {
                 _ if self.number == CLIENT_COUNT => self.watch(&mut stream).await,
+                0 if self.below(2) == 0 => self.consume().await,
                 0 => self.read_all().await,
                 _ => self.transfer().await,
             }
@@ -200,7 +209,10 @@ impl Client {
         let DocumentError::Failed(error) = error else { return };
         match error.code {
             Code::WRITE_CONFLICT => self.workload.marks.mark("conflicts"),
-            Code::NO_SUCH_TRANSACTION | Code::TRANSACTION_TOO_OLD | Code::SNAPSHOT_TOO_OLD => {}
+            Code::STALE_EPOCH
+            | Code::NO_SUCH_TRANSACTION
+            | Code::TRANSACTION_TOO_OLD
+            | Code::SNAPSHOT_TOO_OLD => {}
             // A clock was ahead, or an index was dropped.
             Code::INVALID_OPTIONS | Code::QUERY_PLAN_KILLED => {}
             _ => panic!("{error:?}"),
@@ -225,6 +237,32 @@ impl Client {
             marks.mark("transfers");
             self.workload.acknowledged[self.number].update(|count| count + 1);
             self.expect_visible(number, to).await;
+        }
+    }
+
+    /// Counts an offset in a document, and commits it for a group. All clients compete for it. The
+    /// offsets stand for records, which the transaction does not need.
+    async fn consume(&self) {
+        let (node, first) = (self.any_node(), self.workload.next_offset.get());
+        let id = self.caller().transaction_id(self.workload.marks.value()).unwrap();
+        let body = async move |command: Command| {
+            let documents = command.core.documents(&command.caller);
+            let added = documents.add_offset(GROUP, (LEDGER, 0), first..first + 1).await;
+            if matches!(&added, Err(DocumentError::Failed(it)) if it.code == Code::STALE_EPOCH) {
+                command.workload.marks.mark("offsets refused");
+                command.workload.next_offset.update(|next| next.max(first + 1));
+            }
+            added?;
+            let write = Write {
+                statements: vec![Statement::Insert(doc! {"offset": first as i64})],
+                ..<_>::default()
+            };
+            let written = documents.write(&consumed(), write, true).await?;
+            written.outcomes[0].error.clone().map_or(Ok(()), |error| Err((*error).into()))
+        };
+        // The clients learn of a commit only when their next attempt is refused.
+        if let Some(((), token)) = self.begin(node, id, body).await {
+            self.commit(node, id, token).await;
         }
     }
 

@@ -1,7 +1,7 @@
 //! The nodes of a run: their start, their faults, and what they hold in the end.
 
 use super::{
-    clients::{CLIENT_COUNT, Client, HISTORY, LEDGER, Workload, namespace},
+    clients::{CLIENT_COUNT, Client, GROUP, HISTORY, LEDGER, Workload, consumed, namespace},
     history::{ACCOUNTS, Account, BALANCE},
 };
 use crate::simulated::{
@@ -26,7 +26,7 @@ use millpond_runtime::{
 };
 use millpond_shard::{ReadConcern, Statement, Write, record};
 use millpond_store::StoreConfig;
-use millpond_wire::messages::{AlterTopic, CreateTopic, Setting};
+use millpond_wire::messages::{AlterTopic, CreateTopic, FetchOffsets, Setting};
 use std::{rc::Rc, time::Duration};
 
 const POLL: Duration = Duration::from_millis(100);
@@ -83,9 +83,15 @@ impl Cluster {
         let schedule = Schedule { seed, nodes, cores, partitions: 0, leases, steps: Vec::new() };
         let nodes = Nodes::new(&schedule, shrink);
         let (running, marks) = (Rc::clone(&nodes.cores), Rc::clone(&nodes.history));
-        let (history, acknowledged, last_router) = Default::default();
-        let workload =
-            Rc::new(Workload { cores: running, marks, history, acknowledged, last_router });
+        let (history, acknowledged, last_router, next_offset) = Default::default();
+        let workload = Rc::new(Workload {
+            cores: running,
+            marks,
+            history,
+            acknowledged,
+            last_router,
+            next_offset,
+        });
         let this = Self { nodes, workload };
         schedule.nodes.iter().for_each(|node| this.nodes.boot(*node));
         this.nodes.wait_for("all nodes have joined", |health| {
@@ -211,6 +217,25 @@ impl Cluster {
         })
     }
 
+    /// Checks that each offset before the group's was processed once.
+    fn check_offsets(&self) {
+        let processed = self.on_any_core("the offsets are read", async |core| {
+            let (caller, find) =
+                (Caller::default(), Find { sort: doc! {"offset": 1}, ..<_>::default() });
+            let options = ReadOptions { concern: ReadConcern::Linearizable, ..<_>::default() };
+            let query = core.documents(&caller).find(&consumed(), &find, &options).await.ok()?;
+            let batch = core.documents(&caller).open(query, CursorOptions::default()).await.ok()?;
+            batch.documents.iter().map(|it| it.get("offset")?.as_i64()).collect::<Option<Vec<_>>>()
+        });
+        let count = processed.len() as u64;
+        assert_eq!(processed, Vec::from_iter(0..count as i64));
+        self.on_any_core("the group's offset follows its documents", |core| async move {
+            let request = FetchOffsets { group: GROUP.into(), partitions: Vec::new() };
+            let committed = core.fetch_offsets(request).await.ok()?.offsets.pop();
+            (committed.map_or(0, |it| it.offset) == count).then_some(())
+        });
+    }
+
     fn note_recoveries(&self) {
         let cores = self.nodes.cores.all();
         if cores.iter().any(|(_, core)| core.shards.snapshot().transactions_recovered > 0) {
@@ -277,6 +302,7 @@ impl Cluster {
         let mut ledger =
             Vec::from_iter(self.records(LEDGER).into_iter().map(|it| id_of(it).unwrap()));
         self.workload.history.borrow().check(&accounts, &ledger);
+        self.check_offsets();
         ledger.sort_unstable();
         assert_eq!(self.projected_ids(), ledger, "the projection differs from the ledger");
         for found in self.records("bank.accounts") {

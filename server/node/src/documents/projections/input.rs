@@ -65,6 +65,11 @@ impl Fetched {
                     end = end.min(offset);
                     break 'batches;
                 } else if offset >= inputs.progress.next {
+                    if let Source::Collection(_) = definition.source {
+                        let Progress { next, first_end, missed, .. } = &mut inputs.progress;
+                        *missed += offset.0.saturating_sub(next.0.max(first_end.0));
+                        *next = offset.plus(1);
+                    }
                     bytes += record.value.as_ref().map_or(0, Bytes::len);
                     self.add(definition, &record, &mut inputs, &mut newest)?;
                 }
@@ -136,7 +141,13 @@ impl Fetched {
         inputs: &mut Inputs,
     ) -> Result<(), String> {
         self.refusal.clone().map_or(Ok(()), Err)?;
-        let Some(value) = &record.value else { return Ok(()) };
+        let Some(value) = &record.value else {
+            return if self.is_retry {
+                Err("the value was too large to be kept".into())
+            } else {
+                Ok(())
+            };
+        };
         let text = str::from_utf8(value).map_err(|_| "the value is not UTF-8".to_owned())?;
         let fields = json::parse_document(text)
             .map_err(|why| format!("the value is not a JSON object: {why}"))?;

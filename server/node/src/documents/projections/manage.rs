@@ -3,7 +3,8 @@
 use super::{
     definition::{Definition, Source},
     version::{
-        Controls, Feed, OPTION, Progress, Version, option_of, progress_namespace, split_name,
+        Controls, Feed, OPTION, PROGRESS, Progress, Version, option_of, progress_namespace,
+        quarantine_of, split_name,
     },
 };
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
     meta::Change,
 };
 use millpond_bson::{Document, DocumentBuilder, ValueRef, doc};
-use millpond_metadata::catalog::{Namespace, OPTIONS_BYTES_MAX};
+use millpond_metadata::catalog::{Collection, Namespace, OPTIONS_BYTES_MAX, names::NAME_BYTES_MAX};
 use millpond_query::{Code, Pipeline};
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{Action, Modify, Operation, Response, ShardId, Write};
@@ -27,6 +28,7 @@ use std::time::Duration;
 const SWAP_POLL: Duration = Duration::from_millis(100);
 /// How long the rate of the last batch counts as that of its partition.
 const RATE_MS: i64 = 2_000;
+const SOURCE_GONE: &str = "its source was deleted, renamed or sharded";
 
 /// A change of one version of a projection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,26 +64,63 @@ impl<R: Rt> Documents<'_, R> {
             |it: &&Version| it.definition.spec == definition.spec && it.source_id == source_id;
         let same =
             newest.as_ref().filter(is_same).filter(|_| !definition.spec.contains_key("from"));
-        let number = same.map_or(newest.as_ref().map_or(1, |it| it.number + 1), |it| it.number);
-        let namespace =
-            Namespace::new(name.database(), &format!("{}.v{number}", name.collection()))?;
-        let view = self.create(name, &view_of(&namespace, definition)).await?.collection;
-        if active_of(name, &options_of(&view)).is_none() {
-            let message = format!("{name} exists, and is not a projection");
-            return Err(DocumentError::failed(Code::NAMESPACE_EXISTS, message));
-        }
-        if same.is_none() {
-            let uuid = self.new_uuid();
-            let options =
-                doc! {(OPTION): option_of(uuid, &definition.spec, source_id, Controls::default())};
-            if self.create_with(&namespace, uuid, &options).await?.collection.uuid != uuid {
-                return Err(DocumentError::failed(
-                    Code::NAMESPACE_EXISTS,
-                    format!("{namespace} exists"),
-                ));
+        let check_view = |view: &Collection| match active_of(name, &options_of(view)) {
+            Some(_) => Ok(()),
+            None => {
+                let message = format!("{name} exists, and is not a projection");
+                Err(DocumentError::failed(Code::NAMESPACE_EXISTS, message))
             }
+        };
+        self.lookup(name).map_or(Ok(()), |view| check_view(&view.collection))?;
+        let (namespace, number) = match same {
+            Some(same) => (same.namespace().clone(), same.number),
+            None => {
+                let after = newest.as_ref().map_or(0, |it| it.number);
+                self.create_version(name, after, definition, source_id).await?
+            }
+        };
+        let options = view_of(&namespace, definition);
+        check_view(&self.create(name, &options).await?.collection)?;
+        if let Some((view, active)) = self.active(name)
+            && self.versions(name).await?.iter().all(|version| version.number != active)
+        {
+            // The collection of the active version was dropped.
+            self.replace_options(&view, &options).await?;
         }
         Ok(number)
+    }
+
+    /// Creates the first version after the number `after` whose names are free. Others may own a
+    /// collection or a topic of such a name, which the projection must not touch.
+    async fn create_version(
+        self,
+        name: &Namespace,
+        after: u32,
+        definition: &Definition,
+        source_id: u64,
+    ) -> Result<(Namespace, u32)> {
+        for number in (after..u32::MAX).map(|before| before + 1) {
+            let namespace =
+                Namespace::new(name.database(), &format!("{}.v{number}", name.collection()))?;
+            if quarantine_of(&namespace).len() > NAME_BYTES_MAX {
+                let message = "the name leaves no room for that of a quarantine topic";
+                return Err(DocumentError::failed(Code::INVALID_NAMESPACE, message));
+            }
+            let is_taken = |topic: &str| self.core.catalog.borrow().topic(topic).is_some();
+            if is_taken(&namespace.topic()) || is_taken(&quarantine_of(&namespace)) {
+                continue;
+            }
+            let uuid = self.new_uuid();
+            let option =
+                option_of((&namespace, uuid), &definition.spec, source_id, Controls::default());
+            let created = self.create_with(&namespace, uuid, &doc! {(OPTION): option}).await?;
+            if created.collection.uuid == uuid {
+                return Ok((namespace, number));
+            }
+            break;
+        }
+        let message = format!("another command is creating a version of {name}: try again");
+        Err(DocumentError::failed(Code::CONFLICTING_OPERATION_IN_PROGRESS, message))
     }
 
     /// Checks the stages and the topics of a definition. Returns the id of its source's topic.
@@ -119,14 +158,17 @@ impl<R: Rt> Documents<'_, R> {
             .topic(&source)
             .ok_or_else(|| DocumentError::failed(Code::NAMESPACE_NOT_FOUND, missing))?;
         match (&definition.source, &topic.collection) {
-            _ if topic.internal => Err(invalid("an internal topic cannot be a source")),
+            _ if topic.internal || source == PROGRESS => {
+                Err(invalid("an internal topic cannot be a source"))
+            }
             (Source::Topic(_), None) => Ok(topic.topic_id),
             (Source::Collection(_), Some(it)) if !options_of(it).contains_key("viewOn") => {
                 Ok(topic.topic_id)
             }
-            _ => {
-                Err(invalid("the source must be a plain topic, or a collection that is not a view"))
-            }
+            _ => Err(invalid(
+                "the source must be a plain topic, or a collection that is not a view; for a \
+ projection, name one of its versions",
+            )),
         }
     }
 
@@ -195,7 +237,7 @@ impl<R: Rt> Documents<'_, R> {
             "quarantined": sum(|it| it.quarantined),
             "late": sum(|it| it.late),
             "missed": sum(|it| it.missed),
-            "error": is_gone.then_some("its source was deleted, renamed or sharded").or(error),
+            "error": is_gone.then_some(SOURCE_GONE).or(error),
             "quarantine": version.quarantine(),
             "definition": &version.definition.spec,
         })
@@ -262,29 +304,38 @@ impl<R: Rt> Documents<'_, R> {
         for version in &all {
             let mut controls = version.controls;
             match change {
-                ProjectionChange::Retry => controls.retry_end = self.retry_end(version).await?,
+                ProjectionChange::Retry => {
+                    (controls.retry_topic_id, controls.retry_end) =
+                        self.quarantined(version).await?
+                }
                 _ => controls.is_paused = change == ProjectionChange::Pause,
             }
             let (collection, mut options) = (&version.target.collection, DocumentBuilder::new());
             options.extend(options_of(collection).iter().filter(|(name, _)| *name != OPTION));
             options.append(
                 OPTION,
-                option_of(collection.uuid, &version.definition.spec, version.source_id, controls),
+                option_of(
+                    (&collection.namespace, collection.uuid),
+                    &version.definition.spec,
+                    version.source_id,
+                    controls,
+                ),
             );
             self.replace_options(&version.target, &options.finish()).await?;
         }
         Ok(newest.number)
     }
 
-    async fn retry_end(self, version: &Version) -> Result<u64> {
+    /// Returns the id and the end of a version's quarantine topic.
+    async fn quarantined(self, version: &Version) -> Result<(u64, u64)> {
         if matches!(version.definition.source, Source::Collection(_)) {
             let message = "a document is processed again when it changes, and cannot be retried";
             return Err(DocumentError::failed(Code::ILLEGAL_OPERATION, message));
         }
         let topic_id =
             self.core.catalog.borrow().topic(&version.quarantine()).map(|it| it.topic_id);
-        let Some(topic_id) = topic_id else { return Ok(0) };
-        self.end_of(topic_id, 0).await.map(|end| end.0)
+        let Some(topic_id) = topic_id else { return Ok((0, 0)) };
+        self.end_of(topic_id, 0).await.map(|end| (topic_id, end.0))
     }
 
     async fn replace_options(self, target: &Target, options: &Document) -> Result<()> {
@@ -301,12 +352,14 @@ impl<R: Rt> Documents<'_, R> {
         let ends = self.ends_of(version).await?;
         loop {
             let all = self.progress_of(version, &ends).await?;
-            if ends.iter().zip(&all).all(|((_, end), progress)| progress.next >= *end) {
+            let is_gone = self.core.catalog.borrow().topic_by_id(version.source_id).is_none();
+            if !is_gone && ends.iter().zip(&all).all(|((_, end), progress)| progress.next >= *end) {
                 return Ok(());
             }
             let is_stopped =
                 version.controls.is_paused || !version.is_current(&self.core.catalog.borrow());
             let error = all.iter().find_map(|progress| progress.error.as_deref());
+            let error = is_gone.then_some(SOURCE_GONE).or(error);
             if let Some(why) = is_stopped.then_some("it is paused, or was changed").or(error) {
                 let message = format!("{} cannot catch up: {why}", version.namespace());
                 return Err(DocumentError::failed(Code::OPERATION_FAILED, message));

@@ -15,7 +15,7 @@ use millpond_shard::ReadConcern;
 /// The option of a collection that makes it a version of a projection.
 pub const OPTION: &str = "projection";
 /// The collection with the [`Progress`] of all projections.
-const PROGRESS: &str = "config.projections";
+pub const PROGRESS: &str = "config.projections";
 
 pub(super) fn progress_namespace() -> Namespace {
     Namespace::parse(PROGRESS).expect("the name is valid")
@@ -25,7 +25,8 @@ pub(super) fn progress_namespace() -> Namespace {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Controls {
     pub(super) is_paused: bool,
-    /// The records of the quarantine topic before this offset are processed again.
+    /// The records of the quarantine topic with this id are processed again, up to `retry_end`.
+    pub(super) retry_topic_id: u64,
     pub(super) retry_end: u64,
 }
 
@@ -58,18 +59,26 @@ pub(super) fn split_name(collection: &str) -> Option<(&str, u32)> {
     Some((name, number.parse().ok()?))
 }
 
-/// Returns the option of the collection with `uuid`. A copy of the option has no effect.
+/// Returns the name of the quarantine topic of the version in this collection.
+pub(super) fn quarantine_of(collection: &Namespace) -> String {
+    format!("{}.quarantine", collection.topic())
+}
+
+/// Returns the option of a collection. It has no effect on a copy, or after a rename: its joins were
+/// authorized only for this database.
 pub(super) fn option_of(
-    uuid: [u8; 16],
+    (namespace, uuid): (&Namespace, [u8; 16]),
     spec: &Document,
     source_id: u64,
     controls: Controls,
 ) -> Document {
     doc! {
         "uuid": Value::uuid(uuid),
+        "namespace": namespace.as_str(),
         "definition": spec,
         "sourceId": source_id as i64,
         "paused": controls.is_paused,
+        "retryTopicId": controls.retry_topic_id as i64,
         "retryEnd": controls.retry_end as i64,
     }
 }
@@ -85,6 +94,7 @@ impl Version {
         let option = options.get(OPTION)?.as_document()?;
         let number_at = |name| option.get(name)?.as_i64().map(|number| number as u64);
         option.get("uuid")?.as_uuid().filter(|uuid| *uuid == target.collection.uuid)?;
+        option.get("namespace")?.as_str().filter(|name| *name == namespace.as_str())?;
         let (name, number) = split_name(namespace.collection())?;
         let spec = option.get("definition")?.as_document()?.to_document();
         let is_paused = option.get("paused")?.is_truthy();
@@ -93,7 +103,11 @@ impl Version {
             number,
             definition: Definition::parse(namespace.database(), &spec).ok()?,
             source_id: number_at("sourceId")?,
-            controls: Controls { is_paused, retry_end: number_at("retryEnd")? },
+            controls: Controls {
+                is_paused,
+                retry_topic_id: number_at("retryTopicId")?,
+                retry_end: number_at("retryEnd")?,
+            },
             target,
         })
     }
@@ -105,7 +119,7 @@ impl Version {
 
     /// The name of the topic for the records that it cannot process.
     pub(super) fn quarantine(&self) -> String {
-        format!("{}.quarantine", self.namespace().topic())
+        quarantine_of(self.namespace())
     }
 
     /// Whether the catalog still has this version, unchanged.
@@ -116,7 +130,9 @@ impl Version {
 
     /// Returns the partitions that it reads.
     pub(super) fn feeds(&self, catalog: &Catalog) -> Vec<Feed> {
-        let retried = catalog.topic(&self.quarantine()).filter(|_| self.controls.retry_end > 0);
+        let retried = catalog
+            .topic_by_id(self.controls.retry_topic_id)
+            .filter(|_| self.controls.retry_end > 0);
         let retry = retried.map(|it| Feed { topic_id: it.topic_id, partition: 0, is_retry: true });
         let count = catalog.topic_by_id(self.source_id).map_or(0, |it| it.partitions.len() as u32);
         let feed = |partition| Feed { topic_id: self.source_id, partition, is_retry: false };
@@ -131,7 +147,11 @@ impl Version {
 
     /// Returns the `_id` of the progress of a feed.
     pub(super) fn progress_id(&self, feed: Feed) -> String {
-        let partition = if feed.is_retry { "retry".into() } else { feed.partition.to_string() };
+        let partition = if feed.is_retry {
+            format!("retry {}", feed.topic_id)
+        } else {
+            feed.partition.to_string()
+        };
         self.progress_prefix() + &partition
     }
 
@@ -151,7 +171,9 @@ pub(super) struct Progress {
     pub(super) records: u64,
     pub(super) quarantined: u64,
     pub(super) late: u64,
-    /// Offsets that retention has deleted before they were read.
+    /// The end of the partition when the version began. Gaps before it have lost no delete.
+    pub(super) first_end: Offset,
+    /// Offsets that retention or, in a collection, compaction has deleted before they were read.
     pub(super) missed: u64,
     /// Records per second of the last batch, and when that was committed.
     pub(super) rate: u64,
@@ -170,6 +192,7 @@ impl Progress {
             records: count("records"),
             quarantined: count("quarantined"),
             late: count("late"),
+            first_end: Offset(count("firstEnd")),
             missed: count("missed"),
             rate: count("rate"),
             updated_ms: time("updated").unwrap_or(0),
@@ -185,6 +208,7 @@ impl Progress {
             "records": self.records as i64,
             "quarantined": self.quarantined as i64,
             "late": self.late as i64,
+            "firstEnd": self.first_end.0 as i64,
             "missed": self.missed as i64,
             "rate": self.rate as i64,
             "updated": ValueRef::DateTime(self.updated_ms),

@@ -35,6 +35,7 @@ use tokio::sync::{Notify, Semaphore};
 
 /// Interval at which a core looks for new work, and a worker whether its work has ended.
 const POLL: Duration = Duration::from_millis(500);
+const CONFLICT_PAUSE: Duration = Duration::from_millis(10);
 /// The batches that a core processes at a time.
 const TURNS: usize = 4;
 /// Limits of a batch: the bytes that are read, the records, and the size of its results.
@@ -42,7 +43,7 @@ const READ_BYTES: usize = 256 << 10;
 const RECORDS_MAX: usize = 2_000;
 const RESULT_BYTES_MAX: usize = 8 << 20;
 /// Errors that do not depend on the records, and may pass.
-const PASSING: [Code; 13] = [
+const TRANSIENT: [Code; 13] = [
     Code::INTERNAL_ERROR,
     Code::ILLEGAL_OPERATION,
     Code::NAMESPACE_NOT_FOUND,
@@ -148,7 +149,9 @@ impl<R: Rt> Worker<R> {
         {
             match Box::pin(self.step(known.take())).await {
                 Ok(progress) => known = Some(progress),
-                Err(DocumentError::Failed(error)) if error.code == Code::WRITE_CONFLICT => {}
+                Err(DocumentError::Failed(error)) if error.code == Code::WRITE_CONFLICT => {
+                    self.core.rt.sleep(CONFLICT_PAUSE).await;
+                }
                 Err(error) => self.report(&error).await,
             }
         }
@@ -192,11 +195,15 @@ impl<R: Rt> Worker<R> {
         };
         match committed {
             Ok(()) => self.records_max = RECORDS_MAX.min(2 * self.records_max),
-            Err(DocumentError::Failed(error)) if !PASSING.contains(&error.code) && count > 0 => {
+            Err(DocumentError::Failed(error)) if !TRANSIENT.contains(&error.code) && count > 0 => {
                 self.narrow(before.next, count, error)?;
                 return Ok(before);
             }
-            Err(error) => return Err(error),
+            Err(error) => {
+                // A smaller batch needs less memory, and holds its locks more briefly.
+                self.records_max = (count / 2).max(1);
+                return Err(error);
+            }
         }
         Ok(after)
     }
@@ -229,7 +236,8 @@ impl<R: Rt> Worker<R> {
                     found.await.map_err(unavailable)?.offset
                 }
             };
-            let first = Progress { next: next.max(state.start_offset), ..Progress::default() };
+            let (next, first_end) = (next.max(state.start_offset), state.stable_offset);
+            let first = Progress { next, first_end, ..Progress::default() };
             let statements = vec![Statement::Insert(first.to_document(&id))];
             let write = Write { statements, ..Write::default() };
             let written = documents.write(&progress_namespace(), write, true).await?;
