@@ -36,10 +36,8 @@ pub(crate) async fn read<R: Rt>(
         let resolved = isolation::await_prepared(shard, None, |_, prepared| prepared <= time);
         timeout(shard.rt(), RESOLVED_WAIT, resolved).await.unwrap_or(Ok(()))?;
     }
-    let from = match request.from {
-        Some(offset) => offset,
-        None => seek(shard, request.after).await?,
-    };
+    let start = Start::find(shard, request.from, request.after).await?;
+    let from = start.offset;
     if request.wait_ms > 0 && shard.replica.applied() <= from {
         let (limit, applied) = (request.wait_ms.into(), shard.leader.wait_applied(from.plus(1)));
         timeout(shard.rt(), Duration::from_millis(limit), applied).await.unwrap_or(Ok(()))?;
@@ -52,7 +50,7 @@ pub(crate) async fn read<R: Rt>(
     while bytes < bytes_max
         && let Some(mut record) = records.next().await?
     {
-        if record.offset > page.next {
+        if start.may_have_skipped(page.next, record.offset) {
             check_gap(shard, request.after, record.logged)?;
         }
         (page.next, page.closed) = (record.offset.plus(1), record.closed);
@@ -78,16 +76,36 @@ pub(crate) async fn read<R: Rt>(
     Ok(Response::Changes(page))
 }
 
-/// Returns an offset that no record later than `after` precedes.
-pub(super) async fn seek<R: Rt>(shard: &Execution<'_, R>, after: CommitTime) -> Result<Offset> {
-    let state = shard.replica.storage().state();
-    if after >= state.time {
-        return Ok(state.end);
+/// Where a reader of the changes after a time begins.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    pub(super) offset: Offset,
+    /// Whether that record is read only to show that compaction has removed none since the time.
+    is_probe: bool,
+}
+
+impl Start {
+    /// Returns the `known` offset, or else one that no record later than `after` precedes.
+    pub(super) async fn find<R: Rt>(
+        shard: &Execution<'_, R>,
+        known: Option<Offset>,
+        after: CommitTime,
+    ) -> Result<Self> {
+        let state = shard.replica.storage().state();
+        if let Some(offset) = known.or((after >= state.time).then_some(state.end)) {
+            return Ok(Self { offset, is_probe: false });
+        }
+        let found = shard.partition.log.offset_for_time(shard.partition.group, after.ms()).await;
+        let first = found.map_err(of_log)?.map_or(state.end, |(offset, _)| offset.min(state.end));
+        Ok(Self { offset: Offset(first.0.saturating_sub(1)), is_probe: first.0 > 0 })
     }
-    let found = shard.partition.log.offset_for_time(shard.partition.group, after.ms()).await;
-    let first = found.map_err(of_log)?.map_or(state.end, |(offset, _)| offset.min(state.end));
-    // The record before the first shows whether any was removed in between.
-    Ok(Offset(first.0.saturating_sub(1)))
+
+    /// Whether records can be missing before the one at `found`, when `expected` was to be read.
+    ///
+    /// The probe itself may have been removed from the log, and come from the recent records.
+    pub(super) fn may_have_skipped(self, expected: Offset, found: Offset) -> bool {
+        found > expected || (self.is_probe && found == self.offset)
+    }
 }
 
 /// Whether the removed records that precede one at `time` can be later than `after`.

@@ -5,7 +5,7 @@
 //! All other documents are read from the store.
 
 use super::{
-    changes::{Records, has_gap_after, seek},
+    changes::{Records, Start, has_gap_after},
     execution::Execution,
     failure::{Result, snapshot_too_old},
     past::Replaced,
@@ -39,13 +39,12 @@ pub(super) async fn open<R: Rt>(
     let recent = storage.pin(storage.backlog().closed(state.time))?;
     let past = shard.replica.pasts().borrow_mut().at(time, shard.host.query_memory());
     let known = past.borrow().next;
-    let mut next = match known {
-        Some(next) => next,
-        None => seek(shard, time).await?,
-    };
+    let start = Start::find(shard, known, time).await?;
+    let mut next = start.offset;
     let mut records = Records::new(shard, next..state.end, READ_BYTES);
     while let Some(record) = records.next().await? {
-        if record.offset > next && has_gap_after(shard, time, record.logged) {
+        if start.may_have_skipped(next, record.offset) && has_gap_after(shard, time, record.logged)
+        {
             return Err(snapshot_too_old());
         }
         next = record.offset.plus(1);

@@ -107,7 +107,9 @@ impl History {
             let document = |name| Some(event.get(name)?.as_document()?.to_document());
             (time_of(&document("_id").unwrap()), document("fullDocument"))
         }));
-        assert!(reported == expected, "wrong events from {from} to {to}");
+        let times = |all: &[(CommitTime, _)]| Vec::from_iter(all.iter().map(|it| it.0.to_string()));
+        assert_eq!(times(&reported), times(&expected), "wrong events from {from} to {to}");
+        assert!(reported == expected, "wrong documents in the events from {from} to {to}");
     }
 
     /// Replays the log. The first version of each key is its absence.
