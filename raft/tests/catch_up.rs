@@ -121,7 +121,7 @@ fn backlog_below_one_chunk_is_not_throttled() {
 /// The median over several runs. How a run goes depends on which message comes first, and a few
 /// take ten times as long (see `docs/known-issues.md`).
 fn median(run: impl Fn(u64) -> Duration) -> Duration {
-    let mut took: Vec<Duration> = (0..5).map(run).collect();
+    let mut took: Vec<Duration> = (0..9).map(run).collect();
     took.sort_unstable();
     took[took.len() / 2]
 }

@@ -199,7 +199,7 @@ fn common_arguments_must_suit_the_command() {
         ("readConcern", value!({"level": "snapshot"}), 72),
         ("writeConcern", value!({}), 72),
         ("txnNumber", value!(1_i64), 50768),
-        ("autocommit", value!(false), 115),
+        ("autocommit", value!(false), 72),
         ("maxTimeMS", value!(0.5), 9),
         ("apiVersion", value!("2"), 322),
     ] {

@@ -43,12 +43,12 @@ async fn client(node: &Node) -> Client {
 /// Waits until each of the nodes has a replica of everything.
 async fn wait_fully_replicated(client: &Client) {
     let end = Instant::now() + Duration::from_secs(60);
-    while client
-        .admin()
-        .describe_cluster()
-        .await
-        .is_ok_and(|state| state.nodes.iter().any(|n| n.replicas < state.partitions))
-    {
+    // A replica that is assigned may not vote yet, so its partition would not survive a failure.
+    while !client.admin().describe_cluster().await.is_ok_and(|state| {
+        state.nodes.iter().all(|node| node.up && node.replicas >= state.partitions)
+            && state.leaderless.is_empty()
+            && state.under_replicated.is_empty()
+    }) {
         assert!(Instant::now() < end, "timed out waiting for full replication");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

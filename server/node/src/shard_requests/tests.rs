@@ -271,7 +271,7 @@ fn snapshot_survives_a_restart_with_the_clock_set_back() {
         shard.page(read(ReadConcern::Snapshot)).await
     });
     let again = read(ReadConcern::At(first.time));
-    let late = Operation::Scan(again.clone());
+    let (late, documents) = (again.clone(), first.documents.clone());
     sim.node(NODE).jump_wall(-3_600_000);
     run(&sim, async move |shard| {
         assert_eq!(shard.one(increment(doc! { "_id": 1 })).await.modified, 1);
@@ -282,7 +282,8 @@ fn snapshot_survives_a_restart_with_the_clock_set_back() {
     sim.node(NODE).jump_wall(2 * 3_600_000);
     run(&sim, async move |shard| {
         shard.one(increment(doc! { "_id": 1 })).await;
-        assert_eq!(shard.failure_code(late).await, 239);
+        // The store no longer has that time, but the log does.
+        assert_eq!(shard.page(late).await.documents, documents);
     });
 }
 
