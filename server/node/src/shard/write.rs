@@ -385,6 +385,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         }
     }
 
+    /// One attempt of [`Self::modify_document`]. It holds no lock and no memory when it returns.
     async fn try_modify(
         &mut self,
         plan: &mut Movable<Plan>,
