@@ -83,6 +83,14 @@ impl NewTopic {
         self
     }
 
+    /// Places the partitions on the nodes and cores of a collection's shards, so that a transaction
+    /// on both needs fewer syncs. The topic gets the collection's replication factor.
+    #[must_use]
+    pub fn beside(mut self, collection: impl Into<String>) -> Self {
+        self.0.beside = collection.into();
+        self
+    }
+
     /// Overrides a topic setting, such as `retention.ms`.
     #[must_use]
     pub fn set(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {

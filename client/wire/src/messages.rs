@@ -511,6 +511,10 @@ pub struct CreateTopic {
     /// set this when they create a topic automatically.
     #[prost(bool, tag = "10")]
     pub provisional: bool,
+    /// A collection or a topic whose placement the partitions take, in turn; empty for none. The
+    /// default of `partitions` is then its number of partitions.
+    #[prost(string, tag = "11")]
+    pub beside: String,
 }
 
 /// Changes a topic.

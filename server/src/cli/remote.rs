@@ -231,7 +231,8 @@ impl Remote {
     pub(super) async fn create_topic(&self, request: CreateTopic) -> Result<(TopicInfo, bool)> {
         let mut topic = NewTopic::new(request.name)
             .partitions(request.partitions)
-            .replication(request.replication);
+            .replication(request.replication)
+            .beside(request.beside);
         for Setting { name, value, .. } in request.settings {
             topic = topic.set(name, value);
         }

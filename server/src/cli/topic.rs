@@ -37,7 +37,8 @@ pub(super) enum Topic {
 Examples:
   millpond topic create orders --partitions 6
   millpond topic create users --set cleanup.policy=compact
-  millpond topic create flights --set retention.ms=-1")]
+  millpond topic create flights --set retention.ms=-1
+  millpond topic create order-placed --beside shop.orders")]
 pub(super) struct Create {
     /// Name: 1 to 249 characters of a-z, A-Z, 0-9, `.`, `_` and `-`
     name: String,
@@ -54,6 +55,9 @@ pub(super) struct Create {
         hide_default_value = true
     )]
     replication: u32,
+    /// Place the partitions with the shards of a collection, for transactions on both
+    #[arg(long, value_name = "COLLECTION", conflicts_with = "replication")]
+    beside: Option<String>,
     /// Setting of the topic, see `millpond topic settings`; repeat the option for several
     #[arg(long = "set", alias = "config", value_name = "NAME=VALUE", value_parser = assignment)]
     set: Vec<(String, String)>,
@@ -187,6 +191,7 @@ impl Create {
             if_not_exists: self.if_not_exists,
             dry_run: self.dry_run,
             replication: self.replication,
+            beside: self.beside.clone().unwrap_or_default(),
             ..CreateTopic::default()
         };
         let (mut topic, changed) = remote.create_topic(request).await?;

@@ -83,7 +83,10 @@ pub(super) fn check<R: Rt>(
         // Each command on documents checks its own rights.
         Kind::Command => Ok(()),
         Kind::CreateTopic => {
-            let CreateTopic { name, .. } = read(meta)?;
+            let CreateTopic { name, beside, .. } = read(meta)?;
+            if !beside.is_empty() {
+                needs(Describe, Topic, &beside)?;
+            }
             if frontend.may_create(conn, &name) {
                 Ok(())
             } else {

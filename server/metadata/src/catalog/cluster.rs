@@ -36,6 +36,8 @@ pub(super) enum NewReplicas {
     },
     /// Explicit nodes for each partition. The first is the preferred leader.
     Assigned(Vec<Vec<u64>>),
+    /// The log directory and the nodes of an existing partition, for each new one.
+    Beside(Vec<(LogDirId, Vec<u64>)>),
 }
 
 impl NewReplicas {
@@ -43,6 +45,7 @@ impl NewReplicas {
         match self {
             Self::Chosen { partitions, .. } => *partitions,
             Self::Assigned(nodes) => nodes.len() as u32,
+            Self::Beside(others) => others.len() as u32,
         }
     }
 
@@ -51,6 +54,7 @@ impl NewReplicas {
         match self {
             Self::Chosen { replication, .. } => *replication,
             Self::Assigned(nodes) => nodes.first().map_or(1, Vec::len),
+            Self::Beside(others) => others.iter().map(|(_, nodes)| nodes.len()).min().unwrap_or(1),
         }
     }
 }
@@ -95,6 +99,13 @@ impl Partition {
     #[must_use]
     pub fn replication(&self) -> usize {
         self.replicas.as_ref().map_or(1, |replicas| replicas.wanted.len())
+    }
+
+    /// Returns the nodes of the target replicas, preferred leader first.
+    pub(super) fn target_nodes(&self) -> Vec<u64> {
+        self.replicas
+            .as_ref()
+            .map_or_else(|| vec![FOUNDER], |r| r.wanted.iter().map(|r| r.node).collect())
     }
 
     /// Returns the nodes of the current replicas, preferred leader first.
@@ -263,6 +274,7 @@ impl Catalog {
         };
         match wanted {
             NewReplicas::Assigned(nodes) => nodes.iter().cloned().map(begin).collect(),
+            NewReplicas::Beside(others) => others.iter().map(|it| begin(it.1.clone())).collect(),
             NewReplicas::Chosen { partitions, replication } => {
                 let mut load = self.load();
                 (0..*partitions)

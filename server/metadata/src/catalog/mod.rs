@@ -626,6 +626,20 @@ impl Catalog {
         }
     }
 
+    /// Validates the request for a topic that takes the placement of another.
+    fn check_beside(&self, request: &CreateTopic) -> Result<NewReplicas, CatalogError> {
+        let others = &self.find_user_topic(&request.beside)?.partitions;
+        let count = if request.partitions == 0 { others.len() as u32 } else { request.partitions };
+        self.check_count(&request.name, count, count as usize)?;
+        if request.replication != 0 || !request.placements.is_empty() {
+            let (name, value) = ("beside".into(), request.beside.clone());
+            let why = "the request also chooses replicas".into();
+            return Err(CatalogError::BadSetting { name, value, why });
+        }
+        let place = |other: &Partition| (other.log_dir, other.target_nodes());
+        Ok(NewReplicas::Beside(others.iter().cycle().take(count as usize).map(place).collect()))
+    }
+
     fn check_count(&self, name: &str, requested: u32, more: usize) -> Result<(), CatalogError> {
         if requested > PARTITIONS_PER_TOPIC_MAX {
             let why = format!("at most {PARTITIONS_PER_TOPIC_MAX} are allowed");
@@ -644,6 +658,9 @@ impl Catalog {
     /// Validates the partition count, replication factor and assignment of a new topic.
     fn check_new(&self, request: &CreateTopic) -> Result<NewReplicas, CatalogError> {
         let CreateTopic { name, placements, .. } = request;
+        if !request.beside.is_empty() {
+            return self.check_beside(request);
+        }
         if !placements.is_empty() {
             let count = placements.len() as u32;
             self.check_count(name, count, placements.len())?;
@@ -683,7 +700,10 @@ impl Catalog {
             log_dirs.map(|dir| own.iter().filter(|p| p.log_dir == dir).count()).collect();
         let first = ids.group;
         ids.group += u64::from(count);
-        let placed = placement::place(count, &load, &own);
+        let placed = match replicas {
+            NewReplicas::Beside(others) => others.iter().map(|(log_dir, _)| *log_dir).collect(),
+            _ => placement::place(count, &load, &own),
+        };
         let replicas = self.new_replicas(ids, replicas);
         let partition =
             |((group, log_dir), replicas)| Partition { group: GroupId(group), log_dir, replicas };

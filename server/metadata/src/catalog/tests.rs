@@ -39,6 +39,21 @@ fn with_topic(name: &str, partitions: u32, settings: &[(&str, &str)]) -> Catalog
 }
 
 #[test]
+fn topic_beside_another_takes_its_log_directories_in_turn() {
+    let catalog = with_topic("orders", 1, &[]);
+    let beside =
+        |partitions| CreateTopic { beside: "orders".into(), ..create("e", partitions, &[]) };
+    let log_dirs = |topic: &Topic| Vec::from_iter(topic.partitions.iter().map(|it| it.log_dir));
+    let of_orders = log_dirs(catalog.topic("orders").unwrap());
+    for (requested, count) in [(0, 1), (3, 3)] {
+        let topic = catalog.plan_create(&beside(requested), 2).unwrap().topic.unwrap();
+        assert_eq!(log_dirs(&topic), of_orders.repeat(count));
+    }
+    assert!(catalog.plan_create(&CreateTopic { replication: 1, ..beside(1) }, 2).is_err());
+    assert!(Catalog::new().plan_create(&beside(1), 2).is_err());
+}
+
+#[test]
 fn defaults_are_valid() {
     let all = TopicSettings::default();
     for spec in settings::SPECS.iter().filter(|spec| !spec.is_for_collections()) {
