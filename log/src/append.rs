@@ -15,7 +15,7 @@ use crate::{
     group::{TERM, epoch_of},
     journal::{
         batch::{AfterSync, Touched},
-        format::{FrameHead, FrameKind},
+        format::{FRAME_HEAD_BYTES, FrameHead, FrameKind},
         layout::Class,
     },
     log::Log,
@@ -77,10 +77,7 @@ impl<R: Rt> Log<R> {
             let groups = log_dir.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
             if g.replica.is_some() {
-                return Err(LogError::Replica {
-                    group,
-                    what: "direct append to a replica bypasses Raft".into(),
-                });
+                return Err(bypasses_raft(group));
             }
             if let Some(base_offset) = g.producers.check(
                 header,
@@ -102,6 +99,45 @@ impl<R: Rt> Log<R> {
         millpond_batch::stamp(&mut batch, base_offset.0, epoch_of(TERM));
         let lsn = self.reserve_and_put(group, TERM, batch.freeze(), Some(header), now_ms)?;
         Ok(Appended::New { base_offset, lsn })
+    }
+
+    /// Appends batches to unreplicated groups in one journal commit: after an error or a crash,
+    /// either all of them are in the log or none is. They must have no producer id, and together
+    /// they must not exceed the size limit of one batch.
+    pub fn append_atomically(
+        &self,
+        batches: Vec<(GroupId, BytesMut)>,
+        now_ms: i64,
+        disk: DiskUse,
+    ) -> Result<Lsn> {
+        let check = |(group, batch): &(GroupId, BytesMut)| self.check_plain(*group, batch);
+        let headers = batches.iter().map(check).collect::<Result<Vec<_>>>()?;
+        let len = batches.iter().map(|(_, batch)| FRAME_HEAD_BYTES + batch.len()).sum();
+        self.admit_with(len, disk)?;
+        self.log_dir.reserve_for_all(batches.iter().map(|(group, _)| *group), len)?;
+        for ((group, mut batch), header) in batches.into_iter().zip(headers) {
+            let base_offset = self.state(group).expect("the group was checked").end_offset;
+            millpond_batch::stamp(&mut batch, base_offset.0, epoch_of(TERM));
+            self.log_dir
+                .put_entry(group, TERM, batch.freeze(), Some(&header), now_ms, None)
+                .expect("the group was checked");
+        }
+        Ok(self.log_dir.journal.last_lsn())
+    }
+
+    /// Returns the header of a batch if it has no producer, and its group is unreplicated.
+    fn check_plain(&self, group: GroupId, batch: &[u8]) -> Result<Header> {
+        self.state(group).ok_or(LogError::UnknownGroup { group })?;
+        if self.log_dir.is_replica(group) {
+            return Err(bypasses_raft(group));
+        }
+        let header =
+            Header::parse(batch).map_err(|e| LogError::BadBatch { what: e.to_string() })?;
+        if header.batch_len != batch.len() || header.producer_id >= 0 {
+            let what = "an atomic append needs whole batches without a producer id".into();
+            return Err(LogError::BadBatch { what });
+        }
+        Ok(header)
     }
 
     /// Appends an entry at its index, first truncating any entries from that index on. These must
@@ -242,6 +278,10 @@ impl<R: Rt> Log<R> {
         log_dir.groups.borrow_mut().truncate(group, &truncation, file);
         Ok(())
     }
+}
+
+fn bypasses_raft(group: GroupId) -> LogError {
+    LogError::Replica { group, what: "direct append to a replica bypasses Raft".into() }
 }
 
 impl<R: Rt> LogDir<R> {

@@ -246,6 +246,25 @@ impl<R: Rt> LogDir<R> {
         Ok(())
     }
 
+    /// Reserves `len` bytes in one journal commit for entries of these groups.
+    pub(crate) fn reserve_for_all(
+        &self,
+        groups: impl Iterator<Item = GroupId> + Clone,
+        len: usize,
+    ) -> Result<()> {
+        loop {
+            let (file, in_steps) = (self.journal.file_seq(), self.journal.state.borrow().in_steps);
+            for group in groups.clone().filter(|_| in_steps) {
+                self.list_group(group, file, 0, Class::Entry)?;
+            }
+            self.journal.reserve(len, Class::Entry, || self.opening_frames())?;
+            // A new file needs the state of the groups again.
+            if self.journal.file_seq() == file {
+                return Ok(());
+            }
+        }
+    }
+
     /// Adds a group's state to the journal and reserves `more` bytes after it. Returns false and
     /// does neither if the group is unknown, or has its state in `first_file` or a later one.
     pub(crate) fn list_group(

@@ -2,9 +2,9 @@
 
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
-use millpond_log::{Appended, GroupConfig, Log, LogConfig, LogStats, Lsn};
+use millpond_log::{Appended, DiskUse, GroupConfig, Log, LogConfig, LogStats, Lsn};
 use millpond_runtime::{
-    GroupId, NodeId, Rt, SchedulingClass,
+    CoreId, GroupId, NodeId, Rt, SchedulingClass,
     sim::{Sim, SimRt},
 };
 use std::{cell::Cell, path::PathBuf, rc::Rc, time::Duration};
@@ -112,4 +112,41 @@ fn producers_waiting_for_capacity_are_served_fairly() {
     };
     let appended = Sim::new(1).block_on(NODE, run).unwrap();
     assert!(appended.iter().all(|n| *n > 200), "{appended:?}");
+}
+
+/// Two of the batches exceed the size of a commit, and the journal changes its file several times.
+#[test]
+fn atomic_append_survives_a_power_cut_whole_or_not_at_all() {
+    let config = || LogConfig {
+        disk_reserve_bytes: 0,
+        journal_file_bytes: 1 << 20,
+        commit_bytes_max: 32 << 10,
+        ..LogConfig::default()
+    };
+    for seed in 0..20 {
+        let (sim, acknowledged) = (Sim::new(seed), Rc::new(Cell::new(0)));
+        let count = Rc::clone(&acknowledged);
+        sim.node(NODE).start(CoreId(0), move |rt| async move {
+            let log = open(rt, config()).await;
+            loop {
+                log.wait_for_capacity().await;
+                let batches = (0..4).map(|group| (GroupId(group), batch(20))).collect();
+                let lsn = log.append_atomically(batches, 0, DiskUse::Normal).unwrap();
+                log.synced(lsn).await.unwrap();
+                count.set(count.get() + 20);
+            }
+        });
+        while acknowledged.get() <= seed * 40 {
+            sim.run_for(Duration::from_micros(50)).unwrap();
+        }
+        sim.run_for(Duration::from_micros(seed * 137)).unwrap();
+        sim.crash(NODE);
+        sim.restart(NODE);
+        let recover = move |rt| async move {
+            let (log, _) = Log::open(rt, PathBuf::from("/data/core-00"), config()).await.unwrap();
+            [0, 1, 2, 3].map(|group| log.state(GroupId(group)).unwrap().end_offset.0)
+        };
+        let ends = sim.block_on(NODE, recover).unwrap();
+        assert!(ends == [ends[0]; 4] && ends[0] >= acknowledged.get(), "seed {seed}: {ends:?}");
+    }
 }

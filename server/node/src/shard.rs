@@ -12,8 +12,8 @@
 //!
 //! Each layer uses only those listed after it:
 //! 1. Requests: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
-//!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`seal`]; [`commit`].
-//!    They share [`capped`], the [`planner`], the [`reader`] with [`time_travel`], [`isolation`]
+//!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`seal`]; [`commit`]
+//!    and [`local_commit`]. They share [`capped`], the [`planner`], the [`reader`] with [`time_travel`], [`isolation`]
 //!    and an [`execution`].
 //! 2. The shards of a log directory: [`directory`], its background tasks, and its [`recent`]
 //!    records.
@@ -38,6 +38,7 @@ mod index_tree;
 mod indexes;
 pub(crate) mod isolation;
 mod leader;
+pub(crate) mod local_commit;
 mod locks;
 mod nearest;
 mod past;

@@ -10,7 +10,9 @@ use crate::{
         commit::{self, Overdue},
         execution::{Execution, Host},
         failure::{of_partition, unavailable},
-        index_commands, isolation, read, reduce, seal,
+        index_commands, isolation,
+        local_commit::LocalCommit,
+        read, reduce, seal,
         write::Writer,
     },
 };
@@ -19,8 +21,8 @@ use millpond_batch::Header;
 use millpond_log::{DiskUse, LogError};
 use millpond_runtime::{GroupId, Rt};
 use millpond_shard::{
-    CommitTime, Error, ErrorKind, Operation, Request, Response, TransactionId,
-    transaction::{Membership, Status},
+    CommitTime, Error, ErrorKind, Operation, Request, Response, ShardId, TransactionId,
+    transaction::{Command, Events, Manifest, Membership, Status},
 };
 use std::{
     pin::{Pin, pin},
@@ -85,6 +87,10 @@ async fn execute<R: Rt>(
             return Ok(or(Box::pin(publish(core, group, batch)), expire(timer)).await?);
         }
         Operation::StableOffset => return Ok(or(stable_offset(core, group), expire(timer)).await?),
+        Operation::Transaction(id, Command::CommitLocally(after, manifest)) => {
+            let commit = Box::pin(commit_locally(core, *id, *after, manifest));
+            return Ok(Response::Transaction(or(commit, expire(timer)).await?));
+        }
         _ => {}
     }
     let shard = or(begin(core, group, request.membership), expire(&mut timer)).await?;
@@ -135,6 +141,31 @@ async fn begin<R: Rt>(
         Box::pin(commit::restore(&shard)).await?;
     }
     Ok(shard)
+}
+
+/// Commits a transaction with one sync, unless one of its partitions is elsewhere.
+async fn commit_locally<R: Rt>(
+    core: &Core<R>,
+    id: TransactionId,
+    after: CommitTime,
+    Manifest { participants, outputs }: &Manifest,
+) -> Result<Status, ErrorKind> {
+    let mut shards = Vec::new();
+    for group in participants {
+        let Ok(shard) = begin(core, *group, None).await else { return Ok(Status::Done) };
+        shards.push(shard);
+    }
+    let with_partition = |events| {
+        let &Events { topic_id, partition: number, .. } = events;
+        let group = core.group_of(ShardId { topic_id, number })?;
+        Some((core.partition(group).filter(|it| !it.log.is_collection(group))?, events))
+    };
+    match outputs.events.iter().map(with_partition).collect() {
+        Some(topics) if !shards.is_empty() && outputs.offsets.is_empty() => {
+            LocalCommit { id, shards, topics }.run(after).await
+        }
+        _ => Ok(Status::Done),
+    }
 }
 
 async fn stable_offset<R: Rt>(core: &Core<R>, group: GroupId) -> Result<Response, ErrorKind> {

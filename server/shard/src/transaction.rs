@@ -10,11 +10,14 @@
 //!   End       the shard releases its locks and forgets the transaction
 //! ```
 //!
+//! If all its partitions are unreplicated and share a journal, [`Command::CommitLocally`] replaces
+//! the three steps.
+//!
 //! A transaction is committed once all participants have prepared it. Its commit time is the latest
 //! of their times. So any node can complete it: see [`decide`]. Decision 0035 gives the reasons.
 
 use crate::{kind::ChangeKind, time::CommitTime};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, Producer};
 use millpond_bson::Document;
 use millpond_query::{Code, Error};
@@ -100,12 +103,15 @@ pub enum Command {
     Resolve(CommitTime),
     /// Forgets the transaction. That aborts it, unless it was resolved.
     End,
+    /// Commits the transaction at all participants and appends its events, in one journal commit of
+    /// this shard's log directory. Changes nothing if that is not possible.
+    CommitLocally(CommitTime, Manifest),
 }
 
 /// The state of a transaction at one shard. It is durable.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Status {
-    /// The response to [`Command::Join`] and [`Command::End`].
+    /// The response to commands that report no state, and to a declined [`Command::CommitLocally`].
     Done,
     /// The shard has prepared the transaction at this time.
     Prepared(CommitTime, Manifest),
@@ -122,6 +128,14 @@ pub struct Manifest {
     pub participants: Vec<GroupId>,
     /// Only the first participant has these.
     pub outputs: Outputs,
+}
+
+impl Manifest {
+    /// Whether the transaction changes nothing but one shard.
+    #[must_use]
+    pub fn has_one_part(&self) -> bool {
+        self.participants.len() == 1 && self.outputs.is_empty()
+    }
 }
 
 /// What a transaction changes outside of its participants, once it has committed.
@@ -171,14 +185,23 @@ impl Events {
     /// Returns the batch, which is the same whichever node completes the transaction.
     #[must_use]
     pub fn batch(&self, time: CommitTime) -> Bytes {
+        let Publisher { id, epoch } = self.publisher;
+        self.build(time, Some(Producer { id, epoch: epoch as i16, base_sequence: 0 })).freeze()
+    }
+
+    /// Returns the batch without its publisher, for an append that is never repeated.
+    #[must_use]
+    pub fn plain_batch(&self, time: CommitTime) -> BytesMut {
+        self.build(time, None)
+    }
+
+    fn build(&self, time: CommitTime, producer: Option<Producer>) -> BytesMut {
         let bytes = self.records.iter().map(Event::bytes_max).sum();
         let mut batch = Builder::new(Compression::None, bytes);
         for Event { key, value, headers } in &self.records {
             batch.append(time.ms(), key.as_deref(), value.as_deref(), headers);
         }
-        let Publisher { id, epoch } = self.publisher;
-        let producer = Producer { id, epoch: epoch as i16, base_sequence: 0 };
-        batch.build(Some(producer)).expect("the batch is not compressed").freeze()
+        batch.build(producer).expect("the batch is not compressed")
     }
 }
 

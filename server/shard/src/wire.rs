@@ -207,7 +207,8 @@ wire_struct!(Membership { id, began, router, view, holds_locks, has_joined });
 wire_struct!(View { time, is_pinned });
 wire_struct!(Joined { view, holds_locks });
 wire_enum!(Command {
-    1 => Join, 2 => Prepare(after, manifest), 3 => Query, 4 => Resolve(time), 5 => End
+    1 => Join, 2 => Prepare(after, manifest), 3 => Query, 4 => Resolve(time), 5 => End,
+    6 => CommitLocally(after, manifest)
 });
 wire_enum!(Status {
     1 => Done, 2 => Prepared(time, manifest), 3 => Committed(time), 4 => Aborted(why)

@@ -1,4 +1,4 @@
-//! Simulation of a bank on three nodes. A sharded collection holds the accounts, and a topic the
+//! Simulation of a bank on three nodes or on one. A sharded collection holds the accounts, and a topic the
 //! ledger. Each transfer also appends its id to a list in both accounts. Under node, network and
 //! clock faults:
 //!
@@ -16,7 +16,7 @@
 //! - [`cluster`]: the nodes and their faults
 //! - [`clients`]: the workload
 //! - [`history`]: what the clients saw, and its check
-//! - [`rounds`]: the duration of a commit, without faults
+//! - [`rounds`]: the duration and the syncs of a commit, without faults
 
 mod clients;
 mod cluster;

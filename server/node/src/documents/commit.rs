@@ -114,6 +114,38 @@ impl<R: Rt> Documents<'_, R> {
         Ok(decide(try_join_all(&self.core.rt, queries).await?))
     }
 
+    /// Commits a transaction with one sync if its partitions share an unreplicated journal. Returns
+    /// the commit time, or `None` if the transaction must be prepared.
+    async fn commit_locally(
+        self,
+        id: TransactionId,
+        after: CommitTime,
+        manifest: &Manifest,
+    ) -> Result<Option<CommitTime>> {
+        if manifest.has_one_part() || !self.shares_journal(manifest) {
+            return Ok(None);
+        }
+        let commit = Command::CommitLocally(after, manifest.clone());
+        Ok(match self.command(manifest.participants[0], id, commit).await? {
+            Status::Committed(time) => Some(time),
+            _ => None,
+        })
+    }
+
+    /// Whether all that a transaction changes is unreplicated, and in one log directory.
+    fn shares_journal(self, Manifest { participants, outputs }: &Manifest) -> bool {
+        let catalog = self.core.catalog.borrow();
+        let shards = participants.iter().map(|group| catalog.partition_of(*group));
+        let topic_of = |it: &Events| catalog.topic_by_id(it.topic_id).zip(Some(it.partition));
+        let mut log_dirs = shards.chain(outputs.events.iter().map(topic_of)).map(|found| {
+            let (topic, number) = found?;
+            let partition = topic.partitions.get(number as usize)?;
+            partition.replicas.is_none().then_some(partition.log_dir)
+        });
+        let first = log_dirs.next().flatten();
+        outputs.offsets.is_empty() && first.is_some() && log_dirs.all(|other| other == first)
+    }
+
     /// Prepares a transaction at all participants. Only the first receives the outputs.
     async fn prepare(
         self,
@@ -255,9 +287,18 @@ impl<R: Rt> Core<R> {
         let (documents, after) = (self.documents(&caller), effects.view.time);
         let publisher = (!effects.events.is_empty()).then(|| self.take_publisher());
         let (manifest, _memory) = self.manifest_of(id, effects, publisher);
-        let (shards, has_outputs) = (manifest.participants.clone(), !manifest.outputs.is_empty());
+        let (shards, has_one_part) = (manifest.participants.clone(), manifest.has_one_part());
         if shards.is_empty() {
             return report(Ok(after));
+        }
+        match documents.commit_locally(id, after, &manifest).await {
+            Ok(None) => {}
+            Ok(Some(time)) => {
+                self.observe_cluster_time(time);
+                self.router.publishers.borrow_mut().extend(publisher);
+                return report(Ok(time));
+            }
+            Err(error) => return report(Err(unknown_outcome(&error))),
         }
         let decision = match documents.prepare(id, after, manifest).await {
             Ok(decision) => decision,
@@ -272,8 +313,7 @@ impl<R: Rt> Core<R> {
         };
         self.observe_cluster_time(time);
         report(Ok(time));
-        let is_complete =
-            matches!(decision, Decision::Committed(_)) && shards.len() == 1 && !has_outputs;
+        let is_complete = matches!(decision, Decision::Committed(_)) && has_one_part;
         // After a failure the shards complete the transaction, which may still need its publisher.
         if !is_complete && documents.complete(id, &shards, &decision).await.is_ok() {
             self.router.publishers.borrow_mut().extend(publisher.and_then(Publisher::next));

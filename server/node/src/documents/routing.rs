@@ -219,7 +219,7 @@ impl<R: Rt> Core<R> {
         self.with_shard(ShardId { number: 1, ..id }, |_| ()).is_some()
     }
 
-    pub(super) fn group_of(&self, id: ShardId) -> Option<GroupId> {
+    pub(crate) fn group_of(&self, id: ShardId) -> Option<GroupId> {
         self.with_shard(id, |shard| shard.group)
     }
 

@@ -96,8 +96,7 @@ impl<R: Rt> Partition<R> {
         now_ms: i64,
         disk: DiskUse,
     ) -> Result<Pending, NodeError> {
-        if self.append_time.get() {
-            stamp_append_time(&mut batch, now_ms);
+        if self.stamp_append_time(&mut batch, now_ms) {
             header = Header::parse(&batch).map_err(NodeError::InvalidBatch)?;
         }
         let append_time_ms = self.append_time.get().then_some(now_ms);
@@ -112,6 +111,14 @@ impl<R: Rt> Partition<R> {
         let produced =
             Produced { base_offset, duplicate, append_time_ms, start_offset: self.start_offset() };
         Ok(Pending { produced, durability: Durability::Synced(lsn) })
+    }
+
+    /// Gives a batch the server's time if the topic asks for that. Returns whether it does.
+    pub(crate) fn stamp_append_time(&self, batch: &mut BytesMut, now_ms: i64) -> bool {
+        if self.append_time.get() {
+            stamp_append_time(batch, now_ms);
+        }
+        self.append_time.get()
     }
 
     fn propose(

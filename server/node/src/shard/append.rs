@@ -9,8 +9,8 @@ use super::{
 };
 use crate::partition::{CAPACITY_WAIT, Partition};
 use millpond_batch::Header;
-use millpond_log::DiskUse;
-use millpond_runtime::{Rt, SchedulingClass};
+use millpond_log::{DiskUse, Lsn};
+use millpond_runtime::{Offset, Rt, SchedulingClass};
 use millpond_shard::{
     ErrorKind,
     pending::{Batch, Pending},
@@ -51,25 +51,66 @@ async fn append_all<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>) -> Res
     Ok(())
 }
 
-/// Appends a batch, and spawns a task that reports its outcome.
-fn append<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>, batch: Batch) -> Result<()> {
-    // Leadership may have left and returned since the changes were evaluated.
+/// Appends the staged batches of an unreplicated shard without waiting. Returns whether none is left.
+pub(super) fn try_all<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>) -> bool {
+    while partition.log.admits()
+        && let Ok(Some(batch)) = leader.pending(Pending::take_batch)
+    {
+        if let Err(cause) = append(partition, leader, batch) {
+            leader.end(cause);
+        }
+    }
+    leader.pending(|pending| pending.next_batch().is_none()).unwrap_or(false)
+}
+
+/// Spawns a task that reports the outcome of an unreplicated shard's last batch, which the caller
+/// has appended at `lsn`.
+pub(super) fn follow<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>, lsn: Lsn) {
+    let Ok(end) = leader.pending(|pending| pending.state().end) else { return };
+    let log = partition.log.clone();
+    report(partition, leader, end, async move { log.synced(lsn).await.map_err(of_log) });
+}
+
+/// Fails unless a batch continues the log. Leadership may have left and returned since its changes
+/// were evaluated.
+pub(super) fn check_continues<R: Rt>(
+    partition: &Partition<R>,
+    leader: &Leader,
+    batch: &Batch,
+) -> Result<()> {
     if partition.serves().map_err(of_partition)? != leader.term()
         || partition.state().map_err(of_partition)?.end_offset != batch.base_offset
     {
         return Err(ErrorKind::NotLeader(None));
     }
+    Ok(())
+}
+
+/// Appends a batch, and spawns a task that reports its outcome.
+fn append<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>, batch: Batch) -> Result<()> {
+    check_continues(partition, leader, &batch)?;
     let disk = if batch.has_documents { DiskUse::Normal } else { DiskUse::Reserve };
     partition.log.admit_with(batch.records.len(), disk).map_err(of_log)?;
     let end = batch.base_offset.plus(batch.records.count().into());
     let bytes = batch.records.build(None).map_err(unavailable)?;
     let header = Header::parse(&bytes).map_err(unavailable)?;
     let appended = partition.append_with(bytes, header, partition.rt().wall_ms(), disk);
-    let mut appended = appended.map_err(of_partition)?;
-    leader.note_appended(end);
-    let (log, leader) = (partition.log.clone(), Rc::clone(leader));
-    partition.rt().spawn("commit documents", SchedulingClass::Serve, async move {
-        leader.note_decided(end, appended.wait_durable(&log).await.map_err(of_partition));
-    });
+    let (mut appended, log) = (appended.map_err(of_partition)?, partition.log.clone());
+    let durable = async move { appended.wait_durable(&log).await.map_err(of_partition) };
+    report(partition, leader, end, durable);
     Ok(())
+}
+
+/// Notes that the batch that ends at `end` is in the log, and later its `outcome`.
+fn report<R: Rt>(
+    partition: &Partition<R>,
+    leader: &Rc<Leader>,
+    end: Offset,
+    outcome: impl Future<Output = Result<()>> + 'static,
+) {
+    leader.note_appended(end);
+    let leader = Rc::clone(leader);
+    partition.rt().spawn("commit documents", SchedulingClass::Serve, async move {
+        leader.note_decided(end, outcome.await);
+    });
 }

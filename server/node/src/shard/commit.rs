@@ -63,6 +63,7 @@ pub(crate) async fn execute<R: Rt>(
             resolve(shard, Committed { transaction: id, time }).await.map(|()| Status::Done)?
         }
         Command::End => end(shard, id).await.map(|()| Status::Done)?,
+        Command::CommitLocally(..) => unreachable!("it is a request for several shards"),
     };
     Ok(Response::Transaction(status))
 }
@@ -77,24 +78,38 @@ fn prepare<R: Rt>(
     let (leader, now) = (&shard.leader, shard.now());
     shard.check_unsealed()?;
     leader.pending(|pending| pending.observe(after))?;
+    let describe = |it: &Workspace| (it.bytes(), it.intents().any(|it| it.after().is_some()));
+    let found = leader.workspaces(|all| all.get(&id).map(describe));
+    let (bytes, has_documents) = found.ok_or_else(lost_workspace)?;
+    if (has_documents || !manifest.outputs.is_empty()) && shard.directory.is_disk_low() {
+        return Err(disk_full());
+    }
+    if manifest.has_one_part() && bytes <= one_entry_bytes_max(shard) {
+        commit_at_once(shard, id, now)?;
+    } else {
+        stage_prepare(shard, id, manifest, now)?;
+    }
+    append::start(&shard.partition, leader);
+    Ok(())
+}
+
+/// Returns the size of the largest transaction that is committed without a prepare.
+pub(super) fn one_entry_bytes_max<R: Rt>(shard: &Execution<'_, R>) -> usize {
+    ONE_ENTRY_BYTES_MAX.min(shard.partition.log.entry_bytes_max() / 4)
+}
+
+fn stage_prepare<R: Rt>(
+    shard: &Execution<'_, R>,
+    id: TransactionId,
+    manifest: Manifest,
+    now: CommitTime,
+) -> Result<()> {
+    let leader = &shard.leader;
     leader.workspaces(|all| {
         let workspace = all.get_mut(&id).ok_or_else(lost_workspace)?;
-        let adds_data =
-            workspace.intents().any(|it| it.after().is_some()) || !manifest.outputs.is_empty();
-        if adds_data && shard.directory.is_disk_low() {
-            return Err(disk_full());
-        }
-        let entry_bytes_max = shard.partition.log.entry_bytes_max();
-        let is_small = workspace.bytes() <= ONE_ENTRY_BYTES_MAX.min(entry_bytes_max / 4);
-        if is_small && manifest.participants.len() == 1 && manifest.outputs.is_empty() {
-            let (end, time) = leader.pending(|it| commit_at_once(it, workspace, id, now))?;
-            all.set_committing(id, end, time);
-            all.note_commit(id);
-            return Ok(());
-        }
         let prepared = Prepared { id, manifest, intents: workspace.intents().cloned().collect() };
         let record = Change::preparing(&prepared);
-        if ENTRY_OVERHEAD_BYTES + record.bytes_max() > entry_bytes_max {
+        if ENTRY_OVERHEAD_BYTES + record.bytes_max() > shard.partition.log.entry_bytes_max() {
             return Err(too_large().into());
         }
         let has_changes = !prepared.intents.is_empty();
@@ -103,26 +118,32 @@ fn prepare<R: Rt>(
         let preparation = Preparation { offset, time, manifest, staged_end, owes_commit: true };
         (workspace.phase, workspace.since) = (Phase::Prepared(preparation), shard.rt().mono());
         Ok(())
-    })?;
-    append::start(&shard.partition, leader);
-    Ok(())
+    })
 }
 
-/// Stages all changes and the commit in one batch. Returns its end and the commit time.
-fn commit_at_once(
-    pending: &mut Pending<MemoryPermit>,
-    workspace: &mut Workspace,
+/// Stages all changes and the commit in one batch, at `now` or the shard's next time after that.
+pub(super) fn commit_at_once<R: Rt>(
+    shard: &Execution<'_, R>,
     transaction: TransactionId,
     now: CommitTime,
-) -> (Offset, CommitTime) {
-    let committed = Committed { transaction, time: pending.next_time(now) };
-    pending.atomically(|pending| {
-        while let Some(change) = workspace.take_change() {
-            stage(pending, change, committed, now);
-        }
-        pending.stage_commit(committed, now);
-    });
-    (pending.state().end, committed.time)
+) -> Result<()> {
+    let leader = &shard.leader;
+    leader.workspaces(|all| {
+        let workspace = all.get_mut(&transaction).ok_or_else(lost_workspace)?;
+        let (end, time) = leader.pending(|pending| {
+            let committed = Committed { transaction, time: pending.next_time(now) };
+            pending.atomically(|pending| {
+                while let Some(change) = workspace.take_change() {
+                    stage(pending, change, committed, now);
+                }
+                pending.stage_commit(committed, now);
+            });
+            (pending.state().end, committed.time)
+        })?;
+        all.set_committing(transaction, end, time);
+        all.note_commit(transaction);
+        Ok(())
+    })
 }
 
 fn stage(
@@ -137,7 +158,7 @@ fn stage(
 }
 
 /// Returns the status of a transaction that is not open, once that is durable.
-async fn status<R: Rt>(shard: &Execution<'_, R>, id: TransactionId) -> Result<Status> {
+pub(super) async fn status<R: Rt>(shard: &Execution<'_, R>, id: TransactionId) -> Result<Status> {
     let staged = shard.leader.workspaces(|all| match &all.get(&id)?.phase {
         Phase::Open(..) => None,
         Phase::Committing(end, time) => Some((*end, *time, Status::Committed(*time))),

@@ -78,8 +78,11 @@ fn index_entries(store: &Contents) -> Vec<Vec<[&[u8]; 2]>> {
 impl Cluster {
     /// Starts the nodes, and opens the bank.
     pub(super) fn open(seed: u64) -> Self {
-        let (cores, leases) = (1 + u16::from(seed % 5 == 3), seed % 3 == 1);
-        let nodes = (1..=3).map(NodeId).collect();
+        Self::with(seed, if seed % 6 == 2 { 1 } else { 3 }, 1 + u16::from(seed % 5 == 3))
+    }
+
+    pub(super) fn with(seed: u64, count: u64, cores: u16) -> Self {
+        let (nodes, leases) = ((1..=count).map(NodeId).collect(), seed % 3 == 1);
         let schedule = Schedule { seed, nodes, cores, partitions: 0, leases, steps: Vec::new() };
         let nodes = Nodes::new(&schedule, shrink);
         let (running, marks) = (Rc::clone(&nodes.cores), Rc::clone(&nodes.history));
@@ -94,8 +97,8 @@ impl Cluster {
         });
         let this = Self { nodes, workload };
         schedule.nodes.iter().for_each(|node| this.nodes.boot(*node));
-        this.nodes.wait_for("all nodes have joined", |health| {
-            health.nodes.len() == 3 && health.nodes.iter().all(|node| node.up)
+        this.nodes.wait_for("all nodes have joined", move |health| {
+            health.nodes.len() == count as usize && health.nodes.iter().all(|node| node.up)
         });
         this.on_any_core("the bank is open", move |core| open_bank(core, 2 + seed % 2));
         this
@@ -120,6 +123,14 @@ impl Cluster {
         }
         let faults = FaultPlan { wall_jump: 0.0, disk_stall: 0.0, ..FaultPlan::survivable() };
         self.nodes.sim.set_faults(FaultPlan { link_clog: 0.0002, ..faults });
+    }
+
+    /// Returns the number of journal syncs on all running cores, without the markers that a journal
+    /// writes when it becomes idle.
+    pub(super) fn syncs(&self) -> u64 {
+        let cores = self.nodes.cores.all();
+        let stats = cores.iter().flat_map(|(_, core)| core.log_dirs.logs()).map(|log| log.stats());
+        stats.map(|stats| stats.syncs - stats.marks).sum()
     }
 
     fn until<T>(&self, what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
@@ -175,6 +186,7 @@ impl Cluster {
                 4 | 5 => self.nodes.perform(&Fault::Heal),
                 6 | 7 => self.nodes.perform(&Fault::UpAll),
                 8..=10 => self.kill_during_commit(&mut rng),
+                _ if nodes.len() == 1 => self.kill_during_commit(&mut rng),
                 _ => self.nodes.perform(&match fault(nodes, *cores, &mut rng) {
                     Fault::JumpClock(node, ms) => Fault::JumpClock(node, ms % 500),
                     Fault::Clog(from, to, delay) => Fault::Clog(from, to, delay.min(DELAY_MAX)),
@@ -191,7 +203,7 @@ impl Cluster {
         for _ in 0..3_000 {
             self.nodes.run_for(Duration::from_millis(1));
             if let Some(router) = self.workload.last_router.get() {
-                let victim = rng.any(&[router, router, NodeId(1), NodeId(2), NodeId(3)]);
+                let victim = rng.any(&[&[router, router], &self.nodes.schedule.nodes[..]].concat());
                 self.nodes.run_for(Duration::from_micros(rng.below(3_000)));
                 self.nodes.perform(&rng.any(&[Fault::Kill as fn(_) -> _, Fault::Crash])(victim));
                 return self.nodes.history.mark("kills during commits");
@@ -325,7 +337,8 @@ impl Cluster {
                 (contents.state.end == end && contents.prepared == 0).then_some(contents)
             };
             let all = Vec::from_iter(cores.iter().map_while(read));
-            let is_final = all.len() == 3 && all.iter().all(|it| it.state.end == all[0].state.end);
+            let is_final = all.len() == self.nodes.schedule.nodes.len()
+                && all.iter().all(|it| it.state.end == all[0].state.end);
             for store in all.iter().filter(|_| is_final) {
                 assert!(store.documents == all[0].documents, "the replicas' documents differ");
                 assert!(index_entries(store) == index_entries(&all[0]), "their indexes differ");

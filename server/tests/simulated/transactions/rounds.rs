@@ -1,13 +1,15 @@
-//! The simulated time that a client waits for a commit.
+//! The cost of a commit: the simulated time that a client waits, and the journal syncs.
 
 use super::{
     clients::{LEDGER, namespace},
     cluster::Cluster,
 };
 use millpond_bson::doc;
-use millpond_node::documents::Caller;
+use millpond_metadata::catalog::Namespace;
+use millpond_node::{documents::Caller, meta::Change};
 use millpond_runtime::Rt;
 use millpond_shard::{ReadConcern, Statement, Write, transaction::Event};
+use millpond_wire::messages::CreateTopic;
 use std::time::Duration;
 
 /// Returns inserts that reach all shards.
@@ -45,4 +47,52 @@ fn commit_across_nodes_takes_as_long_as_one_write() {
         Some((write_ns, commit_ns))
     });
     assert!(commit_ns < write_ns * 5 / 4, "commits took {commit_ns} ns, and writes {write_ns} ns");
+}
+
+/// Each transaction changes `collection`, and appends an event to a topic beside it.
+fn syncs_of_commits(cluster: &Cluster, collection: &Namespace, count: u64) -> u64 {
+    let commit = |rounds: std::ops::Range<u64>| {
+        cluster.on_any_core("the transactions commit", |core| {
+            let (collection, rounds) = (collection.clone(), rounds.clone());
+            async move {
+                let caller = Caller { session: Some([1; 16]), ..Caller::default() };
+                let outside = core.documents(&caller);
+                for round in rounds {
+                    let id = caller.transaction_id(round + 1)?;
+                    let step = outside.start_transaction(id, ReadConcern::Committed).unwrap();
+                    let within = step.caller(&caller);
+                    let documents = core.documents(&within);
+                    let write = Write {
+                        statements: vec![insert(round, 0), insert(round, 1)],
+                        ..<_>::default()
+                    };
+                    documents.write(&collection, write, true).await.unwrap();
+                    if round == 0 {
+                        let (name, beside) = ("placed".into(), collection.to_string());
+                        let topic = CreateTopic { name, beside, ..CreateTopic::default() };
+                        core.change(Change::Create(topic)).await.unwrap();
+                    }
+                    let topic = documents.destination("placed").await.unwrap();
+                    documents.add_event(topic, None, Event::default()).unwrap();
+                    outside.commit_transaction(id, step.succeed()).await.unwrap();
+                }
+                Some(())
+            }
+        })
+    };
+    commit(0..1);
+    let before = cluster.syncs();
+    commit(1..1 + count);
+    cluster.syncs() - before
+}
+
+fn insert(round: u64, number: u64) -> Statement {
+    Statement::Insert(doc! {"_id": format!("order {round} {number}")})
+}
+
+#[test]
+fn commit_on_one_core_takes_one_sync() {
+    assert_eq!(syncs_of_commits(&Cluster::with(1, 1, 1), &namespace(), 8), 8, "three shards");
+    let orders = Namespace::parse("shop.orders").unwrap();
+    assert_eq!(syncs_of_commits(&Cluster::with(1, 1, 4), &orders, 8), 8, "one core of four");
 }
