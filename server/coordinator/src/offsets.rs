@@ -79,7 +79,17 @@ impl Coordinator {
         Ok(self.commit_by(CommitTime { at_ms: now_ms, expires_ms: None }, request, member))
     }
 
+    /// Fails if the group has no offset in a partition, and no memory for one.
+    pub fn check_room(&self, group: &str, topic: &str, partition: u32) -> Result<(), Refused> {
+        let part = Part { topic: self.interned(topic), partition };
+        let is_known = self.offsets.get(group).is_some_and(|all| all.contains_key(&part));
+        if is_known { Ok(()) } else { Ok(self.check_memory(group).map(drop)?) }
+    }
+
     /// Returns the commit of those offsets that are beyond the group's. It needs no member.
+    ///
+    /// They belong to a transaction that has committed, after [`Coordinator::check_room`]. So no
+    /// limit refuses them, and they never expire.
     pub fn advance(&self, now_ms: i64, request: &CommitOffsets) -> Commit {
         let mut request = request.clone();
         let known = self.offsets.get(&request.group);
@@ -88,7 +98,8 @@ impl Coordinator {
             let old = known.and_then(|all| all.get(&part)).filter(|it| self.is_current(&part, it));
             old.is_none_or(|old| !is_readable(old.offset) || old.offset < new.offset)
         });
-        self.commit_by(CommitTime { at_ms: now_ms, expires_ms: None }, &request, None)
+        let time = CommitTime { at_ms: now_ms, expires_ms: Some(i64::MAX) };
+        self.commit_within(Ok(usize::MAX), time, &request, None)
     }
 
     /// Validates each offset of a commit whose sender is already validated.
@@ -98,8 +109,17 @@ impl Coordinator {
         request: &CommitOffsets,
         member: Option<&NativeEpochs>,
     ) -> Commit {
+        self.commit_within(self.check_memory(&request.group), time, request, member)
+    }
+
+    fn commit_within(
+        &self,
+        mut bytes_left: Result<usize, Full>,
+        time: CommitTime,
+        request: &CommitOffsets,
+        member: Option<&NativeEpochs>,
+    ) -> Commit {
         let mut commit = Commit { records: Vec::new(), reply: CommitOffsetsReply::default() };
-        let mut bytes_left = self.check_memory(&request.group);
         for (number, position) in request.offsets.iter().enumerate() {
             match self.offset_record(time, request, member, position, &mut bytes_left) {
                 Ok(record) => commit.records.extend(record),

@@ -71,7 +71,7 @@ pub use batch::Batch;
 pub use cursor::{CursorOptions, Sessions};
 pub use ddl::Created;
 pub use error::DocumentError;
-pub use events::Destination;
+pub use events::{CARRIER as EVENT_CARRIER, Destination};
 pub use inspect::{IdleCursor, LinkCounts};
 pub use offsets::LOCKS as OFFSET_LOCKS;
 pub use projections::{Definition, PROJECTION_OPTION, PROJECTION_PROGRESS, ProjectionChange};

@@ -182,9 +182,7 @@ impl<R: Rt> Core<R> {
         let pending =
             appended.map_err(|error| self.catalog.with_leader_address(error, partition.group))?;
         if !pending.result().duplicate {
-            let mut counters = self.counters.borrow_mut();
-            counters.batches_in += 1;
-            counters.records_in += u64::from(header.count);
+            self.counters.borrow_mut().count_batch(header.count.into());
         }
         if !synced {
             partition.note_acknowledged();

@@ -152,7 +152,7 @@ async fn commit_locally<R: Rt>(
 ) -> Result<Status, ErrorKind> {
     let mut shards = Vec::new();
     for group in participants {
-        let Ok(shard) = begin(core, *group, None).await else { return Ok(Status::Done) };
+        let Ok(shard) = begin(core, *group, None).await else { return Ok(Status::Declined) };
         shards.push(shard);
     }
     let with_partition = |events| {
@@ -162,9 +162,13 @@ async fn commit_locally<R: Rt>(
     };
     match outputs.events.iter().map(with_partition).collect() {
         Some(topics) if !shards.is_empty() && outputs.offsets.is_empty() => {
-            LocalCommit { id, shards, topics }.run(after).await
+            let status = LocalCommit { id, shards, topics }.run(after).await?;
+            for events in outputs.events.iter().filter(|_| status != Status::Declined) {
+                core.counters.borrow_mut().count_batch(events.records.len() as u64);
+            }
+            Ok(status)
         }
-        _ => Ok(Status::Done),
+        _ => Ok(Status::Declined),
     }
 }
 
@@ -189,7 +193,12 @@ async fn publish<R: Rt>(
     let header = Header::parse(batch).map_err(unavailable)?;
     // The transaction has committed, so no limit of the topic may refuse its events.
     match partition.append_with(batch.into(), header, core.record_ms(), DiskUse::Reserve) {
-        Ok(mut appended) => appended.wait_durable(&partition.log).await.map_err(of_partition)?,
+        Ok(mut appended) => {
+            if !appended.result().duplicate {
+                core.counters.borrow_mut().count_batch(header.count.into());
+            }
+            appended.wait_durable(&partition.log).await.map_err(of_partition)?;
+        }
         Err(NodeError::Log(LogError::ProducerFenced { .. })) => {}
         Err(error) => return Err(of_partition(error)),
     }

@@ -111,8 +111,10 @@ pub enum Command {
 /// The state of a transaction at one shard. It is durable.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Status {
-    /// The response to commands that report no state, and to a declined [`Command::CommitLocally`].
+    /// The response to commands that report no state.
     Done,
+    /// [`Command::CommitLocally`] has changed nothing.
+    Declined,
     /// The shard has prepared the transaction at this time.
     Prepared(CommitTime, Manifest),
     /// The transaction has committed at this time.
@@ -329,7 +331,9 @@ pub fn decide(statuses: impl IntoIterator<Item = Status>) -> Decision {
                 outputs.offsets.append(&mut manifest.outputs.offsets);
             }
             Status::Aborted(why) => refusal = refusal.or(Some(why)),
-            Status::Done => refusal = refusal.or(Some(no_such_transaction("it has ended"))),
+            Status::Done | Status::Declined => {
+                refusal = refusal.or(Some(no_such_transaction("it has ended")))
+            }
         }
     }
     refusal.map_or(Decision::Resolve(time, outputs), Decision::Aborted)

@@ -211,7 +211,7 @@ wire_enum!(Command {
     6 => CommitLocally(after, manifest)
 });
 wire_enum!(Status {
-    1 => Done, 2 => Prepared(time, manifest), 3 => Committed(time), 4 => Aborted(why)
+    1 => Done, 2 => Prepared(time, manifest), 3 => Committed(time), 4 => Aborted(why), 5 => Declined
 });
 wire_struct!(Manifest { participants, outputs });
 wire_struct!(Outputs { events, offsets });

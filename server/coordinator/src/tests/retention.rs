@@ -122,6 +122,22 @@ fn offsets_of_a_consumer_without_a_group_expire_after_their_commit() {
     assert!(harness.coordinator.list().groups.is_empty());
 }
 
+/// Without it, a consumer would apply the records of the transaction again.
+#[test]
+fn offset_of_a_transaction_on_documents_is_stored_beyond_the_limit_and_does_not_expire() {
+    let mut harness = Harness::new();
+    harness.coordinator.bound_bytes(0);
+    let offsets = vec![Position { topic: "a".into(), offset: 9, ..Position::default() }];
+    let request = CommitOffsets { group: "g".into(), offsets, ..CommitOffsets::default() };
+    let commit = harness.coordinator.advance(times(harness.now_ms).wall_ms, &request);
+    harness.put(commit.records);
+    assert_eq!(harness.committed_topics("g"), ["a"]);
+    assert!(harness.coordinator.check_room("g", "a", 0).is_ok(), "it has an offset there");
+    assert!(harness.coordinator.check_room("g", "b", 0).is_err());
+    harness.wait(30 * DAY_MS);
+    assert_eq!(harness.committed_topics("g"), ["a"]);
+}
+
 /// A topic without traffic has no commits either: its consumers must find their offsets all the
 /// same.
 #[test]

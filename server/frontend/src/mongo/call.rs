@@ -15,7 +15,7 @@ use millpond_mongo::{
 use millpond_node::{
     budget::MemoryPermit,
     documents::{
-        Batch, Caller, CursorOptions, DocumentError, Documents, List, OFFSET_LOCKS,
+        Batch, Caller, CursorOptions, DocumentError, Documents, EVENT_CARRIER, List, OFFSET_LOCKS,
         PROJECTION_PROGRESS, Query,
     },
 };
@@ -295,7 +295,8 @@ pub(super) fn check_writable(namespace: &Namespace) -> Result<()> {
 
 /// Fails for the collections on which processing records exactly once depends.
 pub(super) fn check_not_internal(namespace: &Namespace) -> Result<()> {
-    let is_internal = [PROJECTION_PROGRESS, OFFSET_LOCKS].contains(&namespace.as_str());
+    let is_internal =
+        [PROJECTION_PROGRESS, OFFSET_LOCKS, EVENT_CARRIER].contains(&namespace.as_str());
     ensure!(!is_internal, Code::ILLEGAL_OPERATION, "only the server can change {namespace}");
     Ok(())
 }

@@ -78,6 +78,7 @@ pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {
 pub(super) async fn convert_to_capped<R: Rt>(call: &Call<'_, R>) -> Result {
     let (namespace, cap) = (call.existing()?, collection::convert_to_capped(call.request)?);
     call.authorize(&[Read, Write, Create, Delete], &namespace)?;
+    check_writable(&namespace)?;
     call.documents().copy_as_capped(&namespace, None, &cap).await?;
     Ok(Reply::default())
 }

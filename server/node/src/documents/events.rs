@@ -16,7 +16,7 @@ use millpond_runtime::Rt;
 use millpond_shard::transaction::{Command, Event, Status, no_such_transaction};
 
 /// The collection whose shard prepares the transactions that change no document. It stays empty.
-const CARRIER: &str = "config.outbox";
+pub const CARRIER: &str = "config.outbox";
 
 /// What the events for a topic must obey.
 #[derive(Clone, Copy, Debug)]

@@ -110,6 +110,12 @@ impl CoreSnapshot {
         self.requests.observe(kind.into(), ns);
     }
 
+    /// Counts an appended batch of so many records.
+    pub(crate) fn count_batch(&mut self, records: u64) {
+        self.batches_in += 1;
+        self.records_in += records;
+    }
+
     /// Counts an error returned for a request or a part of one.
     pub fn count_error(&mut self, code: Code) {
         self.errors.0[code as usize] += 1;

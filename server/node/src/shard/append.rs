@@ -64,11 +64,16 @@ pub(super) fn try_all<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>) -> b
 }
 
 /// Spawns a task that reports the outcome of an unreplicated shard's last batch, which the caller
-/// has appended at `lsn`.
-pub(super) fn follow<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>, lsn: Lsn) {
-    let Ok(end) = leader.pending(|pending| pending.state().end) else { return };
+/// has appended at `lsn`. Returns the offset after that batch.
+pub(super) fn follow<R: Rt>(
+    partition: &Partition<R>,
+    leader: &Rc<Leader>,
+    lsn: Lsn,
+) -> Result<Offset> {
+    let end = leader.pending(|pending| pending.state().end)?;
     let log = partition.log.clone();
     report(partition, leader, end, async move { log.synced(lsn).await.map_err(of_log) });
+    Ok(end)
 }
 
 /// Fails unless a batch continues the log. Leadership may have left and returned since its changes

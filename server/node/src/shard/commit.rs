@@ -158,7 +158,7 @@ fn stage(
 }
 
 /// Returns the status of a transaction that is not open, once that is durable.
-pub(super) async fn status<R: Rt>(shard: &Execution<'_, R>, id: TransactionId) -> Result<Status> {
+async fn status<R: Rt>(shard: &Execution<'_, R>, id: TransactionId) -> Result<Status> {
     let staged = shard.leader.workspaces(|all| match &all.get(&id)?.phase {
         Phase::Open(..) => None,
         Phase::Committing(end, time) => Some((*end, *time, Status::Committed(*time))),

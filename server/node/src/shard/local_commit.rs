@@ -32,46 +32,47 @@ pub(crate) struct LocalCommit<'a, R: Rt> {
 
 impl<R: Rt> LocalCommit<'_, R> {
     /// Commits at a time after `after`, and waits until all shards show the changes. Returns
-    /// [`Status::Done`] if it has left the transaction as it was.
+    /// [`Status::Declined`] if it has left the transaction as it was.
     pub(crate) async fn run(&self, after: CommitTime) -> Result<Status> {
-        if !self.is_possible() {
-            return Ok(Status::Done);
+        if !(self.shares_journal() && self.append_earlier_writes() && self.fits()) {
+            return Ok(Status::Declined);
         }
         // No other task runs between the check and the append.
-        let appended = self.append(after);
-        for Execution { partition, leader, .. } in &self.shards {
-            match &appended {
-                Ok(lsn) => append::follow(partition, leader, *lsn),
-                Err(cause) => leader.end(cause.clone()),
-            }
+        let (lsn, time) = self.append(after).inspect_err(|cause| {
+            self.shards.iter().for_each(|shard| shard.leader.end(cause.clone()));
+        })?;
+        let follow =
+            |shard: &Execution<'_, R>| append::follow(&shard.partition, &shard.leader, lsn);
+        let ends = self.shards.iter().map(follow).collect::<Result<Vec<_>>>()?;
+        for (shard, end) in self.shards.iter().zip(ends) {
+            shard.leader.wait_visible(end).await?;
         }
-        appended?;
-        let mut status = Status::Done;
-        for shard in &self.shards {
-            status = commit::status(shard, self.id).await?;
-        }
-        Ok(status)
+        self.shards[0].await_clocks(time).await;
+        Ok(Status::Committed(time))
     }
 
-    /// Whether one journal commit can take the transaction now. Appends what other writes have staged.
-    fn is_possible(&self) -> bool {
-        let first = &self.shards[0];
-        let log = &first.partition.log;
+    fn shares_journal(&self) -> bool {
+        let log = &self.shards[0].partition.log;
         let shards = self.shards.iter().map(|shard| &shard.partition);
         let mut partitions = shards.chain(self.topics.iter().map(|(partition, _)| partition));
-        let is_local = |it: &Rc<Partition<R>>| !it.is_replica() && log.state(it.group).is_some();
-        let is_ready = |shard: &Execution<'_, R>| {
+        partitions.all(|it| !it.is_replica() && log.state(it.group).is_some())
+    }
+
+    /// Appends what other writes have staged. Returns whether all shards accept a further batch.
+    fn append_earlier_writes(&self) -> bool {
+        self.shards.iter().all(|shard| {
             shard.check_unsealed().is_ok() && append::try_all(&shard.partition, &shard.leader)
-        };
-        let fits = |bytes| {
-            bytes <= commit::one_entry_bytes_max(first)
-                && log.has_capacity_after(first.partition.group, 1, bytes)
-        };
-        partitions.all(is_local)
-            && !first.directory.is_disk_low()
-            && self.shards.iter().all(is_ready)
+        })
+    }
+
+    /// Whether the transaction is open and small, and the log accepts it now.
+    fn fits(&self) -> bool {
+        let first = &self.shards[0];
+        let (log, group) = (&first.partition.log, first.partition.group);
+        let is_small = |bytes: &usize| *bytes <= commit::one_entry_bytes_max(first);
+        !first.directory.is_disk_low()
             && log.admits()
-            && self.bytes().is_some_and(fits)
+            && self.bytes().filter(is_small).is_some_and(|it| log.has_capacity_after(group, 1, it))
     }
 
     /// Returns the size of the changes and the events, unless a shard has closed the transaction.
@@ -87,7 +88,7 @@ impl<R: Rt> LocalCommit<'_, R> {
     }
 
     /// Stages the changes at all shards with one commit time, and appends them with the events.
-    fn append(&self, after: CommitTime) -> Result<Lsn> {
+    fn append(&self, after: CommitTime) -> Result<(Lsn, CommitTime)> {
         let first = &self.shards[0];
         let mut time = first.now().max(after.next());
         for shard in &self.shards {
@@ -101,7 +102,8 @@ impl<R: Rt> LocalCommit<'_, R> {
             partition.stamp_append_time(&mut batch, now_ms);
             batches.push((partition.group, batch));
         }
-        first.partition.log.append_atomically(batches, now_ms, DiskUse::Reserve).map_err(of_log)
+        let appended = first.partition.log.append_atomically(batches, now_ms, DiskUse::Reserve);
+        Ok((appended.map_err(of_log)?, time))
     }
 
     /// Stages the changes of one shard, and returns their batch.

@@ -140,6 +140,8 @@ def names_of_others_are_left_alone(db):
     assert db.client.other.command("listProjections")["projections"] == []
     with fails(20):
         db.client.config.projections.drop()
+    with fails(20):
+        db.client.config.command("convertToCapped", "projections", size=4096)
     project(db, "orphan", "brief", [])
     cli("topic", "delete", "brief", "--yes")
     with fails(96):
