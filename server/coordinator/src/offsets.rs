@@ -6,7 +6,7 @@
 
 use crate::{
     Coordinator, Full, METADATA_BYTES_MAX, METADATA_PER_COMMIT_BYTES_MAX, OFFSETS_PER_COMMIT_MAX,
-    Part, Refused, at_most, check_name,
+    Part, Refused, at_most, check_name, classic,
     consumer::NativeEpochs,
     records::{self, Entry, Key, Value},
 };
@@ -80,7 +80,12 @@ impl Coordinator {
     }
 
     /// Fails if the group has no offset in a partition, and no memory for one.
-    pub fn check_room(&self, group: &str, topic: &str, partition: u32) -> Result<(), Refused> {
+    pub fn check_room(
+        &self,
+        group: &str,
+        topic: &str,
+        partition: u32,
+    ) -> Result<(), classic::Refused> {
         let part = Part { topic: self.interned(topic), partition };
         let is_known = self.offsets.get(group).is_some_and(|all| all.contains_key(&part));
         if is_known { Ok(()) } else { Ok(self.check_memory(group).map(drop)?) }

@@ -16,8 +16,8 @@ use crate::{
 use bytes::Bytes;
 use millpond_kafka::Request;
 use millpond_node::{
-    NodeError, budget::MemoryPermit, calls::Channel, config::FETCH_BYTES_MAX, metrics::RequestKind,
-    partition::Produced, produce::Outcome,
+    NodeError, budget::MemoryPermit, calls::Channel, config::FETCH_BYTES_MAX, documents::Presence,
+    metrics::RequestKind, partition::Produced, produce::Outcome,
 };
 use millpond_runtime::{Nanos, Rt, TransportSecurity};
 use millpond_wire::messages::Kind;
@@ -244,6 +244,8 @@ pub(crate) struct Conn<R: Rt> {
     pub(crate) heartbeat: Cell<Nanos>,
     /// The principal; `User:ANONYMOUS` if unauthenticated.
     pub(crate) principal: RefCell<Rc<str>>,
+    /// Tells the transactions that have used the connection when it has closed.
+    pub(crate) presence: Presence,
     /// When it was accepted.
     pub(crate) opened: Nanos,
     /// Whether a valid first request has been received.
@@ -327,6 +329,7 @@ impl<R: Rt> Conn<R> {
             session: RefCell::default(),
             client_id: RefCell::new(Rc::from("")),
             principal: RefCell::new(Rc::from(ANONYMOUS)),
+            presence: Presence::default(),
             responses: RefCell::default(),
             cost: Cell::new(0),
             deferred: Cell::new(0),

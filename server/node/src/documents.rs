@@ -67,6 +67,7 @@ mod watch;
 mod write;
 
 pub use crate::cursors::List;
+pub use crate::transactions::Presence;
 pub use batch::Batch;
 pub use cursor::{CursorOptions, Sessions};
 pub use ddl::Created;

@@ -53,7 +53,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Runs `call` on the core of the coordinator of `group`.
-    pub(crate) async fn with_group<T, F>(
+    async fn with_group<T, F>(
         self: &Rc<Self>,
         group: &str,
         call: impl FnOnce(Rc<Self>, CoordinatorRef, u32) -> F + Send + 'static,

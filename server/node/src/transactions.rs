@@ -16,13 +16,15 @@ use millpond_shard::{
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 /// How long a transaction may stay open, as MongoDB's `transactionLifetimeLimitSeconds`.
-const LIFETIME_MS: i64 = 60_000;
+pub(crate) const LIFETIME_MS: i64 = 60_000;
+/// How long it may be idle once its connection has closed. A driver can continue on another one.
+const ABANDONED_MS: i64 = 5_000;
 /// Parts of the table with a lock each, and the sessions in one of them.
 const STRIPES: usize = 64;
 const STRIPE_SESSIONS_MAX: usize = 512;
@@ -33,6 +35,10 @@ const NODE_EVENT_BYTES_MAX: usize = 32 << 20;
 const EVENT_OVERHEAD_BYTES: usize = 96;
 /// What an offset counts for besides the name of its group. Each costs a request at the commit.
 const OFFSET_OVERHEAD_BYTES: usize = 4096;
+
+/// A value that lives as long as a connection, so that transactions notice its end on any core.
+#[derive(Debug, Default)]
+pub struct Presence(Arc<()>);
 
 /// How far a transaction has come.
 #[derive(Clone, Debug, PartialEq)]
@@ -107,6 +113,8 @@ struct State {
     phase: Phase,
     /// Whether a command is executing.
     is_busy: bool,
+    /// The connection of its last command, and the end of that command.
+    last_use: Option<(Weak<()>, CommitTime)>,
     effects: Effects,
     /// The first participant or else the carrier, which outlives the effects.
     witness: Option<GroupId>,
@@ -151,6 +159,12 @@ impl Transaction {
         self.state().phase = phase;
     }
 
+    /// Returns the shards that it has written to and the ids of its events' topics, while it is open.
+    pub(crate) fn recipients(&self) -> (Vec<GroupId>, Vec<u64>) {
+        let Effects { participants, events, .. } = &self.state().effects;
+        (participants.clone(), events.keys().map(|(topic_id, _)| *topic_id).collect())
+    }
+
     /// Whether it is older than a transaction may stay open.
     pub(crate) fn has_expired(&self, now: CommitTime) -> bool {
         now.ms() - self.began.ms() > LIFETIME_MS
@@ -174,6 +188,20 @@ impl Transaction {
         let mut state = self.state();
         state.open()?;
         Ok(!std::mem::replace(&mut state.is_busy, true))
+    }
+
+    /// Notes the connection of the command that ends at `now`.
+    pub(crate) fn note_use(&self, connection: &Presence, now: CommitTime) {
+        self.state().last_use = Some((Arc::downgrade(&connection.0), now));
+    }
+
+    /// Whether its client has probably died: it is idle, and its last connection has closed.
+    pub(crate) fn is_abandoned(&self, now: CommitTime) -> bool {
+        let state = self.state();
+        let is_gone = |(connection, used): &(Weak<()>, CommitTime)| {
+            connection.strong_count() == 0 && now.ms() - used.ms() > ABANDONED_MS
+        };
+        !state.is_busy && state.last_use.as_ref().is_some_and(is_gone)
     }
 
     pub(crate) fn end_command(&self) {
@@ -354,8 +382,13 @@ impl Transactions {
         }
         let memory = EventMemory { used: Arc::clone(&self.event_bytes), bytes: 0 };
         let effects = Effects { view, memory, ..Effects::default() };
-        let state =
-            Mutex::new(State { phase: Phase::Open, is_busy: false, effects, witness: None });
+        let state = Mutex::new(State {
+            phase: Phase::Open,
+            is_busy: false,
+            last_use: None,
+            effects,
+            witness: None,
+        });
         let new = Arc::new(Transaction { id, began: now, state });
         stripe.insert(id.session, Arc::clone(&new));
         Ok(new)

@@ -252,7 +252,14 @@ impl<'a, R: Rt> Call<'a, R> {
             self.documents().kill_cursor(batch.cursor).await?;
             return Err(refusal);
         }
+        let batch = Batch { snapshot: self.reported_snapshot(batch.snapshot), ..batch };
         Ok(Reply::of_batch(batch, namespace, is_first))
+    }
+
+    /// Returns the `atClusterTime` of a reply. It has none in a transaction, because drivers keep
+    /// it for the whole session.
+    pub(super) fn reported_snapshot(&self, time: Option<CommitTime>) -> Option<CommitTime> {
+        time.filter(|_| self.caller.transaction.is_none())
     }
 
     /// Opens a cursor over the entries of `list` that match `filter`.

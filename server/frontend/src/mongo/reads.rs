@@ -82,7 +82,7 @@ pub(super) async fn distinct<R: Rt>(call: &Call<'_, R>) -> Result {
     let mut fields = DocumentBuilder::with_capacity(found.value.byte_len() + reply::ENVELOPE_BYTES);
     fields
         .append("values", found.value)
-        .append_some("atClusterTime", found.snapshot.map(Timestamp::from));
+        .append_some("atClusterTime", call.reported_snapshot(found.snapshot).map(Timestamp::from));
     Ok(Reply { fields, time: Some(found.time), permit: found.permit })
 }
 

@@ -25,6 +25,7 @@ pub(super) async fn within<R: Rt>(
     };
     let inner = call.with_caller(step.caller(&call.caller));
     let mut reply = handle(&inner).await?;
+    step.note_connection(&call.conn.presence);
     let token = if inner.has_write_errors.get() { None } else { step.succeed() };
     reply.fields.append("recoveryToken", encode_token(token.map(|it| (it.shard.0, it.began))));
     Ok(reply)

@@ -64,6 +64,14 @@ pub enum CatalogError {
         /// The reason.
         why: String,
     },
+    /// A new topic cannot take the placement of a collection.
+    #[error("a topic cannot be placed beside {name}: {why}")]
+    BadBeside {
+        /// The collection's topic, shortened.
+        name: String,
+        /// The reason.
+        why: String,
+    },
     /// A topic of the name exists.
     #[error("topic {name} exists")]
     TopicExists {
@@ -209,6 +217,7 @@ impl CatalogError {
             | Self::Full { .. }
             | Self::BadReplication { .. }
             | Self::BadPlacement { .. }
+            | Self::BadBeside { .. }
             | Self::UnknownNode { .. }
             | Self::NodeRemoved { .. }
             | Self::StaleDisk { .. }
@@ -236,7 +245,7 @@ impl CatalogError {
             }
             Self::BadPartitions { .. } => Argument::Partitions,
             Self::BadReplication { .. } => Argument::Replication,
-            Self::BadPlacement { .. } => Argument::Placement,
+            Self::BadPlacement { .. } | Self::BadBeside { .. } => Argument::Placement,
             Self::Full { .. } => Argument::Limit,
             Self::TopicExists { .. }
             | Self::UnknownTopic { .. }
@@ -295,6 +304,9 @@ impl CatalogError {
             Self::Full { .. } => "delete what is no longer needed".into(),
             Self::BadReplication { .. } => {
                 "lower the replication factor, or add nodes (millpond serve --join)".into()
+            }
+            Self::BadBeside { .. } => {
+                "create the collection first, and give no replication factor".into()
             }
             Self::BadPlacement { .. } => "list only nodes that are in service, each once".into(),
             Self::UnknownNode { .. } => "list the nodes (millpond cluster status)".into(),

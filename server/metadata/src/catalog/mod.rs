@@ -628,13 +628,16 @@ impl Catalog {
 
     /// Validates the request for a topic that takes the placement of another.
     fn check_beside(&self, request: &CreateTopic) -> Result<NewReplicas, CatalogError> {
-        let others = &self.find_user_topic(&request.beside)?.partitions;
+        let refuse = |why: &str| CatalogError::BadBeside {
+            name: names::shorten(&request.beside),
+            why: why.into(),
+        };
+        let topic = self.topic(&request.beside).filter(|topic| !topic.internal);
+        let others = &topic.ok_or_else(|| refuse("it does not exist"))?.partitions;
         let count = if request.partitions == 0 { others.len() as u32 } else { request.partitions };
         self.check_count(&request.name, count, count as usize)?;
         if request.replication != 0 || !request.placements.is_empty() {
-            let (name, value) = ("beside".into(), request.beside.clone());
-            let why = "the request also chooses replicas".into();
-            return Err(CatalogError::BadSetting { name, value, why });
+            return Err(refuse("the request also chooses replicas"));
         }
         let place = |other: &Partition| (other.log_dir, other.target_nodes());
         Ok(NewReplicas::Beside(others.iter().cycle().take(count as usize).map(place).collect()))

@@ -115,12 +115,9 @@ impl<R: Rt> Documents<'_, R> {
         let Some(Position { topic, .. }) = self.position_of(&first).await? else { return Ok(true) };
         let share = self.core.check_group_share(user, first.group.clone()).await?;
         share.map_err(|why| DocumentError::failed(Code::OPERATION_FAILED, why.to_string()))?;
-        let (group, name) = (first.group.clone(), topic.clone());
-        let room = self.core.with_group(&first.group, move |_, handle, _| async move {
-            Ok(handle.coordinator.borrow().check_room(&group, &name, first.partition))
-        });
-        room.await?
-            .map_err(|why| DocumentError::failed(Code::OPERATION_FAILED, why.to_string()))?;
+        let room =
+            self.core.check_offset_room(&first.group, topic.clone(), first.partition).await?;
+        room.map_err(|why| DocumentError::failed(Code::OPERATION_FAILED, why.to_string()))?;
         let partitions = vec![TopicPartitions { topic, partitions: vec![first.partition] }];
         let fetched =
             self.core.fetch_offsets(FetchOffsets { group: first.group, partitions }).await?;

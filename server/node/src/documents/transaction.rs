@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     core::Core,
-    transactions::{Phase, Transaction},
+    transactions::{Phase, Presence, Transaction},
 };
 use millpond_query::{Code, Error};
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
@@ -41,6 +41,11 @@ impl<R: Rt> Step<R> {
     #[must_use]
     pub fn caller(&self, outside: &Caller) -> Caller {
         Caller { transaction: Some(Arc::clone(&self.transaction)), ..outside.clone() }
+    }
+
+    /// Notes the command's connection. If that closes, the transaction soon loses its locks.
+    pub fn note_connection(&self, connection: &Presence) {
+        self.transaction.note_use(connection, self.core.cluster_time());
     }
 
     /// Ends the command, and leaves the transaction open.
@@ -128,8 +133,11 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Whether this node may still commit a transaction that is open at a shard.
     pub(super) fn is_transaction_alive(self, id: TransactionId) -> bool {
-        let found = self.core.find_transaction(id).ok().flatten();
-        found.is_some_and(|it| matches!(it.phase(), Phase::Open | Phase::Committing))
+        let Ok(Some(transaction)) = self.core.find_transaction(id) else { return false };
+        if transaction.is_abandoned(self.core.cluster_time()) {
+            self.core.abort(&transaction, no_such_transaction("its connection has closed"));
+        }
+        matches!(transaction.phase(), Phase::Open | Phase::Committing)
     }
 
     /// Aborts this node's open transactions of some sessions.

@@ -51,6 +51,20 @@ impl<R: Rt> Core<R> {
         .await
     }
 
+    /// Fails if a group has no offset in a partition, and no memory for one.
+    pub(crate) async fn check_offset_room(
+        self: &Rc<Self>,
+        group: &str,
+        topic: String,
+        partition: u32,
+    ) -> GroupResult<()> {
+        let name = group.to_owned();
+        self.with_group(group, move |_, handle, _| async move {
+            Ok(handle.coordinator.borrow().check_room(&name, &topic, partition))
+        })
+        .await
+    }
+
     /// Returns a member's assignment once the group leader has sent it and it is durable.
     pub async fn sync_group(self: &Rc<Self>, sync: Sync) -> GroupResult<Synced> {
         let group = sync.identity.group.clone();

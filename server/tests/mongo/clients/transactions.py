@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import subprocess
 import sys
 import threading
 import time
@@ -55,6 +56,9 @@ def conflicts_wait_or_fail(db):
     assert counters.find_one(session=reader)["n"] == 0
     counters.update_one({"_id": 1}, {"$inc": {"n": 1}})
     assert counters.find_one(session=reader)["n"] == 0
+    # The Java driver would refuse the session's next transaction.
+    assert "atClusterTime" not in db.command("find", "counters", session=reader)["cursor"]
+    assert "atClusterTime" not in db.command("distinct", "counters", key="n", session=reader)
     with fails(112):
         counters.update_one({"_id": 1}, {"$inc": {"n": 1}}, session=reader)
 
@@ -69,6 +73,22 @@ def conflicts_wait_or_fail(db):
         blind.commit_transaction()
         plain.result()
     assert counters.find_one({"_id": 1})["n"] == 30
+
+
+def locks_of_a_dead_client_are_released_early(db):
+    db.held.insert_many([{"_id": 1}, {"_id": 2}])
+    patient = begin(db.client)
+    db.held.delete_one({"_id": 2}, session=patient)
+    dies = f"""import os, pymongo
+client = pymongo.MongoClient({NODES[0].address!r})
+session = client.start_session()
+session.start_transaction()
+client.{db.name}.held.delete_one({{"_id": 1}}, session=session)
+os._exit(0)"""
+    subprocess.run([sys.executable, "-c", dies], check=True)
+    with pymongo.timeout(30):
+        assert db.held.update_one({"_id": 1}, {"$set": {"free": True}}).modified_count == 1
+    patient.commit_transaction()
 
 
 def events_follow_the_commit(db):
@@ -203,6 +223,7 @@ def semantics():
     db = NODES[0].client.shop
     own_changes_are_seen_through_indexes_and_cursors(db)
     conflicts_wait_or_fail(db)
+    locks_of_a_dead_client_are_released_early(db)
     events_follow_the_commit(db)
     large_transactions_commit_or_are_refused(db)
     a_first_array_is_matched_once(db)
