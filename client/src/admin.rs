@@ -6,12 +6,13 @@ use crate::{
     isolation::Isolation,
 };
 use millpond_wire::messages::{
-    AlterNode, AlterQuota, AlterTopic, AlterUser, Code, CommitOffsets, CommitOffsetsReply,
-    CreateTopic, DeleteGroup, DeleteRecords, DeleteRecordsReply, DeleteTopic, DescribeCluster,
-    DescribeClusterReply, DescribeGroup, DescribeGroupReply, Done, FetchOffsets, FetchOffsetsReply,
-    GroupListing, Kind, ListGroups, ListGroupsReply, ListOffset, ListOffsets, ListOffsetsReply,
-    ListQuotas, ListQuotasReply, ListUsers, ListUsersReply, Metadata, MetadataReply, NodeChange,
-    Position, Rebalance, RebalanceReply, Setting, TopicInfo, TopicReply, UserInfo,
+    AclEntry, AlterAcls, AlterNode, AlterQuota, AlterTopic, AlterUser, Code, CommitOffsets,
+    CommitOffsetsReply, CreateTopic, DeleteGroup, DeleteRecords, DeleteRecordsReply, DeleteTopic,
+    DescribeCluster, DescribeClusterReply, DescribeGroup, DescribeGroupReply, Done, FetchOffsets,
+    FetchOffsetsReply, GroupListing, Kind, ListAcls, ListAclsReply, ListGroups, ListGroupsReply,
+    ListOffset, ListOffsets, ListOffsetsReply, ListQuotas, ListQuotasReply, ListUsers,
+    ListUsersReply, Metadata, MetadataReply, NodeChange, Position, Rebalance, RebalanceReply,
+    Setting, TopicInfo, TopicReply, UserInfo,
 };
 use prost::Message;
 use std::{collections::HashMap, time::Instant};
@@ -298,11 +299,16 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn list_topics(&self, internal: bool) -> Result<Vec<TopicInfo>> {
-        Ok(self
-            .client
-            .request_metadata(Metadata { topics: Vec::new(), internal, rack: String::new() })
-            .await?
-            .topics)
+        Ok(self.client.request_metadata(Metadata { internal, ..Metadata::default() }).await?.topics)
+    }
+
+    /// Returns all topics without their settings, and the endpoints that their partitions refer to.
+    ///
+    /// # Errors
+    /// If the request times out.
+    pub async fn placement(&self, internal: bool) -> Result<MetadataReply> {
+        let request = Metadata { internal, brief: true, ..Metadata::default() };
+        self.client.request("listing topics", Kind::Metadata, &request, RetryPolicy::Always).await
     }
 
     /// Returns a topic's settings, the location and offset range of each partition, and the
@@ -530,6 +536,30 @@ impl Admin {
             .request("listing users", Kind::ListUsers, &ListUsers {}, RetryPolicy::Always)
             .await?;
         Ok(reply.users)
+    }
+
+    /// Lists all ACLs.
+    ///
+    /// # Errors
+    /// If the request times out.
+    pub async fn list_acls(&self) -> Result<Vec<AclEntry>> {
+        let reply: ListAclsReply = self
+            .client
+            .request("listing ACLs", Kind::ListAcls, &ListAcls {}, RetryPolicy::Always)
+            .await?;
+        Ok(reply.acls)
+    }
+
+    /// Adds and removes ACLs.
+    ///
+    /// # Errors
+    /// If an ACL is invalid, or the request times out.
+    pub async fn alter_acls(&self, change: AlterAcls) -> Result<()> {
+        let _: Done = self
+            .client
+            .request("changing ACLs", Kind::AlterAcls, &change, RetryPolicy::Always)
+            .await?;
+        Ok(())
     }
 
     /// Sets or deletes a user's credentials.

@@ -275,7 +275,7 @@ impl Client {
     pub async fn metadata(&self, topics: &[&str]) -> Result<MetadataReply> {
         let topics = topics.iter().map(|t| (*t).to_owned()).collect();
         let request =
-            wire::Metadata { topics, internal: false, rack: self.inner.config.rack.clone() };
+            wire::Metadata { topics, rack: self.inner.config.rack.clone(), ..<_>::default() };
         self.request_metadata(request).await
     }
 

@@ -12,7 +12,7 @@
 //! - `pool`: the connections and sessions of operations on documents
 //! - `metadata`, [`client`]: the metadata cache and request routing
 //! - `isolation`: isolation levels and the filtering of aborted transactions
-//! - [`admin`], [`producer`]: administration and writing
+//! - [`admin`], `activity`, [`producer`]: administration, monitoring and writing
 //! - `fetch`, `position`: prefetching and start positions
 //! - [`replay`], [`consumer`]: reading
 //! - [`collection`]: documents, queries and transactions
@@ -27,6 +27,7 @@
 #[doc = include_str!("../../README.md")]
 struct Readme;
 
+mod activity;
 pub mod admin;
 mod backoff;
 pub mod client;
@@ -44,6 +45,7 @@ pub mod producer;
 pub mod replay;
 mod tls;
 
+pub use activity::Activity;
 pub use admin::{Admin, FoundOffset, NewTopic, OffsetSpec, setting};
 /// The types and macros of documents, in the version that [`Collection`] uses.
 pub use bson;

@@ -127,7 +127,7 @@ pub(crate) fn redirection(failure: &Failure) -> Option<Arc<str>> {
         .then(|| endpoint_name(&failure.host, failure.port))
 }
 
-fn endpoint_name(host: &str, port: u32) -> Arc<str> {
+pub(crate) fn endpoint_name(host: &str, port: u32) -> Arc<str> {
     if host.contains(':') && !host.starts_with('[') {
         format!("[{host}]:{port}").into()
     } else {

@@ -24,6 +24,7 @@ use std::{
     cmp::Reverse,
     collections::BinaryHeap,
     future::poll_fn,
+    ops::Range,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -63,6 +64,7 @@ pub struct Replay {
     client: Client,
     topic: String,
     partitions: Option<Vec<u32>>,
+    ranges: Option<Vec<Range<u64>>>,
     from: Position,
     to: Position,
     buffer_bytes: usize,
@@ -84,6 +86,7 @@ impl Replay {
             client,
             topic,
             partitions: None,
+            ranges: None,
             from: Position::Earliest,
             to: Position::Latest,
             buffer_bytes: 64 * 1024 * 1024,
@@ -115,7 +118,15 @@ impl Replay {
 
     /// Only these partitions. Default: all.
     pub fn partitions(mut self, partitions: impl IntoIterator<Item = u32>) -> Self {
-        self.partitions = Some(partitions.into_iter().collect());
+        (self.partitions, self.ranges) = (Some(partitions.into_iter().collect()), None);
+        self
+    }
+
+    /// Only these offsets of these partitions. [`Replay::from`] and [`Replay::to`] then only select
+    /// records by their timestamps.
+    pub fn ranges(mut self, ranges: impl IntoIterator<Item = (u32, Range<u64>)>) -> Self {
+        let (partitions, ranges) = ranges.into_iter().unzip();
+        (self.partitions, self.ranges) = (Some(partitions), Some(ranges));
         self
     }
 
@@ -201,10 +212,15 @@ impl Replay {
         // Negative timestamps cannot be looked up.
         let first =
             if matches!(self.from, Position::Time(..0)) { Position::Earliest } else { self.from };
-        let from = resolve(&self.client, self.isolation, &self.topic, &at(first)).await?;
         // Records before the end time may lie anywhere up to the end.
         let last = if matches!(self.to, Position::Time(_)) { Position::Latest } else { self.to };
-        let to = resolve(&self.client, self.isolation, &self.topic, &at(last)).await?;
+        let (from, to) = match self.ranges {
+            Some(ranges) => ranges.into_iter().map(|range| (range.start, range.end)).unzip(),
+            None => (
+                resolve(&self.client, self.isolation, &self.topic, &at(first)).await?,
+                resolve(&self.client, self.isolation, &self.topic, &at(last)).await?,
+            ),
+        };
         let reset = if matches!(self.from, Position::Offset(_)) {
             OffsetReset::Fail
         } else {

@@ -1,8 +1,12 @@
 //! TLS for client connections.
 
+mod pinned;
+
 use bytes::{Buf, BytesMut};
+use pinned::Pinned;
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore,
+    client::WebPkiServerVerifier,
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
@@ -46,30 +50,58 @@ impl Tls {
         Self::read(authority.as_ref(), Some((cert.as_ref(), key.as_ref())))
     }
 
+    /// Trusts a server that has the certificate in this PEM file, whatever its name and its issuer.
+    /// With an `authority`, other servers are trusted as by [`Tls::with_authority`].
+    ///
+    /// # Errors
+    /// If a file cannot be read or is invalid.
+    pub fn with_certificate(file: &Path, authority: Option<&Path>) -> io::Result<Self> {
+        let provider = Arc::new(ring::default_provider());
+        let verifier = |file| {
+            let roots = Arc::new(read_roots(file)?);
+            WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
+                .build()
+                .map_err(invalid)
+        };
+        let pinned = Pinned {
+            certificate: CertificateDer::from_pem_file(file).map_err(invalid)?,
+            others: authority.map(verifier).transpose()?,
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let config =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config =
+            config.map_err(invalid)?.dangerous().with_custom_certificate_verifier(Arc::new(pinned));
+        Ok(Self(Arc::new(config.with_no_client_auth())))
+    }
+
     fn read(authority: &Path, identity: Option<(&Path, &Path)>) -> io::Result<Self> {
-        let bad = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
-        let mut roots = RootCertStore::empty();
-        for root in CertificateDer::pem_file_iter(authority).map_err(|e| bad(e.to_string()))? {
-            roots.add(root.map_err(|e| bad(e.to_string()))?).map_err(|e| bad(e.to_string()))?;
-        }
-        if roots.is_empty() {
-            return Err(bad("no certificate found in the file".into()));
-        }
+        let roots = read_roots(authority)?;
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions();
-        let config = config.map_err(|e| bad(e.to_string()))?.with_root_certificates(roots);
+        let config = config.map_err(invalid)?.with_root_certificates(roots);
         let Some((cert, key)) = identity else {
             return Ok(Self(Arc::new(config.with_no_client_auth())));
         };
         let chain =
             CertificateDer::pem_file_iter(cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        let chain = chain.map_err(|e| bad(format!("{}: {e}", cert.display())))?;
+        let chain = chain.map_err(|e| invalid(format!("{}: {e}", cert.display())))?;
         let key = PrivateKeyDer::from_pem_file(key)
-            .map_err(|e| bad(format!("{}: {e}", key.display())))?;
-        Ok(Self(Arc::new(
-            config.with_client_auth_cert(chain, key).map_err(|e| bad(e.to_string()))?,
-        )))
+            .map_err(|e| invalid(format!("{}: {e}", key.display())))?;
+        Ok(Self(Arc::new(config.with_client_auth_cert(chain, key).map_err(invalid)?)))
     }
+}
+
+fn invalid(why: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.to_string())
+}
+
+fn read_roots(authority: &Path) -> io::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    for root in CertificateDer::pem_file_iter(authority).map_err(invalid)? {
+        roots.add(root.map_err(invalid)?).map_err(invalid)?;
+    }
+    if roots.is_empty() { Err(invalid("no certificate found in the file")) } else { Ok(roots) }
 }
 
 /// TLS state of one connection. All I/O goes through the stream passed to each call.

@@ -12,7 +12,7 @@ use prost::Message;
 const LIMIT: usize = 4 << 20;
 const DECODER: Decoder = Decoder { frame_bytes_max: LIMIT };
 /// Number of frame kinds, including `Unknown`.
-const KINDS: u16 = Kind::Command as u16 + 1;
+const KINDS: u16 = Kind::COUNT as u16;
 
 /// Decodes a stream in chunks of `cut` bytes. Returns the frames and the error that ended decoding,
 /// if any.
@@ -108,6 +108,8 @@ fn check_frame(frame: &Frame) {
         EndTransaction: EndTransaction EndTransactionReply,
         AlterUser: AlterUser Done,
         ListUsers: ListUsers ListUsersReply,
+        NodeActivity: NodeActivity NodeActivityReply,
+        ListAcls: ListAcls ListAclsReply,
         DisownTransaction: DisownTransaction DisownTransactionReply,
         WhoLeads: Leads Leads,
         Login: Login LoginReply,

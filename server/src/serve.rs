@@ -14,6 +14,7 @@ use crate::{
     http::{self, About, HttpSecurity, NodeView},
     resolve,
 };
+use millpond_console::Address;
 use millpond_node::{
     NodeConfig, Shared, Stage,
     mesh::{self, Call},
@@ -25,12 +26,12 @@ use millpond_runtime::{
     Cores, CoresConfig,
     any::{AnyRt, RuntimeKind},
     mailbox::{Receiver, mailbox},
-    tls::{Secure, Tls},
+    tls::{Secure, Tls, TlsFiles},
 };
 use std::{
     fs::{self, File, TryLockError},
     future::Future,
-    net::SocketAddr,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::Path,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
@@ -56,6 +57,8 @@ pub struct ServeConfig {
     pub http: Option<SocketAddr>,
     /// TLS configuration; `None` means plaintext.
     pub tls: Option<Tls>,
+    /// The files of that configuration.
+    pub tls_files: Option<TlsFiles>,
     /// The CPU of each core; `None` leaves it to the scheduler.
     pub cpus: Vec<Option<usize>>,
     /// Size of the thread pool for compression and similar work.
@@ -114,7 +117,8 @@ pub async fn run(
     let http_at = listener.as_ref().and_then(|l| l.local_addr().ok());
     let shared = Arc::new(Shared::new());
     let cores = start(&config, &shared)?;
-    let view: Arc<dyn NodeView> = Arc::new(View::new(Arc::clone(&shared), config.cpus.len()));
+    let view: Arc<dyn NodeView> =
+        Arc::new(View::new(Arc::clone(&shared), config.cpus.len(), Access::of(&config)));
     let (http_stop, http_stopped) = oneshot::channel::<()>();
     let serving = listener.map(|listener| {
         let stop = async {
@@ -336,8 +340,33 @@ pub(crate) fn seed() -> u64 {
     std::collections::hash_map::RandomState::new().build_hasher().finish()
 }
 
+/// What a client on the same machine needs to connect, besides the port.
+struct Access {
+    ip: IpAddr,
+    needs_login: bool,
+    checks_rights: bool,
+    tls: Option<TlsFiles>,
+}
+
+impl Access {
+    fn of(config: &ServeConfig) -> Self {
+        let ip = match config.node.listen.ip() {
+            IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        Self {
+            ip,
+            needs_login: config.node.authenticate,
+            checks_rights: config.node.security.authorize,
+            tls: config.tls_files.clone(),
+        }
+    }
+}
+
 /// Node state for the HTTP endpoints.
 struct View {
+    access: Access,
     shared: Arc<Shared>,
     cores: usize,
     started_ms: i64,
@@ -346,14 +375,33 @@ struct View {
 }
 
 impl View {
-    fn new(shared: Arc<Shared>, cores: usize) -> Self {
+    fn new(shared: Arc<Shared>, cores: usize, access: Access) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
+            access,
             shared,
             cores,
             started_ms: now.as_millis() as i64,
             last_reports: Mutex::new(vec![(0, Instant::now()); cores]),
         }
+    }
+}
+
+impl millpond_console::Node for View {
+    fn address(&self) -> Result<Address, String> {
+        let Stage::Serving { identity, port, .. } = self.shared.stage() else {
+            return Err(self.unready().join("; "));
+        };
+        let Access { ip, needs_login, checks_rights, tls } = &self.access;
+        Ok(Address {
+            server: SocketAddr::new(*ip, port).to_string(),
+            node_id: identity.node_id,
+            cluster_id: identity.cluster(),
+            needs_login: *needs_login,
+            checks_rights: *checks_rights,
+            certificate: tls.as_ref().map(|files| files.cert.clone()),
+            authority: tls.as_ref().and_then(|files| files.node_ca.clone()),
+        })
     }
 }
 

@@ -63,6 +63,9 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
         ],
         &[],
     ),
+    ("millpond-formats", &["millpond-bson"], &[]),
+    // The console accesses its node as a client does, so it has no rights of its own.
+    ("millpond-console", &["millpond-bson", "millpond-client", "millpond-formats"], &[]),
     // The benchmark harness accesses a server as a client does, and the disk directly.
     (
         "millpond-bench",
@@ -74,7 +77,9 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
         &[
             "millpond-bson",
             "millpond-client",
+            "millpond-console",
             "millpond-coordinator",
+            "millpond-formats",
             "millpond-frontend",
             "millpond-log",
             "millpond-metadata",
@@ -121,13 +126,14 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("rand", &["millpond-bench", "millpond-client", "millpond-runtime"]),
     // `ring` provides `SystemRandom`: secrets must not be derived from a seed. Code on the cores
     // uses only `tokio::sync`, which needs no runtime; clippy.toml forbids the rest.
-    ("ring", &["millpond", "millpond-client", "millpond-metadata"]),
+    ("ring", &["millpond", "millpond-client", "millpond-console", "millpond-metadata"]),
     (
         "tokio",
         &[
             "millpond",
             "millpond-bench",
             "millpond-client",
+            "millpond-console",
             "millpond-coordinator",
             "millpond-log",
             "millpond-node",
@@ -139,7 +145,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     // HTTP, on the control thread.
     ("tokio-rustls", &["millpond"]),
     ("tokio-stream", &["millpond-bench", "millpond-client"]),
-    ("axum", &["millpond"]),
+    ("axum", &["millpond", "millpond-console"]),
     ("prometheus-client", &["millpond"]),
     ("clap", &["millpond", "millpond-bench"]),
     // Alternatives to the crates above are not allowed anywhere.

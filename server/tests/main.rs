@@ -12,6 +12,7 @@
 mod bounded;
 mod cli;
 mod cluster;
+mod console;
 mod crash;
 mod dependencies;
 mod docs;

@@ -25,6 +25,8 @@ pub(crate) struct Node {
     replace: Option<u64>,
     /// The value of `--memory`.
     pub(crate) memory: &'static str,
+    /// The value of `--http`.
+    pub(crate) http: String,
     /// Extra arguments for `serve`.
     pub(crate) extra_args: Vec<String>,
     /// Soft and hard limit of open files; inherited if `None`.
@@ -68,6 +70,7 @@ impl Node {
             rack: String::new(),
             replace,
             memory: "256MiB",
+            http: "off".into(),
             extra_args: Vec::new(),
             open_files_max: None,
         }
@@ -120,7 +123,7 @@ impl Node {
             .expect("a log file");
         let mut child = self
             .program()
-            .args(["serve", "--http", "off", "--no-pin", "--memory", self.memory, "--json"])
+            .args(["serve", "--http", &self.http, "--no-pin", "--memory", self.memory, "--json"])
             .args(["--cores", &CORES.to_string(), "--listen", &self.address()])
             .arg("--data")
             .arg(self.data())

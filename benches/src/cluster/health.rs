@@ -54,7 +54,7 @@ pub(crate) async fn problem_at(address: &str, nodes: usize) -> Result<Option<Str
 pub(crate) async fn metadata(conn: &mut Conn) -> Result<MetadataReply> {
     conn.request(
         Kind::Metadata,
-        &Metadata { topics: Vec::new(), internal: true, rack: String::new() },
+        &Metadata { topics: Vec::new(), internal: true, rack: String::new(), brief: false },
     )
     .await
     .context("fetching metadata")

@@ -5,6 +5,12 @@
 //!
 //! Fields are only ever added, with new tags. An absent field has its default value, as in proto3.
 
+mod activity;
+
+pub use activity::{
+    GroupLag, NodeActivity, NodeActivityReply, OpenTransaction, Sample, SlowCommand, TopicRate,
+};
+
 use prost::Message;
 
 /// The request type, encoded in the frame header.
@@ -92,15 +98,27 @@ pub enum Kind {
     /// [`Done`] → [`Done`]. The payloads are a MongoDB command with its `$db`, and its reply, each
     /// one BSON document.
     Command = 36,
+    /// [`NodeActivity`] → [`NodeActivityReply`]. Handled by the receiving node, never forwarded.
+    NodeActivity = 37,
+    /// [`ListAcls`] → [`ListAclsReply`].
+    ListAcls = 38,
 }
 
 impl Kind {
+    /// The number of kinds, including [`Kind::Unknown`].
+    pub const COUNT: usize = Self::ListAcls as usize + 1;
+
     /// Whether this is an ordinary client request, as opposed to one for nodes and operators.
     #[must_use]
     pub fn is_for_clients(self) -> bool {
         let later = matches!(
             self,
-            Self::AlterUser | Self::ListUsers | Self::AlterAcls | Self::Login | Self::Command
+            Self::AlterUser
+                | Self::ListUsers
+                | Self::AlterAcls
+                | Self::ListAcls
+                | Self::Login
+                | Self::Command
         );
         later
             || !matches!(self, Self::Unknown | Self::Hello | Self::Ping)
@@ -366,6 +384,9 @@ pub struct Metadata {
     /// The client's rack, for [`PartitionInfo::rack_replica`]; empty if none.
     #[prost(string, tag = "3")]
     pub rack: String,
+    /// Whether to omit the settings of the topics.
+    #[prost(bool, tag = "4")]
+    pub brief: bool,
 }
 
 /// The address of a core.
@@ -414,6 +435,9 @@ pub struct PartitionInfo {
     /// [`MetadataReply::endpoints`].
     #[prost(uint32, optional, tag = "8")]
     pub rack_replica: Option<u32>,
+    /// The nodes to which its replicas are being moved; empty if there is no move.
+    #[prost(uint64, repeated, tag = "9")]
+    pub moving_to: Vec<u64>,
 }
 
 /// A setting and its value as text.
@@ -452,6 +476,9 @@ pub struct TopicInfo {
     /// `name`.
     #[prost(message, optional, tag = "6")]
     pub failure: Option<Failure>,
+    /// The database and the name of the collection whose changes it holds; empty for a plain topic.
+    #[prost(string, tag = "7")]
+    pub collection: String,
 }
 
 /// Response to [`Metadata`].
@@ -1243,6 +1270,18 @@ pub struct AlterAcls {
     /// The entries to remove.
     #[prost(message, repeated, tag = "2")]
     pub remove: Vec<AclEntry>,
+}
+
+/// Lists all ACLs.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct ListAcls {}
+
+/// Response to [`ListAcls`].
+#[derive(Clone, PartialEq, Message)]
+pub struct ListAclsReply {
+    /// The ACLs.
+    #[prost(message, repeated, tag = "1")]
+    pub acls: Vec<AclEntry>,
 }
 
 /// An empty request, used for keep-alive and to measure round-trip time.

@@ -52,6 +52,7 @@ pub mod meta;
 pub mod metrics;
 mod node_info;
 pub mod offset_lookup;
+mod open_transactions;
 pub mod partition;
 pub mod partition_info;
 pub mod produce;

@@ -1,7 +1,10 @@
 //! State shared by the cores and the control thread: lifecycle stage, listener ports and metrics.
 
 use crate::{
-    addresses::Addresses, evaluator::Turn, metrics::CoreSnapshot, transactions::Transactions,
+    addresses::Addresses,
+    evaluator::Turn,
+    metrics::{CoreSnapshot, History},
+    transactions::Transactions,
     watch::Watch,
 };
 use millpond_metadata::catalog::DiskGeneration;
@@ -127,6 +130,7 @@ pub struct Shared {
     drained: Watch<usize>,
     listeners: Watch<Vec<Option<CorePorts>>>,
     snapshots: Mutex<Vec<CoreSnapshot>>,
+    history: Mutex<History>,
     catching_up: AtomicBool,
     /// Disk generation counter.
     disk_generation: AtomicU64,
@@ -157,6 +161,7 @@ impl Shared {
             drained: Watch::default(),
             listeners: Watch::default(),
             snapshots: Mutex::default(),
+            history: Mutex::default(),
             catching_up: AtomicBool::new(false),
             disk_generation: AtomicU64::new(0),
             start: AtomicU64::new(0),
@@ -303,6 +308,16 @@ impl Shared {
         table.retain(|s| s.core != snapshot.core);
         table.push(snapshot);
         table.sort_by_key(|s| s.core);
+    }
+
+    /// Locks the node's history. The guard must not be held across an await.
+    pub fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the latest metrics to the history, if a sample is due at `now_ms`.
+    pub(crate) fn advance_history(&self, now_ms: i64) {
+        self.history().advance(now_ms, &self.table());
     }
 
     /// Returns the latest metrics of each core.

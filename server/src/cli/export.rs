@@ -3,7 +3,7 @@
 use super::{
     Global,
     documents::{
-        Format, Namespace, csv, lookup,
+        Format, Namespace,
         metadata::{self, Metadata},
         output::Output,
     },
@@ -16,6 +16,7 @@ use super::{
 use clap::{Args, ValueEnum};
 use millpond_bson::{Document, ValueRef, json};
 use millpond_client::{Client, Cursor, Position, bson};
+use millpond_formats::{csv, lookup};
 use serde_json::json;
 use std::{
     path::PathBuf,

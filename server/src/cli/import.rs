@@ -5,12 +5,7 @@
 
 use super::{
     Global,
-    documents::{
-        self, Format, Namespace, csv,
-        entry::{Entry, Place},
-        lookup,
-        metadata::Metadata,
-    },
+    documents::{self, Format, Namespace, metadata::Metadata},
     fail::{Fail, Result},
     input::{self, Input},
     out::Out,
@@ -20,6 +15,7 @@ use super::{
 use clap::{Args, ValueEnum};
 use millpond_bson::{DOCUMENT_BYTES_MAX, Document, DocumentBuilder, ObjectId, doc};
 use millpond_client::{Collection, bson};
+use millpond_formats::{Entry, Place, csv, lookup};
 use serde_json::json;
 use std::path::PathBuf;
 

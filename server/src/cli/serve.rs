@@ -105,7 +105,7 @@ pub(super) struct Serve {
         value_name = "true|false"
     )]
     auto_create_topics_enable: Option<bool>,
-    /// Address and port for metrics and health over HTTP, or `off` [default: 127.0.0.1:7480]
+    /// Address and port for the console, metrics and health, or `off` [default: 127.0.0.1:7480]
     #[arg(long, env = "MILLPOND_HTTP", hide_env_values = true, value_name = "ADDR:PORT")]
     http: Option<Http>,
     /// Number of cores, `all`, or a list of CPUs such as `0,2-5` [default: all]

@@ -5,6 +5,7 @@
 
 use super::HttpSecurity;
 use axum::{extract::connect_info::Connected, serve::IncomingStream};
+use millpond_console::Transport;
 use millpond_runtime::{TransportSecurity, tls::Tls};
 use std::{
     collections::VecDeque,
@@ -45,6 +46,15 @@ pub(super) struct BoundedListener {
 pub(super) struct Peer {
     /// Whether the client is authenticated, or authentication is not required.
     pub(super) is_allowed: bool,
+    pub(super) transport: Transport,
+}
+
+impl Peer {
+    fn plaintext(security: &HttpSecurity, from: SocketAddr) -> Self {
+        let is_local = from.ip().to_canonical().is_loopback();
+        let transport = if is_local { Transport::Loopback } else { Transport::Plaintext };
+        Self { is_allowed: !security.authenticate, transport }
+    }
 }
 
 impl BoundedListener {
@@ -132,8 +142,10 @@ impl axum::serve::Listener for BoundedListener {
                 }
                 accepted = accepted => accepted,
             };
+            // A response is written in parts, which must not wait for each other's acknowledgement.
+            let _ = stream.set_nodelay(true);
             let Some(tls) = self.security.tls.clone() else {
-                let peer = Peer { is_allowed: !self.security.authenticate };
+                let peer = Peer::plaintext(&self.security, from);
                 return (Connection::new(Box::new(stream), self.idle_timeout, place), peer);
             };
             let (security, idle_timeout) = (self.security.clone(), self.idle_timeout);
@@ -156,7 +168,7 @@ impl axum::serve::Listener for BoundedListener {
     }
 
     fn local_addr(&self) -> io::Result<Peer> {
-        Ok(Peer { is_allowed: true })
+        Ok(Peer::plaintext(&self.security, self.listener.local_addr()?))
     }
 }
 
@@ -168,13 +180,14 @@ async fn handshake(
 ) -> io::Result<(Box<dyn Io>, Peer)> {
     let mut first = [0];
     if tls.is_optional() && stream.peek(&mut first).await? == 1 && first[0] != HANDSHAKE {
-        return Ok((Box::new(stream), Peer { is_allowed: !security.authenticate }));
+        let peer = Peer::plaintext(security, stream.peer_addr()?);
+        return Ok((Box::new(stream), peer));
     }
     let stream = TlsAcceptor::from(tls.server()).accept(stream).await?;
     let (cert_kind, name) = tls.identify_peer(stream.get_ref().1.peer_certificates());
     let is_user = || name.is_some_and(|name| security.principals.user(&name).is_some());
     let is_allowed = !security.authenticate || cert_kind == TransportSecurity::Node || is_user();
-    Ok((Box::new(stream), Peer { is_allowed }))
+    Ok((Box::new(stream), Peer { is_allowed, transport: Transport::Tls }))
 }
 
 impl Connected<IncomingStream<'_, BoundedListener>> for Peer {

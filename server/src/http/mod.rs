@@ -1,4 +1,5 @@
-//! HTTP endpoints on the control thread: `/metrics`, `/livez`, `/readyz`, `/version`.
+//! HTTP endpoints on the control thread: `/metrics`, `/livez`, `/readyz`, `/version`, and the
+//! [console](millpond_console).
 //!
 //! The node implements [`NodeView`] and calls [`serve`] on the control thread's tokio runtime.
 //! Handlers never call into a core; they use the latest snapshots that the cores sent. At most
@@ -6,7 +7,8 @@
 //! [`IDLE_TIMEOUT`] is closed.
 //!
 //! `/livez` and `/readyz` need no authentication, because load balancers have no certificates. The
-//! other endpoints require a client certificate if authentication is enabled ([`HttpSecurity`]).
+//! other endpoints require a client certificate if authentication is enabled ([`HttpSecurity`]),
+//! and the console a login.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -20,8 +22,11 @@ mod tests;
 use crate::prometheus;
 use axum::{
     Json, Router,
-    extract::{ConnectInfo, FromRequestParts, State, connect_info::IntoMakeServiceWithConnectInfo},
+    extract::{
+        ConnectInfo, FromRequestParts, Request, State, connect_info::IntoMakeServiceWithConnectInfo,
+    },
     http::{StatusCode, Uri, header, request::Parts},
+    middleware::map_request,
     response::{IntoResponse, Response},
     routing::get,
 };
@@ -58,7 +63,7 @@ pub struct About {
 
 /// Node state exposed over HTTP. Called on the control thread for every request, so it must not
 /// block.
-pub trait NodeView: Send + Sync + 'static {
+pub trait NodeView: millpond_console::Node {
     /// The newest snapshot of every core.
     fn cores(&self) -> Vec<CoreSnapshot>;
     /// Returns the reasons to restart the process (cores that have stopped reporting). Empty if the
@@ -99,6 +104,8 @@ pub async fn serve(
 }
 
 fn routes(node: Arc<dyn NodeView>) -> IntoMakeServiceWithConnectInfo<Router, Peer> {
+    let console = millpond_console::routes(Arc::<dyn NodeView>::clone(&node))
+        .layer(map_request(add_transport));
     let routes = Router::new()
         .route("/metrics", get(metrics))
         .route("/livez", get(livez))
@@ -107,7 +114,12 @@ fn routes(node: Arc<dyn NodeView>) -> IntoMakeServiceWithConnectInfo<Router, Pee
         .fallback(unknown)
         .method_not_allowed_fallback(only_get)
         .with_state(node);
-    routes.into_make_service_with_connect_info()
+    routes.merge(console).into_make_service_with_connect_info()
+}
+
+async fn add_transport(ConnectInfo(peer): ConnectInfo<Peer>, mut request: Request) -> Request {
+    request.extensions_mut().insert(peer.transport);
+    request
 }
 
 /// Extractor that rejects unauthenticated clients if authentication is required.
@@ -155,8 +167,8 @@ async fn version(_: Authenticated, State(node): Node) -> Json<About> {
 async fn unknown(uri: Uri) -> Response {
     let body = json!({
         "error": format!("{} not found", uri.path()),
-        "hint": "try /metrics, /livez, /readyz or /version; records and documents are served on \
-                 the node's other ports",
+        "hint": "the console is at /; try /metrics, /livez, /readyz or /version; \
+                 records and documents are served on the node's other ports",
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()
 }

@@ -22,6 +22,12 @@ struct FakeNode {
     dead: Mutex<Vec<String>>,
 }
 
+impl millpond_console::Node for FakeNode {
+    fn address(&self) -> Result<millpond_console::Address, String> {
+        Err("starting".into())
+    }
+}
+
 impl NodeView for FakeNode {
     fn cores(&self) -> Vec<CoreSnapshot> {
         vec![CoreSnapshot { bytes_in: 7, ..CoreSnapshot::new(3) }]

@@ -1,10 +1,23 @@
 use super::*;
 use millpond_node::shared::Identity;
 
+fn view_of(shared: Arc<Shared>) -> View {
+    View::new(
+        shared,
+        1,
+        Access {
+            ip: Ipv4Addr::LOCALHOST.into(),
+            needs_login: false,
+            checks_rights: false,
+            tls: None,
+        },
+    )
+}
+
 #[test]
 fn node_reports_its_identity_from_recovery_through_shutdown() {
     let shared = Arc::new(Shared::new());
-    let view = View::new(Arc::clone(&shared), 1);
+    let view = view_of(Arc::clone(&shared));
     let who = || (view.about().cluster_id, view.about().node_id);
     assert_eq!(who(), (String::new(), 0));
     let identity = Identity { cluster_id: 0xabc, node_id: 7, log_dirs: 1 };
@@ -20,7 +33,7 @@ fn node_reports_its_identity_from_recovery_through_shutdown() {
 #[test]
 fn node_catching_up_on_metadata_is_not_ready() {
     let shared = Arc::new(Shared::new());
-    let view = View::new(Arc::clone(&shared), 1);
+    let view = view_of(Arc::clone(&shared));
     let identity = Identity { cluster_id: 1, node_id: 2, log_dirs: 1 };
     assert_eq!(view.unready(), ["starting"]);
     shared.advance(Stage::Recovering(identity));
@@ -44,5 +57,5 @@ fn node_catching_up_on_metadata_is_not_ready() {
 fn node_stopped_before_recovery_reports_no_identity() {
     let shared = Arc::new(Shared::new());
     shared.stop();
-    assert_eq!(View::new(shared, 1).about().cluster_id, "");
+    assert_eq!(view_of(shared).about().cluster_id, "");
 }

@@ -116,11 +116,7 @@ fn unread_metadata_responses_use_bounded_memory() {
         client.create(&format!("wide-{topic}"), 500);
     }
     let mut honest = Honest::new(&node);
-    let one = frame(
-        Kind::Metadata,
-        &Metadata { topics: Vec::new(), internal: true, rack: String::new() },
-        &[],
-    );
+    let one = frame(Kind::Metadata, &Metadata { internal: true, ..Metadata::default() }, &[]);
     let many = Bytes::from(one.repeat(2_000));
     let mut swarm = Swarm::connect(&node, 400);
     swarm.set_output(|_| many.clone());

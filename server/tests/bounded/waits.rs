@@ -122,6 +122,7 @@ fn a_message_of_millions_of_parts_is_refused() {
             Kind::Metadata,
             list(&|| {
                 encode_message(&Metadata {
+                    brief: false,
                     topics: vec![String::new(); PARTS],
                     internal: false,
                     rack: String::new(),

@@ -27,7 +27,6 @@ pub(crate) fn assert_success(what: &str, output: Output) {
 fn install() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let python = environment().join("bin/python");
         let made = Command::new("python3").args(["-m", "venv"]).arg(environment()).output();
         if !made.is_ok_and(|made| made.status.success()) {
             let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; \
@@ -45,12 +44,20 @@ fn install() {
                     .expect("python3"),
             );
         }
-        let pip = ["-m", "pip", "install", "-q", "--disable-pip-version-check"];
-        assert_success(
-            "install clients",
-            Command::new(python).args(pip).args(CLIENTS).output().expect("it is there"),
-        );
+        pip_install(&CLIENTS);
     });
+}
+
+/// Adds packages to the environment.
+pub(crate) fn install_packages(packages: &[&str]) {
+    install();
+    pip_install(packages);
+}
+
+fn pip_install(packages: &[&str]) {
+    let mut pip = Command::new(environment().join("bin/python"));
+    pip.args(["-m", "pip", "install", "-q", "--disable-pip-version-check"]).args(packages);
+    assert_success("install Python packages", pip.output().expect("it is there"));
 }
 
 /// Runs a program from `clients/` and asserts that it succeeds.

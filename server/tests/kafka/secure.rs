@@ -37,7 +37,7 @@ impl Certificates {
     }
 
     /// Returns the TLS arguments of a node.
-    fn node_args(&self) -> Vec<String> {
+    pub(crate) fn node_args(&self) -> Vec<String> {
         let [cert, key] = ["127.0.0.1.pem", "127.0.0.1.key.pem"]
             .map(|name| self.file(name).display().to_string());
         ["--tls-cert", &cert, "--tls-key", &key, "--tls-node-ca", &self.authority()]

@@ -5,20 +5,28 @@ use crate::{
     kafka::python::{Running, script},
     node::Node,
 };
+use std::process::Command;
 
 /// Runs a test of `program`, which gets the address and the first process id of each node.
 fn drive(program: &str, test: &str, node_count: usize, memory: &'static str) {
     let mut nodes: Vec<Node> = Vec::new();
     let mut command = script("mongo", program, &[test, memory]);
-    command.env("PROGRAM", env!("CARGO_BIN_EXE_millpond"));
     for _ in 0..node_count {
         let mut node = Node::new(nodes.first().map(Node::address), None);
         node.memory = memory;
         node.serve();
-        command.arg(format!("{}:{}", node.address(), node.child.as_ref().unwrap().id()));
         nodes.push(node);
     }
-    let mut running = Running::spawn(program, &mut command);
+    serve_actions(program, &mut command, &mut nodes);
+}
+
+/// Runs a program with the nodes as its further arguments, and performs the actions that it prints.
+pub(crate) fn serve_actions(program: &str, command: &mut Command, nodes: &mut [Node]) {
+    command.env("PROGRAM", env!("CARGO_BIN_EXE_millpond"));
+    for node in &*nodes {
+        command.arg(format!("{}:{}", node.address(), node.child.as_ref().unwrap().id()));
+    }
+    let mut running = Running::spawn(program, command);
     while let Some((action, id)) = running.read_line().split_once(' ') {
         let node = &mut nodes[id.parse::<usize>().unwrap() - 1];
         match action {

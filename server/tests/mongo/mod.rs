@@ -1,6 +1,6 @@
 //! MongoDB's protocol against a real server: pymongo, and hostile bytes.
 
-mod cluster;
+pub(crate) mod cluster;
 
 use crate::{
     kafka::{

@@ -98,6 +98,7 @@ impl Native {
             topics: topics.iter().map(|t| t.name.clone()).collect(),
             internal: false,
             rack: String::new(),
+            brief: false,
         };
         let reply: MetadataReply = conn.request(Kind::Metadata, &request).await?;
         let mut out = Vec::new();

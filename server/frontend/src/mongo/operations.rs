@@ -142,7 +142,7 @@ async fn connections<R: Rt>(
 }
 
 /// Copies those fields of a command that fit, and marks it if there are others.
-fn shorten(command: &Document) -> Document {
+pub(super) fn shorten(command: &Document) -> Document {
     let mut short = DocumentBuilder::new();
     let mut is_complete = command.iter().nth(FIELDS_MAX).is_none();
     let is_disclosed = command.first().is_some_and(|it| DISCLOSED.iter().any(|name| it.0 == *name));

@@ -1,9 +1,9 @@
-//! Records each command for the diagnostic commands, and logs the slow ones.
+//! Records each command for the diagnostic commands, and logs and keeps the slow ones.
 
 use super::{
     call::Call,
     commands::{Right, Row},
-    operations::target_of,
+    operations::{shorten, target_of},
 };
 use millpond_mongo::Trait;
 use millpond_node::{
@@ -11,6 +11,7 @@ use millpond_node::{
     logging::SlowCommands,
 };
 use millpond_runtime::{Nanos, Rt};
+use millpond_wire::messages::SlowCommand;
 use std::rc::Rc;
 
 /// Maximum length of a valid namespace, in bytes.
@@ -70,5 +71,16 @@ pub(super) fn finish<R: Rt>(call: &Call<'_, R>, row: &Row, is_ok: bool, took_ns:
             client = &*call.conn.client(),
             "slow command"
         );
+        let slow = SlowCommand {
+            time_ms: call.rt().wall_ms(),
+            duration_ms,
+            name: row.names[0].into(),
+            namespace: target.map(|(db, name)| format!("{db}.{name}")).unwrap_or_default(),
+            user: call.caller.user.to_string(),
+            client: call.conn.client().to_string(),
+            is_ok,
+            command: shorten(call.request.body()).as_bytes().to_vec().into(),
+        };
+        call.frontend.core.shared.history().add_slow_command(slow);
     }
 }

@@ -49,7 +49,7 @@ pub(super) async fn metadata<R: Rt>(
             catalog
                 .topics()
                 .filter(|t| (!t.internal || request.internal) && may(&t.name))
-                .map(|t| topic_info(frontend, t, &first, &request.rack))
+                .map(|t| topic_info(frontend, t, &first, request))
                 .collect()
         } else {
             let names: BTreeSet<&String> = request.topics.iter().collect();
@@ -57,7 +57,7 @@ pub(super) async fn metadata<R: Rt>(
                 _ if !may(name) => {
                     TopicInfo { failure: Some(permissions::hidden(name)), ..missing(name) }
                 }
-                Some(topic) => topic_info(frontend, topic, &first, &request.rack),
+                Some(topic) => topic_info(frontend, topic, &first, request),
                 None => missing(name),
             };
             names.into_iter().map(info).collect()
@@ -105,7 +105,7 @@ pub(super) fn topic_info<R: Rt>(
     frontend: &Frontend<R>,
     topic: &Topic,
     first: &EndpointRanges,
-    rack: &str,
+    Metadata { rack, brief, .. }: &Metadata,
 ) -> TopicInfo {
     let catalog = frontend.core.catalog.borrow();
     let on = |p: &millpond_metadata::catalog::Partition, node: u64| {
@@ -117,7 +117,7 @@ pub(super) fn topic_info<R: Rt>(
         at + u32::from(p.log_dir.0) % cores.max(1)
     };
     let is_in_rack =
-        |node: u64| !rack.is_empty() && catalog.node(node).is_some_and(|node| node.rack == rack);
+        |node: u64| !rack.is_empty() && catalog.node(node).is_some_and(|node| node.rack == *rack);
     // A client in the leader's rack reads from the leader; others are spread over the replicas in
     // their rack.
     let rack_replica = |p: &millpond_metadata::catalog::Partition, leader: u64| {
@@ -129,12 +129,14 @@ pub(super) fn topic_info<R: Rt>(
     let replica = |r: &Replica| ReplicaInfo { id: r.id, node_id: r.node };
     let partition = |(n, p): (usize, &millpond_metadata::catalog::Partition)| {
         let leader = frontend.core.leaders.leader_or_preferred(p).0;
+        let moves = p.replicas.iter().filter(|r| r.wanted != r.now);
         PartitionInfo {
             partition: n as u32,
             group: p.group.0,
             endpoint: on(p, leader),
             replicas: p.replicas.iter().flat_map(|r| &r.now).map(replica).collect(),
             rack_replica: rack_replica(p, leader),
+            moving_to: moves.flat_map(|r| &r.wanted).map(|r| r.node).collect(),
             ..PartitionInfo::default()
         }
     };
@@ -142,7 +144,8 @@ pub(super) fn topic_info<R: Rt>(
         name: topic.name.clone(),
         topic_id: topic.topic_id,
         partitions: topic.partitions.iter().enumerate().map(partition).collect(),
-        settings: topic.settings.to_wire(),
+        settings: if *brief { Vec::new() } else { topic.settings.to_wire() },
+        collection: topic.collection.iter().map(|it| it.namespace.to_string()).collect(),
         internal: topic.internal,
         failure: None,
     }

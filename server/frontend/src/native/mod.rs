@@ -4,8 +4,10 @@
 //! - [`requests`]: runs in the writer; executes or forwards all other requests
 //! - [`records`]: converts requests for records and offsets to the node's types, and results back
 //! - [`metadata`]: topics and endpoints
+//! - [`activity`]: the history of the node, its transactions and slow commands
 //! - [`permissions`]: the ACLs that each request requires
 
+mod activity;
 mod dispatch;
 mod metadata;
 mod permissions;

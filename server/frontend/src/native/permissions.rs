@@ -13,7 +13,7 @@ use millpond_metadata::{
 use millpond_runtime::Rt;
 use millpond_wire::messages::{
     AlterTopic, Code, CommitOffsets, CreateTopic, DeleteGroup, DeleteRecords, DeleteTopic,
-    DescribeGroup, Failure, Fetch, FetchOffsets, GroupHeartbeat, Kind, ListOffsets,
+    DescribeGroup, Failure, Fetch, FetchOffsets, GroupHeartbeat, Kind, ListOffsets, NodeActivity,
 };
 use prost::Message;
 use std::collections::BTreeSet;
@@ -147,7 +147,14 @@ pub(super) fn check<R: Rt>(
         Kind::AlterQuota => cluster(AlterConfigs),
         Kind::ListQuotas => cluster(DescribeConfigs),
         Kind::AlterUser | Kind::AlterAcls | Kind::AlterNode | Kind::Rebalance => cluster(Alter),
-        Kind::ListUsers | Kind::DescribeCluster | Kind::NodeReport => cluster(Describe),
+        Kind::ListUsers | Kind::ListAcls | Kind::DescribeCluster | Kind::NodeReport => {
+            cluster(Describe)
+        }
+        Kind::NodeActivity => {
+            let NodeActivity { group, .. } = read(meta)?;
+            cluster(Describe)?;
+            if group.is_empty() { Ok(()) } else { needs(Describe, Group, &group) }
+        }
         Kind::Join
         | Kind::Moved
         | Kind::Leads

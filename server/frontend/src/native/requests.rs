@@ -4,6 +4,7 @@
 //! execution and its response. The response's part is held until it is sent.
 
 use super::{
+    activity,
     dispatch::parts,
     metadata::{endpoints, metadata, topic_info},
     permissions, records,
@@ -16,6 +17,7 @@ use crate::{
     redact::{NamesTopics, redact},
 };
 use bytes::{Bytes, BytesMut};
+use millpond_metadata::catalog::acl_entry;
 use millpond_metadata::{
     catalog::{NodeState, Replica, quotas::to_wire},
     security::{
@@ -29,6 +31,7 @@ use millpond_node::{
     read::{Fetched, PARTITION_BYTES},
 };
 use millpond_runtime::{GroupId, NodeId, Rt};
+use millpond_wire::messages::ListAclsReply;
 use millpond_wire::{
     frame::{Flags, Frame, encode_into},
     messages::{
@@ -112,6 +115,8 @@ pub(crate) fn estimate_memory<R: Rt>(frontend: &Rc<Frontend<R>>, kind: Kind, met
         }
         Kind::ListQuotas => catalog.quotas().count() * GROUP_BYTES,
         Kind::ListUsers => catalog.users().count() * GROUP_BYTES,
+        Kind::ListAcls => catalog.acls().len() * GROUP_BYTES,
+        Kind::NodeActivity => activity::RESPONSE_BYTES,
         Kind::GroupHeartbeat | Kind::CommitOffsets => parts * COMMITTED_OFFSET_BYTES,
         _ => parts * PARTITION_BYTES,
     };
@@ -279,6 +284,13 @@ async fn execute_locally<R: Rt>(
         Kind::ListQuotas => reply(kind, Ok(quotas(frontend))),
         Kind::AlterUser => reply(kind, done(core.change(Change::User(decode(kind, meta)?)).await)),
         Kind::ListUsers => reply(kind, Ok(users(frontend))),
+        Kind::ListAcls => {
+            let acls = core.catalog.borrow().acls().iter().map(acl_entry).collect();
+            reply(kind, Ok(ListAclsReply { acls }))
+        }
+        Kind::NodeActivity => {
+            reply(kind, activity::activity(frontend, conn, decode(kind, meta)?).await)
+        }
         Kind::AlterAcls => reply(kind, done(core.change(Change::Acls(decode(kind, meta)?)).await)),
         Kind::GroupHeartbeat => {
             let heartbeat: GroupHeartbeat = decode(kind, meta)?;
@@ -358,7 +370,8 @@ fn users<R: Rt>(frontend: &Rc<Frontend<R>>) -> ListUsersReply {
 async fn change<R: Rt>(frontend: &Rc<Frontend<R>>, change: Change) -> Result<TopicReply, Failure> {
     let Changed { topic, changed, .. } = frontend.core.change(change).await?;
     Ok(TopicReply {
-        topic: topic.map(|t| topic_info(frontend, &t, &endpoints(frontend).1, "")),
+        topic: topic
+            .map(|t| topic_info(frontend, &t, &endpoints(frontend).1, &Metadata::default())),
         changed,
     })
 }

@@ -54,6 +54,29 @@ impl Latency {
         self.sum_ns
     }
 
+    /// Adds the durations of another histogram.
+    pub fn merge(&mut self, other: &Self) {
+        self.counts.iter_mut().zip(other.counts).for_each(|(own, more)| *own += more);
+        self.sum_ns = self.sum_ns.saturating_add(other.sum_ns);
+    }
+
+    /// Returns a quantile of the durations that were added after `earlier`, in ns, if there are any.
+    /// It is interpolated within its bucket, as Prometheus does.
+    #[must_use]
+    pub fn quantile_since(&self, earlier: &Self, quantile: f64) -> Option<f64> {
+        let added =
+            |bucket: usize| self.counts[bucket].saturating_sub(earlier.counts[bucket]) as f64;
+        let mut rank = quantile * (0..self.counts.len()).map(added).sum::<f64>();
+        let mut lower = 0.0;
+        for (bucket, upper) in BOUNDS_NS.iter().map(|ns| *ns as f64).enumerate() {
+            if added(bucket) > 0.0 && rank <= added(bucket) {
+                return Some(lower + (upper - lower) * rank / added(bucket));
+            }
+            (rank, lower) = (rank - added(bucket), upper);
+        }
+        (rank > 0.0).then_some(lower)
+    }
+
     /// Upper bound in seconds and count of each bucket; the last bound is infinite.
     pub fn buckets(&self) -> impl Iterator<Item = (f64, u64)> {
         let bounds =

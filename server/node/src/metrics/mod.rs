@@ -11,12 +11,14 @@
 
 mod cluster;
 mod documents;
+mod history;
 mod latency;
 mod refused;
 mod requests;
 
 pub use cluster::{ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot};
 pub use documents::DocumentSnapshot;
+pub use history::History;
 pub use latency::{BOUNDS_NS, Latency};
 pub use refused::RefusedRecords;
 pub use requests::{RequestKind, Requests};

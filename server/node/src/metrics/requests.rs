@@ -3,9 +3,6 @@
 use super::Latency;
 use millpond_wire::messages::Kind;
 
-/// Number of request kinds in the native protocol, including [`Kind::Unknown`].
-const NATIVE: usize = Kind::Command as usize + 1;
-
 /// Request type in any protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
@@ -36,7 +33,7 @@ impl From<Kind> for RequestKind {
 /// A latency for each [`RequestKind`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Requests {
-    native: Box<[Latency; NATIVE]>,
+    native: Box<[Latency; Kind::COUNT]>,
     /// Name and latency by API key, up to the largest key seen.
     kafka: Vec<(&'static str, Latency)>,
     /// The same for the commands of MongoDB.
@@ -46,7 +43,7 @@ pub struct Requests {
 impl Default for Requests {
     fn default() -> Self {
         Self {
-            native: Box::new([Latency::default(); NATIVE]),
+            native: Box::new([Latency::default(); Kind::COUNT]),
             kafka: Vec::new(),
             mongo: Vec::new(),
         }

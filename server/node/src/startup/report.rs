@@ -48,6 +48,9 @@ pub fn start<R: Rt>(core: &Rc<Core<R>>, busy: fn(&R) -> Nanos) {
                     (lags, snapshot.topics_left_out + left_out);
             }
             core.shared.report(snapshot);
+            if rt.core().0 == 0 {
+                core.shared.advance_history(core.record_ms());
+            }
             drop(core);
             rt.sleep(to_next(&rt, INTERVAL)).await;
         }

@@ -1,17 +1,11 @@
 //! Files of documents, as `millpond import` reads them and `millpond export` writes them.
 //!
-//! - `entry`: a decoded document and its place in the input
-//! - `json`, `csv`, `dump`: the three formats; `columns` builds documents from CSV cells
+//! - [`millpond_formats`]: the decoders of the three formats
 //! - `metadata`: the options and indexes beside a dump
 //! - `output`: a file that is compressed, and replaced only when it is complete
 //!
 //! Documents stay encoded, so a dump keeps every byte of them.
 
-mod columns;
-pub(super) mod csv;
-mod dump;
-pub(super) mod entry;
-mod json;
 pub(super) mod metadata;
 pub(super) mod output;
 #[cfg(test)]
@@ -19,8 +13,8 @@ mod tests;
 
 use super::input::{self, Input, Reader};
 use clap::ValueEnum;
-use entry::{Decoder, Entry};
-use millpond_bson::{Document, DocumentRef, ValueRef};
+use millpond_bson::Document;
+use millpond_formats::{BYTE_ORDER_MARK, Decoder, Dump, Entry, Json, csv};
 use std::{
     fmt,
     io::{self, BufRead},
@@ -100,14 +94,13 @@ fn read_batches(
     csv: csv::Options,
     mut send: impl FnMut(Vec<Entry>) -> bool,
 ) -> io::Result<()> {
-    const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
     if format != Format::Bson && source.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
         source.consume(BYTE_ORDER_MARK.len());
     }
     let mut decoder: Box<dyn Decoder> = match format {
-        Format::Json => Box::new(json::Json::default()),
+        Format::Json => Box::new(Json::default()),
         Format::Csv => Box::new(csv::Csv::open(&mut source, csv)?),
-        Format::Bson => Box::new(dump::Dump::default()),
+        Format::Bson => Box::new(Dump::default()),
     };
     let (mut batch, mut bytes) = (Vec::new(), 0);
     let mut flush = |batch: &mut Vec<Entry>| batch.is_empty() || send(std::mem::take(batch));
@@ -131,13 +124,4 @@ fn read_batches(
             return Ok(());
         }
     }
-}
-
-/// Returns the value at a dotted path, in which a number selects an element of an array.
-pub(super) fn lookup<'a>(document: DocumentRef<'a>, path: &str) -> Option<ValueRef<'a>> {
-    path.split('.').try_fold(ValueRef::Document(document), |value, name| match value {
-        ValueRef::Document(document) => document.get(name),
-        ValueRef::Array(array) => array.get(name.parse().ok()?),
-        _ => None,
-    })
 }

@@ -90,8 +90,13 @@ impl Settings {
             let hangup = signal(SignalKind::hangup()).map_err(failed)?;
             tokio::spawn(reload_tls(tls, hangup));
         }
+        let has_tls = config.tls.is_some();
         let serving = serve::run(config, stop, |ready| {
-            let http = ready.http.map_or_else(String::new, |at| format!(", HTTP on {at}"));
+            let console = |at: SocketAddr| {
+                let scheme = if has_tls && !at.ip().is_loopback() { "https" } else { "http" };
+                format!(", console at {scheme}://{at}")
+            };
+            let http = ready.http.map_or_else(String::new, console);
             let cores = ready.cores.len();
             let text = format!(
                 "Millpond serves on {}, {cores} {}{http}, data in {data}; for documents: {}",
@@ -217,6 +222,7 @@ impl Settings {
             node,
             http: self.http,
             tls,
+            tls_files: self.tls,
             cpus,
             pool_threads,
             idle_poll: self.idle_poll,

@@ -7,15 +7,18 @@ use std::{
 };
 
 /// Longest text of one document, in bytes. JSON can be several times as long as BSON.
-pub(super) const TEXT_BYTES_MAX: usize = 128 << 20;
+pub(crate) const TEXT_BYTES_MAX: usize = 128 << 20;
 
 /// The place in the input at which a document starts. Numbers count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli) enum Place {
+pub enum Place {
+    /// In a file with a document on each line.
     Line(u64),
     /// In a JSON array, which may be a single line.
     Element {
+        /// The position in the array.
         number: u64,
+        /// The line.
         line: u64,
     },
     /// In a dump.
@@ -34,29 +37,31 @@ impl fmt::Display for Place {
 
 /// A document of the input, or the reason why it is invalid.
 #[derive(Debug)]
-pub(in crate::cli) struct Entry {
-    pub(in crate::cli) place: Place,
-    pub(in crate::cli) document: Result<Document, String>,
+pub struct Entry {
+    /// Where it starts.
+    pub place: Place,
+    /// The document, or the reason.
+    pub document: Result<Document, String>,
 }
 
 /// A reader of one format.
-pub(super) trait Decoder {
+pub trait Decoder {
     /// Returns the next entry, or `None` at the end. Fails if no further document can be found.
     fn next(&mut self, source: &mut dyn BufRead) -> io::Result<Option<Entry>>;
 }
 
 /// Returns the error for input that cannot be read beyond `place`.
-pub(super) fn unreadable(place: Place, why: impl fmt::Display) -> io::Error {
+pub(crate) fn unreadable(place: Place, why: impl fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{place}: {why}"))
 }
 
 /// Returns the error for a text beyond [`TEXT_BYTES_MAX`].
-pub(super) fn too_long(place: Place) -> io::Error {
+pub(crate) fn too_long(place: Place) -> io::Error {
     unreadable(place, format_args!("the document's text is longer than {TEXT_BYTES_MAX} bytes"))
 }
 
 /// Appends a line with its terminator to `text`, which starts at `place`. Returns false at the end.
-pub(super) fn append_line(
+pub(crate) fn append_line(
     source: &mut dyn BufRead,
     text: &mut Vec<u8>,
     place: Place,

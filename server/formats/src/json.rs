@@ -3,7 +3,7 @@
 //! The start of the input selects the layout. With a document per line, a malformed line does not
 //! affect the next one. In the other layouts, brackets delimit the documents.
 
-use super::entry::{Decoder, Entry, Place, TEXT_BYTES_MAX, append_line, too_long, unreadable};
+use crate::entry::{Decoder, Entry, Place, TEXT_BYTES_MAX, append_line, too_long, unreadable};
 use millpond_bson::json::parse_document;
 use std::io::{self, BufRead};
 
@@ -19,7 +19,7 @@ enum Layout {
 
 /// A decoder of JSON.
 #[derive(Default)]
-pub(super) struct Json {
+pub struct Json {
     layout: Layout,
     /// Number of line ends that were consumed.
     lines: u64,

@@ -1,6 +1,6 @@
 //! Reads a dump: BSON documents one after the other, as `mongodump` writes them.
 
-use super::entry::{Decoder, Entry, Place, unreadable};
+use crate::entry::{Decoder, Entry, Place, unreadable};
 use millpond_bson::{DOCUMENT_BYTES_MAX, Document};
 use std::io::{self, BufRead};
 
@@ -9,7 +9,7 @@ const DOCUMENT_BYTES_MIN: usize = 5;
 
 /// A decoder of a dump.
 #[derive(Default)]
-pub(super) struct Dump {
+pub struct Dump {
     documents: u64,
 }
 

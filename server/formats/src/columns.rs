@@ -30,7 +30,7 @@ enum Field {
 type Fields = Vec<(String, Field)>;
 
 /// The columns of a file.
-pub(super) struct Columns {
+pub(crate) struct Columns {
     fields: Fields,
     count: usize,
     ignore_blanks: bool,
@@ -38,7 +38,7 @@ pub(super) struct Columns {
 
 impl Columns {
     /// Fails if a name is invalid, or if two columns would set the same field.
-    pub(super) fn new(names: &[String], ignore_blanks: bool) -> Result<Self, String> {
+    pub(crate) fn new(names: &[String], ignore_blanks: bool) -> Result<Self, String> {
         let mut fields = Fields::new();
         for (column, name) in names.iter().enumerate() {
             add(&mut fields, name, column)
@@ -48,7 +48,7 @@ impl Columns {
     }
 
     /// Returns the document of a row.
-    pub(super) fn document(&self, cells: &[&str]) -> Result<Document, String> {
+    pub(crate) fn document(&self, cells: &[&str]) -> Result<Document, String> {
         if cells.len() != self.count {
             return Err(format!("expected {} cells, found {}", self.count, cells.len()));
         }

@@ -1,6 +1,6 @@
 //! Reads and writes CSV (RFC 4180). A quoted cell may hold commas, line ends and doubled quotes.
 
-use super::{
+use crate::{
     columns::Columns,
     entry::{Decoder, Entry, Place, append_line, unreadable},
 };
@@ -15,22 +15,22 @@ use std::{
 
 /// How rows become documents.
 #[derive(Default)]
-pub(in crate::cli) struct Options {
+pub struct Options {
     /// The names of the columns. If there are none, the first row has them.
-    pub(in crate::cli) fields: Vec<String>,
+    pub fields: Vec<String>,
     /// Whether an empty cell is omitted, instead of becoming an empty string.
-    pub(in crate::cli) ignore_blanks: bool,
+    pub ignore_blanks: bool,
 }
 
 /// A decoder of CSV.
-pub(super) struct Csv {
+pub struct Csv {
     rows: Rows,
     columns: Columns,
 }
 
 impl Csv {
     /// Reads the header line, if the options do not name the columns.
-    pub(super) fn open(source: &mut dyn BufRead, options: Options) -> io::Result<Self> {
+    pub fn open(source: &mut dyn BufRead, options: Options) -> io::Result<Self> {
         let (mut rows, mut names) = (Rows::default(), options.fields);
         if names.is_empty()
             && let Some(place) = rows.advance(source)?
@@ -141,7 +141,7 @@ impl Rows {
 }
 
 /// Appends a row with its line end.
-pub(in crate::cli) fn write_row(out: &mut Vec<u8>, cells: impl Iterator<Item: AsRef<str>>) {
+pub fn write_row(out: &mut Vec<u8>, cells: impl Iterator<Item: AsRef<str>>) {
     let start = out.len();
     for (index, cell) in cells.enumerate() {
         if index > 0 {
@@ -162,7 +162,7 @@ pub(in crate::cli) fn write_row(out: &mut Vec<u8>, cells: impl Iterator<Item: As
 }
 
 /// Returns the text of a cell. A value without a plain form is written as relaxed Extended JSON.
-pub(in crate::cli) fn cell(value: Option<ValueRef<'_>>) -> Cow<'_, str> {
+pub fn cell(value: Option<ValueRef<'_>>) -> Cow<'_, str> {
     match value {
         None | Some(ValueRef::Null | ValueRef::Undefined) => "".into(),
         Some(ValueRef::String(text)) => text.to_str_lossy(),

@@ -1,0 +1,167 @@
+//! Lists, shows and produces records. Those of aborted and open transactions are not listed.
+
+use super::{
+    payload::Payload,
+    search::{Filter, Remainder, Search},
+};
+use crate::{
+    failure::{Failure, Result},
+    session::Caller,
+};
+use axum::{Json, http::StatusCode};
+use bytes::Bytes;
+use millpond_client::{
+    Client, ConsumerRecord, FoundOffset, HeaderRef, Isolation, OffsetSpec, ProducerRecord,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, time::Duration};
+use tokio::sync::Semaphore;
+
+/// Bytes of the text of a key and of a value in a list, and of those and of a header in detail.
+const KEY_PREVIEW_BYTES: usize = 128;
+const VALUE_PREVIEW_BYTES: usize = 512;
+const DETAIL_BYTES: usize = 256 << 10;
+const HEADER_BYTES: usize = 4096;
+const HEADERS_MAX: usize = 200;
+/// How long a read may take. A partition without a leader would delay it for ever.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Turns to read records, which bound the memory of their buffers. Further reads wait.
+static READS: Semaphore = Semaphore::const_new(4);
+
+async fn in_turn<T>(read: impl Future<Output = Result<T>>) -> Result<T> {
+    let read = async {
+        let _turn = READS.acquire().await;
+        read.await
+    };
+    tokio::time::timeout(READ_TIMEOUT, read).await.unwrap_or_else(|_| {
+        let hint = "a partition may have no leader: select a single one";
+        Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, "reading the records timed out", hint))
+    })
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct List {
+    topic: String,
+    partition: Option<u32>,
+    filter: Filter,
+    is_oldest_first: bool,
+    /// The first offset in each partition.
+    offset: u64,
+    /// For a live tail: the `ends` of the previous response, by partition.
+    after: BTreeMap<u32, u64>,
+    /// To continue a search: the `remainder` of the previous response.
+    remainder: Option<Vec<Remainder>>,
+}
+
+impl List {
+    /// Returns the offsets to search in each selected partition, which may be none.
+    async fn offsets(&self, client: &Client) -> Result<Vec<Remainder>> {
+        let admin = client.admin();
+        let partitions = match self.partition {
+            Some(only) => vec![only],
+            None => {
+                (0..admin.describe_topic(&self.topic).await?.0.partitions.len() as u32).collect()
+            }
+        };
+        let ends =
+            [self.filter.since.map_or(OffsetSpec::Earliest, OffsetSpec::Time), OffsetSpec::Latest];
+        let lookups = Vec::from_iter(partitions.iter().flat_map(|it| ends.map(|end| (*it, end))));
+        let found = admin.list_offsets_by(Isolation::ReadCommitted, &self.topic, &lookups).await?;
+        let range = |(partition, pair): (u32, &[FoundOffset])| {
+            let seen = self.after.get(&partition).copied().unwrap_or_default();
+            Remainder(partition, pair[0].offset.max(self.offset).max(seen), pair[1].offset)
+        };
+        Ok(partitions.into_iter().zip(found.chunks(2)).map(range).collect())
+    }
+}
+
+pub(super) async fn list(Caller(client): Caller, Json(mut request): Json<List>) -> Result {
+    in_turn(async {
+        let offsets = match request.remainder.take() {
+            Some(remainder) => remainder,
+            None => request.offsets(&client).await?,
+        };
+        let ends = BTreeMap::from_iter(offsets.iter().map(|it| (it.0, it.2)));
+        let total: u64 =
+            offsets.iter().map(|it| it.2.saturating_sub(it.1)).fold(0, u64::saturating_add);
+        let (topic, filter) = (&request.topic, &request.filter);
+        let search =
+            Search { client: &client, topic, filter, is_newest_first: !request.is_oldest_first };
+        let (records, remainder) = search.run(offsets, preview).await?;
+        Ok(Json(
+            json!({ "records": records, "remainder": remainder, "ends": ends, "total": total }),
+        ))
+    })
+    .await
+}
+
+fn preview(record: &ConsumerRecord) -> Value {
+    json!({
+        "partition": record.partition, "offset": record.offset(), "time": record.timestamp_ms(),
+        "key": Payload::preview(record.key().map(|it| &it[..]), KEY_PREVIEW_BYTES),
+        "value": Payload::preview(record.value().map(|it| &it[..]), VALUE_PREVIEW_BYTES),
+    })
+}
+
+#[derive(Deserialize)]
+pub(super) struct Place {
+    topic: String,
+    partition: u32,
+    offset: u64,
+}
+
+async fn read(
+    client: &Client,
+    Place { topic, partition, offset }: Place,
+) -> Result<ConsumerRecord> {
+    let replay = client.replay(topic).ranges([(partition, offset..offset.saturating_add(1))]);
+    in_turn(async {
+        let found = replay.fetch_bytes(0).records().await?.next().await.transpose()?;
+        found.ok_or_else(|| Failure::not_found("the record no longer exists"))
+    })
+    .await
+}
+
+pub(super) async fn get(Caller(client): Caller, Json(place): Json<Place>) -> Result {
+    let record = read(&client, place).await?;
+    let header = |HeaderRef { key, value }| {
+        let name = Payload::preview(Some(&key), HEADER_BYTES);
+        json!({ "name": name, "value": Payload::preview(value.as_deref(), HEADER_BYTES) })
+    };
+    Ok(Json(json!({
+        "key": Payload::detailed(record.key().map(|it| &it[..]), DETAIL_BYTES),
+        "value": Payload::detailed(record.value().map(|it| &it[..]), DETAIL_BYTES),
+        "headers": Vec::from_iter(record.headers().take(HEADERS_MAX).map(header)),
+        "headerCount": record.headers().count(),
+    })))
+}
+
+/// Returns the value of a record as `application/octet-stream`.
+pub(super) async fn download(Caller(client): Caller, Json(place): Json<Place>) -> Result<Bytes> {
+    Ok(read(&client, place).await?.value().cloned().unwrap_or_default())
+}
+
+#[derive(Deserialize)]
+pub(super) struct NewRecord {
+    topic: String,
+    partition: Option<u32>,
+    key: Option<String>,
+    value: Option<String>,
+    headers: Vec<(String, String)>,
+}
+
+pub(super) async fn produce(Caller(client): Caller, Json(new): Json<NewRecord>) -> Result {
+    let mut record = ProducerRecord::to(&new.topic);
+    record = new.partition.into_iter().fold(record, ProducerRecord::partition);
+    record = new.key.iter().fold(record, ProducerRecord::key);
+    record = new.value.iter().fold(record, ProducerRecord::value);
+    record = new.headers.iter().fold(record, |record, (name, value)| record.header(name, value));
+    let builder = client.producer().linger(Duration::ZERO).delivery_timeout(READ_TIMEOUT);
+    let producer = builder.build().await?;
+    let delivered = producer.send(record).await?.await?;
+    producer.close().await?;
+    Ok(Json(json!({ "partition": delivered.partition, "offset": delivered.offset })))
+}

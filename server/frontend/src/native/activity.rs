@@ -1,0 +1,88 @@
+//! Reports a node's history and present activity, as far as the client may see them.
+
+use crate::{Frontend, conn::Conn};
+use millpond_metadata::{
+    catalog::Namespace,
+    security::acl::{
+        Operation::{Describe, Read},
+        ResourceType::{Group, Topic, TransactionalId},
+    },
+};
+use millpond_node::logging::SlowCommands;
+use millpond_runtime::Rt;
+use millpond_wire::messages::{
+    Failure, NodeActivity, NodeActivityReply, OpenTransaction, SlowCommand, TopicRate,
+};
+
+/// Topics that are listed.
+const TOPICS_MAX: usize = 100;
+/// Memory of the largest response, decoded and encoded, in bytes.
+pub(super) const RESPONSE_BYTES: usize = 2 << 20;
+
+pub(super) async fn activity<R: Rt>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+    request: NodeActivity,
+) -> Result<NodeActivityReply, Failure> {
+    let mut reply =
+        NodeActivityReply { slow_ms: SlowCommands::get().threshold_ms, ..<_>::default() };
+    if request.transactions {
+        reply.transactions = transactions(frontend, conn).await?;
+    }
+    let history = frontend.core.shared.history();
+    let group = Some(request.group.as_str()).filter(|name| !name.is_empty());
+    (reply.interval_ms, reply.samples) = history.samples(request.history_s, group);
+    if request.topics {
+        reply.topics = busiest(frontend, conn, history.topic_rates());
+    }
+    if request.lags {
+        reply.lags = history.lags().to_vec();
+        frontend.remove_unauthorized(conn, (Describe, Group), &mut reply.lags, |it| &it.group);
+    }
+    if request.slow_commands {
+        reply.slow_commands =
+            history.slow_commands().map(|it| redact(frontend, conn, it)).collect();
+    }
+    Ok(reply)
+}
+
+async fn transactions<R: Rt>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+) -> Result<Vec<OpenTransaction>, Failure> {
+    let mut all = frontend.core.open_transactions().await?;
+    all.retain(|it| !it.is_kafka || frontend.may(conn, Describe, TransactionalId, &it.id));
+    for transaction in &mut all {
+        transaction.topics.retain(|topic| frontend.may(conn, Describe, Topic, topic));
+    }
+    Ok(all)
+}
+
+fn busiest<'a, R: Rt>(
+    frontend: &Frontend<R>,
+    conn: &Conn<R>,
+    rates: impl Iterator<Item = (&'a str, f32)>,
+) -> Vec<TopicRate> {
+    let share = |(name, rate): (&str, f32)| {
+        let catalog = frontend.core.catalog.borrow();
+        let topic = catalog.topic(name).filter(|topic| !topic.internal)?;
+        let records_per_s = rate / topic.partitions.first()?.replication() as f32;
+        Some(TopicRate { topic: name.into(), records_per_s })
+    };
+    let mut topics = Vec::from_iter(rates.filter_map(share));
+    topics.sort_by(|a, b| b.records_per_s.total_cmp(&a.records_per_s));
+    topics.truncate(TOPICS_MAX);
+    frontend.remove_unauthorized(conn, (Describe, Topic), &mut topics, |it| &it.topic);
+    topics
+}
+
+/// Removes the arguments of another user's command, unless the client may read its collection.
+fn redact<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, slow: &SlowCommand) -> SlowCommand {
+    let may_read = |it: Namespace| frontend.may(conn, Read, Topic, &it.topic());
+    let may_see = *slow.user == **conn.principal.borrow()
+        || Namespace::parse(&slow.namespace).is_ok_and(may_read);
+    SlowCommand {
+        command: if may_see { slow.command.clone() } else { <_>::default() },
+        ..slow.clone()
+    }
+}
