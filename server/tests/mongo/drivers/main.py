@@ -12,6 +12,7 @@ import failover
 import install
 import scenario
 import tools
+import transactions
 from cluster import Cluster
 from driver import Driver
 
@@ -36,6 +37,16 @@ def three_nodes(cluster, adapter, concurrent):
         failover.kill_leader(cluster, load, "update")
         scenario.run(driver)
     assert_features_used(cluster.requests)
+
+
+def transactions_on_one_node(cluster, adapter):
+    with Driver(adapter, cluster.uri()) as driver:
+        transactions.run(cluster, driver)
+
+
+def transactions_on_three_nodes(cluster, adapter):
+    with Driver(adapter, cluster.uri(*MAJORITY)) as driver:
+        transactions.run(cluster, driver)
 
 
 def assert_features_used(requests):
@@ -67,6 +78,8 @@ def checks(client, documents):
         adapter = install.DRIVERS[client]()
         yield 1, one_node, adapter
         yield 3, three_nodes, adapter, client not in ["node", "mongosh"]  # See README.md.
+        yield 1, transactions_on_one_node, adapter
+        yield 3, transactions_on_three_nodes, adapter
         if client == "go":  # The other drivers need more packages for these.
             yield 1, other_compressors, adapter
 

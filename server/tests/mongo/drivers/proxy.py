@@ -67,6 +67,7 @@ class Proxy:
         # By command name: a function that is called once, with the bodies of a request and of
         # its reply. The driver then gets a closed connection instead of that reply.
         self.intercept = {}
+        self.transaction_errors = []  # The replies to commands that failed in a transaction.
         listener = socket.create_server(("127.0.0.1", 0))
         self.port = listener.getsockname()[1]
         spawn(self.accept, listener)
@@ -84,6 +85,8 @@ class Proxy:
             self.requests.append(request)
 
         def on_reply(message):
+            if "autocommit" in request.body and not (reply := parse(message).body)["ok"]:
+                self.transaction_errors.append(reply)
             if function := self.intercept.pop(request.name, None):
                 function(request.body, parse(message).body)
                 raise Intercepted

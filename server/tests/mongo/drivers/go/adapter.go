@@ -21,6 +21,9 @@ type step struct {
 	ArrayFilters                                        []any
 	Skip, Limit                                         int64
 	Ordered, Upsert                                     bool
+	Steps                                               []step
+	StartAt                                             *bson.Timestamp
+	ResumeAfter                                         any
 }
 
 func main() {
@@ -118,10 +121,37 @@ func run(ctx context.Context, client *mongo.Client, s step) any {
 		return must(client.ListDatabaseNames(ctx, s.Filter))
 	case "command":
 		return decode(db.RunCommand(ctx, s.Command))
+	case "transaction":
+		callback := func(ctx context.Context) (any, error) { return runAll(ctx, client, s.Steps) }
+		return must(mongo.SessionFromContext(ctx).WithTransaction(ctx, callback))
+	case "abort":
+		check(mongo.SessionFromContext(ctx).AbortTransaction(ctx))
+	case "watch":
+		how := options.ChangeStream().SetStartAtOperationTime(s.StartAt).SetBatchSize(2)
+		stream := must(c.Watch(ctx, bson.A{}, how.SetResumeAfter(s.ResumeAfter)))
+		defer stream.Close(ctx)
+		var events bson.A
+		for len(events) < int(s.Limit) && stream.Next(ctx) {
+			events = append(events, decode(stream))
+		}
+		return must(events, stream.Err())
 	default:
 		panic("unknown step " + s.Op)
 	}
 	return nil
+}
+
+// runAll runs steps in order and returns the error that check raises, so the driver can retry.
+func runAll(ctx context.Context, client *mongo.Client, steps []step) (values bson.A, err error) {
+	defer func() {
+		if raised := recover(); raised != nil {
+			err = raised.(error)
+		}
+	}()
+	for _, s := range steps {
+		values = append(values, run(ctx, client, s))
+	}
+	return
 }
 
 func drain(ctx context.Context, cursor *mongo.Cursor) any {

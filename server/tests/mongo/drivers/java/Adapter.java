@@ -5,7 +5,8 @@ import com.mongodb.client.model.bulk.ClientNamespacedWriteModel;
 import com.mongodb.client.result.UpdateResult;
 import java.util.*;
 import java.util.concurrent.*;
-import org.bson.Document;
+import java.util.stream.Stream;
+import org.bson.*;
 
 /** Runs steps with the Java driver. See ../README.md for the protocol. */
 public record Adapter(ClientSession session, Document step) {
@@ -84,6 +85,17 @@ public record Adapter(ClientSession session, Document step) {
       case "listCollections" -> drain(db.listCollectionNames(session));
       case "listDatabases" -> drain(client.listDatabaseNames(session));
       case "command" -> db.runCommand(session, field("command"));
+      case "transaction" -> session.withTransaction(
+          () -> list("steps").stream().map(inner -> new Adapter(session, inner).run()).toList());
+      case "abort" -> { session.abortTransaction(); yield null; }
+      case "watch" -> {
+        var watch = c.watch(session).batchSize(2);
+        if (step.get("startAt") instanceof BsonTimestamp time) watch.startAtOperationTime(time);
+        else watch.resumeAfter(field("resumeAfter").toBsonDocument());
+        try (var stream = watch.withDocumentClass(Document.class).cursor()) {
+          yield Stream.generate(stream::next).limit(step.getInteger("limit")).toList();
+        }
+      }
       default -> throw new IllegalArgumentException("unknown step " + step);
     };
   }

@@ -50,6 +50,22 @@ function run(session, step) {
     case "listCollections": return db.getCollectionNames();
     case "listDatabases": return db.getMongo().getDBNames();
     case "command": return db.runCommand(step.command);
+    case "transaction":
+      return session.withTransaction(() => {
+        const values = [];
+        for (const inner of step.steps) values.push(run(session, inner) ?? null);
+        return values;
+      });
+    case "abort": return void session.abortTransaction();
+    case "watch": {
+      const { startAt: startAtOperationTime, resumeAfter } = step;
+      const stream = c.watch([], { startAtOperationTime, resumeAfter, batchSize: 2 });
+      stream.disableBlockWarnings();
+      const events = [];
+      while (events.length < limit) events.push(stream.next());
+      stream.close();
+      return events;
+    }
     default: throw new Error(`unknown step ${step.op}`);
   }
 }

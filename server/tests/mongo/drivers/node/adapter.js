@@ -50,6 +50,21 @@ async function run(session, step) {
     case "listCollections": return db.listCollections({}, { session }).map((c) => c.name).toArray();
     case "listDatabases": return (await db.admin().listDatabases()).databases.map((db) => db.name);
     case "command": return db.command(step.command, { session });
+    case "transaction":
+      return session.withTransaction(async () => {
+        const values = [];
+        for (const inner of step.steps) values.push(await run(session, inner) ?? null);
+        return values;
+      });
+    case "abort": return void await session.abortTransaction();
+    case "watch": {
+      const { startAt: startAtOperationTime, resumeAfter } = step;
+      const events = [];
+      for await (const event of c.watch([], { startAtOperationTime, resumeAfter, batchSize: 2 })) {
+        if (events.push(event) === limit) break;
+      }
+      return events;
+    }
     default: throw new Error(`unknown step ${step.op}`);
   }
 }

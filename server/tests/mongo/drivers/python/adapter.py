@@ -79,6 +79,17 @@ def run(s, **session):
             return client.list_database_names(**session)
         case "command":
             return db.command(s.command, **session)
+        case "transaction":
+            steps = [SimpleNamespace(**step) for step in s.steps]
+            return session["session"].with_transaction(
+                lambda _: [run(step, **session) for step in steps])
+        case "abort":
+            session["session"].abort_transaction()
+        case "watch":
+            start = dict(start_at_operation_time=getattr(s, "startAt", None),
+                         resume_after=getattr(s, "resumeAfter", None))
+            with c.watch(batch_size=2, **start, **session) as stream:
+                return [next(stream) for _ in range(s.limit)]
         case _:
             raise ValueError(f"unknown step {s.op}")
 

@@ -3,6 +3,7 @@
 use mongodb::{
     action::Action,
     bson::{Bson, Document, bson, doc, from_bson},
+    change_stream::event::ResumeToken,
     error::{ErrorKind, WriteFailure},
     options::{
         DeleteOneModel, InsertOneModel, ReturnDocument, UpdateModifications, UpdateOneModel,
@@ -94,6 +95,24 @@ fn run(client: &Client, session: &mut ClientSession, step: &Document) -> Result<
         "listCollections" => send!(db.list_collection_names()).into(),
         "listDatabases" => send!(client.list_database_names()).into(),
         "command" => send!(db.run_command(field("command")?)).into(),
+        "transaction" => {
+            let steps = documents(step, "steps")?;
+            session.start_transaction().and_run(|session| {
+                let values = steps.iter().map(|step| run(client, session, step));
+                // The driver needs its own error type to find the labels that allow a retry.
+                values.collect::<Result<_>>().map_err(|error| *error.downcast().expect("bad step"))
+            })?
+        }
+        "abort" => done(session.abort_transaction().run()?),
+        "watch" => {
+            let token: Option<ResumeToken> = from_bson(step.get("resumeAfter").into())?;
+            let time = step.get_timestamp("startAt").ok();
+            let watch = collection.watch().resume_after(token);
+            let watch = watch.optional(time, |watch, time| watch.start_at_operation_time(time));
+            let events = watch.batch_size(2).run()?.with_type::<Document>();
+            let events = events.take(step.get_i32("limit")? as usize);
+            events.map(|event| Ok(event?)).collect::<Result<_>>()?
+        }
         op => panic!("unknown step {op}"),
     })
 }
