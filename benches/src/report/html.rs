@@ -1,6 +1,10 @@
 //! Renders results as one self-contained HTML page without scripts.
+//!
+//! The page has a headline, then charts, then tables and settings. It fits a phone; only tables
+//! scroll sideways.
 
 use super::{
+    summary::{self, titled},
     svg::{Axis, Line, escape, plot},
     table::{show_result, show_target},
 };
@@ -13,15 +17,19 @@ use std::{collections::BTreeMap, fmt::Write};
 
 const STYLE: &str = "\
 :root{color-scheme:light dark;--line:#8884;--ok:#080;--no:#b00}
-body{font:15px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem}
-h1{font-size:1.5rem}h2{margin-top:2.5rem;font-size:1.2rem}h3{font-size:1rem;margin-bottom:.3rem}
+@media(prefers-color-scheme:dark){:root{--ok:#5c5;--no:#f77}}
+body{font:15px/1.5 system-ui,sans-serif;max-width:60rem;margin:1.5rem auto;padding:0 1rem;overflow-wrap:break-word}
+h1{font-size:clamp(1.25rem,4vw,1.7rem);line-height:1.25;margin-top:.3rem}h2{margin-top:2.5rem;font-size:1.2rem}h3{font-size:1rem;margin-bottom:.3rem}
 table{border-collapse:collapse;width:100%;font-size:13px;display:block;overflow-x:auto}
 th,td{text-align:right;padding:.25rem .6rem;border-bottom:1px solid var(--line);white-space:nowrap}
-th:first-child,td:first-child{text-align:left;white-space:normal}
-svg{width:100%;height:auto}svg text{font:11px system-ui,sans-serif;fill:currentColor}
+th:first-child,td:first-child{text-align:left;white-space:normal;min-width:8rem;position:sticky;left:0;background:Canvas;padding-left:0}
+.charts{display:grid;grid-template-columns:repeat(auto-fill,minmax(min(100%,22rem),1fr));gap:0 2.5rem}figure{margin:0}
+.bar{display:flex;justify-content:space-between;gap:1rem;margin-top:.4rem;font-size:14px}.bar b{white-space:nowrap}
+.fill{height:.7rem;min-width:2px;background:#0072b2}.fill.other{background:#8888}figure p{margin:.4rem 0}
+svg{width:100%;height:auto}svg text{font:12px system-ui,sans-serif;fill:currentColor}
 .grid{stroke:var(--line);stroke-width:.7}.line{fill:none;stroke-width:1.8}
-.legend span{margin-right:1rem;white-space:nowrap}.legend i{display:inline-block;width:.8em;height:.8em;margin-right:.35em}
-.yes{color:var(--ok)}.no{color:var(--no)}dl{display:grid;grid-template-columns:max-content 1fr;gap:.1rem 1rem}dt{opacity:.7}dd{margin:0}
+.legend{font-size:13px}.legend span{margin-right:1rem;display:inline-block}.legend i{display:inline-block;width:.8em;height:.8em;margin-right:.35em}
+.yes{color:var(--ok)}.no{color:var(--no)}dl{display:grid;grid-template-columns:fit-content(40%) minmax(0,1fr);gap:.1rem 1rem}dt{opacity:.7}dd{margin:0}
 small{opacity:.75}";
 
 fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
@@ -31,7 +39,7 @@ fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
     };
     let head = cells("th", &mut heads.iter().map(|head| escape(head)));
     let body: String = rows.iter().map(|row| cells("td", &mut row.iter().cloned())).collect();
-    format!("<table>{head}{body}</table>")
+    format!("<table tabindex=\"0\">{head}{body}</table>")
 }
 
 fn list<'a>(rows: impl Iterator<Item = (&'a str, String)>) -> String {
@@ -242,10 +250,6 @@ fn steps(runs: &[&Run]) -> String {
     )
 }
 
-fn titled(title: &str, plot: &str) -> String {
-    if plot.is_empty() { String::new() } else { format!("<h3>{}</h3>{plot}", escape(title)) }
-}
-
 fn limits(limits: &[Limit]) -> String {
     let mut rows = Vec::new();
     for limit in limits {
@@ -303,6 +307,27 @@ fn comparison(compared: &Comparison) -> String {
     out
 }
 
+/// Lays out charts in as many columns as fit, below a title unless that is empty.
+fn charts(title: &str, figures: &str) -> String {
+    match (title, figures) {
+        (_, "") => String::new(),
+        ("", _) => format!("<div class=\"charts\">{figures}</div>"),
+        _ => format!("<h2>{}</h2>{}", escape(title), charts("", figures)),
+    }
+}
+
+/// Lists the settings and the resource usage of the runs of one row.
+fn settings(row: &str, runs: &[&Run]) -> String {
+    let mut out = String::new();
+    if let Some(run) = runs.iter().rev().find(|run| !run.on.is_empty()) {
+        out += &list(run.on.iter().map(|(name, value)| (name.as_str(), value.clone())));
+    }
+    if let Some(used) = runs.iter().rev().find_map(|run| run.server.as_ref()) {
+        let _ = write!(out, "<p><small>{}</small></p>", escape(&used.describe()));
+    }
+    titled(if row.is_empty() { "Load" } else { row }, &out)
+}
+
 /// Renders the complete HTML report.
 #[must_use]
 pub fn page(results: &Results) -> String {
@@ -310,11 +335,18 @@ pub fn page(results: &Results) -> String {
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" \
          content=\"width=device-width\">",
     );
+    let headline = escape(&summary::headline(results));
     let _ = write!(
         out,
-        "<title>Millpond: measured</title><style>{STYLE}</style><h1>Millpond: measured</h1>{}",
-        facts(results)
+        "<title>{headline}</title><style>{STYLE}</style><small>Millpond benchmark</small>\
+         <h1>{headline}</h1>{}",
+        charts("", &summary::bar_charts(results))
     );
+    let mut by_row: BTreeMap<&str, Vec<&Run>> = BTreeMap::new();
+    results.runs.iter().for_each(|run| by_row.entry(&run.row).or_default().push(run));
+    for (row, runs) in &by_row {
+        out += &charts(row, &(steps(runs) + &latencies(runs) + &over_time(runs)));
+    }
     if let Some(compared) = &results.compared {
         out += &comparison(compared);
     }
@@ -324,23 +356,12 @@ pub fn page(results: &Results) -> String {
     if !results.runs.is_empty() {
         let _ = write!(out, "<h2>Runs</h2>{}", runs(&results.runs));
     }
-    let mut by_row: BTreeMap<&str, Vec<&Run>> = BTreeMap::new();
-    results.runs.iter().for_each(|run| by_row.entry(&run.row).or_default().push(run));
-    for (row, runs) in by_row {
-        let title = if row.is_empty() { "In detail" } else { row };
-        let _ = write!(out, "<h2>{}</h2>", escape(title));
-        if let Some(run) = runs.iter().rev().find(|run| !run.on.is_empty()) {
-            out += &list(run.on.iter().map(|(name, value)| (name.as_str(), value.clone())));
-        }
-        if let Some(used) = runs.iter().rev().find_map(|run| run.server.as_ref()) {
-            let _ = write!(out, "<p><small>{}</small></p>", escape(&used.describe()));
-        }
-        out += &latencies(&runs);
-        out += &steps(&runs);
-        out += &over_time(&runs);
-    }
     if !results.limits.is_empty() {
         let _ = write!(out, "<h2>The limit of the disk</h2>{}", limits(&results.limits));
+    }
+    let _ = write!(out, "<h2>Setup</h2>{}", facts(results));
+    for (row, runs) in &by_row {
+        out += &settings(row, runs);
     }
     out.push_str("</html>\n");
     out

@@ -2,14 +2,16 @@
 
 use std::fmt::Write;
 
-/// Size of a plot in SVG user units.
-const WIDTH: f64 = 760.0;
-const HEIGHT: f64 = 320.0;
+/// Size of a plot in SVG user units. A phone shows one unit as about one pixel.
+const WIDTH: f64 = 360.0;
+const HEIGHT: f64 = 250.0;
 /// Margins for the axis labels.
-const LEFT: f64 = 84.0;
+const LEFT: f64 = 64.0;
 const BOTTOM: f64 = 44.0;
-const TOP: f64 = 14.0;
-const RIGHT: f64 = 16.0;
+const TOP: f64 = 26.0;
+const RIGHT: f64 = 24.0;
+/// Maximum number of labels on the x axis. If there are more, they are thinned out evenly.
+const X_TICKS_MAX: usize = 5;
 /// Maximum number of point markers per line.
 const MARKS_MAX: usize = 40;
 /// A palette that is distinguishable with most kinds of colour blindness.
@@ -112,7 +114,8 @@ pub fn plot(x: &Axis<'_>, y: &Axis<'_>, lines: &[Line]) -> String {
     let at_x = |value: f64| LEFT + xs.place(value) * (WIDTH - LEFT - RIGHT);
     let at_y = |value: f64| HEIGHT - BOTTOM - ys.place(value) * (HEIGHT - BOTTOM - TOP);
     let mut out = format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">");
-    for tick in xs.ticks() {
+    let ticks = xs.ticks();
+    for &tick in ticks.iter().step_by(ticks.len().div_ceil(X_TICKS_MAX).max(1)) {
         let (px, text) = (at_x(tick), escape(&(x.show)(tick)));
         let _ = write!(out, "<path class=\"grid\" d=\"M{px:.1} {TOP}V{:.1}\"/>", HEIGHT - BOTTOM);
         let _ = write!(
@@ -138,12 +141,7 @@ pub fn plot(x: &Axis<'_>, y: &Axis<'_>, lines: &[Line]) -> String {
         HEIGHT - 8.0,
         escape(x.label)
     );
-    let middle = f64::midpoint(TOP, HEIGHT - BOTTOM);
-    let _ = write!(
-        out,
-        "<text transform=\"translate(14 {middle}) rotate(-90)\" text-anchor=\"middle\">{}</text>",
-        escape(y.label)
-    );
+    let _ = write!(out, "<text y=\"12\">{}</text>", escape(y.label));
     for (n, line) in lines.iter().enumerate() {
         let colour = COLOURS[n % COLOURS.len()];
         let kept: Vec<(f64, f64)> = line.points.iter().copied().filter(fits).collect();
@@ -155,7 +153,7 @@ pub fn plot(x: &Axis<'_>, y: &Axis<'_>, lines: &[Line]) -> String {
             let title = escape(&format!("{}: {} at {}", line.name, (y.show)(*py), (x.show)(*px)));
             let _ = write!(
                 out,
-                "<circle cx=\"{:.1}\" cy=\"{:.1}\" r=\"2.5\" \
+                "<circle cx=\"{:.1}\" cy=\"{:.1}\" r=\"1.8\" \
                  fill=\"{colour}\"><title>{title}</title></circle>",
                 at_x(*px),
                 at_y(*py)

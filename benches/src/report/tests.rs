@@ -98,6 +98,23 @@ fn page_is_self_contained_and_escaped() {
     assert_eq!(page.matches("<svg").count(), page.matches("</svg>").count());
 }
 
+/// With `REPORT_HTML=FILE`, the test also writes the page, for a look in a browser.
+#[test]
+fn page_has_a_headline_then_charts_then_tables() {
+    let mut results = results();
+    results.rows.push(Row { name: "fetch".into(), ..row(0.5, 0.1) });
+    let page = html::page(&results);
+    if let Some(path) = std::env::var_os("REPORT_HTML") {
+        std::fs::write(path, &page).expect("written");
+    }
+    assert!(page.contains("<h1>1 of 2 targets met; missed: fetch.</h1>"), "{page}");
+    assert!(page.rfind("<svg").expect("a plot") < page.find("<table").expect("a table"));
+    results.rows.clear();
+    let headline = summary::headline(&results);
+    assert!(headline.contains("1,000 records/s (1.00 MB/s) with a p99 latency of"), "{headline}");
+    assert_eq!(summary::headline(&Results::default()), "Nothing was measured.");
+}
+
 #[test]
 fn plot_skips_invalid_points_and_is_empty_without_points() {
     let axis = |log| Axis { label: "x", log, show: &|v: f64| v.to_string() };
@@ -147,6 +164,10 @@ fn comparison_appears_in_text_and_html() {
     ] {
         assert!(text.contains(part), "{part} is missing in\n{text}");
     }
+    assert_eq!(
+        summary::headline(&results),
+        "Throughput: we 5.00 MB/s, they 1.00 MB/s; 0 of 1 targets met."
+    );
     let page = html::page(&results);
     assert!(
         page.contains("<span class=\"no\">≥ 10.0: missed</span>")
