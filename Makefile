@@ -34,7 +34,7 @@ ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
 .NOTPARALLEL:
 .PHONY: help setup build demo quick test test-sample test-all ci ci-rest lint kafka-compat sim \
 	cluster-sim node-sim store-sim document-sim bank-sim mongo-compat mongo-functional \
-	cluster-mutants crash-test chaos-test bench
+	console-test cluster-mutants crash-test chaos-test bench
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
@@ -89,6 +89,9 @@ kafka-compat: setup ## All scenarios of Kafka's clients and tools, and hostile r
 mongo-compat: build ## MongoDB's unified tests, and its drivers and tools on one node and three
 	server/scripts/mongo-unified $(TARGET)/release/millpond
 	server/tests/mongo/drivers/run $(TARGET)/release/millpond
+
+console-test: setup ## The console in Chromium, also with 10,000 partitions on three nodes [SCREENSHOTS=dir]
+	CONSOLE_SCALE=full CLIENT_TIMEOUT_SECS=900 $(TEST_OPTIMIZED) --tests -- --test-threads 1 console::
 
 mongo-functional: build ## Score a node with documentdb/functional-tests [CHECKOUT=path ARGS=]
 	server/scripts/mongo-functional $(TARGET)/release/millpond $(CHECKOUT) $(ARGS)

@@ -279,6 +279,16 @@ impl Client {
         self.request_metadata(request).await
     }
 
+    /// Logs in on a new connection. Open connections outlast a change of the user's password.
+    ///
+    /// # Errors
+    /// [`Code::Unauthenticated`](crate::Code::Unauthenticated) if the login is refused.
+    pub async fn check_login(&self) -> Result<()> {
+        let conn = self.private_conn(&self.any_endpoint().1, Duration::ZERO);
+        let replied = conn.call(Kind::Ping, &wire::Ping {}, &[], Duration::ZERO).await;
+        replied.map(drop).map_err(|broken| broken.error("logging in"))
+    }
+
     /// Total timeout of a call, including retries.
     pub(crate) fn api_timeout(&self) -> Duration {
         self.inner.config.api_timeout

@@ -396,7 +396,6 @@ impl millpond_console::Node for View {
         Ok(Address {
             server: SocketAddr::new(*ip, port).to_string(),
             node_id: identity.node_id,
-            cluster_id: identity.cluster(),
             needs_login: *needs_login,
             checks_rights: *checks_rights,
             certificate: tls.as_ref().map(|files| files.cert.clone()),

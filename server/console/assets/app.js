@@ -39,8 +39,12 @@ function Theme() {
 
 const Brand = () => html`<a class="brand" href="#/"><img src="assets/icon.svg" alt="" />Millpond</a>`;
 
+async function logIn(values) {
+  localStorage.setItem("token", (await call("login", values)).token);
+}
+
 function Login() {
-  const { run, isBusy, error } = useAction((values) => call("login", values));
+  const { run, isBusy, error } = useAction(logIn);
   return html`<main class="login">
     <${Brand} />
     <${Title} text="Log in" />

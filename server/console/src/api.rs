@@ -18,10 +18,12 @@ use crate::session::Sessions;
 use axum::{Router, extract::DefaultBodyLimit, routing::post};
 use std::sync::Arc;
 
-/// Size limit of a request. It admits an import of 32 MiB, or a document of 16 MiB as text.
-const REQUEST_BYTES_MAX: usize = 32 << 20;
+/// Size limit of a request, which admits the offsets of 10,000 partitions; and that of an import.
+const REQUEST_BYTES_MAX: usize = 4 << 20;
+const IMPORT_BYTES_MAX: usize = 32 << 20;
 
 pub(crate) fn routes() -> Router<Arc<Sessions>> {
+    let import = post(transfer::import).layer(DefaultBodyLimit::max(IMPORT_BYTES_MAX));
     Router::new()
         .route("/cluster", post(cluster::describe))
         .route("/cluster/activity", post(cluster::activity))
@@ -47,7 +49,8 @@ pub(crate) fn routes() -> Router<Arc<Sessions>> {
         .route("/documents", post(documents::find))
         .route("/documents/get", post(documents::get))
         .route("/documents/replace", post(documents::replace))
-        .route("/documents/import", post(transfer::import))
+        .route("/documents/delete", post(documents::delete))
+        .route("/documents/import", import)
         .route("/documents/export", post(transfer::export))
         .route("/acls", post(users::acls))
         .route("/acls/alter", post(users::alter_acls))

@@ -1,20 +1,17 @@
-//! Logins. A session is a client of the node, and a cookie with a random token selects it.
+//! Logins. A session is a client of the node, and a random token selects it.
 //!
-//! If the node needs no authentication, all requests share one client and there are no cookies.
+//! The page sends the token in a header. A cookie would also reach the other ports of the host. If
+//! the node needs no authentication, all requests share one client.
 
-use crate::{
-    failure::{Failure, Result},
-    guard::Transport,
-};
+use crate::failure::{Failure, Result};
 use axum::{
-    Extension, Json, Router,
+    Json, Router,
     extract::{DefaultBodyLimit, FromRequestParts, State},
     http::{HeaderMap, StatusCode, header, request::Parts},
-    response::IntoResponse,
     routing::post,
 };
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use millpond_client::{Client, Tls};
+use millpond_client::{Client, Code, Tls};
 use ring::{
     digest::{SHA256, digest},
     rand::{SecureRandom, SystemRandom},
@@ -35,6 +32,8 @@ const USER_SESSIONS_MAX: usize = 8;
 /// How long a session lasts without a request, and at most.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 const LIFETIME: Duration = Duration::from_secs(12 * 3600);
+/// How long a session can outlast the deletion of its user, or a change of the password.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Logins that are checked at a time, and how long a refused one keeps its turn.
 const LOGINS_MAX: usize = 4;
 const REFUSAL_DELAY: Duration = Duration::from_millis(250);
@@ -55,8 +54,6 @@ pub struct Address {
     pub server: String,
     /// The id of the node.
     pub node_id: u64,
-    /// The id of its cluster.
-    pub cluster_id: String,
     /// Whether clients must log in.
     pub needs_login: bool,
     /// Whether roles and ACLs restrict users.
@@ -86,28 +83,6 @@ impl Address {
         }
         Ok(builder.connect().await?)
     }
-
-    /// Browsers do not keep the cookies of a host's ports apart, so the name includes the node.
-    fn cookie_name(&self) -> String {
-        format!("millpond-{}-{}", self.cluster_id, self.node_id)
-    }
-
-    /// Returns the key of the session that a request's cookie names.
-    fn key_in(&self, headers: &HeaderMap) -> Option<Key> {
-        let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-        let mut cookies =
-            lines.flat_map(|line| line.split(';')).filter_map(|it| it.split_once('='));
-        let name = self.cookie_name();
-        cookies.find(|(of, _)| of.trim() == name).map(|(_, token)| key_of(token))
-    }
-
-    /// Returns a header that sets the cookie. An empty token removes it.
-    fn set_cookie(&self, token: &str, transport: Transport) -> [(header::HeaderName, String); 1] {
-        let secure = if transport == Transport::Tls { "; Secure" } else { "" };
-        let expiry = if token.is_empty() { "; Max-Age=0" } else { "" };
-        let name = self.cookie_name();
-        [(header::SET_COOKIE, format!("{name}={token}; HttpOnly; SameSite=Strict{secure}{expiry}"))]
-    }
 }
 
 /// The hash of a token, so that the time of a lookup reveals nothing about tokens.
@@ -115,6 +90,11 @@ type Key = Vec<u8>;
 
 fn key_of(token: &str) -> Key {
     digest(&SHA256, token.as_bytes()).as_ref().to_vec()
+}
+
+/// Returns the key of the session whose token a request has.
+fn key_in(headers: &HeaderMap) -> Option<Key> {
+    headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(key_of)
 }
 
 fn unavailable(why: String) -> Failure {
@@ -126,6 +106,19 @@ struct Session {
     client: Client,
     began: Instant,
     used: Instant,
+    checked: Instant,
+}
+
+impl Session {
+    /// Returns the user, the client, and whether the caller must check the login.
+    fn begin_request(&mut self) -> (String, Client, bool) {
+        self.used = Instant::now();
+        let is_due = self.checked.elapsed() >= CHECK_INTERVAL;
+        if is_due {
+            self.checked = self.used;
+        }
+        (self.user.clone(), self.client.clone(), is_due)
+    }
 }
 
 /// The sessions of a node.
@@ -153,12 +146,17 @@ impl Sessions {
         open
     }
 
-    /// Returns the user and the client of a request's session.
-    fn find(&self, address: &Address, headers: &HeaderMap) -> Option<(String, Client)> {
-        let mut open = self.open();
-        let session = open.get_mut(&address.key_in(headers)?)?;
-        session.used = Instant::now();
-        Some((session.user.clone(), session.client.clone()))
+    /// Returns the user and the client of a request's session, unless its login is no longer valid.
+    async fn find(&self, headers: &HeaderMap) -> Option<(String, Client)> {
+        let key = key_in(headers)?;
+        let (user, client, is_due) = self.open().get_mut(&key).map(Session::begin_request)?;
+        if is_due
+            && client.check_login().await.is_err_and(|it| it.code() == Some(Code::Unauthenticated))
+        {
+            self.open().remove(&key);
+            return None;
+        }
+        Some((user, client))
     }
 
     /// Adds a session, and returns its token.
@@ -175,7 +173,7 @@ impl Sessions {
             open.remove(&oldest);
         }
         let now = Instant::now();
-        open.insert(key_of(&token), Session { user, client, began: now, used: now });
+        open.insert(key_of(&token), Session { user, client, began: now, used: now, checked: now });
         Ok(token)
     }
 }
@@ -192,7 +190,7 @@ impl FromRequestParts<Arc<Sessions>> for Caller {
             let client = sessions.anonymous.get_or_try_init(|| address.connect(None)).await?;
             return Ok(Self(client.clone()));
         }
-        let found = sessions.find(&address, &parts.headers).map(|(_, client)| Self(client));
+        let found = sessions.find(&parts.headers).await.map(|(_, client)| Self(client));
         found.ok_or_else(|| Failure::new(StatusCode::UNAUTHORIZED, "you are not logged in", ""))
     }
 }
@@ -207,7 +205,7 @@ pub(crate) fn routes() -> Router<Arc<Sessions>> {
 
 async fn describe(State(sessions): State<Arc<Sessions>>, headers: HeaderMap) -> Result {
     let address = sessions.address()?;
-    let user = sessions.find(&address, &headers).map(|(user, _)| user);
+    let user = sessions.find(&headers).await.map(|(user, _)| user);
     Ok(Json(json!({
         "needsLogin": address.needs_login, "checksRights": address.checks_rights,
         "user": user, "node": address.node_id,
@@ -220,11 +218,7 @@ struct Login {
     password: String,
 }
 
-async fn log_in(
-    State(sessions): State<Arc<Sessions>>,
-    Extension(transport): Extension<Transport>,
-    Json(login): Json<Login>,
-) -> Result<impl IntoResponse> {
+async fn log_in(State(sessions): State<Arc<Sessions>>, Json(login): Json<Login>) -> Result {
     let address = sessions.address()?;
     if !address.needs_login {
         return Err(Failure::invalid("this node needs no login"));
@@ -235,17 +229,12 @@ async fn log_in(
         tokio::time::sleep(REFUSAL_DELAY).await;
     }
     let token = sessions.add(login.user, connected?)?;
-    Ok((address.set_cookie(&token, transport), Json(json!({}))))
+    Ok(Json(json!({ "token": token })))
 }
 
-async fn log_out(
-    State(sessions): State<Arc<Sessions>>,
-    Extension(transport): Extension<Transport>,
-    headers: HeaderMap,
-) -> Result<impl IntoResponse> {
-    let address = sessions.address()?;
-    if let Some(key) = address.key_in(&headers) {
+async fn log_out(State(sessions): State<Arc<Sessions>>, headers: HeaderMap) -> Result {
+    if let Some(key) = key_in(&headers) {
         sessions.open().remove(&key);
     }
-    Ok((address.set_cookie("", transport), Json(json!({}))))
+    Ok(Json(json!({})))
 }

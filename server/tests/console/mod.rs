@@ -54,6 +54,7 @@ fn each_page_works_with_many_topics_and_hostile_data() {
     drive("pages.py", "alone", vec![serve(None, "127.0.0.1", &[])]);
 }
 
+/// It has 250 topics, and with `CONSOLE_SCALE=full` 5,000.
 #[test]
 fn each_page_works_on_three_nodes_with_one_down() {
     let mut nodes = vec![serve(None, "127.0.0.1", &[])];
@@ -74,7 +75,8 @@ fn users_log_in_over_tls_and_have_their_own_rights() {
     let node = serve(None, "0.0.0.0", &args);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "secret").unwrap();
-    let mut create = certificates.command(&node, &["user", "create", "root", "--password-file"]);
-    assert_success("create a user", create.arg(file.path()).output().unwrap());
+    let mut create = certificates.command(&node, &["user", "create", "root"]);
+    create.arg("--password-file").arg(file.path());
+    assert_success("create a user", create.output().unwrap());
     drive("security.py", "rights", vec![node]);
 }

@@ -16,6 +16,7 @@ export async function send(path, body, signal) {
   const isFile = body instanceof Blob;
   const headers = {
     "x-millpond-console": "1",
+    authorization: `Bearer ${localStorage.getItem("token")}`,
     "content-type": isFile ? "application/octet-stream" : "application/json",
   };
   const request = { method: "POST", headers, body: isFile ? body : JSON.stringify(body), signal };
@@ -25,7 +26,10 @@ export async function send(path, body, signal) {
     });
   });
   if (response.ok) return response;
-  if (response.status === 401 && path !== "login") events.dispatchEvent(new Event("logged-out"));
+  if (response.status === 401 && path !== "login") {
+    localStorage.removeItem("token");
+    events.dispatchEvent(new Event("logged-out"));
+  }
   const isJson = response.headers.get("content-type") === "application/json";
   const { error, hint } = isJson ? await response.json() : { error: await response.text() };
   throw Object.assign(new Error(error), { hint, status: response.status });

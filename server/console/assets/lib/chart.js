@@ -16,18 +16,19 @@ export function SpanSelect({ seconds }) {
 }
 
 /** Returns the smallest of 1, 2 and 5 times a power of ten that is at least `value`. */
-function roundUp(value) {
+function roundUp(value, isBytes) {
+  if (isBytes && value > 1000) return 1024 * roundUp(value / 1024, true);
   const power = 10 ** Math.floor(Math.log10(value));
   return [1, 2, 5, 10].find((factor) => factor * power >= value) * power;
 }
 
 /** `lines` maps labels to the columns of `history.series`. Missing samples leave gaps. */
-export function Chart({ title, history: { series, intervalMs }, seconds, lines, format, top }) {
+export function Chart({ title, history: { series, intervalMs }, seconds, lines, format, top, isBytes }) {
   const [picked, pick] = useState();
   const times = series.time;
   const columns = Object.entries(lines).map(([label, name]) => [label, series[name]]);
   const highest = Math.max(0, ...columns.flatMap(([, values]) => values));
-  const [end, spanMs, ceiling] = [times.at(-1), seconds * 1000, top ?? roundUp(highest || 1)];
+  const [end, spanMs, ceiling] = [times.at(-1), seconds * 1000, top ?? roundUp(highest || 1, isBytes)];
   const x = (at) => 100 - ((end - times[at]) / spanMs) * 100;
   const y = (value) => 100 - (value / ceiling) * 100;
   function path(values) {

@@ -144,7 +144,8 @@ function unwrap(tree) {
   const [name, inner] = tree.fields?.length === 1 ? tree.fields[0] : [];
   const text = inner?.string;
   const call = (callee, argument) => ["type", `${callee}(${JSON.stringify(argument)})`];
-  if (name === "$omitted" && inner.literal) return call("Omitted", `${inner.literal} bytes`);
+  const size = get(inner, "$numberInt")?.string;
+  if (name === "$omitted" && size) return call("Omitted", `${size} bytes`);
   if (name === "$date") {
     const time = new Date(Number(get(inner, "$numberLong")?.string));
     return Number.isNaN(time.getTime()) ? undefined : call("ISODate", time.toISOString());

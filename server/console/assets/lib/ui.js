@@ -84,7 +84,7 @@ export function Table({ label, columns, rows, empty, page, total, isWhole, detai
   const row = (item) => {
     const [key, more] = [keyOf?.(item), detail?.(item)];
     return html`<tbody key=${key}>
-      <tr>${columns.map(([, cell, kind]) => html`<td class=${kind}>${cell(item)}</td>`)}</tr>
+      <tr>${columns.map(([heading, cell, kind]) => html`<td class=${kind} data-label=${heading}>${cell(item)}</td>`)}</tr>
       ${more && html`<tr class="detail"><td colspan=${columns.length}>${more}</td></tr>`}
     </tbody>`;
   };
@@ -115,7 +115,12 @@ export function NameFilter({ label, value }) {
 /** A labelled input. With `options`, an object of values and labels, it is a select; with `rows`, a text area. */
 export function Field({ label, help, options, value = "", isWide, ...attributes }) {
   const id = useId();
-  const common = { id, "aria-describedby": help && `${id}-help`, ...attributes };
+  const ref = useRef();
+  // An input that the user has edited ignores its default, which the browser's Back may change.
+  useLayoutEffect(() => {
+    if (!options || [...ref.current.options].some((it) => it.value === String(value))) ref.current.value = value;
+  }, [value]);
+  const common = { id, ref, "aria-describedby": help && `${id}-help`, ...attributes };
   const text = { defaultValue: value, autocomplete: "off", autocapitalize: "off", spellcheck: false, ...common };
   const option = ([key, name]) => html`<option value=${key} defaultSelected=${key === String(value)}>${name}</option>`;
   const control = options

@@ -1,7 +1,7 @@
 // The documents of a collection: queries, the editor, import and export.
 
 import { html, useRef, useState } from "../vendor/preact.js";
-import { Raw, call, command, download, typed, useData } from "../lib/api.js";
+import { call, command, download, typed, useData } from "../lib/api.js";
 import { inline, parse, print } from "../lib/extjson.js";
 import { bytes, count, plural } from "../lib/format.js";
 import { go, setParameters, splitNamespace } from "../lib/route.js";
@@ -47,11 +47,9 @@ function Editor({ namespace, id, close }) {
 }
 
 function Card({ namespace, row: { id, text, bytes: size }, isEditable }) {
-  const [database, name] = splitNamespace(namespace);
-  const tree = id && parse(id);
-  const label = id ? inline(tree) : "without _id";
-  const filter = { _id: { $eq: new Raw(id) } };
-  const remove = () => command(database, { delete: name, deletes: [{ q: filter, limit: 1 }] });
+  const [, name] = splitNamespace(namespace);
+  const label = id ? inline(parse(id)) : "without _id";
+  const remove = () => call("documents/delete", { namespace, id });
   const save = () => download("documents/export", { query: { namespace, filter: `{"_id":{"$eq":${id}}}` }, format: "canonical" }, `${name}.json`);
   const isAbridged = text.includes('"$omitted":');
   return html`<li class="card">
@@ -96,7 +94,7 @@ export function Documents({ namespace, parameters, isWritable }) {
   const onSubmit = (event) => (go(["collections", namespace], submitted(event)), setAttempt(attempt + 1));
   const typedQuery = () => ({ find: name, ...parseQuery(Object.fromEntries(new FormData(form.current))) });
   const fields = () => [...new Set(state.data?.rows.flatMap((row) => parse(row.text).fields.map(([field]) => field)))];
-  const card = (row, at) => html`<${Card} key=${row.id ?? at} namespace=${namespace} row=${row} isEditable=${isWritable} />`;
+  const card = (row, at) => html`<${Card} key="${at} ${row.id}" namespace=${namespace} row=${row} isEditable=${isWritable} />`;
   return html`<form class="search bar" role="search" aria-label="Documents" ref=${form} onSubmit=${onSubmit}>
       <${Field} label="Filter" name="filter" value=${filter} class="mono" isWide placeholder='{ field: "value" }' />
       <${Field} label="Sort" name="sort" value=${sort} class="mono" placeholder="{ field: -1 }" />
@@ -141,11 +139,12 @@ export function Import({ namespace }) {
     setResult(await call(`documents/import?${new URLSearchParams({ namespace, format })}`, file));
   }
   return html`<${Action} label="Import" title="Import documents" staysOpen action=${upload}>
-    <${Field} label="File" name="file" type="file" value=${null} accept=".json,.ndjson,.jsonl,.csv,.bson" required
+    <${Field} label="File" name="file" type="file" accept=".json,.ndjson,.jsonl,.csv,.bson" required
       help="JSON (an array, or one document a line), CSV with a header line, or a BSON dump." />
     ${result &&
-    html`<${Notice} tone=${result.failed ? "warn" : "good"}>
+    html`<${Notice} tone=${result.failed || result.stopped ? "warn" : "good"}>
         Imported ${plural(result.inserted, "document")}${result.failed > 0 && `; ${count(result.failed)} failed`}.
+        ${result.stopped && ` Then the import stopped: ${result.stopped}.`}
       <//>
       ${result.failed > 0 && html`<ul class="problems">${result.errors.map((error) => html`<li>${error}</li>`)}</ul>`}`}
   <//>`;

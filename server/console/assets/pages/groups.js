@@ -15,6 +15,8 @@ const WINDOW_MS = 60_000;
 const WINDOW_MS_MIN = 12_000;
 
 const State = ({ state }) => html`<${Badge} tone=${{ stable: "good", empty: "" }[state] ?? "warn"}>${state}<//>`;
+/** Kafka writes a slash before the address. */
+const hostOf = ({ host }) => host.replace(/^\//, "");
 const nameOf = ({ topic, partition }) => `${topic}-${partition}`;
 
 function List({ parameters }) {
@@ -65,7 +67,7 @@ function diagnose({ offsets, members, state, lag, seconds, produced, consumed, u
   if (members.length && unowned.length) return ["warn", `${behind}. No member is assigned to ${some(unowned.map(nameOf))}.`];
   if (!seconds) return ["", `${behind}. Its speed is being measured…`];
   if (stuck.length) {
-    const clients = some([...new Set(stuck.map(({ owner }) => `${owner.client || owner.id} on ${owner.host}`))]);
+    const clients = some([...new Set(stuck.map(({ owner }) => `${owner.client || owner.id} on ${hostOf(owner)}`))]);
     const fact = `${clients} has committed nothing in ${some(stuck.map(nameOf))} for ${duration(seconds * 1000)}`;
     return ["warn", `${behind}, because ${fact}. The consumer may be stuck on the next record.`];
   }
@@ -79,6 +81,7 @@ function diagnose({ offsets, members, state, lag, seconds, produced, consumed, u
 function Changes({ name, changes, close }) {
   const moved = (it) => it.after - (it.before ?? it.after);
   const [again, skipped] = [-1, 1].map((sign) => sum(changes.map((it) => Math.max(0, sign * moved(it)))));
+  const fresh = changes.filter((it) => it.before === null).length;
   const columns = [
     ["Partition", nameOf, "name"],
     ["Now", (it) => count(it.before), "number"],
@@ -86,7 +89,8 @@ function Changes({ name, changes, close }) {
     ["Lag after", (it) => count(it.end - it.after), "number"],
   ];
   return html`<${Form} submit="Reset offsets" confirm=${name} close=${close} action=${() => call("groups/commit", { name, changes })}>
-    <${Notice}>The group will read ${plural(again, "record")} again, and skip ${count(skipped)}.<//>
+    <${Notice}>The group will read ${plural(again, "record")} again, and skip ${count(skipped)}.
+      ${fresh > 0 && ` That leaves out ${plural(fresh, "partition")} without an offset so far, which get one.`}<//>
     <${Table} label="Offsets before and after" rows=${changes} columns=${columns} />
   <//>`;
 }
@@ -94,9 +98,12 @@ function Changes({ name, changes, close }) {
 function Reset({ name, group, close }) {
   const [kind, setKind] = useState("time");
   const [changes, setChanges] = useState();
+  const edits = useRef(0);
   async function preview({ topic, time, number }) {
     const to = { time: { time: parseTime(time) }, offset: { offset: Number(number) }, shift: { shift: Number(number) } }[kind] ?? kind;
-    setChanges((await call("groups/preview", { name, topics: topic ? [topic] : group.topics, to })).changes);
+    const before = edits.current;
+    const found = await call("groups/preview", { name, topics: topic ? [topic] : group.topics, to });
+    if (edits.current === before) setChanges(found.changes);
   }
   const { run, isBusy, error } = useAction(preview, { changesData: false });
   const kinds = { time: "A time", earliest: "The earliest record", latest: "The end, skipping all records", offset: "An offset", shift: "Back or ahead by a number" };
@@ -104,7 +111,7 @@ function Reset({ name, group, close }) {
   return html`
     ${group.members.length > 0 &&
     html`<${Notice} tone="warn">The group has ${plural(group.members.length, "member")}. Stop its consumers first: a reset is refused while they run.<//>`}
-    <form onSubmit=${(event) => run(submitted(event))} onInput=${() => setChanges()}>
+    <form onSubmit=${(event) => run(submitted(event))} onInput=${() => (edits.current++, setChanges())}>
       <${Field} label="Topic" name="topic" options=${topics} />
       <${Field} label="Reset to" options=${kinds} value=${kind} onChange=${(event) => setKind(event.target.value)} />
       ${kind === "time" &&
@@ -134,7 +141,7 @@ function Details({ name, group, seconds }) {
   ];
   const members = [
     ["Client", (it) => it.client, "name"],
-    ["Host", (it) => it.host],
+    ["Host", hostOf],
     ["Partitions", (it) => it.owned.map(([topic, all]) => `${topic}: ${some(all, 8)}`).join("; ") || "none", "name"],
     ["Member id", (it) => html`<code>${it.id}</code>`, "name"],
   ];

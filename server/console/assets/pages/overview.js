@@ -14,7 +14,7 @@ const DISK_WARNING = 0.85;
 /** Returns the problems of a cluster, the worst first: `[tone, summary, advice]`. */
 function problemsOf({ nodes, leaderless, underReplicated }) {
   const problems = [];
-  const topics = (of) => html`Topics: <${TopicLinks} names=${of.topics} />.`;
+  const topics = (of) => html`Topics: <${TopicLinks} names=${of.topics} />`;
   if (leaderless.count) {
     const summary = `${plural(leaderless.count, "partition")} cannot be read or written`;
     problems.push(["bad", summary, html`They have no leader until most of their replicas run. ${topics(leaderless)}`]);
@@ -53,7 +53,7 @@ const byteRate = (value) => (value === undefined ? bytes(value) : `${bytes(value
 const CHARTS = [
   { title: "Records", lines: { Produced: "recordsIn", Consumed: "recordsOut" }, format: rate },
   { title: "Document requests", lines: { Writes: "documentWrites", Reads: "documentReads" }, format: rate },
-  { title: "Client traffic", lines: { In: "bytesIn", Out: "bytesOut" }, format: byteRate },
+  { title: "Client traffic", lines: { In: "bytesIn", Out: "bytesOut" }, format: byteRate, isBytes: true },
   { title: "Latency, 99th percentile", lines: { Writes: "writeMs", Queries: "queryMs" }, format: millis },
   { title: "Consumer lag", lines: { Records: "lag" }, format: compact },
   { title: "CPU and disk of the fullest node", lines: { CPU: "cpu", Disk: "disk" }, format: percent, top: 1 },

@@ -27,7 +27,7 @@ export function SlowQueries() {
   const columns = [
     [`Time (${zone})`, (it) => time(it.time), "nowrap"],
     ["Duration", (it) => html`${!it.isOk && html`<${Badge} tone="bad">failed<//>`} ${millis(it.durationMs)}`, "number"],
-    ["Collection", (it) => it.namespace && html`<a href=${link(["collections", it.namespace])}>${it.namespace}</a>`],
+    ["Collection", (it) => it.namespace !== "" && html`<a href=${link(["collections", it.namespace])}>${it.namespace}</a>`],
     ["Command", (it) => html`<code>${it.command ? inline(essence(it)) : it.name}</code>`, "name"],
     ["Client", (it) => [it.user.replace(/^User:(ANONYMOUS$)?/, ""), it.client].filter(Boolean).join(", ")],
     ["Actions", explainButton],

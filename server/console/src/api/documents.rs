@@ -38,7 +38,7 @@ fn parse_for_client(text: &str) -> Result<bson::Document> {
     bson::Document::from_reader(parse(text)?.as_bytes()).map_err(Failure::invalid)
 }
 
-/// Runs an `insert` or an `update` without decoding its documents.
+/// Runs a write without decoding its documents.
 pub(super) async fn write(collection: &Collection, command: Document) -> Result<WriteResult> {
     let command = bson::RawDocumentBuf::from_bytes(command.as_bytes().to_vec());
     Ok(collection.run_write(command.map_err(Failure::invalid)?).await?)
@@ -108,8 +108,13 @@ impl Query {
 
 pub(super) async fn find(Caller(client): Caller, Json(query): Json<Query>) -> Result {
     let (mut cursor, mut rows) = (query.open(&client, PAGE_DOCUMENTS + 1).await?, Vec::new());
+    // A projection can give a result the `_id` of another document.
+    let keeps_id = parse(&query.projection)?.iter().all(|(name, value)| {
+        !name.as_bytes().starts_with(b"_id.")
+            && (name != "_id" || value.is_number() || value.as_bool().is_some())
+    });
     while let Some(document) = next(&mut cursor).await? {
-        let id = document.get("_id").filter(|id| id.byte_len() <= LIST_BYTES);
+        let id = document.get("_id").filter(|id| keeps_id && id.byte_len() <= LIST_BYTES);
         rows.push(json!({
             "id": id.map(|id| json::to_string(id, Mode::Canonical)),
             "text": json::to_string(&abridge(&document, LIST_BYTES), Mode::Canonical),
@@ -139,7 +144,7 @@ fn abridge(document: &Document, bytes_max: usize) -> Document {
 }
 
 /// Returns `edited` with the stored value of each field that the editor has left as it was shown.
-fn restore(stored: &Document, edited: &Document) -> Document {
+fn restore(stored: &Document, edited: &Document) -> Result<Document> {
     let text = |value: ValueRef<'_>| json::to_string(value, Mode::Canonical);
     let shown = abridge(stored, EDITOR_BYTES);
     let fields = shown.iter().zip(stored.iter());
@@ -148,11 +153,18 @@ fn restore(stored: &Document, edited: &Document) -> Document {
     );
     let mut merged = DocumentBuilder::new();
     for (name, value) in edited.iter() {
-        let (name, value) =
-            unchanged.get(&(name.to_str_lossy(), text(value))).copied().unwrap_or((name, value));
-        merged.append(name, value);
+        let key = (name.to_str_lossy(), text(value));
+        match unchanged.get(&key) {
+            Some((name, value)) => merged.append(name, *value),
+            None if key.0.starts_with('$') || key.1.contains(&format!("{{\"{OMITTED}\":")) => {
+                return Err(Failure::invalid(
+                    "a name starts with $, or an omitted field was changed",
+                ));
+            }
+            None => merged.append(name, value),
+        };
     }
-    merged.finish()
+    Ok(merged.finish())
 }
 
 fn version(document: &Document) -> String {
@@ -174,7 +186,13 @@ impl Identity {
     async fn read(&self, collection: &Collection) -> Result<Document> {
         let filter =
             bson::Document::from_reader(self.filter()?.as_bytes()).map_err(Failure::invalid)?;
-        let found = next(&mut collection.find(filter).limit(1).await?).await?;
+        let mut cursor = collection.find(filter).limit(2).await?;
+        let found = next(&mut cursor).await?;
+        if next(&mut cursor).await?.is_some() {
+            return Err(Failure::invalid(
+                "several documents have this _id: change them with a driver",
+            ));
+        }
         found.ok_or_else(|| Failure::not_found("the document no longer exists"))
     }
 }
@@ -209,22 +227,26 @@ pub(super) async fn replace(Caller(client): Caller, Json(edit): Json<Edit>) -> R
             let message = "the document has changed since you opened it";
             return Err(Failure::new(StatusCode::CONFLICT, message, "open it again"));
         }
-        let replacement = restore(&stored, edited);
-        let is_marker =
-            |value: ValueRef<'_>| value.as_document().is_some_and(|it| it.contains_key(OMITTED));
-        if replacement
-            .iter()
-            .any(|(name, value)| is_marker(value) || name.as_bytes().starts_with(b"$"))
-        {
-            return Err(Failure::invalid("a name starts with $, or an omitted field was changed"));
-        }
+        let replacement = restore(&stored, edited)?;
         let update = doc! {"q": edit.identity.filter()?, "u": replacement};
         let written =
             write(&collection, doc! {"update": collection.name(), "updates": [update]}).await?;
-        written.write_errors.first().map_or(Ok(()), |error| Err(Failure::invalid(&error.message)))
+        check(&written)
     };
     client.transaction(replace).await?;
     Ok(Json(json!({})))
+}
+
+pub(super) async fn delete(Caller(client): Caller, Json(identity): Json<Identity>) -> Result {
+    let collection = client.collection(&identity.namespace);
+    identity.read(&collection).await?;
+    let delete = doc! {"q": identity.filter()?, "limit": 1};
+    check(&write(&collection, doc! {"delete": collection.name(), "deletes": [delete]}).await?)?;
+    Ok(Json(json!({})))
+}
+
+fn check(written: &WriteResult) -> Result<()> {
+    written.write_errors.first().map_or(Ok(()), |error| Err(Failure::invalid(&error.message)))
 }
 
 #[cfg(test)]
@@ -236,14 +258,17 @@ mod tests {
         let with = |count: i32| {
             let document =
                 doc! {"_id": 1, "big": "x".repeat(EDITOR_BYTES), "bad": "@", "count": count};
-            let bytes = document.as_bytes().windows(2).position(|pair| pair == b"@\0").unwrap();
+            let bytes =
+                document.as_bytes().windows(2).position(|pair| pair == b"@\0").expect("valid");
             let mut damaged = document.as_bytes().to_vec();
             damaged[bytes] = 0xff;
-            Document::from_bytes(damaged).unwrap()
+            Document::from_bytes(damaged).expect("valid")
         };
         let shown = json::to_string(&abridge(&with(7), EDITOR_BYTES), Mode::Canonical);
         assert!(shown.len() < 200, "{shown}");
-        let edited = parse(&shown.replace("\"7\"", "\"8\"")).unwrap();
-        assert!(restore(&with(7), &edited).as_bytes() == with(8).as_bytes());
+        let edited = parse(&shown.replace("\"7\"", "\"8\"")).expect("valid");
+        assert!(restore(&with(7), &edited).expect("valid").as_bytes() == with(8).as_bytes());
+        let moved = doc! {"_id": 1, "nested": [edited.get("big").expect("valid")]};
+        assert!(restore(&with(7), &moved).is_err());
     }
 }

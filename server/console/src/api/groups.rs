@@ -123,7 +123,8 @@ async fn changes_in(
         let after = *wanted.min(end).max(start);
         Change { topic: topic.into(), partition, before: before(partition), after, end: *end }
     };
-    Ok(partitions.zip(found.as_chunks().0).map(change).collect())
+    let applies = |it: &Change| it.before.is_some() || !matches!(to, Target::Shift(_));
+    Ok(partitions.zip(found.as_chunks().0).map(change).filter(applies).collect())
 }
 
 #[derive(Deserialize)]

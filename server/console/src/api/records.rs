@@ -74,16 +74,20 @@ impl List {
             let seen = self.after.get(&partition).copied().unwrap_or_default();
             Remainder(partition, pair[0].offset.max(self.offset).max(seen), pair[1].offset)
         };
-        Ok(partitions.into_iter().zip(found.chunks(2)).map(range).collect())
+        let all = partitions.into_iter().zip(found.chunks(2)).map(range);
+        let Some(remainder) = &self.remainder else { return Ok(all.collect()) };
+        // A read beyond the end would wait for records.
+        let wanted = BTreeMap::from_iter(remainder.iter().map(|it| (it.0, it)));
+        let within = |Remainder(partition, start, end)| {
+            wanted.get(&partition).map(|it| Remainder(partition, it.1.max(start), it.2.min(end)))
+        };
+        Ok(all.filter_map(within).collect())
     }
 }
 
-pub(super) async fn list(Caller(client): Caller, Json(mut request): Json<List>) -> Result {
+pub(super) async fn list(Caller(client): Caller, Json(request): Json<List>) -> Result {
     in_turn(async {
-        let offsets = match request.remainder.take() {
-            Some(remainder) => remainder,
-            None => request.offsets(&client).await?,
-        };
+        let offsets = request.offsets(&client).await?;
         let ends = BTreeMap::from_iter(offsets.iter().map(|it| (it.0, it.2)));
         let total: u64 =
             offsets.iter().map(|it| it.2.saturating_sub(it.1)).fold(0, u64::saturating_add);
@@ -117,8 +121,13 @@ async fn read(
     client: &Client,
     Place { topic, partition, offset }: Place,
 ) -> Result<ConsumerRecord> {
-    let replay = client.replay(topic).ranges([(partition, offset..offset.saturating_add(1))]);
+    let list = List { topic, partition: Some(partition), offset, ..List::default() };
     in_turn(async {
+        let only = |Remainder(partition, start, end)| {
+            (partition, start..end.min(offset.saturating_add(1)))
+        };
+        let replay =
+            client.replay(&list.topic).ranges(list.offsets(client).await?.into_iter().map(only));
         let found = replay.fetch_bytes(0).records().await?.next().await.transpose()?;
         found.ok_or_else(|| Failure::not_found("the record no longer exists"))
     })

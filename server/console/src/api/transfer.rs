@@ -5,7 +5,12 @@ use crate::{
     failure::{Failure, Result},
     session::Caller,
 };
-use axum::{Json, body::Body, extract};
+use axum::{
+    Json,
+    body::Body,
+    extract::{self, FromRequestParts},
+    http::{StatusCode, request::Parts},
+};
 use bytes::Bytes;
 use millpond_bson::{
     DOCUMENT_BYTES_MAX, Document, doc,
@@ -15,13 +20,20 @@ use millpond_client::Collection;
 use millpond_formats::{BYTE_ORDER_MARK, Decoder, Dump, Entry, Place, csv, lookup};
 use serde::Deserialize;
 use serde_json::json;
-use std::io;
+use std::{io, time::Duration};
+use tokio::sync::{
+    Semaphore, SemaphorePermit,
+    mpsc::{self, Sender},
+};
 
 /// Size and number of the documents of one insert, and size of a chunk of an export.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_DOCUMENTS: usize = 1_000;
 /// Errors that the result of an import describes.
 const ERRORS_MAX: usize = 10;
+/// Imports at a time, and columns of an export.
+const IMPORTS_MAX: usize = 2;
+const COLUMNS_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -50,6 +62,26 @@ struct Import {
 }
 
 impl Import {
+    async fn run(&mut self, file: &[u8], format: Format) -> Result<()> {
+        let mut source =
+            file.strip_prefix(BYTE_ORDER_MARK).filter(|_| format != Format::Bson).unwrap_or(file);
+        let mut decoder: Box<dyn Decoder + Send> = match format {
+            Format::Json | Format::Canonical => Box::new(millpond_formats::Json::default()),
+            Format::Csv => {
+                let options = csv::Options { ignore_blanks: true, ..csv::Options::default() };
+                Box::new(csv::Csv::open(&mut source, options).map_err(Failure::invalid)?)
+            }
+            Format::Bson => Box::new(Dump::default()),
+        };
+        loop {
+            match decoder.next(&mut source) {
+                Ok(Some(entry)) => self.add(entry).await?,
+                end => return self.flush().await.and(end.map(drop).map_err(Failure::invalid)),
+            }
+            tokio::task::consume_budget().await;
+        }
+    }
+
     fn note_failure(&mut self, why: String) {
         self.failed += 1;
         self.errors.push(why);
@@ -86,10 +118,7 @@ impl Import {
         }
         let insert =
             doc! {"insert": self.collection.name(), "ordered": false, "documents": documents};
-        let written = write(&self.collection, insert).await.map_err(|mut failure| {
-            failure.message += &format!(" ({} documents were imported before)", self.inserted);
-            failure
-        })?;
+        let written = write(&self.collection, insert).await?;
         self.inserted += written.count;
         for error in written.write_errors {
             let place = places.get(error.index).map(Place::to_string).unwrap_or_default();
@@ -99,39 +128,65 @@ impl Import {
     }
 }
 
-/// Inserts the documents of the file that is the request's body.
+/// The turn to import, which bounds the memory of files. It is taken before the file is read.
+pub(super) struct Turn(
+    #[expect(dead_code, reason = "it is held until it is dropped")] SemaphorePermit<'static>,
+);
+
+impl<S: Sync> FromRequestParts<S> for Turn {
+    type Rejection = Failure;
+
+    async fn from_request_parts(_: &mut Parts, _: &S) -> Result<Self> {
+        static IMPORTS: Semaphore = Semaphore::const_new(IMPORTS_MAX);
+        let busy = |_| {
+            Failure::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "other imports are running",
+                "retry later",
+            )
+        };
+        IMPORTS.try_acquire().map(Self).map_err(busy)
+    }
+}
+
+/// Returns a body, and the sender of its chunks. The control thread polls the body, so a task of
+/// this thread must do the work.
+fn streamed() -> (Sender<io::Result<Vec<u8>>>, Body) {
+    let (sender, mut receiver) = mpsc::channel(1);
+    (sender, Body::from_stream(futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx))))
+}
+
+/// Inserts the documents of the file that is the request's body. The JSON of the result follows a
+/// space for each second, so that the connection is never idle.
 pub(super) async fn import(
     Caller(client): Caller,
     extract::Query(to): extract::Query<Destination>,
+    turn: Turn,
     file: Bytes,
-) -> Result {
-    let text = file.strip_prefix(BYTE_ORDER_MARK).filter(|_| to.format != Format::Bson);
-    let mut source = text.unwrap_or(&file);
-    let mut decoder: Box<dyn Decoder + Send> = match to.format {
-        Format::Json | Format::Canonical => Box::new(millpond_formats::Json::default()),
-        Format::Csv => {
-            let options = csv::Options { ignore_blanks: true, ..csv::Options::default() };
-            Box::new(csv::Csv::open(&mut source, options).map_err(Failure::invalid)?)
-        }
-        Format::Bson => Box::new(Dump::default()),
-    };
+) -> Body {
+    let (sender, body) = streamed();
     let (collection, (places, batch, errors)) =
         (client.collection(&to.namespace), Default::default());
     let mut import =
         Import { collection, places, batch, batch_bytes: 0, inserted: 0, failed: 0, errors };
-    loop {
-        match decoder.next(&mut source) {
-            Ok(Some(entry)) => import.add(entry).await?,
-            Ok(None) => break,
-            Err(why) => {
-                break import.note_failure(format!("{why}; the rest of the file was not read"));
+    tokio::spawn(async move {
+        let keep_alive = async {
+            while sender.send(Ok(b" ".into())).await.is_ok() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
             }
-        }
-    }
-    import.flush().await?;
-    Ok(Json(
-        json!({ "inserted": import.inserted, "failed": import.failed, "errors": import.errors }),
-    ))
+        };
+        let stopped = tokio::select! {
+            outcome = import.run(&file, to.format) => outcome.err().map(|failure| failure.message),
+            () = keep_alive => return,
+        };
+        drop((turn, file));
+        let Import { inserted, failed, errors, .. } = import;
+        let result =
+            json!({ "inserted": inserted, "failed": failed, "errors": errors, "stopped": stopped });
+        // The browser may have left.
+        let _ = sender.send(Ok(result.to_string().into())).await;
+    });
+    body
 }
 
 #[derive(Deserialize)]
@@ -160,13 +215,15 @@ impl Export {
 
 /// Streams the results of a query. A later failure aborts the response, so it never looks complete.
 pub(super) async fn export(Caller(client): Caller, Json(export): Json<Export>) -> Result<Body> {
+    if export.fields.len() > COLUMNS_MAX {
+        return Err(Failure::invalid(format!("an export has at most {COLUMNS_MAX} columns")));
+    }
     let mut cursor = export.query.open(&client, 0).await?;
     let mut chunk = Vec::new();
     if export.format == Format::Csv {
         csv::write_row(&mut chunk, export.fields.iter());
     }
-    // The control thread polls the body, so the documents are encoded by a task of this thread.
-    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+    let (sender, body) = streamed();
     tokio::spawn(async move {
         let last = loop {
             match next(&mut cursor).await {
@@ -183,5 +240,5 @@ pub(super) async fn export(Caller(client): Caller, Json(export): Json<Export>) -
         // The browser may have left.
         let _ = sender.send(last).await;
     });
-    Ok(Body::from_stream(futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx))))
+    Ok(body)
 }

@@ -129,7 +129,9 @@ pub(super) fn topic_info<R: Rt>(
     let replica = |r: &Replica| ReplicaInfo { id: r.id, node_id: r.node };
     let partition = |(n, p): (usize, &millpond_metadata::catalog::Partition)| {
         let leader = frontend.core.leaders.leader_or_preferred(p).0;
-        let moves = p.replicas.iter().filter(|r| r.wanted != r.now);
+        let moves = p.replicas.iter().filter(|r| {
+            r.wanted.len() != r.now.len() || r.wanted.iter().any(|it| !r.now.contains(it))
+        });
         PartitionInfo {
             partition: n as u32,
             group: p.group.0,

@@ -44,9 +44,10 @@ fn topic_beside_another_takes_its_log_directories_in_turn() {
     let beside =
         |partitions| CreateTopic { beside: "orders".into(), ..create("e", partitions, &[]) };
     let log_dirs = |topic: &Topic| Vec::from_iter(topic.partitions.iter().map(|it| it.log_dir));
-    let of_orders = log_dirs(catalog.topic("orders").unwrap());
+    let of_orders = log_dirs(catalog.topic("orders").expect("valid"));
     for (requested, count) in [(0, 1), (3, 3)] {
-        let topic = catalog.plan_create(&beside(requested), 2).unwrap().topic.unwrap();
+        let topic =
+            catalog.plan_create(&beside(requested), 2).expect("valid").topic.expect("valid");
         assert_eq!(log_dirs(&topic), of_orders.repeat(count));
     }
     assert!(catalog.plan_create(&CreateTopic { replication: 1, ..beside(1) }, 2).is_err());

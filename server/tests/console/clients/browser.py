@@ -34,7 +34,7 @@ class Console:
 
     def fill(self, fields):
         for label, value in fields.items():
-            field = self.page.get_by_label(label, exact=True).last
+            field = self.scope.get_by_label(label, exact=True)
             is_select = field.evaluate("it => it.tagName") == "SELECT"
             field.select_option(label=value) if is_select else field.fill(value)
 
@@ -67,7 +67,7 @@ class Console:
             self.click(name)
         return started.value.path().read_bytes()
 
-    def inspect(self, name):
+    def inspect(self, name, checks_access=True):
         """Checks that the page has loaded, is accessible, and fits a desktop and a phone."""
         expect(self.page.locator("h1")).to_be_visible()
         expect(self.page.locator(".loading")).to_have_count(0)
@@ -77,10 +77,11 @@ class Console:
             self.page.emulate_media(color_scheme=scheme)
             if directory := os.environ.get("SCREENSHOTS"):
                 self.page.screenshot(path=f"{directory}/{name}-{viewport['width']}.png")
-            width = self.page.evaluate("document.documentElement.scrollWidth")
-            assert width <= viewport["width"], f"{name} is {width} pixels wide"
-            results = Axe().run(self.page)
-            assert not results.violations_count, f"{name}: {results.generate_report()}"
+            for box in self.page.locator("html, dialog").all():
+                assert box.evaluate("it => it.scrollWidth <= it.clientWidth"), f"{name} overflows"
+            if checks_access:
+                results = Axe().run(self.page)
+                assert not results.violations_count, f"{name}: {results.generate_report()}"
 
 
 @contextlib.contextmanager
@@ -109,6 +110,6 @@ def console(browser, url=f"http://127.0.0.1:{PORTS[0]}"):
     try:
         yield Console(page, url)
     except Exception as error:
-        raise AssertionError(f"{problems}\n{page.locator('body').inner_text()[:2000]}") from error
+        raise AssertionError(f"{problems}\n{page.locator('body').inner_text()[:2000]!r}") from error
     assert not problems, problems
     assert hosts <= {urlparse(url).netloc, ""}, hosts

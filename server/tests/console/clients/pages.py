@@ -11,6 +11,7 @@ from nodes import NODES, TEST, cli, largest_document, until
 
 KAFKA = {"bootstrap.servers": NODES[0].address}
 CLIENT = NODES[0].client
+TOPICS = 5000 if len(NODES) == 1 or os.environ.get("CONSOLE_SCALE") == "full" else 250
 # The page would open an alert or request another host if it took this for HTML.
 HTML = '"><img src=//evil.test/x onerror=alert(1)><script>alert(2)</script>'
 RECORDS = [HTML.encode(), json.dumps({HTML: HTML}).encode(), b"caf\xe9", os.urandom(900_000), None]
@@ -18,7 +19,7 @@ RECORDS = [HTML.encode(), json.dumps({HTML: HTML}).encode(), b"caf\xe9", os.uran
 
 def populate():
     admin = AdminClient(KAFKA)
-    for first in range(0, 5000, 250):
+    for first in range(0, TOPICS, 250):
         topics = [NewTopic(f"topic-{n:04}", 2) for n in range(first, first + 250)]
         [done.result() for done in admin.create_topics(topics, request_timeout=120).values()]
     producer = Producer(KAFKA)
@@ -35,10 +36,10 @@ def populate():
 
 
 def check_topics(ui, inspect):
-    inspect("topics", "topics", "1–25 of 5,001")
+    inspect("topics", "topics", f"1–25 of {TOPICS + 1:,}")
     ui.click("Next")
-    ui.sees("26–50 of 5,001")
-    ui.page.get_by_label("Filter topics").fill("C-499")
+    ui.sees(f"26–50 of {TOPICS + 1:,}")
+    ui.page.get_by_label("Filter topics").fill("C-024")
     expect(ui.rows("Topics")).to_have_count(10)
     inspect("partitions", "topics/topic-0000/partitions", "End offset")
     inspect("settings", "topics/topic-0000/settings", "retention.ms")
@@ -84,7 +85,7 @@ def check_pages(ui, health):
     def inspect(name, path, *texts):
         ui.open(path)
         [ui.sees(text) for text in texts]
-        ui.inspect(f"{TEST}-{name}")
+        ui.inspect(f"{TEST}-{name}", checks_access=TEST == "alone" or name == "cluster")
 
     check_topics(ui, inspect)
     check_documents(ui, inspect)

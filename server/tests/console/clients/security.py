@@ -6,7 +6,7 @@ import socket
 import threading
 
 from browser import PORTS, chromium, console, expect
-from nodes import TEST, cli
+from nodes import TEST, cli, until
 
 OWN = {"x-millpond-console": "1", "content-type": "application/json"}
 
@@ -66,6 +66,7 @@ def strangers():
     if address := own_address():
         assert delete(OWN | {"host": "localhost"}, host=address) == 403
         assert status_of("/livez", {}, host=address) == 200
+    assert status_of("/api/records/get", OWN, '{"topic": "precious", "partition": 0, "offset": 9}') == 404
     assert "precious" in cli("topic", "list")
     assert delete(OWN) == 200
 
@@ -79,7 +80,8 @@ def log_in(ui, user, password):
 def status_in(ui, path, body):
     send = """async ([path, headers, body]) =>
         (await fetch(`api/${path}`, {method: "POST", headers, body: JSON.stringify(body)})).status"""
-    return ui.page.evaluate(send, [path, OWN, body])
+    token = ui.page.evaluate("localStorage.getItem('token')")
+    return ui.page.evaluate(send, [path, OWN | {"authorization": f"Bearer {token}"}, body])
 
 
 def rights():
@@ -92,8 +94,7 @@ def rights():
         root.inspect("login")
         log_in(root, "root", "secret")
         root.sees("Healthy")
-        [cookie] = root.page.context.cookies()
-        assert cookie["httpOnly"] and cookie["secure"] and cookie["sameSite"] == "Strict"
+        assert not root.page.context.cookies()
         for name in ["public", "secret"]:
             assert status_in(root, "topics/create", {"name": name}) == 200
         insert = {"database": "shop", "command": '{"insert": "items", "documents": [{"_id": 1}]}'}
@@ -136,9 +137,13 @@ def rights():
         root.click("Delete the ACL read on topic pub* for ann")
         root.confirm("ann", "Delete")
         assert status_in(ann, "records", {"topic": "public"}) == 403
+        root.act("Edit user ann", {"New password": "changed"}, "Save")
+        until(lambda: status_in(ann, "topics", {}) == 401)
+        ann.submit("Cancel")
+        ann.click("Topics", "link")
+        ann.sees("Password")
         root.click("Log out")
         root.sees("Password")
-        root.page.context.add_cookies([cookie])
         assert status_in(root, "topics", {}) == 401
 
 

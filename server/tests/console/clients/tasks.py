@@ -143,6 +143,13 @@ def edit_changes_only_what_the_user_has_changed(ui):
     assert stored() == encode(document | {"2": 7.5})
     ui.submit("Cancel")
 
+    ui.fill({"Project": "{_id: {$literal: 2}}"})
+    ui.click("Find")
+    ui.sees("_id: 2")
+    expect(ui.page.get_by_role("button", name="Delete document")).to_have_count(0)
+    ui.page.go_back()
+    expect(ui.page.get_by_label("Project")).to_have_value("")
+
     ui.click(edit.replace("Edit", "Delete"))
     ui.confirm("items", "Delete")
     ui.act("Insert document", {"Document, or an array of them": "{_id: 3, n: Long(4)}"}, "Insert")
