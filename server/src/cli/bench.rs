@@ -3,6 +3,7 @@
 use super::{
     Global,
     fail::{Fail, Result},
+    out::OutputFormat,
 };
 use clap::Args;
 use std::{env, ffi::OsString, io, os::unix::process::CommandExt, process::Command};
@@ -33,7 +34,8 @@ fn harness(global: &Global) -> Result<Command> {
     let beside = this.with_file_name(HARNESS);
     let mut command = Command::new(if beside.is_file() { beside } else { HARNESS.into() });
     command.env("MILLPOND_PROGRAM", this).env("MILLPOND_SERVER", global.server.join(","));
-    command.args(global.json.then_some("--json")).args(global.quiet.then_some("--quiet"));
+    let json = matches!(global.format(), OutputFormat::Json);
+    command.args(json.then_some("--json")).args(global.quiet.then_some("--quiet"));
     Ok(command)
 }
 

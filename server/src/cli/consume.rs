@@ -31,7 +31,7 @@ pub(super) struct Consume {
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
     /// Read as a member of this consumer group
-    #[arg(long, short = 'g', value_name = "NAME")]
+    #[arg(long, short = 'g', value_name = "GROUP")]
     group: Option<String>,
     /// Start at the first record; with --group, only in partitions without a committed offset
     #[arg(long, conflicts_with = "from")]
@@ -126,7 +126,7 @@ impl Consume {
             for record in &records {
                 text.clear();
                 self.format.write(out.json, record, &mut text).expect("memory can be written");
-                out.bytes(&text)?;
+                out.formatted(&text)?;
             }
             left = left.saturating_sub(records.len() as u64);
             // Flush the output before committing, so that records may be printed twice but are

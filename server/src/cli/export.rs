@@ -107,6 +107,10 @@ impl Export {
         self.output.take_if(|path| path.as_os_str() == "-");
         self.fields.iter_mut().for_each(|field| *field = field.trim().to_owned());
         self.check()?;
+        if out.has_template() && self.output.is_none() {
+            let advice = "select fields with --fields, or give --output to format the summary";
+            return Err(Fail::usage("a template does not apply to exported documents", advice));
+        }
         let client = Remote::connect_with_timeout(global, self.timeout).await?.client;
         let metadata = Metadata::fetch(&client, &self.namespace).await?;
         let dump = self.output.as_deref().filter(|_| self.format() == Format::Bson);

@@ -19,9 +19,9 @@ Examples:
   millpond consume events --from-beginning
 
 Environment variables:
-  MILLPOND_SERVER, MILLPOND_TLS_CA, MILLPOND_TLS_IDENTITY, MILLPOND_USERNAME,
-  MILLPOND_PASSWORD_FILE and MILLPOND_CLIENT_ID are the defaults of the common
-  options.
+  MILLPOND_SERVER, MILLPOND_PROFILE, MILLPOND_TLS_CA, MILLPOND_TLS_IDENTITY,
+  MILLPOND_USERNAME, MILLPOND_PASSWORD_FILE and MILLPOND_CLIENT_ID are the
+  defaults of the common options. They take precedence over a profile.
 
 Exit codes:
   0   Success

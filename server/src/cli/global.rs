@@ -1,7 +1,11 @@
 //! Options that many commands share, and which command takes which of them.
 
-use clap::{Arg, Args, Command, builder::Resettable};
-use std::path::PathBuf;
+use super::{
+    fail::{Fail, Result},
+    out::OutputFormat,
+};
+use clap::{Arg, ArgMatches, Args, Command, builder::Resettable};
+use std::{path::PathBuf, str::FromStr};
 
 /// Address of a local server that was started without settings.
 const SERVER: &str = "127.0.0.1:7400";
@@ -24,6 +28,9 @@ pub(super) struct Global {
         value_parser = parse_server
     )]
     pub(super) server: Vec<String>,
+    /// Profile with the connection options [default: the current one]
+    #[arg(long, global = true, env = "MILLPOND_PROFILE", hide_env = true, value_name = "PROFILE")]
+    pub(super) profile: Option<String>,
     /// Connect with TLS; authority of the servers, PEM
     #[arg(long, global = true, env = "MILLPOND_TLS_CA", hide_env = true, value_name = "FILE")]
     pub(super) tls_ca: Option<PathBuf>,
@@ -33,10 +40,9 @@ pub(super) struct Global {
         global = true,
         env = "MILLPOND_TLS_IDENTITY",
         hide_env = true,
-        value_name = "CERT,KEY",
-        requires = "tls_ca"
+        value_name = "CERT,KEY"
     )]
-    pub(super) tls_identity: Option<super::remote::Identity>,
+    pub(super) tls_identity: Option<Identity>,
     /// Log in as this user [password: MILLPOND_PASSWORD, or a prompt]
     #[arg(
         long,
@@ -53,8 +59,7 @@ pub(super) struct Global {
         global = true,
         env = "MILLPOND_PASSWORD_FILE",
         hide_env = true,
-        value_name = "FILE",
-        requires = "username"
+        value_name = "FILE"
     )]
     pub(super) login_password_file: Option<PathBuf>,
     /// Client id, for quotas and metrics
@@ -69,23 +74,80 @@ pub(super) struct Global {
     pub(super) client_id: String,
     /// Print results and errors as JSON, one value per line
     #[arg(long, global = true)]
-    pub(super) json: bool,
+    json: bool,
+    /// table, json, or a template such as 'template={{topic}}'
+    #[arg(long, short = 'o', global = true, value_name = "FORMAT", conflicts_with = "json")]
+    output_format: Option<OutputFormat>,
     /// Print no progress and no summary
     #[arg(long, short = 'q', global = true)]
     pub(super) quiet: bool,
 }
 
+impl Global {
+    /// Returns the format that `--output-format` or `--json` selects.
+    pub(super) fn format(&self) -> OutputFormat {
+        let default = if self.json { OutputFormat::Json } else { OutputFormat::Table };
+        self.output_format.clone().unwrap_or(default)
+    }
+
+    /// Checks the options that need another one. Clap cannot, since a profile may supply it.
+    pub(super) fn check(&self) -> Result {
+        let (given, needed) = if self.tls_identity.is_some() && self.tls_ca.is_none() {
+            ("--tls-identity", "--tls-ca")
+        } else if self.login_password_file.is_some() && self.username.is_none() {
+            ("--login-password-file", "--username")
+        } else {
+            return Ok(());
+        };
+        Err(Fail::usage(format!("{given} requires {needed}"), format!("give {needed} too")))
+    }
+}
+
+/// A certificate and its key.
+#[derive(Clone)]
+pub(super) struct Identity {
+    pub(super) cert: PathBuf,
+    pub(super) key: PathBuf,
+}
+
+impl FromStr for Identity {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (cert, key) = text
+            .split_once(',')
+            .ok_or("give two files with a comma between, such as node.pem,node.key.pem")?;
+        Ok(Self { cert: cert.into(), key: key.into() })
+    }
+}
+
+/// The options of a command that only prints results.
+const PRINTS: &[&str] = &["json", "output_format"];
+
 /// Commands that accept only some of the shared options. Subcommands without their own row use
 /// their parent's; commands without any row accept all options.
 const TAKES: &[(&str, &[&str])] = &[
-    ("serve", &["json"]),
-    ("init", &["json"]),
-    ("dev-cluster", &["json"]),
-    ("topic settings", &["json"]),
-    ("node recover", &["json"]),
-    ("certificate", &["json"]),
-    ("doctor", &["json"]),
-    ("inspect", &["json"]),
+    ("serve", PRINTS),
+    ("init", PRINTS),
+    ("dev-cluster", PRINTS),
+    ("topic settings", PRINTS),
+    ("node recover", PRINTS),
+    ("certificate", PRINTS),
+    ("doctor", PRINTS),
+    ("inspect", PRINTS),
+    ("profile", PRINTS),
+    (
+        "profile create",
+        &[
+            "server",
+            "tls_ca",
+            "tls_identity",
+            "username",
+            "login_password_file",
+            "json",
+            "output_format",
+        ],
+    ),
     ("completions", &[]),
     ("man", &["quiet"]),
     ("demo", &["json", "quiet"]),
@@ -101,6 +163,12 @@ fn takes(path: &str, option: &str) -> bool {
         .is_none_or(|(_, options)| options.contains(&option))
 }
 
+/// Whether the command that was parsed takes an option.
+pub(super) fn is_taken(matches: &ArgMatches, option: &str) -> bool {
+    let commands = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand());
+    takes(&Vec::from_iter(commands.map(|(name, _)| name)).join(" "), option)
+}
+
 /// Gives each subcommand the shared options that it takes, so that its help shows no others.
 pub(super) fn distribute(command: Command) -> Command {
     let shared: Vec<Arg> =
@@ -114,6 +182,15 @@ fn add_to_subcommands(mut command: Command, path: &str, shared: &[Arg]) -> Comma
         let path = if path.is_empty() { name.clone() } else { format!("{path} {name}") };
         command = command.mut_subcommand(name, |subcommand| {
             let has_subcommands = subcommand.has_subcommands();
+            // A command keeps its own short options, such as `-o` for a file.
+            let shorts = |arg: &Arg| {
+                arg.get_all_short_aliases().into_iter().flatten().chain(arg.get_short())
+            };
+            let own: Vec<char> = subcommand.get_arguments().flat_map(shorts).collect();
+            let without_own = |arg: Arg| match arg.get_short() {
+                Some(short) if own.contains(&short) => arg.short(None),
+                _ => arg,
+            };
             let given = shared.iter().map(|arg| match arg.get_id().as_str() {
                 // The subcommands show them.
                 _ if has_subcommands => arg.clone().hide(true),
@@ -122,7 +199,7 @@ fn add_to_subcommands(mut command: Command, path: &str, shared: &[Arg]) -> Comma
                 "json" | "quiet" => arg.clone().hide(true),
                 _ => refused(arg),
             });
-            add_to_subcommands(subcommand.args(given), &path, shared)
+            add_to_subcommands(subcommand.args(given.map(without_own)), &path, shared)
         });
     }
     command
@@ -140,7 +217,11 @@ fn parse_server(text: &str) -> Result<String, &'static str> {
 /// Returns a hidden version of an option that always fails to parse. Silently ignoring an unused
 /// option would suggest that it works.
 fn refused(option: &Arg) -> Arg {
-    let message = "this command does not connect to a server";
+    let message = match option.get_id().as_str() {
+        "output_format" => "this command has no output formats",
+        "profile" => "this command does not use profiles",
+        _ => "this command does not connect to a server",
+    };
     let unset = option.clone().hide(true).env(Resettable::Reset).default_value(Resettable::Reset);
     unset.value_parser(move |_: &str| Err::<String, _>(message))
 }

@@ -86,7 +86,8 @@ fn print(record: &ConsumerRecord, out: &mut Out) -> Result {
         return out.line(format!("{time}  {}", document.as_deref().unwrap_or("deleted")));
     }
     let (offset, document) = (record.offset(), document.as_deref().unwrap_or("null"));
-    out.line(format!(r#"{{"time":"{time}","offset":{offset},"document":{document}}}"#))
+    let json = format!(r#"{{"time":"{time}","offset":{offset},"document":{document}}}"#);
+    if out.has_template() { out.formatted(json.as_bytes()) } else { out.line(json) }
 }
 
 /// Returns the document after a change as JSON, in any format of the topic; `None` after a delete.

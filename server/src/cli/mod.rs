@@ -6,6 +6,7 @@
 //! - [`units`]: parsing of sizes, rates and positions
 //! - `fail`: exit codes and error messages
 //! - `out`: standard output
+//! - `template`: templates for JSON values
 //! - `input`: lines from files
 //! - `documents`: JSON, CSV and BSON files
 //! - `fields`: keys and timestamps in JSON
@@ -22,6 +23,7 @@
 mod bench;
 mod certificate;
 mod cluster;
+mod complete;
 mod consume;
 mod dev_cluster;
 mod doctor;
@@ -41,6 +43,7 @@ mod node;
 mod out;
 mod password;
 mod produce;
+mod profile;
 mod progress;
 mod projection;
 mod quota;
@@ -53,23 +56,25 @@ mod serve;
 mod shell;
 mod show;
 mod source;
+mod template;
 #[cfg(test)]
 mod tests;
+mod top;
 mod topic;
 pub mod units;
 mod user;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use fail::{AFTER_HELP, Fail, Result};
 use global::Global;
-use out::Out;
-use std::process::ExitCode;
+use out::{Out, OutputFormat};
+use std::{env, process::ExitCode};
 
 #[derive(Parser)]
 #[command(
     name = "millpond",
     version,
-    about = "Millpond, a replicated event log that speaks Kafka's protocol",
+    about = "Millpond, an event log and a document database for Kafka and MongoDB clients",
     after_help = AFTER_HELP,
     arg_required_else_help = true,
     max_term_width = 110
@@ -103,6 +108,7 @@ enum Command {
     User(user::User),
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    Top(top::Top),
     #[command(subcommand)]
     Node(node::Node),
     DevCluster(dev_cluster::DevCluster),
@@ -114,6 +120,8 @@ enum Command {
     Bench(bench::Forwarded),
     /// Load real data, kill and restart the server, and check that no record is lost
     Demo(bench::Forwarded),
+    #[command(subcommand)]
+    Profile(profile::Profile),
     Completions(shell::Completions),
     Man(shell::Man),
 }
@@ -126,6 +134,9 @@ fn command() -> clap::Command {
 /// Parses the command line, runs the command and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
+    if env::args_os().nth(1).is_some_and(|first| first == complete::REQUEST) {
+        return complete_name();
+    }
     let matches = match command().try_get_matches() {
         Ok(matches) => matches,
         Err(e) => return report_clap_error(&e),
@@ -134,8 +145,8 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(e) => return report_clap_error(&e),
     };
-    let json = cli.global.json;
-    match run(cli) {
+    let json = matches!(cli.global.format(), OutputFormat::Json);
+    match run(cli, &matches) {
         Ok(()) => ExitCode::SUCCESS,
         Err(fail) => {
             fail.report(json);
@@ -144,9 +155,22 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli) -> Result {
-    let global = cli.global;
-    let mut out = Out::new(global.json, global.quiet);
+/// Responds to a completion script. Fails if no name belongs at the cursor.
+fn complete_name() -> ExitCode {
+    let mut args = env::args_os().skip(2).map(|arg| arg.to_string_lossy().into_owned());
+    let request = args.next().and_then(|line| complete::Request::parse(command(), &line));
+    let Some(request) = request else { return ExitCode::FAILURE };
+    let mut out = Out::new(OutputFormat::Table, true);
+    // An error message would garble the line that is being typed.
+    let _ = block_on(request.run(command(), args.next(), &mut out));
+    ExitCode::SUCCESS
+}
+
+fn run(cli: Cli, matches: &ArgMatches) -> Result {
+    let mut global = cli.global;
+    profile::apply(&mut global, matches)?;
+    global.check()?;
+    let mut out = Out::new(global.format(), global.quiet);
     match cli.command {
         Command::Topic(args) => block_on(args.run(&global, &mut out))?,
         Command::Group(args) => block_on(args.run(&global, &mut out))?,
@@ -154,6 +178,7 @@ fn run(cli: Cli) -> Result {
         Command::Quota(args) => block_on(args.run(&global, &mut out))?,
         Command::User(args) => block_on(args.run(&global, &mut out))?,
         Command::Cluster(args) => block_on(args.run(&global, &mut out))?,
+        Command::Top(args) => block_on(args.run(&global, &mut out))?,
         Command::Node(args) => block_on(args.run(&global, &mut out))?,
         Command::DevCluster(args) => block_on(args.run(&mut out))?,
         Command::Serve(args) => {
@@ -172,6 +197,7 @@ fn run(cli: Cli) -> Result {
         Command::Inspect(args) => args.run(&mut out)?,
         Command::Bench(args) => bench::bench(&args, &global)?,
         Command::Demo(args) => bench::demo(&args, &global)?,
+        Command::Profile(args) => args.run(&global, &mut out)?,
         Command::Completions(args) => args.run(&mut out)?,
         Command::Man(args) => args.run(&mut out)?,
     }

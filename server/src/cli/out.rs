@@ -1,22 +1,74 @@
-//! Standard output as text, tables or JSON. Never panics on a closed pipe.
+//! Standard output as text, tables, JSON or templates. Never panics on a closed pipe.
 
-use super::fail::{Fail, Result};
+use super::{
+    fail::{Fail, Result},
+    template::Template,
+};
 use crate::text::{printable, printable_name};
 use serde::Serialize;
-use std::io::{self, BufWriter, StdoutLock, Write};
+use serde_json::Value;
+use std::{
+    io::{self, BufWriter, StdoutLock, Write},
+    str::FromStr,
+};
+
+/// The value of `--output-format`.
+#[derive(Clone, Debug)]
+pub(super) enum OutputFormat {
+    /// Text and tables.
+    Table,
+    /// One JSON value per line.
+    Json,
+    /// A template, filled in for each JSON value.
+    Template(Template),
+}
+
+impl FromStr for OutputFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match (text, text.strip_prefix("template=")) {
+            ("table", _) => Ok(Self::Table),
+            ("json", _) => Ok(Self::Json),
+            (_, Some(template)) => template.parse().map(Self::Template),
+            _ => Err("give table, json or template=TEXT, such as 'template={{topic}}'".into()),
+        }
+    }
+}
 
 /// Buffered writer for command results.
 pub(super) struct Out {
-    /// Whether `--json` was given.
+    /// Whether results are JSON values, which are printed as they are or through a template.
     pub(super) json: bool,
     /// Whether `--quiet` was given: no progress, no summaries.
     pub(super) quiet: bool,
+    template: Option<Template>,
     to: BufWriter<StdoutLock<'static>>,
 }
 
 impl Out {
-    pub(super) fn new(json: bool, quiet: bool) -> Self {
-        Self { json, quiet, to: BufWriter::with_capacity(256 * 1024, io::stdout().lock()) }
+    pub(super) fn new(format: OutputFormat, quiet: bool) -> Self {
+        let (json, template) = match format {
+            OutputFormat::Table => (false, None),
+            OutputFormat::Json => (true, None),
+            OutputFormat::Template(template) => (true, Some(template)),
+        };
+        let to = BufWriter::with_capacity(256 * 1024, io::stdout().lock());
+        Self { json, quiet, template, to }
+    }
+
+    /// Whether JSON values are printed through a template.
+    pub(super) fn has_template(&self) -> bool {
+        self.template.is_some()
+    }
+
+    /// Writes a result that is already formatted, with its newline. With a template, the result is
+    /// JSON, and the template is applied to it.
+    pub(super) fn formatted(&mut self, result: &[u8]) -> Result {
+        if !self.has_template() {
+            return self.bytes(result);
+        }
+        self.value(&serde_json::from_slice::<Value>(result).map_err(template_failed)?)
     }
 
     /// Writes bytes as they are.
@@ -31,8 +83,12 @@ impl Out {
         self.bytes(b"\n")
     }
 
-    /// Writes one JSON value on a line of its own.
+    /// Writes one JSON value on a line of its own, through the template if there is one.
     pub(super) fn value(&mut self, value: &impl Serialize) -> Result {
+        if let Some(template) = &self.template {
+            let line = template.render(&serde_json::to_value(value).map_err(template_failed)?)?;
+            return self.line(line);
+        }
         serde_json::to_writer(&mut self.to, value).map_err(|e| write_failed(e.into()))?;
         self.bytes(b"\n")
     }
@@ -84,6 +140,10 @@ impl Out {
             let _ = writeln!(io::stderr(), "{}", printable(text.as_ref()));
         }
     }
+}
+
+fn template_failed(e: serde_json::Error) -> Fail {
+    Fail::new(format!("cannot apply the template: {e}"), "use --json")
 }
 
 fn write_failed(e: io::Error) -> Fail {

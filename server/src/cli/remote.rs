@@ -4,6 +4,7 @@
 use super::{
     Global,
     fail::{Exit, Fail, Result},
+    global::Identity,
     password,
 };
 use bytes::Bytes;
@@ -16,13 +17,7 @@ use millpond_client::{
         TopicInfo, UserInfo,
     },
 };
-use std::{
-    collections::HashMap,
-    io::IsTerminal,
-    path::{Path, PathBuf},
-    str::FromStr,
-    time::Duration,
-};
+use std::{collections::HashMap, io::IsTerminal, path::Path, time::Duration};
 
 /// Timeout for connecting to a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,6 +47,15 @@ pub(super) struct Remote {
     admin: Admin,
 }
 
+/// The timeouts of a request.
+#[derive(Clone, Copy)]
+pub(super) struct Timeouts {
+    /// The time after which the client tries another node.
+    pub(super) attempt: Duration,
+    /// The time for all attempts.
+    pub(super) total: Duration,
+}
+
 /// Producer settings.
 pub(super) struct ProducerOptions {
     pub(super) compression: super::produce::Compression,
@@ -77,24 +81,6 @@ pub(super) struct Outgoing<'a> {
     pub(super) key: Option<Bytes>,
     pub(super) value: Option<Bytes>,
     pub(super) headers: Vec<(String, Option<Bytes>)>,
-}
-
-/// A certificate and its key.
-#[derive(Clone)]
-pub(super) struct Identity {
-    cert: PathBuf,
-    key: PathBuf,
-}
-
-impl FromStr for Identity {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (cert, key) = text
-            .split_once(',')
-            .ok_or("give two files with a comma between, such as node.pem,node.key.pem")?;
-        Ok(Self { cert: cert.into(), key: key.into() })
-    }
 }
 
 /// Sends records.
@@ -156,15 +142,16 @@ impl Remote {
 
     /// Connects as a client in `rack`. An empty string means no rack.
     pub(super) async fn connect_from(global: &Global, rack: &str) -> Result<Self> {
-        Self::open(global, rack, API_TIMEOUT).await
+        Self::open(global, rack, Timeouts { attempt: API_TIMEOUT, total: API_TIMEOUT }).await
     }
 
     /// Connects with another timeout for each request.
     pub(super) async fn connect_with_timeout(global: &Global, timeout: Duration) -> Result<Self> {
-        Self::open(global, "", timeout).await
+        Self::open(global, "", Timeouts { attempt: timeout, total: timeout }).await
     }
 
-    async fn open(global: &Global, rack: &str, timeout: Duration) -> Result<Self> {
+    /// Connects as a client in `rack`, with the given timeouts.
+    pub(super) async fn open(global: &Global, rack: &str, timeouts: Timeouts) -> Result<Self> {
         let builder = match &global.tls_ca {
             None => Client::builder(),
             Some(ca) => {
@@ -190,8 +177,8 @@ impl Remote {
             .bootstrap(&global.server.join(","))
             .client_id(&global.client_id)
             .connect_timeout(CONNECT_TIMEOUT)
-            .request_timeout(timeout)
-            .api_timeout(timeout)
+            .request_timeout(timeouts.attempt)
+            .api_timeout(timeouts.total)
             .fail_on_full_disk()
             .connect()
             .await?;

@@ -172,7 +172,7 @@ impl Target {
             Self::Out(text) => {
                 text.clear();
                 args.format.write(out.json, record, text).expect("memory can be written");
-                out.bytes(text)?;
+                out.formatted(text)?;
             }
             Self::File(file, path) => args
                 .format

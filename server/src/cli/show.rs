@@ -10,7 +10,7 @@ use std::io::{self, Write};
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct Format {
     /// Print the key and a tab before the value
-    #[arg(long, conflicts_with = "json")]
+    #[arg(long, conflicts_with_all = ["json", "output_format"])]
     with_key: bool,
     /// Print the key and TEXT before the value
     #[arg(
@@ -18,11 +18,11 @@ pub(super) struct Format {
         short = 'K',
         value_name = "TEXT",
         value_parser = delimiter,
-        conflicts_with_all = ["json", "with_key"]
+        conflicts_with_all = ["json", "output_format", "with_key"]
     )]
     key_delimiter: Option<String>,
     /// Print partition, offset and time before the value, separated by tabs
-    #[arg(long, conflicts_with = "json")]
+    #[arg(long, conflicts_with_all = ["json", "output_format"])]
     with_place: bool,
 }
 

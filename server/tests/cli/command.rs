@@ -2,7 +2,7 @@
 
 use std::{
     io::Write,
-    process::{Command, Stdio},
+    process::{Command, Output, Stdio},
 };
 
 /// Exit code and output of a command.
@@ -13,7 +13,22 @@ pub(crate) struct CommandOutput {
     pub(crate) err: String,
 }
 
+impl From<Output> for CommandOutput {
+    fn from(output: Output) -> Self {
+        Self {
+            code: output.status.code().expect("not killed by a signal"),
+            out: String::from_utf8(output.stdout).expect("text"),
+            err: String::from_utf8(output.stderr).expect("text"),
+        }
+    }
+}
+
 impl CommandOutput {
+    /// Runs a command to completion.
+    pub(crate) fn of(command: &mut Command) -> Self {
+        command.output().expect("it starts").into()
+    }
+
     /// The lines of standard output as JSON.
     pub(crate) fn json(&self) -> Vec<serde_json::Value> {
         let parse = |line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"));
@@ -26,10 +41,17 @@ impl CommandOutput {
     }
 }
 
-/// Builds the command without inherited `MILLPOND_*` variables, except `MILLPOND_RUNTIME`.
+/// Builds the command in an [`isolated`] environment.
 pub(crate) fn millpond(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_millpond"));
+    isolated(env!("CARGO_BIN_EXE_millpond"), args)
+}
+
+/// Builds a command without the user's profiles, and without inherited `MILLPOND_*` variables except
+/// `MILLPOND_RUNTIME`.
+pub(crate) fn isolated(program: &str, args: &[&str]) -> Command {
+    let mut command = Command::new(program);
     command.args(args).stdin(Stdio::null());
+    command.env("XDG_CONFIG_HOME", concat!(env!("CARGO_TARGET_TMPDIR"), "/no-profiles"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MILLPOND_")) {
         if name != "MILLPOND_RUNTIME" {
             command.env_remove(name);
@@ -56,9 +78,5 @@ pub(crate) fn run_with(args: &[&str], input: &[u8]) -> CommandOutput {
     });
     let output = child.wait_with_output().expect("it ends");
     feeder.join().expect("it only writes");
-    CommandOutput {
-        code: output.status.code().expect("not killed by a signal"),
-        out: String::from_utf8(output.stdout).expect("text"),
-        err: String::from_utf8(output.stderr).expect("text"),
-    }
+    output.into()
 }

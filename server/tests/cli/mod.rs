@@ -2,7 +2,11 @@
 //! command against a real server.
 
 mod command;
+mod completion;
 mod documents;
+mod formats;
 mod offline;
+mod profiles;
 mod runtime;
 mod served;
+mod top;
