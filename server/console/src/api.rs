@@ -5,6 +5,7 @@
 
 mod cluster;
 mod documents;
+mod filter;
 mod groups;
 mod listing;
 mod payload;

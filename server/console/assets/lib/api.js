@@ -62,7 +62,8 @@ function encode(value) {
 export async function command(database, fields, signal) {
   const { reply, text } = await call("command", { database, command: encode(fields) }, signal);
   const failed = reply.writeErrors?.[0];
-  if (failed) throw new Error(failed.errmsg);
+  if (failed && reply.n) events.dispatchEvent(new Event("changed"));
+  if (failed) throw new Error((reply.n ? `the first ${reply.n} were written, but not the next: ` : "") + failed.errmsg);
   return { ...reply, $text: text };
 }
 

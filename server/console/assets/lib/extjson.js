@@ -8,21 +8,25 @@ const DEPTH_MAX = 250;
 const SPACE = /\s*/y;
 const NUMBER = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;
 const WORD = /[\p{L}\p{N}_$.]+/uy;
-const PATTERN = /\/((?:[^/\\\n]|\\.)+)\/([a-z]*)/y;
-const ESCAPES = { b: "\b", f: "\f", n: "\n", r: "\r", t: "\t" };
+const PATTERN = /\/((?:[^/\\\n[]|\\.|\[(?:[^\]\\\n]|\\.)*\])+)\/([a-z]*)/y;
+const DATE = /^((?:[+-]\d\d)?\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?))?(Z|[+-]\d\d:?\d\d)?$/;
+const ESCAPES = { b: "\b", f: "\f", n: "\n", r: "\r", t: "\t", v: "\v", 0: "\0" };
 
 const string = (text) => ({ string: text });
 const wrap = (name, value) => ({ fields: [[name, value]] });
 
+/** Like mongosh, it takes a time without a zone as UTC. */
 function date(text) {
-  const ms = /^-?\d{5,}$/.test(text) ? Number(text) : text ? Date.parse(text) : Date.now();
+  const [, day, clock = "00:00", zone = "Z"] = text.match(DATE) ?? [];
+  const exists = day && new Date(day).getUTCDate() === Number(day.slice(-2));
+  const ms = !text ? Date.now() : exists ? Date.parse(`${day}T${clock}${zone}`) : /^-?\d{9,}$/.test(text) ? Number(text) : NaN;
   if (Number.isNaN(ms)) throw new Error(`${text} is not a date such as 2026-12-26T14:00:00Z`);
   return wrap("$date", wrap("$numberLong", string(String(ms))));
 }
 
 const typedAs = (name) => (text) => wrap(name, string(text));
 
-/** The shell's functions, each of which takes the text of its argument. */
+/** The shell's functions, each of which takes the texts of its arguments. */
 const FUNCTIONS = new Map([
   ...["Long", "NumberLong"].map((name) => [name, typedAs("$numberLong")]),
   ...["Int32", "NumberInt"].map((name) => [name, typedAs("$numberInt")]),
@@ -31,6 +35,8 @@ const FUNCTIONS = new Map([
   ["Double", typedAs("$numberDouble")],
   ["ObjectId", typedAs("$oid")],
   ["UUID", typedAs("$uuid")],
+  ["Timestamp", (t, i = "0") => wrap("$timestamp", { fields: [["t", { literal: String(Number(t)) }], ["i", { literal: String(Number(i)) }]] })],
+  ["BinData", (kind, base64 = "") => wrap("$binary", { fields: [["base64", string(base64)], ["subType", string(Number(kind).toString(16))]] })],
   ["Omitted", (text) => wrap("$omitted", { literal: String(parseInt(text)) })],
 ]);
 
@@ -79,8 +85,8 @@ class Parser {
       if (this.at >= this.text.length) this.fail("a closing quote");
       this.at += this.text[this.at] === "\\" ? 2 : 1;
     }
-    const unescape = (_, code, other) => (code ? String.fromCharCode(parseInt(code, 16)) : (ESCAPES[other] ?? other));
-    return this.text.slice(start, this.at++).replace(/\\(?:u([\da-fA-F]{4})|([^]))/g, unescape);
+    const unescape = (_, code, other) => (code ? String.fromCharCode(parseInt(code.slice(1), 16)) : (ESCAPES[other] ?? other));
+    return this.text.slice(start, this.at++).replace(/\\(?:(u[\da-fA-F]{4}|x[\da-fA-F]{2})|([^]))/g, unescape);
   }
 
   field(depth) {
@@ -112,9 +118,8 @@ class Parser {
       this.at = start;
       this.fail("a value (text needs quotes)");
     }
-    const argument = this.quoted() ?? this.match(NUMBER)?.[0] ?? "";
-    if (!this.take(")")) this.fail(")");
-    return FUNCTIONS.get(word)(argument);
+    const [first = "", ...others] = this.list(")", () => this.quoted() ?? this.match(NUMBER)?.[0] ?? this.fail("an argument"));
+    return FUNCTIONS.get(word)(first, ...others);
   }
 }
 

@@ -67,7 +67,7 @@ function Collection({ namespace, tab, parameters }) {
           <${Tabs} path=${["collections", namespace]} tabs=${{ documents: "Documents", indexes: "Indexes" }} selected=${tab} />`}
         ${tab === "indexes" && stats
           ? html`<${Indexes} namespace=${namespace} stats=${stats} />`
-          : html`<${Documents} namespace=${namespace} parameters=${parameters} isWritable=${isWritable} />`}`}
+          : html`<${Documents} namespace=${namespace} parameters=${parameters} isEditable=${isWritable && !options.capped && !options.timeseries} />`}`}
     <//>`;
 }
 

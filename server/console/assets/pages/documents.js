@@ -11,8 +11,10 @@ import { Explain } from "./explain.js";
 /** Documents of a page, and the size limit of a request, as in the server. */
 const PAGE_DOCUMENTS = 20;
 const IMPORT_BYTES_MAX = 32 << 20;
-/** How long the matches are counted. */
+const COLUMNS_MAX = 1000;
+/** How long the matches are counted, and their fields collected. */
 const COUNT_MS_MAX = 2000;
+const COLUMNS_MS_MAX = 10_000;
 const SYNTAX = 'JSON or the syntax of mongosh: ObjectId("…"), ISODate("…"), Long("…"), 1.0 for a double.';
 
 /** Returns the parts of a query as `Raw`. Throws an error that names the part with a mistake. */
@@ -68,20 +70,41 @@ function Card({ namespace, row: { id, text, bytes: size }, isEditable }) {
   </li>`;
 }
 
-function Export({ namespace, parameters, fields }) {
+/** The input of the columns of CSV. It starts with the fields of all results. */
+function Columns({ namespace, parameters }) {
+  const [database, name] = splitNamespace(namespace);
+  async function load(signal) {
+    const { filter, projection } = parseQuery(parameters);
+    const pipeline = [
+      { $match: filter },
+      ...(projection.text === "{}" ? [] : [{ $project: projection }]),
+      { $project: { fields: { $objectToArray: "$$ROOT" } } },
+      { $unwind: { path: "$fields", includeArrayIndex: "position" } },
+      { $group: { _id: "$fields.k", position: { $min: "$position" } } },
+      { $sort: { position: 1, _id: 1 } },
+    ];
+    const reply = await command(database, { aggregate: name, pipeline, cursor: { batchSize: COLUMNS_MAX }, maxTimeMS: COLUMNS_MS_MAX }, signal);
+    return reply.cursor.firstBatch.map((field) => field._id);
+  }
+  const { data = [], error } = useData(load, []);
+  const help = error ? "The fields could not be listed. Give a field or a dotted path on each line." : "A field or a dotted path on each line.";
+  return html`<${Field} label="Columns" name="columns" rows="6" value=${data.join("\n")} required help=${help} />`;
+}
+
+function Export({ namespace, parameters }) {
   const [format, setFormat] = useState("json");
   const formats = { json: "JSON, one document a line", canonical: "Canonical Extended JSON, with all types", csv: "CSV", bson: "BSON, as mongodump" };
   const save = ({ columns = "" }) => {
-    const request = { query: requestOf(namespace, parameters), format, fields: columns.split(",").map((it) => it.trim()) };
+    const request = { query: requestOf(namespace, parameters), format, fields: columns.split(/\r?\n/).filter(Boolean) };
     return download("documents/export", request, `${namespace}.${format === "canonical" ? "json" : format}`);
   };
   return html`<${Action} label="Export" title="Export the results of the query" action=${save}>
     <${Field} label="Format" options=${formats} value=${format} onChange=${(event) => setFormat(event.target.value)} />
-    ${format === "csv" && html`<${Field} label="Columns" name="columns" value=${fields().join(", ")} required help="Fields or dotted paths, with commas." />`}
+    ${format === "csv" && html`<${Columns} namespace=${namespace} parameters=${parameters} />`}
   <//>`;
 }
 
-export function Documents({ namespace, parameters, isWritable }) {
+export function Documents({ namespace, parameters, isEditable }) {
   const [database, name] = splitNamespace(namespace);
   const { filter, sort, projection } = parameters;
   const { page } = selectionOf(parameters);
@@ -93,8 +116,7 @@ export function Documents({ namespace, parameters, isWritable }) {
   const total = useData(countAll, [filter, attempt]).data?.n;
   const onSubmit = (event) => (go(["collections", namespace], submitted(event)), setAttempt(attempt + 1));
   const typedQuery = () => ({ find: name, ...parseQuery(Object.fromEntries(new FormData(form.current))) });
-  const fields = () => [...new Set(state.data?.rows.flatMap((row) => parse(row.text).fields.map(([field]) => field)))];
-  const card = (row, at) => html`<${Card} key="${at} ${row.id}" namespace=${namespace} row=${row} isEditable=${isWritable} />`;
+  const card = (row, at) => html`<${Card} key="${at} ${row.id}" namespace=${namespace} row=${row} isEditable=${isEditable} />`;
   return html`<form class="search bar" role="search" aria-label="Documents" ref=${form} onSubmit=${onSubmit}>
       <${Field} label="Filter" name="filter" value=${filter} class="mono" isWide placeholder='{ field: "value" }' />
       <${Field} label="Sort" name="sort" value=${sort} class="mono" placeholder="{ field: -1 }" />
@@ -107,14 +129,14 @@ export function Documents({ namespace, parameters, isWritable }) {
         <${Opener} label="Explain" title="Plan of the query" isWide>
           ${(close) => html`<${Explain} database=${database} query=${typedQuery} close=${close} />`}
         <//>
-        <${Export} namespace=${namespace} parameters=${parameters} fields=${() => (state.data ? fields() : [])} />
+        <${Export} namespace=${namespace} parameters=${parameters} />
       </div>
     </div>
     <${Loaded} state=${state}>
       ${({ rows, hasMore }) => html`
         ${rows.length
           ? html`<ul class="cards">${rows.map(card)}</ul>`
-          : html`<p class="empty">${filter ? "No document matches the filter." : "There are no documents."}</p>`}
+          : html`<p class="empty">${page ? "There are no further documents." : filter ? "No document matches the filter." : "There are no documents."}</p>`}
         <${Pager} page=${page} size=${PAGE_DOCUMENTS} shown=${rows.length} total=${total} hasMore=${hasMore} onPage=${(next) => setParameters({ page: next })} />`}
     <//>`;
 }

@@ -62,6 +62,7 @@ function diagnose({ offsets, members, state, lag, seconds, produced, consumed, u
   const behind = `The group is ${plural(lag, "record")} behind`;
   const lagging = offsets.filter((it) => it.lag > 0);
   const [stuck, unowned] = [lagging.filter((it) => it.isStuck && it.owner), lagging.filter((it) => !it.owner && !it.consumed)];
+  if (lagging.every((it) => it.lag === 1)) return ["", `${behind}, one in each partition. These can be markers of transactions, which consumers never receive.`];
   if (!members.length && !consumed) return ["warn", `${behind}, because it has no members: no consumer of it is running.`];
   if (members.length && state !== "stable") return ["warn", `${behind}. It is rebalancing, and its members may have paused.`];
   if (members.length && unowned.length) return ["warn", `${behind}. No member is assigned to ${some(unowned.map(nameOf))}.`];

@@ -33,7 +33,7 @@ function List({ parameters }) {
     ${topic.isInternal && html`<${Badge}>internal<//>`}${topic.collection && html`<${Badge}>collection<//>`}`;
   const columns = [
     ["Name", name, "name"],
-    ["Records", (topic) => count(topic.records), "number"],
+    ["Records, at most", (topic) => count(topic.records), "number"],
     ["Size", (topic) => bytes(topic.bytes), "number"],
     ["Partitions", (topic) => count(topic.partitions), "number"],
     ["Replicas", (topic) => topic.replicas, "number"],
@@ -120,7 +120,7 @@ function Topic({ name, tab, parameters }) {
         html`<${Notice}>These are the changes of the collection <a href=${link(["collections", topic.collection])}>${topic.collection}</a>.<//>`}
         ${!topic.areOffsetsCurrent && html`<${Notice} tone="warn">A leader did not respond, so the offsets may be old.<//>`}
         <${Facts} of=${{
-          Records: count(sum(topic.partitions.map((it) => it.end - it.start))),
+          "Records, at most": count(sum(topic.partitions.map((it) => it.end - it.start))),
           Size: bytes(sum(topic.partitions.map((it) => it.bytes))),
           Partitions: count(topic.partitions.length),
           Replicas: topic.replicas,

@@ -12,7 +12,7 @@ use axum::{Json, http::StatusCode};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::future::join_all;
 use millpond_bson::{
-    Document, DocumentBuilder, ValueRef, doc,
+    Document, DocumentBuilder, DocumentRef, ValueRef, doc,
     json::{self, Mode},
 };
 use millpond_client::{Client, Collection, Cursor, bson, collection::WriteResult};
@@ -145,23 +145,36 @@ fn abridge(document: &Document, bytes_max: usize) -> Document {
 
 /// Returns `edited` with the stored value of each field that the editor has left as it was shown.
 fn restore(stored: &Document, edited: &Document) -> Result<Document> {
+    if edited.iter().any(|(name, _)| name.as_bytes().starts_with(b"$")) {
+        return Err(Failure::invalid("the name of a field starts with $"));
+    }
+    merge(stored.view(), abridge(stored, EDITOR_BYTES).view(), edited.view())
+}
+
+fn merge(
+    stored: DocumentRef<'_>,
+    shown: DocumentRef<'_>,
+    edited: DocumentRef<'_>,
+) -> Result<Document> {
     let text = |value: ValueRef<'_>| json::to_string(value, Mode::Canonical);
-    let shown = abridge(stored, EDITOR_BYTES);
-    let fields = shown.iter().zip(stored.iter());
-    let unchanged = BTreeMap::from_iter(
-        fields.map(|((name, shown), field)| ((name.to_str_lossy(), text(shown)), field)),
+    let pairs = shown.iter().zip(stored.iter());
+    let before = BTreeMap::from_iter(
+        pairs.map(|((name, shown), stored)| (name.to_str_lossy(), (shown, stored))),
     );
     let mut merged = DocumentBuilder::new();
     for (name, value) in edited.iter() {
-        let key = (name.to_str_lossy(), text(value));
-        match unchanged.get(&key) {
-            Some((name, value)) => merged.append(name, *value),
-            None if key.0.starts_with('$') || key.1.contains(&format!("{{\"{OMITTED}\":")) => {
-                return Err(Failure::invalid(
-                    "a name starts with $, or an omitted field was changed",
-                ));
+        let new_text = text(value);
+        match (before.get(&name.to_str_lossy()).copied(), value) {
+            (Some((shown, (name, stored))), _) if text(shown) == new_text => {
+                merged.append(name, stored)
             }
-            None => merged.append(name, value),
+            _ if new_text.contains(&format!("{{\"{OMITTED}\":")) => {
+                return Err(Failure::invalid("an omitted field cannot be changed or moved"));
+            }
+            (Some((_, (name, ValueRef::Document(old)))), ValueRef::Document(new)) => {
+                merged.append(name, merge(old, old, new)?)
+            }
+            _ => merged.append(name, value),
         };
     }
     Ok(merged.finish())
@@ -256,8 +269,7 @@ mod tests {
     #[test]
     fn edit_keeps_omitted_fields_and_invalid_text() {
         let with = |count: i32| {
-            let document =
-                doc! {"_id": 1, "big": "x".repeat(EDITOR_BYTES), "bad": "@", "count": count};
+            let document = doc! {"_id": 1, "big": "x".repeat(EDITOR_BYTES), "in": {"bad": "@", "count": count}};
             let bytes =
                 document.as_bytes().windows(2).position(|pair| pair == b"@\0").expect("valid");
             let mut damaged = document.as_bytes().to_vec();

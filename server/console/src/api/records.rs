@@ -1,8 +1,9 @@
 //! Lists, shows and produces records. Those of aborted and open transactions are not listed.
 
 use super::{
+    filter::Filter,
     payload::Payload,
-    search::{Filter, Remainder, Search},
+    search::{Remainder, Search},
 };
 use crate::{
     failure::{Failure, Result},

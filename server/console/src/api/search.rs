@@ -3,10 +3,7 @@
 //! The log has no index of keys or values, so a search reads it, in rounds that grow. It returns
 //! after a second with the offsets that are left, and the page sends these to continue.
 
-use millpond_bson::{
-    ValueRef,
-    json::{self, Mode},
-};
+use super::filter::Filter;
 use millpond_client::{Client, ConsumerRecord, Position, Result};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -25,60 +22,6 @@ const OFFSETS_MAX: u64 = 200_000;
 /// The time after which no further round begins.
 const SEARCH_TIME: Duration = Duration::from_secs(1);
 const BUFFER_BYTES: usize = 8 << 20;
-
-/// The conditions on a record. An empty text is no condition.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Filter {
-    /// The whole key. A key that is a JSON string also matches without its quotes.
-    key: String,
-    /// A part of the key, of the value or of a header, in any case.
-    text: String,
-    /// A dotted path in a JSON value, and what is there; empty for anything.
-    field: String,
-    equals: String,
-    /// The first timestamp, and the one after the last, in milliseconds since 1970.
-    pub(super) since: Option<i64>,
-    until: Option<i64>,
-}
-
-impl Filter {
-    fn matches(&self, record: &ConsumerRecord) -> bool {
-        let (key, value) = (record.key().map(|it| &it[..]), record.value().map(|it| &it[..]));
-        let in_headers = || {
-            record
-                .headers()
-                .any(|it| self.is_in(&it.key) || it.value.is_some_and(|it| self.is_in(&it)))
-        };
-        (self.key.is_empty() || key.is_some_and(|key| self.is_key(key)))
-            && (self.text.is_empty()
-                || key.into_iter().chain(value).any(|it| self.is_in(it))
-                || in_headers())
-            && (self.field.is_empty() || value.is_some_and(|value| self.has_field(value)))
-    }
-
-    fn is_key(&self, key: &[u8]) -> bool {
-        let unquoted = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
-        [Some(key), unquoted].contains(&Some(self.key.as_bytes()))
-    }
-
-    fn is_in(&self, bytes: &[u8]) -> bool {
-        String::from_utf8_lossy(bytes).to_lowercase().contains(&self.text.to_lowercase())
-    }
-
-    fn has_field(&self, value: &[u8]) -> bool {
-        let parsed = str::from_utf8(value).ok().and_then(|text| json::parse_document(text).ok());
-        let Some(document) = parsed else { return false };
-        let is_wanted = |found: ValueRef<'_>| {
-            self.equals.is_empty()
-                || millpond_formats::csv::cell(Some(found)) == self.equals
-                || json::to_string(found, Mode::Normalized) == self.equals
-        };
-        millpond_formats::lookup(document.view(), &self.field).is_some_and(|found| {
-            is_wanted(found) || found.as_array().is_some_and(|items| items.iter().any(is_wanted))
-        })
-    }
-}
 
 /// The offsets of a partition that are still to be searched.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -246,16 +189,5 @@ mod tests {
             let of = |partition| (12..400).step_by(3).map(move |offset| (partition, offset));
             assert_eq!(all, Vec::from_iter((0..3).flat_map(of)));
         }
-    }
-
-    #[test]
-    fn field_matches_by_its_text_or_by_an_element() {
-        let value = br#"{"a": {"b": 1.0, "c": "x", "tags": ["p", 7], "none": null}}"#;
-        let has = |field: &str, equals: &str| {
-            Filter { field: field.into(), equals: equals.into(), ..<_>::default() }.has_field(value)
-        };
-        assert!(has("a.b", "1") && has("a.c", "x") && has("a.c", "\"x\"") && has("a.tags", "7"));
-        assert!(has("a.none", "null") && has("a.c", ""));
-        assert!(!has("a.b", "2") && !has("b", "") && !has("a.tags", "q"));
     }
 }

@@ -206,7 +206,10 @@ impl Export {
             Format::Canonical => line(Mode::Canonical),
             Format::Bson => out.extend_from_slice(document.as_bytes()),
             Format::Csv => {
-                let values = self.fields.iter().map(|field| lookup(document.view(), field));
+                let values = self
+                    .fields
+                    .iter()
+                    .map(|it| document.get(it).or_else(|| lookup(document.view(), it)));
                 csv::write_row(out, values.map(csv::cell));
             }
         }

@@ -152,8 +152,10 @@ def edit_changes_only_what_the_user_has_changed(ui):
 
     ui.click(edit.replace("Edit", "Delete"))
     ui.confirm("items", "Delete")
-    ui.act("Insert document", {"Document, or an array of them": "{_id: 3, n: Long(4)}"}, "Insert")
-    assert list(SHOP.items.find()) == [{"_id": 2, "name": "other"}, {"_id": 3, "n": 4}]
+    typed = r'{_id: 3, n: Long(4), at: ISODate("2026-12-01T10:00"), text: "\x41"}'
+    inserted = {"_id": 3, "n": 4, "at": datetime.datetime(2026, 12, 1, 10), "text": "A"}
+    ui.act("Insert document", {"Document, or an array of them": typed}, "Insert")
+    assert list(SHOP.items.find()) == [{"_id": 2, "name": "other"}, inserted]
 
 
 def documents_are_imported_indexed_and_exported(ui):
@@ -185,6 +187,7 @@ def documents_are_imported_indexed_and_exported(ui):
     ui.submit("Close")
     ui.click("Export")
     ui.fill({"Format": "CSV"})
+    expect(ui.page.get_by_label("Columns")).to_have_value("_id\nn")
     assert ui.download("Export").decode().split() == ["_id,n", *(f"{n},3" for n in range(93, 0, -10))]
 
 
