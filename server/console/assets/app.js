@@ -1,9 +1,9 @@
 // The frame of the console: the login, the navigation, and the choice of the page.
 
-import { html, render, useEffect, useErrorBoundary, useRef, useState } from "./vendor/preact.js";
+import { html, render, useEffect, useErrorBoundary, useRef, useState } from "./lib/html.js";
 import { call, events, useAction, useData } from "./lib/api.js";
 import { current, link } from "./lib/route.js";
-import { Button, Failure, Field, Title, submitted } from "./lib/ui.js";
+import { Button, Confirmation, Failure, Field, Title, submitted } from "./lib/ui.js";
 import { Cluster } from "./pages/cluster.js";
 import { Collections } from "./pages/collections.js";
 import { Groups } from "./pages/groups.js";
@@ -34,10 +34,16 @@ function Theme() {
     document.documentElement.dataset.theme = theme;
   }, [theme]);
   const options = { system: "As the system", light: "Light", dark: "Dark" };
-  return html`<${Field} label="Theme" options=${options} value=${theme} onChange=${(event) => setTheme(event.target.value)} />`;
+  return html`<${Field}
+    label="Theme"
+    options=${options}
+    value=${theme}
+    onChange=${(event) => setTheme(event.target.value)}
+  />`;
 }
 
-const Brand = () => html`<a class="brand" href="#/"><img src="assets/icon.svg" alt="" />Millpond</a>`;
+const Brand = () =>
+  html`<a class="brand" href="#/"><img src="assets/icon.svg" alt="" />Millpond</a>`;
 
 async function logIn(values) {
   localStorage.setItem("token", (await call("login", values)).token);
@@ -50,7 +56,13 @@ function Login() {
     <${Title} text="Log in" />
     <form onSubmit=${(event) => run(submitted(event))}>
       <${Field} label="User" name="user" autocomplete="username" required autofocus />
-      <${Field} label="Password" name="password" type="password" autocomplete="current-password" required />
+      <${Field}
+        label="Password"
+        name="password"
+        type="password"
+        autocomplete="current-password"
+        required
+      />
       <${Failure} error=${error} />
       <button class="primary" aria-disabled=${isBusy}>Log in</button>
     </form>
@@ -58,7 +70,12 @@ function Login() {
 }
 
 /** Shows a page, or the error with which it has failed. */
-function Page({ route: { path: [first, ...path], parameters } }) {
+function Page({
+  route: {
+    path: [first, ...path],
+    parameters,
+  },
+}) {
   const [error] = useErrorBoundary(console.error);
   const [, , Component] = PAGES.find(([name]) => name === first) ?? [];
   if (error) return html`<${Title} text="This page has failed" /><${Failure} error=${error} />`;
@@ -83,24 +100,33 @@ function Frame({ session }) {
     setMenuOpen(false);
   }, [place]);
   const entry = ([name, label]) =>
-    html`<a href=${link([name])} aria-current=${name === route.path[0] ? "page" : undefined}>${label}</a>`;
+    html`<a href=${link([name])} aria-current=${name === route.path[0] ? "page" : undefined}
+      >${label}</a
+    >`;
   return html`<header class="side ${isMenuOpen ? "open" : ""}">
       <button class="skip" onClick=${focusPage}>Skip to the page</button>
       <${Brand} />
-      <button class="menu" aria-expanded=${isMenuOpen} onClick=${() => setMenuOpen(!isMenuOpen)}>Menu</button>
+      <button class="menu" aria-expanded=${isMenuOpen} onClick=${() => setMenuOpen(!isMenuOpen)}>
+        Menu
+      </button>
       <nav aria-label="Main">${PAGES.map(entry)}</nav>
       <div class="account">
         <${Theme} />
-        <small>Served by node ${session.node}${session.user !== null && ` to ${session.user}`}</small>
+        <small
+          >Served by node ${session.node}${session.user !== null && ` to ${session.user}`}</small
+        >
         ${session.needsLogin && html`<${Button} label="Log out" action=${() => call("logout")} />`}
       </div>
     </header>
-    <main><${Page} key=${place} route=${route} /></main>`;
+    <main><${Page} key=${place} route=${route} /><${Confirmation} /></main>`;
 }
 
 function App() {
   const [logouts, setLogouts] = useState(0);
-  useEffect(() => events.addEventListener("logged-out", () => setLogouts((before) => before + 1)), []);
+  useEffect(
+    () => events.addEventListener("logged-out", () => setLogouts((before) => before + 1)),
+    [],
+  );
   const { data: session, error } = useData(() => call("session"), [logouts]);
   if (error && !session) {
     return html`<main class="login">
@@ -109,7 +135,9 @@ function App() {
     </main>`;
   }
   if (!session) return null;
-  return session.needsLogin && session.user === null ? html`<${Login} />` : html`<${Frame} session=${session} />`;
+  return session.needsLogin && session.user === null
+    ? html`<${Login} />`
+    : html`<${Frame} session=${session} />`;
 }
 
 document.documentElement.dataset.theme = localStorage.getItem("theme") ?? "system";

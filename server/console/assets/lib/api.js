@@ -1,6 +1,6 @@
 // Requests to the node, and the hooks through which pages load and change data.
 
-import { useEffect, useRef, useState } from "../vendor/preact.js";
+import { useEffect, useRef, useState } from "./html.js";
 import { parse, toJson } from "./extjson.js";
 
 /** A page refreshes at most every 5 s, and so that it waits for 1/200 of the time at most. */
@@ -8,7 +8,7 @@ const REFRESH_MS_MIN = 5_000;
 const REFRESH_MS_MAX = 30_000;
 const PAUSE_PER_WAIT = 200;
 
-/** Receives `logged-out` when the session has ended, and `changed` after each action. */
+/** Receives `logged-out` at the end of a session, `changed` after an action, `done` after a form. */
 export const events = new EventTarget();
 
 /** Sends a request, and returns its response. Throws an error with a `hint` if it has failed. */
@@ -63,7 +63,10 @@ export async function command(database, fields, signal) {
   const { reply, text } = await call("command", { database, command: encode(fields) }, signal);
   const failed = reply.writeErrors?.[0];
   if (failed && reply.n) events.dispatchEvent(new Event("changed"));
-  if (failed) throw new Error((reply.n ? `the first ${reply.n} were written, but not the next: ` : "") + failed.errmsg);
+  if (failed)
+    throw new Error(
+      (reply.n ? `the first ${reply.n} were written, but not the next: ` : "") + failed.errmsg,
+    );
   return { ...reply, $text: text };
 }
 
@@ -78,7 +81,9 @@ export async function download(path, body, name) {
 export async function pause(ms) {
   await new Promise((resume) => setTimeout(resume, ms));
   while (document.hidden) {
-    await new Promise((resume) => document.addEventListener("visibilitychange", resume, { once: true }));
+    await new Promise((resume) =>
+      document.addEventListener("visibilitychange", resume, { once: true }),
+    );
   }
 }
 

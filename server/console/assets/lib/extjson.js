@@ -9,7 +9,8 @@ const SPACE = /\s*/y;
 const NUMBER = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;
 const WORD = /[\p{L}\p{N}_$.]+/uy;
 const PATTERN = /\/((?:[^/\\\n[]|\\.|\[(?:[^\]\\\n]|\\.)*\])+)\/([a-z]*)/y;
-const DATE = /^((?:[+-]\d\d)?\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?))?(Z|[+-]\d\d:?\d\d)?$/;
+const DATE =
+  /^((?:[+-]\d\d)?\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?))?(Z|[+-]\d\d:?\d\d)?$/;
 const ESCAPES = { b: "\b", f: "\f", n: "\n", r: "\r", t: "\t", v: "\v", 0: "\0" };
 
 const string = (text) => ({ string: text });
@@ -19,7 +20,13 @@ const wrap = (name, value) => ({ fields: [[name, value]] });
 function date(text) {
   const [, day, clock = "00:00", zone = "Z"] = text.match(DATE) ?? [];
   const exists = day && new Date(day).getUTCDate() === Number(day.slice(-2));
-  const ms = !text ? Date.now() : exists ? Date.parse(`${day}T${clock}${zone}`) : /^-?\d{9,}$/.test(text) ? Number(text) : NaN;
+  const ms = !text
+    ? Date.now()
+    : exists
+      ? Date.parse(`${day}T${clock}${zone}`)
+      : /^-?\d{9,}$/.test(text)
+        ? Number(text)
+        : NaN;
   if (Number.isNaN(ms)) throw new Error(`${text} is not a date such as 2026-12-26T14:00:00Z`);
   return wrap("$date", wrap("$numberLong", string(String(ms))));
 }
@@ -35,8 +42,26 @@ const FUNCTIONS = new Map([
   ["Double", typedAs("$numberDouble")],
   ["ObjectId", typedAs("$oid")],
   ["UUID", typedAs("$uuid")],
-  ["Timestamp", (t, i = "0") => wrap("$timestamp", { fields: [["t", { literal: String(Number(t)) }], ["i", { literal: String(Number(i)) }]] })],
-  ["BinData", (kind, base64 = "") => wrap("$binary", { fields: [["base64", string(base64)], ["subType", string(Number(kind).toString(16))]] })],
+  [
+    "Timestamp",
+    (t, i = "0") =>
+      wrap("$timestamp", {
+        fields: [
+          ["t", { literal: String(Number(t)) }],
+          ["i", { literal: String(Number(i)) }],
+        ],
+      }),
+  ],
+  [
+    "BinData",
+    (kind, base64 = "") =>
+      wrap("$binary", {
+        fields: [
+          ["base64", string(base64)],
+          ["subType", string(Number(kind).toString(16))],
+        ],
+      }),
+  ],
   ["Omitted", (text) => wrap("$omitted", { literal: String(parseInt(text)) })],
 ]);
 
@@ -49,7 +74,9 @@ class Parser {
 
   fail(expected) {
     const lines = this.text.slice(0, this.at).split("\n");
-    throw new Error(`expected ${expected} in line ${lines.length}, column ${lines.at(-1).length + 1}`);
+    throw new Error(
+      `expected ${expected} in line ${lines.length}, column ${lines.at(-1).length + 1}`,
+    );
   }
 
   match(pattern) {
@@ -85,8 +112,11 @@ class Parser {
       if (this.at >= this.text.length) this.fail("a closing quote");
       this.at += this.text[this.at] === "\\" ? 2 : 1;
     }
-    const unescape = (_, code, other) => (code ? String.fromCharCode(parseInt(code.slice(1), 16)) : (ESCAPES[other] ?? other));
-    return this.text.slice(start, this.at++).replace(/\\(?:(u[\da-fA-F]{4}|x[\da-fA-F]{2})|([^]))/g, unescape);
+    const unescape = (_, code, other) =>
+      code ? String.fromCharCode(parseInt(code.slice(1), 16)) : (ESCAPES[other] ?? other);
+    return this.text
+      .slice(start, this.at++)
+      .replace(/\\(?:(u[\da-fA-F]{4}|x[\da-fA-F]{2})|([^]))/g, unescape);
   }
 
   field(depth) {
@@ -105,7 +135,10 @@ class Parser {
     if (number) return { literal: number[0] };
     const pattern = this.match(PATTERN);
     if (!pattern) return this.word();
-    const fields = [["pattern", string(pattern[1])], ["options", string(pattern[2])]];
+    const fields = [
+      ["pattern", string(pattern[1])],
+      ["options", string(pattern[2])],
+    ];
     return wrap("$regularExpression", { fields });
   }
 
@@ -118,7 +151,10 @@ class Parser {
       this.at = start;
       this.fail("a value (text needs quotes)");
     }
-    const [first = "", ...others] = this.list(")", () => this.quoted() ?? this.match(NUMBER)?.[0] ?? this.fail("an argument"));
+    const [first = "", ...others] = this.list(
+      ")",
+      () => this.quoted() ?? this.match(NUMBER)?.[0] ?? this.fail("an argument"),
+    );
     return FUNCTIONS.get(word)(first, ...others);
   }
 }
@@ -133,14 +169,16 @@ export function parse(text) {
 
 /** Returns the Extended JSON of a tree. */
 export function toJson({ fields, items, string, literal }) {
-  if (fields) return `{${fields.map(([name, value]) => `${JSON.stringify(name)}:${toJson(value)}`)}}`;
+  if (fields)
+    return `{${fields.map(([name, value]) => `${JSON.stringify(name)}:${toJson(value)}`)}}`;
   if (items) return `[${items.map(toJson)}]`;
   return literal ?? JSON.stringify(string);
 }
 
 /** Returns the value at a path of names and positions, if there is one. */
 export function get(tree, ...path) {
-  const step = (value, name) => value?.items?.[name] ?? value?.fields?.find(([key]) => key === name)?.[1];
+  const step = (value, name) =>
+    value?.items?.[name] ?? value?.fields?.find(([key]) => key === name)?.[1];
   return path.reduce(step, tree);
 }
 
@@ -155,14 +193,25 @@ function unwrap(tree) {
     const time = new Date(Number(get(inner, "$numberLong")?.string));
     return Number.isNaN(time.getTime()) ? undefined : call("ISODate", time.toISOString());
   }
-  if (name === "$binary" && get(inner, "subType")?.string === "04" && /^[\w+/]{22}==$/.test(get(inner, "base64")?.string)) {
-    const hex = [...atob(get(inner, "base64").string)].map((it) => it.charCodeAt(0).toString(16).padStart(2, "0"));
+  if (
+    name === "$binary" &&
+    get(inner, "subType")?.string === "04" &&
+    /^[\w+/]{22}==$/.test(get(inner, "base64")?.string)
+  ) {
+    const hex = [...atob(get(inner, "base64").string)].map((it) =>
+      it.charCodeAt(0).toString(16).padStart(2, "0"),
+    );
     return call("UUID", hex.join("").replace(/(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-"));
   }
   if (text === undefined) return undefined;
   if (name === "$numberInt") return ["number", text];
-  if (name === "$numberDouble") return /^-?\d.*[.eE]/.test(text) ? ["number", text] : call("Double", text);
-  const callee = new Map([["$numberLong", "Long"], ["$numberDecimal", "Decimal128"], ["$oid", "ObjectId"]]).get(name);
+  if (name === "$numberDouble")
+    return /^-?\d.*[.eE]/.test(text) ? ["number", text] : call("Double", text);
+  const callee = new Map([
+    ["$numberLong", "Long"],
+    ["$numberDecimal", "Decimal128"],
+    ["$oid", "ObjectId"],
+  ]).get(name);
   return callee && call(callee, text);
 }
 
@@ -174,14 +223,19 @@ export function tokens(tree, { isJson = false, isInline = false } = {}) {
     const short = !isJson && unwrap(value);
     if (short) return out.push(short);
     if (value.string !== undefined) return out.push(["string", JSON.stringify(value.string)]);
-    if (value.literal) return out.push([/\d/.test(value.literal) ? "number" : "type", value.literal]);
+    if (value.literal)
+      return out.push([/\d/.test(value.literal) ? "number" : "type", value.literal]);
     const members = value.fields ?? value.items.map((item) => [undefined, item]);
-    const isFlat = isInline || !members.length || (value.items?.length <= 12 && value.items.every(isScalar));
+    const isFlat =
+      isInline || !members.length || (value.items?.length <= 12 && value.items.every(isScalar));
     out.push(["", value.fields ? "{" : "["]);
     members.forEach(([name, member], position) => {
       out.push(["", (position ? "," : "") + (isFlat ? (position ? " " : "") : `\n${indent}  `)]);
       if (name !== undefined) {
-        out.push(["key", !isJson && /^[A-Za-z_$][\w$]*$/.test(name) ? name : JSON.stringify(name)], ["", ": "]);
+        out.push(
+          ["key", !isJson && /^[A-Za-z_$][\w$]*$/.test(name) ? name : JSON.stringify(name)],
+          ["", ": "],
+        );
       }
       write(member, `${indent}  `);
     });
@@ -192,5 +246,8 @@ export function tokens(tree, { isJson = false, isInline = false } = {}) {
 }
 
 /** Returns a tree in the shell's syntax. */
-export const print = (tree, options) => tokens(tree, options).map(([, text]) => text).join("");
+export const print = (tree, options) =>
+  tokens(tree, options)
+    .map(([, text]) => text)
+    .join("");
 export const inline = (tree) => print(tree, { isInline: true });

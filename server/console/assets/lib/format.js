@@ -3,12 +3,15 @@
 const UNKNOWN = "–";
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const brief = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
-const known = (format) => (value) => (value === null || value === undefined ? UNKNOWN : format(value));
+const known = (format) => (value) =>
+  value === null || value === undefined ? UNKNOWN : format(value);
 
 export const count = known((value) => whole.format(value));
 export const compact = known((value) => brief.format(value));
 export const rate = known((value) => `${compact(value)}/s`);
-export const percent = known((share) => `${(share * 100).toFixed(share > 0 && share < 0.1 ? 1 : 0)}%`);
+export const percent = known(
+  (share) => `${(share * 100).toFixed(share > 0 && share < 0.1 ? 1 : 0)}%`,
+);
 export const millis = known((ms) => (ms < 1000 ? `${brief.format(ms)} ms` : duration(ms)));
 
 export const bytes = known((value) => {
@@ -18,7 +21,12 @@ export const bytes = known((value) => {
 });
 
 export const duration = known((ms) => {
-  const units = [[86_400_000, "d"], [3_600_000, "h"], [60_000, "min"], [1000, "s"]];
+  const units = [
+    [86_400_000, "d"],
+    [3_600_000, "h"],
+    [60_000, "min"],
+    [1000, "s"],
+  ];
   const [size, unit] = units.find(([size]) => ms >= 2 * size) ?? units.at(-1);
   return `${Number((ms / size).toFixed(ms < 10 * size ? 1 : 0))} ${unit}`;
 });

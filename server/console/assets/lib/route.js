@@ -17,7 +17,10 @@ function decode(part) {
 /** Returns the `path` and the `parameters` of the present address. */
 export function current() {
   const [, path, query] = location.hash.match(/^#?\/?([^?]*)\??(.*)$/);
-  return { path: path.split("/").map(decode), parameters: Object.fromEntries(new URLSearchParams(query)) };
+  return {
+    path: path.split("/").map(decode),
+    parameters: Object.fromEntries(new URLSearchParams(query)),
+  };
 }
 
 /** Opens a page. */

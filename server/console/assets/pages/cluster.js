@@ -1,21 +1,42 @@
 // The nodes, the placement of replicas on them, and the moves that are under way.
 
-import { html } from "../vendor/preact.js";
+import { html } from "../lib/html.js";
 import { call, useData } from "../lib/api.js";
 import { bytes, count, plural } from "../lib/format.js";
 import { link } from "../lib/route.js";
-import { Action, Badge, Button, Facts, Form, Loaded, Notice, Opener, Section, Table, Title } from "../lib/ui.js";
+import {
+  Action,
+  Badge,
+  Button,
+  Facts,
+  Form,
+  Loaded,
+  Notice,
+  Opener,
+  Section,
+  Table,
+  Title,
+} from "../lib/ui.js";
 
 function State({ node: { isUp, state, leadsWithOthers } }) {
-  if (!isUp) return html`<${Badge} tone="bad">${state === "leaving" ? "down, leaving" : "down"}<//>`;
+  if (!isUp)
+    return html`<${Badge} tone="bad">${state === "leaving" ? "down, leaving" : "down"}<//>`;
   if (state === "in") return html`<${Badge} tone="good">up<//>`;
-  return html`<${Badge} tone="warn">${state === "drained" && leadsWithOthers ? "draining" : state}<//>`;
+  return html`<${Badge} tone="warn"
+    >${state === "drained" && leadsWithOthers ? "draining" : state}<//
+  >`;
 }
 
 function Disk({ node: { id, disk } }) {
   if (!disk) return "–";
-  return html`<meter aria-label="Used disk space of node ${id}" value=${1 - disk.free / disk.total} high="0.85" optimum="0" low="0.85" />
-    ${" "}${bytes(disk.free)} free`;
+  return html`<meter
+      aria-label="Used disk space of node ${id}"
+      value=${1 - disk.free / disk.total}
+      high="0.85"
+      optimum="0"
+      low="0.85"
+    />
+    ${bytes(disk.free)} free`;
 }
 
 /** The table of nodes, with `extra` columns. */
@@ -28,27 +49,59 @@ export function Nodes({ cluster, extra = [] }) {
     ["Leads", (node) => count(node.isUp ? node.leads : null), "number"],
     ["Disk", (node) => html`<${Disk} node=${node} />`, "nowrap"],
   ];
-  return html`<${Table} label="Nodes" rows=${cluster.nodes} columns=${[...columns, ...extra]} keyOf=${(node) => node.id} />`;
+  return html`<${Table}
+    label="Nodes"
+    rows=${cluster.nodes}
+    columns=${[...columns, ...extra]}
+    keyOf=${(node) => node.id}
+  />`;
 }
 
 function NodeActions({ node: { id, state, replicas } }) {
   const change = (action) => () => call("cluster/node", { node: id, action });
   const confirm = `node ${id}`;
   return html`<div class="actions">
-    ${state === "in"
-      ? html`<${Action} label="Drain" name="Drain node ${id}" action=${change("drain")}>
-          <p>Other nodes take over the partitions that it leads. It keeps its replicas, and can then be stopped
-            without a pause for clients. It returns to service when it starts again.</p>
-        <//>`
-      : html`<${Button} label="Return" name="Return node ${id} to service" action=${change("return")} />`}
-    ${state !== "leaving" &&
-    html`<${Action} label="Decommission" name="Decommission node ${id}" confirm=${confirm} action=${change("decommission")}>
-      <p>Its ${plural(replicas, "replica")} move to other nodes. When none is left, you can remove the node.</p>
-    <//>`}
-    ${state === "leaving" && replicas === 0 &&
-    html`<${Action} label="Remove" name="Remove node ${id}" confirm=${confirm} action=${change("remove")}>
-      <p>The cluster forgets the node. It cannot return with its data directory.</p>
-    <//>`}
+    ${
+      state === "in"
+        ? html`<${Action} label="Drain" name="Drain node ${id}" action=${change("drain")}>
+            <p>
+              Other nodes take over the partitions that it leads. It keeps its replicas, and can
+              then be stopped without a pause for clients. It returns to service when it starts
+              again.
+            </p>
+          <//>`
+        : html`<${Button}
+            label="Return"
+            name="Return node ${id} to service"
+            action=${change("return")}
+          />`
+    }
+    ${
+      state !== "leaving" &&
+      html`<${Action}
+        label="Decommission"
+        name="Decommission node ${id}"
+        confirm=${confirm}
+        action=${change("decommission")}
+      >
+        <p>
+          Its ${plural(replicas, "replica")} move to other nodes. When none is left, you can remove
+          the node.
+        </p>
+      <//>`
+    }
+    ${
+      state === "leaving" &&
+      replicas === 0 &&
+      html`<${Action}
+        label="Remove"
+        name="Remove node ${id}"
+        confirm=${confirm}
+        action=${change("remove")}
+      >
+        <p>The cluster forgets the node. It cannot return with its data directory.</p>
+      <//>`
+    }
   </div>`;
 }
 
@@ -60,13 +113,21 @@ function Rebalance({ close }) {
     ["Replicas", (load) => change(load.replicas), "number"],
     ["Preferred leaders", (load) => change(load.leads), "number"],
   ];
-  return html`<${Form} submit="Rebalance" close=${close} action=${() => call("cluster/rebalance", { dryRun: false })}>
+  return html`<${Form}
+    submit="Rebalance"
+    close=${close}
+    action=${() => call("cluster/rebalance", { dryRun: false })}
+  >
     <${Loaded} state=${state}>
-      ${({ moves, leaders, loads }) => html`
-        <p>${moves + leaders
-          ? `This moves ${plural(moves, "replica")} and changes ${plural(leaders, "leader")}. All topics stay available.`
-          : "The nodes are balanced, so nothing will move."}</p>
-        <${Table} label="Load before and after" rows=${loads} columns=${columns} />`}
+      ${({ moves, leaders, loads }) =>
+        html` <p>
+            ${
+              moves + leaders
+                ? `This moves ${plural(moves, "replica")} and changes ${plural(leaders, "leader")}. All topics stay available.`
+                : "The nodes are balanced, so nothing will move."
+            }
+          </p>
+          <${Table} label="Load before and after" rows=${loads} columns=${columns} />`}
     <//>
   <//>`;
 }
@@ -74,15 +135,23 @@ function Rebalance({ close }) {
 function Moves() {
   const state = useData((signal) => call("cluster/moves", {}, signal), [], { isLive: true });
   const columns = [
-    ["Topic", (move) => html`<a href=${link(["topics", move.topic, "partitions"])}>${move.topic}</a>`],
+    [
+      "Topic",
+      (move) => html`<a href=${link(["topics", move.topic, "partitions"])}>${move.topic}</a>`,
+    ],
     ["Partition", (move) => move.partition, "number"],
     ["From nodes", (move) => move.from.join(", ")],
     ["To nodes", (move) => move.to.join(", ")],
   ];
   return html`<${Loaded} state=${state}>
-    ${({ moves, count: total }) => html`
-      ${total > 0 && html`<${Notice}>${plural(total, "partition")} still to move.<//>`}
-      <${Table} label="Moves" rows=${moves} columns=${columns} empty="No replica is being moved." />`}
+    ${({ moves, count: total }) =>
+      html` ${total > 0 && html`<${Notice}>${plural(total, "partition")} still to move.<//>`}
+        <${Table}
+          label="Moves"
+          rows=${moves}
+          columns=${columns}
+          empty="No replica is being moved."
+        />`}
   <//>`;
 }
 
@@ -94,17 +163,23 @@ export function Cluster() {
       ${hasPeers && html`<${Opener} label="Rebalance">${(close) => html`<${Rebalance} close=${close} />`}<//>`}
     <//>
     <${Loaded} state=${state}>
-      ${(cluster) => html`
-        <${Facts} of=${{
-          Partitions: count(cluster.partitions),
-          "Without a leader": count(cluster.leaderless.count),
-          "Under-replicated": count(cluster.underReplicated.count),
-          "Leader of the catalog": cluster.controller ? `node ${cluster.controller}` : "none",
-          Id: html`<code>${cluster.id}</code>`,
-        }} />
-        <${Nodes} cluster=${cluster} extra=${extra} />
-        ${hasPeers
-          ? html`<${Section} title="Moves"><${Moves} /><//>`
-          : html`<p class="muted">To add a node, start it with <code>millpond serve --join</code>.</p>`}`}
+      ${(cluster) =>
+        html` <${Facts}
+            of=${{
+              Partitions: count(cluster.partitions),
+              "Without a leader": count(cluster.leaderless.count),
+              "Under-replicated": count(cluster.underReplicated.count),
+              "Leader of the catalog": cluster.controller ? `node ${cluster.controller}` : "none",
+              Id: html`<code>${cluster.id}</code>`,
+            }}
+          />
+          <${Nodes} cluster=${cluster} extra=${extra} />
+          ${
+            hasPeers
+              ? html`<${Section} title="Moves"><${Moves} /><//>`
+              : html`<p class="muted">
+                  To add a node, start it with <code>millpond serve --join</code>.
+                </p>`
+          }`}
     <//>`;
 }

@@ -1,10 +1,21 @@
 // The list of collections, and a collection with its documents and indexes.
 
-import { html } from "../vendor/preact.js";
+import { html } from "../lib/html.js";
 import { call, command, useData } from "../lib/api.js";
 import { bytes, count } from "../lib/format.js";
 import { go, link, splitNamespace } from "../lib/route.js";
-import { Action, Facts, Field, Loaded, NameFilter, Notice, Table, Tabs, Title, selectionOf } from "../lib/ui.js";
+import {
+  Action,
+  Facts,
+  Field,
+  Loaded,
+  NameFilter,
+  Notice,
+  Table,
+  Tabs,
+  Title,
+  selectionOf,
+} from "../lib/ui.js";
 import { Documents, Import, Insert } from "./documents.js";
 import { Indexes } from "./indexes.js";
 
@@ -21,14 +32,18 @@ function List({ parameters }) {
     await command(database, { create: name });
     go(["collections", `${database}.${name}`]);
   }
-  const empty = selection.filter ? "No collection has this in its name." : "There are no collections yet.";
+  const empty = selection.filter
+    ? "No collection has this in its name."
+    : "There are no collections yet.";
   return html`<${Title} text="Collections">
       <${Action} label="Create collection" kind="primary" submit="Create" action=${create}>
         <${Field} label="Database" name="database" pattern="[^.]+" required />
         <${Field} label="Collection" name="name" required />
       <//>
     <//>
-    <div class="bar"><${NameFilter} label="Filter databases and collections" value=${selection.filter} /></div>
+    <div class="bar">
+      <${NameFilter} label="Filter databases and collections" value=${selection.filter} />
+    </div>
     <${Loaded} state=${state}>
       ${({ rows, total }) => html`<${Table} label="Collections" rows=${rows} columns=${columns} page=${selection.page} total=${total} empty=${empty} />`}
     <//>`;
@@ -37,9 +52,16 @@ function List({ parameters }) {
 /** Returns the entry of `listCollections`, with the `stats` of a collection that is not a view. */
 async function describe(namespace, signal) {
   const [database, name] = splitNamespace(namespace);
-  const [entry] = (await command(database, { listCollections: 1, filter: { name } }, signal)).cursor.firstBatch;
+  const [entry] = (await command(database, { listCollections: 1, filter: { name } }, signal)).cursor
+    .firstBatch;
   if (!entry) throw new Error(`the collection ${namespace} does not exist`);
-  return { ...entry, stats: entry.type === "collection" ? await command(database, { collStats: name }, signal) : undefined };
+  return {
+    ...entry,
+    stats:
+      entry.type === "collection"
+        ? await command(database, { collStats: name }, signal)
+        : undefined,
+  };
 }
 
 function Collection({ namespace, tab, parameters }) {
@@ -50,24 +72,44 @@ function Collection({ namespace, tab, parameters }) {
     await command(database, { drop: name });
     go(["collections"]);
   }
-  const source = (viewOn) => html`<a href=${link(["collections", `${database}.${viewOn}`])}>${viewOn}</a>`;
+  const source = (viewOn) =>
+    html`<a href=${link(["collections", `${database}.${viewOn}`])}>${viewOn}</a>`;
   const changes = html`<a href=${link(["topics", namespace])}>As a topic</a>`;
   return html`<${Title} text=${namespace} parent="Collections">
       ${isWritable && html`<${Insert} namespace=${namespace} /><${Import} namespace=${namespace} />`}
-      ${state.data &&
-      html`<${Action} label="Drop collection" confirm=${namespace} action=${drop}>
-        <p>This deletes the collection with its documents, indexes and history. It cannot be undone.</p>
-      <//>`}
+      ${
+        state.data &&
+        html`<${Action} label="Drop collection" confirm=${namespace} action=${drop}>
+          <p>
+            This deletes the collection with its documents, indexes and history. It cannot be
+            undone.
+          </p>
+        <//>`
+      }
     <//>
     <${Loaded} state=${state}>
-      ${({ options, stats }) => html`
-        ${options.viewOn && html`<${Notice}>This is a read-only view of ${source(options.viewOn)}.<//>`}
-        ${stats &&
-        html`<${Facts} of=${{ Documents: count(stats.count), Size: bytes(stats.size), Indexes: count(stats.nindexes), "Size of indexes": bytes(stats.totalIndexSize), Changes: changes }} />
-          <${Tabs} path=${["collections", namespace]} tabs=${{ documents: "Documents", indexes: "Indexes" }} selected=${tab} />`}
-        ${tab === "indexes" && stats
-          ? html`<${Indexes} namespace=${namespace} stats=${stats} />`
-          : html`<${Documents} namespace=${namespace} parameters=${parameters} isEditable=${isWritable && !options.capped && !options.timeseries} />`}`}
+      ${({ options, stats }) =>
+        html` ${options.viewOn && html`<${Notice}>This is a read-only view of ${source(options.viewOn)}.<//>`}
+        ${
+          stats &&
+          html`<${Facts}
+              of=${{ Documents: count(stats.count), Size: bytes(stats.size), Indexes: count(stats.nindexes), "Size of indexes": bytes(stats.totalIndexSize), Changes: changes }}
+            />
+            <${Tabs}
+              path=${["collections", namespace]}
+              tabs=${{ documents: "Documents", indexes: "Indexes" }}
+              selected=${tab}
+            />`
+        }
+        ${
+          tab === "indexes" && stats
+            ? html`<${Indexes} namespace=${namespace} stats=${stats} />`
+            : html`<${Documents}
+                namespace=${namespace}
+                parameters=${parameters}
+                isEditable=${isWritable && !options.capped && !options.timeseries}
+              />`
+        }`}
     <//>`;
 }
 

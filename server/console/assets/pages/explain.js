@@ -1,6 +1,6 @@
 // The plan of a query as a picture: documents flow from the bottom to the top.
 
-import { html } from "../vendor/preact.js";
+import { html } from "../lib/html.js";
 import { command, useData } from "../lib/api.js";
 import { get, inline, parse } from "../lib/extjson.js";
 import { count, millis, plural } from "../lib/format.js";
@@ -20,23 +20,45 @@ const MEANINGS = {
   EOF: "Has nothing to read",
 };
 /** The fields of a stage that the picture shows, and their labels. */
-const DETAILS = { indexName: "index", keyPattern: "key", filter: "filter", sortPattern: "by", limitAmount: "limit", skipAmount: "skip" };
+const DETAILS = {
+  indexName: "index",
+  keyPattern: "key",
+  filter: "filter",
+  sortPattern: "by",
+  limitAmount: "limit",
+  skipAmount: "skip",
+};
 
-const inputsOf = (stage) => get(stage, "inputStages")?.items ?? [get(stage, "inputStage")].filter(Boolean);
+const inputsOf = (stage) =>
+  get(stage, "inputStages")?.items ?? [get(stage, "inputStage")].filter(Boolean);
 const nameOf = (stage) => get(stage, "stage")?.string;
 const namesIn = (stage) => [nameOf(stage), ...inputsOf(stage).flatMap(namesIn)];
 
 function Box({ name, details, inputs }) {
   const tone = { COLLSCAN: "warn", SORT: "warn", IXSCAN: "good" }[name] ?? "";
   return html`<li>
-    <div class="stage ${tone}"><b>${name}</b><small>${MEANINGS[name]}</small>${details.map((text) => html`<code>${text}</code>`)}</div>
-    ${inputs.length > 0 && html`<ul aria-label="Inputs of ${name}">${inputs}</ul>`}
+    <div class="stage ${tone}">
+      <b>${name}</b
+      ><small>${MEANINGS[name]}</small>${details.map((text) => html`<code>${text}</code>`)}
+    </div>
+    ${
+      inputs.length > 0 &&
+      html`<ul aria-label="Inputs of ${name}">
+        ${inputs}
+      </ul>`
+    }
   </li>`;
 }
 
 function draw(stage) {
-  const details = Object.entries(DETAILS).flatMap(([field, label]) => (get(stage, field) ? [`${label} ${inline(get(stage, field))}`] : []));
-  return html`<${Box} name=${nameOf(stage)} details=${details} inputs=${inputsOf(stage).map(draw)} />`;
+  const details = Object.entries(DETAILS).flatMap(([field, label]) =>
+    get(stage, field) ? [`${label} ${inline(get(stage, field))}`] : [],
+  );
+  return html`<${Box}
+    name=${nameOf(stage)}
+    details=${details}
+    inputs=${inputsOf(stage).map(draw)}
+  />`;
 }
 
 function Plan({ reply }) {
@@ -45,27 +67,49 @@ function Plan({ reply }) {
   const [first, ...later] = get(whole, "stages")?.items ?? [];
   const plan = get(get(first, "$cursor") ?? whole, "queryPlanner", "winningPlan");
   const stats = (reply.stages?.[0].$cursor ?? reply).executionStats ?? {};
-  const above = (input, { fields: [[name, value]] }) => html`<${Box} name=${name} details=${[inline(value)]} inputs=${[input]} />`;
+  const above = (input, { fields: [[name, value]] }) =>
+    html`<${Box} name=${name} details=${[inline(value)]} inputs=${[input]} />`;
   const isScan = namesIn(plan).includes("COLLSCAN") && stats.totalDocsExamined > stats.nReturned;
-  return html`
-    <${Facts} of=${{
-      Returned: count(stats.nReturned),
-      "Documents examined": count(stats.totalDocsExamined),
-      "Index keys examined": count(stats.totalKeysExamined),
-      Time: millis(stats.executionTimeMillis),
-    }} />
-    ${isScan &&
-    html`<${Notice} tone="warn">
-      The query uses no index: it examined ${plural(stats.totalDocsExamined, "document")} to return ${count(stats.nReturned)}.
-      An index on the fields of its filter would avoid that.
-    <//>`}
-    ${plan && html`<div class="plan" role="group" aria-label="Stages, from the last to the first" tabindex="0"><ul>${later.reduce(above, draw(plan))}</ul></div>`}
-    <details><summary>The whole reply</summary><${Code} tree=${whole} label="Reply" /></details>`;
+  return html` <${Facts}
+      of=${{
+        Returned: count(stats.nReturned),
+        "Documents examined": count(stats.totalDocsExamined),
+        "Index keys examined": count(stats.totalKeysExamined),
+        Time: millis(stats.executionTimeMillis),
+      }}
+    />
+    ${
+      isScan &&
+      html`<${Notice} tone="warn">
+        The query uses no index: it examined ${plural(stats.totalDocsExamined, "document")} to
+        return ${count(stats.nReturned)}. An index on the fields of its filter would avoid that.
+      <//>`
+    }
+    ${
+      plan &&
+      html`<div
+        class="plan"
+        role="group"
+        aria-label="Stages, from the last to the first"
+        tabindex="0"
+      >
+        <ul>
+          ${later.reduce(above, draw(plan))}
+        </ul>
+      </div>`
+    }
+    <details>
+      <summary>The whole reply</summary>
+      <${Code} tree=${whole} label="Reply" />
+    </details>`;
 }
 
 /** Runs the command that `query()` returns, and shows its plan. */
 export function Explain({ database, query, close }) {
-  const state = useData((signal) => command(database, { explain: query(), verbosity: "executionStats" }, signal), []);
+  const state = useData(
+    (signal) => command(database, { explain: query(), verbosity: "executionStats" }, signal),
+    [],
+  );
   return html`<${Loaded} state=${state}>${(reply) => html`<${Plan} reply=${reply} />`}<//>
     <div class="actions"><button onClick=${close}>Close</button></div>`;
 }

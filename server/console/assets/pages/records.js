@@ -1,11 +1,23 @@
 // The records of a topic: search, live tail, the details of one, and a form that produces one.
 
-import { html, useEffect, useRef, useState } from "../vendor/preact.js";
+import { html, useEffect, useRef, useState } from "../lib/html.js";
 import { call, download, events, pause, pauseAfter, useData } from "../lib/api.js";
 import { parse } from "../lib/extjson.js";
-import { bytes, count, parseTime, plural, sum, time, zone } from "../lib/format.js";
+import { bytes, count, parseTime, percent, plural, sum, time, zone } from "../lib/format.js";
 import { go } from "../lib/route.js";
-import { Action, Badge, Button, Check, Code, Failure, Field, Loaded, Notice, Table, submitted } from "../lib/ui.js";
+import {
+  Action,
+  Badge,
+  Button,
+  Check,
+  Code,
+  Failure,
+  Field,
+  Loaded,
+  Notice,
+  Table,
+  submitted,
+} from "../lib/ui.js";
 
 /** Matches after which a search waits for the user, and records that a live tail keeps. */
 const WANTED = 50;
@@ -17,7 +29,13 @@ const numberOr = (text, otherwise) => (text ? Number(text) : otherwise);
 
 function requestOf(topic, { key, text, field, equals, since, until, partition, offset, order }) {
   const filter = { key, text, field, equals, since: parseTime(since), until: parseTime(until) };
-  return { topic, filter, partition: numberOr(partition, null), offset: numberOr(offset, 0), isOldestFirst: order === "oldest" };
+  return {
+    topic,
+    filter,
+    partition: numberOr(partition, null),
+    offset: numberOr(offset, 0),
+    isOldestFirst: order === "oldest",
+  };
 }
 
 /**
@@ -36,22 +54,34 @@ function useSearch(request, isLive, attempt) {
       .catch((error) => update({ error }))
       .finally(() => update({ isBusy: false }));
   }
-  const search = ({ records, remainder, total }) => async (step, update) => {
-    const wanted = records.length + WANTED;
-    do {
-      const found = await step({ remainder });
-      [records, remainder, total] = [[...records, ...found.records], found.remainder, total ?? found.total];
-      update({ records, remainder, total });
-    } while (remainder.length && records.length < wanted);
-  };
+  const search =
+    ({ records, remainder, total }) =>
+    async (step, update) => {
+      const wanted = records.length + WANTED;
+      do {
+        const found = await step({ remainder });
+        [records, remainder, total] = [
+          [...records, ...found.records],
+          found.remainder,
+          total ?? found.total,
+        ];
+        update({ records, remainder, total });
+      } while (remainder.length && records.length < wanted);
+    };
   async function tail(step, update, signal) {
     let [records, after] = [[], undefined];
     while (!signal.aborted) {
       const began = performance.now();
-      const found = await step({ after, isOldestFirst: false }).catch((error) => void update({ error }));
+      const found = await step({ after, isOldestFirst: false }).catch(
+        (error) => void update({ error }),
+      );
       if (found) {
         records = [...found.records, ...records].slice(0, TAIL_MAX);
-        update({ records, error: undefined, isSampling: Boolean(after) && found.remainder.length > 0 });
+        update({
+          records,
+          error: undefined,
+          isSampling: Boolean(after) && found.remainder.length > 0,
+        });
         after = found.ends;
       }
       await pause(found?.records.length ? TAIL_PAUSE_MS : pauseAfter(began, TAIL_PAUSE_MS));
@@ -75,7 +105,9 @@ function useSearch(request, isLive, attempt) {
 
 function Preview({ payload: { encoding, text, isCut } }) {
   if (encoding === "null") return html`<span class="muted">null</span>`;
-  return html`${encoding === "binary" && html`<${Badge}>binary<//>${" "}`}<code>${text}${isCut && "…"}</code>`;
+  return html`${encoding === "binary" && html`<${Badge}>binary<//>${" "}`}<code
+      >${text}${isCut && "…"}</code
+    >`;
 }
 
 /** Returns the tree of a payload, unless it is not JSON, or is nested too deeply. */
@@ -91,32 +123,49 @@ function Part({ label, payload }) {
   const tree = treeOf(payload);
   const content = tree
     ? html`<${Code} tree=${tree} isJson label=${label} />`
-    : html`<pre class="code ${payload.encoding}" role="group" aria-label=${label} tabindex="0">${payload.text}</pre>`;
-  return html`<p><b>${label}</b>${" "}<span class="muted">
-      ${payload.encoding}${payload.encoding !== "null" && `, ${bytes(payload.bytes)}`}${payload.isCut && "; only the start is shown"}
-    </span></p>
+    : html`<pre class="code ${payload.encoding}" role="group" aria-label=${label} tabindex="0">
+${payload.text}</pre>`;
+  return html`<p>
+      <b>${label}</b>
+      <span class="muted">
+        ${payload.encoding}${payload.encoding !== "null" && `, ${bytes(payload.bytes)}`}${payload.isCut && "; only the start is shown"}
+      </span>
+    </p>
     ${payload.bytes > 0 && content}`;
 }
 
 function Detail({ place }) {
   const state = useData((signal) => call("records/get", place, signal), [place]);
-  const save = () => download("records/download", place, `${place.topic}-${place.partition}-${place.offset}`);
-  const columns = ["name", "value"].map((part) => [`Header ${part}`, (it) => html`<${Preview} payload=${it[part]} />`, "name"]);
+  const save = () =>
+    download("records/download", place, `${place.topic}-${place.partition}-${place.offset}`);
+  const columns = ["name", "value"].map((part) => [
+    `Header ${part}`,
+    (it) => html`<${Preview} payload=${it[part]} />`,
+    "name",
+  ]);
   return html`<${Loaded} state=${state}>
-    ${({ key, value, headers, headerCount }) => html`
-      <${Part} label="Key" payload=${key} />
-      <${Part} label="Value" payload=${value} />
-      <p><b>Headers</b> <span class="muted">${count(headerCount)}</span></p>
-      ${headerCount > 0 && html`<${Table} label="Headers" rows=${headers} columns=${columns} />`}
-      ${value.bytes > 0 && html`<${Button} label="Download the value" action=${save} changesData=${false} />`}`}
+    ${({ key, value, headers, headerCount }) =>
+      html` <${Part} label="Key" payload=${key} />
+        <${Part} label="Value" payload=${value} />
+        <p><b>Headers</b> <span class="muted">${count(headerCount)}</span></p>
+        ${headerCount > 0 && html`<${Table} label="Headers" rows=${headers} columns=${columns} />`}
+        ${value.bytes > 0 && html`<${Button} label="Download the value" action=${save} changesData=${false} />`}`}
   <//>`;
 }
 
 function Filters({ parameters, partitions, onSearch }) {
-  const field = (label, name, more) => html`<${Field} label=${label} name=${name} value=${parameters[name]} ...${more} />`;
-  const isNarrowed = ["field", "since", "until", "partition", "offset"].some((name) => parameters[name]);
+  const field = (label, name, more) =>
+    html`<${Field} label=${label} name=${name} value=${parameters[name]} ...${more} />`;
+  const isNarrowed = ["field", "since", "until", "partition", "offset"].some(
+    (name) => parameters[name],
+  );
   const orders = { "": "Newest first", oldest: "Oldest first" };
-  return html`<form class="search" role="search" aria-label="Records" onSubmit=${(event) => onSearch(submitted(event))}>
+  return html`<form
+    class="search"
+    role="search"
+    aria-label="Records"
+    onSubmit=${(event) => onSearch(submitted(event))}
+  >
     <div class="bar">
       ${field("Key is", "key", { isWide: true })}
       ${field("Contains", "text", { isWide: true, placeholder: "Text in the key, value or headers" })}
@@ -139,9 +188,9 @@ function Filters({ parameters, partitions, onSearch }) {
 
 function Progress({ search: { records, remainder, total, isBusy, stop } }) {
   const left = sum(remainder?.map(([, start, end]) => end - start) ?? []);
-  const extent = left ? `${count(total - left)} of ${plural(total, "offset")}` : `all ${plural(total, "offset")}`;
+  const extent = left ? `so far; ${percent(1 - left / total)} of the log was read` : "in all";
   return html`<span role="status" class=${isBusy ? "loading" : ""}>
-      ${isBusy ? "Searching… " : ""}${remainder && `${plural(records.length, "record")} in ${extent}`}
+      ${isBusy ? "Searching… " : ""}${remainder && `${plural(records.length, "record")} ${extent}`}
     </span>
     ${isBusy && remainder && html`<button onClick=${stop}>Stop</button>`}`;
 }
@@ -153,11 +202,19 @@ export function Records({ name, topic, parameters }) {
   const request = requestOf(name, parameters);
   const search = useSearch(request, isLive, attempt);
   const direction = request.isOldestFirst && !isLive ? 1 : -1;
-  const rows = search.records.toSorted((a, b) => direction * (a.time - b.time || a.offset - b.offset));
+  const rows = search.records.toSorted(
+    (a, b) => direction * (a.time - b.time || a.offset - b.offset),
+  );
   const toggle = (record) => {
     const isOpen = open === placeOf(record);
-    return html`<button class="toggle" aria-expanded=${isOpen} onClick=${() => setOpen(isOpen ? undefined : placeOf(record))}
-      aria-label="Record ${record.offset} of partition ${record.partition}, ${time(record.time)}">${time(record.time)}</button>`;
+    return html`<button
+      class="toggle"
+      aria-expanded=${isOpen}
+      onClick=${() => setOpen(isOpen ? undefined : placeOf(record))}
+      aria-label="Record ${record.offset} of partition ${record.partition}, ${time(record.time)}"
+    >
+      ${time(record.time)}
+    </button>`;
   };
   const columns = [
     [`Time (${zone})`, toggle, "nowrap"],
@@ -167,20 +224,55 @@ export function Records({ name, topic, parameters }) {
     ["Value", (record) => html`<${Preview} payload=${record.value} />`, "clip value"],
   ];
   const detail = (record) =>
-    open === placeOf(record) && html`<${Detail} place=${{ topic: name, partition: record.partition, offset: record.offset }} />`;
-  const hint = parameters.key ? " “Key is” needs the whole key; “Contains” finds a part of it." : "";
-  const empty = isLive ? "Waiting for records…" : Object.keys(parameters).length ? `No record matches.${hint}` : "The topic has no records.";
+    open === placeOf(record) &&
+    html`<${Detail}
+      place=${{ topic: name, partition: record.partition, offset: record.offset }}
+    />`;
+  const hint = parameters.key
+    ? " “Key is” needs the whole key; “Contains” finds a part of it."
+    : "";
+  const empty = isLive
+    ? "Waiting for records…"
+    : Object.keys(parameters).length
+      ? `No record matches.${hint}`
+      : "The topic has no records.";
   const onSearch = (values) => (go(["topics", name], values), setAttempt(attempt + 1));
-  return html`<${Filters} parameters=${parameters} partitions=${topic.partitions.length} onSearch=${onSearch} />
+  return html`<${Filters}
+      parameters=${parameters}
+      partitions=${topic.partitions.length}
+      onSearch=${onSearch}
+    />
     <div class="bar status">
-      <${Check} label="Live tail" role="switch" checked=${isLive} onChange=${(event) => setLive(event.target.checked)} />
+      <${Check}
+        label="Live tail"
+        role="switch"
+        checked=${isLive}
+        onChange=${(event) => setLive(event.target.checked)}
+      />
       ${isLive ? search.isSampling && "Records arrive faster than they can be shown, so some are left out." : html`<${Progress} search=${search} />`}
     </div>
     <${Failure} error=${search.error} />
-    ${(rows.length > 0 || isLive || !(search.isBusy || search.error)) &&
-    html`<div class="records"><${Table} label="Records" rows=${rows} columns=${columns} isWhole detail=${detail} keyOf=${placeOf} empty=${empty} /></div>`}
-    ${!isLive && search.remainder?.length > 0 &&
-    html`<div class="bar"><button aria-disabled=${search.isBusy} onClick=${search.more}>Load more</button></div>`}`;
+    ${
+      (rows.length > 0 || isLive || !(search.isBusy || search.error)) &&
+      html`<div class="records">
+        <${Table}
+          label="Records"
+          rows=${rows}
+          columns=${columns}
+          isWhole
+          detail=${detail}
+          keyOf=${placeOf}
+          empty=${empty}
+        />
+      </div>`
+    }
+    ${
+      !isLive &&
+      search.remainder?.length > 0 &&
+      html`<div class="bar">
+        <button aria-disabled=${search.isBusy} onClick=${search.more}>Load more</button>
+      </div>`
+    }`;
 }
 
 export function Produce({ name, partitions }) {
@@ -192,15 +284,45 @@ export function Produce({ name, partitions }) {
   }
   async function produce({ key, value, headers, partition, isTombstone }) {
     setLast();
-    const record = { key: key || null, value: isTombstone ? null : value, headers: headers.split("\n").filter(Boolean).map(headerOf) };
-    setLast(await call("records/produce", { topic: name, partition: numberOr(partition, null), ...record }));
+    const record = {
+      key: key || null,
+      value: isTombstone ? null : value,
+      headers: headers.split("\n").filter(Boolean).map(headerOf),
+    };
+    setLast(
+      await call("records/produce", {
+        topic: name,
+        partition: numberOr(partition, null),
+        ...record,
+      }),
+    );
   }
-  return html`<${Action} label="Produce record" kind="primary" submit="Produce" isWide staysOpen action=${produce}>
+  return html`<${Action}
+    label="Produce record"
+    kind="primary"
+    submit="Produce"
+    isWide
+    staysOpen
+    action=${produce}
+  >
     <${Field} label="Key" name="key" />
     <${Field} label="Value" name="value" rows="8" />
     <${Check} label="Send a null value (a tombstone)" name="isTombstone" />
-    <${Field} label="Headers" name="headers" rows="2" placeholder="name: value" help="One on each line." />
-    <${Field} label="Partition" name="partition" type="number" min="0" max=${partitions - 1} placeholder="By the key" />
+    <${Field}
+      label="Headers"
+      name="headers"
+      rows="2"
+      placeholder="name: value"
+      help="One on each line."
+    />
+    <${Field}
+      label="Partition"
+      name="partition"
+      type="number"
+      min="0"
+      max=${partitions - 1}
+      placeholder="By the key"
+    />
     ${last && html`<${Notice} tone="good">The last record is at offset ${last.offset} of partition ${last.partition}.<//>`}
   <//>`;
 }

@@ -169,7 +169,8 @@ pub(super) async fn rebalance(Caller(client): Caller, Json(request): Json<Rebala
     let plan = client.admin().rebalance(request.dry_run).await?;
     let load = |it: &NodeLoad| {
         let replicas = [it.replicas_before, it.replicas_after];
-        json!({ "node": it.node_id, "replicas": replicas, "leads": [it.leads_before, it.leads_after] })
+        let leads = [it.leads_before, it.leads_after];
+        json!({ "node": it.node_id, "replicas": replicas, "leads": leads })
     };
     let loads = Vec::from_iter(plan.loads.iter().map(load));
     Ok(Json(json!({ "moves": plan.moves.len(), "leaders": plan.leaders, "loads": loads })))

@@ -74,7 +74,10 @@ pub(super) async fn collections(
     let rows = page.rows.iter().map(async |name| {
         let stats = stats(&client, name).await.unwrap_or_default();
         let number = |field| stats.get_i64(field).or(stats.get_i32(field).map(i64::from)).ok();
-        json!({ "name": name, "documents": number("count"), "bytes": number("size"), "indexes": number("nindexes") })
+        json!({
+            "name": name, "documents": number("count"), "bytes": number("size"),
+            "indexes": number("nindexes"),
+        })
     });
     Ok(Json(json!({ "rows": join_all(rows).await, "total": page.total })))
 }
@@ -269,7 +272,8 @@ mod tests {
     #[test]
     fn edit_keeps_omitted_fields_and_invalid_text() {
         let with = |count: i32| {
-            let document = doc! {"_id": 1, "big": "x".repeat(EDITOR_BYTES), "in": {"bad": "@", "count": count}};
+            let big = "x".repeat(EDITOR_BYTES);
+            let document = doc! {"_id": 1, "big": big, "in": {"bad": "@", "count": count}};
             let bytes =
                 document.as_bytes().windows(2).position(|pair| pair == b"@\0").expect("valid");
             let mut damaged = document.as_bytes().to_vec();

@@ -12,7 +12,7 @@ use millpond_client::{
     messages::{self, DescribeGroupReply, GroupPosition, MemberInfo, TopicPartitions},
 };
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 
 fn lag(it: &GroupPosition) -> u64 {
@@ -39,12 +39,31 @@ pub(super) async fn list(Caller(client): Caller, Json(selection): Json<Selection
     Ok(Json(json!({ "rows": join_all(rows).await, "total": page.total })))
 }
 
+/// Describes the partitions that members own, and in which the group has no offset.
+async fn uncommitted(client: &Client, group: &DescribeGroupReply) -> Result<Vec<Value>> {
+    let positions = group.offsets.iter().flat_map(|it| &it.position);
+    let committed = BTreeSet::from_iter(positions.map(|it| (&it.topic, it.partition)));
+    let mut rows = Vec::new();
+    for TopicPartitions { topic, partitions } in group.members.iter().flat_map(|it| &it.owned) {
+        let lacking = partitions.iter().copied().filter(|it| !committed.contains(&(topic, *it)));
+        let ends = |partition| [Position::Earliest, Position::Latest].map(|end| (partition, end));
+        let found =
+            client.offsets_at(topic, &Vec::from_iter(lacking.clone().flat_map(ends))).await?;
+        rows.extend(lacking.zip(found.as_chunks().0).map(|(partition, [start, end])| {
+            json!({ "topic": topic, "partition": partition, "start": start, "end": end })
+        }));
+    }
+    Ok(rows)
+}
+
 pub(super) async fn describe(Caller(client): Caller, Json(Named { name }): Json<Named>) -> Result {
     let group = client.admin().describe_group(&name).await?;
+    let uncommitted = optional(uncommitted(&client, &group)).await.unwrap_or_default();
     let member = |it: &MemberInfo| {
         let owned =
             it.owned.iter().map(|TopicPartitions { topic, partitions }| (topic, partitions));
-        json!({ "id": it.member_id, "client": it.client_id, "host": it.host, "owned": Vec::from_iter(owned) })
+        let owned = Vec::from_iter(owned);
+        json!({ "id": it.member_id, "client": it.client_id, "host": it.host, "owned": owned })
     };
     let offset = |it: &GroupPosition| {
         let at = it.position.clone().unwrap_or_default();
@@ -56,7 +75,7 @@ pub(super) async fn describe(Caller(client): Caller, Json(Named { name }): Json<
     Ok(Json(json!({
         "state": group.state, "protocol": group.sort, "topics": topics(&group),
         "members": Vec::from_iter(group.members.iter().map(member)),
-        "offsets": Vec::from_iter(group.offsets.iter().map(offset)),
+        "offsets": Vec::from_iter(group.offsets.iter().map(offset).chain(uncommitted)),
     })))
 }
 

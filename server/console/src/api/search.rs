@@ -84,7 +84,7 @@ pub(super) struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns the first matches in `offsets`, each passed through `describe`, and the offsets left.
+    /// Returns the first matches in `offsets`, passed through `describe`, and the offsets left.
     pub(super) async fn run<T>(
         &self,
         offsets: Vec<Remainder>,

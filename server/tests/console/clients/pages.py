@@ -44,7 +44,9 @@ def check_topics(ui, inspect):
     inspect("partitions", "topics/topic-0000/partitions", "End offset")
     inspect("settings", "topics/topic-0000/settings", "retention.ms")
     ui.open("topics/topic-0000")
-    for offset, text in enumerate([HTML, "<script>alert(2)", "63 61 66 e9", "only the start", "null"]):
+    for offset, text in enumerate(
+        [HTML, "<script>alert(2)", "63 61 66 e9", "only the start", "null"]
+    ):
         ui.page.get_by_role("button", name=f"Record {offset} of").click()
         expect(ui.page.locator(".detail")).to_contain_text(text)
         if offset == 3:

@@ -48,7 +48,9 @@ def strangers():
         forge = """([url, options]) => fetch(url, {method: "POST", credentials: "include", ...options})
             .then((response) => response.status, () => "blocked")"""
         for options in [{"mode": "no-cors"}, {"headers": OWN}, {"mode": "no-cors", "headers": OWN}]:
-            assert page.evaluate(forge, [f"{url}/api/topics/delete", options | {"body": body}]) != 200
+            assert (
+                page.evaluate(forge, [f"{url}/api/topics/delete", options | {"body": body}]) != 200
+            )
         # After DNS rebinding, the attacker's page has the origin of the console.
         assert page.goto(f"http://evil.test:{PORTS[0]}/").status == 403
         with console(browser) as ui:
@@ -66,7 +68,10 @@ def strangers():
     if address := own_address():
         assert delete(OWN | {"host": "localhost"}, host=address) == 403
         assert status_of("/livez", {}, host=address) == 200
-    assert status_of("/api/records/get", OWN, '{"topic": "precious", "partition": 0, "offset": 9}') == 404
+    assert (
+        status_of("/api/records/get", OWN, '{"topic": "precious", "partition": 0, "offset": 9}')
+        == 404
+    )
     assert "precious" in cli("topic", "list")
     assert delete(OWN) == 200
 

@@ -86,12 +86,15 @@ def lag_is_explained_and_offsets_are_reset(ui):
 
     consumer = Consumer(KAFKA | {"group.id": "billing", "client.id": "b1", "enable.auto.commit": 0})
     consumer.commit(offsets=[TopicPartition("orders", n, 10) for n in range(3)], asynchronous=False)
+    cli("topic", "create", "refunds")
+    cli("produce", "refunds", input="1\n2\n")
     ui.open("groups")
     ui.click("billing", "link")
     ui.sees("5,970 records behind, because it has no members")
-    consumer.subscribe(["orders"])
+    consumer.subscribe(["orders", "refunds"])
     until(lambda: consumer.poll(0.1))
     ui.sees("because b1 on 127.0.0.1 has committed nothing")
+    ui.sees("no offset in refunds-0. So the lag omits up to 2 records")
     consumer.close()
 
     ui.open("groups/billing")
@@ -188,7 +191,10 @@ def documents_are_imported_indexed_and_exported(ui):
     ui.click("Export")
     ui.fill({"Format": "CSV"})
     expect(ui.page.get_by_label("Columns")).to_have_value("_id\nn")
-    assert ui.download("Export").decode().split() == ["_id,n", *(f"{n},3" for n in range(93, 0, -10))]
+    assert ui.download("Export").decode().split() == [
+        "_id,n",
+        *(f"{n},3" for n in range(93, 0, -10)),
+    ]
 
 
 def projections_are_built_and_swapped(ui):
