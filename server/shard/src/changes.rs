@@ -1,6 +1,7 @@
 //! Turns records into the fields of the events of change streams.
 
 use crate::{
+    ambiguous_paths::disambiguate,
     indexes::{Definitions, Phase},
     record::{Change, ChangeKind},
     response::Changed,
@@ -78,7 +79,12 @@ impl Changed {
         event.append("documentKey", self.document_key(shard_key));
         match self.description.as_ref().filter(|_| self.kind == ChangeKind::Update) {
             Some(description) => {
-                event.append("updateDescription", description);
+                let is_expanded = stream.is_expanded == Some(true);
+                let paths =
+                    is_expanded.then(|| disambiguate(description, &self.document)).flatten();
+                event.document("updateDescription", |fields| {
+                    fields.append_all(description).append_some("disambiguatedPaths", paths);
+                });
                 let is_available = has_images || stream.after == ImageMode::Always;
                 let after = Some(&self.document).filter(|_| is_available);
                 append_image(event, "fullDocument", stream.after, after)?;

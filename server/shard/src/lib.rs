@@ -19,9 +19,11 @@
 //! - [`indexes`], [`planning`]: the definitions of indexes, and requests for plans
 //! - [`pending`]: a leader's changes that are not applied yet
 //! - `changes`: the changes as change streams report them
+//! - `ambiguous_paths`: the paths of an update event in which a number is a name
 //! - [`view`]: the changes as consumers of the collection's topic receive them
 //! - [`key`], [`ballot`], [`reduction`]: where the writes and reads of a sharded collection run
 
+mod ambiguous_paths;
 pub mod ballot;
 mod changes;
 pub mod entry;
