@@ -1133,6 +1133,15 @@ pub struct GroupPosition {
     pub end_offset: u64,
 }
 
+impl GroupPosition {
+    /// Returns the number of offsets after the committed one that are still in the log.
+    #[must_use]
+    pub fn lag(&self) -> u64 {
+        let next = self.position.as_ref().map_or(0, |at| at.offset.max(self.start_offset));
+        self.end_offset.saturating_sub(next)
+    }
+}
+
 /// Deletes an empty group and its committed offsets.
 #[derive(Clone, PartialEq, Message)]
 pub struct DeleteGroup {

@@ -104,12 +104,8 @@ fn group_type(sort: &str, classic: &str) -> String {
     if classic.is_empty() { sort.to_owned() } else { format!("classic ({classic})") }
 }
 
-fn lag(p: &GroupPosition) -> u64 {
-    p.end_offset.saturating_sub(p.position.as_ref().map_or(0, |at| at.offset.max(p.start_offset)))
-}
-
 fn describe(group: &DescribeGroupReply, out: &mut Out) -> Result {
-    let total: u64 = group.offsets.iter().map(lag).sum();
+    let total: u64 = group.offsets.iter().map(GroupPosition::lag).sum();
     let members = group.members.len();
     let sort = Some(group_type(&group.sort, &group.classic))
         .filter(|sort| !sort.is_empty())
@@ -138,7 +134,7 @@ fn describe(group: &DescribeGroupReply, out: &mut Out) -> Result {
                 at.partition.to_string(),
                 at.offset.to_string(),
                 p.end_offset.to_string(),
-                lag(p).to_string(),
+                p.lag().to_string(),
             ]
         };
         let rows: Vec<Vec<String>> = group.offsets.iter().map(row).collect();
@@ -182,7 +178,7 @@ fn to_json(group: &DescribeGroupReply) -> Value {
             "partition": at.partition,
             "offset": at.offset,
             "metadata": at.metadata,
-            "start_offset": p.start_offset, "end_offset": p.end_offset, "lag": lag(p),
+            "start_offset": p.start_offset, "end_offset": p.end_offset, "lag": p.lag(),
         })
     };
     json!({

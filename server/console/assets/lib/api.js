@@ -12,7 +12,7 @@ const PAUSE_PER_WAIT = 200;
 export const events = new EventTarget();
 
 /** Sends a request, and returns its response. Throws an error with a `hint` if it has failed. */
-export async function send(path, body, signal) {
+async function send(path, body, signal) {
   const isFile = body instanceof Blob;
   const headers = {
     "x-millpond-console": "1",

@@ -202,7 +202,7 @@ function keepEdits(event) {
 }
 
 /** A modal dialog. Escape closes it, and the focus returns to where it was. */
-export function Dialog({ title, isWide, onClose, children }) {
+function Dialog({ title, isWide, onClose, children }) {
   const [element, id] = [useRef(), useId()];
   useLayoutEffect(() => {
     const opener = document.activeElement;

@@ -84,7 +84,6 @@ fn series(samples: &[Sample]) -> Value {
         let rounded = |value: f32| (f64::from(value) * 1e4).round() / 1e4;
         Vec::from_iter(samples.iter().map(|sample| metric(sample).map(rounded)))
     };
-    let counts = |metric: fn(&Sample) -> u64| Vec::from_iter(samples.iter().map(metric));
     json!({
         "time": Vec::from_iter(samples.iter().map(|sample| sample.time_ms)),
         "bytesIn": column(|it| Some(it.bytes_in)),
@@ -97,9 +96,7 @@ fn series(samples: &[Sample]) -> Value {
         "queryMs": column(|it| it.query_p99_ms),
         "cpu": column(|it| Some(it.cpu)),
         "disk": column(|it| Some(it.disk)),
-        "memory": counts(|it| it.memory_bytes),
-        "connections": counts(|it| it.connections),
-        "lag": counts(|it| it.lag),
+        "lag": Vec::from_iter(samples.iter().map(|sample| sample.lag)),
     })
 }
 

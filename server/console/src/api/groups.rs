@@ -15,11 +15,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 
-fn lag(it: &GroupPosition) -> u64 {
-    let committed = it.position.as_ref().map_or(0, |position| position.offset);
-    it.end_offset.saturating_sub(committed.max(it.start_offset))
-}
-
 fn topics(group: &DescribeGroupReply) -> BTreeSet<&String> {
     let committed = group.offsets.iter().flat_map(|it| &it.position).map(|it| &it.topic);
     committed.chain(group.members.iter().flat_map(|it| &it.owned).map(|it| &it.topic)).collect()
@@ -32,7 +27,7 @@ pub(super) async fn list(Caller(client): Caller, Json(selection): Json<Selection
         let group = optional(admin.describe_group(&listed.group)).await;
         json!({
             "name": listed.group, "state": listed.state, "members": listed.members,
-            "lag": group.as_ref().map(|group| group.offsets.iter().map(lag).sum::<u64>()),
+            "lag": group.as_ref().map(|group| group.offsets.iter().map(GroupPosition::lag).sum::<u64>()),
             "topics": group.as_ref().map(topics).unwrap_or_default(),
         })
     });
@@ -69,7 +64,7 @@ pub(super) async fn describe(Caller(client): Caller, Json(Named { name }): Json<
         let at = it.position.clone().unwrap_or_default();
         json!({
             "topic": at.topic, "partition": at.partition, "committed": at.offset,
-            "start": it.start_offset, "end": it.end_offset, "lag": lag(it),
+            "start": it.start_offset, "end": it.end_offset, "lag": it.lag(),
         })
     };
     Ok(Json(json!({
