@@ -34,7 +34,7 @@ ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
 .NOTPARALLEL:
 .PHONY: help setup build demo quick test test-sample test-all ci ci-rest lint kafka-compat sim \
 	cluster-sim node-sim store-sim document-sim bank-sim mongo-compat mongo-functional \
-	console-test cluster-mutants crash-test chaos-test bench
+	console-test cluster-mutants crash-test chaos-test bench bench-bulk
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
@@ -125,3 +125,6 @@ chaos-test: build ## Kill, pause, isolate and fill three servers under load (roo
 
 bench: build ## Compare the server with the limits of its disk [ARGS=]
 	$(TARGET)/release/millpond bench suite --report target/bench.html --results target/bench.json $(ARGS)
+
+bench-bulk: build ## Measure 1 MB batches against the disk, and device bytes per byte [ARGS=]
+	$(TARGET)/release/millpond bench bulk $(ARGS)

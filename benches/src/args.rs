@@ -1,9 +1,11 @@
 //! Command-line arguments of `millpond bench` and `millpond demo`.
 
+mod bulk;
 mod compare;
 mod documents;
 mod moves;
 
+pub use bulk::BulkArgs;
 pub use compare::{Client, CompareArgs, OtherSystem};
 pub use documents::{DocumentsArgs, Workload};
 pub use moves::{GroupsArgs, GroupsPart, Move, MovesArgs};
@@ -54,6 +56,8 @@ pub enum Scenario {
     Replay(LoadArgs),
     /// Measure producing with and without a replay of another topic at the same time
     Mixed(LoadArgs),
+    /// Measure large batches against the raw disk, device bytes per byte, and latency after a burst
+    Bulk(BulkArgs),
     /// Run the YCSB workloads A to F through MongoDB's protocol, optionally also on PostgreSQL
     Documents(DocumentsArgs),
     /// Measure the disk with io_uring, without a server

@@ -1,5 +1,6 @@
 //! Benchmark results, as written to JSON and rendered by the reports.
 
+pub mod bulk;
 pub mod compared;
 
 use crate::{
@@ -28,6 +29,9 @@ pub struct Results {
     /// The comparison with another system, if one was run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared: Option<compared::Comparison>,
+    /// The figures of the bulk scenario, if it was run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bulk: Option<bulk::Bulk>,
 }
 
 /// One run of load.
@@ -45,6 +49,9 @@ pub struct Run {
     pub seconds: f64,
     /// Totals of the measurement window.
     pub totals: Totals,
+    /// All acknowledged batches, including those of the warm-up and those after the window.
+    #[serde(default)]
+    pub acknowledged: Totals,
     /// Latency from the intended send time to the response.
     pub latency: Latency,
     /// Latency from the intended send time to a tailing consumer, if there was one.
@@ -98,6 +105,8 @@ pub enum Value {
     BytesPerS(f64),
     /// Acks per second.
     AcksPerS(f64),
+    /// Bytes.
+    Bytes(f64),
     /// Nanoseconds.
     Ns(f64),
     /// A dimensionless number.
@@ -109,7 +118,11 @@ impl Value {
     #[must_use]
     pub fn number(self) -> f64 {
         match self {
-            Self::BytesPerS(v) | Self::AcksPerS(v) | Self::Ns(v) | Self::Plain(v) => v,
+            Self::BytesPerS(v)
+            | Self::AcksPerS(v)
+            | Self::Bytes(v)
+            | Self::Ns(v)
+            | Self::Plain(v) => v,
         }
     }
 
@@ -119,6 +132,7 @@ impl Value {
         match self {
             Self::BytesPerS(_) => Self::BytesPerS(number),
             Self::AcksPerS(_) => Self::AcksPerS(number),
+            Self::Bytes(_) => Self::Bytes(number),
             Self::Ns(_) => Self::Ns(number),
             Self::Plain(_) => Self::Plain(number),
         }
@@ -127,10 +141,11 @@ impl Value {
     /// Formats the value with its unit.
     #[must_use]
     pub fn show(self) -> String {
-        use crate::units::{show_count, show_ns, show_number, show_rate};
+        use crate::units::{show_bytes, show_count, show_ns, show_number, show_rate};
         match self {
             Self::BytesPerS(v) => show_rate(v),
             Self::AcksPerS(v) => format!("{} acks/s", show_count(v)),
+            Self::Bytes(v) => show_bytes(v as u64),
             Self::Ns(v) => show_ns(v),
             Self::Plain(v) => show_number(v),
         }

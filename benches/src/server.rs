@@ -182,6 +182,12 @@ impl Server {
         self.child.id()
     }
 
+    /// Returns the data directory.
+    #[must_use]
+    pub fn data(&self) -> &Path {
+        &self.spec.data
+    }
+
     /// Returns the CPUs that the server is pinned to.
     #[must_use]
     pub fn cpus(&self) -> &[usize] {
@@ -313,8 +319,14 @@ impl Metrics {
     /// Returns a counter or gauge by its name without the `millpond_` prefix, or 0 if it is absent.
     #[must_use]
     pub fn get(&self, name: &str) -> f64 {
+        self.find(name).unwrap_or(0.0)
+    }
+
+    /// Returns a counter or gauge by its name without the `millpond_` prefix, if it is present.
+    #[must_use]
+    pub fn find(&self, name: &str) -> Option<f64> {
         let name = format!("millpond_{name}");
-        self.0.get(&name).or_else(|| self.0.get(&format!("{name}_total"))).copied().unwrap_or(0.0)
+        self.0.get(&name).or_else(|| self.0.get(&format!("{name}_total"))).copied()
     }
 }
 

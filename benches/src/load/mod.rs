@@ -13,7 +13,10 @@ pub mod schedule;
 #[cfg(test)]
 mod tests;
 
-use crate::{measure::Recorder, sys};
+use crate::{
+    measure::{Recorder, Totals},
+    sys,
+};
 use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
 use std::{
@@ -56,6 +59,8 @@ pub struct Window {
 pub struct Measured {
     /// Request throughput, and latency from the intended send time to the response.
     pub requests: Recorder,
+    /// All acknowledged batches, including those outside the window.
+    pub acknowledged: Totals,
     /// Latency from a batch's intended send time to its arrival at a consumer; empty without
     /// tailing consumers.
     pub end_to_end: Histogram<u64>,
@@ -75,11 +80,19 @@ impl Measured {
         } else {
             Recorder::new(window.from, window.to - window.from)
         };
-        Self { requests, end_to_end: hist(), late: hist(), refused: 0, ended: window.from }
+        Self {
+            requests,
+            acknowledged: Totals::default(),
+            end_to_end: hist(),
+            late: hist(),
+            refused: 0,
+            ended: window.from,
+        }
     }
 
     fn merge(&mut self, other: &Self) {
         self.requests.merge(&other.requests);
+        self.acknowledged.add(other.acknowledged);
         self.end_to_end.add(&other.end_to_end).expect("histograms of the same bounds");
         self.late.add(&other.late).expect("histograms of the same bounds");
         self.refused += other.refused;

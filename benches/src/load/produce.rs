@@ -9,7 +9,7 @@ use super::{
 use crate::{
     args::{Arrivals, Distribution},
     batches::{Picker, Shape},
-    measure::record,
+    measure::{Totals, record},
     system::{Acks, ConnectionIndex, Producer, ProducerSpec, System, Topic},
 };
 use anyhow::{Result, ensure};
@@ -238,7 +238,9 @@ impl<P: Producer> Sender<P> {
                 measured.refused += 1;
                 continue;
             }
-            measured.requests.record_completion(now, latency, self.batch.0, self.batch.1);
+            let (records, bytes) = self.batch;
+            measured.acknowledged.add(Totals { requests: 1, records, bytes });
+            measured.requests.record_completion(now, latency, records, bytes);
             measured.requests.record_latency(intended, latency);
             if let Some(interval) = self.correct_omission {
                 let mut missed = latency.saturating_sub(interval);

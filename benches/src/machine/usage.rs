@@ -92,6 +92,13 @@ impl Process {
     }
 }
 
+/// Returns the bytes that process `pid` has sent to block devices, if the kernel counts them.
+#[must_use]
+pub fn written_bytes(pid: u32) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
+}
+
 /// Returns the total busy time of all CPUs in seconds, excluding iowait and steal time.
 pub fn all_busy_s() -> io::Result<f64> {
     busy_of(|_| true)

@@ -353,6 +353,9 @@ pub fn page(results: &Results) -> String {
     if !results.rows.is_empty() {
         let _ = write!(out, "<h2>Summary</h2>{}", suite(&results.rows));
     }
+    if let Some(bulk) = &results.bulk {
+        let _ = write!(out, "<h2>Bulk writes</h2>{}", list(bulk.lines().into_iter()));
+    }
     if !results.runs.is_empty() {
         let _ = write!(out, "<h2>Runs</h2>{}", runs(&results.runs));
     }

@@ -235,6 +235,12 @@ pub fn text(results: &Results) -> String {
     if !results.rows.is_empty() {
         let _ = writeln!(out, "\n{}", suite(&results.rows).trim_end());
     }
+    if let Some(bulk) = &results.bulk {
+        out.push('\n');
+        for (name, value) in bulk.lines() {
+            let _ = writeln!(out, "{name}: {value}");
+        }
+    }
     if let Some(run) =
         results.runs.iter().rev().find(|run| results.rows.is_empty() && !run.on.is_empty())
     {

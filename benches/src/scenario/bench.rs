@@ -192,6 +192,11 @@ impl Bench {
         self.scratch.as_ref().map(|scratch| scratch.path.as_path())
     }
 
+    /// Returns the spawned server, or `None` for an external server.
+    pub(super) fn server(&self) -> Option<&Server> {
+        self.server.as_ref()
+    }
+
     /// Sets the progress message.
     pub(super) fn set_status(&self, what: impl Into<String>) {
         self.progress.set_message(what.into());
@@ -282,6 +287,7 @@ fn summarize(
         name: name.to_owned(),
         seconds,
         totals: measured.requests.totals(),
+        acknowledged: measured.acknowledged,
         latency: Latency::of(measured.requests.latency()),
         end_to_end: filled(&measured.end_to_end),
         late: filled(&measured.late),

@@ -2,11 +2,13 @@
 //!
 //! - [`bench`]: the server and a single measurement
 //! - [`load`]: single-workload scenarios
+//! - [`bulk`]: large batches against the raw disk
 //! - [`suite`]: the benchmark suite
 //! - [`replication`]: a single node against a cluster
 //! - [`groups`]: many partitions against few
 
 mod bench;
+mod bulk;
 mod groups;
 mod load;
 mod replication;
@@ -60,6 +62,7 @@ fn measure(args: &BenchArgs, common: &Common) -> Result<Results> {
         Scenario::Mixed(args) => {
             (load::mixed(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
         }
+        Scenario::Bulk(args) => (bulk::run(args, &progress)?, &args.out),
         Scenario::Limit(args) => (run_limit(args, &progress)?, &args.out),
         Scenario::Suite(args) => (suite::run(args, common, &progress)?, &args.out),
         Scenario::Compare(args) => (compare::run(args, common, &progress)?, &args.out),

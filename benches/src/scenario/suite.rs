@@ -93,7 +93,7 @@ pub(super) fn run(args: &SuiteArgs, common: &Common, progress: &ProgressBar) -> 
 }
 
 /// Returns the default workload: 16 KiB batches, 64 connections, 16 partitions.
-fn work() -> WorkArgs {
+pub(super) fn work() -> WorkArgs {
     WorkArgs {
         connections: 64,
         partitions: 16,
@@ -117,7 +117,7 @@ fn work() -> WorkArgs {
 }
 
 /// One record of 1 KiB in each batch.
-fn single(connections: usize, partitions: usize) -> WorkArgs {
+pub(super) fn single(connections: usize, partitions: usize) -> WorkArgs {
     WorkArgs { connections, partitions, message_size: 1024, batch_records: Some(1), ..work() }
 }
 

@@ -55,6 +55,15 @@ pub(crate) struct Coverage {
     pub(crate) partitions_used: usize,
 }
 
+/// The number of records in some topics, according to their offsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RecordCounts {
+    /// The sum of the end offsets.
+    pub(crate) appended: u64,
+    /// The records that retention has not removed.
+    pub(crate) retained: u64,
+}
+
 impl Coverage {
     fn of(locations: &[PartitionLocation], connections: usize) -> Self {
         let assigned = |number| {
@@ -132,6 +141,15 @@ impl Native {
     /// Returns the part of `topics` that this number of connections exercises.
     pub(crate) async fn coverage(&self, topics: &[Topic], connections: usize) -> Result<Coverage> {
         Ok(Coverage::of(&self.locations(topics).await?, connections))
+    }
+
+    /// Returns the number of records in `topics`.
+    pub(crate) async fn record_counts(&self, topics: &[Topic]) -> Result<RecordCounts> {
+        let bounds = self.bounds(&self.locations(topics).await?).await?;
+        Ok(RecordCounts {
+            appended: bounds.iter().map(|(_, end)| end).sum(),
+            retained: bounds.iter().map(|(start, end)| end.saturating_sub(*start)).sum(),
+        })
     }
 
     /// Returns the core address and the partitions assigned to one connection.
