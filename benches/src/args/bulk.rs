@@ -28,7 +28,7 @@ pub struct BulkArgs {
     /// Number of partitions
     #[arg(long, default_value = "16", value_parser = units::positive, value_name = "N")]
     pub partitions: usize,
-    /// Value of `retention.bytes`, which applies to each partition [default: no limit]
+    /// `retention.bytes` of each partition; sets `segment.bytes` to a quarter [default: no limit]
     #[arg(long, value_parser = units::bytes, value_name = "SIZE")]
     pub retention_bytes: Option<u64>,
     /// Duration of the light traffic, before and after the load

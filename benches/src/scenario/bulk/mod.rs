@@ -57,8 +57,7 @@ pub(super) fn run(args: &BulkArgs, progress: &ProgressBar) -> Result<Results> {
     ensure!(!shortest.is_zero(), "--duration and --light-duration must not be zero");
     let mut bench = Bench::spawn(&on_new_directory(&args.server), progress)?;
     let light_topics = bench.topics(1, args.partitions)?;
-    let retention = args.retention_bytes.map(|bytes| ("retention.bytes".into(), bytes.to_string()));
-    bench.system.settings.extend(retention);
+    bench.system.settings.extend(args.retention_bytes.into_iter().flat_map(retention_settings));
     let load_topics = bench.topics(1, args.partitions)?;
     let server = bench.server().context("the scenario requires a spawned server")?;
     let phases = Phases { args, bench: &bench, server, light_topics, load_topics };
@@ -68,6 +67,14 @@ pub(super) fn run(args: &BulkArgs, progress: &ProgressBar) -> Result<Results> {
     (results.rows, results.runs, results.limits) = (bulk.rows(), runs, vec![limit]);
     results.bulk = Some(bulk);
     bench.finish()
+}
+
+/// Returns the topic settings for a retention limit. Retention removes only whole segments, so they
+/// must be smaller than the limit.
+fn retention_settings(bytes: u64) -> [(String, String); 2] {
+    let segment_bytes = (bytes / 4).clamp(1 << 20, 1 << 30);
+    [("retention.bytes", bytes), ("segment.bytes", segment_bytes)]
+        .map(|(name, bytes)| (name.to_owned(), bytes.to_string()))
 }
 
 /// Replaces an existing `--dir` with a new directory inside it.
