@@ -34,7 +34,7 @@ ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
 .NOTPARALLEL:
 .PHONY: help setup build demo quick test test-sample test-all ci ci-rest lint kafka-compat sim \
 	cluster-sim node-sim store-sim document-sim bank-sim mongo-compat mongo-functional \
-	console-test cluster-mutants crash-test chaos-test bench bench-bulk
+	console-test cluster-mutants crash-test chaos-test bench bench-bulk bench-resources
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
@@ -128,3 +128,6 @@ bench: build ## Compare the server with the limits of its disk [ARGS=]
 
 bench-bulk: build ## Measure 1 MB batches against the disk, and device bytes per byte [ARGS=]
 	$(TARGET)/release/millpond bench bulk $(ARGS)
+
+bench-resources: build ## Memory, CPU and system calls beside Kafka, NATS and PostgreSQL [ARGS=]
+	$(TARGET)/release/millpond bench resources --markdown docs/results/resources.md $(ARGS)

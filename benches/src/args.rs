@@ -4,11 +4,13 @@ mod bulk;
 mod compare;
 mod documents;
 mod moves;
+mod resources;
 
 pub use bulk::BulkArgs;
 pub use compare::{Client, CompareArgs, OtherSystem};
 pub use documents::{DocumentsArgs, Workload};
 pub use moves::{GroupsArgs, GroupsPart, Move, MovesArgs};
+pub use resources::{ResourcesArgs, Subject};
 
 use crate::units;
 use clap::{Args, Subcommand, ValueEnum};
@@ -79,6 +81,8 @@ pub enum Scenario {
     /// Compare Millpond with another system on the same disk, with the same clients
     #[command(long_flag = "compare")]
     Compare(CompareArgs),
+    /// Measure memory, CPU time and system calls per write, beside Kafka, NATS and PostgreSQL
+    Resources(ResourcesArgs),
 }
 
 /// A scenario that puts load on a server.

@@ -2,8 +2,8 @@
 //! and `millpond demo` run. It starts servers as processes and uses them as a client does.
 //!
 //! - [`cli`], [`args`]: the command line.
-//! - `scenario`, `compare`, `documents`, `failover`, `moves`: the benchmarks. [`limit`] measures
-//!   the raw disk.
+//! - `scenario`, `compare`, `documents`, `resources`, `failover`, `moves`: the benchmarks.
+//!   [`limit`] measures the raw disk.
 //! - `crash`, `chaos`, `demo`: runs that inject faults and check every acknowledged record.
 //! - [`load`] sends [`batches`] to a [`system`]; [`measure`] and [`machine`] record the effect.
 //! - [`server`], `node`, `cluster`: the server processes.
@@ -39,6 +39,7 @@ mod node;
 mod process;
 mod program;
 pub mod report;
+mod resources;
 pub mod results;
 mod scenario;
 pub mod server;

@@ -5,6 +5,11 @@ use crate::units;
 use clap::{Args, ValueEnum};
 use std::{path::PathBuf, time::Duration};
 
+/// Default version of Apache Kafka.
+pub(super) const KAFKA_VERSION: &str = "4.1.1";
+/// Default version of the NATS server.
+pub(super) const NATS_VERSION: &str = "2.15.2";
+
 /// A system that Millpond is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OtherSystem {
@@ -90,10 +95,10 @@ pub struct CompareArgs {
     #[arg(long, value_name = "DIR")]
     pub cache: Option<PathBuf>,
     /// Version of Apache Kafka
-    #[arg(long, default_value = "4.1.1", value_name = "VERSION")]
+    #[arg(long, default_value = KAFKA_VERSION, value_name = "VERSION")]
     pub kafka_version: String,
     /// Version of the NATS server
-    #[arg(long, default_value = "2.15.2", value_name = "VERSION")]
+    #[arg(long, default_value = NATS_VERSION, value_name = "VERSION")]
     pub nats_version: String,
     /// Version of the NATS client
     #[arg(long, default_value = "2.20.6", value_name = "VERSION")]

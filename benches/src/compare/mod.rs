@@ -12,7 +12,9 @@
 //! - [`tools`]: downloaded dependencies
 //! - [`driver`]: load generators
 //! - [`figures`]: derived metrics
+//! - [`broker`]: the same systems for other benchmarks
 
+pub(crate) mod broker;
 mod driver;
 mod figures;
 mod kafka;
@@ -147,11 +149,7 @@ async fn systems(
     server_cpus: &[usize],
     cpus_max: usize,
 ) -> Result<Vec<(Arc<dyn System>, Targets)>> {
-    let cache = match &args.cache {
-        // Java uses the class path verbatim, so make it absolute.
-        Some(dir) => std::path::absolute(dir).context("finding the cache")?,
-        None => tools::cache_dir()?,
-    };
+    let cache = tools::cache_or_default(args.cache.as_deref())?;
     let jars = Jars::of(&tools::KAFKA, &args.kafka_version, &cache).await?;
     let mut drivers = Vec::new();
     for client in clients(args)? {

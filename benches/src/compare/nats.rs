@@ -10,7 +10,7 @@
 
 use super::{
     driver::Driver,
-    system::{Instance, System, Topic},
+    system::{Instance, Producer, System, Topic},
     wire::connect,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -18,14 +18,12 @@ use serde_json::{Value, json};
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
-    net::SocketAddr,
+    net::{SocketAddr, TcpStream},
     path::PathBuf,
     time::Duration,
 };
 use tokio::process::Command;
 
-/// Reply subject of the probes.
-const INBOX: &str = "_INBOX.probe";
 /// Maximum response size.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of protocol lines read while waiting for the response.
@@ -123,9 +121,23 @@ impl System for NatsServer {
     }
 
     fn produce_one(&self, at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
-        let ack = send_request(at, timeout, &format!("{}.0", topic.name), b"is anybody there?")?;
-        ensure!(ack["seq"].as_u64().is_some(), "unexpected publish response: {ack}");
-        Ok(())
+        self.producer(at, topic.clone(), 0, timeout)?(b"is anybody there?")
+    }
+
+    fn producer(
+        &self,
+        at: SocketAddr,
+        topic: Topic,
+        partition: usize,
+        timeout: Duration,
+    ) -> Result<Producer> {
+        let mut connection = Connection::open(at, timeout)?;
+        let subject = format!("{}.{partition}", topic.name);
+        Ok(Box::new(move |value| {
+            let ack = connection.request(&subject, value)?;
+            ensure!(ack["seq"].as_u64().is_some(), "unexpected publish response: {ack}");
+            Ok(())
+        }))
     }
 
     fn drivers(&self) -> Vec<Driver> {
@@ -135,17 +147,32 @@ impl System for NatsServer {
 
 /// Sends a request and returns the JSON response. Fails if the response is an error.
 fn send_request(at: SocketAddr, timeout: Duration, subject: &str, payload: &[u8]) -> Result<Value> {
-    let stream = connect(at, timeout)?;
-    let mut request = format!(
-        "CONNECT {{\"verbose\":false,\"headers\":true,\"no_responders\":true}}\r\nSUB {INBOX} \
-         1\r\nPUB {subject} {INBOX} {}\r\n",
-        payload.len()
-    )
-    .into_bytes();
-    request.extend_from_slice(payload);
-    request.extend_from_slice(b"\r\n");
-    (&stream).write_all(&request).context("sending a request")?;
-    read_response(&mut BufReader::new(&stream))
+    Connection::open(at, timeout)?.request(subject, payload)
+}
+
+/// A connection with at most one request in flight.
+struct Connection {
+    stream: BufReader<TcpStream>,
+    /// The reply subject. It is unique, because every subscriber of a subject receives its replies.
+    inbox: String,
+}
+
+impl Connection {
+    fn open(at: SocketAddr, timeout: Duration) -> Result<Self> {
+        let mut stream = connect(at, timeout)?;
+        let inbox = format!("_INBOX.{}", stream.local_addr()?.port());
+        let options = r#"{"verbose":false,"headers":true,"no_responders":true}"#;
+        let handshake = format!("CONNECT {options}\r\nSUB {inbox} 1\r\n");
+        stream.write_all(handshake.as_bytes()).context("sending the handshake")?;
+        Ok(Self { stream: BufReader::new(stream), inbox })
+    }
+
+    fn request(&mut self, subject: &str, payload: &[u8]) -> Result<Value> {
+        let head = format!("PUB {subject} {} {}\r\n", self.inbox, payload.len());
+        let request = [head.as_bytes(), payload, b"\r\n"].concat();
+        self.stream.get_mut().write_all(&request).context("sending a request")?;
+        read_response(&mut self.stream)
+    }
 }
 
 /// Reads server output up to the response and parses it.

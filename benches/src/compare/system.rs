@@ -39,6 +39,9 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit code of a JVM after a graceful shutdown: 128 + SIGTERM.
 const STOPPED_BY_SIGNAL: i32 = 128 + 15;
 
+/// A connection that writes one value per call and blocks until its ack.
+pub(crate) type Producer = Box<dyn FnMut(&[u8]) -> Result<()> + Send>;
+
 /// A system that is compared.
 pub(super) trait System: Send + Sync {
     /// Returns the name shown in the results table.
@@ -92,6 +95,21 @@ pub(super) trait System: Send + Sync {
     /// If the record is not acknowledged.
     fn produce_one(&self, at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
         wire::produce_one(at, topic, timeout)
+    }
+
+    /// Opens a connection that writes to one partition. Blocks.
+    ///
+    /// # Errors
+    /// If the server does not accept the connection.
+    fn producer(
+        &self,
+        at: SocketAddr,
+        topic: Topic,
+        partition: usize,
+        timeout: Duration,
+    ) -> Result<Producer> {
+        let mut stream = wire::connect(at, timeout)?;
+        Ok(Box::new(move |value| wire::produce(&mut stream, &topic, partition, value, timeout)))
     }
 
     /// Returns the load generators for this system. Results are matched across systems by their
@@ -252,11 +270,14 @@ impl Running {
         self.instance.address()
     }
 
+    /// Returns the id of the server process.
+    pub(super) fn pid(&self) -> Result<u32> {
+        self.process.pid().with_context(|| format!("{} has ended", self.system.name()))
+    }
+
     /// Samples the resource usage of the server process.
     pub(super) fn usage(&self) -> Result<Usage> {
-        let pid =
-            self.process.pid().with_context(|| format!("{} has ended", self.system.name()))?;
-        Usage::sample(pid)
+        Usage::sample(self.pid()?)
             .with_context(|| format!("reading the resource usage of {}", self.system.name()))
     }
 

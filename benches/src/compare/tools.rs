@@ -33,11 +33,17 @@ pub(super) const KAFKA: Artifacts = Artifacts("kafka", include_str!("clients/kaf
 /// The client of NATS.
 pub(super) const NATS: Artifacts = Artifacts("nats", include_str!("clients/nats.xml"));
 
+/// Returns the download cache directory: `given`, or else the default.
+pub(super) fn cache_or_default(given: Option<&Path>) -> Result<PathBuf> {
+    // Java uses the class path verbatim, so make it absolute.
+    given.map_or_else(cache_dir, |dir| std::path::absolute(dir).context("finding the cache"))
+}
+
 /// Returns the default download cache directory.
 ///
 /// # Errors
 /// If neither `XDG_CACHE_HOME` nor `HOME` is set.
-pub(super) fn cache_dir() -> Result<PathBuf> {
+fn cache_dir() -> Result<PathBuf> {
     let named = |name: &str| env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let cache = named("XDG_CACHE_HOME").or_else(|| named("HOME").map(|home| home.join(".cache")));
     Ok(cache

@@ -19,8 +19,8 @@ use std::{
 
 /// The client id sent to brokers.
 const CLIENT: &str = "millpond-bench";
-/// Capacity for a batch of one small record.
-const PROBE_BYTES: usize = 256;
+/// Capacity for a batch of one record, beyond its value.
+const OVERHEAD_BYTES: usize = 256;
 /// Maximum response size. Topic metadata takes tens of bytes per partition.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// APIs and their versions.
@@ -101,16 +101,31 @@ pub(super) fn check_leaders(at: SocketAddr, topic: &Topic, timeout: Duration) ->
 /// # Errors
 /// If it is not acknowledged.
 pub(super) fn produce_one(at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
+    produce(&mut connect(at, timeout)?, topic, 0, b"is anybody there?", timeout)
+}
+
+/// Writes one record on an open connection, acknowledged by all replicas.
+///
+/// # Errors
+/// If it is not acknowledged.
+pub(super) fn produce(
+    stream: &mut TcpStream,
+    topic: &Topic,
+    partition: usize,
+    value: &[u8],
+    timeout: Duration,
+) -> Result<()> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let mut batch = Builder::new(Compression::None, PROBE_BYTES);
-    batch.append(now.as_millis() as i64, None, Some(b"is anybody there?"), NO_HEADERS);
+    let mut batch = Builder::new(Compression::None, OVERHEAD_BYTES + value.len());
+    batch.append(now.as_millis() as i64, None, Some(value), NO_HEADERS);
     let batch = batch.build(None).context("building a batch")?;
     let mut body = Body::default();
     // No transactional id, acks=all, and the timeout.
     body.short(-1).short(-1).int(i32::try_from(timeout.as_millis())?);
-    body.count(1).text(&topic.name).count(1).int(0).int(i32::try_from(batch.len())?);
+    body.count(1).text(&topic.name).count(1).int(i32::try_from(partition)?);
+    body.int(i32::try_from(batch.len())?);
     body.0.extend_from_slice(&batch);
-    let response = send_request(at, timeout, PRODUCE, &body.0)?;
+    let response = exchange(stream, PRODUCE, &body.0)?;
     let code = Response(&response).produce_error_code()?;
     ensure!(code == 0, "produce failed with error {code}");
     Ok(())
@@ -119,10 +134,13 @@ pub(super) fn produce_one(at: SocketAddr, topic: &Topic, timeout: Duration) -> R
 fn send_request(
     at: SocketAddr,
     timeout: Duration,
-    (key, version): (i16, i16),
+    api: (i16, i16),
     body: &[u8],
 ) -> Result<Vec<u8>> {
-    let mut stream = connect(at, timeout)?;
+    exchange(&mut connect(at, timeout)?, api, body)
+}
+
+fn exchange(stream: &mut TcpStream, (key, version): (i16, i16), body: &[u8]) -> Result<Vec<u8>> {
     stream.write_all(&frame(key, version, body)).context("sending a request")?;
     let mut head = [0; 8];
     stream.read_exact(&mut head).context("waiting for a response")?;

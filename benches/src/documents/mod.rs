@@ -5,8 +5,10 @@
 //! - [`database`]: the interface that [`millpond`] and [`postgres`] implement
 //! - [`worker`], [`phases`]: the load of one connection, and the measurement of one database
 //! - [`summary`]: the output
+//! - [`inserts`]: the same databases for other benchmarks
 
 mod database;
+pub(crate) mod inserts;
 mod millpond;
 mod phases;
 mod postgres;
@@ -55,7 +57,11 @@ fn measure(args: &DocumentsArgs, common: &Common, progress: &ProgressBar) -> Res
     let memory = args.server.server_memory.as_deref().unwrap_or(MEMORY_DEFAULT);
     let memory_bytes = units::bytes(memory).map_err(anyhow::Error::msg)?;
     let placement = Placement::of(&args.server, &sys::cpus_allowed()?)?;
-    let scratch = args.server.spawn.then(|| scratch(args.server.dir.as_deref())).transpose()?;
+    let scratch = args
+        .server
+        .spawn
+        .then(|| Scratch::inside(args.server.dir.as_deref(), "documents"))
+        .transpose()?;
     let dir = scratch.as_ref().map(Scratch::path);
     let now_ms = jiff::Timestamp::now().as_millisecond() as u64;
     let facts = Facts::read(dir.unwrap_or(Path::new(".")), now_ms);
@@ -69,13 +75,6 @@ fn measure(args: &DocumentsArgs, common: &Common, progress: &ProgressBar) -> Res
     let DocumentsArgs { records, connections, .. } = *args;
     let memory_bytes = dir.map(|_| memory_bytes);
     Ok(Summary { facts, placement, records, connections, memory_bytes, systems })
-}
-
-/// Creates `dir` or, if it exists, a directory in it.
-fn scratch(dir: Option<&Path>) -> Result<Scratch> {
-    let name = format!("millpond-documents-{}", std::process::id());
-    let inner = dir.filter(|dir| dir.exists()).map(|dir| dir.join(name));
-    Scratch::new(inner.as_deref().or(dir), "documents", false)
 }
 
 async fn measure_systems(

@@ -15,7 +15,7 @@ pub(super) const FIELDS: [&str; 10] = [
 const VALUE_BYTES: usize = 100;
 const KEY_BYTES: usize = 24;
 /// Size of the key, the field names and the values of a record.
-pub(super) const RECORD_BYTES: usize = KEY_BYTES + FIELDS.len() * (FIELDS[0].len() + VALUE_BYTES);
+pub(crate) const RECORD_BYTES: usize = KEY_BYTES + FIELDS.len() * (FIELDS[0].len() + VALUE_BYTES);
 const SCAN_RECORDS_MAX: usize = 100;
 /// The exponent of the Zipfian distribution.
 const THETA: f64 = 0.99;

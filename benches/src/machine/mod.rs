@@ -3,4 +3,5 @@
 
 pub mod device;
 pub mod facts;
+pub mod tree;
 pub mod usage;

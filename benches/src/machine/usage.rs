@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, io};
 
 /// Clock ticks per second in /proc; fixed in the kernel's interface on every architecture that
 /// Rust's std runs on.
-const TICKS_PER_S: f64 = 100.0;
+pub(super) const TICKS_PER_S: f64 = 100.0;
 
 /// CPU time, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ fn stat(line: &str) -> Option<(String, Cpu)> {
     Some((name.to_owned(), Cpu { user_s: ticks()?, system_s: ticks()? }))
 }
 
-fn status_bytes(status: &str, name: &str) -> u64 {
+pub(super) fn status_bytes(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let kib = line.and_then(|line| line.split_ascii_whitespace().next()?.parse::<u64>().ok());
     kib.unwrap_or(0) * 1024

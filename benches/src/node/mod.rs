@@ -277,6 +277,13 @@ impl Scratch {
         Ok(Self { path, keep })
     }
 
+    /// Creates `dir` or, if it exists, a directory in it. The default is as for [`Self::new`].
+    pub(crate) fn inside(dir: Option<&Path>, name: &str) -> Result<Self> {
+        let unique = format!("millpond-{name}-{}", std::process::id());
+        let inner = dir.filter(|dir| dir.exists()).map(|dir| dir.join(unique));
+        Self::new(inner.as_deref().or(dir), name, false)
+    }
+
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }

@@ -19,7 +19,7 @@ use crate::{
     chaos, compare, crash, documents, failover,
     limit::{self, LimitSpec},
     machine::facts::Facts,
-    moves, report,
+    moves, report, resources,
     results::Results,
 };
 use anyhow::{Context, Result, bail};
@@ -34,6 +34,7 @@ pub(crate) fn run(args: &BenchArgs, common: &Common) -> Result<()> {
         Scenario::Chaos(args) => return chaos::run(args, common),
         Scenario::Failover(args) => return failover::run(args, common),
         Scenario::Documents(args) => return documents::run(args, common, &spinner(common)),
+        Scenario::Resources(args) => return resources::run(args, common, &spinner(common)),
         Scenario::Moves(args) => return moves::run(args, common),
         Scenario::Groups(args) => return groups::run(args, common, &spinner(common)),
         Scenario::Replication(args) => return replication::run(args, common, &spinner(common)),
@@ -70,6 +71,7 @@ fn measure(args: &BenchArgs, common: &Common) -> Result<Results> {
         | Scenario::Chaos(_)
         | Scenario::Failover(_)
         | Scenario::Documents(_)
+        | Scenario::Resources(_)
         | Scenario::Moves(_)
         | Scenario::Groups(_)
         | Scenario::Replication(_) => {

@@ -27,7 +27,7 @@ use wire::Client;
 const NOBODY: u32 = 65_534;
 
 /// The settings that make a commit as durable as Millpond's, and keep checkpoints rare.
-pub(super) const SETTINGS: [&str; 4] =
+pub(crate) const SETTINGS: [&str; 4] =
     ["fsync=on", "synchronous_commit=on", "wal_sync_method=fdatasync", "max_wal_size=4GB"];
 
 const TABLE: &str = "CREATE TABLE ycsb (id text PRIMARY KEY, doc jsonb NOT NULL)";
@@ -40,14 +40,14 @@ const STATEMENTS: &str = "
     PREPARE scan (text, bigint) AS SELECT * FROM ycsb WHERE id >= $1 ORDER BY id LIMIT $2";
 
 /// The location and the resources of the server.
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The directory of the programs, if it was given.
-    pub(super) programs: Option<PathBuf>,
+    pub(crate) programs: Option<PathBuf>,
     /// A directory to create for the data and the log.
-    pub(super) dir: PathBuf,
-    pub(super) cpus: Vec<usize>,
-    pub(super) shared_buffers_bytes: u64,
-    pub(super) connections: usize,
+    pub(crate) dir: PathBuf,
+    pub(crate) cpus: Vec<usize>,
+    pub(crate) shared_buffers_bytes: u64,
+    pub(crate) connections: usize,
 }
 
 /// The server, which is killed on drop.
@@ -83,6 +83,11 @@ impl Postgres {
         server.log_in().await?.run(TABLE).await?;
         server.stop().await?;
         Ok(server)
+    }
+
+    /// Returns the id of the main process, if the server is running.
+    pub(super) fn pid(&self) -> Option<u32> {
+        self.process.as_ref()?.pid().ok()
     }
 
     fn log(&self) -> PathBuf {
