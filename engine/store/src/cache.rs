@@ -7,10 +7,11 @@ use crate::{
     block::Block,
     frame::{Address, Kind},
 };
-use std::{collections::BTreeMap, ops::Bound, rc::Rc};
+use millpond_runtime::FxHashMap;
+use std::{collections::BTreeSet, ops::Bound, rc::Rc};
 
-/// Estimated memory of a map entry and its allocations.
-const SLOT_BYTES: usize = 112;
+/// Estimated memory of a slot, its address in the clock, and its allocations.
+const SLOT_BYTES: usize = 136;
 /// Maximum slots that one eviction examines.
 const SWEEP_MAX: usize = 64;
 
@@ -22,7 +23,10 @@ struct Slot {
 
 #[derive(Default)]
 pub(crate) struct Cache {
-    slots: BTreeMap<Address, Slot>,
+    /// A hash map, because a get looks up two to four blocks in each run.
+    slots: FxHashMap<Address, Slot>,
+    /// The addresses of `slots`, in the order in which the clock examines them.
+    clock: BTreeSet<Address>,
     /// The slot that the clock examined last.
     hand: Address,
     bytes: usize,
@@ -65,6 +69,7 @@ impl Cache {
         self.remove(address);
         self.shrink_to(others_max);
         self.bytes += cost(&block);
+        self.clock.insert(address);
         self.slots.insert(address, Slot { rounds: initial_rounds(&block), block });
     }
 
@@ -78,13 +83,14 @@ impl Cache {
     /// Removes all blocks of a file.
     pub(crate) fn remove_file(&mut self, file_id: u64) {
         let file = Address { file_id, position: 0 }..Address { file_id, position: u64::MAX };
-        for (_, slot) in self.slots.extract_if(file, |_, _| true) {
-            self.bytes -= cost(&slot.block);
+        while let Some(&address) = self.clock.range(file.clone()).next() {
+            self.remove(address);
         }
     }
 
     fn remove(&mut self, address: Address) {
         if let Some(slot) = self.slots.remove(&address) {
+            self.clock.remove(&address);
             self.bytes -= cost(&slot.block);
         }
     }
@@ -101,10 +107,11 @@ impl Cache {
 
     /// Advances the clock and returns the block to evict, or `None` after the last slot.
     fn sweep(&mut self) -> Option<Address> {
-        let mut ahead = self.slots.range_mut((Bound::Excluded(self.hand), Bound::Unbounded));
+        let mut ahead = self.clock.range((Bound::Excluded(self.hand), Bound::Unbounded));
         let mut coldest = (u8::MAX, self.hand);
         for _ in 0..SWEEP_MAX {
-            let (address, slot) = ahead.next()?;
+            let address = ahead.next()?;
+            let slot = self.slots.get_mut(address).expect("each address of the clock has a slot");
             self.hand = *address;
             coldest = coldest.min((slot.rounds, *address));
             let Some(rounds) = slot.rounds.checked_sub(1) else { break };

@@ -68,7 +68,7 @@ impl Kind {
 }
 
 /// The place of a frame.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Address {
     pub(crate) file_id: u64,
     pub(crate) position: u64,
