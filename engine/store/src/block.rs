@@ -23,6 +23,16 @@ impl Block {
         Self { kind, bytes: Vec::new(), starts: Vec::new() }
     }
 
+    /// Copies ascending entries into a data block, which is allocated once.
+    pub(crate) fn of_entries<'a>(
+        entries: impl ExactSizeIterator<Item = Entry<'a>> + Clone,
+    ) -> Self {
+        let bytes = Vec::with_capacity(entries.clone().map(|entry| entry.encoded_len()).sum());
+        let mut block = Self { kind: Kind::Data, bytes, starts: Vec::with_capacity(entries.len()) };
+        entries.for_each(|entry| block.push(entry));
+        block
+    }
+
     /// Checks the entries of a frame.
     pub(crate) fn decode(Frame { kind, raw: bytes, .. }: Frame) -> Result<Self, FormatError> {
         ensure(!bytes.is_empty(), "empty block")?;

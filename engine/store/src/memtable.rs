@@ -7,7 +7,6 @@ use crate::{
     block::Block,
     entry::{Entry, SortKey},
     filter::{self, KeyHash},
-    frame::Kind,
     types::{Direction, Incarnation, Progress},
 };
 use std::{collections::BTreeMap, rc::Rc};
@@ -117,9 +116,7 @@ impl Memtable {
                 &before[before.len() - self.count_to_copy(before.iter().rev())..]
             }
         };
-        let mut block = Block::new(Kind::Data);
-        slots.iter().for_each(|slot| block.push(self.entry(*slot)));
-        (!slots.is_empty()).then_some(block)
+        (!slots.is_empty()).then(|| Block::of_entries(slots.iter().map(|slot| self.entry(*slot))))
     }
 
     fn count_to_copy<'a>(&self, slots: impl Iterator<Item = &'a Slot>) -> usize {

@@ -19,6 +19,8 @@ const EXAMINED_BYTES_MAX: usize = 1 << 20;
 const EXAMINED_KEYS_MAX: usize = 4096;
 /// Versions of one key that a cursor steps over before it seeks instead.
 const STEPS_MAX: usize = 8;
+/// Bytes of further rows for which a page allocates memory when it copies its first one.
+const RESERVED_BYTES_MAX: usize = 64 << 10;
 
 /// A request for one page of a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,9 +230,19 @@ impl<'a> PageBuilder<'a> {
             return;
         }
         self.discard_candidate();
+        if self.buffer.capacity() == 0 {
+            self.reserve(entry.encoded_len());
+        }
         let (key, value) = (self.copy(&entry.key[PREFIX_BYTES..]), self.copy(entry.payload()));
         let is_tombstone = entry.value.is_none();
         self.candidate = Some(Copied { time: entry.time, is_tombstone, key, value });
+    }
+
+    /// Allocates the buffer for rows of this size, because growing it would copy the rows again.
+    fn reserve(&mut self, row_bytes: usize) {
+        let further_bytes = self.scan.rows_max.saturating_sub(1).saturating_mul(row_bytes);
+        let bytes_max = self.scan.bytes_max.min(RESERVED_BYTES_MAX);
+        self.buffer.reserve(row_bytes + further_bytes.min(bytes_max));
     }
 
     fn copy(&mut self, bytes: &[u8]) -> Range<usize> {
