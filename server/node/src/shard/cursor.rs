@@ -24,7 +24,9 @@ pub(super) struct Cursor<'a> {
     index: Option<Incarnation>,
     direction: Direction,
     at: Time,
-    /// Rows of the next page. Pages grow, because most callers stop early.
+    /// Rows that the caller is expected to need, and that no page has had yet.
+    rows_expected: usize,
+    /// Rows of a page beyond the expected ones. Pages grow, because most callers stop early.
     page_rows: usize,
     /// What remains: the rest of a page, the rest of a range, and further ranges.
     rows: vec::IntoIter<Row>,
@@ -51,6 +53,7 @@ impl<'a> Cursor<'a> {
             index: None,
             direction,
             at,
+            rows_expected,
             page_rows: rows_expected.clamp(1, PAGE_ROWS_MAX),
             rows: vec::IntoIter::default(),
             scan: None,
@@ -114,9 +117,13 @@ impl<'a> Cursor<'a> {
     }
 
     async fn read_page(&mut self, mut scan: Scan) -> Result<()> {
-        scan.rows_max = self.page_rows;
+        scan.rows_max = match self.rows_expected {
+            0 => self.page_rows,
+            expected => expected.min(PAGE_ROWS_MAX),
+        };
         self.page_rows = (4 * self.page_rows).min(PAGE_ROWS_MAX);
         let page = self.storage.page(&scan).await?;
+        self.rows_expected = self.rows_expected.saturating_sub(page.rows.len());
         self.rows = page.rows.into_iter();
         if let Some(key) = page.resume {
             scan.resume_after(key);
