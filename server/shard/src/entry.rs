@@ -24,6 +24,13 @@ pub fn position_key(position: Offset) -> [u8; 8] {
     position.0.to_be_bytes()
 }
 
+/// Copies a document if it is small enough to be part of a page of the store, which it would
+/// otherwise keep in memory.
+#[must_use]
+pub fn detach_inline(document: Document) -> Document {
+    if document.byte_len() <= INLINE_BYTES_MAX { document.detach() } else { document }
+}
+
 /// A version of a document.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {

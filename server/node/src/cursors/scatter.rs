@@ -6,7 +6,7 @@
 use super::position::Position;
 use millpond_bson::{Document, key::Direction};
 use millpond_query::{Context, Sort};
-use millpond_shard::{CommitTime, Operation, Reduction, Scanned};
+use millpond_shard::{CommitTime, Operation, Reduction, Scanned, entry::detach_inline};
 use std::{
     cmp::Reverse,
     collections::{BinaryHeap, VecDeque},
@@ -131,7 +131,7 @@ impl Scatter {
         for (key, document) in keys.into_iter().zip(page.documents) {
             if stream.position.is_new(&document) {
                 self.buffered_bytes += ENTRY_BYTES + key.len() + document.byte_len();
-                stream.buffer.push_back((key, document));
+                stream.buffer.push_back((key, detach_inline(document)));
             }
         }
         if self.buffered_bytes > BUFFERS_BYTES_MAX && matches!(self.order, Order::Natural(_)) {

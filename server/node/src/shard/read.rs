@@ -54,7 +54,7 @@ pub(crate) async fn plan<R: Rt>(
     Ok(Response::Planned(Planned { access, time, plans }))
 }
 
-/// Reads one page.
+/// Reads one page. Its documents share buffers, so a caller that keeps only some must copy them.
 pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Result<Response> {
     let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
     let (time, storage) = (read_time(shard, scan.concern, scope).await?, shard.replica.storage());
@@ -78,6 +78,7 @@ pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Res
     let leg = Leg { index: scan.index, ranges: scan.ranges };
     let mut reader = Reader::open(shard, leg, scan.direction, time, documents_max + 1).await?;
     let (mut page, mut bytes, mut examined_bytes) = (Scanned { time, ..Scanned::default() }, 0, 0);
+    let skips_rows = matcher.is_some() || !reader.returns_whole_pages();
     while let Some(mut found) = reader.next().await? {
         page.keys += u64::from(scan.index.is_some());
         let entry = match scan.is_covered.then(|| found.copy()).flatten() {
@@ -97,8 +98,8 @@ pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Res
             bytes += entry.bytes;
             // Rare matches would each keep a page of the store in memory. The first may, which
             // saves a point read the copy.
-            let is_shared = entry.document.is_some() && !page.documents.is_empty();
-            page.documents.push(if is_shared { document.detach() } else { document });
+            let needs_copy = skips_rows && entry.document.is_some() && !page.documents.is_empty();
+            page.documents.push(if needs_copy { document.detach() } else { document });
         }
         let is_full = page.documents.len() >= documents_max || bytes >= bytes_max;
         if is_full

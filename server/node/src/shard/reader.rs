@@ -108,6 +108,11 @@ impl<'a, R: Rt> Reader<'a, R> {
             && self.replaced.as_ref().is_none_or(Replaced::is_finished)
     }
 
+    /// Whether the reader returns each document of the store's pages, and no others.
+    pub(super) fn returns_whole_pages(&self) -> bool {
+        self.index.is_none() && self.replaced.is_none() && self.shard.membership.get().is_none()
+    }
+
     /// Returns the next key.
     pub(super) async fn next(&mut self) -> Result<Option<Found>> {
         loop {

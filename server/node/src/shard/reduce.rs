@@ -10,7 +10,7 @@ use crate::{
 use millpond_bson::{Array, Document};
 use millpond_query::{Code, Collator, Context, Error, Pipeline, pipeline::Step};
 use millpond_runtime::Rt;
-use millpond_shard::{ReadConcern, Reduction, Response, Scan, Scanned};
+use millpond_shard::{ReadConcern, Reduction, Response, Scan, Scanned, entry::detach_inline};
 
 /// Size of the plain pages that feed the stages.
 const INPUT_BYTES_MAX: u32 = 128 << 10;
@@ -33,7 +33,9 @@ pub(crate) async fn reduce<R: Rt>(
         let Response::Scanned(mut input) = read::scan(shard, scan.clone()).await? else {
             unreachable!("a scan returns a page")
         };
-        input.documents.drain(..).for_each(|document| stages.pipeline.push(document));
+        for document in input.documents.drain(..) {
+            stages.pipeline.push(detach_inline(document));
+        }
         stages.run().await?;
         let (examined, keys) = (page.examined + input.examined, page.keys + input.keys);
         page = Scanned { examined, keys, ..input };
