@@ -46,7 +46,9 @@ pub enum Direction {
 
 /// Returns the ascending key of `value`, without collation.
 pub fn encode<'a>(value: impl Into<ValueRef<'a>>) -> Vec<u8> {
-    let mut key = Vec::with_capacity(16);
+    let value = value.into();
+    let text_bytes = if let ValueRef::String(text) = value { text.len() } else { 0 };
+    let mut key = Vec::with_capacity(16 + text_bytes);
     append(&mut key, value);
     key
 }

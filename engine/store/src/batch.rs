@@ -21,7 +21,13 @@ impl Batch {
     /// Creates an empty batch.
     #[must_use]
     pub fn new(incarnation: Incarnation) -> Self {
-        Self { incarnation, encoded: Vec::new(), time_max: Time::ZERO }
+        Self::with_capacity(incarnation, 0)
+    }
+
+    /// Creates an empty batch with memory for `bytes` of [encoded changes](Self::bytes).
+    #[must_use]
+    pub fn with_capacity(incarnation: Incarnation, bytes: usize) -> Self {
+        Self { incarnation, encoded: Vec::with_capacity(bytes), time_max: Time::ZERO }
     }
 
     /// Sets a key from `time` on. Fails beyond [`KEY_BYTES_MAX`] or [`VALUE_BYTES_MAX`].

@@ -28,6 +28,10 @@ const PADDING_MAX: usize = 1_500_000;
 const NULL_ITEM_BYTES: usize = 9;
 /// The work of visiting one node.
 const NODE_STEPS: usize = 8;
+/// Bytes by which a document can grow before its buffer has to.
+const GROWTH_BYTES: usize = 128;
+/// The most memory that each level of a document allocates ahead of its fields.
+const RESERVED_BYTES_MAX: usize = 16 << 10;
 
 /// What a path leads to before the update.
 #[derive(Clone, Copy)]
@@ -222,7 +226,8 @@ impl<'a> Applier<'a> {
         fields: DocumentRef<'_>,
         absent: Target<'_>,
     ) -> Result<Change> {
-        let mut out = DocumentBuilder::new();
+        let bytes = (fields.byte_len() + GROWTH_BYTES).min(RESERVED_BYTES_MAX);
+        let mut out = DocumentBuilder::with_capacity(bytes);
         let (mut is_applied, mut is_changed) = (vec![false; groups.len()], false);
         for (name, value) in fields {
             self.input.context.charge(2 + value.byte_len() / 64)?;

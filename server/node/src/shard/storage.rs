@@ -11,7 +11,7 @@ use millpond_query::KeyRange;
 use millpond_runtime::Offset;
 use millpond_shard::{
     CommitTime, Malformed, SessionId, TransactionId, Wire,
-    entry::{Entry, position_key},
+    entry::{Entry, INLINE_BYTES_MAX, position_key},
     indexes::RECORD_KEY,
     record::{Backlog, Change, ChangeKind, Committed},
     session::{self, History, Run},
@@ -143,7 +143,9 @@ impl Storage {
     }
 
     fn entries(&self, changes: &[(Offset, Change)]) -> Result<Batch, StoreError> {
-        let (mut batch, mut value) = (Batch::new(self.incarnation), Vec::new());
+        let bytes =
+            changes.iter().map(|(_, change)| change.bytes_max().min(INLINE_BYTES_MAX)).sum();
+        let (mut batch, mut value) = (Batch::with_capacity(self.incarnation, bytes), Vec::new());
         for (offset, change) in changes {
             match (change.position.map(position_key), &change.document) {
                 (Some(at), Some(_)) => {
