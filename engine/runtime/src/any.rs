@@ -258,6 +258,10 @@ impl File for AnyBackend<RingFile, GloFile> {
         dispatch_future!(self, file => file.sync())
     }
 
+    fn allocate(&self, len: u64) -> impl Future<Output = Result<()>> {
+        dispatch_future!(self, file => file.allocate(len))
+    }
+
     fn truncate(&self, len: u64) -> impl Future<Output = Result<()>> {
         dispatch_future!(self, file => file.truncate(len))
     }

@@ -12,6 +12,7 @@
 //! - [`hash`]: maps with a fixed hasher
 //! - [`rt`]: the runtime traits
 //! - [`error`]: I/O errors
+//! - [`budget`]: rate limit of background disk work
 //! - [`mailbox`]: bounded queues between threads
 //! - [`pool`]: thread pool for blocking work
 //! - [`sys`]: resource limits, CPU affinity and NUMA binding
@@ -29,6 +30,7 @@
 pub mod any;
 #[cfg(test)]
 mod backend_tests;
+pub mod budget;
 mod clock;
 pub mod codec;
 pub mod cores;

@@ -155,7 +155,8 @@ pub trait File: 'static {
     /// does not cover them.
     fn sync(&self) -> impl Future<Output = Result<()>>;
     /// Overwrites part of the file with `buf` and returns once that data is durable. Earlier writes
-    /// are not synced. After an error the range's contents are undefined.
+    /// are not synced. After an error the range's contents are undefined. The write is not split,
+    /// so other I/O may wait for all of it.
     ///
     /// To extend a file, use [`File::write_at`] and [`File::sync`] instead. ext4 before Linux 6.7
     /// updates the length after reporting the write as synced (fixed by Linux commit 91562895f803),
@@ -166,10 +167,29 @@ pub trait File: 'static {
             self.sync().await
         }
     }
+    /// Extends the file to `len` bytes that read as zeros, and reserves their disk space.
+    ///
+    /// Writes no data if the file system supports `fallocate`. The first write to each block then
+    /// has a slower sync, which must record that the block holds data.
+    fn allocate(&self, len: u64) -> impl Future<Output = Result<()>> {
+        extend_with_zeros(self, len)
+    }
     /// Truncates the file or extends it with zeros.
     fn truncate(&self, len: u64) -> impl Future<Output = Result<()>>;
     /// Closes the file and returns any error, which dropping would ignore.
     fn close(self) -> impl Future<Output = Result<()>>;
+}
+
+/// Writes zeros from the end of the file up to `len` bytes.
+pub(crate) async fn extend_with_zeros<F: File + ?Sized>(file: &F, len: u64) -> Result<()> {
+    const PIECE_BYTES: u64 = 256 << 10;
+    for at in (file.len().await?..len).step_by(PIECE_BYTES as usize) {
+        let piece = PIECE_BYTES.min(len - at) as usize;
+        let mut buf = file.buf(piece);
+        buf.put_zeros(piece);
+        file.write_at(at, buf).await?;
+    }
+    Ok(())
 }
 
 /// An aligned buffer that is filled sequentially, so uninitialised bytes never reach the disk.

@@ -7,7 +7,7 @@ use std::{
     io,
     mem::MaybeUninit,
     os::{
-        fd::{FromRawFd, IntoRawFd, OwnedFd},
+        fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd},
         unix::ffi::OsStrExt,
     },
     path::Path,
@@ -195,6 +195,14 @@ pub fn eventfd() -> io::Result<OwnedFd> {
     }
     // SAFETY: the descriptor is open and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// Reserves the disk space of a file's first `len` bytes, and extends the file to that length.
+pub(crate) fn allocate(file: BorrowedFd<'_>, len: u64) -> io::Result<()> {
+    let len = libc::off_t::try_from(len).map_err(|_| io::ErrorKind::InvalidInput)?;
+    // SAFETY: takes no pointers, and `file` keeps the descriptor open.
+    let done = unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, len) };
+    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Closes a file and returns any error, which dropping would ignore.

@@ -4,16 +4,24 @@ use super::{
     executor::{Local, handle},
     memory::Memory,
 };
-use crate::{File, IoBuf, IoError, Result, limits::BLOCK_BYTES, pool::Pool, rt::check_aligned};
+use crate::{
+    File, IoBuf, IoError, Result,
+    limits::BLOCK_BYTES,
+    pool::Pool,
+    rt::{check_aligned, extend_with_zeros},
+};
 use std::{
     any::Any,
     io,
-    os::fd::RawFd,
+    os::fd::{AsFd, RawFd},
     path::{Path, PathBuf},
     rc::Rc,
 };
 
-/// Maximum size of a single write operation, which bounds the delay for concurrent writes.
+/// Size up to which a synced write is one operation, saving an event loop iteration. A larger one
+/// is faster as a write and a sync (by half at 1 MiB).
+const ONE_OPERATION_BYTES: usize = 128 << 10;
+/// Size up to which [`File::write_at`] does not split a write.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Chunk size for larger writes. These are not latency-critical, and other disk I/O waits for at
 /// most one chunk.
@@ -85,16 +93,21 @@ impl RingFile {
         handle(self.file())
     }
 
-    /// Writes all of `buf`; if `synced`, it is on stable media afterwards.
-    async fn write(&self, position: u64, buf: RingBuf, synced: bool) -> Result<()> {
+    /// Writes all of `buf`, `piece_bytes` at a time; if `synced`, it is on stable media afterwards.
+    async fn write(
+        &self,
+        position: u64,
+        buf: RingBuf,
+        piece_bytes: usize,
+        synced: bool,
+    ) -> Result<()> {
         let (mut memory, mut done) = (buf.0, 0);
         let len = IoBuf::len(&memory);
         check_aligned("write", &self.path, position, len)?;
         // A short write is legal but rare (a signal, or a nearly full disk). Resume after the last
         // completely written block.
         while done < len {
-            let piece =
-                done..len.min(done + if len <= WRITE_BYTES_MAX { len } else { PIECE_BYTES });
+            let piece = done..len.min(done + piece_bytes);
             let (wrote, back) = self
                 .local
                 .write(self.handle(), position + done as u64, memory, piece, synced)
@@ -159,16 +172,18 @@ impl File for RingFile {
     }
 
     async fn write_at(&self, position: u64, buf: RingBuf) -> Result<()> {
-        self.write(position, buf, false).await
+        let len = IoBuf::len(&buf);
+        let piece_bytes = if len <= WRITE_BYTES_MAX { len } else { PIECE_BYTES };
+        self.write(position, buf, piece_bytes, false).await
     }
 
-    /// Writes and syncs in one kernel operation if the buffer is small enough, so that the core is
-    /// woken only once.
+    /// Submits the whole buffer at once. The kernel splits it into concurrent device requests.
     async fn write_synced_at(&self, position: u64, buf: RingBuf) -> Result<()> {
-        if IoBuf::len(&buf) <= WRITE_BYTES_MAX {
-            return self.write(position, buf, true).await;
+        let len = IoBuf::len(&buf);
+        if len <= ONE_OPERATION_BYTES {
+            return self.write(position, buf, len, true).await;
         }
-        self.write(position, buf, false).await?;
+        self.write(position, buf, len, false).await?;
         self.sync().await
     }
 
@@ -179,6 +194,17 @@ impl File for RingFile {
             .0
             .map(drop)
             .map_err(|e| disk_error("sync", &self.path, e))
+    }
+
+    async fn allocate(&self, len: u64) -> Result<()> {
+        check_aligned("allocate", &self.path, len, 0)?;
+        let file = self.file().try_clone().map_err(|e| disk_error("allocate", &self.path, e))?;
+        match self.pool.call("allocate", move || crate::sys::allocate(file.as_fd(), len)).await? {
+            Err(e) if e.kind() == io::ErrorKind::Unsupported || is_transient(&e) => {
+                extend_with_zeros(self, len).await
+            }
+            done => done.map_err(|e| disk_error("allocate", &self.path, e)),
+        }
     }
 
     async fn truncate(&self, len: u64) -> Result<()> {
