@@ -3,7 +3,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use millpond_log::{
-    Manifest,
+    Location, Manifest,
     journal::{
         checkpoint::{decode_config, decode_group, encode_config, encode_group},
         format::{Flushed, Frame, FrameHead, FrameKind, Frames},
@@ -82,7 +82,8 @@ fn replay(mut data: &[u8]) {
             index: Index(u64::from(*kind >> 3)),
             term: Term(1),
         };
-        if replay.apply(&Frame { at: 0, head, payload }).is_err() {
+        let location = Location { len: payload.len() as u32, ..Location::default() };
+        if replay.apply(&Frame { at: 0, head, payload }, location).is_err() {
             return;
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! The fuzzer cannot guess checksums, so three of the four input modes treat the input as commit
 //! bodies (repeated `length u16, bytes`) and wrap them in valid headers and sectors. Some sectors
-//! are then zeroed or corrupted.
+//! are then zeroed or corrupted. A body may also end its file as the index of a retained file.
 #![no_main]
 
 use bytes::BytesMut;
@@ -13,8 +13,8 @@ use millpond_log::{
     Appended, GroupConfig, Log, LogConfig, LogError, inspect,
     journal::{
         format::{
-            COMMIT_HEADER_BYTES, CommitHeader, FIRST_COMMIT, FRAME_HEAD_BYTES, FileHeader, Frames,
-            commit_disk_len,
+            COMMIT_HEADER_BYTES, CommitHeader, FIRST_COMMIT, FRAME_HEAD_BYTES, FileHeader,
+            FrameKind, Frames, commit_disk_len,
         },
         sector::{CONTENT_BYTES, SECTOR_BYTES},
     },
@@ -58,7 +58,8 @@ fn fix_frame_headers(body: &[u8]) -> (Vec<u8>, u32) {
         for number in [12, 20, 28] {
             frame[number + 1..number + 8].fill(0);
         }
-        frame[8] = 1 + frame[8] % 13;
+        frame[8] =
+            if frame[8] == u8::MAX { FrameKind::CommitIndex as u8 } else { 1 + frame[8] % 13 };
         let mut crc = crc32fast::Hasher::new();
         crc.update(&frame[..4]);
         crc.update(&frame[8..FRAME_HEAD_BYTES]);
@@ -67,6 +68,12 @@ fn fix_frame_headers(body: &[u8]) -> (Vec<u8>, u32) {
         frames += 1;
     }
     (out, frames)
+}
+
+/// Returns an index with a valid header and arbitrary `runs`.
+fn index_of(file: &FileHeader, runs: &[u8]) -> Vec<u8> {
+    let checked = [&file.nonce.to_le_bytes(), &(runs.len() as u64).to_le_bytes(), runs].concat();
+    [b"MPJX", &crc32fast::hash(&checked).to_le_bytes(), &checked[..]].concat()
 }
 
 /// Builds journal files of well-formed commits with arbitrary contents.
@@ -88,6 +95,11 @@ fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
         while let [low, high, damage, rest @ ..] = data {
             let len = usize::from(*low) + (usize::from(high & 15) << 8);
             let (body, behind) = rest.split_at(len.min(rest.len()));
+            if high & 0xe0 == 0xe0 {
+                file.extend(index_of(&header, body));
+                data = behind;
+                break;
+            }
             let (body, frames) = fix_frame_headers(body);
             let end = position + commit_disk_len(body.len());
             if end > header.file_len || high & 0xe0 == 0x20 {

@@ -12,7 +12,7 @@
 use crate::{
     entry::{Entry, EntryKind},
     error::{LogError, Result},
-    group::{TERM, epoch_of},
+    group::{Group, TERM, epoch_of},
     journal::{
         batch::{AfterSync, Touched},
         format::{FRAME_HEAD_BYTES, FrameHead, FrameKind},
@@ -22,7 +22,6 @@ use crate::{
     log_dir::LogDir,
     lsn::Lsn,
     producers::check_producer,
-    tail::ENTRY_OVERHEAD_BYTES,
     types::DiskUse,
 };
 use bytes::{Bytes, BytesMut};
@@ -79,6 +78,7 @@ impl<R: Rt> Log<R> {
             if g.replica.is_some() {
                 return Err(bypasses_raft(group));
             }
+            ensure_flushable(g)?;
             if let Some(base_offset) = g.producers.check(
                 header,
                 log_dir.clock.arrival_ms(now_ms),
@@ -127,10 +127,12 @@ impl<R: Rt> Log<R> {
 
     /// Returns the header of a batch if it has no producer, and its group is unreplicated.
     fn check_plain(&self, group: GroupId, batch: &[u8]) -> Result<Header> {
-        self.state(group).ok_or(LogError::UnknownGroup { group })?;
-        if self.log_dir.is_replica(group) {
+        let groups = self.log_dir.groups.borrow();
+        let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
+        if g.replica.is_some() {
             return Err(bypasses_raft(group));
         }
+        ensure_flushable(g)?;
         let header =
             Header::parse(batch).map_err(|e| LogError::BadBatch { what: e.to_string() })?;
         if header.batch_len != batch.len() || header.producer_id >= 0 {
@@ -280,6 +282,11 @@ impl<R: Rt> Log<R> {
     }
 }
 
+/// Fails if a corrupt entry blocks the group's flush: new entries could never leave the journal.
+fn ensure_flushable(g: &Group) -> Result<()> {
+    g.flush_blocker().map_or(Ok(()), |corrupt| Err(corrupt.error()))
+}
+
 fn bypasses_raft(group: GroupId) -> LogError {
     LogError::Replica { group, what: "direct append to a replica bypasses Raft".into() }
 }
@@ -297,11 +304,9 @@ impl<R: Rt> LogDir<R> {
         then: Option<AfterSync>,
     ) -> Result<Lsn> {
         let now_ms = self.clock.arrival_ms(now_ms);
-        let cost = payload.len() + ENTRY_OVERHEAD_BYTES;
-        let file_seq = self.journal.file_seq();
+        let location = self.journal.next_location(payload.len());
         let mut groups = self.groups.borrow_mut();
-        let g =
-            groups.push(group, cost, |g| g.push(term, payload.clone(), header, file_seq, now_ms));
+        let g = groups.push(group, |g| g.push(term, payload.clone(), header, location, now_ms));
         let g = g.ok_or(LogError::UnknownGroup { group })?;
         let kind = if header.is_some() { EntryKind::Batch } else { EntryKind::Raft };
         let head = FrameHead {

@@ -3,6 +3,7 @@
 use crate::{
     error::{LogError, Result},
     log::Log,
+    spill::spill,
     types::DiskUse,
 };
 use millpond_runtime::{GroupId, Rt, rt::timeout};
@@ -26,7 +27,7 @@ impl<R: Rt> Log<R> {
                 what: format!("{len} bytes exceed the journal's limit of {max}"),
             });
         }
-        let used = self.log_dir.groups.borrow().unflushed_bytes();
+        let used = self.log_dir.groups.borrow().usage().unflushed_memory();
         let state = self.log_dir.journal.state.borrow();
         if let Some(why) = &state.stopped {
             return Err(LogError::Stopped { why: why.clone() });
@@ -58,6 +59,7 @@ impl<R: Rt> Log<R> {
     /// Limits the tail to half of its configured memory, so that the owner can use the other half.
     pub fn halve_tail(&self) {
         self.log_dir.tail_bytes_max.set(self.log_dir.config().tail_bytes_max / 2);
+        spill(&self.log_dir);
         self.log_dir.wake_flusher.notify_one();
     }
 

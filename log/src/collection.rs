@@ -11,7 +11,9 @@
 use crate::{
     error::{LogError, Result},
     log::Log,
+    spill,
     store::SEGMENT_TRIES,
+    tail::TailEntry,
     types::Floor,
 };
 use bytes::Bytes;
@@ -75,9 +77,17 @@ impl<R: Rt> Log<R> {
     async fn read_batch(&self, group: GroupId, offset: Offset) -> Result<Option<Bytes>> {
         let mut tries = SEGMENT_TRIES;
         loop {
-            if let Some(batch) = self.batch_in_memory(group, offset)? {
-                self.log_dir.journal.state.borrow_mut().stats.reads_tail += 1;
-                return Ok(Some(batch));
+            match self.batch_in_tail(group, offset)? {
+                Some(TailEntry { payload: Some(batch), .. }) => {
+                    self.log_dir.journal.state.borrow_mut().stats.reads_tail += 1;
+                    return Ok(Some(batch));
+                }
+                // Recovery spills collections if the memory limit was lowered.
+                Some(spilled) => match spill::read(&self.log_dir, group, &[spilled]).await?.pop() {
+                    Some(entry) => return Ok(Some(entry.payload)),
+                    None => continue,
+                },
+                None => {}
             }
             let segments =
                 self.log_dir.store.get(group)?.ok_or(LogError::UnknownGroup { group })?;
@@ -92,14 +102,13 @@ impl<R: Rt> Log<R> {
     }
 
     /// Checks that `offset` is readable, and returns its batch if the tail can serve it.
-    fn batch_in_memory(&self, group: GroupId, offset: Offset) -> Result<Option<Bytes>> {
+    fn batch_in_tail(&self, group: GroupId, offset: Offset) -> Result<Option<TailEntry>> {
         let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
         let (start, end) = (g.start_offset, g.high_watermark());
         if !(start..end).contains(&offset) {
             return Err(LogError::OffsetOutOfRange { group, start, end, asked: offset });
         }
-        let held = g.tail.holding(offset).filter(|_| offset >= g.compacted);
-        Ok(held.map(|held| held.entry.payload.clone()))
+        Ok(g.tail.holding(offset).filter(|_| offset >= g.compacted).cloned())
     }
 }

@@ -29,8 +29,18 @@ pub struct LogConfig {
     /// then deleted.
     pub journal_file_bytes: u64,
     /// Maximum number of journal files, live and preallocated. One extra is created if no file can
-    /// be freed otherwise.
+    /// be freed otherwise. Retained files have their own limit, `backlog_bytes_max`.
     pub journal_files_max: usize,
+    /// Average size of a topic's unflushed batches, in bytes, from which their flush waits for a
+    /// quiet disk. Smaller batches would be slow to read from the journal.
+    pub deferred_entry_bytes_min: usize,
+    /// Maximum bytes of the node's retained journal files, which hold the entries whose flush was
+    /// deferred. They also take no more of the disk than they leave free.
+    pub backlog_bytes_max: u64,
+    /// Maximum share of the disk for the node's retained journal files, in millionths.
+    pub backlog_disk_millionths: u32,
+    /// Number of the node's log directories, which have equal parts of those limits.
+    pub log_dirs: u16,
     /// Maximum bytes of entries in one journal commit; a larger entry gets its own commit.
     ///
     /// Must fit several batches of the producers' default maximum size. Otherwise each batch, and
@@ -38,7 +48,8 @@ pub struct LogConfig {
     pub commit_bytes_max: usize,
     /// Maximum appended bytes awaiting sync; above it the log has no capacity.
     pub unsynced_bytes_max: usize,
-    /// Memory limit of the tail, in bytes: unflushed entries plus cached flushed ones.
+    /// Memory limit of the tail, in bytes: unflushed entries, the index of spilled ones, and cached
+    /// flushed ones.
     pub tail_bytes_max: usize,
     /// Unflushed bytes at which a group is flushed. The effective threshold varies down to half, to
     /// stagger groups that grow at the same rate.
@@ -75,6 +86,10 @@ impl Default for LogConfig {
             log_dir: 0,
             journal_file_bytes: 64 << 20,
             journal_files_max: 16,
+            deferred_entry_bytes_min: 8 << 10,
+            backlog_bytes_max: u64::MAX,
+            backlog_disk_millionths: 250_000,
+            log_dirs: 1,
             commit_bytes_max: 8 << 20,
             unsynced_bytes_max: 16 << 20,
             tail_bytes_max: 256 << 20,
@@ -106,6 +121,11 @@ impl LogConfig {
     /// exceeds the limit until it is flushed.
     pub(crate) fn tail_spare_bytes(&self) -> usize {
         self.entry_bytes_max().min(self.tail_bytes_max / 4)
+    }
+
+    /// Returns the size from which a journal commit counts as bulk load, in bytes.
+    pub(crate) fn bulk_commit_bytes(&self) -> u64 {
+        (self.deferred_entry_bytes_min as u64).saturating_mul(8)
     }
 
     /// Returns the journal bytes reserved for flush control frames, so that a full journal can

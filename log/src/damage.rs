@@ -4,6 +4,10 @@
 //! Corruption in a replica does not. Once it is confirmed, the replica's segments are no longer
 //! read, flushed to or compacted, and the journal keeps the unflushed entries. A higher layer
 //! eventually drops the group and rebuilds it from the other replicas.
+//!
+//! A spilled entry that a flush cannot read twice in a row damages a replica too. An unreplicated
+//! group with such an entry stays readable around it, but is not flushed and refuses appends until
+//! a trim removes the entry ([`crate::group::Group::flush_blocker`]).
 
 use crate::error::{LogError, Result};
 use millpond_runtime::GroupId;

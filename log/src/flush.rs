@@ -1,5 +1,5 @@
-//! Flushing: copies committed entries from memory to segments, for the flusher task, compaction
-//! and snapshots.
+//! Flushing: copies committed entries from the tail to segments, for the flusher and backlog tasks,
+//! compaction and snapshots.
 //!
 //! Each step is durable before the next begins:
 //! - The entries are synced in the journal.
@@ -10,29 +10,94 @@
 //! A crash between steps repeats work but loses no data.
 
 use crate::{
+    config::LogConfig,
     damage,
-    entry::Entry,
     error::{LogError, Result},
+    group::{CorruptEntry, Group},
+    join_all::join_all,
     journal::{batch::AfterSync, format::FrameKind, layout::Class},
     log_dir::LogDir,
     lsn::Lsn,
     segment::{GroupSegments, group::Times},
+    spill::load,
     store::Claim,
+    tail::TailEntry,
     types::{Flushed, SegmentMark},
 };
 use millpond_runtime::{GroupId, Index, Rt};
-use std::time::Duration;
+use std::{cell::RefCell, time::Duration};
 
 /// Retry delay when the disk or journal is full.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
 
+/// Maximum concurrent flushes of a task: one compressing, one writing and one syncing.
+const CONCURRENCY_MAX: usize = 3;
+/// The buffers of a task's concurrent flushes may use the tail's memory limit divided by this.
+const BUFFER_DIVISOR: usize = 8;
+
+/// Runs `flush` for each of `all`, several at a time. Returns whether any of them returned true.
+/// Halts the node on an error that cannot be retried.
+pub(crate) async fn flush_each<R: Rt, T>(
+    log_dir: &LogDir<R>,
+    all: Vec<T>,
+    flush: impl AsyncFn(T) -> Result<bool>,
+) -> Result<bool> {
+    let rest = RefCell::new(all.into_iter());
+    let one_by_one = async || {
+        let mut worked = false;
+        loop {
+            let next = rest.borrow_mut().next();
+            let Some(next) = next else { return Ok::<_, LogError>(worked) };
+            worked |= match flush(next).await {
+                // Halt before another flush is journaled: a failed sync may have lost data that a
+                // later sync would report as durable.
+                Err(error) if !is_transient(&error) => fail(log_dir, &error),
+                flushed => flushed?,
+            };
+        }
+    };
+    // Never cancel a flush when another fails: an abandoned write could land after a later write to
+    // the same position.
+    let done = join_all((0..concurrency(log_dir.config())).map(|_| one_by_one()).collect()).await;
+    done.into_iter().try_fold(false, |worked, one| Ok(worked | one?))
+}
+
+/// Returns the number of concurrent flushes.
+fn concurrency(config: &LogConfig) -> usize {
+    (config.tail_bytes_max / BUFFER_DIVISOR / config.flush_run_bytes_max).clamp(1, CONCURRENCY_MAX)
+}
+
+/// Waits before a flush is retried after `error`. Halts the node if it cannot be retried.
+pub(crate) async fn wait_to_retry<R: Rt>(log_dir: &LogDir<R>, error: &LogError) {
+    if error.is_disk_full() {
+        log_dir.check_disk_space().await;
+    } else if !is_transient(error) {
+        fail(log_dir, error);
+    }
+    tracing::debug!(%error, "segment flush is waiting for space");
+    log_dir.sleep_or_close(RETRY_AFTER).await;
+}
+
+/// Waits for the budget of a group's next flush up to `upto`, unless `is_urgent` returns true.
+pub(crate) async fn pace<R: Rt>(
+    log_dir: &LogDir<R>,
+    group: GroupId,
+    upto: Index,
+    is_urgent: impl Fn() -> bool,
+) {
+    let run_max = log_dir.config().flush_run_bytes_max;
+    let run_bytes = |g: &Group| g.flushable(upto, run_max).map(TailEntry::payload_len).sum();
+    let bytes: usize = log_dir.groups.borrow().get(group).map_or(0, run_bytes);
+    log_dir.budget().spend(bytes as u64, || is_urgent() || log_dir.stopping()).await;
+}
+
 /// Whether a flush may be retried after this error.
-pub(crate) fn is_transient(error: &LogError) -> bool {
+fn is_transient(error: &LogError) -> bool {
     matches!(error, LogError::Stopped { .. } | LogError::Full { .. }) || error.is_disk_full()
 }
 
 /// Halts the node after a flush error that cannot be retried.
-pub(crate) fn fail<R: Rt>(log_dir: &LogDir<R>, error: &LogError) -> ! {
+fn fail<R: Rt>(log_dir: &LogDir<R>, error: &LogError) -> ! {
     log_dir.fail(&format!("segment flush failed: {error}"))
 }
 
@@ -77,20 +142,31 @@ pub(crate) async fn flush_upto<R: Rt>(
         return Ok(false);
     }
     remove_trimmed_active(log_dir, group, &segments).await?;
-    let (entries, config) = {
+    let (mut entries, config) = {
         let groups = log_dir.groups.borrow();
-        let Some(g) = groups.get(group) else { return Ok(false) };
+        let Some(g) = groups.get(group).filter(|g| g.can_flush()) else { return Ok(false) };
         (groups.flushable(group, upto, log_dir.config().flush_run_bytes_max), g.config.clone())
     };
-    let Some(last) = entries.last() else { return Ok(false) };
-    let (index, term, next_offset) = (last.entry.index, last.entry.term, last.next_offset);
+    let Some(first) = entries.first() else { return Ok(false) };
+    let batch = match load(log_dir, group, &entries).await {
+        Ok(batch) => batch,
+        Err(error) => return block_flush(log_dir, group, first.index, error).map(|()| false),
+    };
+    entries.truncate(batch.len());
+    // The entries may have been trimmed meanwhile; later ones may remain.
+    let Some(last) = entries.last() else { return Ok(true) };
+    let (index, term, next_offset) = (last.index, last.term, last.next_offset);
     let now_ms = log_dir.clock.now(&log_dir.rt).estimate_ms();
     // The creation time of a collection's segment is the seal time of the one before it.
     let first = entries.first().filter(|_| !config.is_collection());
     let first_ms = first.map_or(now_ms, |first| first.arrived_ms.min(now_ms));
-    let times = Times { now_ms, first_ms, last_ms: log_dir.clock.arrival_ms(now_ms) };
-    let bytes: usize = entries.iter().map(|e| e.entry.payload.len()).sum();
-    let batch: Vec<Entry> = entries.into_iter().map(|e| e.entry).collect();
+    // A backlog that is older than `segment.ms` must not get a new segment for each flush.
+    let roll_ms = if last.payload.is_none() { last.arrived_ms.min(now_ms) } else { now_ms };
+    let times = Times { now_ms: roll_ms, first_ms, last_ms: log_dir.clock.arrival_ms(now_ms) };
+    let bytes: usize = batch.iter().map(|entry| entry.payload.len()).sum();
+    let oldest_live = log_dir.journal.state.borrow().oldest_live();
+    let in_retained = entries.into_iter().filter(|e| e.location.file_seq < oldest_live);
+    let retained_bytes: usize = in_retained.map(|entry| entry.payload_len()).sum();
     // The first flush after startup loads the active segment's index and may find corruption.
     if let Err(error) = segments.open_active().await
         && damage::is_permanent(&error)
@@ -111,6 +187,7 @@ pub(crate) async fn flush_upto<R: Rt>(
     loop {
         match record_flush(log_dir, group, flushed) {
             Ok(recorded) => {
+                log_dir.backlog.record_flush(log_dir.backlog_fill(), retained_bytes as u64);
                 let mut state = log_dir.journal.state.borrow_mut();
                 state.stats.flushes += u64::from(recorded);
                 state.stats.bytes_flushed += bytes as u64;
@@ -122,6 +199,32 @@ pub(crate) async fn flush_upto<R: Rt>(
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Stops flushing a group whose spilled entry at `index` is corrupt. Passes other errors on.
+fn block_flush<R: Rt>(
+    log_dir: &LogDir<R>,
+    group: GroupId,
+    index: Index,
+    error: LogError,
+) -> Result<()> {
+    let LogError::Corrupt { file, position, len, what } = &error else { return Err(error) };
+    let bytes = *position..position + len;
+    let corrupt = CorruptEntry { index, file: file.clone(), bytes, what: what.clone() };
+    if log_dir.is_replica(group) {
+        log_dir.store.damage.mark_damaged(group, &error);
+    } else {
+        tracing::error!(
+            group = group.0,
+            %error,
+            "a partition refuses writes until its records up to the corrupt batch are deleted"
+        );
+    }
+    if let Some(g) = log_dir.groups.borrow_mut().get_mut(group) {
+        g.unreadable = Some(Box::new(corrupt));
+    }
+    log_dir.journal.files.notify_one();
+    Ok(())
 }
 
 /// Deletes the active segment if a trim has passed the flush position, so that this flush starts a

@@ -9,16 +9,17 @@
 use crate::{
     config::GroupConfig,
     deadlines::NEVER,
-    entry::{Entry, EntryKind},
-    error::FormatError,
+    entry::EntryKind,
+    error::{FormatError, LogError},
     producers::Producers,
     replica::{HardState, Replica, Truncation},
-    tail::{MemoryDelta, Tail, TailEntry},
-    types::Flushed,
+    tail::{ENTRY_OVERHEAD_BYTES, Tail, TailEntry},
+    types::{Flushed, Location},
 };
 use bytes::Bytes;
 use millpond_batch::{Header, Marker, scan::batch_max_timestamp};
 use millpond_runtime::{GroupId, Index, Offset, Term};
+use std::{ops::Range, path::PathBuf};
 
 /// Term of all entries of an unreplicated group, which holds no elections.
 pub const TERM: Term = Term(1);
@@ -27,6 +28,32 @@ pub const TERM: Term = Term(1);
 #[must_use]
 pub fn epoch_of(term: Term) -> i32 {
     i32::try_from(term.0).unwrap_or(i32::MAX)
+}
+
+/// A spilled entry whose copy in the journal is corrupt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CorruptEntry {
+    /// The entry.
+    pub index: Index,
+    /// The journal file.
+    pub file: PathBuf,
+    /// The damaged bytes of that file.
+    pub bytes: Range<u64>,
+    /// What was found.
+    pub what: String,
+}
+
+impl CorruptEntry {
+    /// Returns the error for an operation that the entry prevents.
+    #[must_use]
+    pub fn error(&self) -> LogError {
+        LogError::Corrupt {
+            file: self.file.clone(),
+            position: self.bytes.start,
+            len: self.bytes.end - self.bytes.start,
+            what: format!("{}; appends are refused until these records are deleted", self.what),
+        }
+    }
 }
 
 /// In-memory state of one group's log.
@@ -66,6 +93,10 @@ pub struct Group {
     pub listed_in: u64,
     /// Whether the group is in the flush queue.
     pub queued: bool,
+    /// Whether the group is in the spill queue.
+    pub spill_queued: bool,
+    /// The last spilled entry that a flush could not read. See [`Group::flush_blocker`].
+    pub unreadable: Option<Box<CorruptEntry>>,
     /// Time of the next retention check, in Unix milliseconds. See [`crate::deadlines`].
     pub retain_at_ms: i64,
     /// Time of the next compaction check, in Unix milliseconds.
@@ -98,6 +129,8 @@ impl Group {
             slot: (0, 0),
             listed_in: 0,
             queued: false,
+            spill_queued: false,
+            unreadable: None,
             retain_at_ms: NEVER,
             compact_at_ms: NEVER,
             compacted: Offset(0),
@@ -112,7 +145,7 @@ impl Group {
         term: Term,
         payload: Bytes,
         header: Option<&Header>,
-        file_seq: u64,
+        location: Location,
         now_ms: i64,
     ) {
         let base_offset = self.end_offset;
@@ -130,12 +163,87 @@ impl Group {
         self.max_timestamp = self.max_timestamp.max(max_timestamp);
         let kind = if header.is_some() { EntryKind::Batch } else { EntryKind::Raft };
         self.tail.push(TailEntry {
-            entry: Entry { index, term, kind, base_offset, payload },
+            index,
+            term,
+            kind,
+            base_offset,
             next_offset: self.end_offset,
             max_timestamp: max_timestamp.unwrap_or(i64::MIN),
             arrived_ms: now_ms,
-            file_seq,
+            location,
+            payload: Some(payload),
         });
+    }
+
+    /// Adds a spilled entry of a retained journal file, if it is the newest unflushed entry that
+    /// the tail lacks. Returns whether it was added. Fails if it does not fit its neighbours.
+    pub fn restore(&mut self, entry: TailEntry) -> Result<bool, FormatError> {
+        let after = self.tail.first().map(|first| (first.index, first.base_offset));
+        let (index, offset) = after.unwrap_or((self.last_index.next(), self.end_offset));
+        if entry.index.0 != index.0 - 1 || entry.index <= self.flushed.index {
+            return Ok(false);
+        }
+        let is_oldest = entry.index == self.flushed.index.next();
+        if entry.next_offset != offset
+            || (is_oldest && entry.base_offset != self.flushed.next_offset)
+        {
+            return Err(FormatError::Invalid {
+                what: format!(
+                    "entry {} of group {} has offsets {}..{}, which its neighbours contradict",
+                    entry.index, self.id, entry.base_offset, entry.next_offset
+                ),
+            });
+        }
+        let index = entry.index;
+        self.tail.push_spilled_front(entry);
+        // Only committed entries are retained.
+        self.commit(index);
+        Ok(true)
+    }
+
+    /// Whether the group is a topic without compaction whose unflushed entries have at least
+    /// `entry_bytes_min` bytes on average.
+    #[must_use]
+    pub fn has_large_batches(&self, entry_bytes_min: usize) -> bool {
+        let (entries, cost) =
+            (self.tail.unflushed(), entry_bytes_min.saturating_add(ENTRY_OVERHEAD_BYTES));
+        entries > 0
+            && self.tail.unflushed_bytes() >= entries.saturating_mul(cost)
+            && !self.config.compact
+            && !self.config.is_collection()
+    }
+
+    /// Whether the group's unflushed entries may be spilled and stay in retained journal files.
+    ///
+    /// That holds for a group that has spilled entries even if its batches are no longer large:
+    /// its new entries cannot be flushed before those.
+    #[must_use]
+    pub fn is_deferred(&self, entry_bytes_min: usize) -> bool {
+        self.tail.spilled() > 0 || self.has_large_batches(entry_bytes_min)
+    }
+
+    /// Returns the corrupt entry that blocks the group's flush, until it is trimmed.
+    #[must_use]
+    pub fn flush_blocker(&self) -> Option<&CorruptEntry> {
+        self.unreadable.as_deref().filter(|corrupt| corrupt.index > self.flushed.index)
+    }
+
+    /// Whether the group has committed and synced entries that a flush can move.
+    #[must_use]
+    pub fn can_flush(&self) -> bool {
+        self.durable_index() > self.flushed.index && self.flush_blocker().is_none()
+    }
+
+    /// Returns about `bytes_max` bytes of the committed, synced and unflushed entries up to `upto`.
+    pub fn flushable(&self, upto: Index, bytes_max: usize) -> impl Iterator<Item = &TailEntry> {
+        self.tail.range(self.flushed.index, self.durable_index().min(upto), bytes_max)
+    }
+
+    /// Whether all entries up to the end of journal file `file_seq` are committed and synced.
+    #[must_use]
+    pub fn is_durable_through(&self, file_seq: u64) -> bool {
+        let last = self.tail.in_files(0, file_seq).next_back();
+        last.is_none_or(|last| last.index <= self.durable_index())
     }
 
     /// Converts an unreplicated group to a replica; its entries become committed in `TERM`. Fails
@@ -228,8 +336,7 @@ impl Group {
         }
     }
 
-    /// Advances the commit index, at most to the last entry. Ignores an index that is no longer in
-    /// memory.
+    /// Advances the commit index, at most to the last entry. Ignores an index before the tail.
     pub fn commit(&mut self, index: Index) {
         let index = index.min(self.last_index);
         let end = if index == self.flushed.index {
@@ -243,10 +350,7 @@ impl Group {
     }
 
     /// Truncates a suffix of the log. Fails if the truncation contradicts the group's state.
-    pub fn apply_truncation(
-        &mut self,
-        truncation: &Truncation,
-    ) -> Result<MemoryDelta, FormatError> {
+    pub fn apply_truncation(&mut self, truncation: &Truncation) -> Result<(), FormatError> {
         let id = self.id;
         let wrong = |what: String| {
             Err(FormatError::Invalid {
@@ -290,7 +394,8 @@ impl Group {
             (self.synced_index, self.synced_offset) =
                 (truncation.last_index, truncation.end_offset);
         }
-        Ok(self.tail.truncate(truncation.last_index))
+        self.tail.truncate(truncation.last_index);
+        Ok(())
     }
 
     /// Returns the offset at which a read from `from` starts, or `None` if it is out of range.
@@ -324,10 +429,10 @@ impl Group {
         let overtaken = self
             .tail
             .last_before(start, self.durable_index())
-            .filter(|last| last.entry.index > self.flushed.index);
+            .filter(|last| last.index > self.flushed.index);
         let flushed = overtaken.map_or(self.flushed, |last| Flushed {
-            index: last.entry.index,
-            term: last.entry.term,
+            index: last.index,
+            term: last.term,
             next_offset: last.next_offset,
             segment: None,
         });
@@ -363,7 +468,7 @@ impl Group {
     /// snapshot contradicts the current state.
     ///
     /// The high watermark does not advance until [`Group::installed`] or recovery.
-    pub fn apply_install(&mut self, new: Self) -> Result<MemoryDelta, FormatError> {
+    pub fn apply_install(&mut self, new: Self) -> Result<(), FormatError> {
         let id = self.id;
         let wrong = |what: String| {
             Err(FormatError::Invalid {
@@ -402,20 +507,16 @@ impl Group {
             ));
         }
         let incarnation = before.truncations.wrapping_add(1);
-        let moved = MemoryDelta {
-            unflushed: self.tail.unflushed_bytes(),
-            cached_in: 0,
-            cached_out: self.tail.cached_bytes(),
-        };
         let seen = (self.durable_index(), self.high_watermark().max(new.start_offset));
         let (retain_at_ms, compact_at_ms) = (self.retain_at_ms, self.compact_at_ms);
-        *self = Self { slot: self.slot, queued: self.queued, retain_at_ms, compact_at_ms, ..new };
+        let Self { slot, queued, spill_queued, .. } = *self;
+        *self = Self { slot, queued, spill_queued, retain_at_ms, compact_at_ms, ..new };
         (self.synced_index, self.synced_offset) = seen;
         if let Some(replica) = &mut self.replica {
             replica.truncations = incarnation;
             replica.commit(index, end);
         }
-        Ok(moved)
+        Ok(())
     }
 
     /// Makes an installed snapshot readable once its control frame is synced.
@@ -447,11 +548,6 @@ impl Group {
         }
         self.flushed = flushed;
         Ok(())
-    }
-
-    /// Makes the durably flushed entries up to `index` evictable.
-    pub fn release(&mut self, index: Index) -> MemoryDelta {
-        self.tail.release(index)
     }
 
     /// Marks all entries as synced, after recovery has read them.
@@ -515,6 +611,11 @@ impl Group {
             assert!(
                 flushed <= committed && committed <= self.last_index,
                 "group {}: {flushed} flushed, {committed} committed",
+                self.id
+            );
+            assert!(
+                self.tail.entry(committed.next()).is_none_or(|e| e.payload.is_some()),
+                "group {} has spilled an uncommitted entry",
                 self.id
             );
             assert!(

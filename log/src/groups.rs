@@ -3,9 +3,12 @@
 //! - `needed` holds, per group, the journal file of its oldest unflushed entry. Earlier files can
 //!   be recycled, and the groups that pin a file are found without a scan.
 //! - `cache` holds the order in which entries were flushed; the oldest are evicted first.
-//! - `ready` is the FIFO queue of groups that have reached their flush threshold.
+//! - `ready` is the FIFO queue of groups that have reached their flush threshold, except those
+//!   with large batches ([`crate::backlog`]).
+//! - `spillable` holds the deferred groups, which spill their oldest entries in turns.
 
 use crate::{
+    config::{GroupConfig, LogConfig},
     deadlines::{Deadlines, IMMEDIATELY, NEVER},
     group::Group,
     journal::{
@@ -16,8 +19,9 @@ use crate::{
     replica::Truncation,
     retention,
     segment::compact::seal_after_ms,
-    tail::{MemoryDelta, TailEntry},
-    types::Floor,
+    tail::TailEntry,
+    types::{Floor, JournalPosition, Location},
+    usage::Usage,
 };
 use millpond_runtime::{FxHashMap, GroupId, Index, Offset};
 use std::{
@@ -27,9 +31,12 @@ use std::{
 
 /// A producer's bytes in a checkpoint, at most.
 const PRODUCER_BYTES: usize = 115;
+/// In one turn a group spills its resident bytes divided by this, so that each group keeps about
+/// the same time span in memory.
+const SPILL_DIVISOR: usize = 32;
 
 /// All groups of a log directory, with their memory use, pinned journal files and deadlines.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Groups {
     /// A hash map, because each entry needs several lookups and a tree of thousands of groups
     /// misses the CPU cache.
@@ -38,10 +45,12 @@ pub struct Groups {
     needed_of: BTreeMap<GroupId, u64>,
     cache: VecDeque<(GroupId, Index)>,
     ready: VecDeque<GroupId>,
+    spillable: VecDeque<GroupId>,
+    /// Whether a deferred group has reached its flush threshold since the last check.
+    backlog_grew: bool,
     /// Pin counts of journal files that hold removed entries whose removal is not yet synced.
     pinned: BTreeMap<u64, usize>,
-    unflushed_bytes: usize,
-    cached_bytes: usize,
+    usage: Usage,
     /// Next retention check of each group.
     retention: Deadlines,
     /// Next compaction check of each group.
@@ -50,25 +59,58 @@ pub struct Groups {
     floors: BTreeMap<GroupId, Floor>,
     /// Seed for `flush_threshold`.
     node_id: u64,
+    /// See [`LogConfig::deferred_entry_bytes_min`].
+    deferred_entry_bytes_min: usize,
+}
+
+impl Default for Groups {
+    fn default() -> Self {
+        Self::new(BTreeMap::new(), &LogConfig::default(), 0)
+    }
 }
 
 impl Groups {
     /// Builds the collection from recovered groups.
     #[must_use]
-    pub fn new(groups: BTreeMap<GroupId, Group>, node_id: u64, now_ms: i64) -> Self {
-        let ids: Vec<GroupId> = groups.keys().copied().collect();
+    pub fn new(groups: BTreeMap<GroupId, Group>, config: &LogConfig, now_ms: i64) -> Self {
         let mut all = Self {
-            unflushed_bytes: groups.values().map(|g| g.tail.unflushed_bytes()).sum(),
-            cached_bytes: groups.values().map(|g| g.tail.cached_bytes()).sum(),
-            groups: groups.into_iter().map(|(id, group)| (id, Box::new(group))).collect(),
-            node_id,
-            ..Self::default()
+            groups: FxHashMap::default(),
+            needed: BTreeSet::new(),
+            needed_of: BTreeMap::new(),
+            cache: VecDeque::new(),
+            ready: VecDeque::new(),
+            spillable: VecDeque::new(),
+            backlog_grew: false,
+            pinned: BTreeMap::new(),
+            usage: Usage::default(),
+            retention: Deadlines::default(),
+            compaction: Deadlines::default(),
+            floors: BTreeMap::new(),
+            node_id: config.node_id,
+            deferred_entry_bytes_min: config.deferred_entry_bytes_min,
         };
-        for id in ids {
+        for (id, group) in groups {
+            all.usage.replace(Usage::default(), Usage::of(&group, all.deferred_entry_bytes_min));
+            all.groups.insert(id, Box::new(group));
+            // Queues the group for spilling.
+            all.change(id, |_| ());
             all.update_needed_file(id);
             all.schedule_first_checks(id, now_ms);
         }
         all
+    }
+
+    /// Applies `change` to a group and updates the memory accounting.
+    fn change<T>(&mut self, id: GroupId, change: impl FnOnce(&mut Group) -> T) -> Option<T> {
+        let group = self.groups.get_mut(&id)?;
+        let before = Usage::of(group, self.deferred_entry_bytes_min);
+        let result = change(group);
+        let after = Usage::of(group, self.deferred_entry_bytes_min);
+        self.usage.replace(before, after);
+        if after.spillable > 0 && !std::mem::replace(&mut group.spill_queued, true) {
+            self.spillable.push_back(id);
+        }
+        Some(result)
     }
 
     /// A group.
@@ -141,16 +183,23 @@ impl Groups {
         self.groups.is_empty()
     }
 
-    /// Returns the memory used by unflushed entries.
+    /// Returns the memory use of all tails.
     #[must_use]
-    pub fn unflushed_bytes(&self) -> usize {
-        self.unflushed_bytes
+    pub fn usage(&self) -> Usage {
+        self.usage
     }
 
-    /// Returns the memory used by cached, flushed entries.
+    /// Whether the flush of a group may be deferred. See [`Group::is_deferred`].
     #[must_use]
-    pub fn cached_bytes(&self) -> usize {
-        self.cached_bytes
+    pub fn is_deferred(&self, group: &Group) -> bool {
+        group.is_deferred(self.deferred_entry_bytes_min)
+    }
+
+    /// Changes a group's settings.
+    pub fn alter(&mut self, id: GroupId, config: GroupConfig) {
+        self.change(id, |group| group.config = config);
+        self.retain_by(id, IMMEDIATELY);
+        self.compact_by(id, IMMEDIATELY);
     }
 
     /// Adds a group without entries.
@@ -164,8 +213,10 @@ impl Groups {
         self.clear_floor(id);
         self.retention.set(id, &mut group.retain_at_ms, NEVER);
         self.compaction.set(id, &mut group.compact_at_ms, NEVER);
-        self.unflushed_bytes -= group.tail.unflushed_bytes();
-        self.cached_bytes -= group.tail.cached_bytes();
+        self.usage.replace(Usage::of(&group, self.deferred_entry_bytes_min), Usage::default());
+        if group.spill_queued {
+            self.spillable.retain(|queued| *queued != id);
+        }
         Some(*group)
     }
 
@@ -176,19 +227,11 @@ impl Groups {
         }
     }
 
-    /// Runs `push` on a group to append one entry of `cost` bytes.
-    pub fn push(
-        &mut self,
-        id: GroupId,
-        cost: usize,
-        push: impl FnOnce(&mut Group),
-    ) -> Option<&mut Group> {
+    /// Runs `push` on a group to append one entry.
+    pub fn push(&mut self, id: GroupId, push: impl FnOnce(&mut Group)) -> Option<&mut Group> {
+        self.change(id, push)?;
         let group = self.groups.get_mut(&id)?;
-        push(group);
-        self.unflushed_bytes += cost;
-        if let Some(last) =
-            group.tail.last().filter(|last| last.next_offset > last.entry.base_offset)
-        {
+        if let Some(last) = group.tail.last().filter(|last| last.has_records()) {
             self.retention.no_later(
                 id,
                 &mut group.retain_at_ms,
@@ -211,8 +254,25 @@ impl Groups {
     #[must_use]
     pub fn needed_file(&self) -> Option<u64> {
         let unflushed = self.needed.first().map(|(file, _)| *file);
-        let held = self.pinned.first_key_value().map(|(file, _)| *file);
-        unflushed.into_iter().chain(held).min()
+        unflushed.into_iter().chain(self.pinned_file()).min()
+    }
+
+    /// Returns the oldest journal file with entries whose truncation or replacement is not synced.
+    /// Later files may have such entries too.
+    #[must_use]
+    pub fn pinned_file(&self) -> Option<u64> {
+        self.pinned.first_key_value().map(|(file, _)| *file)
+    }
+
+    /// Whether recovery would need entries of the group from journal file `file_seq` or before.
+    #[must_use]
+    pub fn needs_file(&self, id: GroupId, file_seq: u64) -> bool {
+        self.needed_of.get(&id).is_some_and(|needed| *needed <= file_seq)
+    }
+
+    /// Returns the groups for which [`Groups::needs_file`] holds, by descending file.
+    pub fn needing_file(&self, file_seq: u64) -> impl Iterator<Item = GroupId> {
+        self.needed.range(..=(file_seq, GroupId(u64::MAX))).rev().map(|(_, id)| *id)
     }
 
     /// Returns the groups with unflushed entries, ordered by the journal file they pin, oldest
@@ -221,14 +281,15 @@ impl Groups {
         self.needed.iter().copied()
     }
 
-    /// Returns up to `n` flushable groups, largest first.
+    /// Returns up to `n` flushable groups that are not deferred, largest first.
     ///
     /// Skips groups whose last `Flushed` frame is not yet synced, because their size still includes
     /// flushed entries. Scans all groups with unflushed entries.
     #[must_use]
     pub fn largest(&self, n: usize) -> Vec<GroupId> {
         let has_more = |g: &&Group| {
-            g.durable_index() > g.flushed.index
+            g.can_flush()
+                && !self.is_deferred(g)
                 && g.tail.first_unflushed().is_some_and(|first| first > g.flushed.index)
         };
         let groups = self.needed_of.keys().filter_map(|id| self.get(*id)).filter(has_more);
@@ -253,20 +314,55 @@ impl Groups {
         if group.config.retention_bytes.is_some() {
             self.retention.no_later(id, &mut group.retain_at_ms, IMMEDIATELY);
         }
-        let moved = group.tail.release(index);
-        if moved.cached_in > 0 {
-            self.cache.push_back((id, index));
+        let cached = self.usage.cached;
+        self.change(id, |group| group.tail.release(index));
+        if self.usage.cached > cached {
+            self.remember_cached(id, index);
         }
-        self.account(moved);
         self.update_needed_file(id);
+    }
+
+    /// Adds newly cached entries to the eviction order.
+    fn remember_cached(&mut self, id: GroupId, index: Index) {
+        // Spills and trims remove cached entries out of this order.
+        while let Some((id, index)) = self.cache.front()
+            && self.get(*id).is_none_or(|g| g.tail.entry(*index).is_none())
+        {
+            self.cache.pop_front();
+        }
+        self.cache.push_back((id, index));
+    }
+
+    /// Spills some of the oldest resident entries of the next deferred group that has any before
+    /// `synced_end` in the journal. Returns the group and its last spilled entry.
+    pub fn spill_next(&mut self, synced_end: JournalPosition) -> Option<(GroupId, Index)> {
+        let entry_bytes_min = self.deferred_entry_bytes_min;
+        for _ in 0..self.spillable.len() {
+            let id = self.spillable.pop_front()?;
+            let spill = |group: &mut Group| {
+                group.spill_queued = false;
+                let (bytes, durable) =
+                    (Usage::of(group, entry_bytes_min).spillable, group.durable_index());
+                group.tail.spill(bytes / SPILL_DIVISOR, |e| {
+                    let Location { file_seq, position, .. } = e.location;
+                    bytes > 0
+                        && e.index <= durable
+                        && JournalPosition { file_seq, position } < synced_end
+                })
+            };
+            if let Some(last) = self.change(id, spill).flatten() {
+                return Some((id, last));
+            }
+        }
+        None
     }
 
     /// Frees entries before `start` once the `Trim` frame is synced.
     pub fn trim(&mut self, id: GroupId, start: Offset) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
         // Keep unflushed Raft entries committed since the trim: recovery expects them.
-        let moved = group.tail.trim(start, group.flushed.index);
-        self.account(moved);
+        let Some(()) = self.change(id, |group| group.tail.trim(start, group.flushed.index)) else {
+            return;
+        };
         self.update_needed_file(id);
     }
 
@@ -276,12 +372,9 @@ impl Groups {
     /// # Panics
     /// If the truncation was not computed from the group's current state.
     pub fn truncate(&mut self, id: GroupId, truncation: &Truncation, file: u64) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
-        let moved = group
-            .apply_truncation(truncation)
-            .expect("the truncation was computed from this group");
+        let Some(applied) = self.change(id, |g| g.apply_truncation(truncation)) else { return };
+        applied.expect("the truncation was computed from this group");
         *self.pinned.entry(file).or_default() += 1;
-        self.account(moved);
         self.update_needed_file(id);
     }
 
@@ -291,13 +384,12 @@ impl Groups {
     /// # Panics
     /// If `new` is not a valid successor of the group's state.
     pub fn install(&mut self, id: GroupId, new: Group, file: Option<u64>) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
-        let moved = group.apply_install(new).expect("the new state was derived from this group");
+        let Some(applied) = self.change(id, |group| group.apply_install(new)) else { return };
+        applied.expect("the new state was derived from this group");
         self.clear_floor(id);
         if let Some(file) = file {
             *self.pinned.entry(file).or_default() += 1;
         }
-        self.account(moved);
         self.update_needed_file(id);
     }
 
@@ -324,12 +416,9 @@ impl Groups {
 
     /// Evicts flushed entries, oldest first, until at most `bytes` remain cached.
     pub fn evict_to(&mut self, bytes: usize) {
-        while self.cached_bytes > bytes {
+        while self.usage.cached > bytes {
             let Some((id, index)) = self.cache.pop_front() else { break };
-            if let Some(group) = self.groups.get_mut(&id) {
-                let moved = group.tail.evict(index);
-                self.account(moved);
-            }
+            self.change(id, |group| group.tail.evict(index));
         }
     }
 
@@ -357,12 +446,16 @@ impl Groups {
         change(group);
         let now = group.high_watermark();
         let enough = flush_threshold(self.node_id, id, group.flushed.index, threshold_bytes);
-        if !group.queued
-            && group.tail.unflushed_bytes() >= enough
-            && group.durable_index() > group.flushed.index
-        {
-            group.queued = true;
-            self.ready.push_back(id);
+        if group.tail.unflushed_bytes() >= enough && group.can_flush() {
+            if group.has_large_batches(self.deferred_entry_bytes_min) {
+                self.backlog_grew |= group.tail.unflushed_bytes() >= threshold_bytes;
+                // Without flushes, nothing else would schedule the check.
+                if group.config.retention_bytes.is_some() {
+                    self.retention.no_later(id, &mut group.retain_at_ms, IMMEDIATELY);
+                }
+            } else if !std::mem::replace(&mut group.queued, true) {
+                self.ready.push_back(id);
+            }
         }
         // Only committed records can be compacted.
         if now > before
@@ -437,6 +530,11 @@ impl Groups {
         None
     }
 
+    /// Whether a deferred group has reached its flush threshold since the last call.
+    pub fn take_backlog_grew(&mut self) -> bool {
+        std::mem::take(&mut self.backlog_grew)
+    }
+
     /// Whether a group is ready.
     #[must_use]
     pub fn has_ready(&self) -> bool {
@@ -446,9 +544,7 @@ impl Groups {
     /// Returns a group's committed, synced and unflushed entries up to `upto`, oldest first.
     #[must_use]
     pub fn flushable(&self, id: GroupId, upto: Index, bytes_max: usize) -> Vec<TailEntry> {
-        self.groups.get(&id).map_or_else(Vec::new, |g| {
-            g.tail.range(g.flushed.index, g.durable_index().min(upto), bytes_max).cloned().collect()
-        })
+        self.get(id).map_or_else(Vec::new, |g| g.flushable(upto, bytes_max).cloned().collect())
     }
 
     /// Expires the longest-idle producers of all groups until the rest fit in `bytes_max`. Keeps
@@ -480,12 +576,6 @@ impl Groups {
         frames
     }
 
-    fn account(&mut self, moved: MemoryDelta) {
-        self.unflushed_bytes -= moved.unflushed;
-        self.cached_bytes += moved.cached_in;
-        self.cached_bytes -= moved.cached_out;
-    }
-
     fn update_needed_file(&mut self, id: GroupId) {
         let now = self.groups.get(&id).and_then(|g| g.tail.needed_file());
         let before = match now {
@@ -504,12 +594,15 @@ impl Groups {
 
     /// Asserts the invariants.
     pub fn check(&self) {
-        let sum = |f: fn(&Group) -> usize| self.iter().map(f).sum::<usize>();
+        let mut usage = Usage::default();
+        for group in self.iter() {
+            usage.replace(Usage::default(), Usage::of(group, self.deferred_entry_bytes_min));
+        }
+        assert!(usage == self.usage, "memory is miscounted");
         assert!(
-            sum(|g| g.tail.unflushed_bytes()) == self.unflushed_bytes,
-            "unflushed bytes are miscounted"
+            self.spillable.len() == self.iter().filter(|g| g.spill_queued).count(),
+            "the spill queue does not match the groups"
         );
-        assert!(sum(|g| g.tail.cached_bytes()) == self.cached_bytes, "cached bytes are miscounted");
         assert!(self.needed.len() == self.needed_of.len(), "the two lists of needed files differ");
         assert!(
             self.compaction.len() == self.iter().filter(|g| g.compact_at_ms != NEVER).count(),

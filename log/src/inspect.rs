@@ -10,6 +10,7 @@ use crate::{
             COMMIT_HEADER_BYTES, CommitHeader, FILE_MAGIC, FIRST_COMMIT, FileHeader, Frame,
             FrameKind, Frames,
         },
+        index,
         sector::{self, disk_offset},
         walk::{Fault, read_body},
     },
@@ -60,6 +61,7 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
         "journal file {} of log directory {}, node {}, cluster {:016x}: {} bytes, nonce {:016x}",
         file.file_seq, file.log_dir, file.node_id, file.cluster_id, file.file_len, file.nonce
     );
+    let (bytes, index) = bytes.split_at(bytes.len().min(file.file_len as usize));
     let mut position = FIRST_COMMIT as usize;
     let mut last: Option<(CommitHeader, u32)> = None;
     let mut skipped: Option<usize> = None;
@@ -111,7 +113,31 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
         "ends at byte {end}; the rest is zeros, stale data from before recycling, or an \
          unsynced commit"
     );
+    if !index.is_empty() {
+        describe_index(&mut out, &file, index);
+    }
     out
+}
+
+/// Describes the index of a retained file.
+fn describe_index(out: &mut String, file: &FileHeader, bytes: &[u8]) {
+    let runs = match index::decode(file, bytes) {
+        Ok(runs) => runs,
+        Err(error) => {
+            let at = file.file_len;
+            let _ = writeln!(out, "DAMAGED at byte {at}: torn or corrupt index: {error}");
+            return;
+        }
+    };
+    let _ = writeln!(out, "byte {:>10}  index of the retained entries", file.file_len);
+    for index::Run { group, entries } in runs {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { continue };
+        let _ = writeln!(
+            out,
+            "    group {group}: entries {} to {}, offsets {} to before {}",
+            first.index, last.index, first.base_offset, last.next_offset
+        );
+    }
 }
 
 /// Describes one commit and returns the number of bytes to advance.
@@ -185,6 +211,7 @@ fn describe_frame(out: &mut String, commit_at: u64, frame: &Frame<'_>) {
             ),
             Err(error) => writeln!(out, ": {error}"),
         },
+        FrameKind::CommitIndex => writeln!(out, " up to entry {}", head.index),
         FrameKind::Truncate => match Truncation::decode(&mut r) {
             Ok(gone) => writeln!(out, " to entry {}, offset {}", gone.last_index, gone.end_offset),
             Err(error) => writeln!(out, ": {error}"),

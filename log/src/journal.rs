@@ -20,6 +20,9 @@
 //! - [`mod@file`]: file names and lifecycle
 //! - `writer`: writing and syncing a commit
 //! - `prepare`: preallocating and recycling files
+//! - [`retained`], [`index`]: files that are kept for their unflushed entries
+//! - `read`: reading spilled entries
+//! - `load`: measuring bulk load
 //! - [`replay`]: rebuilding groups from frames
 //! - [`recovery`]: reading the journal at startup
 //! - `synced`, `waiters`: tasks waiting for a sync
@@ -29,10 +32,14 @@ pub mod checkpoint;
 mod commit_delay;
 pub mod file;
 pub mod format;
+pub mod index;
 pub(crate) mod layout;
+mod load;
 pub(crate) mod prepare;
+pub(crate) mod read;
 pub mod recovery;
 pub mod replay;
+pub mod retained;
 pub mod sector;
 mod synced;
 mod waiters;
@@ -44,15 +51,17 @@ use crate::{
     error::{LogError, Result},
     lsn::Lsn,
     stats::LogStats,
-    types::DiskUse,
+    types::{DiskUse, JournalPosition, Location},
 };
 use batch::{AfterSync, JournalBatch, Touched};
 use commit_delay::CommitDelay;
 use file::JournalFile;
-use format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FrameHead, FrameKind, commit_disk_len};
+use format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FileHeader, FrameHead, FrameKind, commit_disk_len};
 use layout::{Class, Fit, Layout};
+use load::Load;
 use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
 use recovery::RecoveredJournal;
+use retained::Retained;
 use sector::{Seal, Stamps};
 use std::{
     cell::RefCell,
@@ -67,7 +76,7 @@ use waiters::Waiters;
 /// I/O buffer type of the runtime.
 pub(crate) type Buf<R> = <<R as Rt>::File as File>::Buf;
 
-/// A journal file that holds commits.
+/// A journal file that recovery would replay.
 pub(crate) struct Live<R: Rt> {
     pub(crate) file: Rc<JournalFile<R>>,
     /// Whether its checkpoint is complete and synced: recovery may begin with it.
@@ -99,8 +108,11 @@ pub(crate) struct State<R: Rt> {
     pub(crate) file_len: u64,
     /// Oldest first; the last one is being written.
     pub(crate) live: VecDeque<Live<R>>,
+    pub(crate) retained: Retained<R>,
     pub(crate) prepared: VecDeque<Rc<JournalFile<R>>>,
     pub(crate) spares: BTreeSet<u64>,
+    /// A file that is no longer live or retained, and not yet a spare.
+    pub(crate) retiring: Option<FileHeader>,
     pub(crate) next_file_seq: u64,
     /// Sequence number of the next commit; `prev_crc` is the header CRC of the previous one.
     pub(crate) commit_seq: u64,
@@ -109,6 +121,9 @@ pub(crate) struct State<R: Rt> {
     pub(crate) stamps: Stamps,
     pub(crate) last_lsn: Lsn,
     pub(crate) synced_lsn: Lsn,
+    /// End of the last synced commit.
+    pub(crate) synced_end: JournalPosition,
+    pub(crate) load: Load,
     /// Batch counter, used to detect whether the open batch has already touched a group.
     pub(crate) batch_no: u64,
     pub(crate) unsynced_bytes: usize,
@@ -156,14 +171,21 @@ impl<R: Rt> State<R> {
             position: found.position,
             file_len: header.map_or(FIRST_COMMIT, |h| h.file_len),
             live,
+            retained: Retained::new(found.retained),
             prepared: found.prepared.into(),
             spares: found.spares,
+            retiring: None,
             next_file_seq: last_seq + 1,
             commit_seq: found.chain.next_seq,
             prev_crc: found.chain.prev_crc.unwrap_or(0),
             stamps,
             last_lsn: Lsn(0),
             synced_lsn: Lsn(0),
+            synced_end: JournalPosition {
+                file_seq: header.map_or(0, |h| h.file_seq),
+                position: found.position,
+            },
+            load: Load::default(),
             batch_no: 0,
             unsynced_bytes: 0,
             checkpoint_bytes: 0,
@@ -187,7 +209,12 @@ impl<R: Rt> State<R> {
             .filter(|free| disk == DiskUse::Normal || *free < config.disk_reserve_bytes / 2)
     }
 
-    /// Journal files in all.
+    /// Returns the number of the oldest live file.
+    pub(crate) fn oldest_live(&self) -> u64 {
+        self.live.front().map_or(self.file_seq, |live| live.file.header.file_seq)
+    }
+
+    /// Returns the number of journal files, without the retained ones.
     pub(crate) fn files(&self) -> usize {
         self.live.len() + self.prepared.len() + self.spares.len()
     }
@@ -397,6 +424,13 @@ impl<R: Rt> Journal<R> {
         drop(state);
         self.work.notify_one();
         lsn
+    }
+
+    /// Returns the location of the next frame, for which the caller has just called `reserve`.
+    pub(crate) fn next_location(&self, payload_len: usize) -> Location {
+        let state = self.state.borrow();
+        let open = state.open.as_ref().expect("space was reserved, so a batch is open");
+        open.next_location(payload_len)
     }
 
     /// Accounts for the entry just added and updates `slot`, the group's position in the batch.

@@ -5,12 +5,16 @@
 //! so one sync covers the appends of all of them.
 //!
 //! ```text
-//!   append -+-> journal: one per directory, read only by recovery
-//!           |
+//!   append -+-> journal: one per directory
+//!           |     | spilled entries
+//!           |     v
 //!           +-> tail: per group, in memory --flush--> segments: per group, on disk
 //!                 |                                     |
 //!                 +--------------> read <---------------+
 //! ```
+//!
+//! Small batches are flushed soon. Large ones form the [`backlog`] while the disk is busy: they
+//! stay in the journal, and the tail keeps only their index.
 //!
 //! # Modules
 //!
@@ -19,14 +23,16 @@
 //! 1. Startup and background work: [`open`], [`tasks`].
 //! 2. Operations: [`append`], [`read`], [`lookup`], [`trim`], [`flush`], [`lifecycle`],
 //!    [`replication`], [`snapshot`], [`backpressure`], [`verify`], [`rewrite_uncommitted`],
-//!    [`collection`].
+//!    [`collection`], [`spill`].
 //! 3. The open directory: the [`log`] handle and the [`log_dir`] behind it, which owns the
-//!    in-memory [`groups`] and the segment [`store`]; the [`retention`] and [`history`] policies.
+//!    in-memory [`groups`] and the segment [`store`]; the [`retention`], [`history`] and
+//!    [`backlog`] policies.
 //! 4. Files: [`journal`], [`segment`], [`trash`]. [`inspect`] dumps them offline.
-//! 5. State of one [`group`], without I/O: [`tail`], [`producers`], [`replica`].
+//! 5. State of one [`group`], without I/O: [`tail`], [`producers`], [`replica`], [`usage`].
 //! 6. Shared values: [`types`], [`entry`], [`lsn`], [`clock`], [`config`], [`error`], [`stats`].
 
 mod append;
+mod backlog;
 mod backpressure;
 mod capacity_queue;
 mod clock;
@@ -57,6 +63,7 @@ mod retention;
 mod rewrite_uncommitted;
 pub mod segment;
 pub mod snapshot;
+mod spill;
 pub mod stats;
 mod store;
 pub mod tail;
@@ -64,6 +71,7 @@ mod tasks;
 mod trash;
 mod trim;
 mod types;
+pub mod usage;
 mod verify;
 
 pub use append::Appended;
@@ -80,4 +88,6 @@ pub use replica::{HardState, Members};
 pub use replication::ReplicaState;
 pub use snapshot::{Manifest, Received, Receiving, Snapshot};
 pub use stats::LogStats;
-pub use types::{Advance, DiskUse, Floor, PreviousVersion, ReadLimits, ReadOut};
+pub use types::{
+    Advance, DiskUse, Floor, JournalPosition, Location, PreviousVersion, ReadLimits, ReadOut,
+};

@@ -2,7 +2,6 @@
 
 use crate::{
     config::GroupConfig,
-    deadlines::IMMEDIATELY,
     error::{LogError, Result},
     group::Group,
     journal::{batch::AfterSync, checkpoint::config_bytes, format::FrameKind, layout::Class},
@@ -43,12 +42,7 @@ impl<R: Rt> Log<R> {
             &config_bytes(&config),
             None,
         )?;
-        let mut groups = self.log_dir.groups.borrow_mut();
-        if let Some(g) = groups.get_mut(group) {
-            g.config = config;
-            groups.retain_by(group, IMMEDIATELY);
-            groups.compact_by(group, IMMEDIATELY);
-        }
+        self.log_dir.groups.borrow_mut().alter(group, config);
         Ok(lsn)
     }
 

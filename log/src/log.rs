@@ -3,7 +3,7 @@
 use crate::{
     config::GroupConfig, log_dir::LogDir, producers::ProducerView, stats::LogStats, types::Advance,
 };
-use millpond_runtime::{GroupId, Index, Offset, Rt};
+use millpond_runtime::{GroupId, Index, Offset, Rt, budget::Budget};
 use std::rc::Rc;
 
 /// Current offsets and size of a group.
@@ -97,14 +97,27 @@ impl<R: Rt> Log<R> {
         self.log_dir.on_advance(Rc::new(callback));
     }
 
+    /// Returns the rate limit that other background work on this directory's disk should share.
+    #[must_use]
+    pub fn budget(&self) -> Rc<Budget<R>> {
+        self.log_dir.budget().clone()
+    }
+
     /// Counters.
     #[must_use]
     pub fn stats(&self) -> LogStats {
         let groups = self.log_dir.groups.borrow();
         let state = self.log_dir.journal.state.borrow();
+        let usage = groups.usage();
         LogStats {
-            tail_unflushed_bytes: groups.unflushed_bytes() as u64,
-            tail_cached_bytes: groups.cached_bytes() as u64,
+            tail_unflushed_bytes: usage.unflushed_memory() as u64,
+            tail_cached_bytes: usage.cached as u64,
+            backlog_bytes: (usage.unflushed_memory() + usage.spilled) as u64,
+            spilled_bytes: usage.spilled as u64,
+            background_rate: self.log_dir.budget().rate(),
+            journal_disk_bytes: state.retained.bytes()
+                + state.files() as u64 * self.log_dir.config().journal_file_bytes,
+            files_retained: state.retained.len() as u64,
             unsynced_bytes: state.unsynced_bytes as u64,
             files_live: state.live.len() as u64,
             files_in_trash: self.log_dir.store.cache().trash().len() as u64,

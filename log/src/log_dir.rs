@@ -1,6 +1,7 @@
 //! State shared by the tasks of one log directory.
 
 use crate::{
+    backlog::{Backlog, Fill},
     capacity_queue::CapacityQueue,
     clock::Clock,
     config::LogConfig,
@@ -17,7 +18,7 @@ use crate::{
     store::Store,
     types::{Advance, DiskUse},
 };
-use millpond_runtime::{GroupId, Rt, SchedulingClass};
+use millpond_runtime::{GroupId, Rt, SchedulingClass, budget::Budget};
 use std::{
     cell::{Cell, RefCell},
     path::PathBuf,
@@ -40,6 +41,9 @@ pub(crate) struct LogDir<R: Rt> {
     pub(crate) store: Rc<Store<R>>,
     /// The memory limit of the tail; at most the configured one.
     pub(crate) tail_bytes_max: Cell<usize>,
+    pub(crate) backlog: Backlog,
+    /// Wakes the task that flushes the backlog.
+    pub(crate) wake_backlog: Notify,
     /// Wakes the flusher.
     pub(crate) wake_flusher: Notify,
     /// Wakes the task that writes checkpoints in steps.
@@ -70,6 +74,8 @@ impl<R: Rt> LogDir<R> {
             journal,
             groups: RefCell::new(groups),
             store,
+            backlog: Backlog::default(),
+            wake_backlog: Notify::new(),
             wake_flusher: Notify::new(),
             wake_checkpointer: Notify::new(),
             capacity: Notify::new(),
@@ -85,6 +91,11 @@ impl<R: Rt> LogDir<R> {
 
     pub(crate) fn config(&self) -> &LogConfig {
         &self.journal.config
+    }
+
+    /// Returns the rate limit of background work.
+    pub(crate) fn budget(&self) -> &Rc<Budget<R>> {
+        self.store.cache().budget()
     }
 
     /// Spawns a task that `join` waits for.
@@ -148,10 +159,17 @@ impl<R: Rt> LogDir<R> {
     /// Wakes tasks after a journal commit. `released` is set if the commit recorded flushed,
     /// trimmed or dropped entries.
     pub(crate) fn after_commit(&self, released: bool) {
-        if released || self.pressure().is_any() || self.groups.borrow().has_ready() {
+        let pressure = self.pressure();
+        if released || pressure.is_any() || self.groups.borrow().has_ready() {
             self.wake_flusher.notify_one();
         }
-        if released {
+        let has_backlog = self.groups.borrow().usage().spilled > 0
+            || self.journal.state.borrow().retained.len() > 0;
+        let grew = self.groups.borrow_mut().take_backlog_grew();
+        if grew || (has_backlog && (released || pressure.is_any())) {
+            self.wake_backlog.notify_one();
+        }
+        if released || pressure.files {
             self.journal.files.notify_one();
         }
         self.capacity_changed();
@@ -163,10 +181,46 @@ impl<R: Rt> LogDir<R> {
         let (groups, journal) = (self.groups.borrow(), self.journal.state.borrow());
         // Deletes in collections continue on a full disk, with the journal files that exist.
         let must_recycle = journal.lacks_file && journal.live.len() > 1 && groups.has_floors();
+        let usage = groups.usage();
+        // Unsynced entries of deferred groups are spilled after their sync.
+        let exempt = usage.spillable.min(self.spillable_bytes_min() + journal.unsynced_bytes);
         Pressure {
-            memory: groups.unflushed_bytes() > self.tail_bytes_max.get() / 2,
+            memory: usage.unflushed_memory() - exempt > self.tail_bytes_max.get() / 2,
             files: must_recycle || journal.live.len() > config.journal_files_max / 2,
         }
+    }
+
+    /// Whether deferred groups should spill entries: unflushed entries take half of the tail.
+    pub(crate) fn must_spill(&self) -> bool {
+        let usage = self.groups.borrow().usage();
+        usage.unflushed_memory() > self.tail_bytes_max.get() / 2
+            && usage.spillable > self.spillable_bytes_min()
+    }
+
+    /// Returns the memory that deferred groups keep for consumers at the log end, however much the
+    /// other groups use. It never takes the space that appends need.
+    fn spillable_bytes_min(&self) -> usize {
+        (self.tail_bytes_max.get() / 2).saturating_sub(self.config().tail_spare_bytes()) / 4
+    }
+
+    /// Returns the fill of the backlog, were another journal file retained.
+    pub(crate) fn backlog_fill(&self) -> Fill {
+        let journal = self.journal.state.borrow();
+        if journal.lacks_file {
+            return Fill::Full;
+        }
+        let disk_bytes = journal.retained.bytes() + self.config().journal_file_bytes;
+        self.backlog.fill(
+            disk_bytes,
+            self.groups.borrow().usage().spilled_overhead,
+            self.tail_bytes_max.get(),
+        )
+    }
+
+    /// Whether the backlog has room for another journal file.
+    pub(crate) fn may_retain(&self) -> bool {
+        !self.journal.state.borrow().lacks_file
+            && self.backlog.may_retain(self.backlog_fill(), self.config().journal_file_bytes)
     }
 
     /// Whether a batch of the maximum size would be accepted.
@@ -180,11 +234,15 @@ impl<R: Rt> LogDir<R> {
         let config = self.config();
         let spare = config.tail_spare_bytes();
         self.journal.has_capacity_after(entries, bytes, disk)
-            && self.groups.borrow().unflushed_bytes() + bytes + spare <= self.tail_bytes_max.get()
+            && self.groups.borrow().usage().unflushed_memory() + bytes + spare
+                <= self.tail_bytes_max.get()
     }
 
     pub(crate) fn capacity_changed(&self) {
-        if self.has_capacity() || self.stopping() {
+        let has_capacity = self.has_capacity();
+        let now = self.rt.mono();
+        self.journal.state.borrow_mut().load.record_capacity(now, has_capacity);
+        if has_capacity || self.stopping() {
             self.capacity.notify_waiters();
         }
     }
@@ -321,6 +379,7 @@ impl<R: Rt> LogDir<R> {
         self.journal.files.notify_one();
         self.journal.idle.notify_one();
         self.wake_flusher.notify_one();
+        self.wake_backlog.notify_one();
         self.wake_checkpointer.notify_one();
         self.closing.notify_waiters();
         self.capacity.notify_waiters();
@@ -344,6 +403,12 @@ impl<R: Rt> LogDir<R> {
     pub(crate) async fn check_disk_space(&self) {
         let reserve = self.config().disk_reserve_bytes;
         let Ok(space) = self.rt.space(&self.dir).await else { return };
+        let before = self.backlog_fill();
+        self.backlog.set_space(space, self.config());
+        if self.backlog_fill() != before {
+            self.journal.files.notify_one();
+            self.wake_flusher.notify_one();
+        }
         let low = space.free < reserve;
         let was_low = {
             let mut state = self.journal.state.borrow_mut();

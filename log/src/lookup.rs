@@ -10,6 +10,7 @@ use crate::{
     group::TERM,
     log::Log,
     segment::{first_at, may_reach},
+    spill,
     store::SEGMENT_TRIES,
 };
 use millpond_runtime::{GroupId, Index, Offset, Rt, Term};
@@ -47,7 +48,36 @@ impl<R: Rt> Log<R> {
             }
             g.start_offset
         };
-        let mut searched = start;
+        let mut from = start;
+        loop {
+            if let Some(found) = self.find_time_in_segments(group, ms, from).await? {
+                return Ok(Some(found));
+            }
+            let candidate = {
+                let groups = self.log_dir.groups.borrow();
+                let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
+                from = from.max(g.start_offset).max(g.compacted);
+                g.tail.find_time(from, g.high_watermark(), ms).cloned()
+            };
+            let Some(candidate) = candidate else { return Ok(None) };
+            let next = candidate.next_offset;
+            // Later entries may leave the tail during this read, so the segments come first again.
+            if let Some(batch) = spill::read(&self.log_dir, group, &[candidate]).await?.pop() {
+                if let Some(found) = first_at(&batch.payload, ms, from) {
+                    return Ok(Some(found));
+                }
+                from = next;
+            }
+        }
+    }
+
+    /// Searches from `searched` up to the first offset of the tail, or further.
+    async fn find_time_in_segments(
+        &self,
+        group: GroupId,
+        ms: i64,
+        mut searched: Offset,
+    ) -> Result<Option<(Offset, i64)>> {
         loop {
             // Search the compacted range in segments, even if it is still in memory.
             let first = self
@@ -76,15 +106,6 @@ impl<R: Rt> Log<R> {
             // Entries may have been flushed and evicted during the search, so check the segments
             // again.
             searched = end;
-        }
-        let groups = self.log_dir.groups.borrow();
-        let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        let mut from = g.start_offset.max(g.compacted);
-        while let Some((batch, next)) = g.tail.find_time(from, g.high_watermark(), ms) {
-            if let Some(found) = first_at(&batch, ms, from) {
-                return Ok(Some(found));
-            }
-            from = next;
         }
         Ok(None)
     }
@@ -144,7 +165,7 @@ impl<R: Rt> Log<R> {
             None if replica.terms.last() == Some(term) => TermEnd::End(term, end),
             None => TermEnd::Nothing,
             Some(index) => match g.tail.entry(index) {
-                Some(first) => TermEnd::End(of, first.entry.base_offset.max(start).min(end)),
+                Some(first) => TermEnd::End(of, first.base_offset.max(start).min(end)),
                 None => TermEnd::Before(of, index),
             },
         })
@@ -165,7 +186,7 @@ impl<R: Rt> Log<R> {
                     return Ok(Some(TERM));
                 }
                 if let Some(holds) = g.tail.holding(offset) {
-                    return Ok(Some(holds.entry.term));
+                    return Ok(Some(holds.term));
                 }
             }
             let Some(segments) = self.log_dir.store.get(group)? else { return Ok(None) };

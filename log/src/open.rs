@@ -34,6 +34,8 @@ pub struct Recovered {
     pub groups: usize,
     /// Live journal files read.
     pub files: usize,
+    /// Retained journal files, of which only the index was read.
+    pub files_retained: usize,
     /// Journal commits read.
     pub commits: u64,
     /// Entries read that are not in segments yet.
@@ -81,6 +83,7 @@ impl<R: Rt> Log<R> {
         let mut recovered = Recovered {
             fresh,
             files: found.live.len(),
+            files_retained: found.retained.len(),
             commits: found.commits,
             bytes: found.bytes,
             end: last.as_ref().map(|last| (last.path.clone(), found.position)),
@@ -105,8 +108,9 @@ impl<R: Rt> Log<R> {
         let trash = Rc::new(Trash::open(&rt, dir.join("trash"), config.trash_step_bytes).await?);
         let store = Store::open(&rt, &groups_dir, trash, &config, groups.values()).await?;
         let journal = Journal::new(journal_dir, config, found, Stamps::new(rt.rand()));
-        let groups = Groups::new(groups, journal.config.node_id, rt.wall_ms());
+        let groups = Groups::new(groups, &journal.config, rt.wall_ms());
         let log_dir = Rc::new(LogDir::new(rt, dir, journal, groups, Rc::new(store)));
+        log_dir.backlog.set_space(log_dir.rt.space(&log_dir.dir).await?, log_dir.config());
         begin_writing(&log_dir, fresh).await?;
         log_dir.groups.borrow().check();
         log_dir.journal.check();
@@ -195,7 +199,7 @@ async fn begin_writing<R: Rt>(log_dir: &LogDir<R>, fresh: bool) -> Result<()> {
                         &log_dir.journal.dir,
                         1,
                         log_dir.config().journal_file_bytes,
-                        async |_| (),
+                        async |_| true,
                     )
                     .await?;
                     1

@@ -1,30 +1,67 @@
 //! The read path: batches by offset for consumers, and entries by index for Raft.
 //!
-//! A read tries the group's tail in memory first, then its segments. It never reads the journal and
-//! takes no lock, so it retries if retention or compaction removes a segment concurrently.
+//! A read tries the group's tail first: entries in memory, or spilled ones in the journal. Older
+//! entries are in segments. It takes no lock, so it retries if a flush, retention or compaction
+//! removes a file concurrently.
 
 use crate::{
     entry::Entry,
     error::{LogError, Result},
     log::Log,
     producers::Aborted,
+    spill,
     store::SEGMENT_TRIES,
+    tail::TailEntry,
     types::{ReadLimits, ReadOut},
 };
 use millpond_runtime::{GroupId, Index, Offset, Rt};
 
 impl<R: Rt> Log<R> {
-    /// Reads whole batches from `from` on, from memory or from segments. Empty at the high
+    /// Reads whole batches from `from` on, from memory, the journal or segments. Empty at the high
     /// watermark.
     pub async fn read(&self, group: GroupId, from: Offset, limits: ReadLimits) -> Result<ReadOut> {
-        let (mut from, end) = self.readable(group, from)?;
-        let limits = ReadLimits { end: limits.end.min(end), ..limits };
-        if from >= limits.end {
-            return Ok(ReadOut { batches: Vec::new(), next: from });
+        loop {
+            let (from, end) = self.readable(group, from)?;
+            let limits = ReadLimits { end: limits.end.min(end), ..limits };
+            if from >= limits.end {
+                return Ok(ReadOut { batches: Vec::new(), next: from });
+            }
+            if let Some(out) = self.read_tail(group, from, limits) {
+                return Ok(out);
+            }
+            let spilled = self.spilled_batches(group, from, limits);
+            if spilled.is_empty() {
+                return self.read_segments(group, from, limits).await;
+            }
+            let entries = spill::read(&self.log_dir, group, &spilled).await?;
+            if let Some(last) = spilled[..entries.len()].last() {
+                let batches = entries.into_iter().map(|entry| entry.payload).collect();
+                return Ok(ReadOut { batches, next: last.next_offset });
+            }
         }
-        if let Some(out) = self.read_tail(group, from, limits) {
-            return Ok(out);
-        }
+    }
+
+    /// Returns the spilled batches that a read from `from` begins with, if any.
+    fn spilled_batches(&self, group: GroupId, from: Offset, limits: ReadLimits) -> Vec<TailEntry> {
+        let groups = self.log_dir.groups.borrow();
+        let Some((tail, first)) =
+            groups.get(group).and_then(|g| Some((&g.tail, g.tail.holding(from)?.index)))
+        else {
+            return Vec::new();
+        };
+        tail.spilled_from(first, limits.bytes_max)
+            .take_while(|entry| entry.base_offset < limits.end)
+            .filter(|entry| entry.has_records())
+            .cloned()
+            .collect()
+    }
+
+    async fn read_segments(
+        &self,
+        group: GroupId,
+        mut from: Offset,
+        limits: ReadLimits,
+    ) -> Result<ReadOut> {
         let mut tries = SEGMENT_TRIES;
         loop {
             let Some(segments) = self.log_dir.store.get(group)? else {
@@ -86,8 +123,8 @@ impl<R: Rt> Log<R> {
             .map_or_else(Vec::new, |g| g.producers.aborted(from, end))
     }
 
-    /// Entries from `from` on, at least one and about `bytes_max` bytes of them, from memory or
-    /// from a segment. `None` if they are not here any more: trimmed, or compacted.
+    /// Entries from `from` on, at least one and about `bytes_max` bytes of them, from memory, the
+    /// journal or a segment. `None` if they are not here any more: trimmed, or compacted.
     pub async fn read_entries(
         &self,
         group: GroupId,
@@ -99,6 +136,13 @@ impl<R: Rt> Log<R> {
             if let Some(entries) = self.entries_in_memory(group, from, Index(u64::MAX), bytes_max) {
                 return Ok(Some(entries));
             }
+            let spilled = self.spilled_entries(group, from, bytes_max);
+            if !spilled.is_empty() {
+                match spill::read(&self.log_dir, group, &spilled).await? {
+                    entries if entries.is_empty() => continue,
+                    entries => return Ok(Some(entries)),
+                }
+            }
             let Some(segments) = self.log_dir.store.get(group)? else { return Ok(None) };
             match self
                 .log_dir
@@ -109,6 +153,19 @@ impl<R: Rt> Log<R> {
                 out => return out,
             }
         }
+    }
+
+    /// Returns about `bytes_max` bytes of spilled entries from `from` on, if that one is spilled.
+    pub(crate) fn spilled_entries(
+        &self,
+        group: GroupId,
+        from: Index,
+        bytes_max: usize,
+    ) -> Vec<TailEntry> {
+        let groups = self.log_dir.groups.borrow();
+        groups
+            .get(group)
+            .map_or_else(Vec::new, |g| g.tail.spilled_from(from, bytes_max).cloned().collect())
     }
 
     /// Entries from `from` up to `upto` (included), at least one and about `bytes_max` bytes of
@@ -125,15 +182,15 @@ impl<R: Rt> Log<R> {
         let g = groups.get(group)?;
         g.tail.entry(from)?;
         let before = Index(from.0.checked_sub(1)?);
-        Some(g.tail.range(before, upto, bytes_max).map(|e| e.entry.clone()).collect())
+        g.tail.range(before, upto, bytes_max).map(TailEntry::resident).collect()
     }
 
-    /// Returns the first index in memory, or the next index if the tail is empty. `None` if the
+    /// Returns the first index in memory, or the next index if there is none. `None` if the
     /// group is unknown.
     #[must_use]
     pub fn first_in_memory(&self, group: GroupId) -> Option<Index> {
         let groups = self.log_dir.groups.borrow();
         let g = groups.get(group)?;
-        Some(g.tail.first_index().unwrap_or(g.last_index.next()))
+        Some(g.tail.first_in_memory().unwrap_or(g.last_index.next()))
     }
 }

@@ -16,6 +16,7 @@ use crate::{
     log::Log,
     lsn::Lsn,
     replica::{HardState, MEMBERS_BYTES_MAX, Members, Replica},
+    spill::spill,
     types::Advance,
 };
 use bytes::Bytes;
@@ -81,6 +82,10 @@ impl<R: Rt> Log<R> {
         )?;
         if let Some(g) = self.log_dir.groups.borrow_mut().get_mut(group) {
             g.replicate(members).expect("checked above, with no await in between");
+            // A replica cannot refuse Raft's entries, which would never be flushed.
+            if let Some(corrupt) = g.flush_blocker() {
+                self.log_dir.store.damage.mark_damaged(group, &corrupt.error());
+            }
         }
         Ok(lsn)
     }
@@ -177,8 +182,8 @@ impl<R: Rt> Log<R> {
         Ok(lsn)
     }
 
-    /// Commits entries up to `index`, making the synced ones readable. Only `set_hard_state`
-    /// persists the commit index.
+    /// Commits entries up to `index`, making the synced ones readable. A flush or a spill may
+    /// persist the commit index, but never without the frames that precede this call.
     pub fn commit(&self, group: GroupId, index: Index) {
         let moved = self.log_dir.groups.borrow_mut().commit(
             group,
@@ -187,6 +192,7 @@ impl<R: Rt> Log<R> {
         );
         if let Some(high_watermark) = moved {
             self.log_dir.advanced(&[Advance { group, high_watermark }]);
+            spill(&self.log_dir);
             self.log_dir.after_commit(false);
         }
     }

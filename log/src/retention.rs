@@ -5,12 +5,13 @@
 //! offset to the other replicas.
 //!
 //! A segment is deleted whole once its newest record expires. The tail expires batch by batch, so a
-//! low-traffic group honours `retention.ms` without segments. A group is checked when its data is
+//! low-traffic group honours `retention.ms` without segments. By size, the tail is deleted in the
+//! segments that a flush would have formed. A group is checked when its data is
 //! about to expire ([`crate::deadlines`]).
 
 use crate::{
-    clock::millis, config::GroupConfig, deadlines::NEVER, segment::group::Sealed, tail::TailEntry,
-    types::Part,
+    clock::millis, config::GroupConfig, deadlines::NEVER, group::Group, segment::group::Sealed,
+    tail::TailEntry, types::Part,
 };
 use millpond_runtime::{GroupId, Offset};
 
@@ -66,8 +67,10 @@ pub(crate) struct LogSummary {
     pub(crate) sealed: Vec<Sealed>,
     /// The active segment.
     pub(crate) active: Option<Part>,
-    /// The first offset in memory: from there on the log is known batch by batch.
-    pub(crate) in_memory_from: Offset,
+    /// The first offset of the tail: from there on the log is known batch by batch.
+    pub(crate) tail_from: Offset,
+    /// The end and the bytes of each segment that a flush would seal; see [`future_segments`].
+    pub(crate) future: Vec<(Offset, u64)>,
     /// Bytes in all: segments, and what is not flushed yet.
     pub(crate) bytes: u64,
     /// Current log start offset.
@@ -127,7 +130,7 @@ pub(crate) fn decide(
     if let Some(retention_ms) = config.retention_ms.map(millis) {
         let late_ms = late_ms(config, retention_ms);
         // Prefer the tail, which has a time per batch instead of per segment.
-        let is_in_memory = log.in_memory_from <= start;
+        let is_in_memory = log.tail_from <= start;
         let segments =
             log.sealed.iter().map(Part::from).chain(log.active).filter(|_| !is_in_memory);
         for (part, late_ms) in
@@ -157,12 +160,34 @@ pub(crate) fn decide(
 /// remain, as Kafka does.
 fn by_size(log: &LogSummary, bytes_max: u64) -> Offset {
     let mut excess = log.bytes.saturating_sub(bytes_max);
-    let gone = log.sealed.iter().take_while(|segment| {
-        let goes = segment.bytes <= excess;
-        excess = excess.saturating_sub(segment.bytes);
+    let sealed = log.sealed.iter().map(|segment| (segment.next_offset, segment.bytes));
+    let gone = sealed.chain(log.future.iter().copied()).take_while(|(_, bytes)| {
+        let goes = *bytes <= excess;
+        excess = excess.saturating_sub(*bytes);
         goes
     });
-    gone.last().map_or(log.start, |last| last.next_offset.max(log.start))
+    gone.last().map_or(log.start, |(next_offset, _)| next_offset.max(log.start))
+}
+
+/// Returns the end and the bytes of each segment that flushing `group` would seal, as far as
+/// retention by size could delete them. The first one continues an active segment of
+/// `active_bytes`.
+pub(crate) fn future_segments(group: &Group, active_bytes: u64) -> Vec<(Offset, u64)> {
+    let (config, mut bytes) = (&group.config, active_bytes);
+    let all = active_bytes + group.unflushed_bytes() as u64;
+    let mut excess = config.retention_bytes.map_or(0, |max| all.saturating_sub(max));
+    let mut segments = Vec::new();
+    for entry in group.tail.in_files(0, u64::MAX).take_while(|e| e.index <= group.durable_index()) {
+        if excess < config.segment_bytes {
+            break;
+        }
+        bytes += entry.cost() as u64;
+        if bytes >= config.segment_bytes && entry.index > group.flushed.index {
+            segments.push((entry.next_offset, bytes));
+            excess = excess.saturating_sub(std::mem::take(&mut bytes));
+        }
+    }
+    segments
 }
 
 #[cfg(test)]

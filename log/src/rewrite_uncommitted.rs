@@ -20,6 +20,7 @@ use crate::{
     },
     log_dir::LogDir,
     replica::Truncation,
+    tail::TailEntry,
 };
 use millpond_batch::Header;
 use millpond_runtime::{GroupId, Index, Rt};
@@ -64,12 +65,12 @@ pub(crate) fn rewrite_uncommitted<R: Rt>(log_dir: &LogDir<R>, group: GroupId) ->
 fn plan_rewrite<R: Rt>(journal: &Journal<R>, groups: &Groups, group: GroupId) -> Option<Rewrite> {
     let g = groups.get(group)?;
     let committed = g.replica.as_ref()?.committed;
-    // Committed entries must be flushed first. In-flight entries must be synced first, because
-    // they may be acknowledged as soon as they are.
-    if g.flushed.index != committed || g.synced_index != g.last_index {
+    // Committed entries must be flushed first, unless they can stay in a retained file. In-flight
+    // entries must be synced first, because they may be acknowledged as soon as they are.
+    if (g.flushed.index != committed && !groups.is_deferred(g)) || g.synced_index != g.last_index {
         return None;
     }
-    let file = g.tail.entry(committed.next())?.file_seq;
+    let file = g.tail.entry(committed.next())?.location.file_seq;
     {
         let state = journal.state.borrow();
         let oldest = state.live.front()?.file.header.file_seq;
@@ -79,7 +80,7 @@ fn plan_rewrite<R: Rt>(journal: &Journal<R>, groups: &Groups, group: GroupId) ->
         }
     }
     let truncation = g.replica.as_ref()?.truncation(committed)?;
-    let entries =
-        g.tail.range(committed, Index(u64::MAX), usize::MAX).map(|e| e.entry.clone()).collect();
+    let uncommitted = g.tail.range(committed, Index(u64::MAX), usize::MAX);
+    let entries = uncommitted.map(TailEntry::resident).collect::<Option<_>>()?;
     Some(Rewrite { truncation, file, entries })
 }

@@ -42,16 +42,30 @@ pub struct LogStats {
     pub sync_latency_sum_us: u64,
     /// Memory of unflushed entries.
     pub tail_unflushed_bytes: u64,
+    /// Entries that are in no segment yet, in memory or not.
+    pub backlog_bytes: u64,
+    /// Of those, the payloads that are only in the journal.
+    pub spilled_bytes: u64,
+    /// Current limit of background disk work, per second.
+    pub background_rate: u64,
     /// Memory of cached, flushed entries.
     pub tail_cached_bytes: u64,
     /// Appended, not synced yet.
     pub unsynced_bytes: u64,
-    /// Journal files that hold commits.
+    /// Journal files that recovery would replay.
     pub files_live: u64,
+    /// Older journal files that are kept for their unflushed entries.
+    pub files_retained: u64,
+    /// Journal files that have been indexed and retained.
+    pub files_indexed: u64,
+    /// Disk space of all journal files, including the prepared and spare ones.
+    pub journal_disk_bytes: u64,
     /// Journal files prepared for use.
     pub files_prepared: u64,
-    /// Journal files written with zeros from scratch.
+    /// Journal files created.
     pub files_made: u64,
+    /// Of those, the files that bulk load left no time to fill with zeros.
+    pub files_unfilled: u64,
     /// Files created beyond the configured maximum to drain a full journal.
     pub files_extra: u64,
     /// Journal files used again.
@@ -66,6 +80,8 @@ pub struct LogStats {
     pub duplicates: u64,
     /// Reads answered from memory.
     pub reads_tail: u64,
+    /// Reads of spilled entries from the journal, for consumers, replicas and flushes.
+    pub reads_journal: u64,
     /// Reads answered from segments.
     pub reads_segments: u64,
 }

@@ -112,7 +112,29 @@ impl Flushed {
     }
 }
 
-/// Unit of expiry: a segment, or a batch in memory.
+/// Place of an entry's frame in the journal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Location {
+    /// The journal file.
+    pub file_seq: u64,
+    /// Byte of the file at which the frame begins.
+    pub position: u64,
+    /// Length of the payload, in bytes.
+    pub len: u32,
+    /// Stamp of the frame's commit, which the checksums of its sectors depend on.
+    pub stamp: u32,
+}
+
+/// A byte of the journal. Ordered as the journal is written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct JournalPosition {
+    /// The journal file.
+    pub file_seq: u64,
+    /// The byte in that file.
+    pub position: u64,
+}
+
+/// Unit of expiry: a segment, or a batch of the tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     /// The offset after its last record.

@@ -3,20 +3,36 @@
 use crate::{
     error::{LogError, Result},
     log::Log,
+    spill,
 };
-use millpond_runtime::{GroupId, Rt};
+use millpond_runtime::{GroupId, Index, Rt};
+
+/// Bytes of spilled entries that are verified at once.
+const VERIFY_BYTES: usize = 1 << 20;
 
 impl<R: Rt> Log<R> {
     /// Verifies every block of a group's segments, including trimmed ones that a flush may still
-    /// need.
+    /// need, and its spilled entries.
     ///
     /// # Errors
     ///
     /// If a block is unreadable or corrupt.
     pub async fn verify(&self, group: GroupId) -> Result<()> {
-        match self.log_dir.store.get(group)? {
-            Some(segments) => segments.verify().await,
-            None => Ok(()),
+        if let Some(segments) = self.log_dir.store.get(group)? {
+            segments.verify().await?;
+        }
+        let Some(end) = self.first_in_memory(group) else { return Ok(()) };
+        let mut from = Index(0);
+        loop {
+            let first =
+                self.log_dir.groups.borrow().get(group).and_then(|g| g.tail.first_unflushed());
+            from = from.max(first.unwrap_or(end));
+            let spilled = self.spilled_entries(group, from, VERIFY_BYTES);
+            if spilled.is_empty() || from >= end {
+                return Ok(());
+            }
+            let loaded = spill::load(&self.log_dir, group, &spilled).await?;
+            from = loaded.last().map_or(from, |last| last.index.next());
         }
     }
 

@@ -89,7 +89,7 @@ fn nothing_acked_is_lost() {
 }
 
 /// Events that a run of many seeds must cover.
-const EXPECTED: [&str; 28] = [
+const EXPECTED: [&str; 32] = [
     "acks",
     "checkpoints_in_steps",
     "closed",
@@ -102,16 +102,20 @@ const EXPECTED: [&str; 28] = [
     "damage_refused_in_last_commit",
     "disk_was_full",
     "duplicates",
+    "files_indexed",
     "files_recycled",
+    "files_unfilled",
     "groups_created",
     "groups_dropped",
     "halted_after_failed_io",
     "killed",
     "marks",
+    "reads_journal",
     "reads_segments",
     "reads_tail",
     "recovered_entries",
     "recovered_over_files",
+    "recovered_retained_files",
     "seals_for_compaction",
     "flushes",
     "torn_tail_cut",

@@ -257,7 +257,7 @@ fn bit_flip_in_the_last_acked_commit_is_reported_with_its_position() {
 #[test]
 fn torn_commit_is_discarded_and_earlier_ones_survive() {
     let (mut torn, mut lost, mut kept) = (0, 0, 0);
-    for seed in 0..300 {
+    for seed in 0..600 {
         let sim = Sim::new(seed);
         let log = log_with(&sim, 3);
         let polls = sim.node(NODE).polls();
@@ -521,7 +521,7 @@ fn stale_name_of_a_retired_file_is_recognized() {
 #[test]
 fn spare_file_with_two_names_is_used_once() {
     let mut had_two_names = 0;
-    for seed in 0..20 {
+    for seed in 0..60 {
         let sim = Sim::new(seed);
         let log = log_with(&sim, 1);
         let spares = || {

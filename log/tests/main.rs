@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
 mod age;
+mod backlog;
 mod checkpoint;
 mod collection;
 mod crash;

@@ -5,6 +5,7 @@
 //! One seed: `SEED=123 cargo test -p millpond-log --test integration replica:: -- --nocapture`.
 //! Many: `SEEDS=20000`.
 
+use crate::support::run::with_backlog;
 use crate::transactions;
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, Producer};
@@ -75,7 +76,7 @@ impl History {
 }
 
 fn config(sim: &Sim) -> LogConfig {
-    LogConfig {
+    let config = LogConfig {
         journal_file_bytes: 4096 * (24 + 8 * sim.below(4)),
         journal_files_max: 3 + sim.below(4) as usize,
         commit_bytes_max: 4096 * (2 + sim.below(4)) as usize,
@@ -89,7 +90,8 @@ fn config(sim: &Sim) -> LogConfig {
         checkpoint_groups_max: 4096 * sim.below(2) as usize,
         mark_after: Duration::from_micros(500),
         ..LogConfig::default()
-    }
+    };
+    if sim.below(2) == 0 { with_backlog(sim, config) } else { config }
 }
 
 fn entry(model: &Model, index: u64, term: u64, kind: EntryKind, fill: usize) -> Entry {

@@ -5,6 +5,7 @@
 //! One seed: `SEED=123 cargo test -p millpond-log --test integration snapshot:: -- --nocapture`.
 //! Many: `SEEDS=20000`.
 
+use crate::support::run::with_backlog;
 use crate::transactions;
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, Producer};
@@ -32,7 +33,7 @@ const OTHER: GroupId = GroupId(10);
 const LOG_DIR: &str = "/data/core-00";
 
 fn config(sim: &Sim) -> LogConfig {
-    LogConfig {
+    let config = LogConfig {
         journal_file_bytes: 4096 * (24 + 8 * sim.below(4)),
         journal_files_max: 3 + sim.below(4) as usize,
         commit_bytes_max: 4096 * (2 + sim.below(4)) as usize,
@@ -48,7 +49,12 @@ fn config(sim: &Sim) -> LogConfig {
         maintain_every: Duration::from_millis(20),
         open_segments_max: 1 + sim.below(8) as usize,
         ..LogConfig::default()
+    };
+    if sim.below(2) == 0 {
+        return config;
     }
+    // The tail must hold the uncommitted entries.
+    LogConfig { tail_bytes_max: config.tail_bytes_max, ..with_backlog(sim, config) }
 }
 
 /// The agreed log of all replicas so far.
@@ -647,8 +653,9 @@ fn run(seed: u64) -> (u64, u64, u64) {
             (open(&sim, TARGET, &configs.1), Rc::clone(&reference), Rc::clone(&expected));
         sim.block_on(TARGET, |rt| prepare(rt, log, known, old)).unwrap();
         let (log, known) = (source.clone(), Rc::clone(&reference));
+        let sent = sim.block_on(SOURCE, |rt| advance_source(rt, log, known, piece));
         let sent =
-            Rc::new(sim.block_on(SOURCE, |rt| advance_source(rt, log, known, piece)).unwrap());
+            Rc::new(sent.unwrap_or_else(|stopped| panic!("{stopped}: {:?}", source.stats())));
         files += sent.files.len() as u64;
         expected.installed.set(false);
         expected.done.set(false);

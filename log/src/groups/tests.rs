@@ -1,31 +1,63 @@
 use super::*;
-use crate::{
-    config::GroupConfig,
-    entry::{Entry, EntryKind},
-};
+use crate::entry::EntryKind;
 use bytes::Bytes;
 use millpond_runtime::Term;
 use proptest::prelude::*;
 
 const PAYLOAD: usize = 50;
 
+fn location(file_seq: u64) -> Location {
+    Location { file_seq, len: PAYLOAD as u32, ..Location::default() }
+}
+
+fn start_of(file_seq: u64) -> JournalPosition {
+    JournalPosition { file_seq, position: 0 }
+}
+
 fn push(groups: &mut Groups, id: u64, file: u64) {
-    let cost = PAYLOAD + crate::tail::ENTRY_OVERHEAD_BYTES;
-    let _ = groups.push(GroupId(id), cost, |g| {
-        let (index, base) = (g.last_index.next(), g.end_offset);
-        g.last_index = index;
-        g.end_offset = base.plus(1);
-        let payload = Bytes::from(vec![0; PAYLOAD]);
-        let entry =
-            Entry { index, term: Term(1), kind: EntryKind::Batch, base_offset: base, payload };
+    let _ = groups.push(GroupId(id), |g| {
+        let (index, base_offset) = (g.last_index.next(), g.end_offset);
+        (g.last_index, g.end_offset) = (index, base_offset.plus(1));
         g.tail.push(TailEntry {
-            entry,
-            next_offset: base.plus(1),
+            index,
+            term: Term(1),
+            kind: EntryKind::Batch,
+            base_offset,
+            next_offset: g.end_offset,
             max_timestamp: 0,
             arrived_ms: 0,
-            file_seq: file,
+            location: location(file),
+            payload: Some(Bytes::from(vec![0; PAYLOAD])),
         });
     });
+}
+
+/// Returns groups that defer the flush of the entries of `push`.
+fn deferring() -> Groups {
+    let config = LogConfig { deferred_entry_bytes_min: PAYLOAD, ..LogConfig::default() };
+    Groups::new(BTreeMap::new(), &config, 0)
+}
+
+#[test]
+fn deferred_groups_spill_in_turns_what_is_durable_and_written() {
+    let mut groups = deferring();
+    let compacted = GroupConfig { compact: true, ..GroupConfig::default() };
+    for (id, config) in [(1, GroupConfig::default()), (2, GroupConfig::default()), (3, compacted)] {
+        groups.insert(Group::new(GroupId(id), config));
+        [1, 1, 2].into_iter().for_each(|file| push(&mut groups, id, file));
+        sync(&mut groups, id, 1);
+        push(&mut groups, id, 2);
+    }
+    assert_eq!((groups.next_ready(), groups.next_ready()), (Some(GroupId(3)), None));
+    let mut spill = |file_seq| -> Vec<_> {
+        std::iter::from_fn(|| groups.spill_next(start_of(file_seq)))
+            .map(|(id, to)| (id.0, to.0))
+            .collect()
+    };
+    assert_eq!(spill(2), [(1, 1), (2, 1), (1, 2), (2, 2)]);
+    assert_eq!(spill(3), [(1, 3), (2, 3)], "the last entries are not synced");
+    assert_eq!(groups.usage().spilled, 6 * PAYLOAD);
+    groups.check();
 }
 
 fn sync(groups: &mut Groups, id: u64, threshold_bytes: usize) {
@@ -102,11 +134,8 @@ fn only_synced_entries_are_flushed() {
     push(&mut groups, 1, 1);
     sync(&mut groups, 1, 1);
     push(&mut groups, 1, 1);
-    let indexes: Vec<u64> = groups
-        .flushable(GroupId(1), Index(u64::MAX), 10_000)
-        .iter()
-        .map(|e| e.entry.index.0)
-        .collect();
+    let indexes: Vec<u64> =
+        groups.flushable(GroupId(1), Index(u64::MAX), 10_000).iter().map(|e| e.index.0).collect();
     assert_eq!(indexes, [1]);
 }
 
@@ -117,6 +146,8 @@ enum Op {
     Release(u64, u64),
     Trim(u64, u64),
     Evict(usize),
+    Spill,
+    Compact(u64, bool),
     Remove(u64),
     Roll,
 }
@@ -129,6 +160,8 @@ fn op() -> impl Strategy<Value = Op> {
         2 => (id.clone(), 0u64..20).prop_map(|(g, i)| Op::Release(g, i)),
         1 => (id.clone(), 0u64..20).prop_map(|(g, o)| Op::Trim(g, o)),
         1 => (0usize..2000).prop_map(Op::Evict),
+        2 => Just(Op::Spill),
+        1 => (id.clone(), any::<bool>()).prop_map(|(g, on)| Op::Compact(g, on)),
         1 => id.prop_map(Op::Remove),
         1 => Just(Op::Roll),
     ]
@@ -137,7 +170,7 @@ fn op() -> impl Strategy<Value = Op> {
 proptest! {
     #[test]
     fn accounting_stays_consistent(ops in proptest::collection::vec(op(), 0..80)) {
-        let mut groups = Groups::default();
+        let mut groups = deferring();
         let mut file = 1;
         for op in ops {
             match op {
@@ -156,11 +189,15 @@ proptest! {
                 Op::Trim(id, start) => groups.trim(GroupId(id), Offset(start)),
                 Op::Evict(bytes) => {
                     groups.evict_to(bytes);
-                    prop_assert!(groups.cached_bytes() <= bytes);
+                    prop_assert!(groups.usage().cached <= bytes);
                 }
                 Op::Remove(id) => {
                     groups.remove(GroupId(id));
                     groups.forget(GroupId(id));
+                }
+                Op::Spill => _ = groups.spill_next(start_of(file + 1)),
+                Op::Compact(id, compact) => {
+                    groups.alter(GroupId(id), GroupConfig { compact, ..GroupConfig::default() });
                 }
                 Op::Roll => file += 1,
             }
@@ -174,10 +211,9 @@ fn truncated_entries_pin_their_file_until_synced() {
     let mut groups = Groups::default();
     let replica = Some(Box::new(crate::replica::Replica::new(Bytes::new())));
     groups.insert(Group { replica, ..Group::new(GroupId(1), GroupConfig::default()) });
-    let cost = PAYLOAD + crate::tail::ENTRY_OVERHEAD_BYTES;
     for file in [3, 4] {
-        groups.push(GroupId(1), cost, |g| {
-            g.push(Term(1), Bytes::from(vec![0; PAYLOAD]), None, file, 0)
+        groups.push(GroupId(1), |g| {
+            g.push(Term(1), Bytes::from(vec![0; PAYLOAD]), None, location(file), 0)
         });
     }
     let gone = groups
@@ -188,7 +224,7 @@ fn truncated_entries_pin_their_file_until_synced() {
     groups.truncate(GroupId(1), &gone, file.expect("nothing is flushed"));
     groups.check();
     assert_eq!(
-        (file, groups.needed_file(), groups.unflushed_bytes()),
+        (file, groups.needed_file(), groups.usage().unflushed_memory()),
         (Some(3), Some(3), 0),
         "a crash now would bring them back"
     );

@@ -3,9 +3,9 @@
 
 use super::{
     format::{COMMIT_HEADER_BYTES, CommitHeader, FRAME_HEAD_BYTES, FrameHead, commit_disk_len},
-    sector::{CONTENT_BYTES, SECTOR_BYTES, Seal},
+    sector::{CONTENT_BYTES, SECTOR_BYTES, Seal, disk_offset},
 };
-use crate::lsn::Lsn;
+use crate::{lsn::Lsn, types::Location};
 use millpond_runtime::{GroupId, Index, IoBuf, Offset};
 
 /// Position up to which a group's log is synced once the commit completes.
@@ -93,6 +93,16 @@ impl<B: IoBuf> JournalBatch<B> {
     /// Bytes it would take on disk with one more frame of this payload.
     pub(crate) fn disk_len_with(&self, payload_len: usize) -> u64 {
         commit_disk_len(self.body_len() + FRAME_HEAD_BYTES + payload_len)
+    }
+
+    /// Returns the location that the next frame gets if it has this payload.
+    pub(crate) fn next_location(&self, payload_len: usize) -> Location {
+        Location {
+            file_seq: self.file_seq,
+            position: self.position + disk_offset(COMMIT_HEADER_BYTES + self.body_len) as u64,
+            len: payload_len as u32,
+            stamp: self.seal.stamp,
+        }
     }
 
     /// Moves the contents into a larger buffer.

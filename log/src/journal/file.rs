@@ -1,21 +1,23 @@
-//! Names and lifecycle of journal files: zero-filled, prepared, retired, recycled.
+//! Names and lifecycle of journal files: prepared, live, perhaps retained, retired, recycled.
 //!
 //! | name | what |
 //! |---|---|
-//! | `NNNNNNNN.jnl` | live or prepared: its header is valid, synced and has the same number |
-//! | `NNNNNNNN.spare` | fully written, not in use; its header is marked unused or ignored |
+//! | `NNNNNNNN.jnl` | prepared, live or retained: its header is valid, synced and has this number |
+//! | `NNNNNNNN.spare` | fully allocated, not in use; its header is marked unused or ignored |
 //! | `*.tmp` | being created; removed at startup |
 //!
-//! A file is zero-filled before it is renamed into use, so a commit never allocates: it cannot hit
-//! a full disk, and its sync records no new extents. A retired file is renamed and the directory
+//! A file is allocated before it is renamed into use, so a commit cannot hit a full disk. It is
+//! also zero-filled, so that a sync records no new extents, unless the load is bulk: large commits
+//! hardly gain from that, and the zeros would double the bytes written.
+//!
+//! A retired file is renamed and the directory
 //! synced before its contents change, so every `.jnl` file left by a crash is intact.
 //!
 //! After a failed directory sync, a rename may be visible but never become durable, and later syncs
 //! do not report that. The next power loss restores the old name of a file that may have been
 //! reused since. An unused file is therefore [marked](mark) in its header after the rename, and
 //! startup marks all spare files again. Recovery removes a stale name, which it recognizes by that
-//! mark, or by a header with a different number and a nonce also found under another name. another
-//! name has, too, and removes it.
+//! mark, or by a header with a different number and a nonce also found under another name.
 
 use super::format::{FIRST_COMMIT, FileHeader, NOT_IN_USE};
 use crate::error::Result;
@@ -26,7 +28,7 @@ use std::{
 };
 
 /// Size of each zero-fill write, which bounds the delay for concurrent writers.
-const ZEROS_AT_ONCE: u64 = 256 << 10;
+pub(crate) const ZEROS_AT_ONCE: u64 = 256 << 10;
 
 /// An open live or prepared journal file.
 pub struct JournalFile<R: Rt> {
@@ -82,38 +84,40 @@ pub fn spare_name(seq: u64) -> String {
     format!("{seq:08}.spare")
 }
 
-/// Creates a zero-filled spare file. Awaits `throttle` with the bytes written so far before each
-/// write. Removes the file if writing fails.
+/// Creates a spare file, which is durable once it is prepared. Returns whether it is zero-filled.
+///
+/// Awaits `may_fill` with the bytes written so far before each write of zeros, and only allocates
+/// the rest once that returns false. Removes the file on failure.
 pub async fn make_spare<R: Rt>(
     rt: &R,
     dir: &Path,
     seq: u64,
     len: u64,
-    throttle: impl AsyncFn(u64),
-) -> Result<()> {
+    may_fill: impl AsyncFn(u64) -> bool,
+) -> Result<bool> {
     let tmp = dir.join(format!("{seq:08}.tmp"));
-    let made = write_zeros(rt, &tmp, len, throttle).await;
-    if let Err(error) = made {
-        // Free the space in case the disk is full. If this fails too, the next startup removes the
-        // file.
-        let _ = rt.remove(&tmp).await;
-        return Err(error);
-    }
+    let is_filled = match create(rt, &tmp, len, may_fill).await {
+        Ok(is_filled) => is_filled,
+        Err(error) => {
+            // Free the space in case the disk is full. If this fails too, the next startup removes
+            // the file.
+            let _ = rt.remove(&tmp).await;
+            return Err(error);
+        }
+    };
     rt.rename(&tmp, &spare_path(dir, seq)).await?;
-    rt.sync_dir(dir).await?;
-    Ok(())
+    Ok(is_filled)
 }
 
-async fn write_zeros<R: Rt>(
+async fn create<R: Rt>(
     rt: &R,
     path: &Path,
     len: u64,
-    throttle: impl AsyncFn(u64),
-) -> Result<()> {
+    may_fill: impl AsyncFn(u64) -> bool,
+) -> Result<bool> {
     let file = rt.open(path, Open::Create).await?;
     let mut at = 0;
-    while at < len {
-        throttle(at).await;
+    while at < len && may_fill(at).await {
         let piece = ZEROS_AT_ONCE.min(len - at) as usize;
         let mut buf = file.buf(piece);
         buf.put_zeros(piece);
@@ -121,9 +125,11 @@ async fn write_zeros<R: Rt>(
         at += piece as u64;
         rt.yield_if_needed().await;
     }
-    file.sync().await?;
+    if at < len {
+        file.allocate(len).await?;
+    }
     file.close().await?;
-    Ok(())
+    Ok(at == len)
 }
 
 /// Turns a spare file into journal file `header.file_seq`: writes the header, then renames. Durable
@@ -149,26 +155,41 @@ pub async fn prepare<R: Rt>(
     Ok(JournalFile { header, path, file })
 }
 
-/// Marks a spare file's header as unused, in case an old name reappears. Durable on return.
+/// Marks a spare file's header as unused, in case an old name reappears, and removes its index.
+/// Durable on return.
 pub async fn mark<R: Rt>(rt: &R, dir: &Path, spare: u64, header: FileHeader) -> Result<()> {
     let file = rt.open(&spare_path(dir, spare), Open::ReadWrite).await?;
     let mut block = file.buf(BLOCK_BYTES);
     block.put(&FileHeader { file_seq: NOT_IN_USE, ..header }.encode());
     block.pad_to_block();
     file.write_at(0, block).await?;
+    if file.len().await? > header.file_len {
+        // A file that has its header but no index would count as live.
+        file.sync().await?;
+        file.truncate(header.file_len).await?;
+    }
     file.sync().await?;
     file.close().await?;
     Ok(())
 }
 
-/// Retires a live file: renames it, then marks its header as unused. Durable on return.
-pub async fn retire<R: Rt>(rt: &R, dir: &Path, file: Rc<JournalFile<R>>) -> Result<u64> {
+/// Closes a file, unless a read still uses it. Returns its header.
+pub async fn close<R: Rt>(file: Rc<JournalFile<R>>) -> Result<FileHeader> {
     let header = file.header;
-    let seq = header.file_seq;
     if let Some(file) = Rc::into_inner(file) {
         file.file.close().await?;
     }
-    rt.rename(&journal_path(dir, seq), &spare_path(dir, seq)).await?;
+    Ok(header)
+}
+
+/// Retires a file: renames it, then marks its header as unused. Durable on return.
+pub async fn retire<R: Rt>(rt: &R, dir: &Path, header: FileHeader) -> Result<u64> {
+    let seq = header.file_seq;
+    match rt.rename(&journal_path(dir, seq), &spare_path(dir, seq)).await {
+        // An earlier attempt has failed after the rename.
+        Err(error) if error.is_not_found() => {}
+        renamed => renamed?,
+    }
     rt.sync_dir(dir).await?;
     mark(rt, dir, seq, header).await?;
     Ok(seq)

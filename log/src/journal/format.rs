@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! file      | block 0: file header | commit | commit | ... | stale data or zeros |
+//!           | index, after `file len` and only in a retained file: see [`super::index`] |
 //!
 //! file header, 64 B, the rest of the block zeros
 //!   0      4         8            16        24    26         32         40
@@ -37,7 +38,7 @@
 //! valid header proves that **everything before it was synced**. When the journal goes idle, an
 //! empty commit (a sync marker) provides that proof for the last one.
 //!
-//! Written by `writer`, read by `recovery` and `inspect`.
+//! Written by `writer`, read by `recovery`, `read` and `inspect`.
 
 use super::sector::{self, Seal};
 use bytes::BufMut;
@@ -45,7 +46,7 @@ use millpond_runtime::{GroupId, Index, Term, codec::Reader, limits::BLOCK_BYTES}
 
 pub use crate::{
     error::FormatError,
-    types::{Flushed, SegmentMark},
+    types::{Flushed, Location, SegmentMark},
 };
 
 /// The first bytes of a journal file.
@@ -170,6 +171,17 @@ impl CommitHeader {
         commit_disk_len(self.body_len as usize)
     }
 
+    /// Returns the location of a frame of this commit, which is in file `file_seq`.
+    #[must_use]
+    pub fn locate(&self, file_seq: u64, frame: &Frame<'_>) -> Location {
+        Location {
+            file_seq,
+            position: self.position + sector::disk_offset(COMMIT_HEADER_BYTES + frame.at) as u64,
+            len: frame.payload.len() as u32,
+            stamp: self.stamp,
+        }
+    }
+
     /// Encodes the header. The last four bytes are its CRC, the next commit's `prev_crc`.
     #[must_use]
     pub fn encode(&self) -> [u8; COMMIT_HEADER_BYTES] {
@@ -265,6 +277,8 @@ pub enum FrameKind {
     /// Every group has its state in the file numbered `index` or a later one. Payload: number of
     /// groups.
     StepsEnd = 15,
+    /// A replica's entries up to `index` are committed, so recovery need not keep them in memory.
+    CommitIndex = 16,
 }
 
 impl FrameKind {
@@ -285,6 +299,7 @@ impl FrameKind {
             13 => Self::Install,
             14 => Self::StepsBegin,
             15 => Self::StepsEnd,
+            16 => Self::CommitIndex,
             _ => return invalid(format!("frame kind {kind} is not known")),
         })
     }

@@ -6,11 +6,11 @@ use super::{
     format::FileHeader,
 };
 use crate::error::Result;
-use millpond_runtime::Rt;
+use millpond_runtime::{Nanos, Rt};
 use std::rc::Rc;
 
-/// Number of prepared files to keep ready.
-const PREPARED_TARGET: usize = 1;
+/// Under bulk load, the maximum number of files divided by this is kept prepared, instead of one.
+const BULK_PREPARED_DIVISOR: usize = 5;
 
 impl<R: Rt> Journal<R> {
     /// Records that a live file's checkpoint is complete and synced.
@@ -24,25 +24,20 @@ impl<R: Rt> Journal<R> {
         self.files.notify_one();
     }
 
-    /// Takes the oldest live file if all its entries are flushed or removed and recovery can start
-    /// from a later file.
-    pub(crate) fn take_free(&self, needed: Option<u64>) -> Option<Rc<JournalFile<R>>> {
-        let mut state = self.state.borrow_mut();
-        let seq = state.live.front()?.file.header.file_seq;
-        let base = state.live.iter().rev().find(|live| live.checkpointed)?.file.header.file_seq;
-        if seq < base && needed.is_none_or(|needed| seq < needed) {
-            return state.live.pop_front().map(|live| live.file);
-        }
-        None
+    /// Returns the oldest live file if recovery can start from a later one.
+    pub(crate) fn oldest_if_superseded(&self) -> Option<Rc<JournalFile<R>>> {
+        let state = self.state.borrow();
+        let is_superseded = state.live.iter().skip(1).any(|live| live.checkpointed);
+        state.live.front().filter(|_| is_superseded).map(|live| live.file.clone())
     }
 
-    /// Whether only the lack of a newer checkpoint keeps the oldest file live.
-    pub(crate) fn wants_checkpoint(&self, needed: Option<u64>) -> bool {
-        let state = self.state.borrow();
-        let oldest = state.live.front().map_or(state.file_seq, |live| live.file.header.file_seq);
-        state.in_steps
-            && oldest < needed.unwrap_or(state.file_seq)
-            && !state.live.iter().skip(1).any(|live| live.checkpointed)
+    /// Whether the oldest live file is complete, and needs a newer checkpoint to be superseded.
+    pub(crate) fn lacks_checkpoint(&self) -> bool {
+        let is_complete = {
+            let state = self.state.borrow();
+            state.in_steps && state.live.len() > 1
+        };
+        is_complete && self.oldest_if_superseded().is_none()
     }
 
     /// Prepares the next file from a spare one.
@@ -66,13 +61,15 @@ impl<R: Rt> Journal<R> {
     }
 
     /// Whether another file is to be prepared, and where from.
-    pub(crate) fn wanted(&self) -> Want {
+    pub(crate) fn wanted(&self, now: Nanos) -> Want {
         let state = self.state.borrow();
+        let for_bulk = self.config.journal_files_max / BULK_PREPARED_DIVISOR;
+        let target = if state.load.is_bulk(now) { for_bulk.max(1) } else { 1 };
         // Allow an extra file when space for control frames runs out; otherwise the journal could
         // never be drained.
         let starved = state.prepared.is_empty()
             && state.file_len - state.position < self.config.control_reserve_bytes() / 2;
-        if state.prepared.len() >= PREPARED_TARGET {
+        if state.prepared.len() >= target {
             Want::Nothing
         } else if let Some(spare) = state.spares.first() {
             Want::Reuse(*spare)

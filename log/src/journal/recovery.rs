@@ -10,15 +10,17 @@
 //! the journal was never synced, and the last file is discarded if its opening is incomplete.
 //! Commit numbers continue across files. The journal ends where the next number is missing and no
 //! later commit proves that it was synced.
+//!
+//! Files are retained oldest first, so the newest file with a valid [`super::index`] and all files
+//! before it are retained. Only their headers and indexes are read.
 
 use super::{
-    file::{JournalFile, Name, journal_path, parse_name, retire, spare_path},
-    format::{
-        COMMIT_HEADER_BYTES, CommitHeader, FIRST_COMMIT, FileHeader, FormatError, Frames,
-        NOT_IN_USE,
-    },
+    file::{JournalFile, Name, close, journal_path, parse_name, retire, spare_path},
+    format::{CommitHeader, FIRST_COMMIT, FileHeader, FormatError, Frames, NOT_IN_USE},
+    index,
     replay::Replay,
-    sector::{SECTOR_BYTES, clear_stamps, disk_offset},
+    retained::RetainedFile,
+    sector::{SECTOR_BYTES, clear_stamps},
     walk::{Chain, Fault, Probe, Proof, find_proof, probe, read_body},
 };
 use crate::{
@@ -51,6 +53,8 @@ pub struct TornTail {
 pub struct RecoveredJournal<R: Rt> {
     /// Files that hold commits, oldest first, each with whether recovery can begin with it.
     pub live: Vec<(Rc<JournalFile<R>>, bool)>,
+    /// Earlier files that are kept for their unflushed entries.
+    pub retained: Vec<RetainedFile>,
     /// Later files without commits.
     pub prepared: Vec<Rc<JournalFile<R>>>,
     /// Files to be used again.
@@ -127,9 +131,10 @@ struct End {
 /// Reads the whole journal. Nothing on disk is changed but names.
 pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<RecoveredJournal<R>> {
     let (seqs, spares) = list(rt, dir).await?;
-    let mut files = open_all(rt, dir, &seqs, &spares, config).await?;
+    let (retained, mut files) = open_all(rt, dir, &seqs, &spares, config).await?;
     let mut found = RecoveredJournal {
         live: Vec::new(),
+        retained: Vec::new(),
         prepared: Vec::new(),
         spares,
         position: FIRST_COMMIT,
@@ -145,7 +150,7 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Re
     if base.header.file_seq > 1 {
         found.chain.next_seq = first_seq(base).await?;
     }
-    let (end, before_last) = walk_files(&files, &mut found).await?;
+    let (end, before_last) = walk_files(&files, &mut found, config).await?;
     ensure_no_later_commit(&files, &end, &found.chain).await?;
     let without = found.live.iter().position(|(_, checkpointed)| !checkpointed);
     let cut_short = without.is_some_and(|i| i > 0 && i + 1 == found.live.len());
@@ -175,7 +180,21 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Re
         *checkpointed = Some(file.header.file_seq) <= newest_checkpoint;
     }
     found.in_steps = found.replay.in_steps();
+    for &seq in retained.iter().rev() {
+        let file = restore(open(rt, dir, seq, config).await?, &mut found.replay).await?;
+        found.retained.push(file);
+    }
     Ok(found)
+}
+
+/// Adds the unflushed entries of a retained file to the groups.
+async fn restore<R: Rt>(file: JournalFile<R>, replay: &mut Replay) -> Result<RetainedFile> {
+    let (header, end) = (file.header, file.header.file_len);
+    let runs = index::read(&file).await?;
+    let runs = runs.ok_or_else(|| corrupt(&file.path, end, 0, "the index is missing".into()))?;
+    let groups = replay.restore(runs).map_err(|error| malformed(&file, end, 0, &error))?;
+    file.file.close().await?;
+    Ok(RetainedFile { header, groups })
 }
 
 /// Retires the last file, whose checkpoint was interrupted by a crash, and the prepared files after
@@ -194,7 +213,7 @@ async fn discard_last_file<R: Rt>(
     for file in
         last.into_iter().chain(found.prepared.drain(..)).collect::<Vec<_>>().into_iter().rev()
     {
-        found.spares.insert(retire(rt, dir, file).await?);
+        found.spares.insert(retire(rt, dir, close(file).await?).await?);
     }
     (found.position, found.chain) = before;
     found.discarded_file = true;
@@ -239,6 +258,7 @@ pub async fn invalidate_torn<R: Rt>(found: &RecoveredJournal<R>) -> Result<()> {
 async fn walk_files<R: Rt>(
     files: &[Rc<JournalFile<R>>],
     found: &mut RecoveredJournal<R>,
+    config: &LogConfig,
 ) -> Result<(End, (u64, Chain))> {
     let mut i = 0;
     let mut before_last = (found.position, found.chain);
@@ -247,7 +267,7 @@ async fn walk_files<R: Rt>(
         let before = (found.position, found.chain);
         let mut window = Windowed::new(file);
         found.replay.begin_file(file.header.file_seq, i == 0);
-        let (position, suspect) = walk(&mut window, found).await?;
+        let (position, suspect) = walk(&mut window, found, config).await?;
         found.bytes += window.read;
         if position > FIRST_COMMIT {
             found.live.push((file.clone(), found.replay.checkpointed()));
@@ -281,6 +301,7 @@ async fn walk_files<R: Rt>(
 async fn walk<R: Rt>(
     window: &mut Windowed<'_, R>,
     found: &mut RecoveredJournal<R>,
+    config: &LogConfig,
 ) -> Result<(u64, Option<CommitHeader>)> {
     let file = window.file;
     let mut position = FIRST_COMMIT;
@@ -316,12 +337,11 @@ async fn walk<R: Rt>(
         for frame in Frames::new(&body) {
             let frame =
                 frame.map_err(|error| malformed(file, position, header.disk_len(), &error))?;
-            let applied = found.replay.apply(&frame);
-            applied.map_err(|error| {
-                let at = position + disk_offset(COMMIT_HEADER_BYTES + frame.at) as u64;
-                malformed(file, at, frame.payload.len() as u64, &error)
-            })?;
+            let at = header.locate(file.header.file_seq, &frame);
+            let applied = found.replay.apply(&frame, at);
+            applied.map_err(|error| malformed(file, at.position, at.len.into(), &error))?;
         }
+        found.replay.limit_memory(config);
         found.chain = Chain { next_seq: found.chain.next_seq + 1, prev_crc: Some(crc) };
         found.commits += 1;
         position += header.disk_len();
@@ -447,27 +467,39 @@ async fn first_seq<R: Rt>(base: &JournalFile<R>) -> Result<u64> {
     }
 }
 
-/// Opens the journal files, removes stale names and checks that the numbers are consecutive.
+/// Returns the numbers of the retained files, and the open later files. Removes stale names.
 async fn open_all<R: Rt>(
     rt: &R,
     dir: &Path,
     seqs: &[u64],
     spares: &BTreeSet<u64>,
     config: &LogConfig,
-) -> Result<Vec<Rc<JournalFile<R>>>> {
-    let (mut files, mut others) = (Vec::new(), Vec::new());
-    for &seq in seqs {
+) -> Result<(Vec<u64>, Vec<Rc<JournalFile<R>>>)> {
+    let (mut retained, mut files, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    let mut nonces = BTreeSet::new();
+    for &seq in seqs.iter().rev() {
         let file = open(rt, dir, seq, config).await?;
-        if file.header.file_seq == seq {
-            files.push(Rc::new(file));
-        } else {
+        if file.header.file_seq != seq {
             others.push((seq, file));
+            continue;
         }
+        nonces.insert(file.header.nonce);
+        if retained.is_empty() {
+            if !matches!(index::read(&file).await, Ok(Some(_))) {
+                files.push(Rc::new(file));
+                continue;
+            }
+            // The process may have died between writing the index and syncing it.
+            file.file.sync().await?;
+        }
+        retained.push(seq);
+        file.file.close().await?;
     }
+    retained.reverse();
+    files.reverse();
     for (seq, JournalFile { header, path, file }) in others {
         file.close().await?;
-        let known = header.file_seq == NOT_IN_USE
-            || files.iter().any(|file| file.header.nonce == header.nonce);
+        let known = header.file_seq == NOT_IN_USE || nonces.contains(&header.nonce);
         if !known && !is_spare(rt, dir, spares, header.nonce).await? {
             return Err(LogError::Foreign {
                 file: path,
@@ -481,19 +513,30 @@ async fn open_all<R: Rt>(
         rt.remove(&path).await?;
         rt.sync_dir(dir).await?;
     }
-    for pair in files.windows(2) {
+    ensure_consecutive(dir, retained.last().copied(), &files).await?;
+    Ok((retained, files))
+}
+
+/// Fails if a file is missing between the live files, or all of them are after a `retained` one.
+async fn ensure_consecutive<R: Rt>(
+    dir: &Path,
+    retained: Option<u64>,
+    files: &[Rc<JournalFile<R>>],
+) -> Result<()> {
+    if let (Some(retained), []) = (retained, files) {
+        let what = format!("the journal files after file {retained} are missing");
+        return Err(corrupt(dir, 0, 0, what));
+    }
+    for (n, pair) in files.windows(2).enumerate() {
         let (one, next) = (pair[0].header.file_seq, pair[1].header.file_seq);
         if next != one + 1 {
-            let missing = journal_path(dir, one + 1);
-            return Err(corrupt(
-                &missing,
-                0,
-                0,
-                format!("journal file is missing between files {one} and {next}"),
-            ));
+            // The gap is legal after a retained file, so a damaged index is the likelier cause.
+            index::read(&files[n]).await?;
+            let what = format!("journal file is missing between files {one} and {next}");
+            return Err(corrupt(&journal_path(dir, one + 1), 0, 0, what));
         }
     }
-    Ok(files)
+    Ok(())
 }
 
 /// Whether a spare file has this nonce, because it was being prepared or has been retired.

@@ -2,23 +2,30 @@
 //!
 //! Recovery passes in the frames of all live files in order, starting with the checkpoint of the
 //! oldest. An inconsistent frame, such as an index gap or an unknown group, is reported as
-//! corruption that the checksums missed.
+//! corruption that the checksums missed. The indexes of the retained files then supply the
+//! unflushed entries that precede the oldest live file.
 
 use super::{
     checkpoint::{decode_config, decode_group, encode_group},
-    format::{Flushed, FormatError, Frame, FrameKind},
+    format::{Flushed, FormatError, Frame, FrameKind, Location},
+    index::Run,
 };
 use crate::{
     clock::UNKNOWN_MS,
+    config::LogConfig,
     entry::EntryKind,
     group::Group,
     producers::check_producer,
     replica::{HardState, Members, Replica, Truncation},
+    usage::Usage,
 };
 use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_runtime::{GroupId, Offset, codec::Reader};
 use std::collections::BTreeMap;
+
+/// Memory is checked whenever the tail's limit divided by this has been read.
+const MEMORY_CHECKS: usize = 8;
 
 /// State of a journal replay.
 #[derive(Debug, Default)]
@@ -36,6 +43,8 @@ pub struct Replay {
     /// The newest file in which a complete checkpoint starts. Until then, groups may be missing.
     newest_checkpoint: Option<u64>,
     in_steps: bool,
+    /// Bytes of entries read since the last check of the memory limit.
+    unchecked_bytes: usize,
 }
 
 fn invalid<T>(what: String) -> Result<T, FormatError> {
@@ -69,8 +78,8 @@ impl Replay {
         self.in_steps
     }
 
-    /// Applies the next frame.
-    pub fn apply(&mut self, frame: &Frame<'_>) -> Result<(), FormatError> {
+    /// Applies the next frame, which is at `location`.
+    pub fn apply(&mut self, frame: &Frame<'_>, location: Location) -> Result<(), FormatError> {
         let head = frame.head;
         let mut r = Reader::new(frame.payload);
         if !self.complete
@@ -123,7 +132,8 @@ impl Replay {
                         head.index, head.group, group.last_index
                     ));
                 }
-                push_entry(group, frame, self.file_seq)?;
+                push_entry(group, frame, location)?;
+                self.unchecked_bytes += frame.payload.len();
                 self.entries += 1;
             }
             FrameKind::GroupAlter => group.config = decode_config(&mut r)?,
@@ -133,7 +143,7 @@ impl Replay {
             FrameKind::Trim => {
                 let start = Offset(r.u64()?);
                 group.apply_trim(start, Flushed::decode(&mut r)?)?;
-                let _ = group.tail.trim(start, group.flushed.index);
+                group.tail.trim(start, group.flushed.index);
             }
             FrameKind::Hard => {
                 let hard = HardState::decode(&mut r)?;
@@ -143,8 +153,9 @@ impl Replay {
                 group.apply_hard(hard);
                 group.commit(hard.commit);
             }
+            FrameKind::CommitIndex => group.commit(head.index),
             FrameKind::Truncate => {
-                let _ = group.apply_truncation(&Truncation::decode(&mut r)?)?;
+                group.apply_truncation(&Truncation::decode(&mut r)?)?;
             }
             FrameKind::Members => {
                 let Some(replica) = &mut group.replica else {
@@ -157,14 +168,14 @@ impl Replay {
             }
             FrameKind::Replicate => group.replicate(Members::decode(&mut r)?.bytes)?,
             FrameKind::Install => {
-                let _ = group.apply_install(decode_group(head.group, &mut r)?)?;
+                group.apply_install(decode_group(head.group, &mut r)?)?;
             }
             FrameKind::Flushed => {
                 group.apply_flushed(Flushed::decode(&mut r)?)?;
                 let index = group.flushed.index;
                 group.commit(index);
-                let _ = group.tail.release(index);
-                let _ = group.tail.evict(index);
+                group.tail.release(index);
+                group.tail.evict(index);
             }
             FrameKind::CheckpointGroup
             | FrameKind::CheckpointEnd
@@ -173,6 +184,46 @@ impl Replay {
             | FrameKind::GroupCreate => {}
         }
         Ok(())
+    }
+
+    /// Spills committed entries if the tails have outgrown their memory: those of deferred groups
+    /// as a running log would, and all others if the limit was lowered since they were appended.
+    pub fn limit_memory(&mut self, config: &LogConfig) {
+        let (max, entry_bytes_min) = (config.tail_bytes_max, config.deferred_entry_bytes_min);
+        if self.unchecked_bytes < max / MEMORY_CHECKS {
+            return;
+        }
+        self.unchecked_bytes = 0;
+        for (limit, only_deferred) in [(max / 2, true), (max, false)] {
+            let memory = |g| Usage::of(g, entry_bytes_min).unflushed_memory();
+            if self.groups.values().map(memory).sum::<usize>() <= limit {
+                return;
+            }
+            for group in self.groups.values_mut() {
+                let committed = group.replica.as_ref().map_or(group.last_index, |r| r.committed);
+                if !only_deferred || group.is_deferred(entry_bytes_min) {
+                    group.tail.spill(usize::MAX, |entry| entry.index <= committed);
+                }
+            }
+        }
+    }
+
+    /// Adds the unflushed entries of a retained file, and returns the groups that have any. Call it
+    /// after the last frame, for the newest retained file first.
+    ///
+    /// An index may list entries of a group that was dropped later. If another group has reused the
+    /// id, its own entries are in newer files, and are found first.
+    pub fn restore(&mut self, runs: Vec<Run>) -> Result<Vec<GroupId>, FormatError> {
+        let mut needed_by = Vec::new();
+        for Run { group: id, entries } in runs {
+            let Some(group) = self.groups.get_mut(&id) else { continue };
+            let mut is_needed = false;
+            for entry in entries.into_iter().rev() {
+                is_needed |= group.restore(entry)?;
+            }
+            needed_by.extend(is_needed.then_some(id));
+        }
+        Ok(needed_by)
     }
 
     /// Completes a checkpoint in steps, unless its first file is already retired.
@@ -239,9 +290,9 @@ impl Replay {
                     group.id
                 ));
             }
-            let _ = group.tail.trim(start, flushed);
-            let _ = group.tail.release(flushed);
-            let _ = group.tail.evict(flushed);
+            group.tail.trim(start, flushed);
+            group.tail.release(flushed);
+            group.tail.evict(flushed);
             let missing = group.last_index.0 - flushed.0;
             if group.tail.unflushed() as u64 != missing {
                 return invalid(format!(
@@ -257,7 +308,7 @@ impl Replay {
 }
 
 /// Validates an entry frame and appends it to the group.
-fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(), FormatError> {
+fn push_entry(group: &mut Group, frame: &Frame<'_>, location: Location) -> Result<(), FormatError> {
     let head = frame.head;
     if let Some(replica) = &group.replica
         && replica.terms.last().is_some_and(|last| last > head.term)
@@ -269,7 +320,7 @@ fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(),
     }
     let payload = || Bytes::copy_from_slice(frame.payload);
     if head.variant == EntryKind::Raft as u8 && group.replica.is_some() {
-        group.push(head.term, payload(), None, file_seq, UNKNOWN_MS);
+        group.push(head.term, payload(), None, location, UNKNOWN_MS);
         return Ok(());
     }
     if head.variant != EntryKind::Batch as u8 {
@@ -285,7 +336,7 @@ fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(),
         ));
     }
     check_producer(&header).map_err(|what| FormatError::Invalid { what })?;
-    group.push(head.term, payload(), Some(&header), file_seq, UNKNOWN_MS);
+    group.push(head.term, payload(), Some(&header), location, UNKNOWN_MS);
     group.tail.estimate_last_arrival();
     Ok(())
 }

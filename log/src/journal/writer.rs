@@ -9,16 +9,12 @@ use super::{
     file::JournalFile,
     layout::Class,
 };
-use crate::{config::LogConfig, lsn::Lsn};
-use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
+use crate::{config::LogConfig, lsn::Lsn, types::JournalPosition};
+use millpond_runtime::{File, Rt, budget::Budget, limits::BLOCK_BYTES};
 use std::rc::Rc;
 
 /// Below this batch size the writer yields once, so that runnable tasks can append.
 const SMALL_BATCH_BYTES: usize = 64 << 10;
-
-/// Commits up to this size are written and synced in one operation, saving an event loop iteration.
-/// Larger ones are faster in two (by half at 1 MiB).
-const ONE_OPERATION_BYTES: u64 = 128 << 10;
 
 /// A sealed batch and the file that it is written to.
 pub(crate) struct NextCommit<R: Rt> {
@@ -78,7 +74,13 @@ impl<R: Rt> Journal<R> {
     }
 
     /// Writes a batch and returns once it is on stable media. Halts the node on an I/O error.
-    pub(crate) async fn write_and_sync(&self, rt: &R, next: NextCommit<R>) -> Completion {
+    /// Reports the duration to `budget`.
+    pub(crate) async fn write_and_sync(
+        &self,
+        rt: &R,
+        next: NextCommit<R>,
+        budget: &Budget<R>,
+    ) -> Completion {
         let NextCommit { mut batch, file } = next;
         let commit_seq = self.state.borrow().commit_seq;
         let prev_crc = self.state.borrow().prev_crc;
@@ -93,15 +95,7 @@ impl<R: Rt> Journal<R> {
         };
         let (buf, crc) = batch.finish(commit_seq, prev_crc);
         let began = rt.mono();
-        let written = if disk_len <= ONE_OPERATION_BYTES {
-            file.file.write_synced_at(position, buf).await
-        } else {
-            match file.file.write_at(position, buf).await {
-                Ok(()) => file.file.sync().await,
-                Err(error) => Err(error),
-            }
-        };
-        if let Err(error) = written {
+        if let Err(error) = file.file.write_synced_at(position, buf).await {
             let why = format!(
                 "journal: {error}; a failed write or sync is not retried, since data may have \
                  been lost"
@@ -114,7 +108,14 @@ impl<R: Rt> Journal<R> {
             state.commit_seq += 1;
             state.prev_crc = crc;
             state.marked = is_mark;
-            let took_us = (rt.mono() - began) / 1000;
+            state.synced_end =
+                JournalPosition { file_seq: file.header.file_seq, position: position + disk_len };
+            let now = rt.mono();
+            let (took, took_us) = (now - began, (now - began) / 1000);
+            budget.record_commit(disk_len, took);
+            if disk_len >= self.config.bulk_commit_bytes() {
+                state.load.record(now, took);
+            }
             state.stats.record_sync(took_us);
             if done.entries > 0 {
                 state.commit_delay.synced(done.entries, took_us);

@@ -1,4 +1,5 @@
 use super::*;
+use crate::types::Location;
 use crate::{config::GroupConfig, group::Group};
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression, Producer, builder::NO_HEADERS};
@@ -26,9 +27,16 @@ fn four() -> Group {
     };
     for n in 0..3 {
         let (bytes, header) = batch(n, 1_000 + n as i64, producer(n as i32));
-        group.push(Term(1), bytes, Some(&header), 1, 0);
+        let location = Location { len: bytes.len() as u32, ..Location::default() };
+        group.push(Term(1), bytes, Some(&header), location, 0);
     }
-    group.push(Term(3), Bytes::from_static(b"a new leader"), None, 1, 0);
+    group.push(
+        Term(3),
+        Bytes::from_static(b"a new leader"),
+        None,
+        Location { len: 12, ..Location::default() },
+        0,
+    );
     group
 }
 

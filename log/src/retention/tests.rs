@@ -20,7 +20,8 @@ fn summary() -> LogSummary {
     LogSummary {
         sealed,
         active: None,
-        in_memory_from: Offset(30),
+        future: Vec::new(),
+        tail_from: Offset(30),
         bytes: 350,
         start: Offset(0),
         end: Offset(35),
@@ -159,7 +160,7 @@ fn tail_batches_expire_with_slack() {
 
 #[test]
 fn tail_timestamps_take_precedence_over_the_segment() {
-    let all = LogSummary { start: Offset(5), in_memory_from: Offset(2), ..summary() };
+    let all = LogSummary { start: Offset(5), tail_from: Offset(2), ..summary() };
     let batches = batches(2, &[0, 0, 0, 0, 0, 0, HOUR])
         .into_iter()
         .map(|batch| Part { arrived_ms: HOUR, ..batch });

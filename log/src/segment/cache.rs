@@ -15,7 +15,7 @@ use super::{
 use crate::{error::Result, trash::Trash};
 use bytes::Bytes;
 use millpond_batch::DecompressLimits;
-use millpond_runtime::{Open, Rt};
+use millpond_runtime::{Open, Rt, budget::Budget};
 use std::{
     cell::{Cell, RefCell},
     path::PathBuf,
@@ -49,6 +49,7 @@ pub struct SegmentCache<R: Rt> {
     readahead: Readahead,
     /// Shared by the reads of all files.
     read_limiter: Rc<ReadLimiter<R>>,
+    budget: Rc<Budget<R>>,
     /// Receives deleted files.
     trash: Rc<Trash<R>>,
 }
@@ -66,6 +67,7 @@ impl<R: Rt> SegmentCache<R> {
         let half = cache_bytes_max / 2;
         let read_limiter = Rc::new(ReadLimiter::new(rt.clone()));
         Self {
+            budget: Rc::new(Budget::new(rt.clone())),
             rt,
             open_max: open_max.max(1),
             cache_bytes_max: half,
@@ -226,6 +228,11 @@ impl<R: Rt> SegmentCache<R> {
     /// Returns the read limiter shared by all files.
     pub(crate) fn read_limiter(&self) -> &Rc<ReadLimiter<R>> {
         &self.read_limiter
+    }
+
+    /// Returns the rate limit of the log directory's background work.
+    pub(crate) fn budget(&self) -> &Rc<Budget<R>> {
+        &self.budget
     }
 
     /// Returns the trash for deleted files.

@@ -16,7 +16,8 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_batch::Header;
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::{Offset, Rt, budget::Budget};
+use std::rc::Rc;
 
 /// Bytes of entries buffered before a chunk is encoded.
 const PACK_BYTES: usize = 1024 * 1024;
@@ -24,6 +25,7 @@ const PACK_BYTES: usize = 1024 * 1024;
 /// Buffers kept entries and writes them as chunks.
 pub(super) struct Output<R: Rt> {
     file: SegmentFile<R>,
+    budget: Rc<Budget<R>>,
     /// Options of the next chunk.
     options: ChunkOptions,
     index: Vec<BlockIndex>,
@@ -57,6 +59,7 @@ impl<R: Rt> Output<R> {
         let path = group.dir().join(temporary_name(inputs));
         Ok(Self {
             file: SegmentFile::create(group.cache().rt(), path, header).await?,
+            budget: group.cache().budget().clone(),
             options: ChunkOptions {
                 group: group.group(),
                 position: HEADER_BYTES,
@@ -95,7 +98,7 @@ impl<R: Rt> Output<R> {
         // Start where the previous block ended: an offset gap belongs to the following block.
         first.base_offset = self.next_offset;
         let batch = std::mem::take(&mut self.pending);
-        self.pending_bytes = 0;
+        self.budget.spend(std::mem::take(&mut self.pending_bytes) as u64, || false).await;
         let (options, before) = (self.options, last_blocks(&self.index));
         let chunk =
             rt.offload("pack blocks", move || encode_chunk(&batch, next, options, &before)).await?;

@@ -1,4 +1,4 @@
-//! Limits concurrent segment reads in a log directory.
+//! Limits concurrent reads of segments and journal files in a log directory.
 //!
 //! Allows enough reads to keep a fast disk busy, but only one while the journal is being written,
 //! because a commit queues behind all reads already submitted.
@@ -21,7 +21,7 @@ pub(crate) struct ReadLimiter<R> {
 }
 
 /// Permit for one read.
-pub(super) type ReadPermit<'a> = SemaphorePermit<'a>;
+pub(crate) type ReadPermit<'a> = SemaphorePermit<'a>;
 
 impl<R: Rt> ReadLimiter<R> {
     /// Creates an unthrottled limiter.
@@ -35,7 +35,7 @@ impl<R: Rt> ReadLimiter<R> {
     }
 
     /// Waits for a permit, in FIFO order.
-    pub(super) async fn acquire(&self) -> ReadPermit<'_> {
+    pub(crate) async fn acquire(&self) -> ReadPermit<'_> {
         let permits = if self.rt.mono() < self.throttled_until.get() { PERMITS } else { 1 };
         self.permits.acquire_many(permits).await.expect("the semaphore is never closed")
     }

@@ -1,21 +1,16 @@
 use super::*;
-use crate::entry::EntryKind;
-use millpond_runtime::Term;
 
 fn entry(index: u64, base: u64, count: u64, file_seq: u64) -> TailEntry {
-    let payload = Bytes::from(vec![index as u8; 100]);
     TailEntry {
-        entry: Entry {
-            index: Index(index),
-            term: Term(1),
-            kind: EntryKind::Batch,
-            base_offset: Offset(base),
-            payload,
-        },
+        index: Index(index),
+        term: Term(1),
+        kind: EntryKind::Batch,
+        base_offset: Offset(base),
         next_offset: Offset(base + count),
         max_timestamp: index as i64 * 10,
         arrived_ms: 0,
-        file_seq,
+        location: Location { file_seq, len: 100, ..Location::default() },
+        payload: Some(Bytes::from(vec![index as u8; 100])),
     }
 }
 
@@ -30,39 +25,49 @@ fn six() -> Tail {
 
 const COST: usize = 100 + ENTRY_OVERHEAD_BYTES;
 
+/// Returns the bytes of cached and of unflushed entries, in entries.
+fn sizes(tail: &Tail) -> (usize, usize) {
+    tail.check();
+    (tail.cached_bytes() / COST, tail.unflushed_bytes() / COST)
+}
+
 #[test]
 fn released_entries_stay_readable_until_they_are_evicted() {
     let mut tail = six();
     assert_eq!(tail.needed_file(), Some(1));
-    assert_eq!(
-        tail.release(Index(3)),
-        MemoryDelta { unflushed: 3 * COST, cached_in: 3 * COST, cached_out: 0 }
-    );
-    assert_eq!((tail.needed_file(), tail.unflushed()), (Some(2), 3));
+    tail.release(Index(3));
+    assert_eq!((sizes(&tail), tail.needed_file()), ((3, 3), Some(2)));
     assert_eq!(tail.first_offset(), Some(Offset(0)));
-    assert_eq!(
-        tail.evict(Index(2)),
-        MemoryDelta { cached_out: 2 * COST, ..MemoryDelta::default() }
-    );
-    assert_eq!(tail.first_offset(), Some(Offset(4)));
-    assert_eq!(
-        tail.evict(Index(6)),
-        MemoryDelta { cached_out: COST, ..MemoryDelta::default() },
-        "only flushed entries are evicted"
-    );
-    tail.check();
+    tail.evict(Index(2));
+    assert_eq!((sizes(&tail), tail.first_offset()), ((1, 3), Some(Offset(4))));
+    tail.evict(Index(6));
+    assert_eq!(sizes(&tail), (0, 3), "only flushed entries are evicted");
 }
 
 #[test]
 fn trim_removes_whole_entries_flushed_or_not() {
     let mut tail = six();
-    let _ = tail.release(Index(1));
-    assert_eq!(
-        tail.trim(Offset(5), Index(6)),
-        MemoryDelta { unflushed: COST, cached_in: 0, cached_out: COST }
-    );
-    assert_eq!(tail.first_offset(), Some(Offset(4)));
-    tail.check();
+    tail.release(Index(1));
+    tail.trim(Offset(5), Index(6));
+    assert_eq!((sizes(&tail), tail.first_offset()), ((0, 4), Some(Offset(4))));
+}
+
+#[test]
+fn spilled_entries_keep_their_index_until_they_are_flushed() {
+    let mut tail = six();
+    tail.release(Index(1));
+    assert_eq!(tail.spill(150, |_| false), None);
+    assert_eq!(sizes(&tail), (1, 5), "the cache stays if nothing is spilled");
+    assert_eq!(tail.spill(150, |_| true), Some(Index(3)));
+    assert_eq!(tail.spill(usize::MAX, |e| e.index <= Index(4)), Some(Index(4)));
+    assert_eq!((sizes(&tail), tail.spilled_bytes()), ((0, 5), 300));
+    assert_eq!((tail.needed_file(), tail.first_in_memory()), (Some(1), Some(Index(5))));
+    assert_eq!(tail.read(Offset(7), Offset(12), 1000), None);
+    let spilled =
+        |from| -> Vec<u64> { tail.spilled_from(Index(from), 1000).map(|e| e.index.0).collect() };
+    assert_eq!([1, 3, 5].map(spilled), [vec![], vec![3, 4], vec![]]);
+    tail.release(Index(5));
+    assert_eq!((sizes(&tail), tail.spilled()), ((1, 1), 0));
 }
 
 #[test]
@@ -75,15 +80,15 @@ fn a_read_gives_whole_batches_within_limits_and_one_at_least() {
     assert_eq!(next(1, 12, 250), Some((2, 4)), "the first batch begins before the offset");
     assert_eq!(next(3, 4, 10_000), Some((1, 4)), "the end is not passed");
     let mut tail = tail;
-    let _ = tail.release(Index(6));
-    let _ = tail.evict(Index(2));
+    tail.release(Index(6));
+    tail.evict(Index(2));
     assert_eq!(tail.read(Offset(3), Offset(12), 10_000), None, "memory begins later");
 }
 
 #[test]
 fn find_time_returns_the_first_candidate_batch() {
     let tail = six();
-    let at = |from, end, ms| tail.find_time(Offset(from), Offset(end), ms).map(|(_, next)| next.0);
+    let at = |from, end, ms| tail.find_time(Offset(from), Offset(end), ms).map(|e| e.next_offset.0);
     assert_eq!(at(0, 12, 25), Some(6));
     assert_eq!(at(8, 12, 25), Some(10));
     assert_eq!(at(0, 4, 25), None);
@@ -93,7 +98,7 @@ fn find_time_returns_the_first_candidate_batch() {
 fn range_is_bounded_and_returns_at_least_one_entry() {
     let tail = six();
     let indexes = |after, upto, bytes| {
-        tail.range(Index(after), Index(upto), bytes).map(|e| e.entry.index.0).collect::<Vec<_>>()
+        tail.range(Index(after), Index(upto), bytes).map(|e| e.index.0).collect::<Vec<_>>()
     };
     assert_eq!(indexes(0, 6, 1), [1]);
     assert_eq!(indexes(2, 4, 10_000), [3, 4]);

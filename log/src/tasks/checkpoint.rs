@@ -3,6 +3,7 @@
 //! A checkpoint starts only when it would free a journal file. [`crate::journal::checkpoint`]
 //! describes the frames.
 
+use super::oldest_file::wants_checkpoint;
 use crate::{
     error::{LogError, Result},
     flush::RETRY_AFTER,
@@ -26,10 +27,9 @@ const STEP_DIVISOR: usize = 16;
 pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
     let mut ended_in = 0;
     while !log_dir.stopping() {
-        let needed = log_dir.groups.borrow().needed_file();
         // A checkpoint that ended in a new file must not cause the next one.
         let may_start = log_dir.journal.file_seq() > ended_in || log_dir.pressure().files;
-        if !may_start || !log_dir.journal.wants_checkpoint(needed) {
+        if !may_start || !wants_checkpoint(&log_dir) {
             log_dir.wake_checkpointer.notified().await;
             continue;
         }

@@ -1,24 +1,21 @@
 //! Selects the groups to flush ([`crate::flush`]) and deletes trimmed and dropped segments.
+//!
+//! Groups with large batches are normally left to [`super::backlog`].
 
+use super::oldest_file::{Verdict, verdict};
 use crate::{
-    config::LogConfig,
-    error::{LogError, Result},
-    flush::{RETRY_AFTER, fail, flush_upto, is_transient},
-    join_all::join_all,
+    error::Result,
+    flush::{flush_each, flush_upto, pace, wait_to_retry},
     journal::Journal,
     log_dir::{LogDir, Pressure},
     rewrite_uncommitted::rewrite_uncommitted,
     store::{PendingDeletion, Store},
 };
 use millpond_runtime::{GroupId, Index, Rt};
-use std::{cell::RefCell, rc::Rc};
+use std::rc::Rc;
 
 /// Maximum groups flushed per round.
 const ROUND_MAX: usize = 32;
-/// Maximum concurrent flushes: one compressing, one writing and one syncing.
-const CONCURRENCY_MAX: usize = 3;
-/// The buffers of concurrent flushes may use the tail's memory limit divided by this.
-const BUFFER_DIVISOR: usize = 8;
 
 /// Flushes until the log stops.
 pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
@@ -26,63 +23,39 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
         match round(&log_dir).await {
             Ok(true) => log_dir.rt.yield_now().await,
             Ok(false) => log_dir.wake_flusher.notified().await,
-            Err(LogError::Stopped { .. }) => return,
-            Err(error) if error.is_disk_full() => {
-                log_dir.check_disk_space().await;
-                log_dir.sleep_or_close(RETRY_AFTER).await;
-            }
-            Err(error @ LogError::Full { .. }) => {
-                tracing::debug!(%error, "segment flush is waiting for journal space");
-                log_dir.sleep_or_close(RETRY_AFTER).await;
-            }
-            Err(error) => fail(&log_dir, &error),
+            Err(error) => wait_to_retry(&log_dir, &error).await,
         }
     }
 }
 
 /// One round; false if there was nothing to do.
 async fn round<R: Rt>(log_dir: &LogDir<R>) -> Result<bool> {
-    let mut worked = run_deletions(&log_dir.journal, &log_dir.store).await?;
-    let pick = {
-        let pressure = log_dir.pressure();
-        let mut groups = log_dir.groups.borrow_mut();
-        let ready: Vec<GroupId> =
-            std::iter::from_fn(|| groups.next_ready()).take(ready_max(pressure)).collect();
-        // Damaged groups cannot be flushed and must not use up slots.
-        let is_intact = |group: &GroupId| log_dir.store.damage.of(*group).is_none();
-        let level =
-            if log_dir.rt.is_cpu_contended() { 0 } else { log_dir.config().compression_level };
-        let by_oldest_file = groups.by_oldest_file().filter(|(_, group)| is_intact(group));
-        let largest = |n| {
-            groups
-                .largest(n + log_dir.store.damage.len())
-                .into_iter()
-                .filter(is_intact)
-                .take(n)
-                .collect()
-        };
-        pick(ready.into_iter().filter(is_intact), by_oldest_file, largest, pressure, level)
+    let deleted = run_deletions(&log_dir.journal, &log_dir.store).await?;
+    let Pick { groups, level } = select(log_dir);
+    let flush = async |group| flush_group(log_dir, group, level).await;
+    Ok(flush_each(log_dir, groups, flush).await? || deleted)
+}
+
+/// Collects the candidates of a round and picks from them.
+fn select<R: Rt>(log_dir: &LogDir<R>) -> Pick {
+    let pressure = log_dir.pressure();
+    let ready: Vec<GroupId> = std::iter::from_fn(|| log_dir.groups.borrow_mut().next_ready())
+        .take(ready_max(pressure))
+        .collect();
+    let (groups, damage) = (log_dir.groups.borrow(), &log_dir.store.damage);
+    // Damaged groups cannot be flushed and must not use up slots.
+    let is_intact = |group: &GroupId| damage.of(*group).is_none();
+    let level = if log_dir.rt.is_cpu_contended() { 0 } else { log_dir.config().compression_level };
+    let oldest = log_dir.journal.state.borrow().oldest_live();
+    let blocks_oldest = |(_, group): &(u64, GroupId)| {
+        is_intact(group)
+            && groups.get(*group).is_some_and(|g| verdict(log_dir, g) == Verdict::Flush)
     };
-    let groups = RefCell::new(pick.groups.into_iter());
-    let one_by_one = async || {
-        let mut worked = false;
-        loop {
-            let next = groups.borrow_mut().next();
-            let Some(group) = next else { return Ok::<_, LogError>(worked) };
-            worked |= match flush_group(log_dir, group, pick.level).await {
-                // Halt before another flush is journaled: a failed sync may have lost data that a
-                // later sync would report as durable.
-                Err(error) if !is_transient(&error) => fail(log_dir, &error),
-                flushed => flushed?,
-            };
-        }
-    };
-    // Never cancel a flush when another fails: an abandoned write could land after a later write to
-    // the same position.
-    for one in join_all((0..concurrency(log_dir.config())).map(|_| one_by_one()).collect()).await {
-        worked |= one?;
-    }
-    Ok(worked)
+    let by_oldest_file =
+        groups.by_oldest_file().take_while(|(file, _)| *file <= oldest).filter(blocks_oldest);
+    let largest =
+        |n| groups.largest(n + damage.len()).into_iter().filter(is_intact).take(n).collect();
+    pick(ready.into_iter().filter(is_intact), by_oldest_file, largest, pressure, level)
 }
 
 /// Groups selected for a flush round.
@@ -124,17 +97,13 @@ const fn ready_max(pressure: Pressure) -> usize {
     if pressure.is_any() { ROUND_MAX / 2 } else { ROUND_MAX }
 }
 
-/// Returns the number of concurrent flushes.
-fn concurrency(config: &LogConfig) -> usize {
-    (config.tail_bytes_max / BUFFER_DIVISOR / config.flush_run_bytes_max).clamp(1, CONCURRENCY_MAX)
-}
-
 /// Runs one flush of a group. Returns false if there was nothing to do or another task holds the
 /// claim.
 async fn flush_group<R: Rt>(log_dir: &LogDir<R>, group: GroupId, level: i32) -> Result<bool> {
+    pace(log_dir, group, Index(u64::MAX), || log_dir.pressure().is_any()).await;
     let Some(claim) = log_dir.store.claim(group) else { return Ok(false) };
-    Ok(flush_upto(log_dir, &claim, group, Index(u64::MAX), level).await?
-        || rewrite_uncommitted(log_dir, group)?)
+    Ok(rewrite_uncommitted(log_dir, group)?
+        || flush_upto(log_dir, &claim, group, Index(u64::MAX), level).await?)
 }
 
 /// Runs the pending deletions of trims and drops.

@@ -9,6 +9,7 @@ use crate::{
         writer::{Completion, NextCommit},
     },
     log_dir::LogDir,
+    spill::spill,
     types::Advance,
 };
 use millpond_runtime::Rt;
@@ -37,7 +38,7 @@ pub(crate) async fn write_pending<R: Rt>(log_dir: &LogDir<R>) {
 /// Makes one batch durable and applies its effects.
 async fn commit<R: Rt>(log_dir: &LogDir<R>, next: NextCommit<R>) {
     log_dir.store.read_limiter().throttle();
-    let done = log_dir.journal.write_and_sync(&log_dir.rt, next).await;
+    let done = log_dir.journal.write_and_sync(&log_dir.rt, next, log_dir.budget()).await;
     complete(log_dir, done);
 }
 
@@ -69,8 +70,6 @@ fn complete<R: Rt>(log_dir: &LogDir<R>, done: Completion) {
                 AfterSync::Checkpointed(file_seq) => log_dir.journal.checkpointed(file_seq),
             }
         }
-        let cache_max = log_dir.tail_bytes_max.get().saturating_sub(groups.unflushed_bytes());
-        groups.evict_to(cache_max);
         advances
     };
     let (wakers, idle): (Vec<Waker>, bool) = {
@@ -85,6 +84,9 @@ fn complete<R: Rt>(log_dir: &LogDir<R>, done: Completion) {
         log_dir.advanced(&advances);
     }
     wakers.into_iter().for_each(Waker::wake);
+    spill(log_dir);
+    let unflushed = log_dir.groups.borrow().usage().unflushed_memory();
+    log_dir.groups.borrow_mut().evict_to(log_dir.tail_bytes_max.get().saturating_sub(unflushed));
     if idle {
         log_dir.journal.idle.notify_one();
     }

@@ -8,7 +8,7 @@ use crate::{
     error::Result,
     journal::layout::Class,
     log_dir::LogDir,
-    retention::{LogSummary, RETRY_MS, decide, late_ms},
+    retention::{LogSummary, RETRY_MS, decide, future_segments, late_ms},
     types::Part,
 };
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
@@ -91,11 +91,15 @@ async fn retain<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now: Now) -> Result<
             );
             return Ok(());
         }
+        let sealed = segments.as_ref().map_or_else(Vec::new, |s| s.sealed());
+        let segment_bytes = segments.as_ref().map_or(0, |s| s.bytes());
+        let active_bytes = segment_bytes - sealed.iter().map(|s| s.bytes).sum::<u64>();
         let summary = LogSummary {
-            sealed: segments.as_ref().map_or_else(Vec::new, |s| s.sealed()),
+            sealed,
+            future: future_segments(g, active_bytes),
             active: segments.as_ref().and_then(|s| s.active_part()),
-            in_memory_from: g.tail.first_offset().unwrap_or(Offset(u64::MAX)),
-            bytes: segments.as_ref().map_or(0, |s| s.bytes()) + g.tail.unflushed_bytes() as u64,
+            tail_from: g.tail.first_offset().unwrap_or(Offset(u64::MAX)),
+            bytes: segment_bytes + g.tail.unflushed_bytes() as u64,
             start: g.start_offset,
             end: g.high_watermark(),
         };

@@ -10,6 +10,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 const FREE_ONE_IN: u64 = 10;
 /// The disk is also nearly full if the free space is below this multiple of the reserve.
 const FREE_RESERVES: u64 = 4;
+/// Freeing this many bytes is charged to the budget like writing one.
+const FREED_PER_BYTE: u64 = 8;
 
 /// Deletes queued files until the log stops. The next startup resumes the rest.
 pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
@@ -32,5 +34,6 @@ async fn throttle<R: Rt>(log_dir: &LogDir<R>, dir: &Path, bytes: u64) {
     let enough = |space: Space| space.free >= (space.total / FREE_ONE_IN).max(reserves);
     if log_dir.rt.space(dir).await.is_ok_and(enough) {
         log_dir.sleep_or_close(PAUSE.mul_f64(bytes as f64 / config.trash_step_bytes as f64)).await;
+        log_dir.budget().spend(bytes / FREED_PER_BYTE, || log_dir.stopping()).await;
     }
 }

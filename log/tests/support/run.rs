@@ -85,6 +85,7 @@ pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
         checkpoint_groups_max: [0, 3, 4096, 4096][sim.below(4) as usize],
         ..LogConfig::default()
     };
+    let config = if seed % 2 == 1 { with_backlog(&sim, config) } else { config };
     let plan = WorkloadPlan {
         think_us: 50 << sim.below(6),
         burst_max: 1 + sim.below(4),
@@ -101,6 +102,18 @@ pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
         *seen.entry(what).or_default() += n;
     }
     Ok(Outcome { trace_hash: runner.sim.trace_hash(), seen })
+}
+
+/// Defers the flush of most groups, with a backlog that is sometimes short of disk or memory.
+pub(crate) fn with_backlog(sim: &Sim, config: LogConfig) -> LogConfig {
+    LogConfig {
+        deferred_entry_bytes_min: [1, 1, 300][sim.below(3) as usize],
+        backlog_bytes_max: config.journal_file_bytes * [0, 3, 8, 1000][sim.below(4) as usize],
+        backlog_disk_millionths: 1_000_000,
+        tail_bytes_max: (64 << 10) << sim.below(3),
+        flush_threshold_bytes: (8 << 10) << sim.below(3),
+        ..config
+    }
 }
 
 /// Maximum attempts per startup. Injected faults are random or one-shot, so retries succeed.
@@ -235,6 +248,9 @@ impl Runner {
         if recovered.files > 1 {
             self.saw("recovered_over_files");
         }
+        if recovered.files_retained > 0 {
+            self.saw("recovered_retained_files");
+        }
         if recovered.entries > 0 {
             self.saw("recovered_entries");
         }
@@ -349,6 +365,9 @@ impl Runner {
             ("compactions_interrupted", stats.compactions_interrupted),
             ("marks", stats.marks),
             ("syncs", stats.syncs),
+            ("files_indexed", stats.files_indexed),
+            ("files_unfilled", stats.files_unfilled),
+            ("reads_journal", stats.reads_journal),
             ("reads_tail", stats.reads_tail),
             ("reads_segments", stats.reads_segments),
         ] {

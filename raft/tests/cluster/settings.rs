@@ -25,6 +25,8 @@ impl Settings {
         let log = LogConfig {
             journal_file_bytes: 512 << 10,
             journal_files_max: 6 + 10 * rng.below(2) as usize,
+            deferred_entry_bytes_min: [1, 8 << 10][rng.below(2) as usize],
+            backlog_bytes_max: [0, 2 << 20, u64::MAX][rng.below(3) as usize],
             commit_bytes_max: 128 << 10,
             unsynced_bytes_max: 256 << 10,
             tail_bytes_max: (512 << 10) << (2 * rng.below(3)),

@@ -39,7 +39,8 @@ impl Script {
             index: Index(index),
             term: Term(1),
         };
-        self.replay.apply(&Frame { at: 0, head, payload })
+        let location = Location { len: payload.len() as u32, ..Location::default() };
+        self.replay.apply(&Frame { at: 0, head, payload }, location)
     }
 
     fn entry(&mut self, index: u64, base: u64) -> Result<(), FormatError> {
@@ -149,7 +150,10 @@ fn trim_within_a_batch_implies_it_is_committed() {
         index: Index(0),
         term: Term(0),
     };
-    script.replay.apply(&Frame { at: 0, head: create, payload: &config }).expect("a new replica");
+    script
+        .replay
+        .apply(&Frame { at: 0, head: create, payload: &config }, Location::default())
+        .expect("a new replica");
     let mut builder = Builder::new(Compression::None, 128);
     let headers: [(&[u8], Option<&[u8]>); 0] = [];
     (0..3).for_each(|_| builder.append(5, None, Some(b"v"), &headers));
@@ -190,10 +194,12 @@ fn the_oldest_file_begins_with_a_whole_checkpoint() {
         index: Index(0),
         term: Term(0),
     };
-    assert!(replay.apply(&Frame { at: 0, head, payload: &[] }).is_err());
+    assert!(replay.apply(&Frame { at: 0, head, payload: &[] }, Location::default()).is_err());
     let end = FrameHead { kind: FrameKind::CheckpointEnd, ..head };
     assert!(
-        replay.apply(&Frame { at: 0, head: end, payload: &3u64.to_le_bytes() }).is_err(),
+        replay
+            .apply(&Frame { at: 0, head: end, payload: &3u64.to_le_bytes() }, Location::default())
+            .is_err(),
         "three groups were promised"
     );
     assert!(!replay.checkpointed());
