@@ -2,7 +2,7 @@
 
 use crate::{
     config::StoreConfig,
-    disk::Disk,
+    disk::{BoxFuture, Disk},
     error::{Result, StoreError},
     incarnations::Incarnations,
     levels::Levels,
@@ -14,11 +14,14 @@ use crate::{
     table::{self, Table, reader::TableReader},
 };
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::BTreeMap,
     rc::{Rc, Weak},
 };
 use tokio::sync::{Mutex, Semaphore};
+
+/// Waits until a write of this many bytes is within the budget, or the closure returns true.
+pub(crate) type Pace = dyn for<'a> Fn(u64, &'a dyn Fn() -> bool) -> BoxFuture<'a, ()>;
 
 pub(crate) struct Shared {
     pub(crate) config: StoreConfig,
@@ -33,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) manifest: Mutex<Option<ManifestFile>>,
     /// Tables that are not in the manifest, by number. Readers may still hold them.
     pub(crate) trash: RefCell<BTreeMap<u64, Weak<Table>>>,
+    /// Unset if background work is not limited.
+    pub(crate) pace: OnceCell<Box<Pace>>,
     levels: RefCell<Rc<Levels>>,
     next_table: Cell<u64>,
 }
@@ -52,6 +57,7 @@ impl Shared {
             scans: Semaphore::new(config.scans_max),
             manifest: Mutex::new(manifest),
             trash: RefCell::new(orphans.into_iter().map(|number| (number, Weak::new())).collect()),
+            pace: OnceCell::new(),
             levels: RefCell::default(),
             next_table: Cell::new(next_table),
             config,
@@ -60,6 +66,16 @@ impl Shared {
         };
         shared.set_levels(contents.levels);
         shared
+    }
+
+    /// Waits until background work may write `bytes`. It is urgent while a memtable waits for its
+    /// flush, because writes stall once the next one is full.
+    pub(crate) async fn pace(&self, bytes: usize) {
+        let is_urgent =
+            || self.memtables.borrow().frozen().is_some() || self.status.check_open().is_err();
+        if let Some(pace) = self.pace.get() {
+            pace(bytes as u64, &is_urgent).await;
+        }
     }
 
     pub(crate) fn levels(&self) -> Rc<Levels> {

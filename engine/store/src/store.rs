@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, budget::Budget};
 use std::{fmt, path::Path, rc::Rc};
 
 /// Maximum incarnations that one call of [`Store::flushed`] returns.
@@ -127,6 +127,17 @@ impl Store {
     pub async fn ready(&self) -> Result<()> {
         self.shared.counters.borrow_mut().write_stalls += u64::from(!self.has_capacity());
         self.wait_unless_damaged(|| self.has_capacity()).await
+    }
+
+    /// Makes compaction share `budget` with other background work. Only the first call has an
+    /// effect.
+    pub fn set_budget<R: Rt>(&self, budget: Rc<Budget<R>>) {
+        self.shared.pace.get_or_init(|| {
+            Box::new(move |bytes, is_urgent| {
+                let budget = budget.clone();
+                Box::pin(async move { budget.spend(bytes, is_urgent).await })
+            })
+        });
     }
 
     /// Applies a batch and its incarnation's progress atomically, without I/O.

@@ -44,6 +44,7 @@ impl<'a> Output<'a> {
         let open = self.open.as_mut().expect("a table was just started");
         open.builder.add(entry);
         if let Some(chunk) = open.builder.take_chunk(self.shared.config.io_bytes) {
+            self.shared.pace(chunk.bytes.len()).await;
             open.file.write(chunk.position, &chunk.bytes).await?;
         }
         Ok(())

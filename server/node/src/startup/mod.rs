@@ -71,13 +71,16 @@ pub async fn open_log_dirs<R: Rt>(
             log_dir,
             groups = recovered.groups,
             files = recovered.files,
+            retained_files = recovered.files_retained,
             bytes = recovered.bytes,
             entries = recovered.entries,
             ms,
             "journal recovered"
         );
         let settings = config.store_config(cores, usize::from(identity.log_dirs));
-        logs.insert(LogDirId(log_dir), (log, stores::open(rt, &dir, settings).await?));
+        let store = stores::open(rt, &dir, settings).await?;
+        store.set_budget(log.budget());
+        logs.insert(LogDirId(log_dir), (log, store));
     }
     Ok(logs)
 }
