@@ -11,6 +11,7 @@ use crate::{
 use millpond_client::{Client, NewTopic, Producer, ProducerRecord, messages::NodeChange};
 use std::{
     fs::File,
+    hash::BuildHasher,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
@@ -55,12 +56,13 @@ fn corrupt(files: &[PathBuf], at: i64) {
     }
 }
 
-/// Produces records with 400-byte values.
+/// Produces records with 400-byte keys. They do not compress, so that they fill several segments.
 async fn fill(producer: &Producer, numbers: std::ops::Range<u64>) {
+    let hashes = std::hash::BuildHasherDefault::<std::hash::DefaultHasher>::default();
     for n in numbers {
-        let value = format!("{n:0400}");
+        let key: Vec<u8> = (0..50).flat_map(|i| hashes.hash_one((n, i)).to_le_bytes()).collect();
         producer
-            .send(ProducerRecord::to("t").key(n.to_string().as_bytes()).value(value.as_bytes()))
+            .send(ProducerRecord::to("t").key(key.as_slice()).value(n.to_string().as_bytes()))
             .await
             .expect("enqueued");
     }
