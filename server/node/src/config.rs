@@ -29,7 +29,7 @@ const OPEN_SEGMENTS_PART: u64 = 4;
 const OPEN_SEGMENTS_MAX: u64 = 4096;
 /// Open files per log directory besides cached segments: journal files and segments being written,
 /// compacted or deleted.
-const OTHER_FILES_PER_LOG_DIR: usize = 64;
+const OTHER_FILES_PER_LOG_DIR: usize = 80;
 /// Open files of a log directory's store.
 const STORE_FILES: usize = 128;
 /// File descriptors outside log directories: rings, HTTP, connections between nodes.
@@ -325,6 +325,7 @@ impl NodeConfig {
             commit_bytes_max: self.log.commit_bytes_max.min(unsynced),
             flush_threshold_bytes: self.log.flush_threshold_bytes.min(tail / 4),
             open_segments_max: self.open_segments_max(log_dirs),
+            log_dirs: log_dirs as u16,
             history_disk_millionths: self.log.history_disk_millionths / log_dirs.max(1) as u32,
             ..self.log.clone()
         }

@@ -177,6 +177,9 @@ pub(super) struct Serve {
     /// Free disk space below which writes are refused [default: 256MiB]
     #[arg(long, env = "MILLPOND_DISK_RESERVE", hide_env_values = true, value_name = "SIZE")]
     disk_reserve: Option<Size>,
+    /// Disk space for bulk writes in the journal, beyond 1GiB per core [default: 25% of the disk]
+    #[arg(long, env = "MILLPOND_JOURNAL_BACKLOG", hide_env_values = true, value_name = "SIZE")]
+    journal_backlog: Option<Size>,
     /// Retention of committed offsets after their group has lost its last member, in minutes
     /// [default: 10080, a week]
     #[arg(
@@ -337,6 +340,7 @@ struct File {
     super_user: Option<Vec<String>>,
     memory: Option<Text<Size>>,
     disk_reserve: Option<Text<Size>>,
+    journal_backlog: Option<Text<Size>>,
     offsets_retention_minutes: Option<NonZeroU32>,
     transactional_id_expiration_ms: Option<NonZeroU32>,
     log: Option<String>,
@@ -385,6 +389,7 @@ pub(super) struct Settings {
     pub(super) authenticate: bool,
     pub(super) memory: Option<u64>,
     pub(super) disk_reserve: Option<u64>,
+    pub(super) journal_backlog: Option<u64>,
     pub(super) retention: Retention,
     pub(super) log: String,
     pub(super) log_format: LogFormat,
@@ -460,6 +465,10 @@ impl Serve {
             authenticate: self.authenticate || file.authenticate.unwrap_or(false),
             memory: self.memory.or(file.memory.map(|t| t.0)).map(|size| size.0),
             disk_reserve: self.disk_reserve.or(file.disk_reserve.map(|t| t.0)).map(|size| size.0),
+            journal_backlog: self
+                .journal_backlog
+                .or(file.journal_backlog.map(|t| t.0))
+                .map(|size| size.0),
             retention: retention(
                 self.offsets_retention_minutes.or(file.offsets_retention_minutes),
                 self.transactional_id_expiration_ms.or(file.transactional_id_expiration_ms),

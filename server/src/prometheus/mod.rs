@@ -117,7 +117,7 @@ impl Cores {
     }
 
     fn journal(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let list: [Column; 6] = [
+        let list: [Column; 7] = [
             ("journal_syncs", "Journal commits (write and sync)", |c| c.journal.syncs),
             ("journal_entries", "Entries written to the journal", |c| c.journal.entries),
             ("journal_bytes", "Bytes written to the journal, padding included", |c| {
@@ -127,13 +127,25 @@ impl Cores {
                 c.journal.flushed_bytes
             }),
             ("reads_tail", "Reads served from memory", |c| c.journal.reads_tail),
+            ("reads_journal", "Reads from the journal, by fetches, replicas and flushes", |c| {
+                c.journal.reads_journal
+            }),
             ("reads_segments", "Reads served from segments", |c| c.journal.reads_segments),
         ];
         for (name, help, of) in list {
             self.per_core(e, name, help, MetricType::Counter, of, counter)?;
         }
-        let list: [Column; 6] = [
+        let list: [Column; 9] = [
             ("journal_files", "Journal files in use", |c| c.journal.files),
+            ("journal_disk_bytes", "Disk space of all journal files", |c| c.journal.disk_bytes),
+            ("journal_backlog_bytes", "Entries that are not yet flushed to segments", |c| {
+                c.journal.backlog_bytes
+            }),
+            (
+                "background_limit_bytes_per_second",
+                "Current limit of flushes, compaction and deletion",
+                |c| c.journal.background_rate,
+            ),
             ("trash_files", "Deleted files that are waiting to be removed from disk", |c| {
                 c.journal.trash_files
             }),

@@ -147,6 +147,12 @@ impl Nodes {
             log: LogConfig {
                 journal_file_bytes: 1 << 20,
                 journal_files_max: 8,
+                // The second node defers the flush of all topics.
+                deferred_entry_bytes_min: if self.schedule.nodes.get(1) == Some(&node) {
+                    1
+                } else {
+                    8 << 10
+                },
                 commit_bytes_max: 1 << 17,
                 flush_threshold_bytes: 32 << 10,
                 trash_step_bytes: 16 << 10,

@@ -161,12 +161,20 @@ pub struct JournalSnapshot {
     pub bytes: u64,
     /// Bytes flushed to segments.
     pub flushed_bytes: u64,
-    /// Journal files in use.
+    /// Bytes of entries that are in no segment yet.
+    pub backlog_bytes: u64,
+    /// Disk space of all journal files.
+    pub disk_bytes: u64,
+    /// Current limit of background disk work, in bytes per second.
+    pub background_rate: u64,
+    /// Journal files in use, including the retained ones.
     pub files: u64,
     /// Files in the trash that are not yet removed from disk.
     pub trash_files: u64,
     /// Reads served from memory.
     pub reads_tail: u64,
+    /// Reads from the journal, for consumers, replicas and flushes.
+    pub reads_journal: u64,
     /// Reads served from segments.
     pub reads_segments: u64,
     /// Appended and not yet synced, in bytes.
@@ -186,6 +194,10 @@ impl JournalSnapshot {
         self.entries += other.entries;
         self.bytes += other.bytes;
         self.flushed_bytes += other.flushed_bytes;
+        self.backlog_bytes += other.backlog_bytes;
+        self.disk_bytes += other.disk_bytes;
+        self.background_rate += other.background_rate;
+        self.reads_journal += other.reads_journal;
         self.files += other.files;
         self.trash_files += other.trash_files;
         self.reads_tail += other.reads_tail;
@@ -204,9 +216,13 @@ impl From<&LogStats> for JournalSnapshot {
             entries: stats.entries_synced,
             bytes: stats.bytes_journaled,
             flushed_bytes: stats.bytes_flushed,
-            files: stats.files_live,
+            backlog_bytes: stats.backlog_bytes,
+            disk_bytes: stats.journal_disk_bytes,
+            background_rate: stats.background_rate,
+            files: stats.files_live + stats.files_retained,
             trash_files: stats.files_in_trash,
             reads_tail: stats.reads_tail,
+            reads_journal: stats.reads_journal,
             reads_segments: stats.reads_segments,
             unsynced_bytes: stats.unsynced_bytes,
             disk_full: stats.disk_full,

@@ -191,12 +191,7 @@ impl Settings {
             advertise: self.advertise.unwrap_or_else(|| self.listen.ip().to_string()),
             data: self.data,
             listen: self.listen,
-            log: LogConfig {
-                disk_reserve_bytes: self
-                    .disk_reserve
-                    .unwrap_or(LogConfig::default().disk_reserve_bytes),
-                ..LogConfig::default()
-            },
+            log: log_config(self.disk_reserve, self.journal_backlog),
             raft: RaftConfig {
                 lease_drift_percent: self.lease_reads.then_some(LEASE_DRIFT_PERCENT),
                 ..RaftConfig::default()
@@ -334,4 +329,14 @@ pub(in crate::cli) fn machine_memory() -> u64 {
     let group = text("/sys/fs/cgroup/memory.max").trim().parse::<u64>().ok();
     let all = kib.map(|kib| kib * 1024);
     all.into_iter().chain(group).min().unwrap_or(MEMORY_FALLBACK_BYTES)
+}
+
+/// Returns the settings of the node's log directories for `--disk-reserve` and `--journal-backlog`.
+fn log_config(disk_reserve: Option<u64>, journal_backlog: Option<u64>) -> LogConfig {
+    let mut config = LogConfig::default();
+    config.disk_reserve_bytes = disk_reserve.unwrap_or(config.disk_reserve_bytes);
+    if let Some(bytes) = journal_backlog {
+        (config.backlog_bytes_max, config.backlog_disk_millionths) = (bytes, 1_000_000);
+    }
+    config
 }
