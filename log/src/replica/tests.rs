@@ -50,7 +50,7 @@ fn truncation_restores_end_offset_timestamp_and_producers() {
     group.commit(Index(1));
     let truncation = replica(&group).truncation(Index(1)).expect("only the first is committed");
     assert_eq!((truncation.end_offset, truncation.max_timestamp), (Offset(1), Some(1_000)));
-    let _ = group.apply_truncation(&truncation).expect("a valid truncation");
+    group.apply_truncation(&truncation).expect("a valid truncation");
     group.check();
     assert_eq!(
         (group.last_index, group.end_offset, group.max_timestamp),
@@ -70,7 +70,7 @@ fn truncation_restores_end_offset_timestamp_and_producers() {
     // Truncating everything removes the producer.
     let mut none = four();
     let truncation = replica(&none).truncation(Index(0)).expect("nothing is committed");
-    let _ = none.apply_truncation(&truncation).expect("a valid truncation");
+    none.apply_truncation(&truncation).expect("a valid truncation");
     assert!(
         none.producers.is_empty()
             && none.max_timestamp.is_none()
