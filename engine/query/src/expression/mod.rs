@@ -46,7 +46,7 @@ impl Expression {
     }
 
     /// Compiles an expression that also sees `variables`, whose values each evaluation supplies.
-    pub(crate) fn compile_with(
+    pub fn compile_with(
         spec: ValueRef<'_>,
         variables: &[&'static str],
         context: &Context,
@@ -68,6 +68,11 @@ impl Expression {
         operators::find(name).is_some()
     }
 
+    /// Returns whether the expression refers to the document or to one of its fields.
+    pub fn reads_document(&self) -> bool {
+        self.reads_document
+    }
+
     /// Returns the result if it is the same for all documents and not missing.
     pub fn as_constant(&self) -> Option<&Value> {
         self.root.constant()?.as_ref()
@@ -84,7 +89,7 @@ impl Expression {
 
     /// Evaluates the expression with a value for each variable that it was compiled with.
     #[inline]
-    pub(crate) fn evaluate_with(
+    pub fn evaluate_with(
         &self,
         document: &Document,
         variables: &[Option<ValueRef<'_>>],
