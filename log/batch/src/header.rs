@@ -232,6 +232,14 @@ pub fn stamp_producer(bytes: &mut [u8], producer: Producer) {
     seal(bytes);
 }
 
+/// Makes a batch belong to no producer and no transaction. `bytes` must have passed [`check`].
+pub fn strip_producer(bytes: &mut [u8]) {
+    reseal(bytes, |bytes| {
+        bytes[22] &= !0x10;
+        bytes[43..57].fill(0xff);
+    });
+}
+
 /// Modifies the header of a batch with a valid CRC and updates the CRC without reading the records.
 /// A CRC is linear, so the change in the header's CRC determines the change in the batch's.
 fn reseal(bytes: &mut [u8], change: impl FnOnce(&mut [u8])) {

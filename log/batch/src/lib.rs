@@ -47,6 +47,7 @@ pub use compress::{Compression, DecompressLimits, Scratch};
 pub use error::{BatchError, RECORD_ERRORS_MAX, RecordError, RecordFault};
 pub use header::{
     HEADER_BYTES, Header, TimestampType, check, split, stamp, stamp_append_time, stamp_producer,
+    strip_producer,
 };
 pub use marker::Marker;
 pub use record::{HeaderRef, Record};

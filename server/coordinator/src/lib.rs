@@ -32,6 +32,7 @@ pub mod assignor;
 pub mod classic;
 pub mod consumer;
 mod error;
+mod import;
 mod kafka_commits;
 mod offsets;
 pub mod pattern;
@@ -44,6 +45,7 @@ pub mod transactions;
 
 pub use consumer::native::{HEARTBEAT_MS, HEARTBEAT_WAITING_MS, REVOKE_MS_MAX};
 pub use error::Refused;
+pub use import::CommittedOffset;
 pub use offsets::Commit;
 pub use retention::Retention;
 

@@ -33,11 +33,17 @@ impl<R: Rt> Core<R> {
         topics: &[String],
     ) -> Result<(), ApplyError> {
         let effects = self.catalog.apply(records)?;
+        let mut replicated = Vec::new();
+        if effects.contains(&Effect::Regions) {
+            replicated = self.partitions.replicated_topics();
+            replicated.extend(self.catalog.borrow().regions().map.streams.keys().cloned());
+        }
         self.apply_effects(effects).await?;
-        for topic in topics {
+        for topic in topics.iter().chain(&replicated) {
             self.refresh_route(topic);
         }
         self.coordinators.note_changed(topics);
+        self.start_regions();
         Ok(())
     }
 
@@ -60,6 +66,7 @@ impl<R: Rt> Core<R> {
         self.refresh_peers();
         topics.iter().for_each(|topic| self.refresh_route(topic));
         self.coordinators.note_topics_changed();
+        self.start_regions();
         Ok(())
     }
 
@@ -90,6 +97,8 @@ impl<R: Rt> Core<R> {
                     self.quotas.borrow_mut().set(entity, *quota);
                     continue;
                 }
+                // The caller refreshes the routes, once the logs of their topics exist.
+                Effect::Regions => continue,
                 Effect::Nodes => {
                     self.refresh_peers();
                     continue;

@@ -30,6 +30,8 @@ const VERSION: u32 = 2;
 
 /// Memory that every call is assumed to take at both ends: its task and a small response.
 pub(crate) const CALL_BYTES: usize = 4 << 10;
+/// Memory for the requests of one class for regions: 2,048 reads can wait for records at a core.
+const REGION_CLASS_BYTES: usize = 9 << 20;
 /// Size of a handshake.
 pub(crate) const HANDSHAKE_BYTES: usize = 25;
 
@@ -47,25 +49,61 @@ pub(crate) enum CallClass {
     Control,
     /// A step of a commit, which reads and writes may be waiting for.
     Commit,
+    /// From another region: a read of a log, which may wait for records.
+    RegionPull,
+    /// From another region: a client's write, which may wait for calls of the class `RegionPull`.
+    RegionWrite,
+    /// From another region: a heartbeat or a vote.
+    RegionControl,
+    /// The three classes before, on their way to the node that leads the partition.
+    RelayedPull,
+    RelayedWrite,
+    RelayedControl,
 }
 
 impl CallClass {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Read, Self::SmallWrite, Self::LargeWrite, Self::Cursor, Self::Control, Self::Commit];
+    pub(crate) const ALL: [Self; 12] = [
+        Self::Read,
+        Self::SmallWrite,
+        Self::LargeWrite,
+        Self::Cursor,
+        Self::Control,
+        Self::Commit,
+        Self::RegionPull,
+        Self::RegionWrite,
+        Self::RegionControl,
+        Self::RelayedPull,
+        Self::RelayedWrite,
+        Self::RelayedControl,
+    ];
 
-    /// Its part of the memory for serving calls, in sixteenths. The rest is for responses.
+    /// Whether the calls are those of [`crate::regions`].
+    pub(crate) fn is_for_regions(self) -> bool {
+        self >= Self::RegionPull
+    }
+
+    /// Whether the two ends belong to different clusters.
+    pub(crate) fn is_between_regions(self) -> bool {
+        matches!(self, Self::RegionPull | Self::RegionWrite | Self::RegionControl)
+    }
+
+    /// Its part of the memory for serving calls, in sixteenths. The rest is for responses. The
+    /// classes for regions have [`REGION_CLASS_BYTES`] instead.
     fn share(self) -> usize {
         match self {
             Self::SmallWrite | Self::LargeWrite => 4,
             Self::Read => 2,
             Self::Cursor | Self::Control | Self::Commit => 1,
+            _ => 0,
         }
     }
 }
 
-/// Returns the bytes with which a link to `node` begins.
+/// Returns the bytes with which a link to `node` begins. Any node accepts a link between regions,
+/// whose calls name their sender.
 pub(crate) fn handshake(cluster: u64, node: NodeId, class: CallClass) -> Vec<u8> {
-    let (cluster, node) = (cluster.to_le_bytes(), node.0.to_le_bytes());
+    let ids = if class.is_between_regions() { [0, 0] } else { [cluster, node.0] };
+    let [cluster, node] = ids.map(u64::to_le_bytes);
     [&MAGIC[..], &VERSION.to_le_bytes(), &cluster, &node, &[class as u8]].concat()
 }
 
@@ -79,7 +117,14 @@ impl ServingPools {
     pub(crate) fn new(bytes: usize) -> Self {
         let shares = CallClass::ALL.map(|class| bytes / 16 * class.share());
         let rest = bytes - shares.iter().sum::<usize>();
-        Self { requests: shares.map(Pool::new), responses: Pool::new(rest) }
+        let pool = |class: CallClass| {
+            Pool::new(if class.is_for_regions() {
+                REGION_CLASS_BYTES
+            } else {
+                shares[class as usize]
+            })
+        };
+        Self { requests: CallClass::ALL.map(pool), responses: Pool::new(rest) }
     }
 
     /// The pool that holds requests until they are answered.

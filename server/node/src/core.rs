@@ -6,6 +6,7 @@
 pub(crate) mod append_queues;
 pub mod catalog;
 pub mod clock;
+pub(crate) mod contacts;
 pub mod coordinators;
 pub(crate) mod follower_starts;
 pub mod leaders;
@@ -28,6 +29,7 @@ use crate::{
         append_queues::{ForwardedQueue, TransferQueues},
         catalog::LocalCatalog,
         clock::Clock,
+        contacts::Contacts,
         coordinators::Coordinators,
         follower_starts::FollowerStarts,
         leaders::LeaderCache,
@@ -99,6 +101,7 @@ pub struct Core<R: Rt> {
     pub(crate) meta_log: MetaLog,
     /// The other nodes.
     pub peers: Peers<R>,
+    pub(crate) contacts: Contacts,
     /// The last known leader of each group.
     pub leaders: LeaderCache,
     /// Cluster time.
@@ -150,6 +153,7 @@ impl<R: Rt> Core<R> {
             catalog: LocalCatalog::new(),
             meta_log: MetaLog::default(),
             peers: Peers::new(rt.clone(), identity, Arc::clone(&shared)),
+            contacts: Contacts::new(identity.cluster_id),
             leaders: LeaderCache::new(NodeId(identity.node_id)),
             clock: Clock::new(rt.clone()),
             reconcile_queue: ReconcileQueue::default(),
@@ -277,6 +281,11 @@ impl<R: Rt> Core<R> {
         let partition = &topic.partitions[number as usize];
         let replicas = partition.replicas.as_deref()?.clone();
         Some((self.log_dirs.driver(partition.log_dir)?.clone(), replicas))
+    }
+
+    /// Whether this region may accept writes as a home.
+    pub(crate) fn has_region_lease(&self) -> bool {
+        self.contacts.has_lease(&self.catalog.borrow().regions().map, self.rt.mono())
     }
 
     /// Whether this node bootstrapped its cluster.

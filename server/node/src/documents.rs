@@ -26,7 +26,7 @@ mod accounts;
 mod batch;
 mod capped;
 mod commit;
-mod concurrent;
+pub(crate) mod concurrent;
 mod cursor;
 mod ddl;
 mod distribute;

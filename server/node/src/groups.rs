@@ -22,7 +22,7 @@ use crate::{
     partition::{CAPACITY_WAIT, Partition},
     partition_info::Bounds,
 };
-use millpond_coordinator::{Refused, partition_of};
+use millpond_coordinator::{Commit, CommittedOffset, Refused, partition_of};
 use millpond_metadata::catalog::OFFSETS;
 use millpond_runtime::{CoreId, Rt};
 use millpond_wire::messages::{
@@ -150,6 +150,31 @@ impl<R: Rt> Core<R> {
         };
         let reply = self.with_group(&group, advance).await?;
         reply.failures.into_iter().find_map(|it| it.failure).map_or(Ok(()), Err)
+    }
+
+    /// Takes over offsets of a group from another region. Returns whether each is dealt with.
+    pub(crate) async fn import_offsets(
+        self: &Rc<Self>,
+        group: &str,
+        offsets: Vec<CommittedOffset>,
+    ) -> Result<bool, Failure> {
+        let import = move |core: Rc<Self>, handle: CoordinatorRef, partition| async move {
+            let here = core.offsets(partition)?;
+            await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
+            handle.wait_applied(&here).await?;
+            let mut all = Commit { records: Vec::new(), reply: CommitOffsetsReply::default() };
+            for offset in &offsets {
+                match handle.coordinator.borrow().import(offset) {
+                    Some(commit) => all.records.extend(commit.records),
+                    None => all.reply.failures.push(<_>::default()),
+                }
+            }
+            if all.records.is_empty() {
+                return Ok(all.reply);
+            }
+            handle.write_offset_commit(&here, all).await
+        };
+        Ok(self.with_group(group, import).await?.failures.is_empty())
     }
 
     /// Returns a group's committed offsets.

@@ -12,6 +12,7 @@
 //! - a collection on its owning core: [`shard_requests`]
 //! - commands on collections, routed to their shards: [`documents`]
 //! - consumer groups and transactions: [`groups`], [`producer_ids`]
+//! - replication between clusters: [`regions`]
 //! - metadata: [`meta`] changes the catalog, [`apply_metadata`] applies committed changes
 //! - background work: [`reconcile`], [`rebuild`], [`start_offsets`], [`leader_updates`],
 //!   [`clock_sync`], [`serve_calls`]
@@ -60,6 +61,7 @@ mod producer_ids;
 pub mod read;
 mod rebuild;
 mod reconcile;
+pub mod regions;
 pub mod remote;
 mod replica_stats;
 mod serve_calls;

@@ -15,7 +15,7 @@ use crate::{
 };
 use millpond_metadata::catalog::{
     AccountChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node, NodeState, Plan,
-    Replica, Topic,
+    Replica, Topic, regions::Vote,
 };
 use millpond_runtime::{CoreId, GroupId, Rt, Term, rt::timeout};
 use millpond_wire::messages::{
@@ -40,6 +40,10 @@ pub enum Change {
     Delete(DeleteTopic),
     /// Create, drop or rename collections.
     Collection(CollectionChange),
+    /// Respond to a message of the agreement among regions.
+    Vote(Box<Vote>),
+    /// Create or update this region's copy of a replicated topic.
+    Copy(String),
     /// Set a quota.
     Quota(AlterQuota),
     /// Alter a user's credentials.
@@ -134,7 +138,11 @@ impl<R: Rt> Core<R> {
     fn plan(&self, change: &Change, done: &mut Changed) -> Result<Plan, CatalogError> {
         let catalog = self.catalog.borrow();
         let log_dirs = catalog.log_dirs(self.identity.log_dirs);
-        match change {
+        let plan = match change {
+            Change::Vote(vote) => Ok(catalog.plan_vote(self.identity.cluster_id, vote)),
+            Change::Copy(name) => {
+                catalog.plan_copy(name, self.config.topics.replication.unwrap_or(0), log_dirs)
+            }
             Change::Create(c) => {
                 let mut c = c.clone();
                 if c.partitions == 0 {
@@ -180,7 +188,11 @@ impl<R: Rt> Core<R> {
                 done.moves = Some(moves);
                 Ok(plan)
             }
+        }?;
+        if matches!(change, Change::Alter(_) | Change::Delete(_) | Change::Collection(_)) {
+            catalog.check_replicated(&plan)?;
         }
+        Ok(plan)
     }
 
     /// Refuses a new collection once the `count` partitions take half of the node's memory. Any

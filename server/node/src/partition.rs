@@ -2,6 +2,7 @@
 
 mod append;
 mod lookup;
+pub(crate) mod regional;
 mod transactions;
 
 pub(crate) use append::check_length;
@@ -13,6 +14,7 @@ use millpond_log::{GroupState, Log, LogError, ReadLimits, ReadOut, UNREPLICATED_
 use millpond_metadata::catalog::{Replica, TopicSettings};
 use millpond_raft::Driver;
 use millpond_runtime::{GroupId, Nanos, NodeId, Offset, Rt, Term, rt::timeout};
+use regional::Regional;
 use std::{
     cell::{Cell, RefCell},
     cmp::Ordering,
@@ -39,6 +41,8 @@ pub struct Partition<R: Rt> {
     pub group: GroupId,
     /// The log that stores the partition.
     pub log: Log<R>,
+    /// Its part in the replication between regions.
+    pub(crate) regional: Regional,
     /// Raft driver, used if the partition is replicated.
     driver: Driver<R>,
     replica: Cell<bool>,
@@ -61,6 +65,7 @@ impl<R: Rt> Partition<R> {
         let partition = Self {
             group,
             log,
+            regional: Regional::default(),
             driver,
             replica: Cell::new(false),
             message_bytes_max: Cell::new(0),
@@ -152,7 +157,7 @@ impl<R: Rt> Partition<R> {
     }
 
     /// Waits until the high watermark reaches `end`.
-    async fn wait_high_watermark(&self, end: Offset) -> Result<(), NodeError> {
+    pub(crate) async fn wait_high_watermark(&self, end: Offset) -> Result<(), NodeError> {
         loop {
             let waiter = Rc::new(Notify::new());
             self.wait_on(&waiter);
@@ -260,7 +265,9 @@ impl<R: Rt> Partition<R> {
         leader_epoch: Option<i32>,
     ) -> bool {
         let Ok(state) = self.state() else { return true };
-        let is_beyond_end = from > state.end_offset && self.serves().is_ok();
+        let is_beyond_end =
+            from > state.end_offset && self.serves().is_ok() && !self.regional.is_copy();
+        let from = self.skip_gap(from).0;
         from < end_for(&state, committed)
             || is_beyond_end
             || !self.serves_reads(any_replica)
@@ -282,10 +289,13 @@ impl<R: Rt> Partition<R> {
     ) -> Result<ReadOut, NodeError> {
         let leads = self.serves();
         let mut state = self.state()?;
+        let (asked, (from, limit)) = (from, self.skip_gap(from));
+        let nothing = ReadOut { batches: Vec::new(), next: asked };
         match leads {
             Err(error) if !any_replica && !self.is_transferring() => return Err(error),
-            Err(_) if from > state.high_watermark => {
-                return Ok(ReadOut { batches: Vec::new(), next: from });
+            Err(_) if from > state.high_watermark => return Ok(nothing),
+            Ok(_) if from > state.high_watermark && (from > asked || self.regional.is_copy()) => {
+                return Ok(nothing);
             }
             Ok(_) if from > state.high_watermark => {
                 // The reader may know the position from a newer leader.
@@ -296,10 +306,21 @@ impl<R: Rt> Partition<R> {
         }
         let end = end_for(&state, committed);
         if (state.start_offset.max(end)..=state.end_offset).contains(&from) {
-            return Ok(ReadOut { batches: Vec::new(), next: from });
+            return Ok(nothing);
         }
-        let limits = ReadLimits { bytes_max, end };
+        let limits = ReadLimits { bytes_max, end: end.min(limit) };
         self.log.read(self.group, from, limits).await.map_err(|e| self.failed(e))
+    }
+
+    /// Returns where a read from `from` begins, and where it ends at the latest, so that it sees no
+    /// record that a failover between regions has skipped. The last offset of a gap belongs to an
+    /// empty batch, which moves the reader on.
+    fn skip_gap(&self, from: Offset) -> (Offset, Offset) {
+        match self.regional.role().and_then(|role| role.next_gap(from)) {
+            Some(gap) if gap.contains(&from) => (Offset(gap.end.0 - 1), gap.end),
+            Some(gap) => (from, gap.start),
+            None => (from, Offset(u64::MAX)),
+        }
     }
 
     /// Deletes records before an offset and returns the new log start offset once it is synced.

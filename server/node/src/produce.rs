@@ -11,6 +11,7 @@
 //! either way.
 
 mod provisional;
+mod regional;
 mod transfer;
 
 use crate::{
@@ -111,6 +112,10 @@ impl<R: Rt> Core<R> {
         if route.collection.is_some() {
             return Outcome::Done(Err(NodeError::CollectionTopicWrite { topic: topic.to_owned() }));
         }
+        if route.stream.is_some() {
+            return Box::pin(self.produce_replicated(topic, &route, partition, batch, synced))
+                .await;
+        }
         if !place.is_local {
             return Outcome::Done(Err(self.catalog.with_leader_address(
                 NodeError::not_leader(self.remote_leader(place.group)),
@@ -173,7 +178,9 @@ impl<R: Rt> Core<R> {
         Checked { header, ended }: Checked,
         synced: bool,
     ) -> Result<Pending, NodeError> {
-        let allowed = if header.is_transactional() {
+        let allowed = if let Some(refusal) = self.regional_refusal(partition) {
+            Err(refusal)
+        } else if header.is_transactional() {
             partition.check_transaction(&header, ended)
         } else {
             Ok(())
@@ -280,11 +287,17 @@ impl<R: Rt> Core<R> {
                 .send(Err(NodeError::Log(LogError::UnknownGroup { group: forwarded.group })));
             return;
         };
+        let span = forwarded.checked.header.record_span();
         match self.append(&partition, forwarded.batch, forwarded.checked, forwarded.synced) {
             Ok(mut pending) if forwarded.synced => {
-                let log = partition.log.clone();
+                let role = partition.regional.role();
                 self.rt.spawn("ack over mesh", SchedulingClass::Serve, async move {
-                    let synced = pending.wait_durable(&log).await.map(|()| pending);
+                    let mut synced = pending.wait_durable(&partition.log).await;
+                    if let (Ok(()), Some(role)) = (&synced, role) {
+                        let (rt, end) = (partition.rt(), pending.result().base_offset.plus(span));
+                        synced = Box::pin(partition.regional.await_majority(rt, &role, end)).await;
+                    }
+                    let synced = synced.map(|()| pending);
                     // The caller may have dropped the receiver.
                     let _ = forwarded.reply.send(synced);
                 });

@@ -13,7 +13,8 @@
 //! Each layer uses only those listed after it:
 //! 1. Requests: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
 //!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`seal`]; [`commit`]
-//!    and [`local_commit`]. They share [`capped`], the [`planner`], the [`reader`] with [`time_travel`], [`isolation`]
+//!    and [`local_commit`]; [`merge`] for the changes of other regions. They share [`versions`],
+//!    [`capped`], the [`planner`], the [`reader`] with [`time_travel`], [`isolation`]
 //!    and an [`execution`].
 //! 2. The shards of a log directory: [`directory`], its background tasks, and its [`recent`]
 //!    records.
@@ -40,6 +41,7 @@ pub(crate) mod isolation;
 mod leader;
 pub(crate) mod local_commit;
 mod locks;
+pub(crate) mod merge;
 mod nearest;
 mod past;
 mod plan_cache;
@@ -53,6 +55,7 @@ mod rules;
 pub(crate) mod seal;
 mod storage;
 mod time_travel;
+mod versions;
 mod workspace;
 pub(crate) mod write;
 

@@ -127,7 +127,8 @@ async fn execute<R: Rt>(
     response.and_then(|response| Ok(isolation::check_joined(&shard).map(|()| response)?))
 }
 
-async fn begin<R: Rt>(
+/// Begins a request at a shard that this core owns and leads.
+pub(crate) async fn begin<R: Rt>(
     core: &Core<R>,
     group: GroupId,
     membership: Option<Membership>,
@@ -217,6 +218,10 @@ impl<R: Rt> Host for Core<R> {
 
     fn now_ms(&self) -> i64 {
         self.record_ms()
+    }
+
+    fn has_lease(&self) -> bool {
+        self.has_region_lease()
     }
 
     fn query_memory(&self) -> Charge {

@@ -21,7 +21,9 @@
 //! - `changes`: the changes as change streams report them
 //! - `ambiguous_paths`: the paths of an update event in which a number is a name
 //! - [`view`]: the changes as consumers of the collection's topic receive them
+//! - [`provenance`], [`shipping`]: how changes travel between regions
 //! - [`key`], [`ballot`], [`reduction`]: where the writes and reads of a sharded collection run
+//! - [`version`]: versions of replicated documents, and how the states of two regions merge
 
 mod ambiguous_paths;
 pub mod ballot;
@@ -34,15 +36,18 @@ pub mod key;
 mod kind;
 pub mod pending;
 pub mod planning;
+pub mod provenance;
 pub mod record;
 pub mod reduction;
 pub mod request;
 pub mod response;
 pub mod rules;
 pub mod session;
+pub mod shipping;
 pub mod state;
 pub mod time;
 pub mod transaction;
+pub mod version;
 pub mod view;
 pub mod wire;
 

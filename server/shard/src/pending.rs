@@ -8,7 +8,7 @@
 use crate::{
     entry::{Entry, INLINE_BYTES_MAX},
     indexes::RECORD_KEY,
-    record::{Backlog, Change, ChangeKind, Committed, SEAL_KEY},
+    record::{Backlog, Change, ChangeKind, Committed, Provenance, SEAL_KEY},
     response::Totals,
     state::State,
     time::CommitTime,
@@ -72,6 +72,7 @@ struct Staged<M> {
     key: Bytes,
     session: Option<SessionId>,
     index_keys: Vec<IndexKey>,
+    provenance: Option<Box<Provenance>>,
     _memory: Option<M>,
 }
 
@@ -136,6 +137,14 @@ impl<M> Pending<M> {
         self.versions.get(key).map(|(_, version)| version.clone())
     }
 
+    /// Returns the provenance of the last staged change of a key, if that has one.
+    #[must_use]
+    pub fn provenance(&self, key: &[u8]) -> Option<&Provenance> {
+        let (offset, _) = self.versions.get(key)?;
+        let at = self.staged.binary_search_by_key(offset, |staged| staged.offset).ok()?;
+        self.staged[at].provenance.as_deref()
+    }
+
     /// Returns the keys in `range` that have a staged change, in ascending order.
     pub fn keys<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = &'a Bytes> {
         let from = (Bound::Included(&range.start[..]), Bound::Unbounded);
@@ -191,6 +200,7 @@ impl<M> Pending<M> {
             key: change.key,
             session,
             index_keys: Vec::new(),
+            provenance: change.provenance,
             _memory: memory,
         });
         offset

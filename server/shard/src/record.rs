@@ -12,9 +12,13 @@
 //!   flag 16384: | position u64 |
 //!   flag 32: | session 24 | txnNumber u64 | commit time u64 |
 //!   flag 64: | prepared transactions u32 | 0, or 1 and the time of the oldest unresolved one u64 |
+//!   flag 16: | provenance |
 //! ```
 
-pub use crate::kind::ChangeKind;
+pub use crate::{
+    kind::ChangeKind,
+    provenance::{Copied, Provenance},
+};
 
 use crate::{
     error::Malformed,
@@ -44,10 +48,11 @@ const HAS_ID: u16 = 1;
 const HAS_ORIGIN: u16 = 2;
 const IS_FIRST: u16 = 4;
 const HAS_DESCRIPTION: u16 = 8;
+const HAS_PROVENANCE: u16 = 16;
 const HAS_TRANSACTION: u16 = 32;
 const HAS_BACKLOG: u16 = 64;
 const HAS_POSITION: u16 = 1 << 14;
-const KNOWN_FLAGS: u16 = (2 * HAS_DESCRIPTION - 1) | HAS_TRANSACTION | HAS_BACKLOG | HAS_POSITION;
+const KNOWN_FLAGS: u16 = (2 * HAS_PROVENANCE - 1) | HAS_TRANSACTION | HAS_BACKLOG | HAS_POSITION;
 
 /// The transaction that a record belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,11 +122,13 @@ pub struct Change {
     pub committed: Option<Committed>,
     /// The prepared transactions of the shard after the record.
     pub backlog: Backlog,
+    /// For a change of a collection that is replicated to other regions.
+    pub provenance: Option<Box<Provenance>>,
 }
 
 impl From<Intent> for Change {
-    fn from(Intent { kind, key, document, description, .. }: Intent) -> Self {
-        let change = Self { description, ..Self::new(kind, key) };
+    fn from(Intent { kind, key, document, description, provenance, .. }: Intent) -> Self {
+        let change = Self { description, provenance, ..Self::new(kind, key) };
         match kind {
             ChangeKind::Delete => Self { deleted_id: Some(document), ..change },
             _ => Self { document: Some(document), ..change },
@@ -149,6 +156,7 @@ impl Change {
             position: None,
             committed: None,
             backlog: Backlog::default(),
+            provenance: None,
         }
     }
 
@@ -169,10 +177,10 @@ impl Change {
     /// Returns the change of a document as an intent to replace the version at `previous`.
     #[must_use]
     pub fn into_intent(self, previous: Option<Offset>) -> Intent {
-        let Self { kind, key, document, deleted_id, description, .. } = self;
+        let Self { kind, key, document, deleted_id, description, provenance, .. } = self;
         // The copy does not keep the request in memory.
         let document = document.or(deleted_id).unwrap_or_default().detach();
-        Intent { kind, key, document, description, previous }
+        Intent { kind, key, document, description, previous, provenance }
     }
 
     /// Returns the time from which the change is visible.
@@ -196,7 +204,8 @@ impl Change {
     pub fn bytes_max(&self) -> usize {
         let documents = [&self.document, &self.deleted_id, &self.description];
         let bytes: usize = documents.into_iter().flatten().map(Document::byte_len).sum();
-        OVERHEAD_BYTES_MAX + self.key.len() + bytes
+        let provenance = self.provenance.as_ref().map_or(0, |it| it.bytes_max());
+        OVERHEAD_BYTES_MAX + self.key.len() + bytes + provenance
     }
 
     /// Appends the record to a batch.
@@ -214,6 +223,7 @@ impl Change {
             | flag(HAS_ORIGIN, self.origin.is_some())
             | flag(IS_FIRST, self.origin.is_some_and(|origin| origin.is_first))
             | flag(HAS_DESCRIPTION, self.description.is_some())
+            | flag(HAS_PROVENANCE, self.provenance.is_some())
             | flag(HAS_POSITION, self.position.is_some())
             | flag(HAS_TRANSACTION, self.committed.is_some())
             | flag(HAS_BACKLOG, self.backlog.count > 0);
@@ -243,6 +253,9 @@ impl Change {
         }
         if self.backlog.count > 0 {
             self.backlog.put(&mut out);
+        }
+        if let Some(provenance) = &self.provenance {
+            provenance.put(&mut out);
         }
         out
     }
@@ -285,6 +298,7 @@ impl Change {
             position: has(HAS_POSITION).then(|| Offset::take(input)).transpose()?,
             committed: has(HAS_TRANSACTION).then(|| Wire::take(input)).transpose()?,
             backlog: has(HAS_BACKLOG).then(|| Wire::take(input)).transpose()?.unwrap_or_default(),
+            provenance: has(HAS_PROVENANCE).then(|| Wire::take(input)).transpose()?,
         })
     }
 }

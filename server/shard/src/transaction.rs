@@ -285,6 +285,8 @@ pub struct Intent {
     pub description: Option<Document>,
     /// The record of the version that it replaces. Any other version means that it was applied.
     pub previous: Option<Offset>,
+    /// For a collection that is replicated to other regions.
+    pub provenance: Option<Box<crate::provenance::Provenance>>,
 }
 
 impl Intent {
@@ -380,6 +382,7 @@ mod tests {
     fn changes_of_one_document_are_combined() {
         use ChangeKind::{Delete, Insert, Replace, Update};
         let intent = |kind| Intent {
+            provenance: None,
             kind,
             key: Bytes::new(),
             document: doc! {"_id": 1},

@@ -220,7 +220,37 @@ wire_struct!(Events { topic_id, partition, publisher, records });
 wire_struct!(Event { key, value, headers });
 wire_struct!(Publisher { id, epoch });
 wire_struct!(Prepared { id, manifest, intents });
-wire_struct!(Intent { kind, key, document, description, previous });
+
+/// The bit of an intent's first byte that announces a provenance. The other bits are its kind.
+const INTENT_HAS_PROVENANCE: u8 = 0x80;
+
+impl Wire for Intent {
+    fn put(&self, out: &mut Vec<u8>) {
+        let first = out.len();
+        self.kind.put(out);
+        self.key.put(out);
+        self.document.put(out);
+        self.description.put(out);
+        self.previous.put(out);
+        if let Some(provenance) = &self.provenance {
+            out[first] |= INTENT_HAS_PROVENANCE;
+            provenance.put(out);
+        }
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let first = u8::take(input)?;
+        let has_provenance = first & INTENT_HAS_PROVENANCE != 0;
+        Ok(Self {
+            kind: ChangeKind::decode(vec![first & !INTENT_HAS_PROVENANCE].into())?,
+            key: Wire::take(input)?,
+            document: Wire::take(input)?,
+            description: Wire::take(input)?,
+            previous: Wire::take(input)?,
+            provenance: has_provenance.then(|| Wire::take(input)).transpose()?,
+        })
+    }
+}
 
 wire_struct!(Error { maybe_applied, kind });
 wire_enum!(ErrorKind {

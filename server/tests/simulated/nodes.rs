@@ -177,6 +177,7 @@ impl Nodes {
             retention: Retention::default(),
             topics: TopicDefaults::default(),
             documents: millpond_node::config::DocumentConfig::default(),
+            region_delay: std::time::Duration::ZERO,
             connections_max: 1_000,
             mongo: Default::default(),
             security: Security::default(),

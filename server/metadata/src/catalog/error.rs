@@ -96,6 +96,14 @@ pub enum CatalogError {
         /// Its name.
         name: String,
     },
+    /// The change would make a topic differ between regions.
+    #[error("{name} is replicated to other regions: {why}")]
+    Replicated {
+        /// Its name.
+        name: String,
+        /// What is not possible.
+        why: String,
+    },
     /// A cluster-wide limit has been reached.
     #[error("there are {count} {what}, and at most {max} are allowed")]
     Full {
@@ -214,6 +222,7 @@ impl CatalogError {
             | Self::FixedSetting { .. }
             | Self::BadPartitions { .. }
             | Self::Internal { .. }
+            | Self::Replicated { .. }
             | Self::Full { .. }
             | Self::BadReplication { .. }
             | Self::BadPlacement { .. }
@@ -236,6 +245,7 @@ impl CatalogError {
             Self::BadName { .. }
             | Self::BadNamespace { .. }
             | Self::NotACollection { .. }
+            | Self::Replicated { .. }
             | Self::Internal { .. } => Argument::Topic,
             Self::UnknownSetting { .. } | Self::BadSetting { .. } | Self::FixedSetting { .. } => {
                 Argument::Setting
@@ -301,6 +311,9 @@ impl CatalogError {
             }
             Self::Outdated { .. } => "refresh the metadata and retry".into(),
             Self::Internal { .. } => "internal topics cannot be altered or deleted".into(),
+            Self::Replicated { .. } => {
+                "see `millpond region status`; `millpond region unreplicate` makes it local".into()
+            }
             Self::Full { .. } => "delete what is no longer needed".into(),
             Self::BadReplication { .. } => {
                 "lower the replication factor, or add nodes (millpond serve --join)".into()

@@ -31,6 +31,7 @@ pub mod placement;
 mod quota_entity;
 pub mod quotas;
 mod records;
+pub mod regions;
 mod replicas;
 mod setting_specs;
 pub mod settings;
@@ -65,6 +66,7 @@ use counts::Counts;
 use millpond_runtime::GroupId;
 use millpond_wire::messages::{AlterTopic, CreateTopic, DeleteTopic, Setting};
 use records::MetaRecord;
+use regions::Regions;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -257,6 +259,8 @@ pub enum Effect {
     Quota(QuotaEntity, Quota),
     /// The set of nodes or their addresses changed.
     Nodes,
+    /// The region map, or this region's vote on it, changed.
+    Regions,
 }
 
 /// All topics, settings, quotas, users, ACLs and id counters of the cluster.
@@ -275,6 +279,7 @@ pub struct Catalog {
     nodes: BTreeMap<u64, Node>,
     /// The initial members of the catalog's Raft group; empty while it is unreplicated.
     meta_first: Vec<Replica>,
+    regions: Arc<Regions>,
     ids: Ids,
 }
 
@@ -305,6 +310,7 @@ impl Catalog {
             acls: Acls::default(),
             nodes: BTreeMap::new(),
             meta_first: Vec::new(),
+            regions: Arc::default(),
             ids: Ids {
                 group: FIRST_GROUP,
                 topic: 2,
@@ -537,6 +543,10 @@ impl Catalog {
             MetaRecord::Ids(ids) => {
                 self.ids = ids;
                 Ok(Vec::new())
+            }
+            MetaRecord::Regions(regions) => {
+                self.regions = regions.into();
+                Ok(vec![Effect::Regions])
             }
             MetaRecord::Node(id, node) => Ok(self.put_node(id, node)),
             MetaRecord::MetaFirst(first) => Ok(self.put_meta_first(first)),

@@ -10,6 +10,7 @@
 //!   node/<id>        {"v":1,"host":"a.example","ip":"10.0.0.1","port":7400,"ports":[7401],
 //!                     "homes":1,"rack":"","meta":1,"state":"in"}
 //!   meta             {"v":1,"first":[[1,1]]}
+//!   regions          {"v":1,"state":{"cluster":77,"map":{..},"promised":{..},"accepted":null}}
 //!   quota/<client>   {"v":1,"produce_bytes_per_s":1000,"fetch_bytes_per_s":0}
 //!   user-quota/[..]  {"v":1,"produce_bytes_per_s":0,"fetch_bytes_per_s":1000}
 //!   user/<m>/<name>  {"v":1,"iterations":15000,"salt":"00ff","stored_key":"00ff",
@@ -49,7 +50,7 @@
 
 use super::{
     Account, CatalogError, Collection, FOUNDER, Ids, LogDirId, META, Namespace, Node, Partition,
-    Quota, QuotaEntity, Replica, Replicas, Sharding, Topic, TopicSettings,
+    Quota, QuotaEntity, Replica, Replicas, Sharding, Topic, TopicSettings, regions::Regions,
 };
 use crate::{
     keyed::{BadRecord, Record},
@@ -82,6 +83,7 @@ pub(super) enum MetaRecord {
     LoginSecret(FakeCredentials),
     Node(u64, Option<Node>),
     MetaFirst(Vec<Replica>),
+    Regions(Box<Regions>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -129,6 +131,12 @@ struct NodeValue {
 struct MetaValue {
     v: u32,
     first: Vec<Replica>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct RegionsValue<T> {
+    v: u32,
+    state: T,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -347,6 +355,11 @@ pub(super) fn meta_first(first: &[Replica]) -> Record {
     }
 }
 
+pub(super) fn regions(state: &Regions) -> Record {
+    let value = RegionsValue { v: VERSION, state };
+    Record { key: Bytes::from_static(b"regions"), value: Some(json(&value)) }
+}
+
 /// Decodes one record.
 pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRecord> {
     let bad = |why: String| BadRecord::new(META, key, why);
@@ -403,6 +416,7 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
             Ok(MetaRecord::Ids(Ids { group, topic, producer, node, replica, epoch, deleted }))
         }
         ("meta", Some(v)) => Ok(MetaRecord::MetaFirst(parse::<MetaValue>(key, v)?.first)),
+        ("regions", Some(v)) => Ok(MetaRecord::Regions(parse::<RegionsValue<_>>(key, v)?.state)),
         ("login-secret", Some(v)) => {
             let secret: [u8; 32] = of_hex(&parse::<SecretValue>(key, v)?.secret)
                 .and_then(|bytes| bytes.try_into().ok())
@@ -486,7 +500,12 @@ fn topic_key(name: &str) -> Bytes {
     format!("topic/{name}").into()
 }
 
-fn json(value: &impl Serialize) -> Bytes {
+/// Returns the topic that a record with this key is about.
+pub(super) fn topic_name(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key).ok()?.strip_prefix("topic/")
+}
+
+pub(super) fn json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("plain structs with text keys always serialise").into()
 }
 

@@ -345,7 +345,7 @@ fn reconcile_completes_changes_interrupted_by_crash() {
             Effect::Create(_, g, _) => ("create", g.0),
             Effect::Alter(_, g, _) => ("alter", g.0),
             Effect::Drop(_, g) => ("drop", g.0),
-            Effect::Quota(..) | Effect::Nodes => ("other", 0),
+            Effect::Quota(..) | Effect::Nodes | Effect::Regions => ("other", 0),
         })
         .collect();
     assert_eq!(short, [("create", 18), ("alter", 16), ("drop", 99)]);
@@ -848,7 +848,7 @@ proptest! {
                     Effect::Drop(log_dir, group) => {
                         prop_assert!(groups.remove(&(log_dir, group)).is_some());
                     }
-                    Effect::Quota(..) | Effect::Nodes => {}
+                    Effect::Quota(..) | Effect::Nodes | Effect::Regions => {}
                 }
             }
             written.extend(plan.records);

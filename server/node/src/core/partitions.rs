@@ -6,7 +6,8 @@ use crate::{
 };
 use millpond_log::Log;
 use millpond_metadata::catalog::{
-    Catalog, Collection, Hosting, LogDirId, META_GROUP, Topic, settings::DocumentFormat,
+    Catalog, Collection, Hosting, LogDirId, META_GROUP, Topic, regions::Stream,
+    settings::DocumentFormat,
 };
 use millpond_runtime::{CoreId, FxHashMap, GroupId, Rt};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
@@ -42,6 +43,8 @@ pub struct Route<R: Rt> {
     pub provisional: bool,
     /// Set if the topic is a collection's, to which only its shards append.
     pub collection: Option<CollectionRoute>,
+    /// Set if the topic is replicated to other regions.
+    pub stream: Option<Stream>,
     /// Validation rules for produced batches.
     pub accepts: ProduceRules,
     /// Routing entries, indexed by partition number.
@@ -72,6 +75,12 @@ impl<R: Rt> PartitionTable<R> {
     /// Names of all topics.
     pub(crate) fn topics(&self) -> Vec<String> {
         self.routes.borrow().keys().cloned().collect()
+    }
+
+    /// Names of the topics whose routes lead to other regions.
+    pub(crate) fn replicated_topics(&self) -> Vec<String> {
+        let routes = self.routes.borrow();
+        routes.iter().filter(|(_, it)| it.stream.is_some()).map(|(name, _)| name.clone()).collect()
     }
 
     /// Number of owned partitions.
@@ -118,7 +127,7 @@ impl<R: Rt> PartitionTable<R> {
         owner: impl Fn(LogDirId) -> CoreId,
     ) {
         let before = self.routes.borrow_mut().remove(name);
-        let route = catalog.topic(name).map(|topic| self.route_to(topic, log_dirs, owner));
+        let route = catalog.topic(name).map(|topic| self.route_to(catalog, topic, log_dirs, owner));
         let is_kept = |group| {
             route.iter().flat_map(|r| &r.partitions).any(|p| p.group == group && p.here.is_some())
         };
@@ -140,12 +149,13 @@ impl<R: Rt> PartitionTable<R> {
 
     fn route_to(
         &self,
+        catalog: &Catalog,
         topic: &Topic,
         log_dirs: &LogDirs<R>,
         owner: impl Fn(LogDirId) -> CoreId,
     ) -> Route<R> {
         let mut owned = self.owned.borrow_mut();
-        let places = topic.partitions.iter().map(|p| {
+        let places = (0..).zip(&topic.partitions).map(|(number, p)| {
             let (log, driver) = (log_dirs.log(p.log_dir), log_dirs.driver(p.log_dir));
             let has_meta_log = |log: &Log<R>| p.group == META_GROUP && log.state(p.group).is_some();
             let is_local =
@@ -155,6 +165,7 @@ impl<R: Rt> PartitionTable<R> {
                     Rc::new(Partition::new(p.group, log.clone(), driver.clone(), &topic.settings))
                 });
                 partition.set(&topic.settings);
+                partition.regional.refresh(catalog, topic, number);
                 Rc::clone(partition)
             });
             let lacks_replicas = topic.settings.insync_min > p.replication();
@@ -172,6 +183,7 @@ impl<R: Rt> PartitionTable<R> {
             collection: topic.collection.clone().zip(topic.settings.documents).map(
                 |(collection, settings)| CollectionRoute { collection, format: settings.format },
             ),
+            stream: catalog.stream_of(topic).cloned(),
             accepts: (&topic.settings).into(),
             partitions: places.collect(),
         }

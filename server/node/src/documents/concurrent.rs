@@ -16,7 +16,7 @@ use std::{
 pub(super) const IN_FLIGHT_MAX: usize = 16;
 
 /// Returns the outputs of `futures` in their order. The first error cancels the others.
-pub(super) async fn try_join_all<T, E>(
+pub(crate) async fn try_join_all<T, E>(
     rt: &impl Rt,
     futures: impl IntoIterator<Item = impl Future<Output = Result<T, E>>>,
 ) -> Result<Vec<T>, E> {

@@ -10,7 +10,7 @@ use super::{
 use crate::transactions::Transaction;
 use millpond_batch::partitioner::partition_of_key;
 use millpond_bson::Document;
-use millpond_metadata::catalog::{Namespace, Topic};
+use millpond_metadata::catalog::{Catalog, Namespace, Topic, regions::Mode};
 use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
 use millpond_shard::transaction::{Command, Event, Status, no_such_transaction};
@@ -22,22 +22,31 @@ pub const CARRIER: &str = "config.outbox";
 #[derive(Clone, Copy, Debug)]
 pub struct Destination {
     topic_id: u64,
+    /// The partitions that this region writes to: the first, and their number.
+    first_partition: u32,
     partitions: u32,
     batch_bytes_max: usize,
     needs_keys: bool,
 }
 
 impl Destination {
-    fn of(topic: &Topic) -> Result<Self> {
+    fn of(catalog: &Catalog, topic: &Topic) -> Result<Self> {
+        let lanes = catalog.stream_of(topic).zip(catalog.regions().me());
         let (name, settings) = (&topic.name, &topic.settings);
         let why = if topic.internal || topic.collection.is_some() {
             "is internal or belongs to a collection"
+        } else if lanes.is_some_and(|(stream, _)| stream.mode != Mode::Active) {
+            "has a home region"
+        } else if lanes.is_some_and(|(it, _)| it.partitions() as usize > topic.partitions.len()) {
+            return Err(no_such_transaction("the topic is getting its lanes").into());
         } else if topic.partitions.iter().any(|it| settings.insync_min > it.replication()) {
             "has fewer replicas than its min.insync.replicas"
         } else {
             return Ok(Self {
                 topic_id: topic.topic_id,
-                partitions: topic.partitions.len() as u32,
+                first_partition: lanes.map_or(0, |(stream, me)| stream.fold(0, me)),
+                partitions: lanes
+                    .map_or(topic.partitions.len() as u32, |(it, _)| it.definition.partitions),
                 batch_bytes_max: settings.message_bytes_max,
                 needs_keys: settings.compact,
             });
@@ -75,7 +84,7 @@ impl<R: Rt> Documents<'_, R> {
     pub fn add_event(self, to: Destination, partition: Option<u32>, event: Event) -> Result<()> {
         let transaction = self.open_transaction()?;
         let any = transaction.id.number.wrapping_add(transaction.id.session.uuid[0].into());
-        let partition = to.partition_of(&event, partition, any)?;
+        let partition = to.first_partition + to.partition_of(&event, partition, any)?;
         Ok(transaction.add_event((to.topic_id, partition), event, to.batch_bytes_max)?)
     }
 
@@ -98,7 +107,7 @@ impl<R: Rt> Documents<'_, R> {
         let catalog = self.core.catalog.borrow();
         let message = || format!("the topic {name} does not exist: create it first");
         let missing = || DocumentError::failed(Code::NAMESPACE_NOT_FOUND, message());
-        Destination::of(catalog.topic(name).ok_or_else(missing)?)
+        Destination::of(&catalog, catalog.topic(name).ok_or_else(missing)?)
     }
 
     /// Gives a transaction a shard that can prepare its events, and report its outcome.

@@ -9,7 +9,7 @@ use super::{
     resolve::{Target, shard_key_of},
 };
 use millpond_bson::Document;
-use millpond_metadata::catalog::{Collection, Namespace};
+use millpond_metadata::catalog::{Collection, Namespace, regions::Mode};
 use millpond_query::{Code, Error, index::Index, plan::IndexFilter};
 use millpond_runtime::Rt;
 use millpond_shard::{
@@ -48,6 +48,10 @@ impl<R: Rt> Documents<'_, R> {
         let target = self.existing(namespace).await?;
         indexes.iter().try_for_each(|index| check_shard_key(&target.collection, index))?;
         let before = self.command_first(&target, IndexCommand::List).await?;
+        let exists = |new: &Index| before.iter().any(|it| it.is_ready && it.spec == *new.spec());
+        if !indexes.iter().all(exists) {
+            self.check_region(&target, indexes)?;
+        }
         let specs = indexes.iter().map(|index| index.spec().clone()).collect();
         let created = self.command_all(&target, IndexCommand::Create(specs)).await;
         if target.shards().len() > 1
@@ -66,6 +70,7 @@ impl<R: Rt> Documents<'_, R> {
     /// Drops those of the indexes with these names that exist.
     pub async fn drop_indexes(self, namespace: &Namespace, names: Vec<String>) -> Result<()> {
         let target = self.existing(namespace).await?;
+        self.check_region(&target, &[])?;
         self.command_all(&target, IndexCommand::Drop(names)).await.map(drop)
     }
 
@@ -77,7 +82,9 @@ impl<R: Rt> Documents<'_, R> {
         options: Document,
     ) -> Result<()> {
         let target = self.existing(namespace).await?;
-        check_shard_key(&target.collection, &index.with_options(&options)?)?;
+        let altered = index.with_options(&options)?;
+        check_shard_key(&target.collection, &altered)?;
+        self.check_region(&target, &[altered])?;
         let alter = IndexCommand::Alter(index.name().to_owned(), options);
         self.command_all(&target, alter).await.map(drop)
     }
@@ -96,6 +103,48 @@ impl<R: Rt> Documents<'_, R> {
             Some(_) => Err(DocumentError::unexpected_response()),
             None => Ok(Vec::new()),
         }
+    }
+
+    /// Returns the specifications of the indexes that are ready, with the vector indexes.
+    pub(crate) async fn index_specs(self, namespace: &Namespace) -> Result<Vec<Document>> {
+        let all = self.all_indexes(namespace).await?;
+        let all = all.ok_or_else(|| DocumentError::not_found(namespace))?;
+        Ok(all.into_iter().filter(|it| it.is_ready).map(|it| it.spec).collect())
+    }
+
+    /// Makes a collection have exactly the indexes that it has in its home region.
+    pub(crate) async fn adopt_indexes(self, name: &Namespace, specs: Vec<Document>) -> Result<()> {
+        let target = self.existing(name).await?;
+        let have = self.all_indexes(name).await?.unwrap_or_default();
+        let others = have.iter().filter(|it| !specs.contains(&it.spec));
+        let others = Vec::from_iter(others.map(|it| name_of(it).to_owned()));
+        if !others.is_empty() {
+            self.command_all(&target, IndexCommand::Drop(others)).await?;
+        }
+        for spec in specs {
+            if !have.iter().any(|it| it.is_ready && it.spec == spec) {
+                self.command_all(&target, IndexCommand::Create(vec![spec])).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a replicated collection does not allow this region to change its indexes, or to
+    /// have the `new` ones.
+    fn check_region(self, target: &Target, new: &[Index]) -> Result<()> {
+        let (catalog, name) = (self.core.catalog.borrow(), &target.collection.namespace);
+        let stream = catalog.topic_by_id(target.topic_id).and_then(|it| catalog.stream_of(it));
+        let message = match stream {
+            Some(it) if it.mode == Mode::Active && new.iter().any(Index::refuses_duplicates) => {
+                format!("{name} cannot have a unique index: every region writes to it")
+            }
+            Some(it) if catalog.regions().me() != Some(it.home) => {
+                let home = catalog.regions().map.name_of(it.home);
+                format!("the indexes of {name} are changed in its home region, {home}")
+            }
+            _ => return Ok(()),
+        };
+        Err(DocumentError::failed(Code::ILLEGAL_OPERATION, message))
     }
 
     /// Gives `to` the indexes of the collection `from`, if that exists.

@@ -129,7 +129,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Waits until the local catalog has every drop and rename that was acknowledged.
-    pub(super) async fn hold_lease(self) -> Result<()> {
+    pub(crate) async fn hold_lease(self) -> Result<()> {
         if self.use_lease() { Ok(()) } else { self.catch_up().await }
     }
 
@@ -141,7 +141,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Waits until the local catalog has every change that was acknowledged before the call.
-    pub(super) async fn catch_up(self) -> Result<()> {
+    pub(crate) async fn catch_up(self) -> Result<()> {
         if self.is_single_node() {
             return Ok(());
         }

@@ -144,7 +144,10 @@ impl<R: Rt> Documents<'_, R> {
             cluster_time: self.core.cluster_time(),
             membership,
         };
-        let response = if to.node == self.this_node() {
+        let home = matches!(operation, Operation::Write(_)).then(|| self.core.foreign_home(id));
+        let response = if let Some((home, address)) = home.flatten() {
+            Box::pin(self.core.write_at_home(home, address, request)).await?
+        } else if to.node == self.this_node() {
             if let Operation::Scan(scan) = &mut request.operation
                 && !self.core.has_several_shards(id)
             {

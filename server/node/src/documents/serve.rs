@@ -56,11 +56,15 @@ impl<R: Rt> Core<R> {
             let head = inbox.next_head().await?;
             let pool = self.router.serving.requests(class);
             let request_permit = pool.take(head.body_bytes + CALL_BYTES).await;
-            let call =
-                Call::decode(inbox.bytes(head.body_bytes).await?).map_err(|e| e.to_string())?;
+            let request = inbox.bytes(head.body_bytes).await?;
+            let call = (!class.is_for_regions()).then(|| Call::decode(request.clone()));
+            let call = call.transpose().map_err(|e| e.to_string())?;
             let (core, channel) = (Rc::clone(self), Rc::downgrade(channel));
             self.rt.spawn("peer call", SchedulingClass::Serve, async move {
-                let (body, permit) = core.documents(&Caller::default()).respond(call).await;
+                let (body, permit) = match call {
+                    Some(call) => core.documents(&Caller::default()).respond(call).await,
+                    None => Box::pin(core.respond_for_regions(class, request)).await,
+                };
                 if let Some(channel) = channel.upgrade() {
                     channel.push(Message {
                         id: head.id,

@@ -17,6 +17,8 @@ enum Durability {
     Synced(Lsn),
     /// Replicated: a quorum has committed the proposal.
     Committed(Proposed),
+    /// Appended on another node, which has confirmed it.
+    Confirmed,
 }
 
 /// Result of a successful append.
@@ -40,12 +42,18 @@ pub struct Pending {
 }
 
 impl Pending {
+    /// Returns an append that another node has confirmed.
+    pub(crate) fn confirmed(produced: Produced) -> Self {
+        Self { produced, durability: Durability::Confirmed }
+    }
+
     /// Whether [`Pending::wait_durable`] would return immediately.
     #[must_use]
     pub fn is_ready<R: Rt>(&self, log: &Log<R>) -> bool {
         match &self.durability {
             Durability::Synced(lsn) => log.synced_lsn() >= *lsn,
             Durability::Committed(proposed) => proposed.is_decided(),
+            Durability::Confirmed => true,
         }
     }
 
@@ -54,6 +62,7 @@ impl Pending {
         match &mut self.durability {
             Durability::Synced(lsn) => Ok(log.synced(*lsn).await?),
             Durability::Committed(proposed) => Ok(proposed.decided().await?),
+            Durability::Confirmed => Ok(()),
         }
     }
 
@@ -99,6 +108,17 @@ impl<R: Rt> Partition<R> {
         if self.stamp_append_time(&mut batch, now_ms) {
             header = Header::parse(&batch).map_err(NodeError::InvalidBatch)?;
         }
+        self.append_unchanged(batch, header, now_ms, disk)
+    }
+
+    /// Appends a batch with the timestamps that it has.
+    pub(crate) fn append_unchanged(
+        &self,
+        batch: BytesMut,
+        header: Header,
+        now_ms: i64,
+        disk: DiskUse,
+    ) -> Result<Pending, NodeError> {
         let append_time_ms = self.append_time.get().then_some(now_ms);
         if self.is_replica() {
             return self.propose(batch, &header, append_time_ms, disk);

@@ -51,6 +51,8 @@ pub(crate) trait Host {
     fn now_ms(&self) -> i64;
     /// The name of a shard's collection, for messages.
     fn namespace(&self, group: GroupId) -> String;
+    /// Whether this region may accept writes as a home.
+    fn has_lease(&self) -> bool;
     /// An empty charge to the memory of queries.
     fn query_memory(&self) -> crate::cursors::Charge;
 

@@ -13,7 +13,7 @@ use millpond_shard::{
     CommitTime, Malformed, SessionId, TransactionId, Wire,
     entry::{Entry, INLINE_BYTES_MAX, position_key},
     indexes::RECORD_KEY,
-    record::{Backlog, Change, ChangeKind, Committed},
+    record::{Backlog, Change, ChangeKind, Committed, Provenance},
     session::{self, History, Run},
     state::State,
 };
@@ -34,6 +34,8 @@ const POSITIONS: Tree = Tree(u16::MAX);
 const DEFINITIONS: Tree = Tree(2);
 /// The records of the prepared transactions, by their keys: the time, and an [`Entry`].
 const PREPARED: Tree = Tree(3);
+/// The provenance of the last change of each document, also of a deleted one, if it has any.
+const PROVENANCES: Tree = Tree(4);
 /// One second of commit time.
 const SECOND: u64 = 1 << 32;
 /// The times of sessions are rounded down to this, so that a write replaces the entry of the one
@@ -155,6 +157,9 @@ impl Storage {
                 (None, _) => {}
             }
             let time = Time(change.commit_time().0);
+            if let Some(provenance) = &change.provenance {
+                batch.put(PROVENANCES, &change.key, time, &provenance.encode())?;
+            }
             value.clear();
             match (change.kind, &change.document, change.committed) {
                 (ChangeKind::Indexes, Some(definitions), _) => {
@@ -248,6 +253,19 @@ impl Storage {
     /// Returns the version of a document at a time.
     pub(super) async fn get(&self, key: &[u8], at: Time) -> Result<Option<Entry>> {
         self.value(key, at).await?.map(Entry::decode).transpose().map_err(unavailable)
+    }
+
+    /// Returns the commit time of a document's newest version, if it exists.
+    pub(super) async fn time_of(&self, key: &[u8]) -> Result<Option<CommitTime>> {
+        let found = self.store.get(self.incarnation, DOCUMENTS, key, Time::LATEST).await;
+        Ok(found.map_err(of_store)?.map(|version| CommitTime(version.time.0)))
+    }
+
+    /// Returns the provenance of the last change of a document that had one.
+    pub(super) async fn provenance(&self, key: &[u8]) -> Result<Option<Provenance>> {
+        let found = self.store.get(self.incarnation, PROVENANCES, key, Time::LATEST).await;
+        let decoded = found.map_err(of_store)?.map(|version| Provenance::decode(version.value));
+        decoded.transpose().map_err(unavailable)
     }
 
     /// Returns a forward scan of the newest documents in a range.

@@ -77,6 +77,7 @@ impl Buffered {
         let of_key = |(_, of): &(_, Bytes)| OVERHEAD_BYTES + 2 * of.len() + key.len();
         document.byte_len()
             + description.as_ref().map_or(0, |it| it.byte_len())
+            + self.intent.provenance.as_ref().map_or(0, |it| it.bytes_max())
             + self.index_keys.iter().map(of_key).sum::<usize>()
     }
 }
@@ -131,6 +132,11 @@ impl Workspace {
     /// Returns its version of a document that it has changed; `Some(None)` after a delete.
     pub(super) fn version(&self, key: &[u8]) -> Option<Option<Entry>> {
         self.changes.get(key).map(Buffered::version)
+    }
+
+    /// Returns its last change of a document.
+    pub(super) fn intent(&self, key: &[u8]) -> Option<&Intent> {
+        self.changes.get(key).map(|change| &change.intent)
     }
 
     /// Returns its keys in a range of `_id` or of an index, each with the key of its document.

@@ -16,12 +16,13 @@ use super::{
     candidates::Candidates,
     capped,
     execution::Execution,
-    failure::{Result, disk_full},
+    failure::{Result, disk_full, unavailable},
     index_check::IndexKeys,
     isolation::{self, Blocked},
     locks::Resource,
     planner::Planner,
     rules::Enforcer,
+    versions,
 };
 use crate::{
     budget::MemoryPermit,
@@ -49,7 +50,7 @@ use millpond_shard::{
 const UNCHARGED_BYTES_MAX: usize = 16 * 1024;
 
 /// Returns the memory of a staged change of `bytes`: its version, its record and their index.
-fn memory_for(bytes: usize) -> usize {
+pub(super) fn memory_for(bytes: usize) -> usize {
     2 * bytes + 384
 }
 
@@ -104,6 +105,8 @@ impl<'a, R: Rt> Writer<'a, R> {
     pub(crate) async fn run(&mut self) -> Result<Response> {
         let shard = self.shard;
         shard.resources.count(|counters| counters.writes += 1);
+        versions::check_writable(shard)?;
+        let role = shard.partition.regional.role();
         if let Some(membership) = shard.membership.get() {
             return Box::pin(self.run_in_transaction(membership)).await;
         }
@@ -113,6 +116,10 @@ impl<'a, R: Rt> Writer<'a, R> {
         if self.first_staged.is_none() {
             // Without a commit of its own, nothing shows that the write saw the newest versions.
             shard.confirm_leadership().await?;
+        }
+        if let Some(role) = role {
+            let confirmed = shard.partition.regional.await_majority(shard.rt(), &role, seen.end);
+            Box::pin(confirmed).await.map_err(unavailable)?;
         }
         shard.await_clocks(seen.time).await;
         Ok(Response::Written(Written { outcomes, time: seen.time, joined: None }))
@@ -441,12 +448,17 @@ impl<'a, R: Rt> Writer<'a, R> {
     /// Stages a change of the version `replaced`, if the indexes accept it.
     async fn admit(
         &mut self,
-        change: Change,
+        mut change: Change,
         replaced: Option<(&Entry, &Document)>,
         memory: MemoryPermit,
     ) -> Result<Result<(), Blocked>> {
         if let Some(membership) = self.shard.membership.get() {
             Box::pin(isolation::lock_unchanged(self.shard, membership, &change.key)).await?;
+        }
+        if let Some(role) = self.shard.partition.regional.role() {
+            let before = replaced.map(|(_, document)| document);
+            let provenance = Box::pin(versions::of_write(self.shard, &role, before, &change));
+            change.provenance = Some(Box::new(provenance.await?));
         }
         let is_plain = self.shard.leader.pending(|p| p.state().indexes_offset.is_none())?;
         match change.document.clone().filter(|_| !is_plain) {
@@ -495,6 +507,7 @@ impl<'a, R: Rt> Writer<'a, R> {
     ) -> Result<()> {
         let shard = self.shard;
         shard.check_unsealed()?;
+        versions::check_writable(shard)?;
         if change.document.is_some() && shard.directory.is_disk_low() {
             return Err(disk_full());
         }

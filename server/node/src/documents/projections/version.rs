@@ -220,13 +220,22 @@ impl Progress {
 impl<R: Rt> Documents<'_, R> {
     /// Returns the stored progress that matches a filter.
     pub(super) async fn read_progress(self, filter: Document) -> Result<Vec<Document>> {
+        self.read_stored(&progress_namespace(), filter).await
+    }
+
+    /// Returns the few documents of an internal collection that match, as of now.
+    pub(crate) async fn read_stored(
+        self,
+        namespace: &Namespace,
+        filter: Document,
+    ) -> Result<Vec<Document>> {
         let (find, mut all) = (Find { filter, ..Find::default() }, Vec::new());
         let options = ReadOptions { concern: ReadConcern::Linearizable, ..ReadOptions::default() };
         let add = async |stored: &Document| {
             all.push(stored.clone());
             Ok(())
         };
-        self.for_each(self.find(&progress_namespace(), &find, &options).await?, add).await?;
+        self.for_each(self.find(namespace, &find, &options).await?, add).await?;
         Ok(all)
     }
 }

@@ -1,0 +1,61 @@
+//! Takes over the offsets that a group has committed in another region. The latest commit wins.
+
+use crate::{
+    Commit, Coordinator, Part, check_name,
+    offsets::CommitTime,
+    records::{self, Entry},
+};
+use millpond_wire::messages::{CommitOffsets, Position};
+
+/// An offset as a record of `__consumer_offsets` has it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CommittedOffset {
+    /// The group.
+    pub group: String,
+    /// The offset, without a leader epoch: each region has its own.
+    pub position: Position,
+    /// When it was committed, in milliseconds since 1970.
+    pub committed_ms: i64,
+}
+
+impl CommittedOffset {
+    /// Decodes a record. Returns the offset and the id of its topic; `None` for any other record.
+    #[must_use]
+    pub fn read(key: &[u8], value: Option<&[u8]>) -> Option<(Self, u64)> {
+        let Ok(Entry::Offset(key, Some(value))) = records::read(key, value) else { return None };
+        let position = Position {
+            topic: key.topic,
+            partition: key.partition,
+            offset: value.offset,
+            metadata: value.metadata,
+            leader_epoch: None,
+        };
+        Some((
+            Self { group: key.group, position, committed_ms: value.committed_ms },
+            value.topic_id,
+        ))
+    }
+}
+
+impl Coordinator {
+    /// Returns the commit of an offset from another region, which is empty unless that is later
+    /// than the group's own. Returns `None` while it cannot be taken over: the group has members
+    /// here, which have positions of their own, or the partition is not known yet.
+    #[must_use]
+    pub fn import(&self, offset: &CommittedOffset) -> Option<Commit> {
+        let CommittedOffset { group, position, committed_ms } = offset;
+        let part = Part { topic: self.interned(&position.topic), partition: position.partition };
+        let known = self.offsets.get(group).and_then(|all| all.get(&part));
+        let is_stale = known.filter(|it| self.is_current(&part, it)).is_some_and(|known| {
+            (known.committed_ms, known.offset) >= (*committed_ms, position.offset)
+        });
+        let mut request = CommitOffsets { group: group.clone(), ..CommitOffsets::default() };
+        if !is_stale && check_name("the group", group).is_ok() {
+            request.offsets.push(position.clone());
+        }
+        let time = CommitTime { at_ms: *committed_ms, expires_ms: None };
+        let commit = self.commit_by(time, &request, None);
+        let is_possible = is_stale || self.joined_members(group) == 0;
+        (is_possible && commit.reply.failures.is_empty()).then_some(commit)
+    }
+}

@@ -1,0 +1,133 @@
+//! What a cluster knows of the regions: the map that they have agreed on, and its vote on the next.
+//!
+//! Each version of the [`RegionMap`] is decided by one instance of Paxos (Lamport, "Paxos Made
+//! Simple"). The acceptors are the regions of the version before it. A region's vote is a record of
+//! its catalog, so it is as durable and as available as the region. Decision 0039 gives the reasons.
+//!
+//! - [`map`]: the regions, and the topics that they replicate
+//! - [`edit`]: the changes of the map
+//! - [`copies`]: the local topics that follow from the map
+
+mod copies;
+mod edit;
+mod map;
+#[cfg(test)]
+mod tests;
+
+pub use edit::{Edit, Refusal};
+pub use map::{
+    CollectionDefinition, Definition, GAP_OFFSETS_MIN, Mode, REGIONS_MAX, Region, RegionId,
+    RegionMap, Stream,
+};
+
+use super::{Catalog, Plan, Topic, records};
+use serde::{Deserialize, Serialize};
+
+/// Identifies and ranks one attempt to change the map.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ballot {
+    /// Higher than that of every attempt that the proposer has seen.
+    pub round: u64,
+    /// Tells the proposers of one round apart.
+    pub random: u64,
+}
+
+/// The state of one cluster in the agreement among regions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Regions {
+    /// The id of this cluster.
+    cluster: u64,
+    /// The newest version that is known to be decided. Version 0 has no regions.
+    pub map: RegionMap,
+    /// No lower ballot is accepted for the next version.
+    pub promised: Ballot,
+    /// The last proposal for the next version that was accepted.
+    pub accepted: Option<(Ballot, RegionMap)>,
+}
+
+/// A message of Paxos. Each has the sender's decided map, which the receiver learns first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vote {
+    /// The decided map.
+    pub base: RegionMap,
+    /// The request on the version after it.
+    pub step: Step,
+}
+
+/// What a [`Vote`] requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    /// Nothing more.
+    Learn,
+    /// The promise to accept no lower ballot.
+    Prepare(Ballot),
+    /// To accept a proposal.
+    Accept(Ballot, RegionMap),
+}
+
+impl Regions {
+    /// The id of this cluster's region, if it is one.
+    #[must_use]
+    pub fn me(&self) -> Option<RegionId> {
+        self.map.regions.iter().find(|(_, it)| it.cluster == self.cluster).map(|(id, _)| *id)
+    }
+
+    /// Returns the state of `cluster` after it has received a vote.
+    #[must_use]
+    pub fn after(&self, cluster: u64, Vote { base, step }: &Vote) -> Self {
+        let is_news = if base.id == self.map.id {
+            base.version > self.map.version
+        } else {
+            self.me().is_none() && base.regions.values().any(|it| it.cluster == cluster)
+        };
+        let mut next = if is_news {
+            Self { cluster, map: base.clone(), ..Self::default() }
+        } else {
+            self.clone()
+        };
+        match step {
+            _ if (base.id, base.version) != (next.map.id, next.map.version) => {}
+            Step::Prepare(ballot) if *ballot > next.promised => next.promised = *ballot,
+            Step::Accept(ballot, proposal) if *ballot >= next.promised => {
+                (next.promised, next.accepted) = (*ballot, Some((*ballot, proposal.clone())));
+            }
+            _ => {}
+        }
+        next
+    }
+}
+
+/// Encodes one of this module's types for another region.
+pub fn encode(value: &impl Serialize) -> bytes::Bytes {
+    records::json(value)
+}
+
+/// Decodes the result of [`encode`].
+pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Refusal> {
+    serde_json::from_slice(bytes).map_err(|error| Refusal(format!("malformed region map: {error}")))
+}
+
+impl Catalog {
+    /// The regions, as far as this cluster knows them.
+    #[must_use]
+    pub fn regions(&self) -> &Regions {
+        &self.regions
+    }
+
+    /// Returns how a topic is replicated to other regions; `None` for a local topic.
+    ///
+    /// A topic that only has the name of a replicated one is local.
+    #[must_use]
+    pub fn stream_of(&self, topic: &Topic) -> Option<&Stream> {
+        let (stream, me) = (self.regions.map.streams.get(&topic.name)?, self.regions.me()?);
+        let is_original = (stream.origin, stream.origin_topic_id) == (me, topic.topic_id);
+        (is_original || topic.was_created_by(stream.copy_token(me))).then_some(stream)
+    }
+
+    /// Plans the response of the cluster with this id to a vote.
+    pub fn plan_vote(&self, cluster: u64, vote: &Vote) -> Plan {
+        let next = self.regions.after(cluster, vote);
+        let record = (next != *self.regions).then(|| records::regions(&next));
+        Plan { records: record.into_iter().collect(), topic: None }
+    }
+}

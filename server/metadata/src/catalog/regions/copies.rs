@@ -1,0 +1,110 @@
+//! Makes the local copies of replicated topics match their definitions, and protects them.
+
+use super::map::{CollectionDefinition, Definition, LOCAL_SETTING, Stream};
+use crate::catalog::{
+    Catalog, CatalogError, Collection, Namespace, Plan, Sharding, Topic, TopicSettings,
+    cluster::NewReplicas, names, records,
+};
+use std::sync::Arc;
+
+impl Catalog {
+    /// Plans the creation or the update of this region's copy of a replicated topic. A new one has
+    /// `replication` replicas (0 for the default), in `log_dirs` log directories.
+    ///
+    /// # Errors
+    /// If a local topic has the name.
+    pub fn plan_copy(
+        &self,
+        name: &str,
+        replication: u32,
+        log_dirs: u16,
+    ) -> Result<Plan, CatalogError> {
+        let unchanged = Plan { records: Vec::new(), topic: None };
+        let Some((stream, me)) = self.regions.map.streams.get(name).zip(self.regions.me()) else {
+            return Ok(unchanged);
+        };
+        let Some(old) = self.topic(name).filter(|topic| !topic.provisional) else {
+            names::check(name)?;
+            let partitions = stream.partitions().max(1);
+            self.check_count(name, partitions, partitions as usize)?;
+            let replication = self.check_replication(name, replication)?;
+            let empty = Topic::new(name, false, TopicSettings::default());
+            let topic = Topic { attempt: stream.copy_token(me), ..defined(empty, stream)? };
+            let replicas = NewReplicas::Chosen { partitions, replication };
+            return Ok(self.planned_topic(topic, &replicas, log_dirs));
+        };
+        if self.stream_of(old).is_none() {
+            return Err(CatalogError::TopicExists { name: name.to_owned() });
+        }
+        let mut topic = if stream.home == me { old.clone() } else { defined(old.clone(), stream)? };
+        let (mut ids, have) = (self.ids, old.partitions.len() as u32);
+        if let partitions @ 1.. = stream.partitions().saturating_sub(have) {
+            self.check_count(name, stream.partitions(), partitions as usize)?;
+            let replication = old.partitions[0].replication();
+            let more = NewReplicas::Chosen { partitions, replication };
+            topic.partitions.extend(self.new_partitions(
+                &mut ids,
+                &more,
+                &old.partitions,
+                log_dirs,
+            ));
+        }
+        if topic == *old {
+            return Ok(unchanged);
+        }
+        ids.epoch += 1;
+        Ok(Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) })
+    }
+
+    /// Fails if a plan for a client would make a replicated topic differ between regions.
+    pub fn check_replicated(&self, plan: &Plan) -> Result<(), CatalogError> {
+        let names = plan.records.iter().filter_map(|record| records::topic_name(&record.key));
+        for name in names {
+            let Some(old) = self.topic(name) else { continue };
+            let Some(stream) = self.stream_of(old) else { continue };
+            let definition = |topic| Definition::of(topic, stream.definition.partitions);
+            let why = match plan.topic.as_ref().filter(|new| new.topic_id == old.topic_id) {
+                None => "it cannot be deleted, renamed or replaced".to_owned(),
+                Some(new) if new.partitions.len() != old.partitions.len() => {
+                    "the number of its partitions is fixed".to_owned()
+                }
+                Some(new)
+                    if self.regions.me() != Some(stream.home)
+                        && definition(new) != definition(old) =>
+                {
+                    let home = self.regions.map.name_of(stream.home);
+                    format!("only its home, {home}, changes its settings")
+                }
+                Some(_) => continue,
+            };
+            return Err(CatalogError::Replicated { name: name.to_owned(), why });
+        }
+        Ok(())
+    }
+}
+
+/// Returns a topic with the settings and the collection that its stream defines.
+fn defined(topic: Topic, stream: &Stream) -> Result<Topic, CatalogError> {
+    let Definition { partitions, settings, collection } = &stream.definition;
+    let collection = collection.as_ref().map(|it| collection_of(it, *partitions)).transpose()?;
+    if collection.as_ref().is_some_and(|it| it.namespace.topic() != topic.name) {
+        return Err(CatalogError::NotACollection { name: topic.name });
+    }
+    let defaults =
+        if collection.is_some() { TopicSettings::of_collection() } else { <_>::default() };
+    let shared = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let local = topic.settings.overrides().filter(|(name, _)| *name == LOCAL_SETTING);
+    let local = local.map(|(name, value)| (name as &str, value));
+    let settings = defaults.with(shared.chain(local))?;
+    Ok(Topic { settings, collection: collection.map(Arc::new), ..topic })
+}
+
+fn collection_of(defined: &CollectionDefinition, shards: u32) -> Result<Collection, CatalogError> {
+    let key = Some(&defined.shard_key).filter(|key| !key.is_empty());
+    Ok(Collection {
+        namespace: Namespace::parse(&defined.namespace)?,
+        uuid: defined.uuid,
+        options: defined.options.clone().into(),
+        sharding: key.map(|key| Sharding { key: key.clone().into(), shards }),
+    })
+}

@@ -1,0 +1,295 @@
+//! The part that a partition plays in the replication between regions.
+//!
+//! Its [`Role`] follows from the region map. All other state here belongs to one role, and is reset
+//! when that changes.
+
+use crate::error::NodeError;
+use millpond_bson::Document;
+use millpond_metadata::catalog::{
+    Catalog, Topic,
+    regions::{Mode, RegionId},
+};
+use millpond_runtime::{Nanos, Offset, Rt, Term, rt::timeout};
+use millpond_shard::version::Policy;
+use millpond_wire::messages::{Code, Failure};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    ops::Range,
+    rc::{Rc, Weak},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::sync::Notify;
+
+/// How long a write in quorum mode waits for the other regions.
+const MAJORITY_WAIT: Duration = Duration::from_secs(10);
+
+/// What the region map says about one partition in this region.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Role {
+    pub(crate) topic: String,
+    pub(crate) number: u32,
+    /// The id of the stream.
+    pub(crate) stream: u64,
+    pub(crate) mode: Mode,
+    pub(crate) is_collection: bool,
+    pub(crate) me: RegionId,
+    /// The other regions.
+    pub(crate) peers: Vec<RegionId>,
+    /// The only region whose clients write to the partition, if there is one.
+    pub(crate) writer: Option<RegionId>,
+    pub(crate) epoch: u32,
+    /// Set while the home moves.
+    pub(crate) former_home: Option<FormerHome>,
+    /// The offsets that failovers have skipped. Records that the log has there are hidden.
+    pub(crate) gaps: Vec<Range<u64>>,
+}
+
+/// The last region that accepted writes before a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FormerHome {
+    pub(crate) region: RegionId,
+    /// Whether the new home waits for all of its writes.
+    pub(crate) is_live: bool,
+}
+
+impl Role {
+    /// Returns the role of a partition; `None` if its topic is local.
+    pub(crate) fn of(catalog: &Catalog, topic: &Topic, number: u32) -> Option<Self> {
+        let (stream, me) = (catalog.stream_of(topic)?, catalog.regions().me()?);
+        let map = &catalog.regions().map;
+        let former_home = |region| FormerHome { region, is_live: map.is_live(region) };
+        Some(Self {
+            topic: topic.name.clone(),
+            number,
+            stream: stream.id,
+            mode: stream.mode,
+            is_collection: topic.collection.is_some(),
+            me,
+            peers: map.regions.keys().copied().filter(|id| *id != me).collect(),
+            writer: stream.writer_of(number),
+            epoch: stream.epoch,
+            former_home: stream.moving_from.map(former_home),
+            gaps: stream.gaps.get(&number).cloned().unwrap_or_default(),
+        })
+    }
+
+    /// Increases with each step of a move. Only regions at the same step exchange records.
+    pub(crate) fn revision(&self) -> u64 {
+        2 * u64::from(self.epoch) + u64::from(self.former_home.is_none())
+    }
+
+    /// Whether the clients of this region write to the partition without forwarding.
+    pub(crate) fn writes(&self) -> bool {
+        self.writer.is_none_or(|writer| writer == self.me) && self.former_home.is_none()
+    }
+
+    /// The number of other regions that form a majority with this one.
+    pub(crate) fn peers_of_majority(&self) -> usize {
+        self.peers.len().div_ceil(2)
+    }
+
+    /// Returns the first gap that ends after `offset`.
+    pub(crate) fn next_gap(&self, offset: Offset) -> Option<Range<Offset>> {
+        let gap = self.gaps.iter().find(|gap| offset.0 < gap.end)?;
+        Some(Offset(gap.start)..Offset(gap.end))
+    }
+}
+
+/// How much of the log another region has.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Receipt {
+    /// It has made all before this offset durable.
+    pub(crate) end: Offset,
+    /// It has all that was committed at this time.
+    pub(crate) as_of: Nanos,
+    /// Whether it has ever reached a high watermark.
+    pub(crate) was_current: bool,
+    /// The high watermark that it reaches next, and the time of that.
+    goal: (Offset, Nanos),
+}
+
+/// The result of a new home's catch-up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Takeover {
+    /// The end of its log.
+    pub(crate) end: Offset,
+    /// Whether it has every write of the former home.
+    pub(crate) is_complete: bool,
+}
+
+/// A partition's role, and its progress in it.
+#[derive(Default)]
+pub(crate) struct Regional {
+    role: RefCell<Option<Rc<Role>>>,
+    policy: RefCell<Arc<Policy>>,
+    /// The term in which the leader has found its role to be current, and its log ready.
+    ready_in: Cell<Option<Term>>,
+    receipts: RefCell<BTreeMap<RegionId, Receipt>>,
+    /// For a shard: the offset in each other region's log up to which it has merged.
+    merged: RefCell<BTreeMap<RegionId, Offset>>,
+    takeover: Cell<Option<Takeover>>,
+    problems: RefCell<Vec<Weak<String>>>,
+    changed: Notify,
+}
+
+impl Regional {
+    /// Follows the catalog.
+    pub(crate) fn refresh(&self, catalog: &Catalog, topic: &Topic, number: u32) {
+        let role = Role::of(catalog, topic, number);
+        if self.role.borrow().as_deref() == role.as_ref() {
+            return;
+        }
+        let spec = catalog.stream_of(topic).map(|it| it.policy.clone()).unwrap_or_default();
+        let policy = Document::from_bytes(bytes::Bytes::from(spec))
+            .ok()
+            .and_then(|it| Policy::parse(&it).ok());
+        self.policy.replace(Arc::new(policy.unwrap_or_default()));
+        self.role.replace(role.map(Rc::new));
+        self.ready_in.set(None);
+        self.receipts.take();
+        self.merged.take();
+        self.takeover.set(None);
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn role(&self) -> Option<Rc<Role>> {
+        self.role.borrow().clone()
+    }
+
+    pub(crate) fn has_role(&self, role: &Rc<Role>) -> bool {
+        self.role.borrow().as_ref().is_some_and(|current| Rc::ptr_eq(current, role))
+    }
+
+    pub(crate) fn policy(&self) -> Arc<Policy> {
+        Arc::clone(&self.policy.borrow())
+    }
+
+    /// Whether the log is a copy, which may be behind the offsets that its readers know.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.role.borrow().as_ref().is_some_and(|role| !role.is_collection && !role.writes())
+    }
+
+    pub(crate) fn set_ready(&self, term: Term) {
+        self.ready_in.set(Some(term));
+    }
+
+    /// Returns why the leader of `term` must not accept a client's write at the moment.
+    pub(crate) fn obstacle(
+        &self,
+        term: Term,
+        has_lease: impl Fn() -> bool,
+    ) -> Option<&'static str> {
+        let role = self.role.borrow();
+        match role.as_ref()? {
+            role if !role.writes() => Some("its home is moving, or is another region"),
+            role if role.mode == Mode::Active => None,
+            _ if self.ready_in.get() != Some(term) => Some("its leader is confirming the home"),
+            _ if !has_lease() => Some("this region has no contact with a majority of the regions"),
+            _ => None,
+        }
+    }
+
+    /// Notes that a region has the log up to `end`, while it ends at `high_watermark`.
+    pub(crate) fn note_receipt(
+        &self,
+        of: RegionId,
+        end: Offset,
+        high_watermark: Offset,
+        now: Nanos,
+    ) {
+        let mut receipts = self.receipts.borrow_mut();
+        let first = Receipt { end, as_of: now, was_current: false, goal: (high_watermark, now) };
+        let receipt = receipts.entry(of).or_insert(first);
+        receipt.end = receipt.end.max(end);
+        if end >= receipt.goal.0 {
+            receipt.was_current = true;
+            (receipt.as_of, receipt.goal) = (receipt.goal.1, (high_watermark, now));
+        }
+        if end >= high_watermark {
+            receipt.as_of = now;
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// Notes that the log has grown only now, while a region was waiting at its end.
+    pub(crate) fn note_growth(&self, of: RegionId, high_watermark: Offset, now: Nanos) {
+        if let Some(receipt) = self.receipts.borrow_mut().get_mut(&of) {
+            (receipt.as_of, receipt.goal) = (now, (high_watermark, now));
+        }
+    }
+
+    /// Reports a problem for as long as the caller keeps the result.
+    pub(crate) fn report_problem(&self, problem: String) -> Rc<String> {
+        let (problem, mut all) = (Rc::new(problem), self.problems.borrow_mut());
+        all.retain(|it| it.strong_count() > 0);
+        all.push(Rc::downgrade(&problem));
+        problem
+    }
+
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.problems.borrow().iter().find_map(Weak::upgrade).map(|it| it.to_string())
+    }
+
+    pub(crate) fn receipt(&self, of: RegionId) -> Option<Receipt> {
+        self.receipts.borrow().get(&of).copied()
+    }
+
+    pub(crate) fn note_merged(&self, source: RegionId, end: Offset) {
+        self.merged.borrow_mut().insert(source, end);
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn takeover(&self) -> Option<Takeover> {
+        self.takeover.get()
+    }
+
+    pub(crate) fn set_takeover(&self, takeover: Takeover) {
+        self.takeover.set(Some(takeover));
+    }
+
+    /// Waits until `holds` is true. Returns false if the role ends before.
+    async fn wait_until(&self, role: &Rc<Role>, holds: impl Fn() -> bool) -> bool {
+        loop {
+            let changed = self.changed.notified();
+            if !self.has_role(role) || holds() {
+                return self.has_role(role);
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until the partition has another role.
+    pub(crate) async fn await_end(&self, role: &Rc<Role>) {
+        self.wait_until(role, || false).await;
+    }
+
+    /// Waits until a shard has merged another region's log up to `end`, or its role ends.
+    pub(crate) async fn await_merged(&self, role: &Rc<Role>, source: RegionId, end: Offset) {
+        self.wait_until(role, || self.merged.borrow().get(&source).is_some_and(|at| *at >= end))
+            .await;
+    }
+
+    /// In quorum mode, waits until a majority of the regions has the log up to `end`. `role` is the
+    /// one in which the caller has written.
+    pub(crate) async fn await_majority(
+        &self,
+        rt: &impl Rt,
+        role: &Rc<Role>,
+        end: Offset,
+    ) -> Result<(), NodeError> {
+        let is_reached = || {
+            let receipts = self.receipts.borrow();
+            receipts.values().filter(|it| it.end >= end).count() >= role.peers_of_majority()
+        };
+        if role.mode != Mode::Quorum
+            || timeout(rt, MAJORITY_WAIT, self.wait_until(role, is_reached)).await.unwrap_or(false)
+        {
+            return Ok(());
+        }
+        let message = "a majority of the regions has not confirmed the write";
+        let failure = Failure::new(Code::MaybeDone, message, "see `millpond region status`");
+        Err(NodeError::Forwarded(Box::new(failure.retry_after(100))))
+    }
+}

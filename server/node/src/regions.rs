@@ -1,0 +1,38 @@
+//! Replication between regions: clusters that survive alone, and agree on a map of what they share.
+//!
+//! ```text
+//!   leader of a partition  -- pull(from) -->  any node of the region  -- relay -->  its leader there
+//! ```
+//!
+//! The receiver pulls, so it sets the pace, and its position is its own durable log. No write waits
+//! for another region, except in quorum mode. Decision 0039 gives the reasons.
+//!
+//! - operators: [`admin`] changes the map, [`status`] reports on it
+//! - the map: [`heartbeat`] spreads it and detects lost regions, [`agreement`] decides the next
+//!   one, [`agent`] acts on it for the whole region
+//! - records: [`supervisor`] gives each partition a [`worker`], which copies it by [`topics`] or
+//!   merges it by [`collections`]; [`source`] is the other end; [`conflicts`] keeps what loses
+//! - clients: [`forward`] brings their writes to the home, [`offsets`] follows their groups
+//! - calls: [`transport`] carries the [`messages`], and [`serve`] executes them
+
+mod admin;
+mod agent;
+mod agreement;
+mod collections;
+mod conflicts;
+mod forward;
+mod heartbeat;
+mod messages;
+mod offsets;
+mod serve;
+mod source;
+mod status;
+mod supervisor;
+mod topics;
+mod transport;
+mod worker;
+
+pub use admin::RegionCommand;
+pub use collections::PROGRESS as REGION_PROGRESS;
+pub use conflicts::CONFLICTS;
+pub use status::{Contact, Lag, RegionMetric, RegionMetrics, RegionStatus, StreamStatus};

@@ -1,0 +1,251 @@
+//! The commands of operators. Each checks what the region map cannot know, and then proposes edits.
+
+use super::{
+    conflicts::CONFLICTS,
+    messages::{Call, Result, caller, refused, unavailable},
+};
+use crate::{collection::options_of, core::Core};
+use millpond_bson::Document;
+use millpond_metadata::catalog::{
+    Namespace, STAGING, Topic,
+    regions::{Edit, Mode, Region, RegionId, RegionMap, Stream},
+};
+use millpond_query::index::Index;
+use millpond_runtime::Rt;
+use millpond_shard::version::Policy;
+use std::{net::SocketAddr, rc::Rc, time::Duration};
+
+/// How long a switchover waits for the new home, and how often it looks.
+const MOVE_WITHIN: Duration = Duration::from_secs(25);
+const MOVE_POLL: Duration = Duration::from_millis(20);
+
+/// A change of the regions. Each can be repeated after a failure.
+#[derive(Clone, Debug)]
+pub enum RegionCommand {
+    /// Makes a cluster a region, or changes the addresses of one. The first must be this cluster.
+    Add {
+        /// The name of the region.
+        name: String,
+        /// Where the other regions reach its nodes.
+        addresses: Vec<SocketAddr>,
+    },
+    /// Removes a region. It keeps its copies, as local topics.
+    Remove {
+        /// The name of the region.
+        name: String,
+        /// Whether it is gone for good: its vote is not needed, and its homes move without it.
+        force: bool,
+    },
+    /// Gives all regions a topic or a collection that only this one has.
+    Replicate {
+        /// The name of the topic, or `database.collection`.
+        topic: String,
+        /// Who writes.
+        mode: Mode,
+        /// For an active collection: see [`Policy::parse`].
+        policy: Document,
+    },
+    /// Makes a topic local in every region.
+    Unreplicate {
+        /// The name of the topic, or `database.collection`.
+        topic: String,
+    },
+    /// Moves homes without losing a write, and waits until the new home accepts writes.
+    Switchover {
+        /// The topic; `None` for all.
+        topic: Option<String>,
+        /// The name of the new home.
+        to: String,
+    },
+}
+
+impl<R: Rt> Core<R> {
+    /// Executes a command on any core of any region.
+    pub async fn change_regions(self: &Rc<Self>, command: RegionCommand) -> Result<()> {
+        self.documents(&caller()).catch_up().await.map_err(unavailable)?;
+        match command {
+            RegionCommand::Add { name, addresses } => {
+                Box::pin(self.add_region(name, addresses)).await
+            }
+            RegionCommand::Remove { name, force } => self.remove_region(&name, force).await,
+            RegionCommand::Replicate { topic, mode, policy } => {
+                Box::pin(self.replicate(&self.topic_name(&topic), mode, policy)).await
+            }
+            RegionCommand::Unreplicate { topic } if topic == CONFLICTS => {
+                Err(refused(format_args!("{CONFLICTS} is always replicated")))
+            }
+            RegionCommand::Unreplicate { topic } => {
+                match self.region_map()?.streams.get(&self.topic_name(&topic)) {
+                    Some(stream) => self.agree(&[Edit::Unreplicate(stream.id)], None).await,
+                    None => self.existing_topic(&self.topic_name(&topic)).map(drop),
+                }
+            }
+            RegionCommand::Switchover { topic, to } => self.switch_over(topic, &to).await,
+        }
+    }
+
+    fn region_map(&self) -> Result<RegionMap> {
+        let advice = "this cluster is not a region: name it first with `millpond region add`";
+        self.this_region().ok_or_else(|| refused(advice))?;
+        Ok(self.catalog.borrow().regions().map.clone())
+    }
+
+    /// Returns the name of the topic that a user means: a collection's has some bytes escaped.
+    fn topic_name(&self, given: &str) -> String {
+        let catalog = self.catalog.borrow();
+        let collection = Namespace::parse(given).ok().and_then(|name| catalog.collection(&name));
+        collection.map_or(given, |topic| &topic.name).to_owned()
+    }
+
+    fn existing_topic(&self, name: &str) -> Result<Topic> {
+        let found = self.catalog.borrow().topic(name).cloned();
+        found.ok_or_else(|| {
+            refused(format_args!("this region has no topic or collection {name:.300}"))
+        })
+    }
+
+    async fn add_region(self: &Rc<Self>, name: String, addresses: Vec<SocketAddr>) -> Result<()> {
+        let mut region = Region { name, cluster: 0, addresses, is_lost: false };
+        region.check().map_err(refused)?;
+        let member_of;
+        (region.cluster, member_of) = self.identify(&region.addresses).await?;
+        if self.this_region().is_none() && region.cluster == self.identity.cluster_id {
+            self.learn(RegionMap::founded(self.rt.rand().max(1), region.clone())).await?;
+        }
+        let map = self.region_map()?;
+        if member_of.is_some_and(|id| id != map.id) {
+            return Err(refused("that cluster belongs to another set of regions"));
+        }
+        if !map.streams.contains_key(CONFLICTS) {
+            let (caller, namespace) = (caller(), Namespace::parse(CONFLICTS).map_err(refused)?);
+            self.documents(&caller)
+                .create(&namespace, &Document::new())
+                .await
+                .map_err(unavailable)?;
+            self.replicate(CONFLICTS, Mode::Active, Document::new()).await?;
+        }
+        self.agree(&[Edit::Add(region)], None).await
+    }
+
+    /// Returns the id of the one cluster at these addresses, and that of its region map.
+    async fn identify(&self, addresses: &[SocketAddr]) -> Result<(u64, Option<u64>)> {
+        let mut found = Err(refused("a region needs an address"));
+        for address in addresses {
+            let identity =
+                self.call_address(*address, Call::Identify).await.and_then(|it| it.decode());
+            match (&found, identity) {
+                (Ok((first, _)), Ok((cluster, _))) if *first != cluster => {
+                    return Err(refused("the addresses belong to different clusters"));
+                }
+                (Ok(_), _) => {}
+                (Err(_), identity) => found = identity,
+            }
+        }
+        found
+    }
+
+    async fn remove_region(self: &Rc<Self>, name: &str, force: bool) -> Result<()> {
+        let map = self.region_map()?;
+        let id = find_region(&map, name)?;
+        let is_writer = |it: &Stream| {
+            it.mode != Mode::Active && [Some(it.home), it.moving_from].contains(&Some(id))
+        };
+        if force
+            && (self.this_region() == Some(id)
+                || self.contacts.get(id).is_reachable(self.rt.mono()))
+        {
+            return Err(refused(format_args!("{name} is running: remove it without force")));
+        } else if !force
+            && map.regions.len() > 1
+            && let Some((topic, _)) = map.streams.iter().find(|(_, stream)| is_writer(stream))
+        {
+            return Err(refused(format_args!("{name} is the home of {topic}: switch over first")));
+        }
+        self.agree(&[Edit::Remove(id)], force.then_some(id)).await
+    }
+
+    async fn replicate(self: &Rc<Self>, name: &str, mode: Mode, policy: Document) -> Result<()> {
+        let (map, topic) = (self.region_map()?, self.existing_topic(name)?);
+        Policy::parse(&policy).map_err(refused)?;
+        if !policy.is_empty() && (mode != Mode::Active || topic.collection.is_none()) {
+            return Err(refused("only a collection in active mode has a policy for conflicts"));
+        }
+        let policy = if policy.is_empty() { Vec::new() } else { policy.as_bytes().to_vec() };
+        match map.streams.get(name) {
+            Some(known) if known.mode == mode && known.policy == policy => return Ok(()),
+            Some(known) => {
+                let mode = known.mode;
+                return Err(refused(format_args!("{name} is already replicated, in {mode} mode")));
+            }
+            None => self.check_replicable(&topic, mode).await?,
+        }
+        for region in self.other_regions().into_iter().filter(|id| map.is_live(*id)) {
+            if self.call_region(region, Call::HasTopic(name.to_owned())).await?.decode()? {
+                let region = map.name_of(region);
+                return Err(refused(format_args!(
+                    "{region} has its own {name}: delete that first"
+                )));
+            }
+        }
+        let me = self.this_region().ok_or_else(|| unavailable("this region was removed"))?;
+        let stream = Stream::new(self.rt.rand(), me, &topic, mode, policy);
+        self.agree(&[Edit::Replicate(name.to_owned(), Box::new(stream))], None).await
+    }
+
+    async fn check_replicable(self: &Rc<Self>, topic: &Topic, mode: Mode) -> Result<()> {
+        let fail =
+            |why: &str| Err(refused(format_args!("{} cannot be replicated: {why}", topic.name)));
+        let Some(collection) = &topic.collection else {
+            if topic.provisional {
+                Box::pin(self.make_permanent(&topic.name)).await?;
+            }
+            return if topic.internal { fail("it is internal") } else { Ok(()) };
+        };
+        let (options, namespace) = (options_of(collection), &collection.namespace);
+        let has = |name| options.get(name).is_some_and(|value| value.is_truthy());
+        if ["config", "local", STAGING].contains(&namespace.database()) && topic.name != CONFLICTS {
+            return fail("it is internal");
+        } else if has("viewOn") || has("capped") || has(crate::documents::PROJECTION_OPTION) {
+            return fail("it is a view, a projection or a capped collection");
+        }
+        let specs = self.documents(&caller()).index_specs(namespace).await.map_err(unavailable)?;
+        let is_unique = |spec| Index::parse(spec, None).is_ok_and(|it| it.refuses_duplicates());
+        if mode == Mode::Active && specs.iter().any(is_unique) {
+            return fail("it has a unique index, which needs the mode home or quorum");
+        }
+        Ok(())
+    }
+
+    async fn switch_over(self: &Rc<Self>, topic: Option<String>, to: &str) -> Result<()> {
+        let map = self.region_map()?;
+        let (home, topic) = (find_region(&map, to)?, topic.map(|it| self.topic_name(&it)));
+        let chosen =
+            map.streams.iter().filter(|(name, _)| topic.as_ref().is_none_or(|it| it == *name));
+        let ids = Vec::from_iter(chosen.map(|(_, stream)| stream.id));
+        if let Some(topic) = topic.filter(|_| ids.is_empty()) {
+            return Err(refused(format_args!("{topic:.300} is not replicated")));
+        }
+        self.agree(&Vec::from_iter(ids.iter().map(|id| Edit::Move(*id, home))), None).await?;
+        let began = self.rt.mono();
+        loop {
+            let map = self.region_map()?;
+            let mut moved = map.streams.iter().filter(|(_, stream)| ids.contains(&stream.id));
+            match moved.find(|(_, it)| it.home != home || it.moving_from.is_some()) {
+                None => return Ok(()),
+                Some((name, it)) if it.home != home => {
+                    return Err(unavailable(format_args!(
+                        "the home of {name} has moved elsewhere"
+                    )));
+                }
+                Some((name, _)) if Duration::from_nanos(self.rt.mono() - began) > MOVE_WITHIN => {
+                    return Err(unavailable(format_args!("{to} is still catching up on {name}")));
+                }
+                Some(_) => self.rt.sleep(MOVE_POLL).await,
+            }
+        }
+    }
+}
+
+fn find_region(map: &RegionMap, name: &str) -> Result<RegionId> {
+    map.find(name).ok_or_else(|| refused(format_args!("there is no region {name:.100}")))
+}

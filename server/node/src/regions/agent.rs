@@ -1,0 +1,190 @@
+//! The duties of a region as a whole. They fall to the *agent*: core 0 of the catalog's leader.
+//!
+//! Each duty compares the region map with what it finds, and keeps no state that another agent
+//! would need. Each has a loop of its own, so a slow one never delays a failover.
+
+use super::messages::{Call, Progress, Result, caller, refused, unavailable};
+use crate::{core::Core, meta::Change};
+use futures_lite::future::{or, zip};
+use millpond_metadata::catalog::{
+    META_GROUP, Namespace,
+    regions::{Definition, Edit, Mode, RegionMap, Stream},
+};
+use millpond_runtime::{Rt, rt::timeout};
+use std::{rc::Rc, time::Duration};
+
+/// Intervals of the duties that writes wait for, and of the others.
+const URGENT: Duration = Duration::from_millis(50);
+const ROUTINE: Duration = Duration::from_millis(500);
+const INDEXES: Duration = Duration::from_secs(1);
+/// How long the leaders of a topic's partitions may take to report their progress.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl<R: Rt> Core<R> {
+    pub(super) fn is_agent(&self) -> bool {
+        self.partition(META_GROUP).is_some_and(|meta| meta.serves().is_ok())
+    }
+
+    /// Performs the duties whenever this core is the agent. Never returns.
+    pub(super) async fn run_agent(self: &Rc<Self>) {
+        let mut copied = None;
+        let homes = or(
+            self.duty("detect lost regions", URGENT, async || self.judge_regions().await),
+            self.duty("complete moves", URGENT, async || self.open_homes().await),
+        );
+        let topics = or(
+            self.duty("create copies", URGENT, async || self.update_copies(&mut copied).await),
+            self.duty("publish definitions", ROUTINE, async || self.publish().await),
+        );
+        let indexes = self.duty("copy indexes", INDEXES, async || self.copy_indexes().await);
+        zip(or(homes, topics), or(indexes, self.follow_groups())).await;
+    }
+
+    /// Repeats a duty while this core is the agent.
+    pub(super) async fn duty(
+        &self,
+        name: &str,
+        pause: Duration,
+        mut step: impl AsyncFnMut() -> Result<()>,
+    ) {
+        loop {
+            self.rt.sleep(pause).await;
+            if self.is_agent()
+                && let Err(failure) = Box::pin(step()).await
+            {
+                tracing::debug!(duty = name, failure.message, "a duty of the region failed");
+            }
+        }
+    }
+
+    /// Returns the streams that `wanted` accepts.
+    fn streams_where(&self, wanted: impl Fn(&Stream) -> bool) -> Vec<(String, Stream)> {
+        let catalog = self.catalog.borrow();
+        let streams = catalog.regions().map.streams.iter().filter(|(_, stream)| wanted(stream));
+        streams.map(|(name, stream)| (name.clone(), stream.clone())).collect()
+    }
+
+    /// Marks a region as lost once a majority suspects it, and as back once it responds here and no
+    /// majority suspects it.
+    async fn judge_regions(self: &Rc<Self>) -> Result<()> {
+        let now = self.rt.mono();
+        let verdict = |map: &RegionMap, id| {
+            let is_lost = self.contacts.accusers(id, now) >= map.majority();
+            let is_news = is_lost == map.is_live(id);
+            let is_certain = is_lost || self.contacts.get(id).is_reachable(now);
+            (is_news && is_certain).then(|| (id, map.name_of(id), is_lost))
+        };
+        let found = self
+            .other_regions()
+            .into_iter()
+            .find_map(|id| verdict(&self.catalog.borrow().regions().map, id));
+        let Some((id, region, is_lost)) = found.filter(|_| self.has_region_lease()) else {
+            return Ok(());
+        };
+        self.agree(&[Edit::SetLost(id, is_lost)], None).await?;
+        if is_lost {
+            tracing::warn!(region, "region is lost; its homes move");
+        } else {
+            tracing::info!(region, "region is back");
+        }
+        Ok(())
+    }
+
+    /// Ends the moves to this region whose partitions have all caught up.
+    async fn open_homes(self: &Rc<Self>) -> Result<()> {
+        let (me, mut edits) = (self.this_region(), Vec::new());
+        let moving = self.streams_where(|it| Some(it.home) == me && it.moving_from.is_some());
+        for (name, stream) in &moving {
+            let is_current = |it: &&Progress| it.revision == 2 * u64::from(stream.epoch);
+            let all = self.progress_or_none(name, stream).await;
+            let ends = Vec::from_iter(all.iter().filter(is_current).filter_map(|it| it.takeover));
+            if ends.len() == stream.partitions() as usize {
+                let is_plain = stream.definition.collection.is_none();
+                let cut = (0..).zip(ends).filter(|(_, (_, is_complete))| is_plain && !is_complete);
+                let cuts = cut.map(|(number, (end, _))| (number, end.0)).collect();
+                edits.push(Edit::Open { stream: stream.id, epoch: stream.epoch, cuts });
+            }
+        }
+        if !edits.is_empty() {
+            self.agree(&edits, None).await?;
+            tracing::info!(topics = edits.len(), "this region has become the home of topics");
+        }
+        Ok(())
+    }
+
+    /// Returns the progress of all partitions of a topic, or of none.
+    async fn progress_or_none(self: &Rc<Self>, name: &str, stream: &Stream) -> Vec<Progress> {
+        let all = timeout(&self.rt, PROGRESS_TIMEOUT, self.progress_of_all(name, stream)).await;
+        all.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    /// Creates and updates this region's copies, unless that was done for this state of the catalog.
+    async fn update_copies(self: &Rc<Self>, done_for: &mut Option<u64>) -> Result<()> {
+        let version = self.catalog.version();
+        if *done_for == Some(version) {
+            return Ok(());
+        }
+        let mut result = Ok(());
+        for (name, _) in self.streams_where(|_| true) {
+            // The status reports a plan that fails.
+            if self.catalog.borrow().plan_copy(&name, 0, 1).is_ok_and(|plan| plan.changes()) {
+                result = result.and(self.change(Change::Copy(name)).await.map(drop));
+            }
+            self.rt.yield_if_needed().await;
+        }
+        result.inspect(|()| *done_for = Some(version))
+    }
+
+    /// Publishes what has changed about the topics of this home: their definitions, and whether a
+    /// majority has their history.
+    async fn publish(self: &Rc<Self>) -> Result<()> {
+        let (me, regions, mut edits) =
+            (self.this_region(), self.other_regions().len() + 1, Vec::new());
+        for (name, stream) in
+            self.streams_where(|it| Some(it.home) == me && it.moving_from.is_none())
+        {
+            let local = self.local_definition(&name).filter(|it| *it != stream.definition);
+            edits.extend(local.map(|local| Edit::Redefine(stream.id, stream.home, local)));
+            if !stream.is_seeded && self.has_seeded(&name, &stream, regions).await {
+                edits.push(Edit::Seeded(stream.id, regions));
+            }
+        }
+        if edits.is_empty() { Ok(()) } else { self.agree(&edits, None).await }
+    }
+
+    fn local_definition(&self, name: &str) -> Option<Definition> {
+        let catalog = self.catalog.borrow();
+        let topic = catalog.topic(name)?;
+        Some(Definition::of(topic, catalog.stream_of(topic)?.definition.partitions))
+    }
+
+    async fn has_seeded(self: &Rc<Self>, name: &str, stream: &Stream, regions: usize) -> bool {
+        if stream.mode == Mode::Active {
+            return true;
+        }
+        let all = self.progress_or_none(name, stream).await;
+        !all.is_empty() && all.iter().all(|it| it.current_peers as usize >= regions / 2)
+    }
+
+    /// Gives the copies of collections the indexes that their homes have.
+    async fn copy_indexes(self: &Rc<Self>) -> Result<()> {
+        let (me, caller, mut result) = (self.this_region(), caller(), Ok(()));
+        for (name, stream) in
+            self.streams_where(|it| Some(it.home) != me && it.moving_from.is_none())
+        {
+            let is_reachable = self.contacts.get(stream.home).is_reachable(self.rt.mono());
+            let Some(collection) = stream.definition.collection.filter(|_| is_reachable) else {
+                continue;
+            };
+            let copy = async {
+                let namespace = Namespace::parse(&collection.namespace).map_err(refused)?;
+                let call = Call::Indexes(collection.namespace.clone());
+                let specs = self.call_region(stream.home, call).await?.decode()?;
+                self.local_definition(&name).ok_or_else(|| unavailable("there is no copy yet"))?;
+                self.documents(&caller).adopt_indexes(&namespace, specs).await.map_err(unavailable)
+            };
+            result = result.and(copy.await);
+        }
+        result
+    }
+}

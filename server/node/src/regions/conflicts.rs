@@ -1,0 +1,151 @@
+//! Keeps the writes that lose, as documents of [`CONFLICTS`].
+//!
+//! The `_id` of a conflict follows from the write that has lost. So recording it again, or in
+//! several regions, leaves one document.
+
+use super::messages::{Result, caller, unavailable};
+use crate::{core::Core, documents::Written, partition::regional::Role};
+use bytes::Bytes;
+use millpond_batch::{DecompressLimits, Header, Record, records};
+use millpond_bson::{DEPTH_MAX, Document, DocumentBuilder, Timestamp, Value, doc, key};
+use millpond_metadata::{
+    catalog::{Namespace, regions::Mode},
+    security::fingerprint,
+};
+use millpond_query::{Code, Error};
+use millpond_runtime::Rt;
+use millpond_shard::{
+    Statement, Write,
+    version::{Conflict, Versioned},
+};
+use std::rc::Rc;
+
+/// The collection of all conflicts. Every region writes to it.
+pub const CONFLICTS: &str = "config.conflicts";
+/// The largest conflict that is one document, and the size of a larger one's parts.
+const PART_BYTES: usize = 4 << 20;
+
+impl<R: Rt> Core<R> {
+    /// Makes the conflict of the document with this `{_id: ...}` durable.
+    pub(super) async fn record_conflict(
+        self: &Rc<Self>,
+        role: &Role,
+        id: &Document,
+        Conflict { winner, loser, fields }: Conflict,
+    ) -> Result<()> {
+        if role.topic == CONFLICTS {
+            return Ok(());
+        }
+        let stamp = loser.version.stamp;
+        let contents = loser.document.as_ref().map_or(0, |it| crc32c::crc32c(it.as_bytes()));
+        let write = format!("{:?}/{stamp:?}/{contents}", id.get("_id").map(key::encode));
+        let name = format!("{}/{:016x}", role.topic, u64::from_le_bytes(fingerprint(&write)));
+        let side = |it: &Versioned| {
+            let stamp = it.version.stamp;
+            let region = self.catalog.borrow().regions().map.name_of(stamp.region);
+            doc! {"region": region, "time": Timestamp::from(stamp.time), "document": it.document.as_ref()}
+        };
+        let kind = if role.mode == Mode::Active { "concurrent" } else { "unreplicated" };
+        let fields = Vec::from_iter(fields.into_iter().map(Value::from));
+        let details = doc! {"key": id.get("_id"), "fields": fields, "winner": side(&winner), "loser": side(&loser)};
+        self.insert_conflicts(1, self.documents_of(role, &name, kind, &details)).await
+    }
+
+    /// Makes a conflict of each record of a batch that a failover has skipped.
+    pub(super) async fn record_unreplicated(
+        self: &Rc<Self>,
+        role: &Role,
+        batch: &Bytes,
+    ) -> Result<()> {
+        if Header::parse(batch).map_err(unavailable)?.is_control() {
+            return Ok(());
+        }
+        let (mut documents, mut count) = (Vec::new(), 0);
+        for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
+            let record = record.map_err(unavailable)?;
+            let name =
+                format!("{}/{:x}/{}/{}", role.topic, role.stream, role.number, record.offset);
+            let details = doc! {"record": describe(role.number, &record)};
+            documents.extend(self.documents_of(role, &name, "unreplicated", &details));
+            count += 1;
+            self.rt.yield_if_needed().await;
+        }
+        self.insert_conflicts(count, documents).await
+    }
+
+    /// Returns the documents of one conflict: one, or its parts followed by its head.
+    fn documents_of(
+        &self,
+        role: &Role,
+        name: &str,
+        kind: &str,
+        details: &Document,
+    ) -> Vec<Document> {
+        let head = doc! {
+            "_id": name,
+            "topic": &role.topic,
+            "kind": kind,
+            "detectedIn": self.catalog.borrow().regions().map.name_of(role.me),
+            "detectedAt": Value::DateTime(self.record_ms()),
+            "state": "open",
+        };
+        let whole = joined(&head, details);
+        if whole.byte_len() <= PART_BYTES && Value::from(whole.clone()).depth() < DEPTH_MAX / 2 {
+            return vec![whole];
+        }
+        // The parts of two regions must not mix, since their heads differ.
+        let whole = joined(&doc! {"_id": name, "topic": &role.topic, "kind": kind}, details);
+        let part = |(n, bytes)| {
+            doc! {"_id": format!("{name}/{n}"), "partOf": name, "bytes": Value::binary(0, bytes)}
+        };
+        let mut all = Vec::from_iter(whole.as_bytes().chunks(PART_BYTES).enumerate().map(part));
+        all.push(joined(&head, &doc! {"parts": all.len() as i32}));
+        all
+    }
+
+    async fn insert_conflicts(self: &Rc<Self>, count: u64, documents: Vec<Document>) -> Result<()> {
+        let (caller, namespace) = (caller(), Namespace::parse(CONFLICTS).map_err(unavailable)?);
+        let statements = documents.into_iter().map(Statement::Insert).collect();
+        let write = Write { statements, ..Write::default() };
+        let written = Box::pin(self.documents(&caller).write(&namespace, write, false)).await;
+        let failed = |why: &dyn std::fmt::Display| {
+            unavailable(format_args!("cannot record a conflict: {why}"))
+        };
+        let written = written.map_err(|error| failed(&error))?;
+        if let Some(error) = first_error(&written) {
+            return Err(failed(error));
+        }
+        let new: u64 = written.outcomes.iter().map(|outcome| outcome.count).sum();
+        self.contacts.conflicts.update(|all| all + new.min(count));
+        Ok(())
+    }
+}
+
+/// Returns the first error of a statement, unless that has only found its document to exist.
+pub(super) fn first_error(written: &Written) -> Option<&Error> {
+    let mut errors = written.outcomes.iter().filter_map(|outcome| outcome.error.as_deref());
+    errors.find(|error| error.code != Code::DUPLICATE_KEY)
+}
+
+fn describe(partition: u32, record: &Record) -> Document {
+    let binary = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| Value::binary(0, bytes));
+    let headers = record.headers().map(|header| {
+        Value::from(doc! {"key": Value::binary(0, &header.key), "value": binary(&header.value)})
+    });
+    doc! {
+        "partition": partition as i32,
+        "offset": record.offset as i64,
+        "timestamp": record.timestamp,
+        "key": binary(&record.key),
+        "value": binary(&record.value),
+        "headers": Vec::from_iter(headers),
+    }
+}
+
+fn joined(first: &Document, second: &Document) -> Document {
+    let mut all = DocumentBuilder::new();
+    for (name, value) in first.iter().chain(second.iter()) {
+        all.append(name, value);
+    }
+    all.finish()
+}

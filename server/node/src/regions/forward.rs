@@ -1,0 +1,66 @@
+//! Brings a client's write to the region, and the node, that accepts it.
+
+use super::messages::{Address, Appended, PartitionCall};
+use crate::{core::Core, error::NodeError, partition::Produced};
+use bytes::Bytes;
+use millpond_metadata::catalog::regions::RegionId;
+use millpond_query::{Code, Error as QueryError};
+use millpond_runtime::{Offset, Rt};
+use millpond_shard::{Error, ErrorKind, Request, Response, ShardId};
+use millpond_wire::messages::{Code as NativeCode, Failure};
+use std::rc::Rc;
+
+impl<R: Rt> Core<R> {
+    /// Appends a validated batch to a partition: that of a topic, its stream's id and a number.
+    pub(crate) async fn append_in_region(
+        self: &Rc<Self>,
+        region: RegionId,
+        (topic, stream, number): (String, u64, u32),
+        batch: Bytes,
+        synced: bool,
+    ) -> Result<Produced, NodeError> {
+        let call = Address { topic, stream, number }.call(PartitionCall::Append { batch, synced });
+        let appended = self.call_region(region, call).await.and_then(|reply| reply.decode());
+        let Appended { base_offset, duplicate, append_time_ms, start_offset } =
+            appended.map_err(|failure| NodeError::Forwarded(Box::new(failure)))?;
+        Ok(Produced { base_offset, duplicate, append_time_ms, start_offset })
+    }
+
+    /// Returns the home of a shard and its address there, if that is another region.
+    pub(crate) fn foreign_home(&self, shard: ShardId) -> Option<(RegionId, Address)> {
+        let (me, catalog) = (self.this_region()?, self.catalog.borrow());
+        let topic = catalog.topic_by_id(shard.topic_id)?;
+        let stream = catalog.stream_of(topic)?;
+        let home = stream.writer_of(shard.number).filter(|home| *home != me)?;
+        Some((home, Address { topic: topic.name.clone(), stream: stream.id, number: shard.number }))
+    }
+
+    /// Executes a write at the home, and waits briefly until this region's copy shows it.
+    pub(crate) async fn write_at_home(
+        self: &Rc<Self>,
+        home: RegionId,
+        address: Address,
+        request: Request,
+    ) -> Result<Response, Error> {
+        if request.membership.is_some() {
+            let (home, topic) = (self.catalog.borrow().regions().map.name_of(home), address.topic);
+            let message =
+                format!("a transaction writes to {topic} only in its home region, {home}");
+            let error = QueryError::new(Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION, message);
+            return Err(ErrorKind::Failed(error).into());
+        }
+        let failed = |failure: Failure, maybe_applied| Error {
+            maybe_applied: maybe_applied || failure.code() == NativeCode::MaybeDone,
+            kind: ErrorKind::Unavailable(failure.message),
+        };
+        let reply = self.call_region(home, address.clone().call(PartitionCall::Write(request)));
+        let reply = reply.await.map_err(|failure| failed(failure, false))?;
+        let (result, end): (Result<Response, Error>, Offset) =
+            reply.decode().map_err(|failure| failed(failure, true))?;
+        if result.is_ok() {
+            // The write has succeeded whether or not the copy follows in time.
+            let _ = self.call_here(address.call(PartitionCall::AwaitMerged(home, end))).await;
+        }
+        result
+    }
+}

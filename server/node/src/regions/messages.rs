@@ -1,0 +1,243 @@
+//! The calls between regions, in the encoding of [`millpond_shard::wire`], and their failures.
+
+use crate::{budget::MemoryPermit, calls::CallClass, documents::Caller};
+use bytes::Bytes;
+use millpond_batch::{Builder, Compression, DecompressLimits, check, records};
+use millpond_metadata::catalog::regions::RegionId;
+use millpond_runtime::{Offset, Rt};
+use millpond_shard::{Request, Wire, wire_enum, wire_struct};
+use millpond_wire::messages::{Code, Failure};
+use std::fmt::Display;
+
+/// Sizes of a page from which it is compressed, and from which that happens off the core.
+const COMPRESSED_BYTES_MIN: usize = 1 << 10;
+const OFFLOADED_BYTES_MIN: usize = 64 << 10;
+/// Maximum size of a page after decompression: it ends with the batch that reaches its limit.
+const UNPACKED_BYTES_MAX: usize = 40 << 20;
+
+pub(super) type Result<T, E = Failure> = std::result::Result<T, E>;
+
+/// A call and its sender.
+#[derive(Clone, Debug)]
+pub(super) struct Envelope {
+    /// The id of the sender's region map.
+    pub(super) map_id: u64,
+    pub(super) from: RegionId,
+    pub(super) call: Call,
+}
+
+/// A request to a region.
+#[derive(Clone, Debug)]
+pub(super) enum Call {
+    /// Returns the id of the cluster, and that of its region map if it is a member.
+    Identify,
+    /// Returns a [`Beat`].
+    Heartbeat { version: u64, wants_map: bool },
+    /// Holds a `Vote`, and returns the `Regions` after it, both as JSON.
+    Vote(Bytes),
+    /// Returns whether a topic has this name.
+    HasTopic(String),
+    /// Returns the specifications of a collection's indexes.
+    Indexes(String),
+    /// Returns the [`GroupPage`] of a partition of `__consumer_offsets`, once the region has this
+    /// version of the map.
+    ReadOffsets { number: u32, from: Offset, version: u64 },
+    /// Returns whether all of these offsets of a group are dealt with.
+    ImportOffsets(String, Vec<GroupPosition>),
+    /// Executes at the leader of a partition.
+    Partition(Address, Box<PartitionCall>),
+}
+
+/// A partition in any region: its topic, the id of its stream, and its number.
+#[derive(Clone, Debug)]
+pub(crate) struct Address {
+    pub(super) topic: String,
+    pub(super) stream: u64,
+    pub(super) number: u32,
+}
+
+/// A request to the leader of a partition.
+#[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is boxed as a whole")]
+pub(super) enum PartitionCall {
+    /// Returns a [`Page`].
+    Pull(Pull),
+    /// Appends a client's batch. Returns [`Appended`].
+    Append { batch: Bytes, synced: bool },
+    /// Executes a client's write. Returns the shard's result, and the end of its log.
+    Write(Request),
+    /// Waits until the shard has merged another region's log up to an offset.
+    AwaitMerged(RegionId, Offset),
+    /// Returns [`Progress`].
+    Progress,
+}
+
+/// A read of a log. It also confirms that the sender has made all before `from` durable.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pull {
+    /// The revision of the sender's role, which must be that of the receiver's.
+    pub(super) revision: u64,
+    pub(super) from: Offset,
+    /// Whether the sender is the new home, and needs to know where the log ends.
+    pub(super) is_takeover: bool,
+}
+
+/// The response to a [`Pull`].
+#[derive(Clone, Debug)]
+pub(super) struct Page {
+    /// The result of [`pack`]: the batches of a plain topic, or the changes of a collection.
+    pub(super) packed: Bytes,
+    pub(super) next: Offset,
+    /// For a takeover: whether the region has no further writes of earlier homes.
+    pub(super) is_last: bool,
+}
+
+/// The response to a heartbeat.
+#[derive(Clone, Debug)]
+pub(super) struct Beat {
+    /// The version of the region's map; 0 if it has not learned the sender's.
+    pub(super) version: u64,
+    pub(super) suspects: Vec<RegionId>,
+    /// The map as JSON, if it is newer and was requested.
+    pub(super) map: Option<Bytes>,
+}
+
+/// The fields of a [`Produced`](crate::partition::Produced).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Appended {
+    pub(super) base_offset: Offset,
+    pub(super) duplicate: bool,
+    pub(super) append_time_ms: Option<i64>,
+    pub(super) start_offset: Offset,
+}
+
+/// How far a partition is in its role.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Progress {
+    pub(super) revision: u64,
+    /// For each other region, if this one writes: the records that it lacks, and the age of the
+    /// oldest in milliseconds.
+    pub(super) lags: Vec<(RegionId, (u64, u64))>,
+    /// The number of regions that are pulling, and have nearly all of the log.
+    pub(super) current_peers: u32,
+    /// For a new home that has caught up: its end, and whether it has every write of the former.
+    pub(super) takeover: Option<(Offset, bool)>,
+    pub(super) problem: Option<String>,
+}
+
+/// The committed offsets in a part of `__consumer_offsets`.
+#[derive(Clone, Debug)]
+pub(super) struct GroupPage {
+    /// The number of partitions of that topic.
+    pub(super) partitions: u32,
+    pub(super) next: Offset,
+    pub(super) positions: Vec<GroupPosition>,
+}
+
+/// The fields of a [`CommittedOffset`](millpond_coordinator::CommittedOffset).
+#[derive(Clone, Debug)]
+pub(super) struct GroupPosition {
+    pub(super) group: String,
+    pub(super) topic: String,
+    pub(super) partition: u32,
+    pub(super) offset: u64,
+    pub(super) metadata: String,
+    pub(super) committed_ms: i64,
+}
+
+wire_struct!(Envelope { map_id, from, call });
+wire_enum!(Call {
+    1 => Identify, 2 => Heartbeat { version, wants_map }, 3 => Vote(vote), 4 => HasTopic(name),
+    5 => Indexes(name), 6 => ReadOffsets { number, from, version },
+    7 => ImportOffsets(group, positions), 8 => Partition(address, call)
+});
+wire_struct!(Address { topic, stream, number });
+wire_enum!(PartitionCall {
+    1 => Pull(pull), 2 => Append { batch, synced }, 3 => Write(request),
+    4 => AwaitMerged(source, end), 5 => Progress
+});
+wire_struct!(Pull { revision, from, is_takeover });
+wire_struct!(Page { packed, next, is_last });
+wire_struct!(Beat { version, suspects, map });
+wire_struct!(Appended { base_offset, duplicate, append_time_ms, start_offset });
+wire_struct!(Progress { revision, lags, current_peers, takeover, problem });
+wire_struct!(GroupPage { partitions, next, positions });
+wire_struct!(GroupPosition { group, topic, partition, offset, metadata, committed_ms });
+
+impl Call {
+    /// The class of the call between regions, and within one.
+    pub(super) fn classes(&self) -> (CallClass, CallClass) {
+        match self {
+            Self::Partition(_, call) => match **call {
+                PartitionCall::Pull(_) => (CallClass::RegionPull, CallClass::RelayedPull),
+                PartitionCall::Progress => (CallClass::RegionControl, CallClass::RelayedControl),
+                _ => (CallClass::RegionWrite, CallClass::RelayedWrite),
+            },
+            Self::ReadOffsets { .. } => (CallClass::RegionPull, CallClass::RelayedPull),
+            _ => (CallClass::RegionControl, CallClass::RelayedControl),
+        }
+    }
+}
+
+impl Address {
+    /// Returns a call to the leader of this partition.
+    pub(super) fn call(self, call: PartitionCall) -> Call {
+        Call::Partition(self, Box::new(call))
+    }
+}
+
+/// An encoded response, and its memory if it is large.
+pub(super) struct Reply {
+    pub(super) body: Bytes,
+    pub(super) permit: Option<MemoryPermit>,
+}
+
+impl Reply {
+    pub(super) fn of(value: &impl Wire) -> Self {
+        Self { body: value.encode(), permit: None }
+    }
+
+    pub(super) fn decode<T: Wire>(&self) -> Result<T> {
+        T::decode(self.body.clone()).map_err(unavailable)
+    }
+}
+
+/// Returns bytes with a checksum, compressed unless they are few: as the one record of a batch.
+pub(super) async fn pack(rt: &impl Rt, bytes: Bytes) -> Result<Bytes> {
+    let len = bytes.len();
+    let codec = if len < COMPRESSED_BYTES_MIN { Compression::None } else { Compression::Zstd };
+    let build = move || {
+        let (mut batch, no_headers) = (Builder::new(codec, len), [("", None::<&[u8]>); 0]);
+        batch.append(0, None, Some(&bytes), &no_headers);
+        batch.build(None).map(Bytes::from).map_err(unavailable)
+    };
+    if len < OFFLOADED_BYTES_MIN {
+        return build();
+    }
+    rt.offload("compress a page", build).await.map_err(unavailable)?
+}
+
+/// Decodes the result of [`pack`].
+pub(super) fn unpack<T: Wire>(packed: &Bytes) -> Result<T> {
+    check(packed).map_err(unavailable)?;
+    let limits = DecompressLimits::bytes(UNPACKED_BYTES_MAX);
+    let first = records(packed, limits).map_err(unavailable)?.next().transpose();
+    let value = first.map_err(unavailable)?.and_then(|record| record.value);
+    T::decode(value.unwrap_or_default()).map_err(unavailable)
+}
+
+/// Returns a failure that a retry may overcome.
+pub(super) fn unavailable(why: impl Display) -> Failure {
+    let advice = "retry; if this persists, see `millpond region status`";
+    Failure::new(Code::Unavailable, why.to_string(), advice).retry_after(100)
+}
+
+/// Returns a final failure of an operator's request.
+pub(super) fn refused(why: impl Display) -> Failure {
+    Failure::new(Code::InvalidArgument, why.to_string(), "see `millpond region --help`")
+}
+
+/// Returns the caller for which this module uses collections.
+pub(super) fn caller() -> Caller {
+    Caller { user: "regions".into(), ..Caller::default() }
+}

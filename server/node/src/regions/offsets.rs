@@ -1,0 +1,156 @@
+//! Copies the committed offsets of replicated topics, so that a group can continue in any region.
+//!
+//! The agent reads `__consumer_offsets` of the other regions. An offset that cannot be taken over
+//! yet waits in memory; a new agent reads the compacted logs from their start.
+
+use super::messages::{Call, GroupPage, GroupPosition, Result, unavailable};
+use crate::{core::Core, documents::concurrent::try_join_all, failure::not_owner};
+use millpond_batch::{DecompressLimits, records};
+use millpond_coordinator::CommittedOffset;
+use millpond_metadata::catalog::{OFFSETS, regions::RegionId};
+use millpond_runtime::{Offset, Rt, rt::timeout};
+use millpond_wire::messages::Position;
+use std::{cell::RefCell, collections::BTreeMap, convert::Infallible, rc::Rc, time::Duration};
+
+/// The pause between two rounds, and the time for one read.
+const INTERVAL: Duration = Duration::from_millis(200);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+const READ_BYTES: usize = 1 << 20;
+/// The offsets of one commit. With the largest metadata they still fit into a batch.
+const IMPORTED_MAX: usize = 100;
+
+/// What the agent has read.
+#[derive(Default)]
+struct Reader {
+    /// The ids of the streams at the time. Offsets of other topics were left out.
+    streams: Vec<u64>,
+    /// For each region, the next offset in each of its partitions.
+    next: BTreeMap<RegionId, Vec<Offset>>,
+    /// By group, topic and partition: the latest commit that is not dealt with.
+    waiting: BTreeMap<String, BTreeMap<(String, u32), GroupPosition>>,
+}
+
+impl Reader {
+    fn add(&mut self, region: RegionId, number: usize, page: GroupPage) {
+        let next = self.next.entry(region).or_default();
+        next.resize(page.partitions.min(u16::MAX.into()) as usize, Offset(0));
+        next.get_mut(number).into_iter().for_each(|next| *next = page.next);
+        for new in page.positions {
+            let of_group = self.waiting.entry(new.group.clone()).or_default();
+            let key = (new.topic.clone(), new.partition);
+            if of_group.get(&key).is_none_or(|old| old.committed_ms <= new.committed_ms) {
+                of_group.insert(key, new);
+            }
+        }
+    }
+}
+
+impl<R: Rt> Core<R> {
+    /// Takes over the other regions' offsets whenever this core is the agent. Never returns.
+    pub(super) async fn follow_groups(self: &Rc<Self>) {
+        let reader = RefCell::default();
+        let round = async || {
+            self.read_groups(&reader).await;
+            self.import_groups(&reader).await
+        };
+        self.duty("copy committed offsets", INTERVAL, round).await;
+    }
+
+    async fn read_groups(self: &Rc<Self>, reader: &RefCell<Reader>) {
+        let (version, streams) = {
+            let catalog = self.catalog.borrow();
+            let map = &catalog.regions().map;
+            (map.version, Vec::from_iter(map.streams.values().map(|stream| stream.id)))
+        };
+        if reader.borrow().streams != streams {
+            reader.replace(Reader { streams, ..Reader::default() });
+        }
+        let (now, mut reads) = (self.rt.mono(), Vec::new());
+        for region in self.other_regions() {
+            let next = reader.borrow().next.get(&region).cloned().unwrap_or(vec![Offset(0)]);
+            if self.contacts.get(region).is_reachable(now) {
+                reads.extend(next.into_iter().enumerate().map(|at| (region, at)));
+            }
+        }
+        let read = async |(region, (number, from)): (RegionId, (usize, Offset))| {
+            let call = Call::ReadOffsets { number: number as u32, from, version };
+            // The next round repeats a read that fails.
+            if let Ok(Ok(reply)) =
+                timeout(&self.rt, READ_TIMEOUT, self.call_region(region, call)).await
+                && let Ok(page) = reply.decode()
+            {
+                reader.borrow_mut().add(region, number, page);
+            }
+            Ok::<_, Infallible>(())
+        };
+        let Ok(_) = try_join_all(&self.rt, reads.into_iter().map(read)).await;
+    }
+
+    async fn import_groups(self: &Rc<Self>, reader: &RefCell<Reader>) -> Result<()> {
+        let groups = Vec::from_iter(reader.borrow().waiting.keys().cloned());
+        let import = async |group: String| {
+            let all = Vec::from_iter(reader.borrow().waiting[&group].values().cloned());
+            let mut is_done = true;
+            for some in all.chunks(IMPORTED_MAX) {
+                let reply = self.call_here(Call::ImportOffsets(group.clone(), some.to_vec())).await;
+                is_done &= reply.and_then(|reply| reply.decode()).unwrap_or(false);
+            }
+            if is_done {
+                reader.borrow_mut().waiting.remove(&group);
+            }
+            Ok(())
+        };
+        try_join_all(&self.rt, groups.into_iter().map(import)).await.map(drop)
+    }
+
+    /// Reads the offsets of replicated topics from a partition that this core leads.
+    pub(super) async fn read_group_page(
+        &self,
+        number: u32,
+        from: Offset,
+        version: u64,
+    ) -> Result<GroupPage> {
+        let route = self.route(OFFSETS).ok_or_else(|| not_owner(None))?;
+        let here = route.partitions.get(number as usize).and_then(|place| place.here.as_ref());
+        let partition = here.ok_or_else(|| not_owner(None))?;
+        if self.catalog.borrow().regions().map.version < version {
+            return Err(unavailable("the region has an older map"));
+        }
+        let from = from.max(partition.state()?.start_offset);
+        let read = partition.read(from, READ_BYTES, false, false).await?;
+        let mut positions = Vec::new();
+        for batch in &read.batches {
+            for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
+                let record = record.map_err(unavailable)?;
+                let key = record.key.unwrap_or_default();
+                let found = CommittedOffset::read(&key, record.value.as_deref());
+                let found = found.filter(|(_, topic_id)| self.is_replicated(*topic_id));
+                positions.extend(found.map(|(offset, _)| GroupPosition::from(offset)));
+            }
+            self.rt.yield_if_needed().await;
+        }
+        Ok(GroupPage { partitions: route.partitions.len() as u32, next: read.next, positions })
+    }
+
+    /// Whether a topic has the same offsets in all regions. That of a collection has not.
+    fn is_replicated(&self, topic_id: u64) -> bool {
+        let catalog = self.catalog.borrow();
+        let plain = catalog.topic_by_id(topic_id).filter(|topic| topic.collection.is_none());
+        plain.is_some_and(|topic| catalog.stream_of(topic).is_some())
+    }
+}
+
+impl From<CommittedOffset> for GroupPosition {
+    fn from(CommittedOffset { group, position, committed_ms }: CommittedOffset) -> Self {
+        let Position { topic, partition, offset, metadata, .. } = position;
+        Self { group, topic, partition, offset, metadata, committed_ms }
+    }
+}
+
+impl From<GroupPosition> for CommittedOffset {
+    fn from(from: GroupPosition) -> Self {
+        let GroupPosition { group, topic, partition, offset, metadata, committed_ms } = from;
+        let position = Position { topic, partition, offset, metadata, leader_epoch: None };
+        Self { group, position, committed_ms }
+    }
+}

@@ -1,0 +1,146 @@
+//! Executes a call on the core that [`super::transport`] has brought it to.
+
+use super::{
+    messages::{
+        Address, Appended, Beat, Call, Envelope, PartitionCall, Reply, Result, caller, refused,
+        unavailable,
+    },
+    source,
+};
+use crate::{
+    core::Core,
+    failure::not_owner,
+    meta::Change,
+    partition::{Partition, Produced, regional::Role},
+};
+use bytes::Bytes;
+use millpond_metadata::catalog::{
+    Namespace,
+    regions::{self, RegionId},
+};
+use millpond_runtime::{Rt, rt::timeout};
+use millpond_shard::{ErrorKind, Operation, Request};
+use std::{rc::Rc, time::Duration};
+
+/// How long a forwarded write waits until its own region shows it.
+const MERGED_WAIT: Duration = Duration::from_secs(2);
+
+impl<R: Rt> Core<R> {
+    pub(super) async fn execute_for_region(self: &Rc<Self>, envelope: Envelope) -> Result<Reply> {
+        let Envelope { map_id, from, call } = envelope;
+        let (caller, own_map_id) = (caller(), self.this_region().map(|_| self.region_map_id()));
+        let documents = self.documents(&caller);
+        match call {
+            Call::Identify => Ok(Reply::of(&(self.identity.cluster_id, own_map_id))),
+            Call::Vote(vote) => {
+                self.change(Change::Vote(regions::decode(&vote).map_err(refused)?)).await?;
+                Ok(Reply::of(&regions::encode(self.catalog.borrow().regions())))
+            }
+            Call::Heartbeat { version, wants_map } => {
+                // A node that is cut off from its cluster does not speak for the region.
+                documents.hold_lease().await.map_err(unavailable)?;
+                Ok(Reply::of(&self.beat(map_id, wants_map.then_some(version))))
+            }
+            Call::HasTopic(name) => {
+                documents.catch_up().await.map_err(unavailable)?;
+                Ok(Reply::of(&self.route(&name).is_some_and(|route| !route.provisional)))
+            }
+            _ if !self.is_fellow(map_id, from) => Err(unavailable("the sender is not a region")),
+            Call::Indexes(name) => {
+                let namespace = Namespace::parse(&name).map_err(refused)?;
+                Ok(Reply::of(&documents.index_specs(&namespace).await.map_err(unavailable)?))
+            }
+            Call::ReadOffsets { number, from, version } => {
+                self.read_group_page(number, from, version).await.map(|page| Reply::of(&page))
+            }
+            Call::ImportOffsets(group, positions) => {
+                let offsets = positions.into_iter().map(Into::into).collect();
+                self.import_offsets(&group, offsets).await.map(|done| Reply::of(&done))
+            }
+            Call::Partition(address, call) => {
+                Box::pin(self.execute_at_partition(from, &address, *call)).await
+            }
+        }
+    }
+
+    fn region_map_id(&self) -> u64 {
+        self.catalog.borrow().regions().map.id
+    }
+
+    /// Whether a sender is a member of this cluster's set of regions.
+    fn is_fellow(&self, map_id: u64, from: RegionId) -> bool {
+        self.region_map_id() == map_id
+            && self.catalog.borrow().regions().map.regions.contains_key(&from)
+    }
+
+    /// Returns the response to a heartbeat, with the map if that is newer than `known`.
+    fn beat(&self, map_id: u64, known: Option<u64>) -> Beat {
+        let catalog = self.catalog.borrow();
+        let map = &catalog.regions().map;
+        let version = if map.id == map_id { map.version } else { 0 };
+        let map = known.filter(|known| *known < version).map(|_| regions::encode(map));
+        Beat { version, suspects: self.contacts.suspects(self.rt.mono()), map }
+    }
+
+    async fn execute_at_partition(
+        self: &Rc<Self>,
+        from: RegionId,
+        address: &Address,
+        call: PartitionCall,
+    ) -> Result<Reply> {
+        let (partition, role) = self.led_partition(address)?;
+        match call {
+            PartitionCall::Pull(pull) => source::read(self, &partition, &role, from, pull).await,
+            PartitionCall::Append { batch, synced } if !role.is_collection => {
+                self.append_for_region(&partition, batch, synced).await.map(|it| Reply::of(&it))
+            }
+            PartitionCall::Write(request @ Request { operation: Operation::Write(_), .. }) => {
+                let mut result = self.execute_on_shard(partition.group, request).await;
+                if let Err(error) = &mut result
+                    && matches!(error.kind, ErrorKind::NotLeader(_))
+                {
+                    error.kind = ErrorKind::NotLeader(None);
+                }
+                let end = partition.state().map(|state| state.high_watermark).unwrap_or_default();
+                Ok(Reply::of(&(result, end)))
+            }
+            PartitionCall::AwaitMerged(source, end) => {
+                let merged = partition.regional.await_merged(&role, source, end);
+                Ok(Reply::of(&timeout(&self.rt, MERGED_WAIT, merged).await.is_ok()))
+            }
+            PartitionCall::Progress => Ok(Reply::of(&self.progress_of(&partition, &role))),
+            _ => Err(refused("the call does not fit the kind of topic")),
+        }
+    }
+
+    /// Returns a partition that this core leads, if it is the region's copy of the addressed one.
+    fn led_partition(&self, address: &Address) -> Result<(Rc<Partition<R>>, Rc<Role>)> {
+        let route = self.route(&address.topic);
+        let place = route.as_ref().and_then(|route| route.partitions.get(address.number as usize));
+        let partition =
+            place.and_then(|place| place.here.clone()).ok_or_else(|| not_owner(None))?;
+        partition.serves()?;
+        let role = partition.regional.role().filter(|role| role.stream == address.stream);
+        let missing = || unavailable(format_args!("the region has no copy of {}", address.topic));
+        Ok((partition, role.ok_or_else(missing)?))
+    }
+
+    /// Appends a batch that another node has validated.
+    async fn append_for_region(
+        self: &Rc<Self>,
+        partition: &Partition<R>,
+        batch: Bytes,
+        synced: bool,
+    ) -> Result<Appended> {
+        let header = millpond_batch::check(&batch).map_err(unavailable)?;
+        if header.is_control() || header.is_transactional() {
+            return Err(refused("a replicated topic takes no transactions"));
+        }
+        let mut outcome =
+            self.append_in_order(partition.group, batch[..].into(), header, synced).await;
+        outcome.wait().await;
+        let Produced { base_offset, duplicate, append_time_ms, start_offset } =
+            outcome.into_result()?;
+        Ok(Appended { base_offset, duplicate, append_time_ms, start_offset })
+    }
+}

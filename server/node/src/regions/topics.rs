@@ -1,0 +1,122 @@
+//! Copies a partition of a plain topic, batch by batch and at the same offsets.
+//!
+//! Only one region ever writes an offset, so a copy can continue from any region that has the
+//! records. Offsets that a copy does not get are taken by empty batches.
+
+use super::{
+    messages::{Result, unavailable, unpack},
+    worker::Worker,
+};
+use crate::partition::CAPACITY_WAIT;
+use bytes::{Bytes, BytesMut};
+use millpond_batch::{Builder, Compression, Header, check, strip_producer};
+use millpond_log::{DiskUse, ReadLimits};
+use millpond_metadata::catalog::regions::RegionId;
+use millpond_runtime::{Offset, Rt};
+use std::ops::Range;
+
+/// Size of a read of the records that a failover has skipped.
+const SKIPPED_BYTES: usize = 256 << 10;
+
+impl<R: Rt> Worker<R> {
+    /// Plays the role of a plain topic's partition. Returns once nothing is left to do in it.
+    pub(super) async fn run_topic(&self) {
+        if let Some(former) = self.former_home() {
+            let drain =
+                async |source| while !self.persist(async || self.copy(source).await).await {};
+            self.persist(async || self.pass_gaps().await).await;
+            return self.take_over(former, drain).await;
+        }
+        if self.role.writes() {
+            self.persist(async || self.pass_gaps().await).await;
+            return self.partition.regional.set_ready(self.term);
+        }
+        loop {
+            self.persist(async || self.copy(self.source()?).await).await;
+        }
+    }
+
+    /// Returns the region to copy from: the writer, or any other while that is unreachable.
+    fn source(&self) -> Result<RegionId> {
+        let (now, peers) = (self.core.rt.mono(), self.role.peers.iter().copied());
+        let reachable =
+            Vec::from_iter(peers.filter(|id| self.core.contacts.get(*id).is_reachable(now)));
+        let any = || reachable.get((self.core.rt.rand() as usize).checked_rem(reachable.len())?);
+        let writer = self.role.writer.filter(|writer| reachable.contains(writer));
+        writer.or_else(|| any().copied()).ok_or_else(|| unavailable("no other region is reachable"))
+    }
+
+    /// Copies one page. Returns whether it was the last of a takeover.
+    async fn copy(&self, source: RegionId) -> Result<bool> {
+        let (page, _memory) = self.pull(source, self.pass_gaps().await?).await?;
+        for batch in unpack::<Vec<Bytes>>(&page.packed)? {
+            let base = Offset(check(&batch).map_err(unavailable)?.base_offset);
+            let mut batch = BytesMut::from(&batch[..]);
+            // Producers and transactions belong to the region that took the batch.
+            strip_producer(&mut batch);
+            self.append_at(base, Some(batch)).await?;
+        }
+        self.append_at(page.next, None).await?;
+        self.committed_end().await.map(|_| page.is_last)
+    }
+
+    /// Moves the end of the log out of a gap, after recording what it has there as conflicts.
+    /// Returns the end, which is committed.
+    async fn pass_gaps(&self) -> Result<Offset> {
+        loop {
+            let end = self.committed_end().await?;
+            let Some(gap) = self.role.next_gap(end).filter(|gap| gap.contains(&end)) else {
+                return Ok(end);
+            };
+            if self.partition.state()?.stable_offset < end {
+                return Err(unavailable("a transaction is still open"));
+            }
+            self.record_skipped(gap.start..end).await?;
+            self.append_at(gap.end, None).await?;
+        }
+    }
+
+    async fn record_skipped(&self, offsets: Range<Offset>) -> Result<()> {
+        let (log, group) = (&self.partition.log, self.partition.group);
+        let mut next = offsets.start.max(self.partition.state()?.start_offset);
+        while next < offsets.end {
+            let limits = ReadLimits { bytes_max: SKIPPED_BYTES, end: offsets.end };
+            let read = log.read(group, next, limits).await.map_err(unavailable)?;
+            if read.next <= next {
+                return Err(unavailable("its log returned no records"));
+            }
+            for batch in &read.batches {
+                self.core.record_unreplicated(&self.role, batch).await?;
+            }
+            next = read.next;
+        }
+        Ok(())
+    }
+
+    /// Extends the log to `base`, and appends a batch there. Does nothing if the log is longer.
+    async fn append_at(&self, base: Offset, mut batch: Option<BytesMut>) -> Result<()> {
+        let partition = &self.partition;
+        loop {
+            self.core.rt.yield_if_needed().await;
+            if !partition.log.admits() {
+                partition.log.wait_turn(CAPACITY_WAIT).await;
+            }
+            self.check_current()?;
+            let next = match base.0.checked_sub(partition.state()?.end_offset.0) {
+                None => None,
+                Some(0) => batch.take(),
+                Some(missing) => Some(empty_batch(missing)?),
+            };
+            let Some(next) = next else { return Ok(()) };
+            let header = Header::parse(&next).map_err(unavailable)?;
+            partition.append_unchanged(next, header, self.core.record_ms(), DiskUse::Normal)?;
+        }
+    }
+}
+
+/// Returns a batch without records that takes this many offsets, or as many as a batch can.
+fn empty_batch(offsets: u64) -> Result<BytesMut> {
+    let mut batch = Builder::new(Compression::None, 0);
+    batch.skip_offsets(offsets.min(i32::MAX as u64) as u32);
+    batch.build(None).map_err(unavailable)
+}

@@ -1,0 +1,177 @@
+//! Carries a call to a region, and there to the node and the core that can execute it.
+//!
+//! Each call is attempted once. A failure with the code `MaybeDone` may have taken effect.
+
+use super::messages::{Call, Envelope, Reply, Result, unavailable};
+use crate::{
+    budget::MemoryPermit,
+    calls::{CallClass, CallError, Destination, Message},
+    core::Core,
+};
+use bytes::Bytes;
+use millpond_coordinator::partition_of;
+use millpond_metadata::{
+    catalog::{META, OFFSETS, Partition, regions::RegionId},
+    security::fingerprint,
+};
+use millpond_runtime::{NodeId, Rt};
+use millpond_shard::Wire;
+use millpond_wire::messages::{Code, Failure};
+use prost::Message as _;
+use std::{net::SocketAddr, rc::Rc};
+
+/// The nodes that are tried for one call: the cached leader, and those that it names.
+const HOPS_MAX: usize = 3;
+
+impl<R: Rt> Core<R> {
+    /// The id of this cluster's region, if it is one.
+    pub(super) fn this_region(&self) -> Option<RegionId> {
+        self.catalog.borrow().regions().me()
+    }
+
+    /// Calls a region, which may be this one.
+    pub(super) async fn call_region(self: &Rc<Self>, to: RegionId, call: Call) -> Result<Reply> {
+        let envelope = self.envelope(call);
+        if self.this_region() == Some(to) {
+            return Box::pin(self.deliver(envelope)).await;
+        }
+        let turn = self.contacts.get(to).address;
+        let address = self.catalog.borrow().regions().map.regions.get(&to).and_then(|region| {
+            region.addresses.get(turn.checked_rem(region.addresses.len())?).copied()
+        });
+        let address = address.ok_or_else(|| unavailable("the region was removed"))?;
+        let delay = self.config.region_delay / 2 * u32::from(to.abs_diff(envelope.from));
+        let travel = async || {
+            if !delay.is_zero() {
+                self.rt.sleep(delay).await;
+            }
+        };
+        travel().await;
+        let response = self.send_abroad(address, &envelope).await;
+        travel().await;
+        self.contacts.update(to, |peer| match &response {
+            Ok(message) => peer.received_bytes += message.body.len() as u64,
+            Err(_) if peer.address == turn => peer.address += 1,
+            Err(_) => {}
+        });
+        reply_of(response, &address)
+    }
+
+    /// Calls the cluster at an address, which need not be a region yet.
+    pub(super) async fn call_address(&self, address: SocketAddr, call: Call) -> Result<Reply> {
+        reply_of(self.send_abroad(address, &self.envelope(call)).await, &address)
+    }
+
+    /// Calls this cluster, which need not be a region.
+    pub(super) async fn call_here(self: &Rc<Self>, call: Call) -> Result<Reply> {
+        Box::pin(self.deliver(self.envelope(call))).await
+    }
+
+    fn envelope(&self, call: Call) -> Envelope {
+        let map_id = self.catalog.borrow().regions().map.id;
+        Envelope { map_id, from: self.this_region().unwrap_or(RegionId::MAX), call }
+    }
+
+    async fn send_abroad(&self, at: SocketAddr, envelope: &Envelope) -> Result<Message, CallError> {
+        let node = NodeId(u64::from_le_bytes(fingerprint(&at.to_string())));
+        let (to, class) = (Destination { node, log_dir: 0 }, envelope.call.classes().0);
+        self.contacts.links.call(&self.rt, to, class, || Some(at), envelope.encode()).await
+    }
+
+    /// Returns the encoded response to a call of a class for regions, and its memory.
+    pub(crate) async fn respond_for_regions(
+        self: &Rc<Self>,
+        class: CallClass,
+        request: Bytes,
+    ) -> (Bytes, Option<MemoryPermit>) {
+        let reply = match Envelope::decode(request) {
+            Ok(envelope) if class.is_between_regions() => self.deliver(envelope).await,
+            Ok(envelope) => self.execute_at_owner(envelope).await,
+            Err(error) => Err(unavailable(error)),
+        };
+        let (result, permit) = match reply {
+            Ok(Reply { body, permit }) => (Ok(body), permit),
+            Err(failure) => (Err(Bytes::from(failure.encode_to_vec())), None),
+        };
+        (result.encode(), permit)
+    }
+
+    /// Executes a call in this cluster: at the leader of its partition, if it has one.
+    async fn deliver(self: &Rc<Self>, envelope: Envelope) -> Result<Reply> {
+        let Some(place) = self.place_of(&envelope.call)? else {
+            return self.execute_for_region(envelope).await;
+        };
+        let mut node = self.leaders.leader_or_preferred(&place);
+        let mut result = self.relay(node, &place, &envelope).await;
+        for _ in 1..HOPS_MAX {
+            match &result {
+                Err(it) if it.code() == Code::NotOwner && ![0, node.0].contains(&it.node_id) => {
+                    node = NodeId(it.node_id);
+                    self.query_leaders([(place.group, place.nodes())].into());
+                    result = self.relay(node, &place, &envelope).await;
+                }
+                _ => break,
+            }
+        }
+        result.map_err(|failure| {
+            self.query_leaders([(place.group, place.nodes())].into());
+            // The number of a node means nothing to another region.
+            if failure.code() == Code::NotOwner { unavailable(failure.message) } else { failure }
+        })
+    }
+
+    async fn relay(
+        self: &Rc<Self>,
+        node: NodeId,
+        place: &Partition,
+        envelope: &Envelope,
+    ) -> Result<Reply> {
+        if node.0 == self.identity.node_id {
+            return self.execute_at_owner(envelope.clone()).await;
+        }
+        let (to, class) =
+            (Destination { node, log_dir: place.log_dir.0 }, envelope.call.classes().1);
+        let address = || self.peers.address_of(node, to.log_dir);
+        let response = self.contacts.relays.call(&self.rt, to, class, address, envelope.encode());
+        reply_of(response.await, &format_args!("node {node}"))
+    }
+
+    async fn execute_at_owner(self: &Rc<Self>, envelope: Envelope) -> Result<Reply> {
+        let owner = self.place_of(&envelope.call)?.map_or(self.id(), |it| self.owner(it.log_dir));
+        self.watch_at(owner, |core| async move { core.execute_for_region(envelope).await }).await?
+    }
+
+    /// Returns the partition whose leader executes a call; `None` if any core can.
+    fn place_of(&self, call: &Call) -> Result<Option<Partition>> {
+        let catalog = self.catalog.borrow();
+        let (name, number) = match call {
+            Call::Identify | Call::Heartbeat { .. } | Call::HasTopic(_) | Call::Indexes(_) => {
+                return Ok(None);
+            }
+            Call::Vote(_) => (META, 0),
+            Call::ReadOffsets { number, .. } => (OFFSETS, *number),
+            Call::ImportOffsets(group, _) => {
+                let count = catalog.topic(OFFSETS).map_or(1, |topic| topic.partitions.len());
+                (OFFSETS, partition_of(group, count as u32))
+            }
+            Call::Partition(address, _) => (address.topic.as_str(), address.number),
+        };
+        let found = catalog.topic(name).and_then(|topic| topic.partitions.get(number as usize));
+        let missing = || unavailable("the region does not have the partition yet");
+        found.cloned().ok_or_else(missing).map(Some)
+    }
+}
+
+fn reply_of(response: Result<Message, CallError>, from: &dyn std::fmt::Display) -> Result<Reply> {
+    let maybe_done = |why: String| Failure { code: Code::MaybeDone as i32, ..unavailable(why) };
+    let Message { body, permit, .. } = response.map_err(|error| {
+        let why = format!("no response from {from}: {}", error.why);
+        if error.was_sent { maybe_done(why) } else { unavailable(why) }
+    })?;
+    match Result::<Bytes, Bytes>::decode(body).map_err(|error| maybe_done(error.to_string()))? {
+        Ok(body) => Ok(Reply { body, permit }),
+        Err(failure) => {
+            Err(Failure::decode(failure).map_err(|error| maybe_done(error.to_string()))?)
+        }
+    }
+}

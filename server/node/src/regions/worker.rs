@@ -1,0 +1,117 @@
+//! What the task of one replicated partition works with. It lives for one role and one term.
+
+use super::messages::{Address, Page, PartitionCall, Pull, Reply, Result, unavailable};
+use crate::{
+    core::Core,
+    documents::concurrent::try_join_all,
+    partition::{
+        Partition,
+        regional::{FormerHome, Role, Takeover},
+    },
+};
+use millpond_metadata::catalog::regions::RegionId;
+use millpond_runtime::{Offset, Rt, Term};
+use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
+
+/// Bounds of the pause after a failure.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// How long failures last before they are reported. Elections and moves are shorter.
+const PROBLEM_AFTER: Duration = Duration::from_secs(5);
+
+/// The leader of a replicated partition.
+pub(super) struct Worker<R: Rt> {
+    pub(super) core: Rc<Core<R>>,
+    pub(super) partition: Rc<Partition<R>>,
+    pub(super) role: Rc<Role>,
+    pub(super) term: Term,
+}
+
+impl<R: Rt> Worker<R> {
+    pub(super) fn is_current(&self) -> bool {
+        self.partition.regional.has_role(&self.role)
+            && self.partition.serves().is_ok_and(|term| term == self.term)
+    }
+
+    /// Fails once the role or the term has ended. No await may separate this from an append or a
+    /// confirmation: a new home relies on what this region has reported.
+    pub(super) fn check_current(&self) -> Result<()> {
+        if self.is_current() {
+            Ok(())
+        } else {
+            Err(unavailable("its leader or its home has moved"))
+        }
+    }
+
+    /// Repeats a step until it succeeds. A lasting failure is logged, and shown in the status.
+    pub(super) async fn persist<T>(&self, mut step: impl AsyncFnMut() -> Result<T>) -> T {
+        let (rt, Role { topic, number, .. }) = (&self.core.rt, &*self.role);
+        let (mut pause, mut since, mut problem) = (PAUSE_MIN, None, None);
+        loop {
+            let failure = match step().await {
+                Ok(value) => return value,
+                Err(failure) => failure.message,
+            };
+            let lasted = Duration::from_nanos(rt.mono() - *since.get_or_insert(rt.mono()));
+            if lasted >= PROBLEM_AFTER && problem.is_none() {
+                tracing::warn!(
+                    topic,
+                    partition = number,
+                    failure,
+                    "replication from another region is failing"
+                );
+                problem = Some(self.partition.regional.report_problem(failure));
+            }
+            rt.sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+    }
+
+    /// Reads a page of another region's log. The reply holds its memory.
+    pub(super) async fn pull(&self, source: RegionId, from: Offset) -> Result<(Page, Reply)> {
+        self.check_current()?;
+        let Role { topic, stream, number, .. } = Role::clone(&self.role);
+        let is_takeover = self.former_home().is_some();
+        let pull = PartitionCall::Pull(Pull { revision: self.role.revision(), from, is_takeover });
+        let reply = self.core.call_region(source, Address { topic, stream, number }.call(pull));
+        let reply = reply.await?;
+        Ok((reply.decode()?, reply))
+    }
+
+    /// The region that this one takes over from, if it is the new home.
+    pub(super) fn former_home(&self) -> Option<FormerHome> {
+        self.role.former_home.filter(|_| self.role.writer == Some(self.role.me))
+    }
+
+    /// Catches up as the new home: on the former home or, if that is lost, on a majority of the
+    /// regions. `drain` returns once this log has all of one region's.
+    pub(super) async fn take_over(&self, former: FormerHome, drain: impl AsyncFn(RegionId)) {
+        let drained = RefCell::new(BTreeSet::from([self.role.me]));
+        let is_complete = || drained.borrow().contains(&former.region);
+        let suffices = || {
+            is_complete()
+                || !former.is_live && drained.borrow().len() > self.role.peers_of_majority()
+        };
+        let drain_until_enough = async |source: &RegionId| {
+            drain(*source).await;
+            drained.borrow_mut().insert(*source);
+            if suffices() { Err(()) } else { Ok(()) }
+        };
+        if !suffices() {
+            // The error only cancels the others.
+            let _ =
+                try_join_all(&self.core.rt, self.role.peers.iter().map(drain_until_enough)).await;
+        }
+        let end = self.persist(async || self.committed_end().await).await;
+        if self.is_current() && suffices() {
+            self.partition.regional.set_takeover(Takeover { end, is_complete: is_complete() });
+        }
+    }
+
+    /// Waits until all that the log has is committed, and returns its end.
+    pub(super) async fn committed_end(&self) -> Result<Offset> {
+        let end = self.partition.state()?.end_offset;
+        self.partition.wait_high_watermark(end).await?;
+        self.check_current().map(|()| end)
+    }
+}
