@@ -39,6 +39,12 @@ impl<R: Rt> Log<R> {
         self.log_dir.store.wait_for_compaction(group).await;
     }
 
+    /// Begins the grace period of a collection's tombstones again, for a reader that is away. They
+    /// stay for as long as this is repeated.
+    pub fn renew_tombstones(&self, group: GroupId) {
+        self.log_dir.groups.borrow_mut().renew_tombstones(group);
+    }
+
     /// Returns the number of snapshots that the group has installed; `None` if it is unknown.
     #[must_use]
     pub fn installs(&self, group: GroupId) -> Option<u32> {

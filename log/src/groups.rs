@@ -57,6 +57,8 @@ pub struct Groups {
     compaction: Deadlines,
     /// The collections that may be compacted.
     floors: BTreeMap<GroupId, Floor>,
+    /// Those of them whose tombstones begin their grace period again.
+    renewed_tombstones: BTreeSet<GroupId>,
     /// Seed for `flush_threshold`.
     node_id: u64,
     /// See [`LogConfig::deferred_entry_bytes_min`].
@@ -86,6 +88,7 @@ impl Groups {
             retention: Deadlines::default(),
             compaction: Deadlines::default(),
             floors: BTreeMap::new(),
+            renewed_tombstones: BTreeSet::new(),
             node_id: config.node_id,
             deferred_entry_bytes_min: config.deferred_entry_bytes_min,
         };
@@ -159,6 +162,18 @@ impl Groups {
     /// Removes the floor of a collection.
     pub(crate) fn clear_floor(&mut self, id: GroupId) {
         self.floors.remove(&id);
+    }
+
+    /// Notes that a collection's tombstones begin their grace period again.
+    pub(crate) fn renew_tombstones(&mut self, id: GroupId) {
+        if self.floors.contains_key(&id) {
+            self.renewed_tombstones.insert(id);
+        }
+    }
+
+    /// Returns the collections whose tombstones were renewed since the last call.
+    pub(crate) fn take_renewed_tombstones(&mut self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.renewed_tombstones)
     }
 
     /// Whether any collection has a floor.

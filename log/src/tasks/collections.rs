@@ -97,9 +97,15 @@ impl Collections {
         let groups = log_dir.groups.borrow().with_floors();
         let Some(limits) = measure(log_dir, &groups).await else { return };
         let mut before = std::mem::take(&mut self.progress);
+        let renewed = log_dir.groups.borrow_mut().take_renewed_tombstones();
         for group in groups {
             let Now::Trusted(now_ms) = log_dir.clock.now(&log_dir.rt) else { return };
             let mut progress = before.remove(&group).unwrap_or_default();
+            if let Some((_, since_ms)) =
+                progress.expiring.as_mut().filter(|_| renewed.contains(&group))
+            {
+                *since_ms = now_ms;
+            }
             if progress.retry_ms <= now_ms {
                 let done = visit(log_dir, group, &Limits { now_ms, ..limits }, &mut progress).await;
                 progress.retry_ms = match &done {

@@ -95,6 +95,22 @@ fn tombstone_outlives_a_version_in_a_cold_segment_until_it_is_overdue() {
 }
 
 #[test]
+fn tombstone_stays_while_it_is_renewed() {
+    let mut c = collection();
+    c.write(0..200, VALUE);
+    c.write(0..200, None);
+    c.write([1000; 200], VALUE);
+    c.set_floor(c.end());
+    for _ in 0..80 {
+        c.log.renew_tombstones(GROUP);
+        c.sim.run_for(HISTORY / 4).unwrap();
+    }
+    assert!(!c.has(7) && c.has(207));
+    c.age(6);
+    assert!(!c.has(207));
+}
+
+#[test]
 fn queue_shrinks_to_its_last_record_and_then_needs_no_io() {
     let mut c = collection();
     for round in 0..20 {

@@ -21,6 +21,7 @@ mod accounts;
 mod acls;
 pub mod cluster;
 mod collections;
+mod copies;
 mod counts;
 mod disk_generation;
 mod error;

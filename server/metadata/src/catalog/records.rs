@@ -505,7 +505,7 @@ pub(super) fn topic_name(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key).ok()?.strip_prefix("topic/")
 }
 
-pub(super) fn json(value: &impl Serialize) -> Bytes {
+fn json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("plain structs with text keys always serialise").into()
 }
 

@@ -4,11 +4,9 @@
 //! Simple"). The acceptors are the regions of the version before it. A region's vote is a record of
 //! its catalog, so it is as durable and as available as the region. Decision 0039 gives the reasons.
 //!
-//! - [`map`]: the regions, and the topics that they replicate
-//! - [`edit`]: the changes of the map
-//! - [`copies`]: the local topics that follow from the map
+//! - `map`: the regions, and the topics that they replicate
+//! - `edit`: the changes of the map
 
-mod copies;
 mod edit;
 mod map;
 #[cfg(test)]
@@ -20,7 +18,9 @@ pub use map::{
     RegionMap, Stream,
 };
 
-use super::{Catalog, Plan, Topic, records};
+pub(super) use map::LOCAL_SETTING;
+
+use super::{Catalog, Topic};
 use serde::{Deserialize, Serialize};
 
 /// Identifies and ranks one attempt to change the map.
@@ -99,7 +99,7 @@ impl Regions {
 
 /// Encodes one of this module's types for another region.
 pub fn encode(value: &impl Serialize) -> bytes::Bytes {
-    records::json(value)
+    serde_json::to_vec(value).expect("plain structs always serialise").into()
 }
 
 /// Decodes the result of [`encode`].
@@ -122,12 +122,5 @@ impl Catalog {
         let (stream, me) = (self.regions.map.streams.get(&topic.name)?, self.regions.me()?);
         let is_original = (stream.origin, stream.origin_topic_id) == (me, topic.topic_id);
         (is_original || topic.was_created_by(stream.copy_token(me))).then_some(stream)
-    }
-
-    /// Plans the response of the cluster with this id to a vote.
-    pub fn plan_vote(&self, cluster: u64, vote: &Vote) -> Plan {
-        let next = self.regions.after(cluster, vote);
-        let record = (next != *self.regions).then(|| records::regions(&next));
-        Plan { records: record.into_iter().collect(), topic: None }
     }
 }

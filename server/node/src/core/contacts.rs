@@ -18,7 +18,7 @@ const LEASE_NS: Nanos = 2_000 * MILLISECOND;
 const SUSPECT_NS: Nanos = 2_500 * MILLISECOND;
 /// The silence after which a region counts as unreachable, so that records take a detour.
 const UNREACHABLE_NS: Nanos = 1_500 * MILLISECOND;
-/// Memory of a core for pages that it has read and not sent, and for those that it has received.
+/// Memory of a core for each of: pages that are unsent, received or relayed; forwarded batches.
 const PAGES_BYTES: usize = 16 << 20;
 
 /// What a core knows of one other region.
@@ -57,6 +57,8 @@ pub(crate) struct Contacts {
     pub(crate) is_supervised: Cell<bool>,
     /// Memory for the pages that other regions pull.
     pub(crate) pages: Pool,
+    /// Memory for the batches that this core has forwarded. Their receiver needs another pool.
+    pub(crate) forwarded: Pool,
     /// The conflicts that this core has recorded.
     pub(crate) conflicts: Cell<u64>,
     peers: RefCell<BTreeMap<RegionId, Peer>>,
@@ -69,6 +71,7 @@ impl Contacts {
             relays: Links::new(cluster, PAGES_BYTES),
             is_supervised: Cell::new(false),
             pages: Pool::new(PAGES_BYTES),
+            forwarded: Pool::new(PAGES_BYTES),
             conflicts: Cell::new(0),
             peers: RefCell::default(),
         }

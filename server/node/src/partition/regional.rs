@@ -40,6 +40,8 @@ pub(crate) struct Role {
     /// The only region whose clients write to the partition, if there is one.
     pub(crate) writer: Option<RegionId>,
     pub(crate) epoch: u32,
+    /// The step of a move. Only regions at the same one exchange records.
+    pub(crate) revision: u64,
     /// Set while the home moves.
     pub(crate) former_home: Option<FormerHome>,
     /// The offsets that failovers have skipped. Records that the log has there are hidden.
@@ -70,14 +72,10 @@ impl Role {
             peers: map.regions.keys().copied().filter(|id| *id != me).collect(),
             writer: stream.writer_of(number),
             epoch: stream.epoch,
+            revision: stream.revision(),
             former_home: stream.moving_from.map(former_home),
             gaps: stream.gaps.get(&number).cloned().unwrap_or_default(),
         })
-    }
-
-    /// Increases with each step of a move. Only regions at the same step exchange records.
-    pub(crate) fn revision(&self) -> u64 {
-        2 * u64::from(self.epoch) + u64::from(self.former_home.is_none())
     }
 
     /// Whether the clients of this region write to the partition without forwarding.

@@ -56,7 +56,7 @@ impl<R: Rt> Core<R> {
                 None => self.forward_append(place.group, place.core, batch, checked, synced).await,
             };
         }
-        let memory = self.memory.forwarding().take(batch.len() + FORWARD_OVERHEAD_BYTES).await;
+        let memory = self.contacts.forwarded.take(batch.len() + FORWARD_OVERHEAD_BYTES).await;
         let (core, to) = (Rc::clone(self), (topic.to_owned(), stream.id, number));
         let (reply, reply_rx) = oneshot::channel();
         // Tasks start in the order in which they are spawned, so the batches keep theirs.

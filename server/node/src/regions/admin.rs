@@ -31,7 +31,7 @@ pub enum RegionCommand {
     },
     /// Removes a region. It keeps its copies, as local topics.
     Remove {
-        /// The name of the region.
+        /// The name of the region, or of several with commas between them.
         name: String,
         /// Whether it is gone for good: its vote is not needed, and its homes move without it.
         force: bool,
@@ -67,7 +67,7 @@ impl<R: Rt> Core<R> {
             RegionCommand::Add { name, addresses } => {
                 Box::pin(self.add_region(name, addresses)).await
             }
-            RegionCommand::Remove { name, force } => self.remove_region(&name, force).await,
+            RegionCommand::Remove { name, force } => self.remove_regions(&name, force).await,
             RegionCommand::Replicate { topic, mode, policy } => {
                 Box::pin(self.replicate(&self.topic_name(&topic), mode, policy)).await
             }
@@ -76,7 +76,7 @@ impl<R: Rt> Core<R> {
             }
             RegionCommand::Unreplicate { topic } => {
                 match self.region_map()?.streams.get(&self.topic_name(&topic)) {
-                    Some(stream) => self.agree(&[Edit::Unreplicate(stream.id)], None).await,
+                    Some(stream) => self.agree(&[Edit::Unreplicate(stream.id)], &[]).await,
                     None => self.existing_topic(&self.topic_name(&topic)).map(drop),
                 }
             }
@@ -124,7 +124,7 @@ impl<R: Rt> Core<R> {
                 .map_err(unavailable)?;
             self.replicate(CONFLICTS, Mode::Active, Document::new()).await?;
         }
-        self.agree(&[Edit::Add(region)], None).await
+        self.agree(&[Edit::Add(region)], &[]).await
     }
 
     /// Returns the id of the one cluster at these addresses, and that of its region map.
@@ -144,24 +144,31 @@ impl<R: Rt> Core<R> {
         found
     }
 
-    async fn remove_region(self: &Rc<Self>, name: &str, force: bool) -> Result<()> {
+    async fn remove_regions(self: &Rc<Self>, names: &str, force: bool) -> Result<()> {
         let map = self.region_map()?;
-        let id = find_region(&map, name)?;
+        let removable = |name| self.check_removable(&map, name, force);
+        let ids = names.split(',').map(removable).collect::<Result<Vec<_>>>()?;
+        let edits = Vec::from_iter(ids.iter().copied().map(Edit::Remove));
+        self.agree(&edits, if force { &ids } else { &[] }).await
+    }
+
+    /// Returns the id of a region that may be removed.
+    fn check_removable(&self, map: &RegionMap, name: &str, force: bool) -> Result<RegionId> {
+        let id = find_region(map, name)?;
+        let is_running =
+            self.this_region() == Some(id) || self.contacts.get(id).is_reachable(self.rt.mono());
         let is_writer = |it: &Stream| {
             it.mode != Mode::Active && [Some(it.home), it.moving_from].contains(&Some(id))
         };
-        if force
-            && (self.this_region() == Some(id)
-                || self.contacts.get(id).is_reachable(self.rt.mono()))
-        {
-            return Err(refused(format_args!("{name} is running: remove it without force")));
-        } else if !force
-            && map.regions.len() > 1
-            && let Some((topic, _)) = map.streams.iter().find(|(_, stream)| is_writer(stream))
-        {
-            return Err(refused(format_args!("{name} is the home of {topic}: switch over first")));
+        match map.streams.iter().find(|(_, stream)| is_writer(stream)) {
+            _ if force && is_running => {
+                Err(refused(format_args!("{name} is running: remove it without force")))
+            }
+            Some((topic, _)) if !force && map.regions.len() > 1 => {
+                Err(refused(format_args!("{name} is the home of {topic}: switch over first")))
+            }
+            _ => Ok(id),
         }
-        self.agree(&[Edit::Remove(id)], force.then_some(id)).await
     }
 
     async fn replicate(self: &Rc<Self>, name: &str, mode: Mode, policy: Document) -> Result<()> {
@@ -189,14 +196,16 @@ impl<R: Rt> Core<R> {
         }
         let me = self.this_region().ok_or_else(|| unavailable("this region was removed"))?;
         let stream = Stream::new(self.rt.rand(), me, &topic, mode, policy);
-        self.agree(&[Edit::Replicate(name.to_owned(), Box::new(stream))], None).await
+        self.agree(&[Edit::Replicate(name.to_owned(), Box::new(stream))], &[]).await
     }
 
     async fn check_replicable(self: &Rc<Self>, topic: &Topic, mode: Mode) -> Result<()> {
         let fail =
             |why: &str| Err(refused(format_args!("{} cannot be replicated: {why}", topic.name)));
         let Some(collection) = &topic.collection else {
-            if topic.provisional {
+            if !mode.suits(topic) {
+                return fail("a compacted topic needs the mode active; or use a collection");
+            } else if topic.provisional {
                 Box::pin(self.make_permanent(&topic.name)).await?;
             }
             return if topic.internal { fail("it is internal") } else { Ok(()) };
@@ -225,7 +234,7 @@ impl<R: Rt> Core<R> {
         if let Some(topic) = topic.filter(|_| ids.is_empty()) {
             return Err(refused(format_args!("{topic:.300} is not replicated")));
         }
-        self.agree(&Vec::from_iter(ids.iter().map(|id| Edit::Move(*id, home))), None).await?;
+        self.agree(&Vec::from_iter(ids.iter().map(|id| Edit::Move(*id, home))), &[]).await?;
         let began = self.rt.mono();
         loop {
             let map = self.region_map()?;

@@ -81,7 +81,7 @@ impl<R: Rt> Core<R> {
         let Some((id, region, is_lost)) = found.filter(|_| self.has_region_lease()) else {
             return Ok(());
         };
-        self.agree(&[Edit::SetLost(id, is_lost)], None).await?;
+        self.agree(&[Edit::SetLost(id, is_lost)], &[]).await?;
         if is_lost {
             tracing::warn!(region, "region is lost; its homes move");
         } else {
@@ -95,18 +95,18 @@ impl<R: Rt> Core<R> {
         let (me, mut edits) = (self.this_region(), Vec::new());
         let moving = self.streams_where(|it| Some(it.home) == me && it.moving_from.is_some());
         for (name, stream) in &moving {
-            let is_current = |it: &&Progress| it.revision == 2 * u64::from(stream.epoch);
+            let is_current = |it: &&Progress| it.revision == stream.revision();
             let all = self.progress_or_none(name, stream).await;
             let ends = Vec::from_iter(all.iter().filter(is_current).filter_map(|it| it.takeover));
             if ends.len() == stream.partitions() as usize {
                 let is_plain = stream.definition.collection.is_none();
-                let cut = (0..).zip(ends).filter(|(_, (_, is_complete))| is_plain && !is_complete);
-                let cuts = cut.map(|(number, (end, _))| (number, end.0)).collect();
+                let cut = (0..).zip(ends).filter(|(_, it)| is_plain && !it.is_complete);
+                let cuts = cut.map(|(number, it)| (number, it.end.0)).collect();
                 edits.push(Edit::Open { stream: stream.id, epoch: stream.epoch, cuts });
             }
         }
         if !edits.is_empty() {
-            self.agree(&edits, None).await?;
+            self.agree(&edits, &[]).await?;
             tracing::info!(topics = edits.len(), "this region has become the home of topics");
         }
         Ok(())
@@ -149,7 +149,7 @@ impl<R: Rt> Core<R> {
                 edits.push(Edit::Seeded(stream.id, regions));
             }
         }
-        if edits.is_empty() { Ok(()) } else { self.agree(&edits, None).await }
+        if edits.is_empty() { Ok(()) } else { self.agree(&edits, &[]).await }
     }
 
     fn local_definition(&self, name: &str) -> Option<Definition> {

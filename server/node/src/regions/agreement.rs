@@ -19,12 +19,8 @@ const PAUSE_MS_MAX: u64 = 200;
 impl<R: Rt> Core<R> {
     /// Makes the regions agree on edits, and waits until this node has the result.
     ///
-    /// The vote of an `absent` region is not counted. That is safe only if it never votes again.
-    pub(super) async fn agree(
-        self: &Rc<Self>,
-        edits: &[Edit],
-        absent: Option<RegionId>,
-    ) -> Result<()> {
+    /// The votes of `absent` regions are not counted. That is safe only if they never run again.
+    pub(super) async fn agree(self: &Rc<Self>, edits: &[Edit], absent: &[RegionId]) -> Result<()> {
         let (began, mut round) = (self.rt.mono(), 0);
         loop {
             match Box::pin(self.attempt(edits, absent, &mut round)).await {
@@ -45,7 +41,7 @@ impl<R: Rt> Core<R> {
     async fn attempt(
         self: &Rc<Self>,
         edits: &[Edit],
-        absent: Option<RegionId>,
+        absent: &[RegionId],
         round: &mut u64,
     ) -> Result<bool> {
         self.documents(&caller()).catch_up().await.map_err(unavailable)?;
@@ -53,7 +49,7 @@ impl<R: Rt> Core<R> {
         let Regions { map: base, promised, .. } = self.catalog.borrow().regions().clone();
         *round = promised.round.max(*round).saturating_add(1);
         let ballot = Ballot { round: *round, random: self.rt.rand() };
-        let voters = Vec::from_iter(base.regions.keys().copied().filter(|id| Some(*id) != absent));
+        let voters = Vec::from_iter(base.regions.keys().copied().filter(|id| !absent.contains(id)));
         let vote = |step| Vote { base: base.clone(), step };
 
         let has_promised = |state: &Regions| state.promised == ballot;
@@ -97,7 +93,7 @@ impl<R: Rt> Core<R> {
             states.extend(state.ok().filter(|it| it.map.id == vote.base.id));
             if has_majority(&states) || states.iter().any(is_later) { Err(()) } else { Ok(()) }
         };
-        // The states show the outcome.
+        // `ask` fails only to cancel the others, and the states show the outcome.
         let _ =
             timeout(&self.rt, ROUND_TIMEOUT, try_join_all(&self.rt, voters.iter().map(ask))).await;
         let mut states = states.take();

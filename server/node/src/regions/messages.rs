@@ -1,6 +1,8 @@
 //! The calls between regions, in the encoding of [`millpond_shard::wire`], and their failures.
 
-use crate::{budget::MemoryPermit, calls::CallClass, documents::Caller};
+use crate::{
+    budget::MemoryPermit, calls::CallClass, documents::Caller, partition::regional::Takeover,
+};
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, DecompressLimits, check, records};
 use millpond_metadata::catalog::regions::RegionId;
@@ -23,6 +25,8 @@ pub(super) struct Envelope {
     /// The id of the sender's region map.
     pub(super) map_id: u64,
     pub(super) from: RegionId,
+    /// The cluster that it is for, if the sender knows it. Another may have taken its address.
+    pub(super) to_cluster: Option<u64>,
     pub(super) call: Call,
 }
 
@@ -120,8 +124,8 @@ pub(super) struct Progress {
     pub(super) lags: Vec<(RegionId, (u64, u64))>,
     /// The number of regions that are pulling, and have nearly all of the log.
     pub(super) current_peers: u32,
-    /// For a new home that has caught up: its end, and whether it has every write of the former.
-    pub(super) takeover: Option<(Offset, bool)>,
+    /// For a new home that has caught up: the result.
+    pub(super) takeover: Option<Takeover>,
     pub(super) problem: Option<String>,
 }
 
@@ -145,7 +149,7 @@ pub(super) struct GroupPosition {
     pub(super) committed_ms: i64,
 }
 
-wire_struct!(Envelope { map_id, from, call });
+wire_struct!(Envelope { map_id, from, to_cluster, call });
 wire_enum!(Call {
     1 => Identify, 2 => Heartbeat { version, wants_map }, 3 => Vote(vote), 4 => HasTopic(name),
     5 => Indexes(name), 6 => ReadOffsets { number, from, version },
@@ -161,6 +165,7 @@ wire_struct!(Page { packed, next, is_last });
 wire_struct!(Beat { version, suspects, map });
 wire_struct!(Appended { base_offset, duplicate, append_time_ms, start_offset });
 wire_struct!(Progress { revision, lags, current_peers, takeover, problem });
+wire_struct!(Takeover { end, is_complete });
 wire_struct!(GroupPage { partitions, next, positions });
 wire_struct!(GroupPosition { group, topic, partition, offset, metadata, committed_ms });
 

@@ -27,7 +27,10 @@ const MERGED_WAIT: Duration = Duration::from_secs(2);
 
 impl<R: Rt> Core<R> {
     pub(super) async fn execute_for_region(self: &Rc<Self>, envelope: Envelope) -> Result<Reply> {
-        let Envelope { map_id, from, call } = envelope;
+        let Envelope { map_id, from, to_cluster, call } = envelope;
+        if to_cluster.is_some_and(|cluster| cluster != self.identity.cluster_id) {
+            return Err(unavailable("another cluster has the address of the region"));
+        }
         let (caller, own_map_id) = (caller(), self.this_region().map(|_| self.region_map_id()));
         let documents = self.documents(&caller);
         match call {

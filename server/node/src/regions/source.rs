@@ -30,7 +30,7 @@ pub(super) async fn read<R: Rt>(
     to: RegionId,
     Pull { revision, from, is_takeover }: Pull,
 ) -> Result<Reply> {
-    if revision != role.revision() {
+    if revision != role.revision {
         return Err(unavailable("the regions are at different steps of a move of the home"));
     }
     let (state, now) = (partition.state()?, core.rt.mono());

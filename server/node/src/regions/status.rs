@@ -210,8 +210,8 @@ impl<R: Rt> Core<R> {
     pub(super) fn progress_of(&self, partition: &Partition<R>, role: &Role) -> Progress {
         let (regional, now) = (&partition.regional, self.rt.mono());
         let mut progress = Progress {
-            revision: role.revision(),
-            takeover: regional.takeover().map(|it| (it.end, it.is_complete)),
+            revision: role.revision,
+            takeover: regional.takeover(),
             problem: regional.problem(),
             ..Progress::default()
         };

@@ -10,6 +10,8 @@ use tokio::sync::oneshot;
 
 /// Interval at which a core looks for partitions that it has begun to lead.
 const POLL: Duration = Duration::from_millis(50);
+/// The silence after which deletes are kept for a region. Their grace period is ten times as long.
+const AWAY_AFTER: Duration = Duration::from_secs(60);
 
 /// The workers of a core. Dropping a sender stops its task.
 type Workers<R> = BTreeMap<GroupId, (Rc<Worker<R>>, oneshot::Sender<()>)>;
@@ -38,11 +40,27 @@ impl<R: Rt> Core<R> {
         while self.this_region().is_some() && !self.lifecycle.is_stopping() {
             self.start_heartbeats();
             workers.retain(|_, (worker, _)| worker.is_current());
+            let is_any_away = self.is_any_region_away();
             for topic in self.partitions.replicated_topics() {
+                self.keep_tombstones_of(&topic, is_any_away);
                 self.start_workers_of(&topic, &mut workers);
                 self.rt.yield_if_needed().await;
             }
             self.rt.sleep(POLL).await;
+        }
+    }
+
+    fn is_any_region_away(&self) -> bool {
+        let silence = |id| Duration::from_nanos(self.contacts.get(id).silence(self.rt.mono()));
+        self.other_regions().into_iter().any(|id| silence(id) > AWAY_AFTER)
+    }
+
+    /// Keeps the deletes of a collection in its log while another region may still need them.
+    fn keep_tombstones_of(&self, topic: &str, is_any_away: bool) {
+        let Some(route) = self.route(topic).filter(|it| it.collection.is_some()) else { return };
+        if is_any_away || route.stream.as_ref().is_some_and(|stream| !stream.is_seeded) {
+            let owned = route.partitions.iter().filter_map(|place| place.here.as_ref());
+            owned.for_each(|shard| shard.log.renew_tombstones(shard.group));
         }
     }
 

@@ -93,7 +93,7 @@ impl<R: Rt> Worker<R> {
         Ok(())
     }
 
-    /// Extends the log to `base`, and appends a batch there. Does nothing if the log is longer.
+    /// Extends the log to `base`, and appends a batch there. The log may be longer without a batch.
     async fn append_at(&self, base: Offset, mut batch: Option<BytesMut>) -> Result<()> {
         let partition = &self.partition;
         loop {
@@ -103,6 +103,10 @@ impl<R: Rt> Worker<R> {
             }
             self.check_current()?;
             let next = match base.0.checked_sub(partition.state()?.end_offset.0) {
+                // Only a takeover reads from several regions at once.
+                None if batch.is_some() && self.former_home().is_none() => {
+                    return Err(unavailable(format_args!("the copy already has offset {base}")));
+                }
                 None => None,
                 Some(0) => batch.take(),
                 Some(missing) => Some(empty_batch(missing)?),

@@ -31,7 +31,8 @@ impl<R: Rt> Core<R> {
 
     /// Calls a region, which may be this one.
     pub(super) async fn call_region(self: &Rc<Self>, to: RegionId, call: Call) -> Result<Reply> {
-        let envelope = self.envelope(call);
+        let to_cluster = self.catalog.borrow().regions().map.regions.get(&to).map(|it| it.cluster);
+        let envelope = Envelope { to_cluster, ..self.envelope(call) };
         if self.this_region() == Some(to) {
             return Box::pin(self.deliver(envelope)).await;
         }
@@ -69,7 +70,12 @@ impl<R: Rt> Core<R> {
 
     fn envelope(&self, call: Call) -> Envelope {
         let map_id = self.catalog.borrow().regions().map.id;
-        Envelope { map_id, from: self.this_region().unwrap_or(RegionId::MAX), call }
+        Envelope {
+            map_id,
+            from: self.this_region().unwrap_or(RegionId::MAX),
+            to_cluster: None,
+            call,
+        }
     }
 
     async fn send_abroad(&self, at: SocketAddr, envelope: &Envelope) -> Result<Message, CallError> {

@@ -72,7 +72,7 @@ impl<R: Rt> Worker<R> {
         self.check_current()?;
         let Role { topic, stream, number, .. } = Role::clone(&self.role);
         let is_takeover = self.former_home().is_some();
-        let pull = PartitionCall::Pull(Pull { revision: self.role.revision(), from, is_takeover });
+        let pull = PartitionCall::Pull(Pull { revision: self.role.revision, from, is_takeover });
         let reply = self.core.call_region(source, Address { topic, stream, number }.call(pull));
         let reply = reply.await?;
         Ok((reply.decode()?, reply))

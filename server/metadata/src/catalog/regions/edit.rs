@@ -3,7 +3,7 @@
 use super::map::{
     Definition, GAP_OFFSETS_MIN, Mode, REGIONS_MAX, Region, RegionId, RegionMap, Stream,
 };
-use crate::catalog::{PARTITIONS_PER_TOPIC_MAX, records};
+use crate::catalog::PARTITIONS_PER_TOPIC_MAX;
 use std::ops::Range;
 
 /// Maximum size of the map after an addition. A record of the catalog holds two maps, and failovers
@@ -72,7 +72,7 @@ impl RegionMap {
         }
         next.fail_over();
         let is_addition = |edit: &Edit| matches!(edit, Edit::Replicate(..) | Edit::Redefine(..));
-        if edits.iter().any(is_addition) && records::json(&next).len() > MAP_BYTES_MAX {
+        if edits.iter().any(is_addition) && super::encode(&next).len() > MAP_BYTES_MAX {
             let limit = format!("more than {MAP_BYTES_MAX} bytes");
             return Err(Refusal(format!("the replicated topics' definitions would take {limit}")));
         }

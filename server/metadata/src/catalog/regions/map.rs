@@ -111,7 +111,7 @@ pub struct CollectionDefinition {
 }
 
 /// A setting that depends on the size of a region's cluster, and so is not replicated.
-pub(super) const LOCAL_SETTING: &str = "min.insync.replicas";
+pub(crate) const LOCAL_SETTING: &str = "min.insync.replicas";
 
 impl RegionMap {
     /// Returns the first map of a new set of regions.
@@ -166,6 +166,12 @@ impl Stream {
         }
     }
 
+    /// A number that increases when a move of the home begins, and when it ends.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        2 * u64::from(self.epoch) + u64::from(self.moving_from.is_none())
+    }
+
     /// The number of partitions of each copy.
     #[must_use]
     pub fn partitions(&self) -> u32 {
@@ -198,7 +204,7 @@ impl Stream {
     }
 
     /// The [`Topic::attempt`] by which a region recognises its copy.
-    pub(super) fn copy_token(&self, region: RegionId) -> u64 {
+    pub(crate) fn copy_token(&self, region: RegionId) -> u64 {
         (self.id ^ u64::from(region)) | 1 << 63
     }
 }
@@ -216,6 +222,15 @@ impl Definition {
         });
         let settings = shared.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Self { partitions, settings, collection }
+    }
+}
+
+impl Mode {
+    /// Whether a topic's settings allow this mode. In a compacted topic, a record that a failover
+    /// skips may already have replaced the earlier one of its key.
+    #[must_use]
+    pub fn suits(self, topic: &Topic) -> bool {
+        self == Self::Active || topic.collection.is_some() || !topic.settings.compact
     }
 }
 

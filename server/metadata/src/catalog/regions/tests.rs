@@ -1,5 +1,5 @@
 use super::*;
-use crate::catalog::CatalogError;
+use crate::catalog::{CatalogError, Plan};
 use millpond_wire::messages::{AlterTopic, CreateTopic, DeleteTopic};
 
 const G: u64 = GAP_OFFSETS_MIN;

@@ -1,13 +1,22 @@
-//! Makes the local copies of replicated topics match their definitions, and protects them.
+//! Plans for regions: records a vote, makes the local copies of replicated topics match their
+//! definitions, and protects them.
 
-use super::map::{CollectionDefinition, Definition, LOCAL_SETTING, Stream};
-use crate::catalog::{
+use super::{
     Catalog, CatalogError, Collection, Namespace, Plan, Sharding, Topic, TopicSettings,
-    cluster::NewReplicas, names, records,
+    cluster::NewReplicas,
+    names, records,
+    regions::{CollectionDefinition, Definition, LOCAL_SETTING, Stream, Vote},
 };
 use std::sync::Arc;
 
 impl Catalog {
+    /// Plans the response of the cluster with this id to a vote.
+    pub fn plan_vote(&self, cluster: u64, vote: &Vote) -> Plan {
+        let next = self.regions.after(cluster, vote);
+        let record = (next != *self.regions).then(|| records::regions(&next));
+        Plan { records: record.into_iter().collect(), topic: None }
+    }
+
     /// Plans the creation or the update of this region's copy of a replicated topic. A new one has
     /// `replication` replicas (0 for the default), in `log_dirs` log directories.
     ///
@@ -67,6 +76,9 @@ impl Catalog {
                 None => "it cannot be deleted, renamed or replaced".to_owned(),
                 Some(new) if new.partitions.len() != old.partitions.len() => {
                     "the number of its partitions is fixed".to_owned()
+                }
+                Some(new) if !stream.mode.suits(new) => {
+                    format!("it cannot be compacted in {} mode", stream.mode)
                 }
                 Some(new)
                     if self.regions.me() != Some(stream.home)
