@@ -39,6 +39,21 @@ fn segments(data: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Waits until the journal of each node counts the first segment of each partition as sealed.
+///
+/// A flush creates its segment before it is journaled. So with two files, recovery may still treat
+/// the first as active, ignore its footer, and discard the second. The third file is created only
+/// after the flush to the second has been journaled.
+async fn wait_for_sealed_segments(nodes: &[Node], partitions: usize) {
+    until("each replica has three segments", || async {
+        let all = Vec::from_iter(nodes.iter().flat_map(|node| segments(&node.data())));
+        let counts = Vec::from_iter(all.chunk_by(|a, b| a.parent() == b.parent()).map(<[_]>::len));
+        let is_done = counts.iter().filter(|n| **n >= 3).count() == nodes.len() * partitions;
+        if is_done { Ok(()) } else { Err(format!("{counts:?}")) }
+    })
+    .await;
+}
+
 /// Flips one bit in each file at byte `at`, counted from the end if negative.
 fn corrupt(files: &[PathBuf], at: i64) {
     for path in files {
@@ -125,16 +140,13 @@ async fn corrupt_replicas_are_rebuilt_from_the_others() {
         .expect("created");
     wait_fully_replicated(&client, 3).await;
     let producer = client.producer().build().await.expect("built");
-    let count = 60_000;
+    // More than three flushes of the maximum size for each partition.
+    let count = 80_000;
     fill(&producer, 0..count).await;
-    until("all have segments", || async {
-        let all: Vec<usize> = nodes.iter().map(|node| segments(&node.data()).len()).collect();
-        if all.iter().all(|n| *n > 2) { Ok(()) } else { Err(format!("{all:?}")) }
-    })
-    .await;
+    wait_for_sealed_segments(&nodes, 2).await;
 
-    // Corrupt segment footers are detected at startup.
-    nodes[1].kill();
+    // Corrupt segment footers are detected at startup. A clean stop syncs the journal.
+    nodes[1].stop();
     corrupt(&segments(&nodes[1].data()), -8);
     nodes[1].serve();
     wait_for_log(&nodes[1], "dropping broken replica").await;
@@ -155,12 +167,15 @@ async fn corrupt_replicas_are_rebuilt_from_the_others() {
         if leaders == [1, 1] { Ok(()) } else { Err(format!("{leaders:?}")) }
     })
     .await;
-    for other in [2, 3] {
-        client.admin().alter_node(other, NodeChange::Return).await.expect("known");
-    }
     corrupt(&segments(&nodes[0].data()), 20_000);
-    assert_each_once(numbers(&client, "t").await, count + 1_000);
-    wait_for_log(&nodes[0], "dropping broken replica").await;
+    // The others stay drained until the read has found the damage, or they could serve all of it.
+    let (found, ()) = tokio::join!(numbers(&client, "t"), async {
+        wait_for_log(&nodes[0], "dropping broken replica").await;
+        for other in [2, 3] {
+            client.admin().alter_node(other, NodeChange::Return).await.expect("known");
+        }
+    });
+    assert_each_once(found, count + 1_000);
     fill(&producer, count + 1_000..count + 2_000).await;
     producer.close().await.expect("delivered");
     wait_fully_replicated(&client, 3).await;
