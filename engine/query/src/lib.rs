@@ -61,7 +61,7 @@ pub use path::Path;
 pub use pattern::Pattern;
 pub use pipeline::Pipeline;
 pub use projection::Projection;
-pub use resume_token::{ResumeToken, TokenKind};
+pub use resume_token::{Progress, ResumeToken, TokenKind};
 pub use sort::Sort;
 pub use storage::{STORED_DEPTH_MAX, prepare_insert};
 pub use update::{Update, Updated};

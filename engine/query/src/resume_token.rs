@@ -4,12 +4,16 @@
 //!   {_data: hex(| version u8 | time u64 | kind u8 | collection 16 | shard u32 | offset u64 |)}
 //! ```
 //!
-//! Numbers are big-endian, so the texts sort as the positions do.
+//! Numbers are big-endian, so the texts sort as the positions do. In a cluster that is a region, a
+//! [`Progress`] follows the offset.
 
-use std::fmt::Write;
+mod hex;
+mod progress;
 
 use millpond_bson::{Document, DocumentRef, doc};
 
+use self::hex::{Reader, push};
+pub use self::progress::Progress;
 use crate::{Code, Result, error::fail};
 
 const VERSION: u8 = 1;
@@ -59,17 +63,36 @@ impl ResumeToken {
         Some(self.collection).filter(|uuid| *uuid != [0; 16] && !is_removed)
     }
 
+    /// Returns the latest time of which no event follows this position.
+    pub fn passed_time(&self) -> u64 {
+        self.time.saturating_sub(u64::from(self.kind != TokenKind::Mark))
+    }
+
     /// Returns the form that clients receive.
     pub fn to_document(&self) -> Document {
-        let mut text = format!("{VERSION:02X}{:016X}{:02X}", self.time, self.kind as u8);
-        let collection = u128::from_be_bytes(self.collection);
-        write!(text, "{collection:032X}{:08X}{:016X}", self.shard, self.offset)
-            .expect("writing to a string cannot fail");
+        self.to_document_with(None)
+    }
+
+    /// Returns the form that the clients of a region receive, if `progress` is given.
+    pub fn to_document_with(&self, progress: Option<&Progress>) -> Document {
+        let mut text = String::with_capacity(2 * TOKEN_BYTES);
+        push(&mut text, &[VERSION]);
+        push(&mut text, &self.time.to_be_bytes());
+        push(&mut text, &[self.kind as u8]);
+        push(&mut text, &self.collection);
+        push(&mut text, &self.shard.to_be_bytes());
+        push(&mut text, &self.offset.to_be_bytes());
+        progress.iter().for_each(|progress| progress.encode(&mut text));
         doc! {"_data": text}
     }
 
-    /// Parses the result of [`Self::to_document`]. The errors have MongoDB's codes.
+    /// Parses the position of a token. The errors have MongoDB's codes.
     pub fn parse(token: DocumentRef<'_>) -> Result<Self> {
+        Self::parse_with_progress(token).map(|(position, _)| position)
+    }
+
+    /// Parses the result of [`Self::to_document_with`].
+    pub fn parse_with_progress(token: DocumentRef<'_>) -> Result<(Self, Option<Progress>)> {
         let Some(text) = token.get("_data").and_then(|data| data.as_str()) else {
             fail!(40647, "a resume token must have the string '_data'");
         };
@@ -86,22 +109,19 @@ impl ResumeToken {
         Ok(parsed)
     }
 
-    fn decode(text: &str) -> Option<Self> {
+    fn decode(text: &str) -> Option<(Self, Option<Progress>)> {
         use TokenKind::{Invalidate, Mark, Notice, Record, Removal};
-        let mut rest = Some(text).filter(|text| text.len() == 2 * TOKEN_BYTES)?;
-        let mut take = |bytes: usize| {
-            let digits;
-            (digits, rest) = rest.split_at_checked(2 * bytes)?;
-            u128::from_str_radix(digits, 16).ok()
+        let mut input = Reader(text);
+        input.take(1).filter(|version| *version == VERSION.into())?;
+        let position = Self {
+            time: input.take(8)? as u64,
+            kind: *[Removal, Invalidate, Notice, Record, Mark].get(input.take(1)? as usize)?,
+            collection: input.take(16)?.to_be_bytes(),
+            shard: input.take(4)? as u32,
+            offset: input.take(8)? as u64,
         };
-        take(1).filter(|version| *version == VERSION.into())?;
-        Some(Self {
-            time: take(8)? as u64,
-            kind: *[Removal, Invalidate, Notice, Record, Mark].get(take(1)? as usize)?,
-            collection: take(16)?.to_be_bytes(),
-            shard: take(4)? as u32,
-            offset: take(8)? as u64,
-        })
+        let progress = if input.0.is_empty() { None } else { Some(Progress::decode(&mut input)?) };
+        input.0.is_empty().then_some((position, progress))
     }
 }
 
@@ -124,6 +144,23 @@ mod tests {
         assert!(ascending.is_sorted_by_key(|token| token.to_document().as_bytes().to_vec()));
         for token in ascending {
             assert_eq!(ResumeToken::parse(token.to_document().view()), Ok(token));
+        }
+    }
+
+    #[test]
+    fn progress_is_a_suffix_of_the_unchanged_position() {
+        let position = ResumeToken::new(0xab, TokenKind::Record, [0xcd; 16]);
+        let plain = format!("01{:016X}03{}{}", 0xab, "CD".repeat(16), "0".repeat(24));
+        assert_eq!(position.to_document(), doc! {"_data": &plain});
+        let seen = [((0, 1), 5), ((u64::MAX, 2), 6)].into();
+        let moved = Some([1, 2, 3, 4]);
+        let progress = Progress { set: 9, region: 3, seen, lacks_shards: false, moved };
+        let token = position.to_document_with(Some(&progress));
+        assert_eq!(ResumeToken::parse_with_progress(token.view()), Ok((position, Some(progress))));
+        let text = token.get("_data").and_then(|data| data.as_str()).expect("a text");
+        assert!(text.starts_with(&plain));
+        for end in plain.len() + 1..text.len() {
+            assert!(ResumeToken::parse(doc! {"_data": &text[..end]}.view()).is_err());
         }
     }
 

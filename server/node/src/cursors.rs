@@ -21,5 +21,5 @@ pub(crate) use position::Position;
 pub(crate) use scatter::{Order, Scatter};
 pub(crate) use seen::SeenIds;
 pub(crate) use spill::{BlockOperation, SpillFile, SpillJob};
-pub(crate) use stream::{Coverage, Stream, check_shards};
+pub(crate) use stream::{Coverage, SharedShard, Stream, Tracker, check_shards};
 pub(crate) use table::{CursorId, CursorTable, Owner, not_found};

@@ -27,6 +27,7 @@ impl Changed {
             // Further changes of the transaction may follow, with the same time.
             closed = closed.min(committed.time.previous());
         }
+        let provenance = change.provenance.as_deref();
         Self {
             offset,
             time: change.commit_time(),
@@ -38,6 +39,8 @@ impl Changed {
             description: change.description.as_ref().map(Document::detach),
             previous: change.previous,
             before: None,
+            copied: provenance.and_then(|it| it.copied),
+            has_several_writers: provenance.is_some_and(|it| it.version.has_several_writers()),
         }
     }
 

@@ -19,6 +19,7 @@
 //! - [`indexes`], [`planning`]: the definitions of indexes, and requests for plans
 //! - [`pending`]: a leader's changes that are not applied yet
 //! - `changes`: the changes as change streams report them
+//! - [`authors`]: when the log has received the changes of each region
 //! - `ambiguous_paths`: the paths of an update event in which a number is a name
 //! - [`view`]: the changes as consumers of the collection's topic receive them
 //! - [`provenance`], [`shipping`]: how changes travel between regions
@@ -26,8 +27,10 @@
 //! - [`version`]: versions of replicated documents, and how the states of two regions merge
 
 mod ambiguous_paths;
+pub mod authors;
 pub mod ballot;
 mod changes;
+pub mod codec;
 pub mod entry;
 pub mod error;
 pub mod evaluate;

@@ -1,6 +1,6 @@
 //! What a record of a replicated collection has for the other regions.
 
-use crate::{time::CommitTime, version::Version, wire::wire_struct};
+use crate::{codec::wire_struct, time::CommitTime, version::Version};
 
 /// The version of a document, and how the record came about.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,7 +20,8 @@ pub struct Provenance {
 pub struct Copied {
     /// The region that wrote it first: for a client, or as the result of a merge.
     pub author: u8,
-    /// Its commit time there.
+    /// The time of its record there. Unlike the commit time of a transaction, it increases with the
+    /// offset, which change streams rely on.
     pub time: CommitTime,
     /// The region from whose log it was read.
     pub via: u8,

@@ -333,4 +333,6 @@ pub struct ReadChanges {
     pub wants_before: bool,
     /// Whether to include changes of the indexes.
     pub wants_indexes: bool,
+    /// Whether to respond with [`crate::Changes::authors`] instead of changes.
+    pub wants_authors: bool,
 }

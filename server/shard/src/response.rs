@@ -1,8 +1,10 @@
 //! Responses of a shard. Everything that they report is committed, or is their transaction's own.
 
 use crate::{
+    authors::Authors,
     indexes::IndexList,
     kind::ChangeKind,
+    provenance::Copied,
     time::CommitTime,
     transaction::{Joined, Status, TransactionId},
 };
@@ -124,6 +126,8 @@ pub struct Changes {
     pub closed: CommitTime,
     /// Whether the shard has further changes already.
     pub has_more: bool,
+    /// The summary of the log up to `next`, if it is requested.
+    pub authors: Option<Authors>,
 }
 
 /// What change streams need of a record.
@@ -149,4 +153,8 @@ pub struct Changed {
     pub previous: Option<Offset>,
     /// The value of that record, if it is requested and log compaction has not removed it.
     pub before: Option<Document>,
+    /// Its source, if another region has authored it.
+    pub copied: Option<Copied>,
+    /// Whether more than one region has written its document.
+    pub has_several_writers: bool,
 }

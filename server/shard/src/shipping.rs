@@ -43,7 +43,7 @@ impl Shipped {
         }
         let description = provenance.as_ref().map(|it| it.base_checksum).zip(change.description);
         let version = provenance.map_or_else(|| Version::implicit(from, time), |it| it.version);
-        let own = Copied { author: from, time, via: from };
+        let own = Copied { author: from, time: change.time, via: from };
         Some(Self {
             state: Versioned { version, document: change.document },
             deleted_id: change.deleted_id,

@@ -4,7 +4,7 @@ use millpond_bson::ValueRef;
 
 use super::options::{boolean, mismatch, object, present, string};
 use crate::{
-    Code, Result, ResumeToken, TokenKind,
+    Code, Progress, Result, ResumeToken, TokenKind,
     error::fail,
     expression::syntax::{Signature, optional},
 };
@@ -14,6 +14,8 @@ use crate::{
 pub struct ChangeStream {
     /// The position after which it begins; `None` for the present.
     pub start: Option<ResumeToken>,
+    /// What the token of `start` has besides the position, if a region has issued it.
+    pub progress: Option<Box<Progress>>,
     /// Whether it covers all databases.
     pub is_cluster_wide: bool,
     /// Whether events of updates have the document after the change.
@@ -64,8 +66,10 @@ impl ChangeStream {
             Some(other) => stored_image("fullDocumentBeforeChange", other)?,
         };
         let is_expanded = boolean("showExpandedEvents", expanded, false)?;
+        let (start, progress) = parse_start(resume_after, start_after, present(time))?.unzip();
         Ok(Self {
-            start: parse_start(resume_after, start_after, present(time))?,
+            start,
+            progress: progress.flatten().map(Box::new),
             is_cluster_wide: boolean("allChangesForCluster", cluster, false)?,
             after,
             before,
@@ -91,17 +95,18 @@ fn parse_start(
     resume_after: Option<ValueRef<'_>>,
     start_after: Option<ValueRef<'_>>,
     time: Option<ValueRef<'_>>,
-) -> Result<Option<ResumeToken>> {
-    let token = |name, value| object(name, value)?.map(ResumeToken::parse).transpose();
+) -> Result<Option<(ResumeToken, Option<Progress>)>> {
+    let token =
+        |name, value| object(name, value)?.map(ResumeToken::parse_with_progress).transpose();
     match (token("resumeAfter", resume_after)?, token("startAfter", start_after)?, time) {
         (Some(_), Some(_), _) => fail!(50865, "give either 'resumeAfter' or 'startAfter'"),
-        (Some(token), None, None) if token.kind == TokenKind::Invalidate => {
+        (Some((token, _)), None, None) if token.kind == TokenKind::Invalidate => {
             fail!(Code::INVALID_RESUME_TOKEN, "use 'startAfter' to continue after 'invalidate'")
         }
         (resume_after, start_after, None) => Ok(resume_after.or(start_after)),
         (None, None, Some(ValueRef::Timestamp(time))) => {
             let before = time.to_bits().saturating_sub(1);
-            Ok(Some(ResumeToken::new(before, TokenKind::Mark, [0; 16])))
+            Ok(Some((ResumeToken::new(before, TokenKind::Mark, [0; 16]), None)))
         }
         (None, None, Some(other)) => Err(mismatch("startAtOperationTime", "a timestamp", other)),
         _ => fail!(40674, "give either a resume token or 'startAtOperationTime'"),

@@ -176,12 +176,7 @@ impl Cursor {
         let stream = self.stream()?;
         let is_ahead = !self.ready.is_empty();
         let of_last = last.filter(|_| is_ahead).and_then(|it| it.get("_id")?.as_document());
-        Some(
-            of_last.map_or_else(
-                || stream.resume_token().to_document(),
-                |it| it.to_document().detach(),
-            ),
-        )
+        Some(of_last.map_or_else(|| stream.resume_token(), |it| it.to_document().detach()))
     }
 
     /// The full names of the collections that the caller joins or watches, and needs the right to

@@ -5,16 +5,19 @@
 //! - [`roster`]: the collections that have these names, and the changes of the catalog
 //! - [`merge`]: the order of the events of all shards
 //! - [`event`]: their form for clients
+//! - [`regional`]: what another region needs to continue the stream
 
 mod coverage;
 mod event;
 mod merge;
+mod regional;
 mod roster;
 
 pub(crate) use coverage::Coverage;
+pub(crate) use regional::{SharedShard, Tracker};
 
 use event::Event;
-use merge::Merge;
+use merge::{Feed, Merge};
 use millpond_bson::{Document, ValueRef};
 use millpond_metadata::catalog::Catalog;
 use millpond_query::{
@@ -47,6 +50,10 @@ pub(crate) struct Stream {
     phase: Phase,
     /// The token of the last event, or the start.
     position: ResumeToken,
+    /// The `_id` of the last event.
+    last_id: Document,
+    /// Present if the cluster was a region when the stream was opened.
+    tracker: Option<Tracker>,
     /// The version of the local catalog that the roster reflects.
     pub(crate) catalog_version: u64,
 }
@@ -57,6 +64,7 @@ impl Stream {
         options: ChangeStream,
         coverage: Coverage,
         now: CommitTime,
+        tracker: Option<Tracker>,
         catalog: &Catalog,
         catalog_version: u64,
     ) -> Result<Self, Error> {
@@ -65,14 +73,24 @@ impl Stream {
         let is_removed = coverage.is_one_collection() && start.kind == TokenKind::Removal;
         let phase = if is_removed { Phase::Removed } else { Phase::Open };
         let roster = Roster::open(coverage, options.is_expanded(), catalog, &mut merge)?;
-        let this = Self { options, roster, merge, phase, position: start, catalog_version };
+        let (position, last_id) = (start, Document::new());
+        let mut this =
+            Self { options, roster, merge, phase, position, last_id, tracker, catalog_version };
+        this.forget_unread_shards();
         check_shards(this.shards()).map(|()| this)
     }
 
     /// Applies the changes of the catalog. Returns whether the stream reads a further collection.
     pub(crate) fn follow(&mut self, catalog: &Catalog) -> Result<bool, Error> {
         let has_grown = self.roster.follow(catalog, &mut self.merge)?;
+        self.forget_unread_shards();
         check_shards(self.shards()).map(|()| has_grown)
+    }
+
+    fn forget_unread_shards(&mut self) {
+        if let Some(tracker) = &mut self.tracker {
+            tracker.retain(&self.merge.feeds().iter().map(shared_shard).collect());
+        }
     }
 
     pub(crate) fn is_one_collection(&self) -> bool {
@@ -103,7 +121,11 @@ impl Stream {
     }
 
     /// Takes in a response of the last round. Call it before the next [`Self::follow`].
-    pub(crate) fn push(&mut self, request: usize, response: Changes) {
+    pub(crate) fn push(&mut self, request: usize, mut response: Changes) {
+        if let Some(tracker) = &mut self.tracker {
+            let shard = shared_shard(&self.merge.feeds()[request]);
+            response.changes.retain(|changed| tracker.admits(shard, changed));
+        }
         self.merge.push(request, response);
     }
 
@@ -146,13 +168,16 @@ impl Stream {
             TokenKind::Invalidate => Phase::Invalidated,
             _ => Phase::Open,
         };
-        event.render(&token, &self.options).map(Some)
+        if let (Some(tracker), Event::Document(_, changed)) = (&mut self.tracker, &event) {
+            tracker.note_reported(SharedShard::new(token.collection, token.shard), changed);
+        }
+        self.last_id = self.form_of(token);
+        event.render(&token, &self.last_id, &self.options).map(Some)
     }
 
     /// Fails unless a result of the pipeline still has the token of the last event as its `_id`.
     pub(crate) fn check_result(&self, result: &Document) -> Result<(), Error> {
-        let token = self.position.to_document();
-        if result.get("_id") == Some(ValueRef::Document(token.view())) {
+        if result.get("_id") == Some(ValueRef::Document(self.last_id.view())) {
             return Ok(());
         }
         let message = "the pipeline has changed the _id of an event, which is its resume token";
@@ -160,8 +185,16 @@ impl Stream {
         Err(Error::new(Code::CHANGE_STREAM_FATAL_ERROR, message).with_details(labels))
     }
 
-    /// Returns the position behind all that [`Self::next_event`] has returned.
-    pub(crate) fn resume_token(&self) -> ResumeToken {
+    /// Returns the token behind all that [`Self::next_event`] has returned.
+    pub(crate) fn resume_token(&self) -> Document {
+        self.form_of(self.resume_position())
+    }
+
+    fn form_of(&self, position: ResumeToken) -> Document {
+        position.to_document_with(self.tracker.as_ref().map(Tracker::progress))
+    }
+
+    fn resume_position(&self) -> ResumeToken {
         if self.has_event() || self.phase != Phase::Open {
             return self.position;
         }
@@ -172,8 +205,12 @@ impl Stream {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.merge.memory_bytes()
+        self.merge.memory_bytes() + self.tracker.as_ref().map_or(0, Tracker::memory_bytes)
     }
+}
+
+fn shared_shard(feed: &Feed) -> SharedShard {
+    SharedShard::new(feed.collection.uuid, feed.shard.number)
 }
 
 /// Fails if one stream cannot read so many shards.

@@ -1,6 +1,8 @@
 //! Opens change streams, and reads their shards in rounds. [`crate::cursors::Stream`] decides what
 //! to read and in which order to deliver it.
 
+mod regional;
+
 use super::{
     Documents,
     concurrent::try_join_all,
@@ -42,7 +44,7 @@ impl<R: Rt> Documents<'_, R> {
     /// call, and none that was acknowledged before it.
     pub(super) async fn open_stream(
         self,
-        options: ChangeStream,
+        mut options: ChangeStream,
         coverage: Coverage,
     ) -> Result<Stream> {
         self.catch_up().await?;
@@ -56,8 +58,9 @@ impl<R: Rt> Documents<'_, R> {
             self.at_shards(shards, &Operation::Changes(only_close)).await?;
             self.pass(now).await;
         }
+        let tracker = Box::pin(self.track_regions(&mut options, &coverage)).await?;
         let catalog = &self.core.catalog;
-        Ok(Stream::open(options, coverage, now, &catalog.borrow(), catalog.version())?)
+        Ok(Stream::open(options, coverage, now, tracker, &catalog.borrow(), catalog.version())?)
     }
 
     /// Reads the shards of a stream once, and releases the events whose order is final. If there is

@@ -36,6 +36,17 @@ pub(crate) async fn read<R: Rt>(
         let resolved = isolation::await_prepared(shard, None, |_, prepared| prepared <= time);
         timeout(shard.rt(), RESOLVED_WAIT, resolved).await.unwrap_or(Ok(()))?;
     }
+    if request.wants_authors {
+        let storage = shard.replica.storage();
+        let (state, authors) = (storage.state(), Some(storage.authors()));
+        let closed = storage.backlog().closed(state.time.max(request.close.unwrap_or_default()));
+        return Ok(Response::Changes(Changes {
+            next: state.end,
+            closed,
+            authors,
+            ..<_>::default()
+        }));
+    }
     let start = Start::find(shard, request.from, request.after).await?;
     let from = start.offset;
     if request.wait_ms > 0 && shard.replica.applied() <= from {

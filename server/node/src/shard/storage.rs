@@ -11,6 +11,7 @@ use millpond_query::KeyRange;
 use millpond_runtime::Offset;
 use millpond_shard::{
     CommitTime, Malformed, SessionId, TransactionId, Wire,
+    authors::Authors,
     entry::{Entry, INLINE_BYTES_MAX, position_key},
     indexes::RECORD_KEY,
     record::{Backlog, Change, ChangeKind, Committed, Provenance},
@@ -21,7 +22,7 @@ use millpond_store::{
     Batch, Expiry, Incarnation, Page, Progress, Row, Scan, Snapshot, Store, StoreError, Time, Tree,
 };
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     ops::{Bound, Range},
     time::Duration,
 };
@@ -36,6 +37,9 @@ const DEFINITIONS: Tree = Tree(2);
 const PREPARED: Tree = Tree(3);
 /// The provenance of the last change of each document, also of a deleted one, if it has any.
 const PROVENANCES: Tree = Tree(4);
+/// The flags of the stored progress. Versions before regions have stored no authors.
+const HAS_GAP: u8 = 1;
+const HAS_AUTHORS: u8 = 2;
 /// One second of commit time.
 const SECOND: u64 = 1 << 32;
 /// The times of sessions are rounded down to this, so that a write replaces the entry of the one
@@ -70,6 +74,7 @@ pub(super) struct Storage {
     snapshot_window: Duration,
     state: Cell<State>,
     backlog: Cell<Backlog>,
+    authors: RefCell<Authors>,
     /// Whether log compaction had removed a record, and its successor may not be applied yet. The
     /// states that the store then passes through never existed, so it keeps no history.
     has_gap: Cell<bool>,
@@ -82,9 +87,11 @@ impl Storage {
         snapshot_window: Duration,
     ) -> Result<Self> {
         let progress = store.incarnation(incarnation).map_err(of_store)?.progress;
-        let (state, has_gap, backlog) = decode_progress(progress.state).map_err(unavailable)?;
+        let (state, has_gap, authors, backlog) =
+            decode_progress(progress.state).map_err(unavailable)?;
         let (state, has_gap, backlog) = (Cell::new(state), Cell::new(has_gap), Cell::new(backlog));
-        Ok(Self { store, incarnation, snapshot_window, state, backlog, has_gap })
+        let authors = RefCell::new(authors);
+        Ok(Self { store, incarnation, snapshot_window, state, backlog, authors, has_gap })
     }
 
     /// The state after the applied records.
@@ -95,6 +102,11 @@ impl Storage {
     /// The prepared transactions after the applied records.
     pub(super) fn backlog(&self) -> Backlog {
         self.backlog.get()
+    }
+
+    /// The summary of the applied records by their authors.
+    pub(super) fn authors(&self) -> Authors {
+        self.authors.borrow().clone()
     }
 
     /// Whether the shard of a stored incarnation has prepared transactions.
@@ -126,8 +138,22 @@ impl Storage {
     pub(super) fn apply_changes(&self, changes: &[(Offset, Change)]) -> Result<()> {
         let mut state = self.state();
         changes.iter().for_each(|(offset, change)| state.advance(*offset, change));
+        self.note_authors(changes, state);
         let backlog = changes.last().map_or(self.backlog(), |(_, last)| last.backlog);
         self.write(&self.entries(changes).map_err(of_store)?, state, backlog)
+    }
+
+    /// Extends the summary by changes that lead to `state`. A repetition has no further effect.
+    fn note_authors(&self, changes: &[(Offset, Change)], state: State) {
+        let mut authors = self.authors.borrow_mut();
+        for (_, change) in changes.iter().filter(|(_, change)| change.kind.changes_document()) {
+            let copied = change.provenance.as_ref().and_then(|it| it.copied);
+            let authored = copied.map_or(change.time, |it| it.time);
+            authors.add(copied.map(|it| it.author), authored, change.commit_time());
+        }
+        if self.has_gap.get() {
+            authors.note_incomplete(state.time);
+        }
     }
 
     /// Passes over the offsets before `end`, whose records log compaction has removed.
@@ -193,9 +219,10 @@ impl Storage {
 
     fn write(&self, batch: &Batch, state: State, backlog: Backlog) -> Result<()> {
         let window = if self.has_gap.get() { 0 } else { self.snapshot_window.as_secs() };
-        let mut encoded = Vec::with_capacity(size_of::<State>());
+        let mut encoded = Vec::with_capacity(256);
         state.put(&mut encoded);
-        self.has_gap.get().put(&mut encoded);
+        encoded.push(HAS_AUTHORS | if self.has_gap.get() { HAS_GAP } else { 0 });
+        self.authors.borrow().put(&mut encoded);
         if backlog.count > 0 {
             backlog.put(&mut encoded);
         }
@@ -383,11 +410,16 @@ fn session_time(change: &Change) -> Time {
 }
 
 /// Decodes what [`Storage::write`] keeps with the progress. A new incarnation has nothing there.
-fn decode_progress(mut encoded: Bytes) -> Result<(State, bool, Backlog), Malformed> {
+fn decode_progress(mut encoded: Bytes) -> Result<(State, bool, Authors, Backlog), Malformed> {
     if encoded.is_empty() {
-        return Ok((State::default(), false, Backlog::default()));
+        return Ok(Default::default());
     }
-    let (state, has_gap) = Wire::take(&mut encoded)?;
+    let (state, flags): (State, u8) = Wire::take(&mut encoded)?;
+    let authors = match flags & !HAS_GAP {
+        0 => Authors::local_until(state.time),
+        HAS_AUTHORS => Authors::take(&mut encoded)?,
+        _ => return Err(Malformed("progress: it has an unknown flag")),
+    };
     let backlog = if encoded.is_empty() { Backlog::default() } else { Backlog::decode(encoded)? };
-    Ok((state, has_gap, backlog))
+    Ok((state, flags & HAS_GAP != 0, authors, backlog))
 }

@@ -1,7 +1,7 @@
 //! Counters: numbers that are the sum of one share per region (PN-counters).
 
 use super::stamp::Stamp;
-use crate::{error::Malformed, wire::Wire};
+use crate::{codec::Wire, error::Malformed};
 use bytes::Bytes;
 use millpond_bson::ValueRef;
 

@@ -13,7 +13,7 @@ use super::{
     counter::Share,
     stamp::{Stamp, Vector},
 };
-use crate::{error::Malformed, wire::Wire};
+use crate::{codec::Wire, error::Malformed};
 use bytes::Bytes;
 
 /// The number of parts of the longest path that merges on its own.

@@ -1,9 +1,9 @@
 //! Stamps, which identify writes, and version vectors, which summarise sets of writes.
 
 use crate::{
+    codec::{Wire, wire_struct},
     error::Malformed,
     time::CommitTime,
-    wire::{Wire, wire_struct},
 };
 use bytes::Bytes;
 
@@ -44,6 +44,11 @@ impl Vector {
 
     fn reaches(&self, region: u8, time: CommitTime) -> bool {
         self.0.iter().any(|entry| entry.0 == region && entry.1 >= time)
+    }
+
+    /// The number of regions that have a write.
+    pub(super) fn regions(&self) -> usize {
+        self.0.len()
     }
 
     /// Returns the latest time of any region.

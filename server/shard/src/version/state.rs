@@ -5,9 +5,9 @@ use super::{
     stamp::{Stamp, Vector},
 };
 use crate::{
+    codec::{Wire, wire_struct},
     error::Malformed,
     time::CommitTime,
-    wire::{Wire, wire_struct},
 };
 use bytes::Bytes;
 use millpond_bson::Document;
@@ -51,6 +51,12 @@ impl Version {
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         self.vector.covers(&other.vector)
+    }
+
+    /// Whether the state reflects writes of more than one region.
+    #[must_use]
+    pub fn has_several_writers(&self) -> bool {
+        self.vector.regions() > 1
     }
 
     /// Returns an upper bound of the size of the encoding.

@@ -1,4 +1,7 @@
 use super::*;
+use crate::time::CommitTime;
+use millpond_bson::doc;
+use millpond_runtime::{GroupId, NodeId};
 use std::fmt::Debug;
 
 /// Checks the round trip, that no prefix decodes, and that no damaged byte goes unnoticed.

@@ -50,10 +50,11 @@ impl Event {
         }
     }
 
-    /// Returns the event as MongoDB's drivers expect it.
+    /// Returns the event as MongoDB's drivers expect it. `id` is the form of `token` for clients.
     pub(super) fn render(
         &self,
         token: &ResumeToken,
+        id: &Document,
         stream: &ChangeStream,
     ) -> Result<Document, Error> {
         let (time, mut event) = (CommitTime(token.time), DocumentBuilder::new());
@@ -62,7 +63,7 @@ impl Event {
             Self::Collection { operation, namespace, .. } => (*operation, Some(namespace)),
             Self::Invalidate => ("invalidate", None),
         };
-        event.append("_id", token.to_document()).append("operationType", operation);
+        event.append("_id", id).append("operationType", operation);
         event.append("clusterTime", Timestamp::from(time));
         let uuid =
             namespace.filter(|_| stream.is_expanded()).map(|_| Value::uuid(token.collection));

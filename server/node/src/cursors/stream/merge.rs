@@ -42,8 +42,7 @@ pub(super) struct Merge {
 
 impl Merge {
     pub(super) fn new(start: ResumeToken) -> Self {
-        let is_complete = start.kind == TokenKind::Mark;
-        let horizon = CommitTime(start.time.saturating_sub(u64::from(!is_complete)));
+        let horizon = CommitTime(start.passed_time());
         let (feeds, waiting, goal) = Default::default();
         Self { start, feeds, waiting, waiting_bytes: 0, horizon, goal }
     }
