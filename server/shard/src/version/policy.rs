@@ -93,6 +93,12 @@ impl Policy {
         }
     }
 
+    /// Whether the result of a conflict is always the document of its winner.
+    #[must_use]
+    pub fn keeps_winner(&self) -> bool {
+        matches!(self.0, Method::Lww)
+    }
+
     /// Returns the version after a local write. Its time is raised above every time in `before`.
     #[must_use]
     pub fn written(
