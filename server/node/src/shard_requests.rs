@@ -191,6 +191,9 @@ async fn publish<R: Rt>(
         partition.log.wait_turn(CAPACITY_WAIT).await;
     }
     partition.serves().map_err(of_partition)?;
+    if partition.regional.role().is_some_and(|role| !role.writes()) {
+        return Err(unavailable("another region writes to the partition"));
+    }
     let header = Header::parse(batch).map_err(unavailable)?;
     // The transaction has committed, so no limit of the topic may refuse its events.
     match partition.append_with(batch.into(), header, core.record_ms(), DiskUse::Reserve) {

@@ -6,6 +6,7 @@ use super::{
     concurrent::try_join_all,
     error::{DocumentError, Result},
     messages::Control,
+    retry::Retries,
     transaction::{RecoveryToken, unknown},
 };
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
     transactions::{Effects, Phase, Transaction},
 };
 use futures_lite::future::zip;
+use millpond_metadata::catalog::regions::Mode;
 use millpond_query::{Code, Error};
 use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, rt::timeout};
 use millpond_shard::{
@@ -140,7 +142,10 @@ impl<R: Rt> Documents<'_, R> {
         let mut log_dirs = shards.chain(outputs.events.iter().map(topic_of)).map(|found| {
             let (topic, number) = found?;
             let partition = topic.partitions.get(number as usize)?;
-            partition.replicas.is_none().then_some(partition.log_dir)
+            // Only the ordinary append checks that this region is still the home of a topic.
+            let has_home = catalog.stream_of(topic).is_some_and(|it| it.mode != Mode::Active);
+            let is_direct = topic.collection.is_some() || !has_home;
+            (is_direct && partition.replicas.is_none()).then_some(partition.log_dir)
         });
         let first = log_dirs.next().flatten();
         outputs.offsets.is_empty() && first.is_some() && log_dirs.all(|other| other == first)
@@ -190,7 +195,14 @@ impl<R: Rt> Documents<'_, R> {
     /// Appends events, unless their topic was deleted.
     async fn publish(self, events: &Events, time: CommitTime) -> Result<()> {
         let partition = ShardId { topic_id: events.topic_id, number: events.partition };
-        let append = Operation::Publish(events.batch(time));
+        let (batch, mut retries) = (events.batch(time), Retries::default());
+        while let Some(published) = Box::pin(self.core.publish_at_home(partition, &batch)).await {
+            let Err(why) = published else { return Ok(()) };
+            retries
+                .pause(self.core, DocumentError::Unavailable { why, maybe_applied: true })
+                .await?;
+        }
+        let append = Operation::Publish(batch);
         if self.at_shard(partition, &append).await?.is_none() {
             self.catch_up().await?;
             if self.at_shard(partition, &append).await?.is_none() {

@@ -35,8 +35,8 @@ impl Destination {
         let (name, settings) = (&topic.name, &topic.settings);
         let why = if topic.internal || topic.collection.is_some() {
             "is internal or belongs to a collection"
-        } else if lanes.is_some_and(|(stream, _)| stream.mode != Mode::Active) {
-            "has a home region"
+        } else if lanes.is_some_and(|(stream, _)| stream.mode == Mode::Quorum) {
+            "is replicated in quorum mode"
         } else if lanes.is_some_and(|(it, _)| it.partitions() as usize > topic.partitions.len()) {
             return Err(no_such_transaction("the topic is getting its lanes").into());
         } else if topic.partitions.iter().any(|it| settings.insync_min > it.replication()) {

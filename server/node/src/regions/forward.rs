@@ -3,7 +3,7 @@
 use super::messages::{Address, Appended, PartitionCall};
 use crate::{core::Core, error::NodeError, partition::Produced};
 use bytes::Bytes;
-use millpond_metadata::catalog::regions::RegionId;
+use millpond_metadata::catalog::regions::{Mode, RegionId};
 use millpond_query::{Code, Error as QueryError};
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{Error, ErrorKind, Request, Response, ShardId};
@@ -24,6 +24,25 @@ impl<R: Rt> Core<R> {
         let Appended { base_offset, duplicate, append_time_ms, start_offset } =
             appended.map_err(|failure| NodeError::Forwarded(Box::new(failure)))?;
         Ok(Produced { base_offset, duplicate, append_time_ms, start_offset })
+    }
+
+    /// Appends the events of a transaction in the home of their topic; `None` if it has no home.
+    pub(crate) async fn publish_at_home(
+        self: &Rc<Self>,
+        partition: ShardId,
+        batch: &Bytes,
+    ) -> Option<Result<(), String>> {
+        let (home, to) = {
+            let catalog = self.catalog.borrow();
+            let topic = catalog.topic_by_id(partition.topic_id)?;
+            let stream = catalog.stream_of(topic).filter(|it| it.mode != Mode::Active)?;
+            (stream.home, (topic.name.clone(), stream.id, partition.number))
+        };
+        Some(match self.append_in_region(home, to, batch.clone(), true).await {
+            // A later transaction of the publisher shows that these events have arrived.
+            Err(NodeError::Forwarded(it)) if it.code() == NativeCode::ProducerFenced => Ok(()),
+            appended => appended.map(drop).map_err(|error| error.to_string()),
+        })
     }
 
     /// Returns the home of a shard and its address there, if that is another region.
