@@ -52,7 +52,8 @@ impl<R: Rt> Worker<R> {
                 Ok(value) => return value,
                 Err(failure) => failure.message,
             };
-            let lasted = Duration::from_nanos(rt.mono() - *since.get_or_insert(rt.mono()));
+            let now = rt.mono();
+            let lasted = Duration::from_nanos(now - *since.get_or_insert(now));
             if lasted >= PROBLEM_AFTER && problem.is_none() {
                 tracing::warn!(
                     topic,
