@@ -11,6 +11,7 @@ use millpond_metadata::{
     catalog::{META, STAGING},
     security::acl::{CLUSTER, Operation, ResourceType},
 };
+use millpond_node::regions::CONFLICTS;
 use millpond_runtime::{Rt, rt::TransportSecurity};
 use millpond_wire::messages::Failure;
 use std::collections::BTreeSet;
@@ -24,10 +25,20 @@ impl<R: Rt> Frontend<R> {
         resource: ResourceType,
         name: &str,
     ) -> bool {
-        (resource != ResourceType::Topic || !is_secret(conn, operation, name))
+        (resource != ResourceType::Topic || !self.is_restricted(conn, operation, name))
             && self.decide(conn, |principal, host| {
                 self.core.catalog.borrow().allows(principal, host, operation, resource, name)
             })
+    }
+
+    /// Whether rights on this topic do not suffice for an operation.
+    ///
+    /// The conflicts hold data of all replicated topics, and an operator applies what they hold. So
+    /// they also need the right to administer the cluster.
+    fn is_restricted(&self, conn: &Conn<R>, operation: Operation, topic: &str) -> bool {
+        let uses_conflicts = topic == CONFLICTS && operation != Operation::Describe;
+        is_secret(conn, operation, topic)
+            || (uses_conflicts && !self.may_cluster(conn, Operation::Alter))
     }
 
     /// Whether the client may perform an operation on the cluster.
@@ -72,7 +83,8 @@ impl<R: Rt> Frontend<R> {
 
     /// Whether the client may create this topic.
     pub(crate) fn may_create(&self, conn: &Conn<R>, topic: &str) -> bool {
-        (self.may_cluster(conn, Operation::Create) && !is_secret(conn, Operation::Create, topic))
+        (self.may_cluster(conn, Operation::Create)
+            && !self.is_restricted(conn, Operation::Create, topic))
             || self.may(conn, Operation::Create, ResourceType::Topic, topic)
     }
 

@@ -17,6 +17,7 @@ pub mod parameter;
 pub mod plan_cache;
 pub mod projection;
 pub mod read;
+pub mod region;
 pub mod search_index;
 pub mod session;
 pub mod sharding;

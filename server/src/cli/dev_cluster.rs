@@ -3,9 +3,13 @@
 use super::{
     fail::{Fail, Result},
     out::Out,
+    region,
+    serve::RegionDelay,
     units::Size,
 };
 use clap::Args;
+use millpond_client::Client;
+use millpond_metadata::catalog::regions::REGIONS_MAX;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{fs::File, net::SocketAddr, path::PathBuf, process::Stdio, time::Duration};
@@ -19,6 +23,8 @@ use tokio::{
 const SPACING: u16 = 100;
 /// Offset of a node's HTTP port from its client port.
 const HTTP_PORT_OFFSET: u16 = 80;
+/// The nodes of a region that the other regions contact, at most.
+const REGION_ADDRESSES_MAX: usize = 16;
 /// Maximum time for a node to start serving.
 const START_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum time for a node to stop before it is killed.
@@ -33,13 +39,23 @@ node-N.log, in the directory of --data. SIGINT and SIGTERM stop all nodes. A
 node that was killed is not restarted: start it with the command that --json
 prints.
 
+With --regions, each region is a cluster of NODES nodes, and N counts on through
+all of them. The regions are named r1, r2 and so on.
+
 Examples:
   millpond dev-cluster 3
-  export MILLPOND_SERVER=127.0.0.1:7400,127.0.0.1:7500,127.0.0.1:7600")]
+  export MILLPOND_SERVER=127.0.0.1:7400,127.0.0.1:7500,127.0.0.1:7600
+  millpond dev-cluster 1 --regions 3 --region-delay 40ms")]
 pub(super) struct DevCluster {
     /// Number of nodes
     #[arg(default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=50))]
     nodes: u16,
+    /// Run this many clusters, and join them as regions
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=REGIONS_MAX as i64))]
+    regions: Option<u16>,
+    /// Simulated round trip between neighbouring regions; from r1 to r3 it is twice as long
+    #[arg(long, value_name = "TIME", requires = "regions")]
+    region_delay: Option<RegionDelay>,
     /// Directory for data and logs
     #[arg(long, short = 'd', default_value = "./dev-cluster", value_name = "DIR")]
     data: PathBuf,
@@ -101,7 +117,10 @@ impl DevCluster {
             stop(&mut nodes).await;
             return Err(failed);
         }
-        print_nodes(&nodes, out)?;
+        match self.regions {
+            None => print_nodes(&nodes, out)?,
+            Some(_) => print_regions(nodes.chunks(self.nodes.into()), out)?,
+        }
         out.flush()?;
         tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
         stop(&mut nodes).await;
@@ -113,7 +132,7 @@ impl DevCluster {
     /// New nodes join one at a time, so that their ids match their directory names. Existing nodes
     /// start together, because they need a quorum to become ready.
     async fn start(&self, nodes: &mut Vec<Node>) -> Result {
-        for n in 1..=self.nodes {
+        for n in 1..=self.nodes * self.regions.unwrap_or(1) {
             let new = !self.data.join(format!("node-{n}")).exists();
             nodes.push(self.spawn(n)?);
             if new {
@@ -124,6 +143,17 @@ impl DevCluster {
         }
         for (n, node) in nodes.iter_mut().enumerate() {
             ready(node, n + 1).await?;
+        }
+        if self.regions.is_some() { self.join_regions(nodes).await } else { Ok(()) }
+    }
+
+    /// Adds each cluster as a region. That changes nothing if it is one already.
+    async fn join_regions(&self, nodes: &[Node]) -> Result {
+        let client = Client::builder().bootstrap(&self.listen.to_string()).connect().await?;
+        for (index, cluster) in nodes.chunks(self.nodes.into()).enumerate() {
+            let ready = cluster.iter().filter_map(|node| node.ready.as_ref());
+            let addresses = Vec::from_iter(ready.map(|it| it.listen).take(REGION_ADDRESSES_MAX));
+            region::add(&client, &region_name(index), &addresses).await?;
         }
         Ok(())
     }
@@ -152,8 +182,12 @@ impl DevCluster {
         add("--data", self.data.join(format!("node-{n}")).display().to_string());
         add("--cores", self.cores.to_string());
         add("--memory", self.memory.0.to_string());
-        if n > 1 {
-            add("--join", self.address(1)?.to_string());
+        let first_of_cluster = n - (n - 1) % self.nodes;
+        if n > first_of_cluster {
+            add("--join", self.address(first_of_cluster)?.to_string());
+        }
+        if let Some(RegionDelay(delay)) = self.region_delay {
+            add("--simulate-region-delay", humantime::format_duration(delay).to_string());
         }
         let program = std::env::current_exe().map_err(|e| Fail::io("find this program", &e))?;
         let log_path = self.data.join(format!("node-{n}.log"));
@@ -211,37 +245,64 @@ async fn ready(node: &mut Node, n: usize) -> Result {
     Ok(())
 }
 
-fn print_nodes(nodes: &[Node], out: &mut Out) -> Result {
+fn region_name(index: usize) -> String {
+    format!("r{}", index + 1)
+}
+
+/// Returns the id of the cluster of these nodes, and their addresses with commas between them.
+fn identify(nodes: &[Node]) -> (String, String) {
     let ready = || nodes.iter().filter_map(|node| node.ready.as_ref());
     let cluster = ready().next().map_or_else(String::new, |ready| ready.cluster_id.clone());
-    let servers: Vec<String> = ready().map(|ready| ready.listen.to_string()).collect();
-    let mongodb = format!("mongodb://{}", servers.join(","));
+    (cluster, Vec::from_iter(ready().map(|ready| ready.listen.to_string())).join(","))
+}
+
+fn to_json(nodes: &[Node]) -> Value {
+    let (cluster, servers) = identify(nodes);
+    let program = std::env::current_exe().map(|p| p.display().to_string()).unwrap_or_default();
+    let node = |node: &Node| {
+        let ready = node.ready.as_ref();
+        let command: Vec<&str> =
+            std::iter::once(&program).chain(&node.args).map(String::as_str).collect();
+        json!({
+            "node": ready.map(|r| r.node_id),
+            "listen": ready.map(|r| r.listen),
+            "pid": node.pid,
+            "command": command,
+        })
+    };
+    let nodes: Vec<Value> = nodes.iter().map(node).collect();
+    json!({ "cluster_id": cluster, "nodes": nodes, "mongodb": format!("mongodb://{servers}") })
+}
+
+fn print_nodes(nodes: &[Node], out: &mut Out) -> Result {
     if out.json {
-        let program = std::env::current_exe().map(|p| p.display().to_string()).unwrap_or_default();
-        let node = |node: &Node| {
-            let ready = node.ready.as_ref();
-            let command: Vec<&str> =
-                std::iter::once(&program).chain(&node.args).map(String::as_str).collect();
-            json!({
-                "node": ready.map(|r| r.node_id),
-                "listen": ready.map(|r| r.listen),
-                "pid": node.pid,
-                "command": command,
-            })
-        };
-        let nodes: Vec<Value> = nodes.iter().map(node).collect();
-        return out.value(&json!({ "cluster_id": cluster, "nodes": nodes, "mongodb": mongodb }));
+        return out.value(&to_json(nodes));
     }
     for node in nodes {
         if let Some(Ready { listen, node_id, .. }) = &node.ready {
             out.line(format!("node {node_id} serves on {listen}, process {}", node.pid))?;
         }
     }
-    out.line(format!("for documents: {mongodb}"))?;
-    out.line(format!(
-        "cluster {cluster}; for all commands: export MILLPOND_SERVER={}",
-        servers.join(",")
-    ))
+    let (cluster, servers) = identify(nodes);
+    out.line(format!("for documents: mongodb://{servers}"))?;
+    out.line(format!("cluster {cluster}; for all commands: export MILLPOND_SERVER={servers}"))
+}
+
+fn print_regions<'a>(regions: impl Iterator<Item = &'a [Node]>, out: &mut Out) -> Result {
+    if out.json {
+        let region = |(index, nodes)| {
+            let mut value = to_json(nodes);
+            value["name"] = region_name(index).into();
+            value
+        };
+        return out.value(&json!({ "regions": Vec::from_iter(regions.enumerate().map(region)) }));
+    }
+    for (index, nodes) in regions.enumerate() {
+        out.line(format!("region {}", region_name(index)))?;
+        print_nodes(nodes, out)?;
+        out.line("")?;
+    }
+    out.line("to share a topic or a collection: millpond region replicate NAME --mode home")
 }
 
 /// Signals all nodes to stop, then waits for them.

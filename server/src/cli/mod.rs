@@ -49,6 +49,7 @@ mod projection;
 mod quota;
 mod rate_limiter;
 mod recover;
+mod region;
 mod remote;
 mod replay;
 mod reset;
@@ -108,6 +109,8 @@ enum Command {
     User(user::User),
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    #[command(subcommand)]
+    Region(region::Region),
     Top(top::Top),
     #[command(subcommand)]
     Node(node::Node),
@@ -178,6 +181,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result {
         Command::Quota(args) => block_on(args.run(&global, &mut out))?,
         Command::User(args) => block_on(args.run(&global, &mut out))?,
         Command::Cluster(args) => block_on(args.run(&global, &mut out))?,
+        Command::Region(args) => block_on(args.run(&global, &mut out))?,
         Command::Top(args) => block_on(args.run(&global, &mut out))?,
         Command::Node(args) => block_on(args.run(&global, &mut out))?,
         Command::DevCluster(args) => block_on(args.run(&mut out))?,

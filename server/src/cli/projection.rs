@@ -2,7 +2,10 @@
 
 use super::{
     Global,
-    documents::{Namespace, metadata},
+    documents::{
+        Namespace,
+        metadata::{self, to_json},
+    },
     fail::{Fail, Result},
     out::Out,
     remote::Remote,
@@ -308,11 +311,4 @@ fn number(document: &Document, field: &str) -> i64 {
 
 fn is_set(document: &Document, field: &str) -> bool {
     document.get_bool(field).unwrap_or_default()
-}
-
-/// Returns a document as relaxed Extended JSON.
-fn to_json(document: &Document) -> String {
-    let bytes = document.to_vec().unwrap_or_default();
-    let encoded = millpond_bson::Document::from_bytes(bytes).unwrap_or_default();
-    millpond_bson::json::to_string(&encoded, millpond_bson::json::Mode::Relaxed)
 }

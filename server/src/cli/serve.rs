@@ -60,6 +60,15 @@ pub(super) struct Serve {
     /// Let MongoDB clients inject failures with configureFailPoint; only for tests
     #[arg(long, env = "MILLPOND_ENABLE_TEST_COMMANDS", hide_env_values = true)]
     enable_test_commands: bool,
+    /// Delay the calls to other regions by this round trip, times the difference of their numbers;
+    /// only for tests
+    #[arg(
+        long,
+        env = "MILLPOND_SIMULATE_REGION_DELAY",
+        hide_env_values = true,
+        value_name = "TIME"
+    )]
+    simulate_region_delay: Option<RegionDelay>,
     /// Host name or address that clients use to connect [default: the address of --listen]
     #[arg(long, env = "MILLPOND_ADVERTISE", hide_env_values = true, value_name = "HOST")]
     advertise: Option<String>,
@@ -235,6 +244,18 @@ impl FromStr for IdlePoll {
     }
 }
 
+/// A simulated round trip between neighbouring regions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RegionDelay(pub(super) Duration);
+
+impl FromStr for RegionDelay {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let time = humantime::parse_duration(text).ok().filter(|time| time.as_millis() <= 1000);
+        time.map(Self).ok_or_else(|| "give a time such as 40ms, at most 1s".into())
+    }
+}
+
 /// The log output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -315,6 +336,7 @@ struct File {
     listen: Option<SocketAddr>,
     mongo_listen: Option<SocketAddr>,
     enable_test_commands: Option<bool>,
+    simulate_region_delay: Option<Text<RegionDelay>>,
     advertise: Option<String>,
     join: Option<Vec<String>>,
     replace: Option<u64>,
@@ -373,6 +395,7 @@ pub(super) struct Settings {
     pub(super) data: PathBuf,
     pub(super) listen: SocketAddr,
     pub(super) mongo: MongoConfig,
+    pub(super) region_delay: Duration,
     pub(super) advertise: Option<String>,
     pub(super) join: Vec<String>,
     pub(super) replace: Option<u64>,
@@ -433,6 +456,10 @@ impl Serve {
                 test_commands: self.enable_test_commands
                     || file.enable_test_commands.unwrap_or(false),
             },
+            region_delay: self
+                .simulate_region_delay
+                .or(file.simulate_region_delay.map(|t| t.0))
+                .map_or(Duration::ZERO, |delay| delay.0),
             advertise: self.advertise.or(file.advertise),
             join: if self.join.is_empty() { file.join.unwrap_or_default() } else { self.join },
             replace: self.replace.or(file.replace),

@@ -18,6 +18,7 @@ use millpond_node::{
         Batch, Caller, CursorOptions, DocumentError, Documents, EVENT_CARRIER, List, OFFSET_LOCKS,
         PROJECTION_PROGRESS, Query,
     },
+    regions::REGION_PROGRESS,
 };
 use millpond_query::{Code, Error};
 use millpond_runtime::{Nanos, Rt};
@@ -302,8 +303,8 @@ pub(super) fn check_writable(namespace: &Namespace) -> Result<()> {
 
 /// Fails for the collections on which processing records exactly once depends.
 pub(super) fn check_not_internal(namespace: &Namespace) -> Result<()> {
-    let is_internal =
-        [PROJECTION_PROGRESS, OFFSET_LOCKS, EVENT_CARRIER].contains(&namespace.as_str());
+    let is_internal = [PROJECTION_PROGRESS, OFFSET_LOCKS, EVENT_CARRIER, REGION_PROGRESS]
+        .contains(&namespace.as_str());
     ensure!(!is_internal, Code::ILLEGAL_OPERATION, "only the server can change {namespace}");
     Ok(())
 }

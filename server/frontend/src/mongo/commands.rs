@@ -3,7 +3,7 @@
 use super::{
     call::{Call, Result},
     checks, collections, diagnostics, fail_point, handshake, host, indexes, listings, operations,
-    options, plan_cache, projections, reads, search_indexes, sessions, settings, sharding,
+    options, plan_cache, projections, reads, regions, search_indexes, sessions, settings, sharding,
     stable_api, status, transactions, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
@@ -122,6 +122,14 @@ commands! {
     alterProjection => projections::alter, Collection(&[Alter]), [Writes];
     dropProjection => projections::drop, Collection(&[Delete]), [Writes];
     listProjections => projections::list, InHandler, [];
+
+    addRegion => regions::add, Cluster(Alter), [Admin];
+    removeRegion => regions::remove, Cluster(Alter), [Admin];
+    replicateTopic => regions::replicate, Cluster(Alter), [Admin];
+    unreplicateTopic => regions::unreplicate, Cluster(Alter), [Admin];
+    switchover => regions::switchover, Cluster(Alter), [Admin];
+    regionStatus => regions::status, Cluster(Describe), [Admin];
+    regionHealth => regions::health, User, [Admin];
 
     enableSharding | enablesharding => sharding::enable, User, [Admin, Writes];
     shardCollection | shardcollection => sharding::shard_collection, InHandler, [Admin, Writes];

@@ -7,7 +7,7 @@
 //! - [`execute`]: one command, whichever protocol carried it
 //! - [`commands`]: the table of commands; start here
 //! - [`handshake`], [`writes`], [`reads`], [`explain`], [`collections`], [`indexes`], [`listings`],
-//!   [`sessions`], [`transactions`], [`projections`],
+//!   [`sessions`], [`transactions`], [`projections`], [`regions`],
 //!   [`sharding`], [`diagnostics`], [`fail_point`]: the handlers
 //! - [`users`], [`operations`], [`status`], [`settings`], [`host`], [`checks`]: the handlers for
 //!   administrators; [`tracking`] records what they report
@@ -31,6 +31,7 @@ mod options;
 mod plan_cache;
 mod projections;
 mod reads;
+mod regions;
 mod search_indexes;
 mod sessions;
 mod settings;

@@ -195,6 +195,13 @@ pub(in crate::cli) fn parse(text: &str) -> Result<Document, String> {
     bson::Document::from_reader(document.as_bytes()).map_err(|error| error.to_string())
 }
 
+/// Returns a document as relaxed Extended JSON.
+pub(in crate::cli) fn to_json(document: &Document) -> String {
+    let bytes = document.to_vec().unwrap_or_default();
+    let encoded = millpond_bson::Document::from_bytes(bytes).unwrap_or_default();
+    json::to_string(&encoded, json::Mode::Relaxed)
+}
+
 fn documents_in(document: &Document, field: &str) -> Vec<Document> {
     let elements = document.get_array(field).into_iter().flatten();
     elements.filter_map(Bson::as_document).cloned().collect()

@@ -208,7 +208,7 @@ impl Settings {
             retention: self.retention,
             topics: self.topics,
             documents: millpond_node::config::DocumentConfig::default(),
-            region_delay: std::time::Duration::ZERO,
+            region_delay: self.region_delay,
             connections_max: CONNECTIONS_PER_CORE_MAX,
             security: self.security,
             mongo: self.mongo,

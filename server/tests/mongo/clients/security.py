@@ -146,6 +146,23 @@ def view_needs_the_rights_of_its_author():
         ann.ann.granted.aggregate(join)
 
 
+def conflicts_and_regions_need_rights_on_the_cluster():
+    root.config.conflicts.insert_one({"_id": "a"})
+    roles = ["readWriteAnyDatabase", {"role": "dbOwner", "db": "config"}]
+    root.admin.command("createUser", "bob", pwd="secret", roles=roles)
+    allow([("config.", "ALL")])
+    for user in (ann, connect("bob", "secret")):
+        for command in ({"find": "conflicts"}, {"insert": "conflicts", "documents": [{}]}):
+            with fails(13):
+                user.config.command(command)
+        for name in ("addRegion", "removeRegion", "replicateTopic", "switchover", "regionStatus"):
+            with fails(13):
+                user.admin.command(name, "a")
+        assert user.admin.command("regionHealth")["healthy"] is False
+    with fails(20):
+        root.config.regionProgress.insert_one({})
+
+
 monitor, silent, opened = Raw(server, tls), Raw(server, tls), time.monotonic()
 assert monitor.command({"hello": 1})["ok"] and silent.command({"ping": 1})["ok"]
 root, ann = connect("root", "secret"), connect("ann", "chapter\u00a0\u2163")
@@ -159,6 +176,7 @@ allowed_commands_work()
 revoked_right_ends_a_join()
 view_needs_the_rights_of_its_author()
 stream_ends_at_a_collection_that_it_may_not_read()
+conflicts_and_regions_need_rights_on_the_cluster()
 # The login timeout closes a connection, unless it is a driver's monitor.
 assert silent.exchange(b"") is None and time.monotonic() - opened > 5
 assert monitor.command({"hello": 1})["ok"]
