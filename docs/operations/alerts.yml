@@ -138,3 +138,45 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses appends: the disk is full"
           description: "Appends resume automatically once space is free."
+  - name: millpond-regions
+    rules:
+      - alert: MillpondRegionLost
+        expr: max by (job, peer_region) (millpond_region_lost) == 1
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }}: the region {{ $labels.peer_region }} is lost"
+          description: "Its homes have moved. Its unreplicated writes become conflicts when it returns."
+      - alert: MillpondRegionIsolated
+        expr: min by (job, instance) (millpond_region_lease) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no contact with a majority of the regions"
+          description: "It refuses writes to the topics whose home is its region."
+      - alert: MillpondRegionUnreachable
+        expr: min by (job, instance, peer_region) (millpond_region_reachable) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} does not reach the region {{ $labels.peer_region }}"
+          description: "Check the link, the addresses of the region and the certificates."
+      - alert: MillpondRegionLagging
+        expr: max by (job, peer_region) (millpond_region_lag_milliseconds) > 30000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The region {{ $labels.peer_region }} lags behind {{ $labels.job }} by {{ $value | humanize }} ms"
+          description: "A failover now would leave that much of the writes behind."
+      - alert: MillpondRegionConflicts
+        expr: sum by (job) (increase(millpond_region_conflicts_total[15m])) > 0
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has recorded {{ $value | humanize }} conflicts"
+          description: "Acknowledged writes have lost. See `millpond region conflicts list`."

@@ -2,7 +2,8 @@
 //! exist.
 
 use millpond_node::metrics::{
-    CoreSnapshot, LagSnapshot, LedSnapshot, PeerSnapshot, QueueSnapshot, TopicSnapshot,
+    CoreSnapshot, LagSnapshot, LedSnapshot, PeerRegionSnapshot, PeerSnapshot, QueueSnapshot,
+    RegionSnapshot, TopicSnapshot,
 };
 use millpond_wire::messages::{Code, Kind};
 use std::{
@@ -108,6 +109,8 @@ fn rendered() -> (BTreeSet<String>, BTreeSet<String>) {
     core.lags.push(LagSnapshot::default());
     core.cluster.peers.push(PeerSnapshot::default());
     core.cluster.topics.push(LedSnapshot::default());
+    let peers = vec![PeerRegionSnapshot::default()];
+    core.region = Some(RegionSnapshot { peers, ..RegionSnapshot::default() });
     let text = millpond::prometheus::render("1", true, vec![core]);
     let lines = || text.lines().filter(|line| !line.starts_with('#'));
     let names =

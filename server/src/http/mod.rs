@@ -1,14 +1,14 @@
-//! HTTP endpoints on the control thread: `/metrics`, `/livez`, `/readyz`, `/version`, and the
-//! [console](millpond_console).
+//! HTTP endpoints on the control thread: `/metrics`, `/livez`, `/readyz`, `/regionz`, `/version`,
+//! and the [console](millpond_console).
 //!
 //! The node implements [`NodeView`] and calls [`serve`] on the control thread's tokio runtime.
 //! Handlers never call into a core; they use the latest snapshots that the cores sent. At most
 //! [`CONNECTIONS_MAX`] connections are open at a time, and a connection that is idle for
 //! [`IDLE_TIMEOUT`] is closed.
 //!
-//! `/livez` and `/readyz` need no authentication, because load balancers have no certificates. The
-//! other endpoints require a client certificate if authentication is enabled ([`HttpSecurity`]),
-//! and the console a login.
+//! `/livez`, `/readyz` and `/regionz` need no authentication, because load balancers have no
+//! certificates. The other endpoints require a client certificate if authentication is enabled
+//! ([`HttpSecurity`]), and the console a login.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -23,7 +23,8 @@ use crate::prometheus;
 use axum::{
     Json, Router,
     extract::{
-        ConnectInfo, FromRequestParts, Request, State, connect_info::IntoMakeServiceWithConnectInfo,
+        ConnectInfo, FromRequestParts, Query, Request, State,
+        connect_info::IntoMakeServiceWithConnectInfo,
     },
     http::{StatusCode, Uri, header, request::Parts},
     middleware::map_request,
@@ -34,7 +35,7 @@ use listener::{BoundedListener, Peer};
 use millpond_metadata::security::PrincipalRules;
 use millpond_node::metrics::CoreSnapshot;
 use millpond_runtime::tls::Tls;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{future::Future, io, sync::Arc, time::Duration};
 use tokio::net::TcpListener;
@@ -110,6 +111,7 @@ fn routes(node: Arc<dyn NodeView>) -> IntoMakeServiceWithConnectInfo<Router, Pee
         .route("/metrics", get(metrics))
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
+        .route("/regionz", get(regionz))
         .route("/version", get(version))
         .fallback(unknown)
         .method_not_allowed_fallback(only_get)
@@ -160,6 +162,34 @@ async fn readyz(State(node): Node) -> Response {
     state("ready", node.unready())
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RegionQuery {
+    topic: Option<String>,
+}
+
+/// Succeeds if clients should use this node's region; with a topic, if they should write to it here.
+async fn regionz(
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    State(node): Node,
+    Query(query): Query<RegionQuery>,
+) -> Response {
+    let problem = region_problem(node.cores(), query.topic.as_deref());
+    // The reasons name regions, and show which topics exist.
+    let problem =
+        problem.map(|why| if peer.is_allowed { why } else { "use another region".into() });
+    state("preferred", node.dead().into_iter().chain(node.unready()).chain(problem).collect())
+}
+
+fn region_problem(cores: Vec<CoreSnapshot>, topic: Option<&str>) -> Option<String> {
+    let Some(mut region) = cores.into_iter().find(|it| it.core == 0).and_then(|it| it.region)
+    else {
+        return Some("this cluster is not a region".into());
+    };
+    let unknown = || Some("no replicated topic has this name".into());
+    region.problem.or_else(|| region.topics.remove(topic?).unwrap_or_else(unknown))
+}
+
 async fn version(_: Authenticated, State(node): Node) -> Json<About> {
     Json(node.about())
 }
@@ -167,7 +197,7 @@ async fn version(_: Authenticated, State(node): Node) -> Json<About> {
 async fn unknown(uri: Uri) -> Response {
     let body = json!({
         "error": format!("{} not found", uri.path()),
-        "hint": "the console is at /; try /metrics, /livez, /readyz or /version; \
+        "hint": "the console is at /; try /metrics, /livez, /readyz, /regionz or /version; \
                  records and documents are served on the node's other ports",
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()

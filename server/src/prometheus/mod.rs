@@ -2,6 +2,7 @@
 
 mod cluster;
 mod documents;
+mod regions;
 #[cfg(test)]
 mod tests;
 
@@ -65,6 +66,7 @@ impl Collector for Cores {
         self.topics(e)?;
         self.replicas(e)?;
         self.peers(e)?;
+        self.regions(e)?;
         self.led(e)
     }
 }

@@ -14,6 +14,7 @@ mod documents;
 mod history;
 mod latency;
 mod refused;
+mod regions;
 mod requests;
 
 pub use cluster::{ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot};
@@ -21,6 +22,7 @@ pub use documents::DocumentSnapshot;
 pub use history::History;
 pub use latency::{BOUNDS_NS, Latency};
 pub use refused::RefusedRecords;
+pub use regions::{PeerRegionSnapshot, RegionSnapshot};
 pub use requests::{RequestKind, Requests};
 
 use millpond_log::{LogStats, stats::SYNC_BUCKETS_US};
@@ -96,6 +98,8 @@ pub struct CoreSnapshot {
     pub lags: Vec<LagSnapshot>,
     /// Replication and peer metrics.
     pub cluster: ClusterSnapshot,
+    /// Replication between regions; `None` if the cluster is not a region.
+    pub region: Option<RegionSnapshot>,
     /// Topics and lags omitted because of the limit.
     pub topics_left_out: u64,
 }

@@ -3,9 +3,11 @@
 use crate::{
     Core, mesh,
     metrics::{
-        CoreSnapshot, JournalSnapshot, LagSnapshot, QueueSnapshot, TOPICS_MAX, TopicSnapshot,
+        CoreSnapshot, JournalSnapshot, LagSnapshot, PeerRegionSnapshot, QueueSnapshot,
+        RegionSnapshot, TOPICS_MAX, TopicSnapshot,
     },
     partition_info::Bounds,
+    regions::RegionMetrics,
 };
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::to_next};
 use millpond_wire::messages::DescribeGroup;
@@ -57,6 +59,29 @@ pub fn start<R: Rt>(core: &Rc<Core<R>>, busy: fn(&R) -> Nanos) {
     });
 }
 
+fn region_snapshot<R: Rt>(core: &Core<R>) -> Option<RegionSnapshot> {
+    let catalog = core.catalog.borrow();
+    catalog.regions().me()?;
+    let RegionMetrics { has_lease, conflicts, regions } = core.region_metrics();
+    let peers = regions.into_iter().map(|it| PeerRegionSnapshot {
+        name: it.name,
+        is_reachable: it.contact.is_reachable,
+        is_lost: it.is_lost,
+        round_trip_ms: it.contact.round_trip_ms.unwrap_or(0),
+        lag_records: it.lag.records,
+        lag_ms: it.lag.ms,
+        received_bytes: it.received_bytes,
+    });
+    let topics = catalog.regions().map.streams.keys().filter(|_| core.rt.core().0 == 0);
+    Some(RegionSnapshot {
+        has_lease,
+        conflicts,
+        peers: peers.collect(),
+        problem: core.region_health(None).err(),
+        topics: topics.map(|name| (name.clone(), core.region_health(Some(name)).err())).collect(),
+    })
+}
+
 /// The counters of this moment, with the gauges filled in.
 async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
     let mut snapshot = core.counters.borrow().clone();
@@ -71,6 +96,7 @@ async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
         (core.clock.error_ms(), core.clock.cluster_ms().is_none());
     snapshot.cluster.counters = core.log_dirs.replica_counters();
     snapshot.cluster.peers = core.peer_stats();
+    snapshot.region = region_snapshot(core);
     snapshot.refused = core.validator.refused();
     snapshot.journal = journal;
     snapshot.tail_bytes = tail;
