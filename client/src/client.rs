@@ -77,6 +77,14 @@ impl ClientBuilder {
         self
     }
 
+    pub(crate) fn without_bootstrap(self) -> Self {
+        Self { bootstrap: Vec::new(), ..self }
+    }
+
+    pub(crate) fn connect_within(&self) -> Duration {
+        self.conn.connect_timeout
+    }
+
     /// Names the application, for quotas, metrics and logs: at most 255 bytes. Default: empty.
     pub fn client_id(mut self, name: impl Into<String>) -> Self {
         self.conn.client_id = name.into();

@@ -39,6 +39,7 @@ mod fetch;
 mod isolation;
 mod login;
 mod metadata;
+mod nearest;
 mod pool;
 mod position;
 pub mod producer;
