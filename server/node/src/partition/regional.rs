@@ -7,7 +7,7 @@ use crate::error::NodeError;
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
     Catalog, Topic,
-    regions::{Mode, RegionId},
+    regions::{GAP_OFFSETS_MIN, Mode, RegionId},
 };
 use millpond_runtime::{Nanos, Offset, Rt, Term, rt::timeout};
 use millpond_shard::version::Policy;
@@ -164,9 +164,13 @@ impl Regional {
         Arc::clone(&self.policy.borrow())
     }
 
-    /// Whether the log is a copy, which may be behind the offsets that its readers know.
-    pub(crate) fn is_copy(&self) -> bool {
-        self.role.borrow().as_ref().is_some_and(|role| !role.is_collection && !role.writes())
+    /// Whether a reader may know an offset beyond the log's `end` from another region: the log is a
+    /// copy, or the offset lies behind the gap of a failover that this home has not learned of.
+    pub(crate) fn may_lag_behind(&self, offset: Offset, end: Offset) -> bool {
+        let is_behind_gap = offset.0 / GAP_OFFSETS_MIN > end.0 / GAP_OFFSETS_MIN;
+        self.role.borrow().as_ref().is_some_and(|role| {
+            !role.is_collection && (!role.writes() || role.mode != Mode::Active && is_behind_gap)
+        })
     }
 
     pub(crate) fn set_ready(&self, term: Term) {
@@ -277,17 +281,78 @@ impl Regional {
         role: &Rc<Role>,
         end: Offset,
     ) -> Result<(), NodeError> {
-        let is_reached = || {
-            let receipts = self.receipts.borrow();
-            receipts.values().filter(|it| it.end >= end).count() >= role.peers_of_majority()
+        let outcome = async {
+            loop {
+                let changed = self.changed.notified();
+                match self.is_on_majority(role, end) {
+                    Some(outcome) => return outcome,
+                    None => changed.await,
+                }
+            }
         };
-        if role.mode != Mode::Quorum
-            || timeout(rt, MAJORITY_WAIT, self.wait_until(role, is_reached)).await.unwrap_or(false)
-        {
+        if role.mode != Mode::Quorum || timeout(rt, MAJORITY_WAIT, outcome).await.unwrap_or(false) {
             return Ok(());
         }
         let message = "a majority of the regions has not confirmed the write";
         let failure = Failure::new(Code::MaybeDone, message, "see `millpond region status`");
         Err(NodeError::Forwarded(Box::new(failure.retry_after(100))))
+    }
+
+    /// Whether a write up to `end` is known to be on a majority; `None` while that may yet show.
+    fn is_on_majority(&self, written_in: &Role, end: Offset) -> Option<bool> {
+        let Some(role) = self.role().filter(|it| it.stream == written_in.stream) else {
+            return Some(false);
+        };
+        if role.revision == written_in.revision {
+            let copies = self.receipts.borrow().values().filter(|it| it.end >= end).count();
+            return (copies >= role.peers_of_majority()).then_some(true);
+        } else if role.is_collection {
+            // Its retry is recognised at the next home.
+            return Some(false);
+        }
+        // The next home opens with all records outside the gaps. With it, two regions have them.
+        let is_skipped = role.gaps.iter().any(|gap| gap.start < end.0 && end.0 <= gap.end);
+        let has_two = !is_skipped && !role.writes();
+        role.former_home.is_none().then_some(has_two && role.peers_of_majority() <= 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the role of region 0 of three, whose home was there until the revision 3.
+    fn role(revision: u64, gaps: Option<Range<u64>>) -> Role {
+        let is_moving = revision.is_multiple_of(2);
+        Role {
+            topic: "t".into(),
+            number: 0,
+            stream: 7,
+            mode: Mode::Quorum,
+            is_collection: false,
+            me: 0,
+            peers: vec![1, 2],
+            writer: Some(u8::from(revision > 3)),
+            epoch: revision as u32 / 2,
+            revision,
+            former_home: is_moving.then_some(FormerHome { region: 0, is_live: true }),
+            gaps: gaps.into_iter().collect(),
+        }
+    }
+
+    #[test]
+    fn write_that_waits_during_a_move_succeeds_unless_it_is_skipped() {
+        let outcome = |now: Role, confirmed: u64| {
+            let regional = Regional::default();
+            regional.role.replace(Some(Rc::new(now)));
+            regional.note_receipt(2, Offset(confirmed), Offset(10), 0);
+            regional.is_on_majority(&role(3, None), Offset(10))
+        };
+        assert_eq!(outcome(role(3, None), 9), None);
+        assert_eq!(outcome(role(3, None), 10), Some(true));
+        assert_eq!(outcome(role(4, None), 10), None, "the new home may have asked region 2 before");
+        assert_eq!(outcome(role(5, None), 0), Some(true));
+        assert_eq!(outcome(role(5, Some(10..99)), 0), Some(true));
+        assert_eq!(outcome(role(5, Some(9..99)), 10), Some(false));
     }
 }

@@ -11,14 +11,16 @@ use super::{
 use crate::{documents::concurrent::try_join_all, shard::merge::merge, shard_requests::begin};
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::{Namespace, regions::RegionId};
-use millpond_runtime::{Nanos, Offset, Rt};
+use millpond_runtime::{Nanos, Offset, Rt, SchedulingClass};
 use millpond_shard::{Action, ErrorKind, Modify, Write, shipping::Shipped};
-use std::convert::Infallible;
+use std::{convert::Infallible, rc::Rc, time::Duration};
 
 /// The collection with the position of each shard in the log of each other region. It is local.
 pub const PROGRESS: &str = "config.regionProgress";
 /// Interval at which a position that has changed is saved.
 const SAVE_NS: Nanos = 2_000_000_000;
+/// Interval at which a shard looks whether a region is reachable again.
+const REACHABLE_POLL: Duration = Duration::from_millis(100);
 
 /// The position in the log of one other region.
 struct Cursor {
@@ -60,11 +62,16 @@ impl<R: Rt> Worker<R> {
 
     /// Merges one page. Returns whether it was the last of a takeover.
     async fn merge_page(&self, cursor: &mut Cursor) -> Result<bool> {
+        // The status reports a region that is unreachable once, and not for each shard.
+        while !self.core.contacts.get(cursor.source).is_reachable(self.core.rt.mono()) {
+            self.core.rt.sleep(REACHABLE_POLL).await;
+        }
         let (page, _memory) = self.pull(cursor.source, cursor.next).await?;
         let changes: Vec<Shipped> = unpack(&page.packed)?;
         if !changes.is_empty() {
+            let policy = self.partition.regional.policy();
             let record = async |id: &Document, conflict| {
-                let recorded = self.core.record_conflict(&self.role, id, conflict).await;
+                let recorded = self.core.record_conflict(&self.role, &policy, id, conflict).await;
                 recorded.map_err(|failure| ErrorKind::Unavailable(failure.message))
             };
             let shard = begin(&self.core, self.partition.group, None).await.map_err(unavailable)?;
@@ -96,24 +103,16 @@ impl<R: Rt> Worker<R> {
         let (update, array_filters) = (doc! {"$max": {"next": next.0 as i64}}.into(), Vec::new());
         let action = Action::Update { update, array_filters, constants: None, upsert: true };
         let statements = vec![Modify::new(self.position_id(source), action).into()];
-        let (core, write) =
-            (std::rc::Rc::clone(&self.core), Write { statements, ..<_>::default() });
+        let (core, write) = (Rc::clone(&self.core), Write { statements, ..<_>::default() });
         let save = async move {
             let (caller, namespace) = (caller(), Namespace::parse(PROGRESS).map_err(unavailable)?);
             let written = core.documents(&caller).write(&namespace, write, true).await;
             first_error(&written.map_err(unavailable)?).map_or(Ok(()), |it| Err(unavailable(it)))
         };
-        self.core.rt.spawn(
-            "save a position",
-            millpond_runtime::SchedulingClass::Background,
-            async move {
-                if let Err(failure) = Box::pin(save).await {
-                    tracing::debug!(
-                        failure = failure.message,
-                        "failed to save a replication position"
-                    );
-                }
-            },
-        );
+        self.core.rt.spawn("save a position", SchedulingClass::Background, async move {
+            if let Err(failure) = Box::pin(save).await {
+                tracing::debug!(failure = failure.message, "failed to save a replication position");
+            }
+        });
     }
 }
