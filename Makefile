@@ -17,6 +17,7 @@ CLUSTER_SIM = cluster::acknowledged_writes_are_on_every_replica_exactly_once
 NODE_SIM = simulated::client_observations_are_consistent_under_faults
 DOCUMENT_SIM = simulated::documents::documents_are_linearizable
 BANK_SIM = simulated::transactions::
+REGION_SIM = simulated::regions::
 STORE_SIM = store_matches_the_model
 # Unit tests that take long without optimisation; `make ci` runs them.
 SLOW = ::chaos:: under_contention idle_producers_are_evicted open_transactions_are_bounded \
@@ -33,7 +34,7 @@ ON_GLOMMIO = cli::served:: native:: cluster::join:: cluster::killing_nodes \
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .PHONY: help setup build demo quick test test-sample test-all ci ci-rest lint kafka-compat sim \
-	cluster-sim node-sim store-sim document-sim bank-sim mongo-compat mongo-functional \
+	cluster-sim node-sim store-sim document-sim bank-sim region-sim mongo-compat mongo-functional \
 	console-test cluster-mutants crash-test chaos-test bench bench-bulk bench-resources
 
 help: ## List the targets
@@ -113,6 +114,9 @@ document-sim: setup ## Simulate collections on whole nodes [SEEDS=500 FIRST=0, o
 
 bank-sim: setup ## Simulate transactions on documents and events [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE) $(BANK_SIM)
+
+region-sim: setup ## Simulate replication between regions [SEEDS=500 FIRST=0, or SEED=]
+	SEEDS=$(or $(SEEDS),500) $(SIMULATE) $(REGION_SIM)
 
 cluster-mutants: setup ## Check that the simulators find injected bugs [SEEDS=1000 ONLY= REPORT=]
 	JOBS=$(JOBS) CARGO="$(CARGO)" raft/scripts/cluster-mutants

@@ -27,6 +27,7 @@
 //! - [`operators`]: lost disks and clock skew
 //! - [`documents`]: a collection under the same faults, and disk faults
 //! - [`transactions`]: a bank with a ledger
+//! - [`regions`]: replication between clusters
 
 mod check;
 mod clients;
@@ -36,6 +37,7 @@ mod history;
 mod members;
 mod nodes;
 mod operators;
+mod regions;
 mod rpc;
 mod schedule;
 mod transactions;

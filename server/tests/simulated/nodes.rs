@@ -63,6 +63,8 @@ pub(crate) struct Nodes {
     pub(crate) schedule: Schedule,
     pub(crate) history: Rc<History>,
     pub(crate) cores: Rc<RunningCores>,
+    /// The round trip between neighbouring regions.
+    pub(crate) region_delay: Duration,
     adjust: fn(&mut NodeConfig),
 }
 
@@ -83,7 +85,8 @@ impl Nodes {
         let sim = Sim::new(SimConfig { seed: schedule.seed, faults: FaultPlan::none() });
         let servers = schedule.nodes.iter().map(|node| sim.node(*node).addr(PORT)).collect();
         let history = Rc::new(History::new(servers, schedule.partitions));
-        Self { sim, schedule: schedule.clone(), history, cores: Rc::default(), adjust }
+        let (cores, region_delay) = (Rc::default(), Duration::ZERO);
+        Self { sim, schedule: schedule.clone(), history, cores, region_delay, adjust }
     }
 
     /// Starts a healthy cluster without clients.
@@ -138,8 +141,10 @@ impl Nodes {
 
     fn config(&self, node: NodeId) -> NodeConfig {
         let at = |node: NodeId| self.sim.node(node).addr(PORT);
-        let others = self.schedule.nodes.iter().filter(|other| **other != node);
-        let is_first = self.schedule.nodes[0] == node;
+        // The nodes 1 to 9 form a cluster, 11 to 19 the next, and so on.
+        let cluster = self.schedule.nodes.iter().filter(|other| other.0 / 10 == node.0 / 10);
+        let is_first = cluster.clone().next() == Some(&node);
+        let others = cluster.filter(|other| **other != node);
         NodeConfig {
             data: PathBuf::from("/data"),
             listen: at(node),
@@ -177,7 +182,7 @@ impl Nodes {
             retention: Retention::default(),
             topics: TopicDefaults::default(),
             documents: millpond_node::config::DocumentConfig::default(),
-            region_delay: std::time::Duration::ZERO,
+            region_delay: self.region_delay,
             connections_max: 1_000,
             mongo: Default::default(),
             security: Security::default(),

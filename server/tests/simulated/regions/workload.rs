@@ -1,0 +1,161 @@
+//! What the clients of all regions share, and the history of their writes.
+
+use super::plan::{Plan, Subject};
+use crate::simulated::{history::History as Marks, nodes::RunningCores};
+use millpond_node::Core;
+use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout, sim::SimRt};
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
+
+/// How long a client waits for a response. Its request keeps running.
+pub(super) const PATIENCE: Duration = Duration::from_millis(1_500);
+const RETRY_PAUSE: Duration = Duration::from_millis(150);
+
+pub(super) type SimCore = Rc<Core<SimRt>>;
+
+/// What a client knows of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    Refused,
+    Unknown,
+    /// With the time of the acknowledgement.
+    Acknowledged(Nanos),
+}
+
+/// A record, or an id that is added to documents.
+#[derive(Clone, Debug)]
+pub(super) struct Attempted {
+    pub(super) subject: Subject,
+    /// The region of the client.
+    pub(super) region: u8,
+    /// The addressed partition, or the `_id`s.
+    pub(super) keys: Vec<u32>,
+    pub(super) sent: Nanos,
+    pub(super) is_retried: bool,
+    pub(super) verdict: Verdict,
+    /// The acknowledged offset of a record.
+    pub(super) offset: Option<u64>,
+}
+
+/// A topic and one of its partitions.
+pub(super) type Part = (&'static str, u32);
+
+#[derive(Default)]
+pub(super) struct History {
+    /// By their ids.
+    pub(super) writes: BTreeMap<u64, Attempted>,
+    /// The `_id`s and ids that a delete or a `$pull` has, or may have, removed.
+    pub(super) removed: BTreeMap<(u32, u64), Verdict>,
+    /// The id that any consumer has read at an offset.
+    pub(super) seen: BTreeMap<(Part, u64), u64>,
+    /// What each region's consumer has read.
+    pub(super) consumers: BTreeMap<u8, Consumed>,
+    /// The last acknowledged offset of each region's group.
+    pub(super) committed: BTreeMap<u8, u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Consumed {
+    pub(super) next: BTreeMap<Part, u64>,
+    pub(super) ids: BTreeSet<(u64, u64)>,
+}
+
+pub(super) struct Workload {
+    pub(super) plan: Plan,
+    pub(super) cores: Rc<RunningCores>,
+    pub(super) marks: Rc<Marks>,
+    pub(super) history: RefCell<History>,
+    /// Whether any region has ever been declared lost.
+    pub(super) was_lost: Cell<bool>,
+}
+
+impl Workload {
+    /// Returns the running cores of a region.
+    pub(super) fn cores_of(&self, region: u8) -> Vec<SimCore> {
+        let (nodes, all) = (self.plan.nodes_of(region), self.cores.all().into_iter());
+        all.filter(|(node, _)| nodes.contains(node)).map(|(_, core)| core).collect()
+    }
+}
+
+/// A client in one region.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) rt: SimRt,
+    pub(super) workload: Rc<Workload>,
+    pub(super) region: u8,
+}
+
+impl Client {
+    pub(super) fn below(&self, n: u64) -> u64 {
+        self.rt.rand() % n
+    }
+
+    pub(super) fn mark(&self, mark: &'static str) {
+        self.workload.marks.mark(mark);
+    }
+
+    /// Repeats an operation, with pauses, until the run ends.
+    pub(super) async fn repeat(&self, mut operation: impl AsyncFnMut()) {
+        let (marks, pause) = (&self.workload.marks, self.workload.plan.pause);
+        marks.busy.update(|busy| busy + 1);
+        while !marks.stopping.get() {
+            operation().await;
+            self.rt.sleep(Duration::from_nanos(self.below(pause.as_nanos() as u64))).await;
+        }
+        marks.busy.update(|busy| busy - 1);
+    }
+
+    pub(super) async fn back_off(&self) {
+        self.rt.sleep(RETRY_PAUSE).await;
+    }
+
+    /// Returns the same client in any region.
+    pub(super) fn moved(&self) -> Self {
+        Self { region: self.below(self.workload.plan.regions.into()) as u8, ..self.clone() }
+    }
+
+    /// Returns a random core that knows a topic. A write at another would create a local one.
+    pub(super) fn core_with(&self, topic: &str) -> Option<SimCore> {
+        let mut cores = self.workload.cores_of(self.region);
+        cores.retain(|core| core.catalog.borrow().topic(topic).is_some());
+        (!cores.is_empty()).then(|| cores.swap_remove(self.below(cores.len() as u64) as usize))
+    }
+
+    /// Runs a request on a core, as a connection would. Returns `None` without a response.
+    pub(super) fn call<T: 'static>(
+        &self,
+        core: SimCore,
+        request: impl AsyncFnOnce(SimCore) -> T + 'static,
+    ) -> impl Future<Output = Option<T>> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        core.rt.clone().spawn("request", SchedulingClass::Serve, async move {
+            let _ = sender.send(Box::pin(request(core)).await);
+        });
+        async { timeout(&self.rt, PATIENCE, receiver).await.ok()?.ok() }
+    }
+
+    pub(super) fn acknowledged(&self) -> Verdict {
+        Verdict::Acknowledged(self.rt.mono())
+    }
+
+    /// Returns the id of a new write, and its entry for [`Client::record`].
+    pub(super) fn begin(&self, subject: Subject, keys: Vec<u32>) -> (u64, Attempted) {
+        let (region, sent, verdict) = (self.region, self.rt.mono(), Verdict::Refused);
+        let write =
+            Attempted { subject, region, keys, sent, is_retried: false, verdict, offset: None };
+        (self.workload.marks.value(), write)
+    }
+
+    pub(super) fn record(&self, id: u64, write: Attempted) {
+        self.mark(match write.verdict {
+            Verdict::Refused => "writes refused",
+            Verdict::Unknown => "writes with an unknown outcome",
+            Verdict::Acknowledged(_) => "writes acknowledged",
+        });
+        self.workload.history.borrow_mut().writes.insert(id, write);
+    }
+}
