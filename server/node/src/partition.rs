@@ -265,8 +265,9 @@ impl<R: Rt> Partition<R> {
         leader_epoch: Option<i32>,
     ) -> bool {
         let Ok(state) = self.state() else { return true };
-        let is_beyond_end =
-            from > state.end_offset && self.serves().is_ok() && !self.regional.is_copy();
+        let is_beyond_end = from > state.end_offset
+            && self.serves().is_ok()
+            && !self.regional.may_lag_behind(from, state.end_offset);
         let from = self.skip_gap(from).0;
         from < end_for(&state, committed)
             || is_beyond_end
@@ -291,10 +292,11 @@ impl<R: Rt> Partition<R> {
         let mut state = self.state()?;
         let (asked, (from, limit)) = (from, self.skip_gap(from));
         let nothing = ReadOut { batches: Vec::new(), next: asked };
+        let may_lag = |end| from > asked || self.regional.may_lag_behind(from, end);
         match leads {
             Err(error) if !any_replica && !self.is_transferring() => return Err(error),
             Err(_) if from > state.high_watermark => return Ok(nothing),
-            Ok(_) if from > state.high_watermark && (from > asked || self.regional.is_copy()) => {
+            Ok(_) if from > state.high_watermark && may_lag(state.end_offset) => {
                 return Ok(nothing);
             }
             Ok(_) if from > state.high_watermark => {
