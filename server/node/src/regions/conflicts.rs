@@ -1,7 +1,7 @@
 //! Keeps the writes that lose, as documents of [`CONFLICTS`].
 //!
-//! The `_id` of a conflict follows from the write that has lost. So recording it again, or in
-//! several regions, leaves one document.
+//! The `_id` of a conflict follows from the write that has lost, and from the winner if the policy
+//! can discard parts of that too. So recording it again, or in several regions, leaves one document.
 
 use super::messages::{Result, caller, unavailable};
 use crate::{core::Core, documents::Written, partition::regional::Role};
@@ -16,7 +16,7 @@ use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
 use millpond_shard::{
     Statement, Write,
-    version::{Conflict, Versioned},
+    version::{Conflict, Policy, Versioned},
 };
 use std::rc::Rc;
 
@@ -30,15 +30,18 @@ impl<R: Rt> Core<R> {
     pub(super) async fn record_conflict(
         self: &Rc<Self>,
         role: &Role,
+        policy: &Policy,
         id: &Document,
         Conflict { winner, loser, fields }: Conflict,
     ) -> Result<()> {
         if role.topic == CONFLICTS {
             return Ok(());
         }
-        let stamp = loser.version.stamp;
-        let contents = loser.document.as_ref().map_or(0, |it| crc32c::crc32c(it.as_bytes()));
-        let write = format!("{:?}/{stamp:?}/{contents}", id.get("_id").map(key::encode));
+        let identity = |it: &Versioned| {
+            (it.version.stamp, it.document.as_ref().map_or(0, |it| crc32c::crc32c(it.as_bytes())))
+        };
+        let discarded = (identity(&loser), (!policy.keeps_winner()).then(|| identity(&winner)));
+        let write = format!("{:?}/{discarded:?}", id.get("_id").map(key::encode));
         let name = format!("{}/{:016x}", role.topic, u64::from_le_bytes(fingerprint(&write)));
         let side = |it: &Versioned| {
             let stamp = it.version.stamp;
