@@ -249,6 +249,9 @@ impl Coordinator {
         let non_member_id =
             if member.is_none() && request.sequence > 0 { request.committer } else { 0 };
         let sequence = if non_member_id == 0 { 0 } else { request.sequence };
+        let known = self.offsets.get(&request.group).and_then(|p| p.get(&part));
+        // Other regions order the commits by their times, also if this clock is behind.
+        let ahead_ms = known.map(|known| known.committed_ms).filter(|ms| *ms > time.at_ms);
         let value = Value {
             offset: *offset,
             metadata: metadata.clone(),
@@ -256,11 +259,10 @@ impl Coordinator {
             committer: non_member_id,
             sequence,
             leader_epoch: *leader_epoch,
-            committed_ms: time.at_ms,
+            committed_ms: ahead_ms.map_or(time.at_ms, |ms| ms.saturating_add(1)),
             expires_ms: time.expires_ms,
         };
         let key = key(&request.group, &part);
-        let known = self.offsets.get(&request.group).and_then(|p| p.get(&part));
         let more =
             offset_bytes(&value).saturating_sub(known.map_or(0, |value| offset_bytes(value)));
         if more > 0 {
