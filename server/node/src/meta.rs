@@ -138,10 +138,18 @@ impl<R: Rt> Core<R> {
     fn plan(&self, change: &Change, done: &mut Changed) -> Result<Plan, CatalogError> {
         let catalog = self.catalog.borrow();
         let log_dirs = catalog.log_dirs(self.identity.log_dirs);
+        let plan_copy = |name: &str| {
+            catalog.plan_copy(name, self.config.topics.replication.unwrap_or(0), log_dirs)
+        };
         let plan = match change {
             Change::Vote(vote) => Ok(catalog.plan_vote(self.identity.cluster_id, vote)),
-            Change::Copy(name) => {
-                catalog.plan_copy(name, self.config.topics.replication.unwrap_or(0), log_dirs)
+            Change::Copy(name) => plan_copy(name),
+            // A client that creates it implicitly must not take the name of a replicated topic.
+            Change::Create(c) if catalog.lacks_copy(&c.name) => return plan_copy(&c.name),
+            Change::Collection(CollectionChange::Create(new))
+                if catalog.lacks_copy(&new.namespace.topic()) =>
+            {
+                return plan_copy(&new.namespace.topic());
             }
             Change::Create(c) => {
                 let mut c = c.clone();

@@ -17,6 +17,14 @@ impl Catalog {
         Plan { records: record.into_iter().collect(), topic: None }
     }
 
+    /// Whether a topic is replicated, and this region has yet to create its copy.
+    #[must_use]
+    pub fn lacks_copy(&self, name: &str) -> bool {
+        self.regions.me().is_some()
+            && self.regions.map.streams.contains_key(name)
+            && self.topic(name).is_none_or(|topic| topic.provisional)
+    }
+
     /// Plans the creation or the update of this region's copy of a replicated topic. A new one has
     /// `replication` replicas (0 for the default), in `log_dirs` log directories.
     ///

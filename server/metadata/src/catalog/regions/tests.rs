@@ -100,6 +100,7 @@ fn key_keeps_its_column_in_every_lane() {
 fn copy_is_created_once_and_never_replaces_a_local_topic() {
     let (map, mut empty, mut occupied) = (three(Mode::Active), Catalog::new(), with_topic());
     learn(&mut empty, 2, &map);
+    assert!(empty.lacks_copy("t") && !empty.lacks_copy("other"));
     let plan = empty.plan_copy("t", 0, 1).expect("the name is free");
     commit(&mut empty, &plan);
     let copy = empty.topic("t").expect("it was created");
