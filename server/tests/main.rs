@@ -25,4 +25,5 @@ mod node;
 mod operations;
 mod ports;
 mod readme;
+mod regions;
 mod simulated;

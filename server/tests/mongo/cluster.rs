@@ -31,6 +31,7 @@ pub(crate) fn serve_actions(program: &str, command: &mut Command, nodes: &mut [N
         let node = &mut nodes[id.parse::<usize>().unwrap() - 1];
         match action {
             "kill" => node.kill(),
+            "launch" => drop(node.launch()),
             "start" => node.serve(),
             _ => panic!("unknown action {action}"),
         }

@@ -1,0 +1,124 @@
+"""The commands of `millpond region`, and the HTTP endpoints, on three regions of one node."""
+
+import json
+
+from regions import REGIONS, converged, join, until, wait_healthy
+
+eu, us, asia = REGIONS
+
+
+def regions_are_added():
+    eu.refuses("not a region", "region", "status")
+    eu.refuses("not a region", "region", "add", "us", "--at", us.servers)
+    eu.refuses("cannot resolve", "region", "add", "eu", "--at", "no-port")
+    assert eu.get("/regionz")[0] == 503
+    join()
+    eu.cli("region", "add", "us", "--at", us.servers.replace("127.0.0.1", "localhost"))
+    wait_healthy()
+    assert [region["name"] for region in asia.json("region", "list")] == ["eu", "us", "asia"]
+    assert eu.json("region", "describe", "us")[0]["addresses"] == [us.servers]
+
+
+def topics_are_replicated():
+    eu.cli("topic", "create", "orders")
+    eu.refuses("--mode", "region", "replicate", "orders")
+    eu.refuses("policy", "region", "replicate", "orders", "--mode", "home", "--conflicts", "lww")
+    eu.cli("region", "replicate", "orders", "--mode", "home")
+    larger = {"$cond": [{"$gt": ["$$older.n", "$$newer.n"]}, "$$older", "$$newer"]}
+    for name, options in {
+        "lww": [],
+        "fields": ["--conflicts", "fields", "--counter", "n", "--set", "tags"],
+        "rule": ["--conflicts", "rule", "--rule", json.dumps(larger)],
+    }.items():
+        eu.mongo.shop[name].insert_many({"_id": key, "n": 0, "tags": []} for key in (1, 2, 3))
+        eu.cli("region", "replicate", f"shop.{name}", "--mode", "active", *options)
+    wait_healthy()
+    for name in ("lww", "fields", "rule"):
+        converged(name, lambda region: region.documents(name))
+
+
+def endpoints_name_the_home():
+    until("eu is the home", lambda: eu.get("/regionz?topic=orders")[0] == 200)
+    until("us names it", lambda: "its home is eu" in us.get("/regionz?topic=orders")[1])
+    until("us writes", lambda: us.get("/regionz?topic=shop.lww")[0] == 200)
+    assert us.get("/regionz")[0] == 200 and us.get("/regionz?topic=unknown")[0] == 503
+    assert 'millpond_region_reachable{core="0",peer_region="eu"} 1' in us.get("/metrics")[1]
+
+
+def write(region, n):
+    shop, name = region.mongo.shop, region.name
+    shop.lww.update_many({"_id": {"$lt": 3}}, {"$set": {"by": name}})
+    shop.lww.update_one({"_id": 3}, {"$set": {"by": name, "large": name[0] * 2_200_000}})
+    change = {"$inc": {"n": n}, "$addToSet": {"tags": name}, "$set": {"last.by": name}}
+    shop.fields.update_one({"_id": 1}, change)
+    shop.rule.update_one({"_id": 1}, {"$set": {"n": n}})
+
+
+def concurrent_writes_merge():
+    """Neither region can receive the writes of the other before it writes."""
+    us.kill()
+    asia.kill()
+    write(eu, 5)
+    until("eu is unhealthy", lambda: eu.get("/regionz")[0] == 503)
+    eu.kill()
+    us.start()
+    write(us, 2)
+    eu.start()
+    asia.start()
+    wait_healthy()
+    assert [it["by"] for it in converged("lww", lambda it: it.documents("lww"))] == ["us"] * 3
+    merged = converged("fields", lambda it: it.documents("fields"))[0]
+    assert (merged["n"], sorted(merged["tags"]), merged["last"]) == (7, ["eu", "us"], {"by": "us"})
+    assert converged("rule", lambda it: it.documents("rule"))[0]["n"] == 5
+
+
+def conflicts_are_resolved():
+    def listed(*args):
+        return asia.json("region", "conflicts", "list", *args)
+
+    def shown(conflict):
+        return asia.json("region", "conflicts", "show", conflict["_id"])[0]
+
+    until("the conflicts arrive", lambda: len(listed("shop.lww")) == 3 and listed("shop.fields"))
+    first, second, large = sorted(map(shown, listed("shop.lww")), key=lambda it: it["key"])
+    assert (first["loser"]["region"], first["winner"]["document"]["by"]) == ("eu", "us")
+    assert large["parts"] > 1 and first["_id"] in asia.cli("region", "conflicts", "list")
+    asia.mongo.shop.lww.update_one({"_id": 2}, {"$set": {"by": "asia"}})
+    asia.refuses("--force", "region", "conflicts", "apply", second["_id"])
+    asia.cli("region", "conflicts", "dismiss", second["_id"])
+    of_fields = listed("shop.fields")[0]
+    asia.cli("region", "conflicts", "apply", first["_id"], large["_id"], of_fields["_id"])
+    asia.refuses("already applied", "region", "conflicts", "apply", first["_id"])
+    assert listed("shop.lww") == [] and len(listed("shop.lww", "--all")) == 3
+    resolved = converged("lww", lambda it: it.documents("lww"))
+    assert [it["by"] for it in resolved] == ["eu", "asia", "eu"]
+    merged = converged("fields", lambda it: it.documents("fields"))[0]
+    assert (merged["n"], merged["last"]) == (7, {"by": "eu"})
+
+
+def lost_record_is_produced_again():
+    headers = [{"key": b"h", "value": None}]
+    record = {"partition": 0, "key": None, "value": b"v", "headers": headers}
+    conflict = {"_id": "lost", "topic": "orders", "state": "open", "record": record}
+    us.mongo.config.conflicts.insert_one(conflict)
+    us.cli("region", "conflicts", "apply", "lost")
+    assert [value for _, _, value in converged("orders", lambda it: it.records("orders"))] == ["v"]
+
+
+def regions_are_removed():
+    us.cli("region", "switchover", "orders", "--to", "asia")
+    us.refuses("switch over first", "region", "remove", "asia")
+    us.refuses("without force", "region", "remove", "asia", "--force")
+    us.cli("region", "unreplicate", "orders")
+    us.cli("region", "remove", "asia")
+    until("asia is no region", lambda: asia.json("region", "list") == [])
+    assert len(asia.documents("lww")) == 3 and len(eu.records("orders")) == 1
+
+
+regions_are_added()
+topics_are_replicated()
+endpoints_name_the_home()
+concurrent_writes_merge()
+conflicts_are_resolved()
+lost_record_is_produced_again()
+regions_are_removed()
