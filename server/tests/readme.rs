@@ -91,9 +91,14 @@ fn commands_of_the_readme_work_in_order() {
         log("cluster.log")
     );
     let updated = r#"{"_id":1,"item":"apples","count":5}"#;
-    for expected in
-        ["hello\n", "hello from kcat\n", "hello from Python\n", updated, "healthy: 3 node(s)"]
-    {
+    for expected in [
+        "hello\n",
+        "hello from kcat\n",
+        "hello from Python\n",
+        updated,
+        "healthy: 3 node(s)",
+        "hello from r3\n",
+    ] {
         assert!(out.contains(expected), "{expected:?} is missing:\n{out}\n{err}");
     }
 }
