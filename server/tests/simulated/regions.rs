@@ -47,6 +47,7 @@ const REQUIRED_MARKS: &[&str] = &[
     "clock jumps",
     "consumers moved",
     "elements removed",
+    "faults during moves",
     "regions added",
     "regions crashed",
     "regions cut off",

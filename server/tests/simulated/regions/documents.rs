@@ -57,7 +57,7 @@ fn addition(subject: Subject, key: u32, id: u64) -> Statement {
 
 impl Client {
     pub(super) async fn change_documents(self, subject: Subject) {
-        self.repeat(async || {
+        self.repeat(Some(subject.name), async || {
             let key = self.below(KEYS) as u32;
             match (self.below(8), subject.content) {
                 _ if self.core_with(subject.name).is_none() => {}

@@ -51,6 +51,8 @@ pub(super) enum Step {
     JumpClocks(u8, i64),
     /// A fault of single nodes.
     Node(Fault),
+    /// Waits until any region knows of a move of a home, if that is soon.
+    AwaitMove,
     /// Heals all links and starts all nodes.
     Return,
     /// Moves one home, or all.
@@ -84,6 +86,8 @@ pub(super) struct Plan {
     pub(super) is_noisy: bool,
     /// The longest pause of a client.
     pub(super) pause: Duration,
+    /// The topic whose clients pause much less, so that faults meet their writes.
+    pub(super) busy: Option<&'static str>,
     /// Each step follows a wait.
     pub(super) steps: Vec<(Duration, Step)>,
 }
@@ -105,6 +109,7 @@ impl Plan {
             is_compacted: false,
             is_noisy: false,
             pause: Duration::from_millis(900),
+            busy: None,
             steps: Vec::new(),
         }
     }
@@ -129,24 +134,13 @@ impl Plan {
             has_rule: rng.one_in(4),
             is_compacted: seed % 5 == 2,
             is_noisy: rng.one_in(3),
+            busy: Some(rng.any(&SUBJECTS).name),
             ..Self::calm(seed)
         };
         let has_only_moves = rng.one_in(7);
         for _ in 0..4 + rng.below(5) {
             let step = if has_only_moves { plan.switchover(&mut rng) } else { plan.step(&mut rng) };
-            // A region is lost after 2.5 s, and its homes have moved a second later.
-            let follows_outage = matches!(
-                plan.steps.last(),
-                Some((_, Step::Isolate(_) | Step::Crash(_) | Step::Kill(_)))
-            );
-            let is_long = follows_outage && !rng.one_in(4);
-            let wait = Duration::from_millis(2_300 * u64::from(is_long) + rng.below(2_000));
-            if is_long && !rng.one_in(3) {
-                plan.steps.push((wait, Step::Return));
-                plan.steps.push((Duration::from_millis(rng.below(1_500)), step));
-            } else {
-                plan.steps.push((wait, step));
-            }
+            plan.push(step, &mut rng);
         }
         if regions > founders {
             let (place, at) = (rng.below(plan.steps.len() as u64), rng.below(founders.into()));
@@ -154,6 +148,28 @@ impl Plan {
         }
         plan.steps.push((Duration::from_millis(rng.below(4_000)), Step::Return));
         plan
+    }
+
+    /// Appends a step, at a time that depends on the one before.
+    fn push(&mut self, step: Step, rng: &mut ScheduleRng) {
+        let last = self.steps.last().map(|(_, step)| step);
+        let follows_outage =
+            matches!(last, Some(Step::Isolate(_) | Step::Crash(_) | Step::Kill(_)));
+        let causes_move = follows_outage || matches!(last, Some(Step::Switchover { .. }));
+        let ms = Duration::from_millis;
+        if causes_move && rng.one_in(3) {
+            self.steps.push((Duration::ZERO, Step::AwaitMove));
+            if follows_outage && !rng.one_in(3) {
+                self.steps.push((ms(rng.below(300)), Step::Return));
+            }
+            self.steps.push((ms(rng.below(400)), step));
+        } else if follows_outage && !rng.one_in(4) {
+            // A region is lost after 2.5 s, and its homes have moved a second later.
+            self.steps.push((ms(2_300 + rng.below(2_000)), Step::Return));
+            self.steps.push((ms(rng.below(1_500)), step));
+        } else {
+            self.steps.push((ms(rng.below(2_000)), step));
+        }
     }
 
     fn step(&self, rng: &mut ScheduleRng) -> Step {

@@ -87,7 +87,8 @@ impl Client {
     /// Produces records: some once, and some with a sequence until they are acknowledged.
     pub(super) async fn produce(self, subject: Subject) {
         let mut sequences = BTreeMap::new();
-        self.repeat(async || self.produce_one(subject, &mut sequences).await).await;
+        self.repeat(Some(subject.name), async || self.produce_one(subject, &mut sequences).await)
+            .await;
     }
 
     async fn produce_one(&self, subject: Subject, sequences: &mut BTreeMap<u32, i32>) {
@@ -149,7 +150,7 @@ impl Client {
 
     /// Reads all plain topics, and sometimes continues in another region.
     pub(super) async fn consume(self) {
-        self.repeat(async || {
+        self.repeat(None, async || {
             let visitor = if self.below(3) == 0 { self.moved() } else { self.clone() };
             let node = visitor.core_with(COMMITTED).map(|it| (address_of(&it), parts_at(&it)));
             if let Some((at, parts)) = node {
@@ -185,7 +186,7 @@ impl Client {
 
     /// Commits increasing offsets for the region's group, and any for the shared one.
     pub(super) async fn commit(self) {
-        self.repeat(async || {
+        self.repeat(None, async || {
             let (is_own, offset) = (self.below(3) > 0, self.workload.marks.value());
             let position = Position { topic: COMMITTED.into(), offset, ..Position::default() };
             let request = CommitOffsets {

@@ -79,7 +79,7 @@ fn lost_home_is_replaced_in_seconds_and_returns_without_a_full_copy() {
     }
     for (region, subject) in subjects.iter().flat_map(|it| [(0, *it), (1, *it)]) {
         world.spawn(region, |client| async move {
-            client.repeat(async || _ = client.insert(subject, LOAD_BYTES).await).await;
+            client.repeat(None, async || _ = client.insert(subject, LOAD_BYTES).await).await;
         });
     }
     world.nodes.run_for(Duration::from_secs(1));

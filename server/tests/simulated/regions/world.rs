@@ -28,6 +28,8 @@ const WATCH: Duration = Duration::from_millis(20);
 const BOOTSTRAP: Duration = Duration::from_millis(2_600);
 /// How long a log that is compacted keeps every change. The retries of a write end before.
 const HISTORY: Duration = Duration::from_secs(6);
+/// Time within which an outage or a switchover begins to move a home, if it does.
+const MOVE_WITHIN: Duration = Duration::from_millis(3_500);
 /// Time within which anything that is awaited must happen.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -313,6 +315,7 @@ impl World {
             Step::Kill(region) => on_nodes(region, &Fault::Kill),
             Step::JumpClocks(region, ms) => on_nodes(region, &|node| Fault::JumpClock(node, ms)),
             Step::Node(ref fault) => nodes.perform(fault),
+            Step::AwaitMove => self.await_move(),
             Step::Return => [Fault::Heal, Fault::UpAll].iter().for_each(|it| nodes.perform(it)),
             Step::Switchover { at, topic, to } => {
                 let (topic, to) = (topic.map(String::from), name_of(to));
@@ -321,6 +324,18 @@ impl World {
             Step::Add { at } => {
                 self.begin_command(at, self.addition_of(plan.founders), "regions added");
             }
+        }
+    }
+
+    fn await_move(&self) {
+        let knows_move = |(_, core): &(NodeId, SimCore)| {
+            core.catalog.borrow().regions().map.streams.values().any(|it| it.moving_from.is_some())
+        };
+        for _ in 0..MOVE_WITHIN.div_duration_f64(WATCH) as u32 {
+            if self.nodes.cores.all().iter().any(knows_move) {
+                return self.nodes.history.mark("faults during moves");
+            }
+            self.nodes.run_for(WATCH);
         }
     }
 
