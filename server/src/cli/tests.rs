@@ -62,8 +62,10 @@ fn help_uses_standard_terms_and_fits_a_terminal() {
         for line in help.lines().chain(after.lines()) {
             assert!(line.chars().count() <= 80, "{path}: too long for a terminal: {line}");
             let words = line.split(|c: char| !c.is_alphanumeric()).map(str::to_lowercase);
+            // Only a region is a home.
+            let is_allowed = |word: &str| path.contains(" region") && word.starts_with("home");
             let replaced: Vec<String> =
-                words.filter(|word| REPLACED.contains(&word.as_str())).collect();
+                words.filter(|it| REPLACED.contains(&it.as_str()) && !is_allowed(it)).collect();
             assert!(replaced.is_empty(), "{path}: {replaced:?} in: {line}");
         }
     }

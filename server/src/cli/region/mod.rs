@@ -87,7 +87,7 @@ pub(super) struct Remove {
 Examples:
   millpond region replicate orders --mode home
   millpond region replicate bank.accounts --mode quorum
-  millpond region replicate shop.carts --mode active --conflicts fields --set items")]
+  millpond region replicate app.ads --mode active --conflicts fields --set tags")]
 pub(super) struct Replicate {
     /// Name of the topic, or database.collection
     topic: String,
