@@ -108,7 +108,7 @@ impl Plan {
             has_rule: false,
             is_compacted: false,
             is_noisy: false,
-            pause: Duration::from_millis(900),
+            pause: Duration::from_millis(1_400),
             busy: None,
             steps: Vec::new(),
         }
@@ -134,7 +134,7 @@ impl Plan {
             has_rule: rng.one_in(4),
             is_compacted: seed % 5 == 2,
             is_noisy: rng.one_in(3),
-            busy: Some(rng.any(&SUBJECTS).name),
+            busy: rng.one_in(2).then(|| rng.any(&SUBJECTS).name),
             ..Self::calm(seed)
         };
         let has_only_moves = rng.one_in(7);

@@ -101,7 +101,7 @@ impl Client {
     /// Repeats an operation on a topic or on any, with pauses, until the run ends.
     pub(super) async fn repeat(&self, topic: Option<&str>, mut operation: impl AsyncFnMut()) {
         let (marks, plan) = (&self.workload.marks, &self.workload.plan);
-        let pause = if topic.is_some() && topic == plan.busy { plan.pause / 6 } else { plan.pause };
+        let pause = if topic.is_some() && topic == plan.busy { plan.pause / 8 } else { plan.pause };
         marks.busy.update(|busy| busy + 1);
         while !marks.stopping.get() {
             operation().await;
