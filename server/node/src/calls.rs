@@ -26,7 +26,7 @@ use millpond_runtime::NodeId;
 /// The first bytes of a call link.
 pub const MAGIC: [u8; 4] = *b"MPCL";
 /// Version of the messages and their bodies.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 
 /// Memory that every call is assumed to take at both ends: its task and a small response.
 pub(crate) const CALL_BYTES: usize = 4 << 10;
