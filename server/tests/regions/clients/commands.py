@@ -2,6 +2,7 @@
 
 import json
 
+import confluent_kafka as kafka
 from regions import REGIONS, converged, join, until, wait_healthy
 
 eu, us, asia = REGIONS
@@ -105,6 +106,44 @@ def lost_record_is_produced_again():
     assert [value for _, _, value in converged("orders", lambda it: it.records("orders"))] == ["v"]
 
 
+def values(region, topic):
+    return [value for _, _, value in region.records(topic)]
+
+
+def refused_transaction_takes_no_offset_of_a_copy():
+    producer = us.producer(**{"transactional.id": "refused"})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    producer.produce("orders", "refused")
+    try:
+        producer.commit_transaction(60)
+        raise AssertionError("the transaction has committed")
+    except kafka.KafkaException as error:
+        assert error.args[0].txn_requires_abort(), error
+    producer.abort_transaction(60)
+    eu.cli("produce", "orders", input="next\n")
+    assert converged("orders", lambda it: values(it, "orders")) == ["v", "next"]
+
+
+def events_of_a_transaction_reach_the_home_of_their_topic():
+    for region in (eu, us):
+        with region.mongo.start_session() as session, session.start_transaction():
+            region.mongo.shop.local.insert_one({}, session=session)
+            region.mongo["_topics"].orders.insert_one({"value": region.name}, session=session)
+    until("both arrive", lambda: sorted(values(asia, "orders")[2:]) == ["eu", "us"])
+
+
+def large_batches_for_another_lane_do_not_deadlock():
+    eu.cli("topic", "create", "large", "--partitions", "1")
+    eu.cli("region", "replicate", "large", "--mode", "active")
+    until("us has its lane", lambda: us.get("/regionz?topic=large")[0] == 200)
+    producers, errors = [us.producer() for _ in range(6)], []
+    for producer in producers * 4:
+        report = lambda error, _: errors.append(error)
+        producer.produce("large", "x" * 900_000, partition=0, on_delivery=report)
+    assert sum(producer.flush(60) for producer in producers) == 0 and errors == [None] * 24
+
+
 def regions_are_removed():
     us.cli("region", "switchover", "orders", "--to", "asia")
     us.refuses("switch over first", "region", "remove", "asia")
@@ -112,7 +151,17 @@ def regions_are_removed():
     us.cli("region", "unreplicate", "orders")
     us.cli("region", "remove", "asia")
     until("asia is no region", lambda: asia.json("region", "list") == [])
-    assert len(asia.documents("lww")) == 3 and len(eu.records("orders")) == 1
+    assert len(asia.documents("lww")) == 3 and len(eu.records("orders")) == 4
+
+
+def last_region_takes_over_by_force():
+    eu.cli("topic", "create", "kept")
+    eu.cli("region", "replicate", "kept", "--mode", "quorum")
+    eu.cli("produce", "kept", input="before\n")
+    eu.request("kill", eu.nodes)
+    until("eu is removed", lambda: us.run("region", "remove", "eu", "--force").returncode == 0)
+    us.cli("produce", "kept", input="after\n")
+    assert sorted(values(us, "kept")) == ["after", "before"]
 
 
 regions_are_added()
@@ -121,4 +170,8 @@ endpoints_name_the_home()
 concurrent_writes_merge()
 conflicts_are_resolved()
 lost_record_is_produced_again()
+refused_transaction_takes_no_offset_of_a_copy()
+events_of_a_transaction_reach_the_home_of_their_topic()
+large_batches_for_another_lane_do_not_deadlock()
 regions_are_removed()
+last_region_takes_over_by_force()
