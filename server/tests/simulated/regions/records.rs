@@ -38,11 +38,10 @@ pub(super) fn address_of(core: &SimCore) -> SocketAddr {
     SocketAddr::new(core.config.ip, PORT)
 }
 
-/// Returns the partitions of the plain topics that a core knows.
+/// Returns the partitions of the plain topics that a core has opened.
 pub(super) fn parts_at(core: &SimCore) -> Vec<Part> {
-    let catalog = core.catalog.borrow();
     let parts = |name| {
-        let count = catalog.topic(name).map_or(0, |topic| topic.partitions.len());
+        let count = core.route(name).map_or(0, |route| route.partitions.len());
         (0..count as u32).map(move |number| (name, number))
     };
     let topics = SUBJECTS.iter().filter(|it| it.content == Content::Records);
