@@ -182,7 +182,9 @@ impl<R: Rt> Core<R> {
             Some(known) if known.mode == mode && known.policy == policy => return Ok(()),
             Some(known) => {
                 let mode = known.mode;
-                return Err(refused(format_args!("{name} is already replicated, in {mode} mode")));
+                return Err(refused(format_args!(
+                    "{name} is already replicated in {mode} mode; its mode and policy cannot change"
+                )));
             }
             None => self.check_replicable(&topic, mode).await?,
         }

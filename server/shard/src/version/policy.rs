@@ -43,7 +43,7 @@ pub enum Merge {
 /// Two concurrent states, as they were before a merge that discarded something.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// The state with the higher stamp, or the update that undid a delete.
+    /// The state with the higher stamp, the one that a rule chose, or the update that undid a delete.
     pub winner: Versioned,
     /// The other state.
     pub loser: Versioned,
@@ -162,7 +162,9 @@ impl Policy {
             }
             Method::Rule(rule) if is_conflict => {
                 if let Ok(document) = rule.apply(older.document.as_ref(), newer.document.as_ref()) {
-                    return combined(document, None, conflict(newer, older, Vec::new()));
+                    let (winner, loser) =
+                        if document == older.document { (older, newer) } else { (newer, older) };
+                    return combined(document, None, conflict(winner, loser, Vec::new()));
                 }
             }
             Method::Rule(_) => {}

@@ -71,6 +71,10 @@ impl Conflicts {
             }
             Self::Dismiss { ids } => {
                 for id in &ids {
+                    if load(client, id).await?.get_str("state").is_ok_and(|it| it == "applied") {
+                        let advice = "change the document to undo that";
+                        return Err(Fail::new(format!("{id} is already applied"), advice));
+                    }
                     close(client, id, "dismissed", out).await?;
                 }
                 Ok(())

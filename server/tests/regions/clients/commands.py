@@ -90,6 +90,9 @@ def conflicts_are_resolved():
     of_fields = listed("shop.fields")[0]
     asia.cli("region", "conflicts", "apply", first["_id"], large["_id"], of_fields["_id"])
     asia.refuses("already applied", "region", "conflicts", "apply", first["_id"])
+    asia.refuses("already applied", "region", "conflicts", "dismiss", first["_id"])
+    of_rule = shown(until("the rule's conflict arrives", lambda: listed("shop.rule"))[0])
+    assert [of_rule[side]["document"]["n"] for side in ("winner", "loser")] == [5, 2]
     assert listed("shop.lww") == [] and len(listed("shop.lww", "--all")) == 3
     resolved = converged("lww", lambda it: it.documents("lww"))
     assert [it["by"] for it in resolved] == ["eu", "asia", "eu"]
