@@ -29,7 +29,7 @@ pub(crate) fn written(
     (mark.bytes() <= MARKS_BYTES_MAX).then_some(mark)
 }
 
-/// Marks all sets as written anew by `stamp`, which takes no space per element.
+/// Marks all sets as rewritten by `stamp`, which takes no space per element.
 fn coarsen(mark: &mut Mark, stamp: Stamp) {
     match mark {
         Mark::Map(_, fields) => fields.iter_mut().for_each(|field| coarsen(field, stamp)),
