@@ -46,7 +46,7 @@ pub enum Open {
 pub struct Space {
     /// Space available to this process.
     pub free: u64,
-    /// Total size.
+    /// Used and available space. Reserved blocks count as neither, as in the `Use%` of `df`.
     pub total: u64,
 }
 

@@ -183,7 +183,8 @@ pub fn space(path: &Path) -> io::Result<crate::Space> {
     }
     // SAFETY: statvfs succeeded and filled it.
     let stat = unsafe { stat.assume_init() };
-    Ok(crate::Space { free: stat.f_bavail * stat.f_frsize, total: stat.f_blocks * stat.f_frsize })
+    let usable = stat.f_blocks.saturating_sub(stat.f_bfree) + stat.f_bavail;
+    Ok(crate::Space { free: stat.f_bavail * stat.f_frsize, total: usable * stat.f_frsize })
 }
 
 /// Creates an eventfd.

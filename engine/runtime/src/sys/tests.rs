@@ -51,3 +51,13 @@ fn the_limit_of_open_files_is_raised_to_the_hard_one() {
     assert_eq!(open_files(), Limit { soft: hard, hard });
     assert_eq!(raise_open_files().expect("nothing to raise"), hard);
 }
+
+#[test]
+fn used_share_of_a_disk_is_that_of_df() {
+    let df = std::process::Command::new("df").args(["--output=pcent", "."]).output().expect("df");
+    let digits = String::from_utf8_lossy(&df.stdout).replace(|c: char| !c.is_ascii_digit(), "");
+    let percent: u64 = digits.parse().expect("a percentage");
+    let crate::Space { free, total } = space(Path::new(".")).expect("the working directory");
+    // Other tests write to the disk in the meantime.
+    assert!(((total - free) * 100).div_ceil(total).abs_diff(percent) <= 2, "{free} of {total}");
+}

@@ -23,9 +23,8 @@ function problemsOf({ nodes, leaderless, underReplicated }) {
       html`They have no leader until most of their replicas run. ${topics(leaderless)}`,
     ]);
   }
+  const enlarge = "Enlarge it, or shorten the retention of topics.";
   for (const { id, isUp, disk } of nodes) {
-    const used = disk && 1 - disk.free / disk.total;
-    const enlarge = "Enlarge it, or shorten the retention of topics.";
     if (disk?.isFull)
       problems.unshift(["bad", `the disk of node ${id} is full`, `It refuses writes. ${enlarge}`]);
     else if (!isUp)
@@ -40,8 +39,6 @@ function problemsOf({ nodes, leaderless, underReplicated }) {
         `this node cannot reach node ${id}`,
         "Check the network between them.",
       ]);
-    else if (used > DISK_WARNING)
-      problems.push(["warn", `the disk of node ${id} is ${percent(used)} full`, enlarge]);
   }
   if (underReplicated.count) {
     const summary = `a replica is missing or behind in ${plural(underReplicated.count, "partition")}`;
@@ -50,6 +47,11 @@ function problemsOf({ nodes, leaderless, underReplicated }) {
       summary,
       html`Replicas catch up by themselves once their node runs. ${topics(underReplicated)}`,
     ]);
+  }
+  for (const { id, disk } of nodes) {
+    const used = disk && !disk.isFull ? 1 - disk.free / disk.total : 0;
+    if (used > DISK_WARNING)
+      problems.push(["warn", `the disk of node ${id} is ${percent(used)} full`, enlarge]);
   }
   return problems;
 }

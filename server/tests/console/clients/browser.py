@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shutil
 from urllib.parse import urlparse
 
@@ -13,6 +14,8 @@ DESKTOP, PHONE = {"width": 1360, "height": 850}, {"width": 390, "height": 800}
 # Other tests keep the machine busy. No test depends on a duration.
 TIMEOUT_MS = 60_000
 expect.set_options(timeout=TIMEOUT_MS)
+# The headline of a single node without problems. The tests do not control how full the disk is.
+HEALTHY = re.compile(r"Healthy: the node is up|Needs attention: the disk of node 1 is [\d.]+% full")
 
 
 class Console:

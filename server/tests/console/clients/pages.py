@@ -4,7 +4,7 @@ import json
 import os
 from urllib.parse import quote
 
-from browser import chromium, console, expect
+from browser import HEALTHY, chromium, console, expect
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from nodes import NODES, TEST, cli, largest_document, until
@@ -103,7 +103,7 @@ def check_pages(ui, health):
 def alone():
     populate()
     with chromium() as browser, console(browser) as ui:
-        check_pages(ui, "Healthy: the node is up")
+        check_pages(ui, HEALTHY)
 
 
 def cluster():

@@ -5,7 +5,7 @@ import http.server
 import socket
 import threading
 
-from browser import PORTS, chromium, console, expect
+from browser import HEALTHY, PORTS, chromium, console, expect
 from nodes import TEST, cli, until
 
 OWN = {"x-millpond-console": "1", "content-type": "application/json"}
@@ -98,7 +98,7 @@ def rights():
         root.open("")
         root.inspect("login")
         log_in(root, "root", "secret")
-        root.sees("Healthy")
+        root.sees(HEALTHY)
         assert not root.page.context.cookies()
         for name in ["public", "secret"]:
             assert status_in(root, "topics/create", {"name": name}) == 200

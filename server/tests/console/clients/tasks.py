@@ -4,7 +4,7 @@ import datetime
 import json
 import zoneinfo
 
-from browser import chromium, console, expect
+from browser import HEALTHY, chromium, console, expect
 from bson import Binary, Decimal128, Int64, ObjectId, encode
 from confluent_kafka import Consumer, Producer, TopicPartition
 from nodes import NODES, TEST, cli, until, values
@@ -212,7 +212,7 @@ def projections_are_built_and_swapped(ui):
 
 def keyboard_reaches_the_pages(ui):
     ui.open("")
-    ui.sees("Healthy")
+    ui.sees(HEALTHY)
     for _ in range(4):
         ui.page.keyboard.press("Tab")
     ui.page.keyboard.press("Enter")
