@@ -2,7 +2,7 @@
 
 use crate::{
     Commit, Coordinator, Part, check_name,
-    offsets::CommitTime,
+    offsets::{CommitTime, key},
     records::{self, Entry},
 };
 use millpond_wire::messages::{CommitOffsets, Position};
@@ -40,15 +40,19 @@ impl CommittedOffset {
 impl Coordinator {
     /// Returns the commit of an offset from another region, which is empty unless that is later
     /// than the group's own. Returns `None` while it cannot be taken over: the group has members
-    /// here, which have positions of their own, or the partition is not known yet.
+    /// here, which have positions of their own; the partition is not known yet; or a later import is
+    /// not applied yet.
     #[must_use]
-    pub fn import(&self, offset: &CommittedOffset) -> Option<Commit> {
+    pub fn import(&mut self, offset: &CommittedOffset) -> Option<Commit> {
         let CommittedOffset { group, position, committed_ms } = offset;
         let part = Part { topic: self.interned(&position.topic), partition: position.partition };
         let known = self.offsets.get(group).and_then(|all| all.get(&part));
-        let is_stale = known.filter(|it| self.is_current(&part, it)).is_some_and(|known| {
-            (known.committed_ms, known.offset) >= (*committed_ms, position.offset)
-        });
+        let known = known.filter(|it| self.is_current(&part, it));
+        let (key, rank) = (key(group, &part), (*committed_ms, position.offset));
+        let is_stale = known.is_some_and(|known| (known.committed_ms, known.offset) >= rank);
+        if !is_stale && self.importing.get(&key).is_some_and(|later| *later > rank) {
+            return None;
+        }
         let mut request = CommitOffsets { group: group.clone(), ..CommitOffsets::default() };
         if !is_stale && check_name("the group", group).is_ok() {
             request.offsets.push(position.clone());
@@ -56,6 +60,10 @@ impl Coordinator {
         let time = CommitTime { at_ms: *committed_ms, expires_ms: None };
         let commit = self.commit_by(time, &request, None);
         let is_possible = is_stale || self.joined_members(group) == 0;
-        (is_possible && commit.reply.failures.is_empty()).then_some(commit)
+        let commit = (is_possible && commit.reply.failures.is_empty()).then_some(commit)?;
+        if !commit.records.is_empty() {
+            self.importing.insert(key, rank);
+        }
+        Some(commit)
     }
 }

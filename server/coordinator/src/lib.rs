@@ -183,6 +183,8 @@ pub struct Coordinator {
     transactions_bytes: usize,
     /// Committer and sequence number of non-member commits that are appended but not yet applied.
     written: BTreeMap<Key, (u64, u64)>,
+    /// Time and offset of the commits from other regions that are appended but not yet applied.
+    importing: BTreeMap<Key, (i64, u64)>,
     /// Estimated memory use of committed and pending offsets, in bytes.
     offsets_bytes: usize,
     /// Memory limit for members and offsets together, in bytes; unlimited by default.

@@ -158,6 +158,10 @@ impl Coordinator {
         {
             self.written.remove(&key);
         }
+        let applied = value.as_ref().map(|value| (value.committed_ms, value.offset));
+        if self.importing.get(&key).is_some_and(|importing| Some(*importing) <= applied) {
+            self.importing.remove(&key);
+        }
         let part = Part { topic: self.interned(&key.topic), partition: key.partition };
         let offsets = self.offsets.entry(key.group.clone()).or_default();
         let added = value.as_ref().map_or(0, offset_bytes);
@@ -251,7 +255,10 @@ impl Coordinator {
         let sequence = if non_member_id == 0 { 0 } else { request.sequence };
         let known = self.offsets.get(&request.group).and_then(|p| p.get(&part));
         // Other regions order the commits by their times, also if this clock is behind.
-        let ahead_ms = known.map(|known| known.committed_ms).filter(|ms| *ms > time.at_ms);
+        let key = key(&request.group, &part);
+        let latest = known.map(|it| (it.committed_ms, it.offset));
+        let latest = latest.max(self.importing.get(&key).copied());
+        let ahead_ms = latest.filter(|it| *it > (time.at_ms, *offset)).map(|(ms, _)| ms);
         let value = Value {
             offset: *offset,
             metadata: metadata.clone(),
@@ -262,7 +269,6 @@ impl Coordinator {
             committed_ms: ahead_ms.map_or(time.at_ms, |ms| ms.saturating_add(1)),
             expires_ms: time.expires_ms,
         };
-        let key = key(&request.group, &part);
         let more =
             offset_bytes(&value).saturating_sub(known.map_or(0, |value| offset_bytes(value)));
         if more > 0 {

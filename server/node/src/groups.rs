@@ -164,7 +164,7 @@ impl<R: Rt> Core<R> {
             handle.wait_applied(&here).await?;
             let mut all = Commit { records: Vec::new(), reply: CommitOffsetsReply::default() };
             for offset in &offsets {
-                match handle.coordinator.borrow().import(offset) {
+                match handle.coordinator.borrow_mut().import(offset) {
                     Some(commit) => all.records.extend(commit.records),
                     None => all.reply.failures.push(<_>::default()),
                 }
