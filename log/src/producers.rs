@@ -64,6 +64,16 @@ pub struct Aborted {
     pub marker: Offset,
 }
 
+impl Aborted {
+    /// Whether a batch has records of this transaction.
+    #[must_use]
+    pub fn contains(&self, batch: &Header) -> bool {
+        batch.is_transactional()
+            && batch.producer_id == self.producer_id
+            && (self.first..self.marker).contains(&Offset(batch.base_offset))
+    }
+}
+
 /// State of a producer in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerView {

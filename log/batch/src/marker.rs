@@ -25,6 +25,14 @@ pub struct Marker {
 }
 
 impl Marker {
+    /// Returns a marker that ends no transaction. It moves a consumer past offsets without records.
+    #[must_use]
+    pub fn filler(now_ms: i64) -> BytesMut {
+        // No client has this id.
+        let batch = Self { commit: true, number: 1 }.batch(i64::MAX, 0, now_ms);
+        batch.expect("a marker is not compressed")
+    }
+
     /// The batch, with base offset 0.
     ///
     /// # Errors

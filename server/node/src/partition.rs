@@ -10,6 +10,7 @@ pub use append::{Pending, Produced};
 pub use lookup::{EpochEnd, FoundOffset, OffsetTarget};
 
 use crate::error::NodeError;
+use millpond_batch::Header;
 use millpond_log::{GroupState, Log, LogError, ReadLimits, ReadOut, UNREPLICATED_TERM, epoch_of};
 use millpond_metadata::catalog::{Replica, TopicSettings};
 use millpond_raft::Driver;
@@ -312,6 +313,35 @@ impl<R: Rt> Partition<R> {
         }
         let limits = ReadLimits { bytes_max, end: end.min(limit) };
         self.log.read(self.group, from, limits).await.map_err(|e| self.failed(e))
+    }
+
+    /// Like [`Partition::read`], but passes over batches without records, which compaction and
+    /// replication between regions leave. kafka-go rewinds at such a batch, and kafkajs stops.
+    ///
+    /// With `committed`, a partition with gaps also passes over aborted batches: a consumer could
+    /// not tell where a transaction ends whose marker is hidden.
+    pub(crate) async fn read_records(
+        &self,
+        mut from: Offset,
+        bytes_max: usize,
+        any_replica: bool,
+        committed: bool,
+    ) -> Result<ReadOut, NodeError> {
+        loop {
+            let mut read = self.read(from, bytes_max, any_replica, committed).await?;
+            let mut aborted = Vec::new();
+            if committed && self.regional.has_gaps() {
+                aborted = self.log.aborted(self.group, from, read.next);
+            }
+            let is_void =
+                |batch: Header| batch.count == 0 || aborted.iter().any(|it| it.contains(&batch));
+            read.batches.retain(|batch| !Header::parse(batch).is_ok_and(is_void));
+            if !read.batches.is_empty() || read.next <= from {
+                return Ok(read);
+            }
+            from = read.next;
+            self.rt().yield_if_needed().await;
+        }
     }
 
     /// Returns where a read from `from` begins, and where it ends at the latest, so that it sees no

@@ -24,6 +24,7 @@ use crate::{
     partition::{CAPACITY_WAIT, Partition, Pending, Produced},
 };
 use bytes::BytesMut;
+use millpond_batch::Header;
 use millpond_log::{Log, LogError};
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass, Term};
 use std::rc::Rc;
@@ -112,9 +113,9 @@ impl<R: Rt> Core<R> {
         if route.collection.is_some() {
             return Outcome::Done(Err(NodeError::CollectionTopicWrite { topic: topic.to_owned() }));
         }
-        if route.stream.is_some() {
-            return Box::pin(self.produce_replicated(topic, &route, partition, batch, synced))
-                .await;
+        // A transaction is never forwarded to another region: its coordinator is in this one.
+        if route.stream.is_some() && !Header::parse(&batch).is_ok_and(|it| it.is_transactional()) {
+            return Box::pin(self.produce_replicated(topic, partition, batch, synced)).await;
         }
         if !place.is_local {
             return Outcome::Done(Err(self.catalog.with_leader_address(
@@ -174,17 +175,14 @@ impl<R: Rt> Core<R> {
     fn append(
         &self,
         partition: &Partition<R>,
-        batch: BytesMut,
-        Checked { header, ended }: Checked,
+        mut batch: BytesMut,
+        Checked { mut header, ended }: Checked,
         synced: bool,
     ) -> Result<Pending, NodeError> {
-        let allowed = if let Some(refusal) = self.regional_refusal(partition) {
-            Err(refusal)
-        } else if header.is_transactional() {
-            partition.check_transaction(&header, ended)
-        } else {
-            Ok(())
-        };
+        let mut allowed = self.admit_to_region(partition, &mut batch, &mut header);
+        if allowed.is_ok() && header.is_transactional() {
+            allowed = partition.check_transaction(&header, ended);
+        }
         let appended = allowed.and_then(|()| partition.append(batch, header, self.record_ms()));
         let pending =
             appended.map_err(|error| self.catalog.with_leader_address(error, partition.group))?;

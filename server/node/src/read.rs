@@ -73,6 +73,7 @@ struct Slice {
     /// Index of the partition within the fetch.
     number: usize,
     group: GroupId,
+    is_collection: bool,
     from: Offset,
     bytes_max: usize,
     any_replica: bool,
@@ -300,6 +301,7 @@ impl<R: Rt> Core<R> {
             let slice = Slice {
                 number,
                 group: part.group,
+                is_collection: part.collection.is_some(),
                 from: part.next,
                 bytes_max: part.bytes_max - part.bytes,
                 any_replica: part.any_replica,
@@ -378,14 +380,13 @@ impl<R: Rt> Core<R> {
         // A position beyond the end is reported even if there is no budget left for records.
         let is_beyond_end = slice.from > partition.state()?.high_watermark;
         if (is_beyond_end || !budget.is_spent()) && read.diverging.is_none() {
-            let out = partition
-                .read(
-                    slice.from,
-                    slice.bytes_max.min(budget.bytes),
-                    slice.any_replica,
-                    slice.committed,
-                )
-                .await;
+            let Slice { from, any_replica, committed, .. } = *slice;
+            let bytes_max = slice.bytes_max.min(budget.bytes);
+            let out = if slice.is_collection {
+                partition.read(from, bytes_max, any_replica, committed).await
+            } else {
+                partition.read_records(from, bytes_max, any_replica, committed).await
+            };
             let out = out.map_err(|error| self.catalog.with_leader_address(error, slice.group))?;
             let (taken, end) = budget.take(&out.batches)?;
             read.next = if taken == out.batches.len() {
@@ -400,7 +401,7 @@ impl<R: Rt> Core<R> {
         (read.start, read.end, read.stable) =
             (state.start_offset, state.high_watermark, state.stable_offset);
         read.awaits_acked = partition.awaits_acked(read.next, slice.committed);
-        if slice.committed && read.next > slice.from {
+        if slice.committed && read.next > slice.from && !partition.regional.has_gaps() {
             read.aborted = partition.log.aborted(slice.group, slice.from, read.next);
         }
         Ok(read)

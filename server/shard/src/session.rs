@@ -157,6 +157,12 @@ impl History {
         self.runs.is_empty()
     }
 
+    /// Returns the earliest of the records.
+    #[must_use]
+    pub fn first_offset(&self) -> Option<Offset> {
+        self.runs.values().map(Run::offset).min()
+    }
+
     /// Whether an attempt has changed a document after it executed `statement`.
     #[must_use]
     pub fn has_passed(&self, statement: u32) -> bool {

@@ -13,6 +13,9 @@ use std::{cell::Cell, fmt};
 
 /// How far ahead of the physical clock a time from a client or a peer is still adopted.
 pub const AHEAD_MS_MAX: i64 = 250;
+/// How far ahead of the physical clock a write is acknowledged without a wait. The rest of
+/// [`AHEAD_MS_MAX`] is left for the difference between clocks.
+pub const UNAWAITED_MS_MAX: i64 = AHEAD_MS_MAX / 2;
 /// How far ahead of the physical clock a time is still waited for. A new leader of a shard is ahead
 /// by up to the length of a ceiling.
 pub const FUTURE_MS_MAX: i64 = 3_000;

@@ -20,8 +20,6 @@ use millpond_runtime::Offset;
 const STEP_BYTES: usize = 48 << 10;
 /// Bytes that a record needs besides its key and value, if it starts a batch. Also fits a marker.
 const FRAMING_BYTES_MAX: usize = HEADER_BYTES + 128;
-/// The producer of the markers that stand for records which are left out. No client has this id.
-const MARKER_PRODUCER: i64 = i64::MAX;
 
 /// The limit of a [`Rewriter`]'s output.
 #[derive(Clone, Copy, Debug)]
@@ -128,8 +126,7 @@ impl Output {
     /// sign that its fetch size is too small.
     fn skip_through(&mut self, at: Position) {
         if at.offset >= self.rewritten.next.0 && self.room() > 0 {
-            let marker = Marker { commit: true, number: 1 }.batch(MARKER_PRODUCER, 0, at.timestamp);
-            self.push_batch(at, marker.expect("a marker is not compressed"));
+            self.push_batch(at, Marker::filler(at.timestamp));
             self.rewritten.next = Offset(at.offset + 1);
         }
     }

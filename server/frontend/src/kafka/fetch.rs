@@ -12,6 +12,7 @@ use crate::{
     fetch_session::{self, Plan, Seq, Session},
 };
 use bytes::Bytes;
+use millpond_batch::{Marker, stamp};
 use millpond_kafka::{
     Request, ResponseBody as _, TopicKey, WireError,
     fetch::{
@@ -32,6 +33,9 @@ use std::{collections::BTreeSet, num::NonZeroU32, rc::Rc};
 
 /// Minimum encoded size of a partition in a request, in bytes.
 const ENCODED_PARTITION_BYTES_MIN: usize = 16;
+/// The first version whose clients get a [`filler`]. kafka-go, which uses version 10, would deliver
+/// it to its application as a record.
+const FILLER_VERSION_MIN: i16 = 11;
 
 /// Estimates the memory of a request's partitions, including those of its session, in bytes.
 pub(super) fn estimate_memory<R: Rt>(conn: &Conn<R>, request: &Request) -> usize {
@@ -205,6 +209,9 @@ pub(super) async fn execute<R: Rt>(
         if is_gone {
             records.clear();
         }
+        if records.is_empty() && version >= FILLER_VERSION_MIN {
+            records.extend(result.and_then(|result| filler(result, &wanted.at)));
+        }
         let failure = result.and_then(|result| result.error.as_ref());
         let behind = result
             .filter(|result| is_same_rack && is_behind(result, &wanted.at))
@@ -257,6 +264,17 @@ pub(super) async fn execute<R: Rt>(
         memory: fetched.memory,
         record_bytes: fetched.bytes,
         returned_early: fetched.returned_early,
+    })
+}
+
+/// Returns a batch that moves a consumer past the offsets without records at the end of a log.
+/// Otherwise the consumer would not reach the high watermark before the next record.
+fn filler(result: &PartitionRead, req: &FetchPartition) -> Option<Bytes> {
+    let last = result.next_offset.0.checked_sub(1)?;
+    (result.error.is_none() && last >= position(req)).then(|| {
+        let mut batch = Marker::filler(0);
+        stamp(&mut batch, last, -1);
+        batch.freeze()
     })
 }
 

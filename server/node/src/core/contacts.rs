@@ -18,6 +18,8 @@ const LEASE_NS: Nanos = 2_000 * MILLISECOND;
 const SUSPECT_NS: Nanos = 2_500 * MILLISECOND;
 /// The silence after which a region counts as unreachable, so that records take a detour.
 const UNREACHABLE_NS: Nanos = 1_500 * MILLISECOND;
+/// How long batches wait for a move of their home before they are refused.
+const HOLD_NS: Nanos = 4_000 * MILLISECOND;
 /// Memory of a core for each of: pages that are unsent, received or relayed; forwarded batches.
 const PAGES_BYTES: usize = 16 << 20;
 
@@ -61,6 +63,8 @@ pub(crate) struct Contacts {
     pub(crate) forwarded: Pool,
     /// The conflicts that this core has recorded.
     pub(crate) conflicts: Cell<u64>,
+    /// A version of the map, and the time until which batches wait for its moves.
+    hold: Cell<(u64, Nanos)>,
     peers: RefCell<BTreeMap<RegionId, Peer>>,
 }
 
@@ -73,8 +77,18 @@ impl Contacts {
             pages: Pool::new(PAGES_BYTES),
             forwarded: Pool::new(PAGES_BYTES),
             conflicts: Cell::new(0),
+            hold: Cell::default(),
             peers: RefCell::default(),
         }
+    }
+
+    /// Whether a batch still waits for a move in this version of the map. The wait blocks the other
+    /// topics of its connection, so all batches together wait at most [`HOLD_NS`].
+    pub(crate) fn may_hold(&self, map_version: u64, now: Nanos) -> bool {
+        if self.hold.get().0 != map_version {
+            self.hold.set((map_version, now + HOLD_NS));
+        }
+        now < self.hold.get().1
     }
 
     /// Begins to track a region, at one of its addresses. Returns false if it is tracked already.

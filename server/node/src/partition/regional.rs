@@ -83,6 +83,14 @@ impl Role {
         self.writer.is_none_or(|writer| writer == self.me) && self.former_home.is_none()
     }
 
+    /// Whether the partition accepts the batches of Kafka's transactions.
+    ///
+    /// Only ended transactions leave a region, so a batch could not wait for a majority. In active
+    /// mode, the coordinator would send its markers to the addressed lane.
+    pub(crate) fn takes_transactions(&self) -> bool {
+        self.mode == Mode::Home && self.writes()
+    }
+
     /// The number of other regions that form a majority with this one.
     pub(crate) fn peers_of_majority(&self) -> usize {
         self.peers.len().div_ceil(2)
@@ -160,6 +168,11 @@ impl Regional {
         self.role.borrow().as_ref().is_some_and(|current| Rc::ptr_eq(current, role))
     }
 
+    /// Whether a failover has skipped offsets of the partition.
+    pub(crate) fn has_gaps(&self) -> bool {
+        self.role.borrow().as_ref().is_some_and(|role| !role.gaps.is_empty())
+    }
+
     pub(crate) fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.policy.borrow())
     }
@@ -177,6 +190,10 @@ impl Regional {
         self.ready_in.set(Some(term));
     }
 
+    pub(crate) fn is_ready(&self, term: Term) -> bool {
+        self.ready_in.get() == Some(term)
+    }
+
     /// Returns why the leader of `term` must not accept a client's write at the moment.
     pub(crate) fn obstacle(
         &self,
@@ -187,7 +204,7 @@ impl Regional {
         match role.as_ref()? {
             role if !role.writes() => Some("its home is moving, or is another region"),
             role if role.mode == Mode::Active => None,
-            _ if self.ready_in.get() != Some(term) => Some("its leader is confirming the home"),
+            _ if !self.is_ready(term) => Some("its leader is confirming the home"),
             _ if !has_lease() => Some("this region has no contact with a majority of the regions"),
             _ => None,
         }

@@ -44,10 +44,14 @@ impl<R: Rt> Partition<R> {
         if self.producer(producer_id)?.is_some_and(ended) {
             return self.wait_high_watermark(self.state()?.end_offset).await;
         }
-        // In a copy, the marker would take an offset that belongs to another region.
         let is_open = self.producer(producer_id)?.is_some_and(|it| it.open.is_some());
-        if self.regional.role().is_some() && !is_open {
-            return self.wait_high_watermark(self.state()?.end_offset).await;
+        if let Some(role) = self.regional.role().filter(|_| !is_open) {
+            // In a copy, the marker would take an offset that belongs to another region.
+            if !role.takes_transactions() {
+                return self.wait_high_watermark(self.state()?.end_offset).await;
+            } else if !self.regional.is_ready(self.serves()?) {
+                return Err(NodeError::LeaderNotReady);
+            }
         }
         let now_ms = self.driver.rt().wall_ms();
         let batch = marker.batch(producer_id as i64, epoch, now_ms).map_err(|e| {

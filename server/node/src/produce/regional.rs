@@ -7,26 +7,32 @@ use super::{FORWARD_OVERHEAD_BYTES, Outcome};
 use crate::{
     core::{Core, append_queues::Checked, partitions::Route},
     error::NodeError,
-    partition::{Partition, Pending},
+    partition::{Partition, Pending, regional::Role},
 };
 use bytes::BytesMut;
 use millpond_batch::{Header, Producer, stamp_producer};
-use millpond_metadata::catalog::regions::{Mode, Stream};
+use millpond_log::LogError;
+use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use millpond_wire::messages::{Code, Failure};
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 use tokio::sync::oneshot;
 
+/// Interval at which a batch looks whether the move of its home has ended.
+const MOVE_POLL: Duration = Duration::from_millis(20);
+
 impl<R: Rt> Core<R> {
-    /// Like [`Core::produce`], for a route with a stream.
+    /// Like [`Core::produce`], for a route with a stream and a batch without a transaction.
     pub(super) async fn produce_replicated(
         self: &Rc<Self>,
         topic: &str,
-        route: &Route<R>,
         addressed: u32,
         mut batch: BytesMut,
         synced: bool,
     ) -> Outcome<R> {
+        let Some(route) = self.route_after_move(topic).await else {
+            return Outcome::Done(Err(NodeError::unknown_partition(topic, addressed)));
+        };
         let me = self.catalog.borrow().regions().me();
         let Some((stream, me)) = route.stream.as_ref().zip(me) else {
             return Outcome::Done(Err(unavailable("its replication has just ended")));
@@ -44,11 +50,17 @@ impl<R: Rt> Core<R> {
         }
         let validated =
             self.validator.validate(&self.rt, self.record_ms(), route.accepts, &mut batch);
-        let header =
-            match validated.await.and_then(|it| separate(stream, addressed, &mut batch, it)) {
-                Ok(header) => header,
-                Err(error) => return Outcome::Done(Err(error)),
-            };
+        // The batches for all lanes end up in one, and a producer has a sequence for each.
+        let header = validated.await.and_then(|header| match stream.lane_of(addressed) {
+            lane @ 1.. if header.is_idempotent() => {
+                restamp(&mut batch, salted(header, lane.into()))
+            }
+            _ => Ok(header),
+        });
+        let header = match header {
+            Ok(header) => header,
+            Err(error) => return Outcome::Done(Err(error)),
+        };
         if writer == me && number == addressed && place.is_local {
             let checked = Checked { header, ended: None };
             return match &place.here {
@@ -69,6 +81,20 @@ impl<R: Rt> Core<R> {
         Outcome::Forwarded(reply_rx)
     }
 
+    /// Returns the route of a topic, after a short wait if its home is moving. Some clients retry a
+    /// refused batch for less time than a move takes; sarama does so for 300 ms.
+    async fn route_after_move(&self, topic: &str) -> Option<Rc<Route<R>>> {
+        loop {
+            let (route, version) =
+                (self.route(topic)?, self.catalog.borrow().regions().map.version);
+            let is_moving = route.stream.as_ref().is_some_and(|it| it.moving_from.is_some());
+            if !is_moving || !self.contacts.may_hold(version, self.rt.mono()) {
+                return Some(route);
+            }
+            self.rt.sleep(MOVE_POLL).await;
+        }
+    }
+
     /// Appends a validated batch to a partition of this core, after all that were forwarded to it.
     pub(crate) async fn append_in_order(
         self: &Rc<Self>,
@@ -83,32 +109,73 @@ impl<R: Rt> Core<R> {
         Outcome::Forwarded(reply_rx)
     }
 
-    /// Returns an error if this region must not append a client's batch to a partition that it leads.
-    pub(super) fn regional_refusal(&self, partition: &Partition<R>) -> Option<NodeError> {
-        partition.regional.role()?;
-        let term = partition.serves().ok()?;
-        partition.regional.obstacle(term, || self.has_region_lease()).map(unavailable)
+    /// Fails if this region must not append a client's batch to a partition that it leads. Gives the
+    /// batch the producer id that applies there. No await may separate this from the append.
+    pub(super) fn admit_to_region(
+        &self,
+        partition: &Partition<R>,
+        batch: &mut BytesMut,
+        header: &mut Header,
+    ) -> Result<(), NodeError> {
+        let Some(role) = partition.regional.role() else { return Ok(()) };
+        let term = partition.serves()?;
+        if header.is_transactional() && !role.takes_transactions() {
+            // The error is final, so the client aborts. A move waits for open transactions.
+            let reason = "a replicated topic takes transactions only in home mode, in its home";
+            let advice = "abort the transaction, and see `millpond region status`";
+            return Err(NodeError::BatchRejected { reason: reason.into(), advice });
+        }
+        if let Some(why) = partition.regional.obstacle(term, || self.has_region_lease()) {
+            return Err(unavailable(why));
+        }
+        if !role.gaps.is_empty() && header.is_idempotent() && !header.is_transactional() {
+            let salted = salted_after_failovers(partition, &role, *header, self.record_ms());
+            *header = restamp(batch, salted)?;
+        }
+        Ok(())
     }
 }
 
-/// Gives a batch a producer id of its own for each addressed lane and for each home, since each of
-/// these has a sequence of its own. The low bits of an id are random.
-fn separate(
-    stream: &Stream,
-    addressed: u32,
-    batch: &mut BytesMut,
+/// Returns the header of an idempotent batch with the producer id that it is appended under.
+///
+/// A failover can lose the end of a sequence, and leaves hidden records in former homes. So a
+/// producer starts anew after each gap, under another id. A retry of a batch from before a gap keeps
+/// the id of that time, and the log then reports the duplicate. In quorum mode no acknowledged batch
+/// is lost, so one that skips a sequence also keeps its id, and the log refuses it.
+fn salted_after_failovers<R: Rt>(
+    Partition { log, group, .. }: &Partition<R>,
+    role: &Role,
     header: Header,
-) -> Result<Header, NodeError> {
-    if header.is_transactional() {
-        let reason = "a topic that is replicated to other regions takes no transactions".into();
-        return Err(NodeError::BatchRejected { reason, advice: "remove transactional.id" });
+    now_ms: i64,
+) -> Header {
+    let salts = role.gaps.iter().rev().map(|gap| gap.end / GAP_OFFSETS_MIN).chain([0]);
+    let newest_first = salts.map(|salt| salted(header, salt));
+    let current = newest_first.clone().next().unwrap_or(header);
+    let known = newest_first.filter(|it| log.producer(*group, it.producer_id).is_some());
+    for (age, candidate) in known.enumerate() {
+        let keeps_id = match log.find_duplicate(*group, &candidate, now_ms) {
+            Ok(Some(offset)) => !role.gaps.iter().any(|gap| gap.contains(&offset.0)),
+            Err(LogError::OutOfOrderSequence { expected, found, .. }) => {
+                role.mode == Mode::Quorum && age == 0 && found > expected
+            }
+            _ => false,
+        };
+        if keeps_id {
+            return candidate;
+        }
     }
-    let salt = (stream.lane_of(addressed) + stream.epoch.saturating_sub(1)) % (1 << 24);
-    if salt == 0 || !header.is_idempotent() {
-        return Ok(header);
-    }
-    let Header { producer_id, producer_epoch: epoch, base_sequence, .. } = header;
-    stamp_producer(batch, Producer { id: producer_id ^ i64::from(salt), epoch, base_sequence });
+    current
+}
+
+/// Derives a producer id with a sequence of its own. The low bits of an id are random.
+fn salted(header: Header, salt: u64) -> Header {
+    Header { producer_id: header.producer_id ^ (salt % (1 << 24)) as i64, ..header }
+}
+
+/// Writes the producer of `header` into a batch, and returns the batch's new header.
+fn restamp(batch: &mut BytesMut, header: Header) -> Result<Header, NodeError> {
+    let Header { producer_id: id, producer_epoch: epoch, base_sequence, .. } = header;
+    stamp_producer(batch, Producer { id, epoch, base_sequence });
     Header::parse(batch).map_err(NodeError::InvalidBatch)
 }
 

@@ -6,7 +6,7 @@
 use super::messages::{Result, caller, unavailable};
 use crate::{core::Core, documents::Written, partition::regional::Role};
 use bytes::Bytes;
-use millpond_batch::{DecompressLimits, Header, Record, records};
+use millpond_batch::{DecompressLimits, Record, records};
 use millpond_bson::{DEPTH_MAX, Document, DocumentBuilder, Timestamp, Value, doc, key};
 use millpond_metadata::{
     catalog::{Namespace, regions::Mode},
@@ -60,9 +60,6 @@ impl<R: Rt> Core<R> {
         role: &Role,
         batch: &Bytes,
     ) -> Result<()> {
-        if Header::parse(batch).map_err(unavailable)?.is_control() {
-            return Ok(());
-        }
         let (mut documents, mut count) = (Vec::new(), 0);
         for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
             let record = record.map_err(unavailable)?;

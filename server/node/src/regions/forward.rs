@@ -63,8 +63,10 @@ impl<R: Rt> Core<R> {
     ) -> Result<Response, Error> {
         if request.membership.is_some() {
             let (home, topic) = (self.catalog.borrow().regions().map.name_of(home), address.topic);
-            let message =
-                format!("a transaction writes to {topic} only in its home region, {home}");
+            let message = format!(
+                "a transaction writes to {topic} only in its home region, {home}, and not in \
+                 quorum mode"
+            );
             let error = QueryError::new(Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION, message);
             return Err(ErrorKind::Failed(error).into());
         }
@@ -74,11 +76,15 @@ impl<R: Rt> Core<R> {
         };
         let reply = self.call_region(home, address.clone().call(PartitionCall::Write(request)));
         let reply = reply.await.map_err(|failure| failed(failure, false))?;
-        let (result, end): (Result<Response, Error>, Offset) =
+        let (mut result, end): (Result<Response, Error>, Offset) =
             reply.decode().map_err(|failure| failed(failure, true))?;
         if result.is_ok() {
             // The write has succeeded whether or not the copy follows in time.
             let _ = self.call_here(address.call(PartitionCall::AwaitMerged(home, end))).await;
+        }
+        if let Ok(Response::Written(written)) = &mut result {
+            // The client's next read would wait for a time of the home's clock, if that is ahead.
+            written.time = written.time.min(self.cluster_time());
         }
         result
     }

@@ -91,6 +91,8 @@ pub(super) struct Pull {
 pub(super) struct Page {
     /// The result of [`pack`]: the batches of a plain topic, or the changes of a collection.
     pub(super) packed: Bytes,
+    /// The log start offset.
+    pub(super) start: Offset,
     pub(super) next: Offset,
     /// For a takeover: whether the region has no further writes of earlier homes.
     pub(super) is_last: bool,
@@ -161,7 +163,7 @@ wire_enum!(PartitionCall {
     4 => AwaitMerged(source, end), 5 => Progress
 });
 wire_struct!(Pull { revision, from, is_takeover });
-wire_struct!(Page { packed, next, is_last });
+wire_struct!(Page { packed, start, next, is_last });
 wire_struct!(Beat { version, suspects, map });
 wire_struct!(Appended { base_offset, duplicate, append_time_ms, start_offset });
 wire_struct!(Progress { revision, lags, current_peers, takeover, problem });

@@ -137,7 +137,7 @@ impl<R: Rt> Core<R> {
     ) -> Result<Appended> {
         let header = millpond_batch::check(&batch).map_err(unavailable)?;
         if header.is_control() || header.is_transactional() {
-            return Err(refused("a replicated topic takes no transactions"));
+            return Err(refused("a transaction cannot be forwarded to another region"));
         }
         let mut outcome =
             self.append_in_order(partition.group, batch[..].into(), header, synced).await;

@@ -62,7 +62,8 @@ pub(super) async fn read<R: Rt>(
         Vec::from_iter(read.batches.into_iter().filter(|it| is_visible(it, &aborted))).encode()
     };
     let (packed, next) = (pack(&core.rt, body).await?, read.next);
-    let body = Page { packed, next, is_last: last.is_some_and(|end| next >= end) }.encode();
+    let is_last = last.is_some_and(|end| next >= end);
+    let body = Page { packed, start: state.start_offset, next, is_last }.encode();
     core.contacts.pages.shrink(&mut permit, body.len().min(PAGE_BYTES));
     Ok(Reply { body, permit: Some(permit) })
 }
@@ -81,13 +82,9 @@ async fn settle<R: Rt>(core: &Core<R>, partition: &Partition<R>, role: &Role) ->
 }
 
 /// Whether a batch has records that a `read_committed` consumer receives.
-fn is_visible(batch: &Bytes, aborted: &[Aborted]) -> bool {
+pub(super) fn is_visible(batch: &Bytes, aborted: &[Aborted]) -> bool {
     Header::parse(batch).is_ok_and(|header| {
-        let contains = |it: &Aborted| {
-            it.producer_id == header.producer_id
-                && (it.first..it.marker).contains(&Offset(header.base_offset))
-        };
-        let is_aborted = header.is_transactional() && aborted.iter().any(contains);
+        let is_aborted = aborted.iter().any(|it| it.contains(&header));
         header.count > 0 && !header.is_control() && !is_aborted
     })
 }

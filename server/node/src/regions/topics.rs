@@ -5,13 +5,14 @@
 
 use super::{
     messages::{Result, unavailable, unpack},
+    source::is_visible,
     worker::Worker,
 };
 use crate::partition::CAPACITY_WAIT;
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, Header, check, strip_producer};
 use millpond_log::{DiskUse, ReadLimits};
-use millpond_metadata::catalog::regions::RegionId;
+use millpond_metadata::catalog::regions::{Mode, RegionId};
 use millpond_runtime::{Offset, Rt};
 use std::ops::Range;
 
@@ -51,13 +52,15 @@ impl<R: Rt> Worker<R> {
         let (page, _memory) = self.pull(source, self.pass_gaps().await?).await?;
         for batch in unpack::<Vec<Bytes>>(&page.packed)? {
             let base = Offset(check(&batch).map_err(unavailable)?.base_offset);
-            let mut batch = BytesMut::from(&batch[..]);
-            // Producers and transactions belong to the region that took the batch.
-            strip_producer(&mut batch);
-            self.append_at(base, Some(batch)).await?;
+            self.append_at(base, Some(BytesMut::from(&batch[..]))).await?;
         }
         self.append_at(page.next, None).await?;
-        self.committed_end().await.map(|_| page.is_last)
+        let start = page.start.min(self.committed_end().await?);
+        // Records that are deleted in the region that writes them are deleted everywhere.
+        if self.role.writer == Some(source) && start > self.partition.state()?.start_offset {
+            self.partition.delete_before(start).await?;
+        }
+        Ok(page.is_last)
     }
 
     /// Moves the end of the log out of a gap, after recording what it has there as conflicts.
@@ -85,7 +88,8 @@ impl<R: Rt> Worker<R> {
             if read.next <= next {
                 return Err(unavailable("its log returned no records"));
             }
-            for batch in &read.batches {
+            let aborted = log.aborted(group, next, read.next);
+            for batch in read.batches.iter().filter(|it| is_visible(it, &aborted)) {
                 self.core.record_unreplicated(&self.role, batch).await?;
             }
             next = read.next;
@@ -112,9 +116,24 @@ impl<R: Rt> Worker<R> {
                 Some(missing) => Some(empty_batch(missing)?),
             };
             let Some(next) = next else { return Ok(()) };
-            let header = Header::parse(&next).map_err(unavailable)?;
-            partition.append_unchanged(next, header, self.core.record_ms(), DiskUse::Normal)?;
+            self.append_copy(next)?;
         }
+    }
+
+    /// Appends a batch. It keeps its producer if this region can become the home and then continue
+    /// the sequence. Transactions belong to the region that took the batch.
+    fn append_copy(&self, mut batch: BytesMut) -> Result<()> {
+        let (partition, now_ms) = (&self.partition, self.core.record_ms());
+        let mut header = Header::parse(&batch).map_err(unavailable)?;
+        let keeps_producer = self.role.mode != Mode::Active
+            && !header.is_transactional()
+            && matches!(partition.log.find_duplicate(partition.group, &header, now_ms), Ok(None));
+        if !keeps_producer {
+            strip_producer(&mut batch);
+            header = Header::parse(&batch).map_err(unavailable)?;
+        }
+        partition.append_unchanged(batch, header, now_ms, DiskUse::Normal)?;
+        Ok(())
     }
 }
 

@@ -25,7 +25,7 @@ use millpond_shard::{
     ballot::Ballots,
     entry::Entry,
     indexes::Phase,
-    time::{AHEAD_MS_MAX, FUTURE_MS_MAX},
+    time::{FUTURE_MS_MAX, UNAWAITED_MS_MAX},
     transaction::{Membership, View},
 };
 use millpond_store::Time;
@@ -177,8 +177,7 @@ impl<'a, R: Rt> Execution<'a, R> {
     /// Waits until every node would adopt `time`, so that writes which follow a response with it get
     /// later times at all shards. A new leader may be that far ahead.
     pub(super) async fn await_clocks(&self, time: CommitTime) {
-        // Half of the tolerance is left for the difference between clocks.
-        let early_ms = time.ms() - self.host.physical_ms() - AHEAD_MS_MAX / 2;
+        let early_ms = time.ms() - self.host.physical_ms() - UNAWAITED_MS_MAX;
         if (1..=FUTURE_MS_MAX).contains(&early_ms) {
             self.rt().sleep(Duration::from_millis(early_ms as u64)).await;
         }

@@ -21,7 +21,7 @@ use millpond_shard::{
     entry::Entry,
     record::{Change, Provenance},
     shipping::{Action, Shipped, Standing, decide, kind_of},
-    time::FUTURE_MS_MAX,
+    time::UNAWAITED_MS_MAX,
     version::{Conflict, Versioned},
 };
 use std::rc::Rc;
@@ -160,9 +160,10 @@ async fn stage<R: Rt>(
         return Err(unavailable("a document is too large for the journal files of this server"));
     }
     let (now, copied) = (shard.now(), change.provenance.as_ref().and_then(|it| it.copied));
+    let latest_ms = shard.host.physical_ms() + UNAWAITED_MS_MAX;
     shard.leader.pending(|pending| {
-        // A copy commits after its original, unless the clock of the author is far ahead.
-        if let Some(original) = copied.filter(|it| it.time.ms() <= now.ms() + FUTURE_MS_MAX) {
+        // A copy commits after its original, unless local writes would then wait for the clock.
+        if let Some(original) = copied.filter(|it| it.time.ms() <= latest_ms) {
             pending.observe(original.time);
         }
         pending.stage(change, replaced.as_ref(), now, Some(memory));

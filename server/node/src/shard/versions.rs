@@ -2,13 +2,13 @@
 
 use super::{
     execution::Execution,
-    failure::{Result, unavailable},
+    failure::{Result, of_log, unavailable},
 };
 use crate::partition::regional::Role;
 use millpond_bson::Document;
 use millpond_metadata::catalog::regions::Mode;
 use millpond_query::{Code, Error};
-use millpond_runtime::Rt;
+use millpond_runtime::{Offset, Rt};
 use millpond_shard::{
     record::{Change, Provenance},
     version::{Stamp, Version, Versioned},
@@ -27,6 +27,27 @@ pub(super) fn check_writable<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
     }
     let obstacle = regional.obstacle(shard.leader.term(), || shard.host.has_lease());
     obstacle.map_or(Ok(()), |why| Err(unavailable(why)))
+}
+
+/// Fails if the record at `offset`, of an earlier attempt of a write, may have become a conflict.
+///
+/// A home keeps its own writes and those that it has taken over. It does not know what the homes
+/// between an older write and itself have decided.
+pub(super) async fn check_recallable<R: Rt>(
+    shard: &Execution<'_, R>,
+    offset: Offset,
+) -> Result<()> {
+    let partition = &shard.partition;
+    let Some(role) = partition.regional.role().filter(|role| role.epoch > 2) else { return Ok(()) };
+    let record = partition.log.read_record(partition.group, offset).await.map_err(of_log)?;
+    let change = record.as_ref().map(Change::decode).transpose().map_err(unavailable)?;
+    let provenance = change.and_then(|it| it.provenance).filter(|it| it.stream == role.stream);
+    if provenance.is_some_and(|it| it.version.stamp.epoch >= role.epoch - 1) {
+        return Ok(());
+    }
+    let message = "the write was executed, but the home has moved twice since then; it is either \
+                   in the collection or in config.conflicts";
+    Err(Error::new(Code::INCOMPLETE_TRANSACTION_HISTORY, message).into())
 }
 
 /// Returns the stamp of a change that is made now.

@@ -146,6 +146,9 @@ impl<'a, R: Rt> Writer<'a, R> {
             }
             let ids = self.statement..self.statement.saturating_add(write.statements.len() as u32);
             self.history = shard.replica.storage().history(transaction, ids).await?;
+            if let Some(first) = self.history.first_offset() {
+                Box::pin(versions::check_recallable(shard, first)).await?;
+            }
         }
         let _capped;
         if self.rules.cap().is_some() {

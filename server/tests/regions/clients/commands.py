@@ -1,6 +1,7 @@
 """The commands of `millpond region`, and the HTTP endpoints, on three regions of one node."""
 
 import json
+import threading
 
 import confluent_kafka as kafka
 from regions import REGIONS, converged, join, until, wait_healthy
@@ -136,6 +137,69 @@ def events_of_a_transaction_reach_the_home_of_their_topic():
     until("both arrive", lambda: sorted(values(asia, "orders")[2:]) == ["eu", "us"])
 
 
+def transactions_run_in_the_home():
+    def begin(region, value, timeout_ms=60_000):
+        settings = {"transactional.id": "teller", "transaction.timeout.ms": timeout_ms}
+        producer = region.producer(**settings)
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        producer.produce("ledger", value)
+        assert producer.flush(60) == 0
+        return producer
+
+    def is_home(region):
+        return region.get("/regionz?topic=ledger")[0] == 200
+
+    def ledger():
+        return [value for _, _, value in converged("ledger", lambda it: it.records("ledger"))]
+
+    eu.cli("topic", "create", "ledger", "--partitions", "1")
+    eu.cli("region", "replicate", "ledger", "--mode", "home")
+    wait_healthy()
+    begin(eu, "aborted").abort_transaction(60)
+    producer, consumer = begin(eu, "committed"), eu.consumer("auditor")
+    position = [kafka.TopicPartition("ledger", 0, 1)]
+    producer.send_offsets_to_transaction(position, consumer.consumer_group_metadata(), 60)
+    producer.commit_transaction(60)
+    moved = asia.consumer("auditor")
+    until("the offset arrives", lambda: moved.committed(position, 30)[0].offset == 1)
+
+    # A switchover waits for an open transaction.
+    producer = begin(eu, "during the move")
+    move = threading.Thread(target=us.cli, args=("region", "switchover", "ledger", "--to", "us"))
+    move.start()
+    until("the move begins", lambda: not is_home(eu))
+    assert not is_home(us)
+    producer.commit_transaction(60)
+    move.join()
+    until("all arrives", lambda: ledger() == ["committed", "during the move"])
+    assert [count for _, count in asia.batches("ledger", 0)] == [1, 1]
+
+    # A transaction that is open at a failover is aborted, and is no conflict.
+    begin(us, "interrupted", timeout_ms=5_000)
+    us.request("kill", us.nodes)
+    until("eu takes over", lambda: is_home(eu))
+    # Consumers reach the end across the gap. They never get a batch without records.
+    until("asia has the gap", lambda: moved.get_watermark_offsets(position[0], 30)[1] >= 10**10)
+    after_last = asia.records("ledger")[-1][1] + 1
+    assert asia.batches("ledger", after_last) == []
+    begin(eu, "after the failover").commit_transaction(60)
+    [(base, count)] = until("the record arrives", lambda: asia.batches("ledger", after_last))
+    assert base >= 10**10 and count == 1
+    us.start()
+    until("us catches up", lambda: ledger()[2:] == ["after the failover"])
+    wait_healthy()
+    assert us.json("region", "conflicts", "list", "ledger") == []
+    us.cli("region", "switchover", "ledger", "--to", "us")
+    begin(us, "after the failback").commit_transaction(60)
+    until("it arrives", lambda: ledger()[3:] == ["after the failback"])
+
+
+def records_that_the_home_deletes_are_deleted_everywhere():
+    us.cli("topic", "trim", "ledger", "--before", str(us.records("ledger")[-1][1]), "--yes")
+    until("asia follows", lambda: values(asia, "ledger") == ["after the failback"])
+
+
 def large_batches_for_another_lane_do_not_deadlock():
     eu.cli("topic", "create", "large", "--partitions", "1")
     eu.cli("region", "replicate", "large", "--mode", "active")
@@ -175,6 +239,8 @@ conflicts_are_resolved()
 lost_record_is_produced_again()
 refused_transaction_takes_no_offset_of_a_copy()
 events_of_a_transaction_reach_the_home_of_their_topic()
+transactions_run_in_the_home()
+records_that_the_home_deletes_are_deleted_everywhere()
 large_batches_for_another_lane_do_not_deadlock()
 regions_are_removed()
 last_region_takes_over_by_force()

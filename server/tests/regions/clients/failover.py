@@ -210,14 +210,12 @@ note("compare")
 stop(writers)
 values = contents()
 assert missing(writers, values) == []
-# A new home does not know the producers of the former one, so it stores a retry again.
 counts = collections.Counter((topic, value) for topic, each in values.items() for value in each)
 repeated = [write for write, count in counts.items() if count > 1]
-assert all(topic != "active" for topic, _ in repeated), repeated
+assert repeated == []
 
 print(
     f"recovery point {recovery_point * 1000:.0f} ms ({len(lost)} writes became conflicts),",
-    f"recovery time {recovery_time:.1f} s, switchover {switchover_time:.1f} s,",
-    f"stored twice of {len(counts)} writes: {repeated}",
+    f"recovery time {recovery_time:.1f} s, switchover {switchover_time:.1f} s",
     file=sys.stderr,
 )

@@ -156,7 +156,7 @@ impl World {
         self.nodes.run_for(Duration::from_millis(500));
         let (state, history) = (self.converge(), self.workload.history.borrow());
         let map = self.map_in(0);
-        self.check_writes(&state, &history, &map);
+        self.check_writes(&state, &history);
         check_offsets(&state, &history, &map);
         for document in state.collection("app.fields") {
             let sum = ids_in(document.view()).iter().sum::<u64>() as i64;
@@ -170,7 +170,7 @@ impl World {
         (self.nodes.history.marks.borrow().clone(), self.nodes.sim.trace_hash())
     }
 
-    fn check_writes(&self, state: &State, history: &History, map: &RegionMap) {
+    fn check_writes(&self, state: &State, history: &History) {
         let (kept, lost) = (state.kept(), state.lost(self.plan().has_rule));
         for (id, write) in &history.writes {
             let subject = write.subject;
@@ -179,13 +179,11 @@ impl World {
                 Mode::Active => subject.content == Content::Lists,
                 Mode::Quorum => false,
             };
-            let has_moved = map.streams[subject.name].epoch > 1;
-            let may_repeat = subject.content == Content::Records && write.is_retried && has_moved;
             for place in places_of(*id, write) {
                 let (count, is_lost) = (*kept.get(&place).unwrap_or(&0), lost.contains(&place));
                 let removal = history.removed.get(&place).copied().unwrap_or(Verdict::Refused);
                 let holds = match (write.verdict, removal) {
-                    _ if count > 1 && !may_repeat => false,
+                    _ if count > 1 => false,
                     (Verdict::Refused, _) => count == 0 && !is_lost,
                     (_, Verdict::Acknowledged(_)) => count == 0,
                     (Verdict::Unknown, _) | (_, Verdict::Unknown) => true,

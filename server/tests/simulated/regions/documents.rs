@@ -47,7 +47,7 @@ fn update(filter: Document, update: Document, upsert: bool) -> Statement {
 }
 
 /// Returns the statement that adds an id to a document.
-fn addition(subject: Subject, key: u32, id: u64) -> Statement {
+pub(super) fn addition(subject: Subject, key: u32, id: u64) -> Statement {
     let change = match (subject.content, id as i64) {
         (Content::Sums, id) => doc! {"$addToSet": {"list": id}, "$inc": {"sum": id}},
         (_, id) => doc! {"$push": {"list": id}},
@@ -77,7 +77,7 @@ impl Client {
         Some(session)
     }
 
-    fn transaction_id(&self, subject: Subject, number: u64) -> Option<TransactionId> {
+    pub(super) fn transaction_id(&self, subject: Subject, number: u64) -> Option<TransactionId> {
         Caller { session: self.session(subject), ..Caller::default() }.transaction_id(number)
     }
 
@@ -101,7 +101,10 @@ impl Client {
                 if outcome.count == 0 { Verdict::Refused } else { self.acknowledged() }
             }
             Some(Err(DocumentError::Unavailable { maybe_applied: false, .. })) => Verdict::Refused,
-            Some(Err(DocumentError::Failed(error))) => panic!("{subject:?}: {error:?}"),
+            Some(Err(DocumentError::Failed(error))) => {
+                assert_eq!(error.code, Code::INCOMPLETE_TRANSACTION_HISTORY, "{subject:?}");
+                Verdict::Unknown
+            }
             _ => Verdict::Unknown,
         }
     }
@@ -119,7 +122,7 @@ impl Client {
             self.back_off().await;
             let client = if subject.mode == Mode::Active { self.clone() } else { self.moved() };
             let verdict = client.write(subject, addition(subject, key, id), retry_id).await;
-            (write.verdict, write.is_retried) = (write.verdict.max(verdict), true);
+            write.verdict = write.verdict.max(verdict);
         }
         self.record(id, write);
     }

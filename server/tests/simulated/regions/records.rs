@@ -109,7 +109,6 @@ impl Client {
             if write.offset.is_some() || producer.is_none() {
                 return self.record(id, write);
             }
-            write.is_retried |= write.verdict == Verdict::Unknown;
             self.back_off().await;
         }
     }

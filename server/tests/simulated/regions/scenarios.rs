@@ -1,17 +1,20 @@
-//! What a lost region and the distance between regions cost, in simulated time.
+//! What a lost region and the distance between regions cost, in simulated time; and retries that
+//! cross a move of the home.
 
 use super::{
     check::places_of,
+    documents::addition,
     plan::{Content, Plan, SUBJECTS, Step, Subject},
-    workload::{Client, Verdict},
+    workload::{Client, SimCore, Verdict},
     world::World,
 };
-use crate::simulated::nodes::CLIENTS;
-use millpond_batch::{Builder, Compression};
+use crate::simulated::{clients::batch, nodes::CLIENTS};
+use millpond_batch::{Builder, Compression, Producer};
 use millpond_bson::{Value, doc};
-use millpond_metadata::catalog::regions::Mode;
+use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};
 use millpond_runtime::Rt;
 use millpond_shard::Statement;
+use millpond_wire::messages::{Code, Failure};
 use std::time::Duration;
 
 /// The bytes of one write of the history, and of the load. They do not compress.
@@ -59,6 +62,30 @@ impl World {
             sum / count as u64
         });
         Duration::from_nanos(timed.unwrap())
+    }
+
+    /// Runs a request of a client in a region until it has a result.
+    fn finish<T: 'static>(
+        &self,
+        region: u8,
+        request: impl AsyncFnOnce(Client) -> T + 'static,
+    ) -> T {
+        let client = self.client(region);
+        self.nodes.sim.block_on(CLIENTS, |_| request(client)).unwrap()
+    }
+
+    /// Waits until the other regions know that `home` accepts the writes of a topic.
+    fn await_home(&self, topic: &str, home: u8) {
+        self.until("the home has moved", || {
+            let streams = (1..3).map(|region| self.map_in(region).streams[topic].clone());
+            let mut homes = streams.map(|it| (it.home, it.moving_from));
+            homes.find(|it| *it != (home, None)).map_or(Ok(()), Err)
+        });
+    }
+
+    fn switch_over(&self, topic: &'static str, to: u8) {
+        self.perform(&Step::Switchover { at: 1, topic: Some(topic), to });
+        self.await_home(topic, to);
     }
 
     fn replicated(plan: &Plan) -> Self {
@@ -127,4 +154,94 @@ fn only_quorum_writes_wait_for_another_region() {
         let expected = near + round_trip * u32::from(subject.mode == Mode::Quorum);
         assert!(far.abs_diff(expected) < round_trip / 40, "{subject:?}");
     }
+}
+
+#[test]
+fn local_writes_do_not_wait_for_the_clock_of_another_region() {
+    let world = World::replicated(&Plan { pause: Duration::from_millis(100), ..Plan::calm(1) });
+    let subject = named("app.active");
+    world.perform(&Step::JumpClocks(0, -2_000));
+    world.spawn(1, |client| async move {
+        client.repeat(None, async || _ = client.insert(subject, LOAD_BYTES).await).await;
+    });
+    // A cluster adopts a jump within ten seconds.
+    world.nodes.run_for(Duration::from_secs(15));
+    let latency = world.latency(subject, LOAD_BYTES, 8);
+    assert!(latency < Duration::from_millis(20), "{latency:?}");
+}
+
+#[test]
+fn next_home_recognises_a_retried_record() {
+    for topic in ["home", "quorum"] {
+        let world = World::replicated(&Plan::calm(1));
+        let send = |base_sequence: i32| {
+            let producer = Some(Producer { id: 1 << 32, epoch: 0, base_sequence });
+            let batch = move || batch(base_sequence as u64, producer);
+            world.until("the record is acknowledged", || {
+                world.finish(2, async move |client| client.send(topic, 0, batch()).await)
+            })
+        };
+        assert_eq!([send(0), send(1)], [0, 1]);
+        world.switch_over(topic, 1);
+        assert_eq!([send(1), send(2)], [1, 2]);
+        world.switch_over(topic, 0);
+        world.converge();
+        world.perform(&Step::Crash(0));
+        world.await_home(topic, 1);
+        let retried = send(2);
+        if topic == "quorum" {
+            let early = batch(4, Some(Producer { id: 1 << 32, epoch: 0, base_sequence: 4 }));
+            let core = world.workload.cores_of(1).remove(0);
+            let refusal = world.finish(1, async move |client| {
+                let produce = async move |core: SimCore| {
+                    let mut outcome = core.produce(topic, 0, early, true, None).await;
+                    outcome.wait().await;
+                    outcome.into_result().map_err(|error| Failure::from(error).code())
+                };
+                client.call(core, produce).await.unwrap().err()
+            });
+            assert_eq!(refusal, Some(Code::OutOfOrderSequence));
+        }
+        let next = send(3);
+        assert!(retried == 2 && next >= GAP_OFFSETS_MIN, "{retried}, {next}");
+        assert_eq!([send(2), send(3), send(4)], [2, next, next + 1]);
+    }
+}
+
+#[test]
+fn switchover_holds_records_instead_of_refusing_them() {
+    let world = World::replicated(&Plan::calm(1));
+    world.perform(&Step::Switchover { at: 1, topic: None, to: 1 });
+    let mut refused = 0;
+    for _ in 0..30 {
+        world.nodes.run_for(Duration::from_millis(100));
+        let verdict = world.finish(2, async |client| client.insert(named("home"), 8).await);
+        refused += u32::from(verdict <= Verdict::Unknown);
+    }
+    assert_eq!(world.map_in(2).streams["home"].home, 1);
+    // A region learns of the beginning of a move a little later than the former home.
+    assert!(refused <= 2, "{refused}");
+}
+
+#[test]
+fn retry_after_a_failback_does_not_acknowledge_a_rejected_write() {
+    let (world, subject) = (World::replicated(&Plan::calm(1)), named("app.quorum"));
+    let attempt = || {
+        world.finish(0, async move |client| {
+            let retry_id = client.transaction_id(subject, 1);
+            client.write(subject, addition(subject, 0, 1), retry_id).await
+        })
+    };
+    world.perform(&Step::Isolate(0));
+    assert_eq!(attempt(), Verdict::Unknown);
+    world.await_home(subject.name, 1);
+    world.perform(&Step::Return);
+    assert!(world.converge().kept().is_empty());
+    world.switch_over(subject.name, 0);
+    world.converge();
+    assert_eq!(attempt(), Verdict::Unknown);
+}
+
+fn named(name: &str) -> Subject {
+    SUBJECTS.into_iter().find(|it| it.name == name).unwrap()
 }

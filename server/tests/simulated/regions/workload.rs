@@ -35,7 +35,6 @@ pub(super) struct Attempted {
     /// The addressed partition, or the `_id`s.
     pub(super) keys: Vec<u32>,
     pub(super) sent: Nanos,
-    pub(super) is_retried: bool,
     pub(super) verdict: Verdict,
     /// The acknowledged offset of a record.
     pub(super) offset: Option<u64>,
@@ -146,8 +145,7 @@ impl Client {
     /// Returns the id of a new write, and its entry for [`Client::record`].
     pub(super) fn begin(&self, subject: Subject, keys: Vec<u32>) -> (u64, Attempted) {
         let (region, sent, verdict) = (self.region, self.rt.mono(), Verdict::Refused);
-        let write =
-            Attempted { subject, region, keys, sent, is_retried: false, verdict, offset: None };
+        let write = Attempted { subject, region, keys, sent, verdict, offset: None };
         (self.workload.marks.value(), write)
     }
 
