@@ -187,6 +187,12 @@ impl<R: Rt> Log<R> {
         g.producers.check(batch, self.log_dir.clock.arrival_ms(now_ms), g.config.producer_expiry_ms)
     }
 
+    /// Prepares the append of a batch that another log has accepted, whatever sequence its producer
+    /// has here. Returns false if the append would still be refused.
+    pub fn adopt_sequence(&self, group: GroupId, batch: &Header) -> bool {
+        self.log_dir.groups.borrow_mut().get_mut(group).is_some_and(|g| g.producers.yield_to(batch))
+    }
+
     /// Appends a validated and admitted entry: a stamped batch with its header, or a Raft entry.
     fn reserve_and_put(
         &self,

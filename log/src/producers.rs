@@ -211,6 +211,20 @@ impl Producers {
         Err(LogError::OutOfOrderSequence { producer_id: id, expected, found })
     }
 
+    /// Forgets the producer of a batch that [`Producers::check`] would not take as new, unless it is
+    /// in a transaction. Returns whether the batch now passes.
+    ///
+    /// Recording the batch replaces the producer's sequence anyway, so replicas and recovery arrive
+    /// at the same state.
+    pub(crate) fn yield_to(&mut self, header: &Header) -> bool {
+        let passes = |this: &Self| matches!(this.check(header, UNKNOWN_MS, 0), Ok(None));
+        if !passes(self) && self.by_id.get(&header.producer_id).is_some_and(|it| it.open.is_none())
+        {
+            self.by_id.remove(&header.producer_id);
+        }
+        passes(self)
+    }
+
     /// Fails if no further transaction may begin.
     fn check_capacity(&self) -> Result<(), LogError> {
         let full = |what, used: usize, bound: usize| {

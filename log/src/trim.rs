@@ -13,6 +13,10 @@ use crate::{
 use bytes::BufMut;
 use millpond_runtime::{GroupId, Offset, Rt};
 
+/// Grace period for reads from the previous log start offset. See
+/// [`crate::group::Group::readable_from`].
+const FORMER_START_MS: i64 = 5 * 1000;
+
 impl<R: Rt> Log<R> {
     /// Advances the log start offset to `before`, at most to the high watermark. Never moves it
     /// back. Fails for a collection, whose log must suffice to rebuild its store.
@@ -25,6 +29,13 @@ impl<R: Rt> Log<R> {
             g.former_start = None;
         }
         self.log_dir.trim(group, before, Class::Control)
+    }
+
+    /// Advances the log start offset of a plain topic as retention does: for a few seconds, reads
+    /// of the removed offsets continue at the new start.
+    pub fn expire(&self, group: GroupId, before: Offset) -> Result<()> {
+        assert!(!self.is_collection(group), "the log of a collection is never trimmed");
+        self.log_dir.expire(group, before)
     }
 
     /// Sets the clock for retention and compaction, and selects the groups that this node applies
@@ -44,6 +55,17 @@ impl<R: Rt> Log<R> {
 }
 
 impl<R: Rt> LogDir<R> {
+    /// Implements [`Log::expire`].
+    pub(crate) fn expire(&self, group: GroupId, before: Offset) -> Result<()> {
+        let until_ms = self.rt.wall_ms().saturating_add(FORMER_START_MS);
+        let former = self.groups.borrow().get(group).map(|g| (g.start_offset, until_ms));
+        self.trim(group, before, Class::Reclaim)?;
+        if let Some(g) = self.groups.borrow_mut().get_mut(group) {
+            g.former_start = former;
+        }
+        Ok(())
+    }
+
     /// Trims like [`Log::trim`]. `class` selects the journal reserve that the frame may use.
     pub(crate) fn trim(&self, group: GroupId, before: Offset, class: Class) -> Result<Lsn> {
         let (before, flushed) = {

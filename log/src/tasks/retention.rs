@@ -6,7 +6,6 @@ use crate::{
     config::GroupConfig,
     deadlines::NEVER,
     error::Result,
-    journal::layout::Class,
     log_dir::LogDir,
     retention::{LogSummary, RETRY_MS, decide, future_segments, late_ms},
     types::Part,
@@ -14,9 +13,6 @@ use crate::{
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
 
-/// Grace period for reads from the previous log start offset. See
-/// [`crate::group::Group::readable_from`].
-const FORMER_START_MS: i64 = 5 * 1000;
 /// Maximum interval between checks on a follower.
 const FOLLOWER_CHECK_MS: i64 = 60 * 1000;
 /// Interval between checks while the clock is not trusted.
@@ -122,15 +118,7 @@ async fn retain<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now: Now) -> Result<
         decision.start
     };
     if let Some(start) = start {
-        let former = log_dir
-            .groups
-            .borrow()
-            .get(group)
-            .map(|g| (g.start_offset, log_dir.rt.wall_ms().saturating_add(FORMER_START_MS)));
-        log_dir.trim(group, start, Class::Reclaim)?;
-        if let Some(g) = log_dir.groups.borrow_mut().get_mut(group) {
-            g.former_start = former;
-        }
+        log_dir.expire(group, start)?;
     }
     Ok(())
 }

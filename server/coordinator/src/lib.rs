@@ -183,7 +183,8 @@ pub struct Coordinator {
     transactions_bytes: usize,
     /// Committer and sequence number of non-member commits that are appended but not yet applied.
     written: BTreeMap<Key, (u64, u64)>,
-    /// Time and offset of the commits from other regions that are appended but not yet applied.
+    /// Time and offset of the commits from other regions that are decided but not yet applied.
+    /// After a failed append, the repeated import or the next commit removes the entry.
     importing: BTreeMap<Key, (i64, u64)>,
     /// Estimated memory use of committed and pending offsets, in bytes.
     offsets_bytes: usize,

@@ -11,7 +11,9 @@ pub use lookup::{EpochEnd, FoundOffset, OffsetTarget};
 
 use crate::error::NodeError;
 use millpond_batch::Header;
-use millpond_log::{GroupState, Log, LogError, ReadLimits, ReadOut, UNREPLICATED_TERM, epoch_of};
+use millpond_log::{
+    Aborted, GroupState, Log, LogError, ReadLimits, ReadOut, UNREPLICATED_TERM, epoch_of,
+};
 use millpond_metadata::catalog::{Replica, TopicSettings};
 use millpond_raft::Driver;
 use millpond_runtime::{GroupId, Nanos, NodeId, Offset, Rt, Term, rt::timeout};
@@ -315,11 +317,11 @@ impl<R: Rt> Partition<R> {
         self.log.read(self.group, from, limits).await.map_err(|e| self.failed(e))
     }
 
-    /// Like [`Partition::read`], but passes over batches without records, which compaction and
-    /// replication between regions leave. kafka-go rewinds at such a batch, and kafkajs stops.
+    /// Like [`Partition::read`], but passes over the batches without records that replication
+    /// between regions leaves. kafka-go rewinds at such a batch, and kafkajs stops.
     ///
-    /// With `committed`, a partition with gaps also passes over aborted batches: a consumer could
-    /// not tell where a transaction ends whose marker is hidden.
+    /// With `committed`, it also passes over the aborted transactions that
+    /// [`Partition::aborted`] leaves out.
     pub(crate) async fn read_records(
         &self,
         mut from: Offset,
@@ -332,6 +334,7 @@ impl<R: Rt> Partition<R> {
             let mut aborted = Vec::new();
             if committed && self.regional.has_gaps() {
                 aborted = self.log.aborted(self.group, from, read.next);
+                aborted.retain(|it| self.regional.hides(it.marker));
             }
             let is_void =
                 |batch: Header| batch.count == 0 || aborted.iter().any(|it| it.contains(&batch));
@@ -344,9 +347,17 @@ impl<R: Rt> Partition<R> {
         }
     }
 
+    /// Returns the aborted transactions that a consumer of `from..end` must skip. It could not tell
+    /// where one ends whose marker a gap hides, so these are left out.
+    pub(crate) fn aborted(&self, from: Offset, end: Offset) -> Vec<Aborted> {
+        let mut all = self.log.aborted(self.group, from, end);
+        all.retain(|it| !self.regional.hides(it.marker));
+        all
+    }
+
     /// Returns where a read from `from` begins, and where it ends at the latest, so that it sees no
     /// record that a failover between regions has skipped. The last offset of a gap belongs to an
-    /// empty batch, which moves the reader on.
+    /// empty batch, so a read of that returns the offset after the gap.
     fn skip_gap(&self, from: Offset) -> (Offset, Offset) {
         match self.regional.role().and_then(|role| role.next_gap(from)) {
             Some(gap) if gap.contains(&from) => (Offset(gap.end.0 - 1), gap.end),

@@ -179,7 +179,7 @@ impl<R: Rt> Core<R> {
         Checked { mut header, ended }: Checked,
         synced: bool,
     ) -> Result<Pending, NodeError> {
-        let mut allowed = self.admit_to_region(partition, &mut batch, &mut header);
+        let mut allowed = self.prepare_for_region(partition, &mut batch, &mut header);
         if allowed.is_ok() && header.is_transactional() {
             allowed = partition.check_transaction(&header, ended);
         }

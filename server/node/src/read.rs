@@ -401,8 +401,8 @@ impl<R: Rt> Core<R> {
         (read.start, read.end, read.stable) =
             (state.start_offset, state.high_watermark, state.stable_offset);
         read.awaits_acked = partition.awaits_acked(read.next, slice.committed);
-        if slice.committed && read.next > slice.from && !partition.regional.has_gaps() {
-            read.aborted = partition.log.aborted(slice.group, slice.from, read.next);
+        if slice.committed && read.next > slice.from {
+            read.aborted = partition.aborted(slice.from, read.next);
         }
         Ok(read)
     }

@@ -3,7 +3,7 @@
 use crate::{core::Core, error::NodeError, partition::VISIBLE_WAIT};
 use millpond_log::LogError;
 use millpond_runtime::{Offset, Rt};
-use millpond_wire::messages::{DeleteRecords, DeleteRecordsReply, Kind};
+use millpond_wire::messages::{Code, DeleteRecords, DeleteRecordsReply, Failure, Kind};
 use std::rc::Rc;
 
 impl<R: Rt> Core<R> {
@@ -45,6 +45,13 @@ impl<R: Rt> Core<R> {
         }
         let delete = move |core: Rc<Self>| async move {
             let partition = core.partition(group).ok_or(LogError::UnknownGroup { group })?;
+            if partition.regional.role().is_some_and(|role| !role.writes()) {
+                // The other regions would follow, once this one has become the home.
+                let message = "another region writes to this partition, or its home is moving";
+                let advice = "delete the records in that region; all others follow it";
+                let failure = Failure::new(Code::BadRequest, message, advice);
+                return Err(NodeError::Forwarded(Box::new(failure)));
+            }
             if let Some(end) = partition.acknowledged_ahead() {
                 partition
                     .wait_visible(end.min(before), core.rt.mono() + VISIBLE_WAIT.as_nanos() as u64)

@@ -14,7 +14,7 @@
 //! - [`plan`]: the regions and the faults of a seed
 //! - [`world`]: the nodes, the commands of the operator, and fault injection
 //! - [`workload`]: what the clients share, and what they saw
-//! - [`records`], [`documents`]: the clients
+//! - [`records`], [`transactions`], [`documents`]: the clients
 //! - [`check`]: the final invariants
 //! - [`scenarios`]: recovery point, recovery time and latency
 
@@ -23,6 +23,7 @@ mod documents;
 mod plan;
 mod records;
 mod scenarios;
+mod transactions;
 mod workload;
 mod world;
 
@@ -53,6 +54,7 @@ const REQUIRED_MARKS: &[&str] = &[
     "regions cut off",
     "runs with moves and no lost region",
     "transactions",
+    "transactions of producers",
     "unreplicated changes",
     "unreplicated records",
 ];

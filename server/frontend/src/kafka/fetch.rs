@@ -33,9 +33,9 @@ use std::{collections::BTreeSet, num::NonZeroU32, rc::Rc};
 
 /// Minimum encoded size of a partition in a request, in bytes.
 const ENCODED_PARTITION_BYTES_MIN: usize = 16;
-/// The first version whose clients get a [`filler`]. kafka-go, which uses version 10, would deliver
-/// it to its application as a record.
-const FILLER_VERSION_MIN: i16 = 11;
+/// The first version whose clients all skip transaction markers. kafka-go, which uses version 10,
+/// delivers them to its application as records.
+const MARKER_VERSION_MIN: i16 = 11;
 
 /// Estimates the memory of a request's partitions, including those of its session, in bytes.
 pub(super) fn estimate_memory<R: Rt>(conn: &Conn<R>, request: &Request) -> usize {
@@ -209,9 +209,6 @@ pub(super) async fn execute<R: Rt>(
         if is_gone {
             records.clear();
         }
-        if records.is_empty() && version >= FILLER_VERSION_MIN {
-            records.extend(result.and_then(|result| filler(result, &wanted.at)));
-        }
         let failure = result.and_then(|result| result.error.as_ref());
         let behind = result
             .filter(|result| is_same_rack && is_behind(result, &wanted.at))
@@ -220,7 +217,7 @@ pub(super) async fn execute<R: Rt>(
         let (start, end) = result
             .filter(|_| failure.is_none())
             .map_or((-1, -1), |r| (r.start_offset.0 as i64, r.high_watermark.0 as i64));
-        FetchedPartition {
+        let mut read = FetchedPartition {
             partition_index: wanted.at.partition,
             error_code,
             high_watermark: end,
@@ -233,7 +230,13 @@ pub(super) async fn execute<R: Rt>(
             aborted_transactions: (req.isolation_level != 0).then(|| aborted(result)),
             preferred_read_replica: preferred.map_or(-1, |node| broker_id(node.0)),
             records,
+        };
+        let next = result.map(|result| result.next_offset).filter(|_| error_code == codes::NONE);
+        if let Some(next) = next.filter(|it| read.records.is_empty() && it.0 > position(&wanted.at))
+        {
+            pass_empty_offsets(&mut read, &wanted.at, next, version);
         }
+        read
     };
     let mut topics: Vec<FetchedTopic> = Vec::new();
     for one in wanted {
@@ -267,15 +270,23 @@ pub(super) async fn execute<R: Rt>(
     })
 }
 
-/// Returns a batch that moves a consumer past the offsets without records at the end of a log.
-/// Otherwise the consumer would not reach the high watermark before the next record.
-fn filler(result: &PartitionRead, req: &FetchPartition) -> Option<Bytes> {
-    let last = result.next_offset.0.checked_sub(1)?;
-    (result.error.is_none() && last >= position(req)).then(|| {
-        let mut batch = Marker::filler(0);
-        stamp(&mut batch, last, -1);
-        batch.freeze()
-    })
+/// Lets a consumer reach the end of a log whose offsets before `next` have no records.
+///
+/// A transaction marker moves it there. For a client that may not skip one, the log instead appears
+/// to end at its position.
+fn pass_empty_offsets(
+    read: &mut FetchedPartition,
+    at: &FetchPartition,
+    next: Offset,
+    version: i16,
+) {
+    if version >= MARKER_VERSION_MIN {
+        let mut marker = Marker::filler(0);
+        stamp(&mut marker, next.0 - 1, -1);
+        read.records.push(marker.freeze());
+    } else if next.0 as i64 >= read.high_watermark {
+        (read.high_watermark, read.last_stable_offset) = (at.fetch_offset, at.fetch_offset);
+    }
 }
 
 fn diverging(end: partition::EpochEnd) -> EpochEnd {

@@ -34,6 +34,15 @@ pub(crate) async fn try_join_all<T, E>(
     }
 }
 
+/// Runs `futures` until one returns true, or all have ended. That cancels the others.
+pub(crate) async fn run_until_true(
+    rt: &impl Rt,
+    futures: impl IntoIterator<Item = impl Future<Output = bool>>,
+) {
+    let futures = futures.into_iter().map(|it| async { if it.await { Err(()) } else { Ok(()) } });
+    let _ = try_join_all(rt, futures).await;
+}
+
 /// Removes the next future that is ready, and returns its index and its output.
 ///
 /// When one future yields, the task yields, and continues with the following future. Otherwise the

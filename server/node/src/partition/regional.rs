@@ -173,6 +173,11 @@ impl Regional {
         self.role.borrow().as_ref().is_some_and(|role| !role.gaps.is_empty())
     }
 
+    /// Whether a failover has skipped this offset.
+    pub(crate) fn hides(&self, offset: Offset) -> bool {
+        self.role.borrow().iter().flat_map(|role| &role.gaps).any(|gap| gap.contains(&offset.0))
+    }
+
     pub(crate) fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.policy.borrow())
     }

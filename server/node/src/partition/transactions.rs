@@ -12,6 +12,12 @@ impl<R: Rt> Partition<R> {
         Ok(i64::try_from(id).ok().and_then(|id| self.log.producer(self.group, id)))
     }
 
+    /// Whether a marker is still to be appended. The last stable offset does not show that once
+    /// the transaction's records are deleted.
+    pub(crate) fn has_open_transaction(&self) -> bool {
+        self.log.producers(self.group).iter().any(|(_, it)| it.open.is_some())
+    }
+
     /// Checks that a transactional batch may be appended: its transaction is open here, or none has
     /// ended since the coordinator verified it.
     ///
@@ -48,6 +54,8 @@ impl<R: Rt> Partition<R> {
         if let Some(role) = self.regional.role().filter(|_| !is_open) {
             // In a copy, the marker would take an offset that belongs to another region.
             if !role.takes_transactions() {
+                // A newer leader could have the transaction's records.
+                self.confirm().await?;
                 return self.wait_high_watermark(self.state()?.end_offset).await;
             } else if !self.regional.is_ready(self.serves()?) {
                 return Err(NodeError::LeaderNotReady);

@@ -111,7 +111,7 @@ impl<R: Rt> Core<R> {
 
     /// Fails if this region must not append a client's batch to a partition that it leads. Gives the
     /// batch the producer id that applies there. No await may separate this from the append.
-    pub(super) fn admit_to_region(
+    pub(super) fn prepare_for_region(
         &self,
         partition: &Partition<R>,
         batch: &mut BytesMut,
@@ -143,7 +143,7 @@ impl<R: Rt> Core<R> {
 /// the id of that time, and the log then reports the duplicate. In quorum mode no acknowledged batch
 /// is lost, so one that skips a sequence also keeps its id, and the log refuses it.
 fn salted_after_failovers<R: Rt>(
-    Partition { log, group, .. }: &Partition<R>,
+    Partition { log, group, regional, .. }: &Partition<R>,
     role: &Role,
     header: Header,
     now_ms: i64,
@@ -152,12 +152,14 @@ fn salted_after_failovers<R: Rt>(
     let newest_first = salts.map(|salt| salted(header, salt));
     let current = newest_first.clone().next().unwrap_or(header);
     let known = newest_first.filter(|it| log.producer(*group, it.producer_id).is_some());
-    for (age, candidate) in known.enumerate() {
+    for (rank, candidate) in known.enumerate() {
         let keeps_id = match log.find_duplicate(*group, &candidate, now_ms) {
-            Ok(Some(offset)) => !role.gaps.iter().any(|gap| gap.contains(&offset.0)),
+            Ok(Some(offset)) => !regional.hides(offset),
             Err(LogError::OutOfOrderSequence { expected, found, .. }) => {
-                role.mode == Mode::Quorum && age == 0 && found > expected
+                // Only the last id that the producer has used shows what comes next.
+                role.mode == Mode::Quorum && rank == 0 && found > expected
             }
+            Err(LogError::ProducerFenced { .. } | LogError::DuplicateForgotten { .. }) => true,
             _ => false,
         };
         if keeps_id {

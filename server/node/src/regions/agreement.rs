@@ -1,7 +1,7 @@
 //! Proposes the next version of the region map: the proposer of Paxos. Any core can be one.
 
 use super::messages::{Call, Reply, Result, caller, refused, unavailable};
-use crate::{core::Core, documents::concurrent::try_join_all};
+use crate::{core::Core, documents::concurrent::run_until_true};
 use bytes::Bytes;
 use millpond_metadata::catalog::regions::{
     self, Ballot, Edit, RegionId, RegionMap, Regions, Step, Vote,
@@ -91,11 +91,11 @@ impl<R: Rt> Core<R> {
                 self.call_region(*voter, Call::Vote(encoded.clone())).await.and_then(state_of);
             let mut states = states.borrow_mut();
             states.extend(state.ok().filter(|it| it.map.id == vote.base.id));
-            if has_majority(&states) || states.iter().any(is_later) { Err(()) } else { Ok(()) }
+            has_majority(&states) || states.iter().any(is_later)
         };
-        // `ask` fails only to cancel the others, and the states show the outcome.
-        let _ =
-            timeout(&self.rt, ROUND_TIMEOUT, try_join_all(&self.rt, voters.iter().map(ask))).await;
+        // The states show the outcome, also after a timeout.
+        let _ = timeout(&self.rt, ROUND_TIMEOUT, run_until_true(&self.rt, voters.iter().map(ask)))
+            .await;
         let mut states = states.take();
         *round = states.iter().map(|it| it.promised.round).fold(*round, u64::max);
         if let Some(later) = states.iter().find(|it| is_later(it)) {

@@ -62,7 +62,10 @@ pub(super) async fn read<R: Rt>(
         Vec::from_iter(read.batches.into_iter().filter(|it| is_visible(it, &aborted))).encode()
     };
     let (packed, next) = (pack(&core.rt, body).await?, read.next);
-    let is_last = last.is_some_and(|end| next >= end);
+    let is_last = last.is_some_and(|end| next >= end) && !may_grow(partition, role, next)?;
+    if is_takeover && !is_last && next <= from && partition.has_open_transaction() {
+        return Err(unavailable("a producer's transaction is still open in the former home"));
+    }
     let body = Page { packed, start: state.start_offset, next, is_last }.encode();
     core.contacts.pages.shrink(&mut permit, body.len().min(PAGE_BYTES));
     Ok(Reply { body, permit: Some(permit) })
@@ -79,6 +82,14 @@ async fn settle<R: Rt>(core: &Core<R>, partition: &Partition<R>, role: &Role) ->
     partition.wait_high_watermark(end).await?;
     partition.confirm_in(term).await?;
     Ok(role.next_gap(end).map_or(end, |gap| gap.start.min(end)))
+}
+
+/// Whether a plain topic's log has or will get offsets from `next` on that no gap hides. After
+/// [`settle`], these can only be the markers of transactions.
+fn may_grow<R: Rt>(partition: &Partition<R>, role: &Role, next: Offset) -> Result<bool> {
+    let end = partition.state()?.end_offset;
+    let is_in_gap = role.next_gap(end).is_some_and(|gap| gap.contains(&end));
+    Ok(!role.is_collection && !is_in_gap && (next < end || partition.has_open_transaction()))
 }
 
 /// Whether a batch has records that a `read_committed` consumer receives.

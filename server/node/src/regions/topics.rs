@@ -58,7 +58,7 @@ impl<R: Rt> Worker<R> {
         let start = page.start.min(self.committed_end().await?);
         // Records that are deleted in the region that writes them are deleted everywhere.
         if self.role.writer == Some(source) && start > self.partition.state()?.start_offset {
-            self.partition.delete_before(start).await?;
+            self.partition.log.expire(self.partition.group, start).map_err(unavailable)?;
         }
         Ok(page.is_last)
     }
@@ -71,7 +71,7 @@ impl<R: Rt> Worker<R> {
             let Some(gap) = self.role.next_gap(end).filter(|gap| gap.contains(&end)) else {
                 return Ok(end);
             };
-            if self.partition.state()?.stable_offset < end {
+            if self.partition.has_open_transaction() {
                 return Err(unavailable("a transaction is still open"));
             }
             self.record_skipped(gap.start..end).await?;
@@ -127,7 +127,7 @@ impl<R: Rt> Worker<R> {
         let mut header = Header::parse(&batch).map_err(unavailable)?;
         let keeps_producer = self.role.mode != Mode::Active
             && !header.is_transactional()
-            && matches!(partition.log.find_duplicate(partition.group, &header, now_ms), Ok(None));
+            && partition.log.adopt_sequence(partition.group, &header);
         if !keeps_producer {
             strip_producer(&mut batch);
             header = Header::parse(&batch).map_err(unavailable)?;

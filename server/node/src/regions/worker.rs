@@ -3,7 +3,7 @@
 use super::messages::{Address, Page, PartitionCall, Pull, Reply, Result, unavailable};
 use crate::{
     core::Core,
-    documents::concurrent::try_join_all,
+    documents::concurrent::run_until_true,
     partition::{
         Partition,
         regional::{FormerHome, Role, Takeover},
@@ -96,12 +96,10 @@ impl<R: Rt> Worker<R> {
         let drain_until_enough = async |source: &RegionId| {
             drain(*source).await;
             drained.borrow_mut().insert(*source);
-            if suffices() { Err(()) } else { Ok(()) }
+            suffices()
         };
         if !suffices() {
-            // The error only cancels the others.
-            let _ =
-                try_join_all(&self.core.rt, self.role.peers.iter().map(drain_until_enough)).await;
+            run_until_true(&self.core.rt, self.role.peers.iter().map(drain_until_enough)).await;
         }
         let end = self.persist(async || self.committed_end().await).await;
         if self.is_current() && suffices() {

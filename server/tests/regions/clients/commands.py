@@ -169,11 +169,12 @@ def transactions_run_in_the_home():
     move = threading.Thread(target=us.cli, args=("region", "switchover", "ledger", "--to", "us"))
     move.start()
     until("the move begins", lambda: not is_home(eu))
+    until("it is reported", lambda: "is still open" in us.run("region", "status").stdout)
     assert not is_home(us)
     producer.commit_transaction(60)
     move.join()
     until("all arrives", lambda: ledger() == ["committed", "during the move"])
-    assert [count for _, count in asia.batches("ledger", 0)] == [1, 1]
+    assert [count for _, count in asia.batches("ledger", 0)[1]] == [1, 1]
 
     # A transaction that is open at a failover is aborted, and is no conflict.
     begin(us, "interrupted", timeout_ms=5_000)
@@ -182,9 +183,9 @@ def transactions_run_in_the_home():
     # Consumers reach the end across the gap. They never get a batch without records.
     until("asia has the gap", lambda: moved.get_watermark_offsets(position[0], 30)[1] >= 10**10)
     after_last = asia.records("ledger")[-1][1] + 1
-    assert asia.batches("ledger", after_last) == []
+    assert asia.batches("ledger", after_last) == (after_last, [])
     begin(eu, "after the failover").commit_transaction(60)
-    [(base, count)] = until("the record arrives", lambda: asia.batches("ledger", after_last))
+    [(base, count)] = until("the record arrives", lambda: asia.batches("ledger", after_last)[1])
     assert base >= 10**10 and count == 1
     us.start()
     until("us catches up", lambda: ledger()[2:] == ["after the failover"])
@@ -196,7 +197,9 @@ def transactions_run_in_the_home():
 
 
 def records_that_the_home_deletes_are_deleted_everywhere():
-    us.cli("topic", "trim", "ledger", "--before", str(us.records("ledger")[-1][1]), "--yes")
+    trim = ["topic", "trim", "ledger", "--before", str(us.records("ledger")[-1][1]), "--yes"]
+    asia.refuses("another region writes", *trim)
+    us.cli(*trim)
     until("asia follows", lambda: values(asia, "ledger") == ["after the failback"])
 
 

@@ -99,21 +99,21 @@ class Region:
         return sorted(found)
 
     def batches(self, topic, offset):
-        """Fetches partition 0 from the first node with version 4, without a wait. Returns the base
-        offset and the number of records of each batch."""
+        """Fetches partition 0 from the first node with version 4, without a wait. Returns the high
+        watermark, and the base offset and the number of records of each batch."""
         name = struct.pack(">h", len(topic)) + topic.encode()
         request = struct.pack(">hhih iiiib i", 1, 4, 0, -1, -1, 0, 0, 1 << 20, 0, 1) + name
         request += struct.pack(">iiqi", 1, 0, offset, 1 << 20)
         with socket.create_connection(self.servers.split(",")[0].split(":")) as connection:
             connection.sendall(struct.pack(">i", len(request)) + request)
             stream = connection.makefile("rb")
-            rest = stream.read(int.from_bytes(stream.read(4), "big"))[12 + len(name) + 34 :]
-        found = []
+            rest = stream.read(int.from_bytes(stream.read(4), "big"))[12 + len(name) + 10 :]
+        end, rest, found = int.from_bytes(rest[:8], "big"), rest[24:], []
         while rest:
             base, length, count = struct.unpack_from(">qi45xi", rest)
             found.append((base, count))
             rest = rest[12 + length :]
-        return found
+        return end, found
 
     def documents(self, collection):
         return list(self.mongo.shop[collection].find(sort=[("_id", 1)]))

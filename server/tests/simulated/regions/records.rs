@@ -48,7 +48,7 @@ pub(super) fn parts_at(core: &SimCore) -> Vec<Part> {
     topics.flat_map(|it| parts(it.name)).collect()
 }
 
-/// Reads partitions from a node's own replicas. Returns nothing if the node does not respond.
+/// Reads committed records from a node's own replicas. Returns nothing if the node does not respond.
 pub(super) async fn fetch(
     rt: &SimRt,
     at: SocketAddr,
@@ -62,7 +62,13 @@ pub(super) async fn fetch(
         ..FetchPartition::default()
     };
     let partitions = positions.iter().map(partition).collect();
-    let request = Fetch { partitions, bytes_max: 8 << 20, any_replica: true, ..Fetch::default() };
+    let request = Fetch {
+        partitions,
+        bytes_max: 8 << 20,
+        any_replica: true,
+        committed: true,
+        ..Fetch::default()
+    };
     let Ok((reply, mut payload)) = call::<FetchReply>(rt, at, Kind::Fetch, &request, &[]).await
     else {
         return Vec::new();
@@ -71,7 +77,13 @@ pub(super) async fn fetch(
     for (fetched, (_, from)) in reply.partitions.into_iter().zip(positions) {
         let (batches, mut found) = (payload.split_to(fetched.len as usize).freeze(), Vec::new());
         for split in millpond_batch::split(&batches) {
-            let batch = batches.slice_ref(split.unwrap().1);
+            let (header, batch) = split.unwrap();
+            // A producer has only one transaction.
+            let mut aborted = fetched.aborted.iter().map(|it| it.producer_id as i64);
+            if header.is_control() || aborted.any(|id| id == header.producer_id) {
+                continue;
+            }
+            let batch = batches.slice_ref(batch);
             let all = records(&batch, DecompressLimits::default()).unwrap().map(Result::unwrap);
             found.extend(all.map(|it| (it.offset, id_in(&it.key.unwrap()))));
         }

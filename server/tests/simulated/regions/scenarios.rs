@@ -12,7 +12,7 @@ use crate::simulated::{clients::batch, nodes::CLIENTS};
 use millpond_batch::{Builder, Compression, Producer};
 use millpond_bson::{Value, doc};
 use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};
-use millpond_runtime::Rt;
+use millpond_runtime::{Offset, Rt};
 use millpond_shard::Statement;
 use millpond_wire::messages::{Code, Failure};
 use std::time::Duration;
@@ -72,6 +72,15 @@ impl World {
     ) -> T {
         let client = self.client(region);
         self.nodes.sim.block_on(CLIENTS, |_| request(client)).unwrap()
+    }
+
+    /// Repeats a record of an idempotent producer until it is acknowledged, and returns its offset.
+    fn send_in_sequence(&self, region: u8, topic: &'static str, base_sequence: i32) -> u64 {
+        let producer = Some(Producer { id: 1 << 32, epoch: 0, base_sequence });
+        let batch = move || batch(base_sequence as u64, producer);
+        self.until("the record is acknowledged", || {
+            self.finish(region, async move |client| client.send(topic, 0, batch()).await)
+        })
     }
 
     /// Waits until the other regions know that `home` accepts the writes of a topic.
@@ -174,13 +183,7 @@ fn local_writes_do_not_wait_for_the_clock_of_another_region() {
 fn next_home_recognises_a_retried_record() {
     for topic in ["home", "quorum"] {
         let world = World::replicated(&Plan::calm(1));
-        let send = |base_sequence: i32| {
-            let producer = Some(Producer { id: 1 << 32, epoch: 0, base_sequence });
-            let batch = move || batch(base_sequence as u64, producer);
-            world.until("the record is acknowledged", || {
-                world.finish(2, async move |client| client.send(topic, 0, batch()).await)
-            })
-        };
+        let send = |sequence| world.send_in_sequence(2, topic, sequence);
         assert_eq!([send(0), send(1)], [0, 1]);
         world.switch_over(topic, 1);
         assert_eq!([send(1), send(2)], [1, 2]);
@@ -206,6 +209,25 @@ fn next_home_recognises_a_retried_record() {
         assert!(retried == 2 && next >= GAP_OFFSETS_MIN, "{retried}, {next}");
         assert_eq!([send(2), send(3), send(4)], [2, next, next + 1]);
     }
+}
+
+#[test]
+fn copy_that_has_missed_deleted_batches_continues_the_sequence() {
+    let world = World::replicated(&Plan::calm(1));
+    assert_eq!(world.send_in_sequence(0, "home", 0), 0);
+    world.converge();
+    world.perform(&Step::Crash(1));
+    assert_eq!(world.send_in_sequence(0, "home", 1), 1);
+    world.in_region(0, "the records are deleted", |core| async move {
+        core.trim_here("home", 0, Offset(2)).await
+    });
+    assert_eq!(world.send_in_sequence(0, "home", 2), 2);
+    world.nodes.run_for(Duration::from_millis(500));
+    world.perform(&Step::Return);
+    world.in_region(1, "the region is back", |core| async move { core.region_status().await });
+    world.nodes.run_for(Duration::from_secs(3));
+    world.switch_over("home", 1);
+    assert_eq!([2, 3].map(|sequence| world.send_in_sequence(1, "home", sequence)), [2, 3]);
 }
 
 #[test]

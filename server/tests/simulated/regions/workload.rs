@@ -125,6 +125,14 @@ impl Client {
         (!cores.is_empty()).then(|| cores.swap_remove(self.below(cores.len() as u64) as usize))
     }
 
+    /// Returns a core that considers itself the leader of a topic's first partition.
+    pub(super) fn leader_of(&self, topic: &str) -> Option<SimCore> {
+        let leads = |core: &SimCore| core.route(topic)?.partitions[0].here.as_ref()?.serves().ok();
+        let mut cores = self.workload.cores_of(self.region);
+        cores.retain(|core| leads(core).is_some());
+        (!cores.is_empty()).then(|| cores.swap_remove(self.below(cores.len() as u64) as usize))
+    }
+
     /// Runs a request on a core, as a connection would. Returns `None` without a response.
     pub(super) fn call<T: 'static>(
         &self,

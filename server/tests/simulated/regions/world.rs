@@ -271,6 +271,7 @@ impl World {
                     _ => self.spawn(region, |client| client.change_documents(subject)),
                 }
             }
+            self.spawn(region, |client| client.transact(SUBJECTS[0]));
             self.spawn(region, Client::consume);
             self.spawn(region, Client::commit);
         }
