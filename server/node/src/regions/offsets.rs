@@ -38,7 +38,9 @@ impl Reader {
         for new in page.positions {
             let of_group = self.waiting.entry(new.group.clone()).or_default();
             let key = (new.topic.clone(), new.partition);
-            if of_group.get(&key).is_none_or(|old| old.committed_ms <= new.committed_ms) {
+            // This is the order in which the coordinators decide.
+            let rank = |it: &GroupPosition| (it.committed_ms, it.offset);
+            if of_group.get(&key).is_none_or(|old| rank(old) <= rank(&new)) {
                 of_group.insert(key, new);
             }
         }
@@ -152,5 +154,25 @@ impl From<GroupPosition> for CommittedOffset {
         let GroupPosition { group, topic, partition, offset, metadata, committed_ms } = from;
         let position = Position { topic, partition, offset, metadata, leader_epoch: None };
         Self { group, position, committed_ms }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn higher_offset_wins_among_commits_of_one_millisecond() {
+        let position = |offset| GroupPosition {
+            group: "g".into(),
+            topic: "t".into(),
+            partition: 0,
+            offset,
+            metadata: String::new(),
+            committed_ms: 5,
+        };
+        let (mut reader, positions) = (Reader::default(), vec![position(9), position(3)]);
+        reader.add(1, 0, GroupPage { partitions: 1, next: Offset(2), positions });
+        assert_eq!(reader.waiting["g"][&("t".into(), 0)].offset, 9);
     }
 }
