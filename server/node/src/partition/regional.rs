@@ -53,7 +53,7 @@ pub(crate) struct Role {
 pub(crate) struct FormerHome {
     pub(crate) region: RegionId,
     /// Whether the new home waits for all of its writes.
-    pub(crate) is_live: bool,
+    pub(crate) is_awaited: bool,
 }
 
 impl Role {
@@ -61,7 +61,12 @@ impl Role {
     pub(crate) fn of(catalog: &Catalog, topic: &Topic, number: u32) -> Option<Self> {
         let (stream, me) = (catalog.stream_of(topic)?, catalog.regions().me()?);
         let map = &catalog.regions().map;
-        let former_home = |region| FormerHome { region, is_live: map.is_live(region) };
+        // Until a majority has the history, a lost home may have the only copy of it.
+        let has_only_copy = |region| !stream.is_seeded && map.regions.contains_key(&region);
+        let former_home = |region| FormerHome {
+            region,
+            is_awaited: map.is_live(region) || has_only_copy(region),
+        };
         Some(Self {
             topic: topic.name.clone(),
             number,
@@ -357,7 +362,7 @@ mod tests {
             writer: Some(u8::from(revision > 3)),
             epoch: revision as u32 / 2,
             revision,
-            former_home: is_moving.then_some(FormerHome { region: 0, is_live: true }),
+            former_home: is_moving.then_some(FormerHome { region: 0, is_awaited: true }),
             gaps: gaps.into_iter().collect(),
         }
     }

@@ -91,7 +91,7 @@ impl<R: Rt> Worker<R> {
         let is_complete = || drained.borrow().contains(&former.region);
         let suffices = || {
             is_complete()
-                || !former.is_live && drained.borrow().len() > self.role.peers_of_majority()
+                || !former.is_awaited && drained.borrow().len() > self.role.peers_of_majority()
         };
         let drain_until_enough = async |source: &RegionId| {
             drain(*source).await;
