@@ -138,8 +138,8 @@ impl<R: Rt> Core<R> {
 
 /// Returns the header of an idempotent batch with the producer id that it is appended under.
 ///
-/// A failover can lose the end of a sequence, and leaves hidden records in former homes. So a
-/// producer starts anew after each gap, under another id. A retry of a batch from before a gap keeps
+/// A failover can lose the end of a sequence, and leaves hidden records in former homes. So the
+/// home derives a new producer id after each gap. A retry of a batch from before a gap keeps
 /// the id of that time, and the log then reports the duplicate. In quorum mode no acknowledged batch
 /// is lost, so one that skips a sequence also keeps its id, and the log refuses it.
 fn salted_after_failovers<R: Rt>(
