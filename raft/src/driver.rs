@@ -47,13 +47,19 @@ use crate::{
     throttle::Throttle,
     wire::{Envelope, Payload},
 };
+use futures_lite::future::or;
 use millpond_log::Log;
 use millpond_runtime::{FxHashMap, FxHashSet, GroupId, Index, NodeId, Rt, SchedulingClass, Term};
 use raft::eraftpb::Entry;
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
+    time::Duration,
 };
+use tokio::sync::Notify;
+
+/// The pause between the ticks of an idle driver. They only look for corruption then.
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Replicas by group. A hash map, because every message needs a lookup and a tree of thousands
 /// would miss the CPU cache.
@@ -68,6 +74,8 @@ struct Inner<R: Rt> {
     /// See [`crate::wire::Frame::incarnation`].
     incarnation: Cell<u64>,
     stopping: Cell<bool>,
+    /// Ends the pause of an idle driver: it has its first peer, or a new replica.
+    has_work: Notify,
     counters: Cell<Counters>,
 
     replicas: RefCell<Replicas<R>>,
@@ -104,6 +112,7 @@ impl<R: Rt> Driver<R> {
             logger: logger(),
             incarnation: Cell::new(new_incarnation(rt.rand(), config.leases_enabled())),
             stopping: Cell::new(false),
+            has_work: Notify::new(),
             counters: Cell::default(),
             replicas: RefCell::default(),
             health: RefCell::default(),
@@ -136,6 +145,7 @@ impl<R: Rt> Driver<R> {
     /// Stops the tasks of the driver and its links. The journal is not affected.
     pub fn stop(&self) {
         self.0.stopping.set(true);
+        self.0.has_work.notify_one();
         self.0.syncs.wake();
         self.0.unannounced.wake();
         self.0.queues.wake_all();
@@ -217,6 +227,9 @@ impl<R: Rt> Driver<R> {
     async fn tick(&self) {
         let mut ticks = 0_usize;
         while !self.is_stopping() {
+            if self.is_idle() {
+                or(self.0.has_work.notified(), self.0.rt.sleep(IDLE_PAUSE)).await;
+            }
             self.0.rt.sleep(self.0.config.tick).await;
             ticks += 1;
             if ticks.is_multiple_of(self.0.config.heartbeat_ticks) {
@@ -239,6 +252,11 @@ impl<R: Rt> Driver<R> {
         }
     }
 
+    /// Whether no timeout depends on the ticks: there is no other node, and no active group.
+    fn is_idle(&self) -> bool {
+        self.0.queues.is_empty() && self.0.replicas.borrow().values().all(|it| it.is_quiescent())
+    }
+
     /// Returns the sorted ids of the groups whose local replica satisfies `which`.
     fn groups(&self, which: impl Fn(&Replica<R>) -> bool) -> Vec<GroupId> {
         let replicas = self.0.replicas.borrow();
@@ -259,6 +277,9 @@ impl<R: Rt> Driver<R> {
 
     /// Returns the send queue for a node.
     pub(crate) fn queue(&self, node: NodeId) -> Rc<Queue> {
+        if self.0.queues.is_empty() {
+            self.0.has_work.notify_one();
+        }
         self.0.queues.get_or_create(node)
     }
 

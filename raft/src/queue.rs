@@ -22,6 +22,11 @@ impl SendQueues {
         Self { bytes_max, by_node: RefCell::default() }
     }
 
+    /// Whether no node has a queue.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_node.borrow().is_empty()
+    }
+
     /// Returns a node's queue, if it has one.
     pub(crate) fn get(&self, node: NodeId) -> Option<Rc<Queue>> {
         self.by_node.borrow().get(&node).cloned()

@@ -50,10 +50,12 @@ impl<R: Rt> Driver<R> {
         )?;
         replica.with_raft(|raw| raw.raft.skip_bcast_commit(!self.0.config.has_eager_commit(group)));
         replica.set_building(self.is_building(group));
-        for node in replica.members().nodes.values() {
+        let members = replica.members();
+        for (_, node) in members.nodes.iter().filter(|(id, _)| **id != members.me) {
             self.queue(*node);
         }
         inner.replicas.borrow_mut().insert(group, Box::new(replica));
+        inner.has_work.notify_one();
         Ok(())
     }
 

@@ -12,12 +12,14 @@
 use crate::{Core, core::reconcile_queue::ReconcileQueue, meta::Change};
 use millpond_metadata::catalog::{META_GROUP, NodeState, Partition, Replica, Replicas};
 use millpond_raft::{Driver, RaftId, Status, change::Change as MemberChange};
-use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass};
+use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass, rt::to_next};
 use millpond_wire::messages::{Done, Kind, Moved, MovedGroup, ReplicaInfo};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 /// Interval between reconciliation ticks.
 const TICK: Duration = Duration::from_millis(100);
+/// Interval at which a single node, which has nothing to reconcile, looks for a second one.
+const TICK_ALONE: Duration = Duration::from_millis(500);
 /// Ticks between checks of the target assignments by the leader of the meta group.
 const HEAL_EVERY: u64 = 10;
 /// Ticks per round. Each group is checked, and moved to its preferred leader, once per round.
@@ -54,11 +56,12 @@ impl<R: Rt> Core<R> {
         let core = Rc::clone(self);
         self.rt.spawn("reconcile", SchedulingClass::Serve, async move {
             for tick in 1_u64.. {
-                core.rt.sleep(TICK).await;
+                let is_alone = core.has_always_been_alone();
+                core.rt.sleep(if is_alone { to_next(&core.rt, TICK_ALONE) } else { TICK }).await;
                 if core.lifecycle.is_stopping() {
                     return;
                 }
-                if core.peers.is_empty() && !core.catalog.borrow().was_ever_multi_node() {
+                if core.has_always_been_alone() {
                     continue;
                 }
                 core.reconcile_groups(tick).await;
@@ -70,6 +73,10 @@ impl<R: Rt> Core<R> {
                 }
             }
         });
+    }
+
+    fn has_always_been_alone(&self) -> bool {
+        self.peers.is_empty() && !self.catalog.borrow().was_ever_multi_node()
     }
 
     /// Repairs the target replica assignments if this node leads the meta group.

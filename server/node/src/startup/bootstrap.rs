@@ -19,7 +19,7 @@ use crate::{
     Core,
     shared::{ForeignContact, StartFailed},
 };
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, rt::to_next};
 use std::{rc::Rc, time::Duration};
 
 /// How long a founder waits for nodes of another cluster on loopback, where a closed port refuses
@@ -70,7 +70,7 @@ impl<R: Rt> Core<R> {
         }
         while !self.is_member() {
             self.check_foreign_contact()?;
-            self.rt.sleep(WATCH_INTERVAL).await;
+            self.rt.sleep(to_next(&self.rt, WATCH_INTERVAL)).await;
         }
         Ok(())
     }

@@ -24,7 +24,10 @@ use crate::{
 };
 use millpond_bson::{Document, Value, doc, json, key, value};
 use millpond_query::{Code, Error};
-use millpond_runtime::{Offset, Rt, SchedulingClass, rt::timeout};
+use millpond_runtime::{
+    Offset, Rt, SchedulingClass,
+    rt::{timeout, to_next},
+};
 use millpond_shard::{
     Action, Image, Modify, Outcome, ReadConcern, SessionId, ShardId, Statement, TransactionId,
     Write, transaction::Event,
@@ -75,7 +78,7 @@ impl<R: Rt> Core<R> {
         self.rt.spawn("find projections", SchedulingClass::Background, async move {
             let (mut known, mut versions) = (None, Vec::new());
             loop {
-                rt.sleep(POLL).await;
+                rt.sleep(to_next(&rt, POLL)).await;
                 let Some(core) = core.upgrade().filter(|it| !it.lifecycle.is_stopping()) else {
                     return;
                 };
