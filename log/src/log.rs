@@ -79,6 +79,12 @@ impl<R: Rt> Log<R> {
         self.log_dir.groups.borrow().get(group).map_or_else(Vec::new, |g| g.producers.views())
     }
 
+    /// Whether a producer of a group has an open transaction.
+    #[must_use]
+    pub fn has_open_transaction(&self, group: GroupId) -> bool {
+        self.log_dir.groups.borrow().get(group).is_some_and(|g| g.producers.first_open().is_some())
+    }
+
     /// A group's settings.
     #[must_use]
     pub fn config(&self, group: GroupId) -> Option<GroupConfig> {

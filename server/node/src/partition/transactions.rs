@@ -15,7 +15,7 @@ impl<R: Rt> Partition<R> {
     /// Whether a marker is still to be appended. The last stable offset does not show that once
     /// the transaction's records are deleted.
     pub(crate) fn has_open_transaction(&self) -> bool {
-        self.log.producers(self.group).iter().any(|(_, it)| it.open.is_some())
+        self.log.has_open_transaction(self.group)
     }
 
     /// Checks that a transactional batch may be appended: its transaction is open here, or none has
