@@ -34,7 +34,7 @@ fn install() {
 
 pub(crate) fn succeeded(output: Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "kcat: {stderr}");
+    assert!(output.status.success(), "kcat has ended with {}: {stderr}", output.status);
     String::from_utf8(output.stdout).expect("text")
 }
 

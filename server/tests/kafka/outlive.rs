@@ -59,21 +59,24 @@ struct KcatWorkload {
 impl KcatWorkload {
     fn begin(servers: &str) -> Self {
         let (kcat, stop) = (Kcat::new(servers), Arc::new(AtomicBool::new(false)));
+        // Without `-E`, kcat exits when librdkafka reports that all brokers are down. It does so
+        // once it has lost each node and not needed it again (librdkafka issue 3090).
         let mut writer = kcat
-            .command("-P", &["-t", TOPIC, "-X", "enable.idempotence=true"])
+            .command("-P", &["-E", "-t", TOPIC, "-X", "enable.idempotence=true"])
             .spawn()
             .expect("it is installed");
         let until = Arc::clone(&stop);
         let writing = thread::spawn(move || {
             let mut lines = writer.stdin.take().expect("piped");
             let mut count = 0;
-            while !until.load(Ordering::Relaxed) {
-                writeln!(lines, "{count}").expect("it reads");
+            // A write fails if kcat has exited. Its output then has the reason.
+            while !until.load(Ordering::Relaxed) && writeln!(lines, "{count}").is_ok() {
                 count += 1;
                 thread::sleep(LINE_INTERVAL);
             }
             drop(lines);
             kcat::succeeded(writer.wait_with_output().expect("it ends"));
+            assert!(until.load(Ordering::Relaxed), "kcat has exited before the end of its input");
             count
         });
         let dir = tempfile::tempdir().expect("a directory");
@@ -84,6 +87,7 @@ impl KcatWorkload {
             let args = [
                 TOPIC,
                 TOPIC,
+                "-E",
                 "-q",
                 "-u",
                 "-X",
@@ -113,6 +117,14 @@ impl KcatWorkload {
                 whole(of_one(n)).lines().map(|l| l.parse().expect("a number")).collect::<Vec<_>>()
             })
             .collect()
+    }
+
+    fn await_first_record(&self) {
+        let end = Instant::now() + TIMEOUT;
+        while self.read().is_empty() {
+            assert!(Instant::now() < end, "the group of kcat reads nothing");
+            thread::sleep(LINE_INTERVAL * 10);
+        }
     }
 
     /// Checks that every acknowledged record was consumed by the group and is stored once and in
@@ -184,7 +196,6 @@ pub(crate) async fn all_clients(
         .create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS).replication(3))
         .await
         .expect("created");
-    let kcat = KcatWorkload::begin(servers);
     let mut others: Vec<Running> = vec![
         java::CLIENT.spawn("Outlive", &[servers, "classic"]),
         java::CLIENT.spawn("Outlive", &[servers, "consumer"]),
@@ -199,6 +210,9 @@ pub(crate) async fn all_clients(
     for other in &mut others {
         other.expect_line("go");
     }
+    // Last, because kcat has a time limit, and the other clients may first have to be installed.
+    let kcat = KcatWorkload::begin(servers);
+    kcat.await_first_record();
     for node in nodes {
         node.kill();
         tokio::time::sleep(DOWNTIME).await;
