@@ -12,6 +12,7 @@ use crate::simulated::{clients::batch, nodes::CLIENTS};
 use millpond_batch::{Builder, Compression, Producer};
 use millpond_bson::{Value, doc};
 use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};
+use millpond_node::regions::RegionCommand;
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::Statement;
 use millpond_wire::messages::{Code, Failure};
@@ -228,6 +229,25 @@ fn copy_that_has_missed_deleted_batches_continues_the_sequence() {
     world.nodes.run_for(Duration::from_secs(3));
     world.switch_over("home", 1);
     assert_eq!([2, 3].map(|sequence| world.send_in_sequence(1, "home", sequence)), [2, 3]);
+}
+
+#[test]
+fn switchover_waits_for_a_lost_home_that_has_the_only_copy() {
+    let world = World::start(&Plan { delay: Duration::from_millis(200), ..Plan::calm(1) });
+    assert_eq!([0, 1].map(|sequence| world.send_in_sequence(0, "home", sequence)), [0, 1]);
+    let (topic, policy) = ("home".into(), doc! {});
+    world.command(0, &RegionCommand::Replicate { topic, mode: Mode::Home, policy });
+    world.perform(&Step::Isolate(0));
+    world.until("the home is lost", || {
+        let map = world.map_in(1);
+        (map.streams.contains_key("home") && !map.is_live(0)).then_some(()).ok_or(map)
+    });
+    world.perform(&Step::Switchover { at: 1, topic: Some("home"), to: 1 });
+    world.nodes.run_for(Duration::from_secs(10));
+    assert_eq!(world.map_in(1).streams["home"].moving_from, Some(0));
+    world.perform(&Step::Return);
+    world.await_home("home", 1);
+    assert_eq!([1, 2].map(|sequence| world.send_in_sequence(1, "home", sequence)), [1, 2]);
 }
 
 #[test]

@@ -197,7 +197,7 @@ impl World {
         })
     }
 
-    fn command(&self, at: u8, command: &RegionCommand) {
+    pub(super) fn command(&self, at: u8, command: &RegionCommand) {
         self.in_region(at, &format!("{command:?} succeeds"), |core| {
             let command = command.clone();
             async move { core.change_regions(command).await }
