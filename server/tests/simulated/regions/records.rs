@@ -175,11 +175,16 @@ impl Client {
         let next = history.borrow_mut().consumers.entry(self.region).or_default().next.clone();
         let position = |part| (part, next.get(&part).copied().unwrap_or(0));
         let positions = Vec::from_iter(parts.into_iter().map(position));
+        // The cores of a node open a new copy one after another.
+        let cores = self.workload.cores_of(region).into_iter().filter(|it| address_of(it) == at);
+        let opened = Vec::from_iter(cores.map(|core| parts_at(&core)));
+        let is_new = |part| opened.iter().any(|parts| !parts.contains(&part));
         for (page, (part, from)) in fetch(&self.rt, at, &positions).await.into_iter().zip(positions)
         {
             let page = match page {
                 Ok(page) => page,
                 Err(failure) if RETRIABLE.contains(&failure.code()) => continue,
+                Err(failure) if failure.code() == Code::UnknownTopic && is_new(part) => continue,
                 Err(failure) => panic!("{part:?} from {from} in region {region}: {failure:?}"),
             };
             let history = &mut *history.borrow_mut();
