@@ -6,7 +6,7 @@
 //!   [`limit`] measures the raw disk.
 //! - `crash`, `chaos`, `demo`: runs that inject faults and check every acknowledged record.
 //! - [`load`] sends [`batches`] to a [`system`]; [`measure`] and [`machine`] record the effect.
-//! - [`server`], `node`, `cluster`: the server processes.
+//! - [`server`], `node`, `cluster`: the server processes; [`ports`] reserves their ports.
 //! - `mongo`: a minimal client of MongoDB's protocol.
 //! - [`results`], [`report`]: the output, as JSON, text and HTML.
 #![expect(
@@ -36,6 +36,7 @@ mod mock;
 mod mongo;
 mod moves;
 mod node;
+pub mod ports;
 mod process;
 mod program;
 pub mod report;

@@ -13,7 +13,7 @@
 use super::{driver::Driver, wire};
 use crate::{
     machine::usage::Process as Usage,
-    node::free_ports,
+    ports,
     process::Process,
     server::{START_TIMEOUT, tail},
 };
@@ -130,7 +130,7 @@ impl Instance {
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         Ok(Self {
             dir: dir.to_owned(),
-            address: SocketAddr::from(([127, 0, 0, 1], free_ports(ports)?)),
+            address: SocketAddr::from(([127, 0, 0, 1], ports::reserve(ports)?)),
         })
     }
 

@@ -1,19 +1,16 @@
 //! A server child process for crash tests, which keeps its directory and ports across restarts.
-//!
-//! Its ports are below the ephemeral range. Otherwise, while the server is down, a reconnecting
-//! client could get the server's port as its source port and connect to itself.
 
 use crate::{
+    ports,
     process::Process,
     server::{START_TIMEOUT, cpus, tail},
     sys,
 };
 use anyhow::{Context, Result, bail, ensure};
-use rand::{Rng, SeedableRng, rngs::SmallRng};
 use serde::Deserialize;
 use std::{
     fs::{self, File},
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::Stdio,
     time::{Duration, Instant},
@@ -23,9 +20,6 @@ use tokio::{
     process::{ChildStdout, Command},
     time::timeout,
 };
-
-/// Candidate ports: below the ephemeral range and above those of common services.
-const PORTS: std::ops::Range<u16> = 12_000..30_000;
 
 /// Configuration of a server process.
 #[derive(Clone, Debug)]
@@ -51,13 +45,13 @@ pub(crate) struct NodeSpec {
 }
 
 impl NodeSpec {
-    /// Creates a spec with currently free ports. `cores` is the value of `millpond serve --cores`
+    /// Creates a spec with reserved ports. `cores` is the value of `millpond serve --cores`
     /// and defaults to all.
     pub(crate) fn new(program: Option<&Path>, dir: &Path, cores: Option<&str>) -> Result<Self> {
         let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
         let count = cpus(cores.unwrap_or("all"), &allowed)?.len();
         let program = crate::program::locate(program);
-        let port = free_ports(u16::try_from(count + 1).context("too many cores")?)?;
+        let port = ports::reserve(u16::try_from(count + 1).context("too many cores")?)?;
         Ok(Self {
             program,
             dir: dir.to_owned(),
@@ -237,19 +231,6 @@ impl Node {
             Err(error) => Some(error.to_string()),
         }
     }
-}
-
-/// Returns the first of `count` consecutive ports that are currently free.
-pub(crate) fn free_ports(count: u16) -> Result<u16> {
-    let mut rng = SmallRng::from_os_rng();
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    for _ in 0..200 {
-        let first = rng.random_range(PORTS.start..PORTS.end - count);
-        if (first..first + count).all(is_free) {
-            return Ok(first);
-        }
-    }
-    bail!("cannot find {count} consecutive free ports on 127.0.0.1")
 }
 
 /// A working directory, removed on drop unless `keep` is set.

@@ -7,7 +7,7 @@ use super::{
     workload::{FIELDS, Record},
 };
 use crate::{
-    node::free_ports,
+    ports,
     process::Process,
     server::{START_TIMEOUT, tail},
 };
@@ -70,7 +70,7 @@ impl Postgres {
             chown(&file, Some(NOBODY), Some(NOBODY))?;
             chown(&spec.dir, Some(NOBODY), Some(NOBODY))?;
         }
-        let mut server = Self { spec, is_root, port: free_ports(1)?, password, process: None };
+        let mut server = Self { spec, is_root, port: ports::reserve(1)?, password, process: None };
         let mut initdb = server.command("initdb")?;
         initdb.args(["--username=postgres", "--auth=password", "--pwfile=password"]);
         initdb.args(["--locale=C", "--encoding=UTF8", "--data-checksums", "--no-sync"]);
