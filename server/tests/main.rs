@@ -26,4 +26,3 @@ mod operations;
 mod ports;
 mod readme;
 mod regions;
-mod simulated;

@@ -1,6 +1,6 @@
 //! Invariants checked at the end of a run.
 
-use crate::simulated::{
+use crate::{
     clients::Client,
     history::{GROUPS, TOPIC},
     nodes::{CLIENTS, Nodes, PORT, RECOVERY_TIMEOUT, is_healthy},

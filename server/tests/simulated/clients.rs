@@ -1,7 +1,7 @@
 //! Client workloads that run throughout a simulation. Each contacts a random node, follows
 //! redirects and retries like a real client.
 
-use crate::simulated::{
+use crate::{
     history::{GROUPS, History, SHARED, TOPIC},
     members::{MEMBERS, Member},
     rpc::{Connection, RequestError},

@@ -3,7 +3,7 @@
 //! Its state is stale, so it may return a redirect or a retriable error. It must not return a final
 //! error or report that there is nothing to do.
 
-use crate::simulated::{
+use crate::{
     clients::{Client, batch},
     history::TOPIC,
     nodes::{CLIENTS, Nodes, is_healthy},

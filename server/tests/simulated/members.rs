@@ -1,7 +1,7 @@
 //! Members of a native consumer group. Each advances the committed offsets of its assigned
 //! partitions. An offset must never go back, despite member, coordinator or link failures.
 
-use crate::simulated::{
+use crate::{
     clients::Client,
     history::{SHARED, TOPIC},
     rpc::RequestError,

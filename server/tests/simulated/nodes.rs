@@ -1,6 +1,6 @@
 //! Simulated nodes, started as `millpond serve` does, and fault injection.
 
-use crate::simulated::{
+use crate::{
     clients,
     history::{History, TOPIC},
     rpc::call,

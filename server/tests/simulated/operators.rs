@@ -1,7 +1,7 @@
 //! Operator and machine failures that the fault schedule does not cover: lost disks and large clock
 //! skew.
 
-use crate::simulated::{
+use crate::{
     clients::{Client, batch},
     deposed::{cluster, cluster_with_cores},
     history::TOPIC,

@@ -1,6 +1,6 @@
 //! Fault schedule, generated from the seed before the run.
 
-use crate::simulated::nodes::CLIENTS;
+use crate::nodes::CLIENTS;
 use millpond_runtime::{CoreId, NodeId, sim::ScheduleRng};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Clients that write and read a few documents. Each request runs on a random core of any node.
 
 use super::history::{History, KEYS, Operation, Seen, Watch, field};
-use crate::simulated::{history::History as Marks, nodes::RunningCores};
+use crate::{history::History as Marks, nodes::RunningCores};
 use futures_lite::future::zip;
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::Namespace;

@@ -5,7 +5,7 @@ use super::{
     schedule::{HISTORY, Plan, Step},
     watchers::Watcher,
 };
-use crate::simulated::{
+use crate::{
     Outcome,
     nodes::{CLIENTS, Nodes, RECOVERY_TIMEOUT},
     schedule::Fault,

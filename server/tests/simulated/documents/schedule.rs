@@ -1,6 +1,6 @@
 //! The faults of a run, generated from its seed.
 
-use crate::simulated::schedule::{Fault, Schedule, fault};
+use crate::schedule::{Fault, Schedule, fault};
 use millpond_bson::{Document, doc};
 use millpond_runtime::{
     NodeId,

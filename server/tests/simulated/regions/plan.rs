@@ -1,6 +1,6 @@
 //! The regions and the faults of a run, generated from its seed in advance.
 
-use crate::simulated::schedule::{Fault, fault};
+use crate::schedule::{Fault, fault};
 use millpond_metadata::catalog::regions::Mode;
 use millpond_runtime::{NodeId, sim::ScheduleRng};
 use std::time::Duration;

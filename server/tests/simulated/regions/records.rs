@@ -4,7 +4,7 @@ use super::{
     plan::{Content, SUBJECTS, Subject},
     workload::{Client, Part, SimCore, Verdict},
 };
-use crate::simulated::{clients::batch, nodes::PORT, rpc::call};
+use crate::{clients::batch, nodes::PORT, rpc::call};
 use bytes::BytesMut;
 use millpond_batch::{DecompressLimits, Producer, records};
 use millpond_runtime::sim::SimRt;

@@ -1,7 +1,7 @@
 //! What the clients of all regions share, and the history of their writes.
 
 use super::plan::{Plan, Subject};
-use crate::simulated::{history::History as Marks, nodes::RunningCores};
+use crate::{history::History as Marks, nodes::RunningCores};
 use millpond_node::Core;
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout, sim::SimRt};
 use std::{

@@ -5,7 +5,7 @@ use super::{
     plan::{Content, Plan, SUBJECTS, Step, Subject},
     workload::{Client, SimCore, Verdict, Workload},
 };
-use crate::simulated::{
+use crate::{
     env,
     nodes::{CLIENTS, Nodes, PORT},
     schedule::{Fault, Schedule},

@@ -1,7 +1,7 @@
 //! Clients that transfer, read and watch. Each request runs on a core, as a connection's would.
 
 use super::history::{ACCOUNTS, Account, History, Read, Transfer, Verdict};
-use crate::simulated::{history::History as Marks, nodes::RunningCores};
+use crate::{history::History as Marks, nodes::RunningCores};
 use millpond_bson::{Document, ValueRef, array, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_node::{

@@ -4,7 +4,7 @@ use super::{
     clients::{CLIENT_COUNT, Client, GROUP, HISTORY, LEDGER, Workload, consumed, namespace},
     history::{ACCOUNTS, Account, BALANCE},
 };
-use crate::simulated::{
+use crate::{
     Outcome,
     nodes::{CLIENTS, Nodes, RECOVERY_TIMEOUT},
     schedule::{Fault, Schedule, fault},

@@ -28,6 +28,12 @@
 //! - [`documents`]: a collection under the same faults, and disk faults
 //! - [`transactions`]: a bank with a ledger
 //! - [`regions`]: replication between clusters
+#![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "seeds run on several threads"
+)]
 
 mod check;
 mod clients;
