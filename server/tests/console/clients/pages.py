@@ -7,7 +7,8 @@ from urllib.parse import quote
 from browser import HEALTHY, chromium, console, expect
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import NODES, TEST, cli, largest_document, until
+from nodes import NODES, TEST, cli, largest_document
+from waiting import until
 
 KAFKA = {"bootstrap.servers": NODES[0].address}
 CLIENT = NODES[0].client

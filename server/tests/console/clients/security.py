@@ -6,7 +6,8 @@ import socket
 import threading
 
 from browser import HEALTHY, PORTS, chromium, console, expect
-from nodes import TEST, cli, until
+from nodes import TEST, cli
+from waiting import until
 
 OWN = {"x-millpond-console": "1", "content-type": "application/json"}
 

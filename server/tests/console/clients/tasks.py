@@ -7,7 +7,8 @@ import zoneinfo
 from browser import HEALTHY, chromium, console, expect
 from bson import Binary, Decimal128, Int64, ObjectId, encode
 from confluent_kafka import Consumer, Producer, TopicPartition
-from nodes import NODES, TEST, cli, until, values
+from nodes import NODES, TEST, cli, values
+from waiting import until
 
 KAFKA = {"bootstrap.servers": NODES[0].address}
 SHOP = NODES[0].client.shop

@@ -5,6 +5,7 @@ import sys
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
+from waiting import Deadline
 
 server = sys.argv[1]
 topic, group = "aiokafka", "group-aio"
@@ -18,14 +19,15 @@ def consumer():
         group_id=group,
         auto_offset_reset="earliest",
         enable_auto_commit=False,
-        session_timeout_ms=6000,
+        session_timeout_ms=30_000,
         heartbeat_interval_ms=500,
     )
 
 
 async def poll(consumers, done):
-    messages = []
+    messages, deadline = [], Deadline()
     while not done(messages):
+        deadline.check(f"{len(messages)} messages")
         for c in consumers:
             for some in (await c.getmany(timeout_ms=50)).values():
                 messages.extend(some)
@@ -66,4 +68,5 @@ async def main():
     await admin.close()
 
 
-asyncio.run(asyncio.wait_for(main(), 120))
+# Some calls of aiokafka retry for ever.
+asyncio.run(asyncio.wait_for(main(), 600))

@@ -3,11 +3,11 @@
 import asyncio
 import random
 import sys
-import time
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.errors import ProducerFenced
+from waiting import Deadline, until_async
 
 server, tag = sys.argv[1], sys.argv[2]
 replicas = int(sys.argv[3]) if sys.argv[3:] else 1
@@ -34,13 +34,6 @@ def consumer(isolation, *topics, **more):
     return AIOKafkaConsumer(*topics, bootstrap_servers=server, isolation_level=isolation, auto_offset_reset="earliest", enable_auto_commit=False, **more)
 
 
-async def until(what, done, within=30):
-    end = time.monotonic() + within
-    while not await done():
-        assert time.monotonic() < end, what
-        await asyncio.sleep(0.02)
-
-
 async def poll(c, millis=100, most=None):
     return [message for some in (await c.getmany(timeout_ms=millis, max_records=most)).values() for message in some]
 
@@ -52,7 +45,7 @@ async def wait_until_stable(parts):
         async def same():
             return await one.end_offsets(parts) == await other.end_offsets(parts)
 
-        await until(f"a transaction stays open in {parts}", same)
+        await until_async(same, f"a transaction stays open in {parts}")
 
 
 async def read(isolation, parts):
@@ -67,7 +60,7 @@ async def read(isolation, parts):
                 found[message.partition].append(message.value.decode())
             return all([await c.position(part) >= ends[part] for part in parts])
 
-        await until(f"the end is not reached: {ends}", step)
+        await until_async(step, f"the end is not reached: {ends}")
     return found
 
 
@@ -110,7 +103,7 @@ async def visibility():
                 seen.extend(m.value for m in await poll(c))
                 return len(seen) >= 2
 
-            await until("what follows is read", step)
+            await until_async(step, "what follows is read")
             assert seen == [b"open", b"later"], seen
             if c is hasty:
                 await p.commit_transaction()
@@ -151,7 +144,7 @@ async def offsets():
     at = dict.fromkeys(parts, 0)
     # The second one reads on where the first one has ended.
     for up_to in [each * PARTITIONS // 2, each * PARTITIONS]:
-        turn, end = 0, time.monotonic() + 60
+        turn, deadline = 0, Deadline()
         async with consumer(COMMITTED, topic, group_id=group) as c:
 
             async def committed():
@@ -161,7 +154,7 @@ async def offsets():
                 return await committed() == at
 
             while sum(at.values()) < up_to:
-                assert time.monotonic() < end, f"{at} after {turn} turns"
+                deadline.check(f"{at} after {turn} turns")
                 messages = await poll(c, 500, 15)
                 if not messages:
                     continue
@@ -181,8 +174,8 @@ async def offsets():
                 else:
                     await p.commit_transaction()
                     at = then
-                    await until(f"what was sent is committed: {at}", is_committed)
-                turn += 1
+                    await until_async(is_committed, f"what was sent is committed: {at}")
+                turn, deadline = turn + 1, Deadline()
     await p.stop()
     assert at == dict.fromkeys(parts, each)
     await wait_until_stable(outs)
@@ -196,4 +189,5 @@ async def main():
     await offsets()
 
 
-asyncio.run(asyncio.wait_for(main(), 120))
+# Some calls of aiokafka retry for ever.
+asyncio.run(asyncio.wait_for(main(), 600))

@@ -1,10 +1,10 @@
 """Consumers of librdkafka that assign their own partitions, by both group protocols: they commit explicitly, automatically, and within transactions."""
 
 import sys
-import time
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from waiting import Deadline
 
 server = sys.argv[1]
 topic = "assigned"
@@ -30,13 +30,13 @@ def committed(group, protocol):
 
 def read(c, count):
     c.assign([TopicPartition(topic, 0, 0)])
-    end = time.monotonic() + 30
+    deadline = Deadline()
     while count:
         message = c.poll(0.1)
         if message is not None:
             assert message.error() is None, message.error()
             count -= 1
-        assert time.monotonic() < end, f"{count} records are missing"
+        deadline.check(f"{count} records are missing")
 
 
 for protocol in ["classic", "consumer"]:

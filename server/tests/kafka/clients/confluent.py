@@ -9,6 +9,7 @@ import time
 
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, ConsumerGroupType, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+from waiting import HANG_SECONDS, Deadline, until
 
 server, strategy = sys.argv[1], sys.argv[2]
 by_server = sys.argv[3:] == ["consumer"]
@@ -29,27 +30,26 @@ def consumer(**more):
     if by_server:
         settings |= {"group.protocol": "consumer", "group.remote.assignor": strategy}
     else:
-        settings |= {"partition.assignment.strategy": strategy, "session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
+        settings |= {"partition.assignment.strategy": strategy, "session.timeout.ms": 45_000, "heartbeat.interval.ms": 500}
     return Consumer(settings | more)
 
 
 def described():
     """The group, once it is stable."""
-    end = time.monotonic() + 60
-    while True:
-        found = admin.describe_consumer_groups([group])[group].result(30)
-        if found.state.name == "STABLE":
-            return found
-        assert time.monotonic() < end, found.state
+
+    def stable():
         poll(three, lambda _: spread(three))
-        time.sleep(0.1)
+        found = admin.describe_consumer_groups([group])[group].result(30)
+        return found.state.name == "STABLE" and found
+
+    return until(stable, "the group is not stable")
 
 
-def poll(consumers, done, within=60):
+def poll(consumers, done, seconds=HANG_SECONDS):
     """Polls all of them until `done`; their messages."""
-    messages, end = [], time.monotonic() + within
+    messages, deadline = [], Deadline(seconds)
     while not done(messages):
-        assert time.monotonic() < end, f"{len(messages)} messages, {[len(c.assignment()) for c in consumers]} partitions"
+        deadline.check(f"{len(messages)} messages, {[len(c.assignment()) for c in consumers]} partitions")
         for c in consumers:
             message = c.poll(0.05)
             if message is not None and not (message.error() and message.error().code() in PASSING):

@@ -1,10 +1,10 @@
 """Leader epochs with librdkafka (KIP-320): prints the leader, reads on once the test signals that this node is gone, and goes on from positions of the epoch before."""
 
 import sys
-import time
 
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from waiting import Deadline
 
 servers, topic, RECORDS = sys.argv[1], "epochs-librdkafka", 100
 PASSING = {KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN, KafkaError._RESOLVE}
@@ -29,9 +29,9 @@ def write(start):
 
 
 def read(consumer, start):
-    epochs, end = [], time.monotonic() + 60
+    epochs, deadline = [], Deadline()
     while len(epochs) < RECORDS:
-        assert time.monotonic() < end, f"{len(epochs)} of {RECORDS} records"
+        deadline.check(f"{len(epochs)} of {RECORDS} records")
         message = consumer.poll(0.5)
         if message is None:
             continue

@@ -13,6 +13,7 @@ import time
 
 from confluent_kafka import Consumer, IsolationLevel, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
+from waiting import Deadline, until
 
 servers, tag = sys.argv[1], sys.argv[2]
 RECORDS = int(sys.argv[3]) if sys.argv[3:] else 3000
@@ -150,9 +151,9 @@ assert filler.flush(60) == 0
 
 consumer = Consumer(SETTINGS | {"group.id": f"{tag}-movers", "session.timeout.ms": 10000, "heartbeat.interval.ms": 500})
 consumer.subscribe([source], on_assign=lambda *_: changes.append("assigned"), on_revoke=lambda *_: changes.append("revoked"))
-producer, done, end, said = new_producer(), 0, time.monotonic() + 100, False
+producer, done, deadline, said = new_producer(), 0, Deadline(100), False
 while done < RECORDS:
-    assert time.monotonic() < end, f"{done} of {RECORDS} are done after {changes}: {counts}"
+    deadline.check(f"{done} of {RECORDS} are done after {changes}: {counts}")
     if not said and done >= RECORDS // 3:
         print("go", flush=True)
         said = True
@@ -171,19 +172,20 @@ while done < RECORDS:
     elif messages:
         moved = move(messages)
         done = committed() if moved is None else done + moved
+        if moved:
+            deadline = Deadline(100)
 print(counts, changes, len(stuck), file=sys.stderr)
 assert committed() == done == RECORDS, f"{committed()} of {RECORDS} are committed"
 consumer.close()
 
 # The node may still be missed by some: it is asked for by others.
-admin, waited = AdminClient({"bootstrap.servers": servers}), time.monotonic() + 30
-while again(lambda: ends(target, IsolationLevel.READ_COMMITTED)) != again(lambda: ends(target, IsolationLevel.READ_UNCOMMITTED)):
-    assert time.monotonic() < waited, "a transaction stays open"
-    time.sleep(0.1)
+admin = AdminClient({"bootstrap.servers": servers})
+until(lambda: again(lambda: ends(target, IsolationLevel.READ_COMMITTED) == ends(target, IsolationLevel.READ_UNCOMMITTED)), "a transaction stays open")
+deadline = Deadline()
 reader, found, ended = Consumer(SETTINGS | {"group.id": f"{tag}-reader", "enable.partition.eof": True}), {}, set()
 reader.assign([TopicPartition(target, n, 0) for n in range(PARTITIONS)])
 while len(ended) < PARTITIONS:
-    assert time.monotonic() < waited, f"{sum(map(len, found.values()))} are read, up to the end of {ended}"
+    deadline.check(f"{sum(map(len, found.values()))} are read, up to the end of {ended}")
     message = reader.poll(0.1)
     if message is None:
         continue

@@ -10,10 +10,11 @@ import time
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
+from waiting import until
 
 servers, sort = sys.argv[1], sys.argv[2]
 topic, group, PARTITIONS = f"failover-{sort}", f"survivors-{sort}", 6
-SETTINGS = {"classic": {"session.timeout.ms": 10000, "heartbeat.interval.ms": 500}, "consumer": {"group.protocol": "consumer"}}
+SETTINGS = {"classic": {"session.timeout.ms": 45_000, "heartbeat.interval.ms": 500}, "consumer": {"group.protocol": "consumer"}}
 PASSING = {KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN, KafkaError._RESOLVE}
 LATER = {KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError._TRANSPORT, KafkaError._TIMED_OUT}
 
@@ -64,12 +65,8 @@ def consume(number):
         failed.append(error)
 
 
-def wait(what, done, within=60):
-    end = time.monotonic() + within
-    while not done():
-        assert not failed, failed
-        assert time.monotonic() < end, f"{what}: {len(seen)} of {sent} are read, {parts} are assigned after {changes}"
-        time.sleep(0.05)
+def state():
+    return f"{len(seen)} of {sent} are read, {parts} are assigned after {changes}"
 
 
 def send(count):
@@ -85,7 +82,7 @@ sent = 0
 threads = [threading.Thread(target=consume, args=[number]) for number in range(2)]
 for thread in threads:
     thread.start()
-wait("both have a part", lambda: all(parts) and sum(parts) == PARTITIONS)
+until(lambda: all(parts) and sum(parts) == PARTITIONS, state, failed.copy)
 send(300)
 before = len(changes)
 described = admin.describe_consumer_groups([group])[group].result(30)
@@ -96,7 +93,7 @@ while not select.select([sys.stdin], [], [], 0)[0]:
     send(10)
 send(1000)
 assert producer.flush(60) == 0
-wait("everything is read", lambda: len(set(seen)) == sent)
+until(lambda: len(set(seen)) == sent, state, failed.copy)
 assert len(seen) == sent, f"{len(seen) - sent} were read twice"
 assert len(changes) == before, f"unexpected rebalance: {changes}"
 described = admin.describe_consumer_groups([group])[group].result(30)

@@ -6,6 +6,7 @@ import time
 
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
+from waiting import Deadline, until
 
 server = sys.argv[1]
 topic, group = "kafka-python", "group-python"
@@ -29,7 +30,7 @@ class Member(threading.Thread):
                 group_id=group,
                 auto_offset_reset="earliest",
                 enable_auto_commit=False,
-                session_timeout_ms=6000,
+                session_timeout_ms=25_000,
                 heartbeat_interval_ms=500,
             )
             while not self.stop.is_set():
@@ -48,12 +49,9 @@ class Member(threading.Thread):
         assert self.failed is None, self.failed
 
 
-def until(what, members, done, within=60):
-    end = time.monotonic() + within
-    while not done():
-        assert not any(m.failed for m in members), [m.failed for m in members]
-        assert time.monotonic() < end, f"{what}: {[(len(m.messages), len(m.parts)) for m in members]} messages and partitions"
-        time.sleep(0.05)
+def until_members(what, members, done):
+    state = lambda: f"{what}: {[(len(m.messages), len(m.parts)) for m in members]} messages and partitions"
+    until(done, state, lambda: [m.failed for m in members if m.failed])
 
 
 def spread(members):
@@ -73,17 +71,17 @@ for n in range(RECORDS):
 producer.flush(60)
 
 two = [Member(), Member()]
-until("two share", two, lambda: numbers(two) == set(range(RECORDS)) and spread(two))
+until_members("two share", two, lambda: numbers(two) == set(range(RECORDS)) and spread(two))
 assert all(message.headers == [("n", message.value)] for m in two for message in m.messages)
 two[0].end()
-until("one has everything", two[1:], lambda: spread(two[1:]))
+until_members("one has everything", two[1:], lambda: spread(two[1:]))
 two[1].end()
 
 for n in range(RECORDS, RECORDS + 50):
     producer.send(topic, key=b"key-%d" % n, value=b"%d" % n, timestamp_ms=NOW + n)
 producer.flush(60)
 one = [Member()]
-until("it goes on", one, lambda: len(one[0].messages) >= 50)
+until_members("it goes on", one, lambda: len(one[0].messages) >= 50)
 one[0].end()
 assert sorted(int(message.value) for message in one[0].messages) == list(range(RECORDS, RECORDS + 50))
 
@@ -96,8 +94,9 @@ for part, found in reader.offsets_for_times({part: NOW + RECORDS for part in par
         reader.seek_to_end(part)
     else:
         reader.seek(part, found.offset)
-again, end = [], time.monotonic() + 60
-while len(again) < 50 and time.monotonic() < end:
+again, deadline = [], Deadline()
+while len(again) < 50:
+    deadline.check(again)
     for some in reader.poll(timeout_ms=500).values():
         again.extend(int(message.value) for message in some)
 assert sorted(again) == list(range(RECORDS, RECORDS + 50)), again

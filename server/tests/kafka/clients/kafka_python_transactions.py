@@ -2,12 +2,12 @@
 
 import random
 import sys
-import time
 
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 from kafka.errors import KafkaError, ProducerFencedError
 from kafka.structs import OffsetAndMetadata
+from waiting import Deadline, until
 
 server, tag = sys.argv[1], sys.argv[2]
 replicas = int(sys.argv[3]) if sys.argv[3:] else 1
@@ -33,13 +33,6 @@ def consumer(isolation, **more):
     return KafkaConsumer(bootstrap_servers=server, isolation_level=isolation, auto_offset_reset="earliest", enable_auto_commit=False, **more)
 
 
-def until(what, done, within=30):
-    end = time.monotonic() + within
-    while not done():
-        assert time.monotonic() < end, what
-        time.sleep(0.02)
-
-
 def poll(c, millis=100):
     return [message for some in c.poll(timeout_ms=millis).values() for message in some]
 
@@ -47,7 +40,7 @@ def poll(c, millis=100):
 def wait_until_stable(parts):
     """Waits until no transaction is open: a commit is answered before all partitions have its marker."""
     readers = [consumer(COMMITTED), consumer(UNCOMMITTED)]
-    until(f"a transaction stays open in {parts}", lambda: readers[0].end_offsets(parts) == readers[1].end_offsets(parts))
+    until(lambda: readers[0].end_offsets(parts) == readers[1].end_offsets(parts), f"a transaction stays open in {parts}")
     for c in readers:
         c.close()
 
@@ -64,7 +57,7 @@ def read(isolation, parts):
             found[message.partition].append(message.value.decode())
         return all(c.position(part) >= ends[part] for part in parts)
 
-    until(f"the end is not reached: {ends}", step)
+    until(step, f"the end is not reached: {ends}")
     c.close()
     return found
 
@@ -113,7 +106,7 @@ def visibility():
     assert poll(patient, 1500) == []
     for c in [hasty, patient]:
         seen = []
-        until("what follows is read", lambda: seen.extend(m.value for m in poll(c)) or len(seen) >= 2)
+        until(lambda: seen.extend(m.value for m in poll(c)) or len(seen) >= 2, "what follows is read")
         assert seen == [b"open", b"later"], seen
         if c is hasty:
             p.commit_transaction()
@@ -157,10 +150,10 @@ def offsets():
 
     # The second one reads on where the first one has ended.
     for up_to in [each * PARTITIONS // 2, each * PARTITIONS]:
-        c, turn, end = consumer(COMMITTED, group_id=group, max_poll_records=15), 0, time.monotonic() + 60
+        c, turn, deadline = consumer(COMMITTED, group_id=group, max_poll_records=15), 0, Deadline()
         c.subscribe([topic])
         while sum(at.values()) < up_to:
-            assert time.monotonic() < end, f"{at} after {turn} turns"
+            deadline.check(f"{at} after {turn} turns")
             messages = poll(c, 500)
             if not messages:
                 continue
@@ -180,8 +173,8 @@ def offsets():
             else:
                 p.commit_transaction()
                 at = then
-                until(f"what was sent is committed: {at}", lambda: committed(c) == at)
-            turn += 1
+                until(lambda: committed(c) == at, f"what was sent is committed: {at}")
+            turn, deadline = turn + 1, Deadline()
         c.close()
     p.close()
     assert at == dict.fromkeys(parts, each)

@@ -17,6 +17,8 @@ import threading
 import time
 import traceback
 
+from waiting import Deadline, until
+
 client, servers = sys.argv[1], sys.argv[2]
 topic, tx_topic, group, PARTITIONS, REPLICAS = f"outlive-{client}", f"outlive-{client}-tx", f"outlive-{client}", 6, 3
 # Records of one transaction, of which every third is aborted; and how long everything may take at the end, in seconds.
@@ -38,14 +40,6 @@ def guarded(what):
             stop.set()
 
     return threading.Thread(target=run)
-
-
-def until(what, done, within=PATIENCE):
-    end = time.monotonic() + within
-    while not done():
-        assert not failed, failed
-        assert time.monotonic() < end, what
-        time.sleep(0.05)
 
 
 class Confluent:
@@ -126,9 +120,9 @@ class Confluent:
             part = self.ck.TopicPartition(name, n, 0)
             end = consumer.get_watermark_offsets(part, 30)[1]
             consumer.assign([part])
-            found[n], waited = [], time.monotonic() + PATIENCE
+            found[n], deadline = [], Deadline()
             while consumer.position([part])[0].offset < end:
-                assert time.monotonic() < waited, f"{name}-{n} is not read to its end"
+                deadline.check(f"{name}-{n} is not read to its end")
                 message = consumer.poll(0.1)
                 if message is not None:
                     assert message.error() is None, message.error()
@@ -188,9 +182,9 @@ class KafkaPython:
             part = self.kafka.TopicPartition(name, n)
             consumer.assign([part])
             consumer.seek(part, 0)
-            end, found[n], waited = consumer.end_offsets([part])[part], [], time.monotonic() + PATIENCE
+            end, found[n], deadline = consumer.end_offsets([part])[part], [], Deadline()
             while consumer.position(part) < end:
-                assert time.monotonic() < waited, f"{name}-{n} is not read to its end"
+                deadline.check(f"{name}-{n} is not read to its end")
                 for message in consumer.poll(100).get(part, []):
                     found[n].append((int(message.value), message.offset, message.timestamp))
         self.consumer = consumer
@@ -319,9 +313,9 @@ class Aiokafka:
         for n in range(PARTITIONS):
             part = self.aio.TopicPartition(name, n)
             self.wait(self.place(consumer, part, 0))
-            end, found[n], waited = self.wait(consumer.end_offsets([part]))[part], [], time.monotonic() + PATIENCE
+            end, found[n], deadline = self.wait(consumer.end_offsets([part]))[part], [], Deadline()
             while self.wait(consumer.position(part)) < end:
-                assert time.monotonic() < waited, f"{name}-{n} is not read to its end"
+                deadline.check(f"{name}-{n} is not read to its end")
                 for message in self.wait(consumer.getmany(timeout_ms=100)).get(part, []):
                     found[n].append((int(message.value), message.offset, message.timestamp))
         self.consumer = consumer
@@ -387,18 +381,18 @@ at_work = [guarded(write)] + ([guarded(transact)] if kafka.transactions else [])
 readers = [guarded(lambda: consume(leaves=False)), guarded(come_and_go)]
 for thread in at_work + readers:
     thread.start()
-until("it does not get to work", lambda: begun["written"] > 100 and begun.get("transactions", 6) > 5 and len(members_read) > 50)
+until(lambda: begun["written"] > 100 and begun.get("transactions", 6) > 5 and len(members_read) > 50, "it does not get to work", failed.copy)
 print("go", flush=True)
 sys.stdin.readline()
 before = dict(begun)
-until("it does not go on", lambda: all(begun[what] > then + 5 for what, then in before.items()))
+until(lambda: all(begun[what] > then + 5 for what, then in before.items()), "it does not go on", failed.copy)
 stop.set()
 for thread in at_work:
     thread.join(2 * PATIENCE)
     assert not thread.is_alive(), f"it does not come to its end: {begun}"
 assert not failed, failed
 assert sorted(acknowledged) == list(range(begun["written"])), "something was not acknowledged"
-until("the group does not read everything", lambda: set(members_read) >= set(acknowledged))
+until(lambda: set(members_read) >= set(acknowledged), "the group does not read everything", failed.copy)
 enough.set()
 for thread in readers:
     thread.join(PATIENCE)

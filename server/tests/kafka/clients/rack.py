@@ -1,9 +1,9 @@
 """A client with a rack id: reports when it has read the half, goes on once the test signals that the node of its rack is gone, and has all records once."""
 
 import sys
-import time
 
 from confluent_kafka import Consumer, KafkaError
+from waiting import Deadline
 
 servers, rack, total = sys.argv[1], sys.argv[2], int(sys.argv[3])
 PASSING = {KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN, KafkaError._RESOLVE}
@@ -21,10 +21,10 @@ consumer = Consumer(
     }
 )
 consumer.subscribe(["near"])
-seen, end = [], time.monotonic() + 120
+seen, deadline = [], Deadline()
 half = total // 2
 while len(seen) < total:
-    assert time.monotonic() < end, f"{len(seen)} of {total} are read"
+    deadline.check(f"{len(seen)} of {total} are read")
     message = consumer.poll(1)
     if message is None:
         continue
@@ -35,5 +35,6 @@ while len(seen) < total:
     if len(seen) == half:
         print("half", flush=True)
         sys.stdin.readline()
+    deadline = Deadline()
 assert sorted(seen) == list(range(total)), "lost, or read twice"
 consumer.close()

@@ -9,6 +9,7 @@ import time
 
 from confluent_kafka import Consumer, IsolationLevel, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
+from waiting import HANG_SECONDS, Deadline, until
 
 server, tag = sys.argv[1], sys.argv[2]
 replicas = int(sys.argv[3]) if sys.argv[3:] else 1
@@ -41,16 +42,9 @@ def ends(topic, isolation, partitions=PARTITIONS):
     return {part.partition: found.result(30).offset for part, found in asked.items()}
 
 
-def until(what, done, within=30):
-    end = time.monotonic() + within
-    while not done():
-        assert time.monotonic() < end, what
-        time.sleep(0.02)
-
-
 def wait_until_stable(topic, partitions=PARTITIONS):
     """Waits until no transaction is open: a commit is answered before all partitions have its marker."""
-    until(f"a transaction stays open in {topic}", lambda: ends(topic, COMMITTED, partitions) == ends(topic, UNCOMMITTED, partitions))
+    until(lambda: ends(topic, COMMITTED, partitions) == ends(topic, UNCOMMITTED, partitions), f"a transaction stays open in {topic}")
 
 
 def read(topic, isolation, partitions=PARTITIONS):
@@ -70,7 +64,7 @@ def read(topic, isolation, partitions=PARTITIONS):
             found[message.partition()].append((message.key(), message.value().decode()))
         return len(ended) == partitions
 
-    until(f"the end of {topic}", step)
+    until(step, f"the end of {topic}")
     c.close()
     return found
 
@@ -139,15 +133,15 @@ def visibility():
     other.begin_transaction()
     other.produce(topic, "later", partition=0)
     other.commit_transaction(30)
-    until("the later one has ended", lambda: ends(topic, UNCOMMITTED)[0] == 37)
+    until(lambda: ends(topic, UNCOMMITTED)[0] == 37, "the later one has ended")
     assert ends(topic, COMMITTED)[0] == 33
     patient, hasty = consumer(COMMITTED), consumer(UNCOMMITTED)
     for c in [patient, hasty]:
         c.assign([TopicPartition(topic, 0, 33)])
     assert some(patient, 1, 1.5) == []
-    assert [m.value() for m in some(hasty, 3, 30)] == [b"open 1", b"open 2", b"later"]
+    assert [m.value() for m in some(hasty, 3, HANG_SECONDS)] == [b"open 1", b"open 2", b"later"]
     p.commit_transaction(30)
-    assert [m.value() for m in some(patient, 3, 30)] == [b"open 1", b"open 2", b"later"]
+    assert [m.value() for m in some(patient, 3, HANG_SECONDS)] == [b"open 1", b"open 2", b"later"]
     for c in [patient, hasty]:
         c.close()
     wait_until_stable(topic)
@@ -193,9 +187,9 @@ def committed(c, topic, partitions):
 
 def work(c, p, topic, out, at, up_to):
     """Takes records from one topic to the other until so many offsets are committed; every third transaction is aborted."""
-    turn, end = 0, time.monotonic() + 60
+    turn, deadline = 0, Deadline()
     while sum(at.values()) < up_to:
-        assert time.monotonic() < end, f"{at} after {turn} turns"
+        deadline.check(f"{at} after {turn} turns")
         messages = some(c, 15, 0.5)
         if not messages:
             continue
@@ -220,7 +214,7 @@ def work(c, p, topic, out, at, up_to):
             p.commit_transaction(30)
             at |= then
             assert committed(c, topic, 2) == at
-        turn += 1
+        turn, deadline = turn + 1, Deadline()
 
 
 def offsets(protocol):

@@ -1,7 +1,6 @@
 """Routing of commands on documents. Each test of cluster.rs runs one function."""
 
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pymongo
@@ -10,17 +9,10 @@ from confluent_kafka import Consumer, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from nodes import NODES, TEST, largest_document
 from support import Raw, fails, op_msg
+from waiting import until
 
 CASELESS = {"locale": "en", "strength": 2}
 KAFKA = {"bootstrap.servers": ",".join(node.address for node in NODES), "log_level": 0}
-
-
-def until(condition):
-    deadline = time.monotonic() + 60
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.05)
-    return result
 
 
 def partition_of(topic):

@@ -4,14 +4,13 @@ hostile.py SERVER
 """
 
 import random
-import select
 import struct
 import sys
-import time
 import zlib
 
 import bson
 from support import Raw, message, op_msg
+from waiting import until
 
 server = sys.argv[1]
 honest = Raw(server)
@@ -85,18 +84,21 @@ def damaged_commands_get_replies():
 
 
 def slow_large_query_does_not_block_others():
-    assert honest.command({"insert": "slow", "documents": [{"n": 0}] * 5000})["n"] == 5000
+    assert honest.command({"insert": "slow", "documents": [{"n": 0}] * 50_000})["n"] == 50_000
+    # The query would take billions of steps. It ends only because it is killed.
     slow, never = greeted(), {"$expr": {"$lt": [{"$sum": {"$range": ["$n", 50_000]}}, 0]}}
-    find = {"find": "slow", "filter": never, "comment": "x" * (2 << 20), "maxTimeMS": 30_000}
+    find = {"find": "slow", "filter": never, "comment": "x" * (2 << 20)}
     slow.socket.sendall(op_msg(find))
-    time.sleep(0.3)
+    (query,) = until(lambda: honest.running("test.slow"), "the query does not start")
     kafka, topics = Raw(server), b"".join(b"\0\4" + b"%04d" % n for n in range(500))
     metadata = struct.pack(">hhihi", 3, 4, 1, 0, 500) + topics + b"\0"
     kafka.socket.sendall(struct.pack(">i", len(metadata)) + metadata)
     assert kafka.input.read(4)
     for size in (2000, 1 << 20):
         assert honest.command({"insert": "honest", "documents": [{"a": "x" * size}]})["n"] == 1
-    assert not select.select([slow.socket], [], [], 0)[0], "the others waited for the query"
+    assert honest.running("test.slow") == [query], "the others waited for the query"
+    assert honest.admin({"killOp": 1, "op": query})["ok"]
+    assert slow.exchange(b"")["code"] == 11601
 
 
 def stalled_clients_do_not_block_others():

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 
 import bson
 import pymongo
@@ -55,13 +54,6 @@ def cli(*args, input=None):
 
 def values(topic):
     return cli("replay", topic).splitlines()
-
-
-def until(condition):
-    end = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < end, "timed out"
-        time.sleep(0.05)
 
 
 def largest_document(key):

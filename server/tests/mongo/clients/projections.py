@@ -12,8 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
 import pymongo
-from nodes import NODES, TEST, cli, until, values
+from nodes import NODES, TEST, cli, values
 from support import fails
+from waiting import until
 
 
 def produce(topic, *records):

@@ -1,4 +1,4 @@
-"""Random documents, writes and queries for random_queries.py.
+"""Random documents, writes and queries for random_queries.py and the comparison with MongoDB.
 
 Each write and each query has only one correct result, apart from what `Query` describes. The same
 `rng.seed` gives the same sequence.
@@ -47,6 +47,34 @@ class Query:
     is_ordered: bool
     # A group may return any of several equal values: 1 or 1.0, and under a collation "a" or "A".
     has_groups: bool = False
+
+    def on(self, collection):
+        """Returns the command for a collection, which its joins read too."""
+        for stage in self.options.get("pipeline", []):
+            if "$lookup" in stage:
+                stage["$lookup"]["from"] = collection
+        batch = {"batchSize": 30} if self.command == "find" else {"cursor": {"batchSize": 30}}
+        return {self.command: collection} | self.options | batch
+
+
+def comparable(value):
+    """Returns one representation for all values that a group may regard as equal."""
+    match value:
+        case dict():
+            return {name: comparable(inner) for name, inner in value.items()}
+        case list():
+            return [comparable(inner) for inner in value]
+        case str():
+            return value.lower()
+        case int() | float() | Decimal128() if not isinstance(value, bool):
+            return float(str(value)) + 0.0
+    return value
+
+
+def outcome(result):
+    """Returns the document or the counts that a write has returned."""
+    counts = ["matched_count", "modified_count", "deleted_count"]
+    return result if isinstance(result, dict) else [getattr(result, it, None) for it in counts]
 
 
 def one_of(*choices):
@@ -187,7 +215,7 @@ def group():
 
 
 def lookup():
-    """Returns stages that join the collection with itself. The caller adds `from`."""
+    """Returns stages that join the collection with itself. `Query.on` adds `from`."""
     local, foreign = rng.choice(SORT_PATHS), rng.choice(SORT_PATHS)
     by_fields = {"localField": local, "foreignField": foreign}
     is_equal = {"$match": {"$expr": {"$eq": [f"${foreign}", "$$local"]}}}

@@ -12,15 +12,15 @@ import argparse
 import re
 import subprocess
 import tempfile
-import time
 from collections import Counter
-from pathlib import Path
 
 import bson
+import launcher
 import query_generator as generate
 from bson.raw_bson import RawBSONDocument
 from pymongo import MongoClient
 from query_generator import DOCUMENTS, INDEXES, rng
+from waiting import Deadline
 
 QUERIES_PER_ROUND = 1000
 WRITES_PER_INDEX = 3
@@ -31,21 +31,10 @@ COPIES = ["unsharded", "sharded"]
 PHASES = ["before compaction", "after compaction", "after restart"]
 
 
-class Server:
-    def __init__(self, program, data, port):
-        self.program, self.data, self.address = program, Path(data), f"127.0.0.1:{port}"
-
+class Server(launcher.Server):
     def start(self):
-        options = "--http off --cores 1 --no-pin --memory 1GiB --log warn --json".split()
-        command = [self.program, "serve", "--data", self.data, "--listen", self.address, *options]
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE)
-        assert self.process.stdout.readline(), "the server failed to start"
+        super().start()
         self.db = MongoClient(self.address).random
-
-    def kill(self):
-        self.db.client.close()
-        self.process.kill()
-        self.process.wait()
 
     def tables(self):
         """Returns the paths of the tables that the store's manifest lists."""
@@ -58,35 +47,16 @@ class Server:
         return paths
 
 
-def comparable(value):
-    """Returns one representation for all values that a group may regard as equal."""
-    match value:
-        case dict():
-            return {name: comparable(inner) for name, inner in value.items()}
-        case list():
-            return [comparable(inner) for inner in value]
-        case str():
-            return value.lower()
-        case int() | float() | bson.Decimal128() if not isinstance(value, bool):
-            return float(str(value)) + 0.0
-    return value
-
-
 def run(db, name, query):
     """Returns the results of a query as BSON, so that types and the order of fields count."""
-    command = {query.command: name} | query.options
-    command |= {"batchSize": 30} if query.command == "find" else {"cursor": {"batchSize": 30}}
-    for stage in command.get("pipeline", []):
-        if "$lookup" in stage:
-            stage["$lookup"]["from"] = name
-    cursor = db.command(command, codec_options=RAW)["cursor"]
+    cursor = db.command(query.on(name), codec_options=RAW)["cursor"]
     found = cursor["firstBatch"]
     while cursor["id"]:
         cursor = db.command("getMore", cursor["id"], collection=name, codec_options=RAW)["cursor"]
         found += cursor["nextBatch"]
     found = [bytes(document.raw) for document in found]
     if query.has_groups:
-        found = [bson.encode(comparable(bson.decode(document))) for document in found]
+        found = [bson.encode(generate.comparable(bson.decode(it))) for it in found]
     return found if query.is_ordered else sorted(found)
 
 
@@ -129,10 +99,7 @@ class Test:
 
     def write(self, method, **arguments):
         def outcome(name):
-            result = getattr(self.db[name], method)(**arguments)
-            counts = ["matched_count", "modified_count", "deleted_count"]
-            is_document = isinstance(result, dict)
-            return repr(result) if is_document else [getattr(result, n, None) for n in counts]
+            return repr(generate.outcome(getattr(self.db[name], method)(**arguments)))
 
         expected = outcome("plain")
         for name in COPIES:
@@ -164,16 +131,17 @@ class Test:
 
     def compact(self):
         """Writes and flushes until compactions have replaced every table."""
-        old, deadline = self.server.tables(), time.monotonic() + 60
+        old, deadline = self.server.tables(), Deadline()
         assert old, "the store has no tables"
         while remaining := old & self.server.tables():
-            assert time.monotonic() < deadline, f"not compacted: {remaining}"
+            deadline.check(f"not compacted: {remaining}")
             self.rewrite_documents()
             self.flush()
 
     def restart(self):
         """Kills the server with writes that it must recover from the log."""
         self.rewrite_documents()
+        self.db.client.close()
         self.server.kill()
         self.server.start()
 
@@ -244,12 +212,8 @@ def main():
     arguments = parser.parse_args()
     rng.seed(arguments.seed)
     with tempfile.TemporaryDirectory(dir=arguments.directory) as data:
-        server = Server(arguments.program, data, arguments.port)
-        server.start()
-        try:
+        with Server(arguments.program, data, arguments.port) as server:
             Test(server, arguments.exhaustive).run(arguments.queries)
-        finally:
-            server.kill()
 
 
 if __name__ == "__main__":

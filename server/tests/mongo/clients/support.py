@@ -1,6 +1,7 @@
 """Assertions and raw messages for the tests of MongoDB's protocol."""
 
 import contextlib
+import select
 import socket
 import struct
 
@@ -51,3 +52,13 @@ class Raw:
 
     def command(self, body):
         return self.exchange(op_msg(body))
+
+    def admin(self, command):
+        return self.exchange(op_msg(bson.encode(command | {"$db": "admin"})))
+
+    def running(self, namespace):
+        """Returns the ids of the commands that run on a collection."""
+        return [it["opid"] for it in self.admin({"currentOp": 1, "ns": namespace})["inprog"]]
+
+    def is_readable(self):
+        return bool(select.select([self.socket], [], [], 0)[0])

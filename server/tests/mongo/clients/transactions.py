@@ -10,9 +10,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pymongo
-from nodes import NODES, TEST, cli, until, values
+from nodes import NODES, TEST, cli, values
 from pymongo.errors import PyMongoError
 from support import fails
+from waiting import until
 
 
 def begin(client):
@@ -86,8 +87,8 @@ session.start_transaction()
 client.{db.name}.held.delete_one({{"_id": 1}}, session=session)
 os._exit(0)"""
     subprocess.run([sys.executable, "-c", dies], check=True)
-    with pymongo.timeout(30):
-        assert db.held.update_one({"_id": 1}, {"$set": {"free": True}}).modified_count == 1
+    assert db.held.update_one({"_id": 1}, {"$set": {"free": True}}).modified_count == 1
+    # This transaction is older. Had the update waited for the other to expire, it would have too.
     patient.commit_transaction()
 
 

@@ -5,9 +5,12 @@ import random
 import socket
 import subprocess
 
+from launcher import Server
 from proxy import Proxy
 
 USER, PASSWORD = "ann", "correct-horse"
+SECURITY = """--authenticate --tls-optional --tls-node-ca certificates/ca.pem
+    --tls-cert certificates/127.0.0.1.pem --tls-key certificates/127.0.0.1.key.pem"""
 
 
 def free_port():
@@ -22,25 +25,13 @@ def free_port():
             continue
 
 
-class Node:
+class Node(Server):
     def __init__(self, cluster):
-        self.cluster, self.port = cluster, free_port()
-        self.address = f"127.0.0.1:{self.port}"
-        self.join = ["--join", cluster.nodes[0].address] if cluster.nodes else []
+        self.port = free_port()
+        join = ["--join", cluster.nodes[0].address] if cluster.nodes else []
+        super().__init__(cluster.binary, cluster.home, self.port, *SECURITY.split(), *join)
         self.proxy = Proxy(self.port, cluster.requests)
         self.start()
-
-    def start(self):
-        options = f"""serve --data {self.port} --listen {self.address} --http off --memory 1GiB
-            --cores 1 --no-pin --authenticate --tls-optional --tls-node-ca certificates/ca.pem
-            --tls-cert certificates/127.0.0.1.pem --tls-key certificates/127.0.0.1.key.pem"""
-        command = [self.cluster.binary, *options.split(), *self.join]
-        with open(self.cluster.home / f"{self.port}.log", "a") as log:
-            self.process = subprocess.Popen(command, cwd=self.cluster.home, stdout=log, stderr=log)
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
 
 
 class Cluster:

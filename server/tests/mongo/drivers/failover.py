@@ -1,6 +1,6 @@
 """Kills the leader of a collection under a load of retryable writes."""
 
-import time
+from waiting import Deadline
 
 ROUNDS = 5
 PAIRS = 6
@@ -43,9 +43,9 @@ def kill_leader(cluster, load, command):
         lost.extend([request, reply])
 
     leader.proxy.intercept[command] = kill
-    deadline = time.monotonic() + 60
+    deadline = Deadline()
     while not lost:
-        assert time.monotonic() < deadline, "the driver sends nothing to the leader"
+        deadline.check("the driver sends nothing to the leader")
         load.round()
     for _ in range(ROUNDS):
         load.round()

@@ -86,11 +86,14 @@ def checks(client, documents):
 
 def passes(binary, client, size, check, *arguments):
     home = Path(tempfile.mkdtemp(prefix="cluster-", dir=install.CACHE))
+    cluster = Cluster(binary, home)
     try:
-        with closing(Cluster(binary, home)) as cluster:
+        with closing(cluster):
             cluster.start(size)
             check(cluster, *arguments)
     except Exception:
+        for node in cluster.nodes:
+            node.print_log()
         traceback.print_exc()
         print(f"FAILED {client} {check.__name__}; logs and data are in {home}")
         return False

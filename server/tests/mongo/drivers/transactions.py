@@ -1,9 +1,9 @@
 """Transactions through the driver's `withTransaction`, and their events. Needs a new cluster."""
 
 import json
-import time
 
 from driver import DEFAULTS, Error
+from waiting import until
 
 TOPIC = "order-placed"
 ORDERS = [{"_id": id, "item": "tea"} for id in range(3)]
@@ -72,14 +72,13 @@ def conflicts(cluster, d):
 
 def assert_events(cluster, expected):
     """Waits for the last event, because an event can follow the reply to its commit."""
-    deadline = time.monotonic() + 10
-    while True:
+
+    def values():
         lines = cluster.admin(f"replay {TOPIC} --isolation read-uncommitted").splitlines()
-        values = [json.loads(line)["value"] for line in lines]
-        if expected[-1] in values or time.monotonic() > deadline:
-            break
-        time.sleep(0.1)
-    assert values == expected, values
+        return [json.loads(line)["value"] for line in lines]
+
+    until(lambda: expected[-1] in values(), values)
+    assert values() == expected, values()
 
 
 def run(cluster, d):

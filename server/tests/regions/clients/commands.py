@@ -4,7 +4,8 @@ import json
 import threading
 
 import confluent_kafka as kafka
-from regions import REGIONS, converged, join, until, wait_healthy
+from regions import REGIONS, converged, join, wait_healthy
+from waiting import until
 
 eu, us, asia = REGIONS
 
@@ -40,9 +41,9 @@ def topics_are_replicated():
 
 
 def endpoints_name_the_home():
-    until("eu is the home", lambda: eu.get("/regionz?topic=orders")[0] == 200)
-    until("us names it", lambda: "its home is eu" in us.get("/regionz?topic=orders")[1])
-    until("us writes", lambda: us.get("/regionz?topic=shop.lww")[0] == 200)
+    until(lambda: eu.get("/regionz?topic=orders")[0] == 200, "eu is the home")
+    until(lambda: "its home is eu" in us.get("/regionz?topic=orders")[1], "us names it")
+    until(lambda: us.get("/regionz?topic=shop.lww")[0] == 200, "us writes")
     assert us.get("/regionz")[0] == 200 and us.get("/regionz?topic=unknown")[0] == 503
     assert 'millpond_region_reachable{core="0",peer_region="eu"} 1' in us.get("/metrics")[1]
 
@@ -61,7 +62,7 @@ def concurrent_writes_merge():
     us.kill()
     asia.kill()
     write(eu, 5)
-    until("eu is unhealthy", lambda: eu.get("/regionz")[0] == 503)
+    until(lambda: eu.get("/regionz")[0] == 503, "eu is unhealthy")
     eu.kill()
     us.start()
     write(us, 2)
@@ -81,7 +82,7 @@ def conflicts_are_resolved():
     def shown(conflict):
         return asia.json("region", "conflicts", "show", conflict["_id"])[0]
 
-    until("the conflicts arrive", lambda: len(listed("shop.lww")) == 3 and listed("shop.fields"))
+    until(lambda: len(listed("shop.lww")) == 3 and listed("shop.fields"), "the conflicts arrive")
     first, second, large = sorted(map(shown, listed("shop.lww")), key=lambda it: it["key"])
     assert (first["loser"]["region"], first["winner"]["document"]["by"]) == ("eu", "us")
     assert large["parts"] > 1 and first["_id"] in asia.cli("region", "conflicts", "list")
@@ -92,7 +93,7 @@ def conflicts_are_resolved():
     asia.cli("region", "conflicts", "apply", first["_id"], large["_id"], of_fields["_id"])
     asia.refuses("already applied", "region", "conflicts", "apply", first["_id"])
     asia.refuses("already applied", "region", "conflicts", "dismiss", first["_id"])
-    of_rule = shown(until("the rule's conflict arrives", lambda: listed("shop.rule"))[0])
+    of_rule = shown(until(lambda: listed("shop.rule"), "the rule's conflict arrives")[0])
     assert [of_rule[side]["document"]["n"] for side in ("winner", "loser")] == [5, 2]
     assert listed("shop.lww") == [] and len(listed("shop.lww", "--all")) == 3
     resolved = converged("lww", lambda it: it.documents("lww"))
@@ -134,7 +135,7 @@ def events_of_a_transaction_reach_the_home_of_their_topic():
         with region.mongo.start_session() as session, session.start_transaction():
             region.mongo.shop.local.insert_one({}, session=session)
             region.mongo["_topics"].orders.insert_one({"value": region.name}, session=session)
-    until("both arrive", lambda: sorted(values(asia, "orders")[2:]) == ["eu", "us"])
+    until(lambda: sorted(values(asia, "orders")[2:]) == ["eu", "us"], "both arrive")
 
 
 def transactions_run_in_the_home():
@@ -162,51 +163,51 @@ def transactions_run_in_the_home():
     producer.send_offsets_to_transaction(position, consumer.consumer_group_metadata(), 60)
     producer.commit_transaction(60)
     moved = asia.consumer("auditor")
-    until("the offset arrives", lambda: moved.committed(position, 30)[0].offset == 1)
+    until(lambda: moved.committed(position, 30)[0].offset == 1, "the offset arrives")
 
     # A switchover waits for an open transaction.
     producer = begin(eu, "during the move")
     move = threading.Thread(target=us.cli, args=("region", "switchover", "ledger", "--to", "us"))
     move.start()
-    until("the move begins", lambda: not is_home(eu))
-    until("it is reported", lambda: "is still open" in us.run("region", "status").stdout)
+    until(lambda: not is_home(eu), "the move begins")
+    until(lambda: "is still open" in us.run("region", "status").stdout, "it is reported")
     assert not is_home(us)
     producer.commit_transaction(60)
     move.join()
-    until("all arrives", lambda: ledger() == ["committed", "during the move"])
+    until(lambda: ledger() == ["committed", "during the move"], "all arrives")
     assert [count for _, count in asia.batches("ledger", 0)[1]] == [1, 1]
 
     # A transaction that is open at a failover is aborted, and is no conflict.
     begin(us, "interrupted", timeout_ms=5_000)
     us.request("kill", us.nodes)
-    until("eu takes over", lambda: is_home(eu))
+    until(lambda: is_home(eu), "eu takes over")
     # Consumers reach the end across the gap. They never get a batch without records.
-    until("asia has the gap", lambda: moved.get_watermark_offsets(position[0], 30)[1] >= 10**10)
+    until(lambda: moved.get_watermark_offsets(position[0], 30)[1] >= 10**10, "asia has the gap")
     after_last = asia.records("ledger")[-1][1] + 1
     assert asia.batches("ledger", after_last) == (after_last, [])
     begin(eu, "after the failover").commit_transaction(60)
-    [(base, count)] = until("the record arrives", lambda: asia.batches("ledger", after_last)[1])
+    [(base, count)] = until(lambda: asia.batches("ledger", after_last)[1], "the record arrives")
     assert base >= 10**10 and count == 1
     us.start()
-    until("us catches up", lambda: ledger()[2:] == ["after the failover"])
+    until(lambda: ledger()[2:] == ["after the failover"], "us catches up")
     wait_healthy()
     assert us.json("region", "conflicts", "list", "ledger") == []
     us.cli("region", "switchover", "ledger", "--to", "us")
     begin(us, "after the failback").commit_transaction(60)
-    until("it arrives", lambda: ledger()[3:] == ["after the failback"])
+    until(lambda: ledger()[3:] == ["after the failback"], "it arrives")
 
 
 def records_that_the_home_deletes_are_deleted_everywhere():
     trim = ["topic", "trim", "ledger", "--before", str(us.records("ledger")[-1][1]), "--yes"]
     asia.refuses("another region writes", *trim)
     us.cli(*trim)
-    until("asia follows", lambda: values(asia, "ledger") == ["after the failback"])
+    until(lambda: values(asia, "ledger") == ["after the failback"], "asia follows")
 
 
 def large_batches_for_another_lane_do_not_deadlock():
     eu.cli("topic", "create", "large", "--partitions", "1")
     eu.cli("region", "replicate", "large", "--mode", "active")
-    until("us has its lane", lambda: us.get("/regionz?topic=large")[0] == 200)
+    until(lambda: us.get("/regionz?topic=large")[0] == 200, "us has its lane")
     producers, errors = [us.producer() for _ in range(6)], []
     for producer in producers * 4:
         report = lambda error, _: errors.append(error)
@@ -220,7 +221,7 @@ def regions_are_removed():
     us.refuses("without force", "region", "remove", "asia", "--force")
     us.cli("region", "unreplicate", "orders")
     us.cli("region", "remove", "asia")
-    until("asia is no region", lambda: asia.json("region", "list") == [])
+    until(lambda: asia.json("region", "list") == [], "asia is no region")
     assert len(asia.documents("lww")) == 3 and len(eu.records("orders")) == 4
 
 
@@ -229,7 +230,7 @@ def last_region_takes_over_by_force():
     eu.cli("region", "replicate", "kept", "--mode", "quorum")
     eu.cli("produce", "kept", input="before\n")
     eu.request("kill", eu.nodes)
-    until("eu is removed", lambda: us.run("region", "remove", "eu", "--force").returncode == 0)
+    until(lambda: us.run("region", "remove", "eu", "--force").returncode == 0, "eu is removed")
     us.cli("produce", "kept", input="after\n")
     assert sorted(values(us, "kept")) == ["after", "before"]
 

@@ -8,7 +8,8 @@ import time
 
 import confluent_kafka as kafka
 import pymongo
-from regions import REGIONS, converged, join, until, wait_healthy
+from regions import REGIONS, converged, join, wait_healthy
+from waiting import until
 
 eu, us, asia = REGIONS
 MODES = ["home", "active", "quorum"]
@@ -40,7 +41,7 @@ class Writer(threading.Thread):
         def find():
             return next((ack for ack in list(self.acks) if ack.sent > moment), None)
 
-        return until(f"{self.region} writes to {self.name_of_topic()}", find)
+        return until(find, f"{self.region} writes to {self.name_of_topic()}")
 
 
 class RecordWriter(Writer):
@@ -95,7 +96,7 @@ def wait_for_writes(writers, count):
     goals = [len(writer.acks) + count for writer in writers]
     for writer, goal in zip(writers, goals):
         what = f"{writer.region} writes to {writer.name_of_topic()}"
-        until(what, lambda: len(writer.acks) >= goal)
+        until(lambda: len(writer.acks) >= goal, what)
 
 
 def contents():
@@ -195,7 +196,7 @@ stop(survivors)
 values = contents()
 lost = missing(writers, values)
 assert all(topic.endswith("home") for topic, _ in lost), lost
-until("each lost write is a conflict", lambda: {(t, ack.value) for t, ack in lost} <= conflicts())
+until(lambda: {(t, ack.value) for t, ack in lost} <= conflicts(), "each lost write is a conflict")
 recovery_point = max([killed - ack.received for _, ack in lost] + [0])
 
 note("switch over")

@@ -7,12 +7,12 @@ import socket
 import struct
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 
 import confluent_kafka as kafka
 import pymongo
+from waiting import until
 
 HTTP = sys.argv[1].split(",")
 NODES = [argument.rsplit(":", 1) for argument in sys.argv[2:]]
@@ -122,15 +122,6 @@ class Region:
 REGIONS = [Region(index, name) for index, name in enumerate(["eu", "us", "asia"])]
 
 
-def until(what, condition):
-    """Returns the first true result of `condition`."""
-    end = time.monotonic() + 60
-    while not (result := condition()):
-        assert time.monotonic() < end, f"timed out: {what}"
-        time.sleep(0.1)
-    return result
-
-
 def join():
     for region in REGIONS:
         REGIONS[0].cli("region", "add", region.name, "--at", region.servers)
@@ -138,7 +129,7 @@ def join():
 
 def wait_healthy():
     for region in REGIONS:
-        until("it is a region", lambda: region.json("region", "list"))
+        until(lambda: region.json("region", "list"), "it is a region")
         region.cli("region", "status", "--wait", "60s", "--max-lag", "2s")
 
 
@@ -149,4 +140,4 @@ def converged(what, read):
         first, *others = [read(region) for region in REGIONS]
         return [first] if all(other == first for other in others) else None
 
-    return until(f"all regions agree on {what}", agreed)[0]
+    return until(agreed, f"all regions agree on {what}")[0]

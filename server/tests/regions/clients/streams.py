@@ -6,22 +6,25 @@ import time
 
 import pymongo
 from regions import REGIONS, converged, join, wait_healthy
+from waiting import Deadline
 
 eu, us, asia = REGIONS
 NAMES = ["active", "home", "sharded"]
 
 
 def read(stream, count):
-    events, deadline = [], time.monotonic() + 60
+    events, deadline = [], Deadline()
     while len(events) < count:
-        assert time.monotonic() < deadline, f"{len(events)} of {count} events: {events[-3:]}"
+        deadline.check(f"{len(events)} of {count} events: {events[-3:]}")
         events += filter(None, [stream.try_next()])
     return events
 
 
-def read_rest(stream):
-    """Returns the events of a stream whose region has all changes."""
+def read_rest(stream, has_expected=lambda events: True):
+    """Waits for the expected events, and returns them with any that follow before a pause."""
     events, quiet = [], 0
+    while not has_expected(events):
+        events += read(stream, 1)
     while quiet < 5:
         event = stream.try_next()
         events, quiet = (events + [event], 0) if event else (events, quiet + 1)
@@ -96,7 +99,7 @@ def late_transaction_is_not_missed():
     settle("sharded")
     for region, at in itertools.product([eu, asia], range(8)):
         with watch(region.mongo.shop.sharded, events[at]["_id"]) as stream:
-            assert set(ids(read_rest(stream))) >= set(ids(events[at + 1 :])), (region, at)
+            read_rest(stream, lambda found: set(ids(found)) >= set(ids(events[at + 1 :])))
 
 
 def token_of_a_local_collection_is_refused():
@@ -112,6 +115,11 @@ def token_of_a_local_collection_is_refused():
 
 def last_event_is_the_state_after_a_conflict():
     """The stream reads in us, which never stores the write of eu. That loses against its own."""
+
+    def has_both(events):
+        found = [it["fullDocument"] for it in events]
+        return {"_id": "unreplicated"} in found and {"_id": "conflict", "by": "last"} in found
+
     us.kill()
     asia.kill()
     eu.mongo.shop.active.insert_many([{"_id": "conflict", "by": "eu"}, {"_id": "unreplicated"}])
@@ -126,11 +134,11 @@ def last_event_is_the_state_after_a_conflict():
         settle("active")
         us.mongo.shop.active.replace_one({"_id": "conflict"}, {"by": "last"})
         settle("active")
-        after = read_rest(stream)[-1]["_id"]
+        after = read_rest(stream, has_both)[-1]["_id"]
     us.request("kill", us.nodes)
     for token, region in itertools.product([before, after], [eu, asia]):
         with watch(region.mongo.shop.active, token) as stream:
-            events = read_rest(stream)
+            events = read_rest(stream, lambda found: token == after or has_both(found))
         assert ids(events).count("unreplicated") == (token == before), (region, events)
         states = [it["fullDocument"]["by"] for it in events if ids([it]) == ["conflict"]]
         assert states[-1:] == ["last"] or (token == after and states == []), (region, states)
