@@ -56,8 +56,6 @@ pub enum Scenario {
     EndToEnd(LoadArgs),
     /// Measure reading from disk; a server started with --spawn is restarted first
     Replay(LoadArgs),
-    /// Measure producing with and without a replay of another topic at the same time
-    Mixed(LoadArgs),
     /// Measure large batches against the raw disk, device bytes per byte, and latency after a burst
     Bulk(BulkArgs),
     /// Run the YCSB workloads A to F through MongoDB's protocol, optionally also on PostgreSQL
@@ -70,14 +68,10 @@ pub enum Scenario {
     Crash(CrashArgs),
     /// Inject faults into a cluster under load, and check that no acknowledged record is lost
     Chaos(ChaosArgs),
-    /// Measure the time from the loss of a leader to the next acknowledged record
-    Failover(FailoverArgs),
     /// Measure the effect of restarting, adding, replacing and removing nodes
     Moves(MovesArgs),
     /// Measure the effect of many partitions on load and failover
     Groups(GroupsArgs),
-    /// Compare one node with a cluster under the same load
-    Replication(ReplicationArgs),
     /// Compare Millpond with another system on the same disk, with the same clients
     #[command(long_flag = "compare")]
     Compare(CompareArgs),
@@ -204,9 +198,6 @@ pub struct RateArgs {
     /// Warm-up time per step
     #[arg(long, default_value = "2s", value_parser = units::duration, value_name = "TIME")]
     pub warm_up: Duration,
-    /// At full speed, correct for coordinated omission at this interval
-    #[arg(long, value_parser = units::duration, value_name = "TIME")]
-    pub correct_omission: Option<Duration>,
 }
 
 /// Output options.
@@ -348,76 +339,6 @@ pub struct ChaosArgs {
     /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
-}
-
-/// Arguments of the failover test.
-#[derive(Args, Clone, Debug)]
-pub struct FailoverArgs {
-    /// Number of leaders to kill
-    #[arg(
-        long,
-        short = 'n',
-        default_value = "50",
-        value_parser = units::positive,
-        value_name = "N"
-    )]
-    pub rounds: usize,
-    /// Number of nodes
-    #[arg(long, default_value = "3", value_parser = units::positive, value_name = "N")]
-    pub nodes: usize,
-    /// Number of partitions, each with a producer
-    #[arg(long, default_value = "6", value_parser = units::positive, value_name = "N")]
-    pub partitions: usize,
-    /// Interval between the records of a producer
-    #[arg(long, default_value = "10ms", value_parser = units::duration, value_name = "TIME")]
-    pub every: Duration,
-    /// Longest wait of a producer between retries [default: that of the client]
-    #[arg(long, value_parser = units::duration, value_name = "TIME")]
-    pub backoff_max: Option<Duration>,
-    /// Cores per server, see `millpond serve --cores` [default: all, not pinned]
-    #[arg(long, value_name = "N|CPUS")]
-    pub server_cpus: Option<String>,
-    /// Empty directory for data, kept after a failure [default: a new directory]
-    #[arg(long, value_name = "DIR")]
-    pub dir: Option<PathBuf>,
-    /// Program to start as the server [default: millpond]
-    #[arg(long, value_name = "FILE")]
-    pub program: Option<PathBuf>,
-}
-
-/// Arguments of the replication overhead benchmark.
-#[derive(Args, Clone, Debug)]
-pub struct ReplicationArgs {
-    /// Number of nodes in the cluster
-    #[arg(long, default_value = "3", value_parser = units::positive, value_name = "N")]
-    pub nodes: usize,
-    /// Runs of each system
-    #[arg(long, default_value = "3", value_parser = units::positive, value_name = "N")]
-    pub turns: usize,
-    /// Measured time per run
-    #[arg(long, default_value = "5s", value_parser = units::duration, value_name = "TIME")]
-    pub duration: Duration,
-    /// Warm-up time per run
-    #[arg(long, default_value = "1s", value_parser = units::duration, value_name = "TIME")]
-    pub warm_up: Duration,
-    /// Cores per server, see `millpond serve --cores`
-    #[arg(long, default_value = "1", value_name = "N|CPUS")]
-    pub server_cores: String,
-    /// Pin cores to CPUs
-    #[arg(long)]
-    pub pin: bool,
-    /// CPUs of the load generator, such as 1 or 1,3; one thread each [default: one, not pinned]
-    #[arg(long, value_name = "CPUS", value_delimiter = ',')]
-    pub client_cpus: Vec<usize>,
-    /// Empty directory for data [default: a new directory]
-    #[arg(long, value_name = "DIR")]
-    pub dir: Option<PathBuf>,
-    /// Program to start as the server [default: millpond]
-    #[arg(long, value_name = "FILE")]
-    pub program: Option<PathBuf>,
-    /// Workload options.
-    #[command(flatten)]
-    pub work: WorkArgs,
 }
 
 /// Load real data, kill and restart the server, and check that no record is lost

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// Scenarios that can measure a running server. The others reject `--server`.
-const CONNECTING: &[&str] = &["produce", "consume", "end-to-end", "replay", "mixed", "documents"];
+const CONNECTING: &[&str] = &["produce", "consume", "end-to-end", "replay", "documents"];
 
 fn command() -> Command {
     let option = |name: &'static str| Arg::new(name).long(name).help_heading("Common options");

@@ -1,12 +1,12 @@
 //! The benchmark and fault-injection harness: the program `millpond-bench`, which `millpond bench`
 //! and `millpond demo` run. It starts servers as processes and uses them as a client does.
 //!
-//! - [`cli`], [`args`]: the command line.
-//! - `scenario`, `compare`, `documents`, `resources`, `failover`, `moves`: the benchmarks.
+//! - [`cli`], [`args`]: the command line. `command` has what all commands share.
+//! - `scenario`, `compare`, `documents`, `resources`, `moves`: the benchmarks.
 //!   [`limit`] measures the raw disk.
 //! - `crash`, `chaos`, `demo`: runs that inject faults and check every acknowledged record.
 //! - [`load`] sends [`batches`] to a [`system`]; [`measure`] and [`machine`] record the effect.
-//! - [`server`], `node`, `cluster`: the server processes; [`ports`] reserves their ports.
+//! - [`server`], `node`, `cluster`: the server processes, on reserved [`ports`].
 //! - `mongo`: a minimal client of MongoDB's protocol.
 //! - [`results`], [`report`]: the output, as JSON, text and HTML.
 #![expect(
@@ -21,11 +21,12 @@ pub mod batches;
 mod chaos;
 pub mod cli;
 mod cluster;
+mod command;
 mod compare;
+mod cpus;
 mod crash;
 mod demo;
 mod documents;
-mod failover;
 mod flights;
 pub mod limit;
 pub mod load;
@@ -43,6 +44,7 @@ pub mod report;
 mod resources;
 pub mod results;
 mod scenario;
+mod scratch;
 pub mod server;
 pub mod sys;
 pub mod system;

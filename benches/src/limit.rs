@@ -16,7 +16,7 @@ use crate::{
     sys::{self, ring::Ring},
 };
 use anyhow::{Context, Result, ensure};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::{
     fs::{File, OpenOptions},
     os::unix::fs::OpenOptionsExt,
@@ -51,7 +51,7 @@ pub struct LimitSpec {
 }
 
 /// One measurement.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Figure {
     /// Bytes per second.
     pub bytes_per_s: f64,
@@ -64,7 +64,7 @@ pub struct Figure {
 }
 
 /// Results of the four raw disk measurements.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Limit {
     /// Bytes of one write.
     pub write_bytes: usize,
@@ -286,7 +286,7 @@ impl Bench<'_> {
         let mut free: Vec<usize> = (0..READ_DEPTH).collect();
         loop {
             let now = Instant::now();
-            let over = now - start >= self.spec.duration;
+            let over = next > 0 && now - start >= self.spec.duration;
             while let Some(slot) = free.pop_if(|_| !over) {
                 began[slot] = now;
                 self.ring.read(

@@ -1,7 +1,7 @@
 //! Latency histograms, their summaries and time series.
 
 use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::time::{Duration, Instant};
 
 /// Maximum recorded latency in nanoseconds; larger values are clamped.
@@ -25,7 +25,7 @@ pub fn record(histogram: &mut Histogram<u64>, latency: Duration) {
 }
 
 /// A summary of latencies, all in nanoseconds.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Latency {
     /// Number of samples.
     pub count: u64,
@@ -77,7 +77,7 @@ impl Latency {
 }
 
 /// One interval of a time series.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Slot {
     /// Start of the slot, in seconds since the start of the window.
     pub at_s: f64,
@@ -127,7 +127,7 @@ pub struct Recorder {
 }
 
 /// Totals of the measurement window.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Totals {
     /// Successful requests.
     pub requests: u64,

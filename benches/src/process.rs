@@ -1,9 +1,10 @@
 //! Child processes that never outlive their handle.
 
-use crate::{server::STOP_TIMEOUT, sys};
+use crate::sys;
 use anyhow::{Context, Result, ensure};
 use std::{
     fs,
+    path::Path,
     process::ExitStatus,
     time::{Duration, Instant},
 };
@@ -13,6 +14,12 @@ use tokio::{
     time::timeout,
 };
 
+/// Time allowed for a server to become ready, including a long recovery.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time allowed for a graceful shutdown before the process is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of log lines shown when a process fails.
+const LOG_LINES: usize = 20;
 /// Time allowed for a killed process to exit.
 const REAP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,7 +33,14 @@ impl Process {
     /// Unless `cpus` is empty, the child is spawned from a pinned thread and inherits its affinity.
     /// Must be called within a Tokio runtime.
     pub(crate) fn spawn(mut command: Command, cpus: &[usize]) -> std::io::Result<Self> {
-        command.kill_on_drop(true).process_group(0);
+        command.process_group(0);
+        Self::spawn_attached(command, cpus)
+    }
+
+    /// Like [`Self::spawn`], but in the harness's process group, so that Ctrl-C ends the child too.
+    /// For commands that do not handle signals.
+    pub(crate) fn spawn_attached(mut command: Command, cpus: &[usize]) -> std::io::Result<Self> {
+        command.kill_on_drop(true);
         if cpus.is_empty() {
             return command.spawn().map(Self);
         }
@@ -108,6 +122,13 @@ impl Drop for Process {
             tracing::warn!(%error, "failed to kill child process");
         }
     }
+}
+
+/// Returns the last lines of a process's log, for an error message.
+pub(crate) fn tail(log: &Path) -> String {
+    let text = fs::read_to_string(log).unwrap_or_default();
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
 }
 
 #[cfg(test)]

@@ -9,10 +9,10 @@ use crate::{
     measure::{Latency, Slot, Totals},
     server::{Placement, ServerUsage},
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 /// All results of one harness invocation.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Results {
     /// The machine and build.
     pub facts: Facts,
@@ -27,15 +27,15 @@ pub struct Results {
     /// All raw disk measurements, in order.
     pub limits: Vec<Limit>,
     /// The comparison with another system, if one was run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub compared: Option<compared::Comparison>,
     /// The figures of the bulk scenario, if it was run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub bulk: Option<bulk::Bulk>,
 }
 
 /// One run of load.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Run {
     /// The name of the run.
     pub name: String,
@@ -50,7 +50,6 @@ pub struct Run {
     /// Totals of the measurement window.
     pub totals: Totals,
     /// All acknowledged batches, including those of the warm-up and those after the window.
-    #[serde(default)]
     pub acknowledged: Totals,
     /// Latency from the intended send time to the response.
     pub latency: Latency,
@@ -98,7 +97,7 @@ impl Run {
 }
 
 /// A value in its unit.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "unit", content = "value")]
 pub enum Value {
     /// Bytes per second.
@@ -153,7 +152,7 @@ impl Value {
 }
 
 /// The target of a suite row.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
     /// The result is at least this.
@@ -174,7 +173,7 @@ impl Target {
 }
 
 /// One repetition of a row: the server and its baseline, measured back to back.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Turn {
     /// The server's measurement.
     pub ours: Value,
@@ -185,7 +184,7 @@ pub struct Turn {
 }
 
 /// A row of the suite.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Row {
     /// The row's name, as accepted by `--only`.
     pub name: String,
@@ -198,7 +197,7 @@ pub struct Row {
     /// The target.
     pub wanted: Target,
     /// A second target, for the median of [`Turn::other`]. Ignored if that was not measured.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub other_wanted: Option<Target>,
     /// All repetitions.
     pub turns: Vec<Turn>,

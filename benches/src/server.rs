@@ -1,72 +1,33 @@
-//! The server under load: CPU placement, spawning it as a child process and sampling its metrics.
+//! The server under load: CPU placement, and samples of its resource usage and metrics.
 
 use crate::{
     args::ServerArgs,
+    cpus::cpus,
     machine::usage::{Process, busy_s},
-    sys, units,
+    node::{Node, NodeSpec},
+    units,
 };
 use anyhow::{Context, Result, bail, ensure};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    io::{BufRead, BufReader, Read, Write},
+    io::{Read, Write},
     net::{SocketAddr, TcpStream},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    sync::mpsc,
-    time::{Duration, Instant},
+    path::PathBuf,
+    time::Duration,
 };
+use tokio::runtime::Runtime;
 
-/// Time allowed for a server to become ready, including a long recovery.
-pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time allowed for a graceful shutdown before the server is killed.
-pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a scrape may take.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of log lines shown when a server fails.
-const LOG_LINES: usize = 20;
 
 /// CPU assignment of the server and the load generator.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Placement {
     /// The server's cores, one CPU each.
     pub server: Vec<usize>,
     /// The load generator's threads, one CPU each.
     pub client: Vec<usize>,
-}
-
-/// Parses `all`, a CPU list such as `0,2-5`, or a count that selects the first CPUs of `allowed`.
-pub(crate) fn cpus(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
-    if text == "all" {
-        return Ok(allowed.to_vec());
-    }
-    if let Ok(count) = text.parse::<usize>() {
-        ensure!(
-            (1..=allowed.len()).contains(&count),
-            "{count} cores requested, but only {} are available",
-            allowed.len()
-        );
-        return Ok(allowed[..count].to_vec());
-    }
-    cpu_list(text, allowed)
-}
-
-/// Parses a CPU list such as `0,2-5`. A single number is a CPU id, not a count.
-pub(crate) fn cpu_list(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
-    let bad = || format!("invalid CPU list `{text}`; try 0, or 0,2-5");
-    let mut out = Vec::new();
-    for part in text.split(',') {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) =
-            (first.parse::<usize>().with_context(bad)?, last.parse::<usize>().with_context(bad)?);
-        ensure!(first <= last && last < 4096, bad());
-        out.extend(first..=last);
-    }
-    match out.iter().find(|cpu| !allowed.contains(cpu)) {
-        None => Ok(out),
-        Some(cpu) => bail!("CPU {cpu} is not available; allowed CPUs: {allowed:?}"),
-    }
 }
 
 impl Placement {
@@ -90,200 +51,66 @@ impl Placement {
     }
 }
 
-/// A server child process, killed on drop.
+/// A measured server for callers outside a runtime, killed on drop.
 #[derive(Debug)]
-pub struct Server {
-    child: Child,
-    spec: ServerSpec,
-    /// The address for clients.
-    pub listen: String,
-    /// The address of the metrics endpoint.
-    pub http: SocketAddr,
-}
-
-/// Configuration of a server process.
-#[derive(Clone, Debug)]
-pub struct ServerSpec {
-    /// The `millpond` program.
-    pub program: PathBuf,
-    /// The data directory.
-    pub data: PathBuf,
-    /// The CPUs that the server is pinned to.
-    pub cpus: Vec<usize>,
-    /// Value of `millpond serve --memory`.
-    pub memory: Option<String>,
-}
-
-/// The server's readiness message.
-#[derive(Deserialize)]
-struct Ready {
-    listen: SocketAddr,
-    http: Option<SocketAddr>,
+pub(crate) struct Server {
+    node: Node,
+    runtime: Runtime,
+    pub(crate) spec: NodeSpec,
+    pub(crate) probe: ServerProbe,
 }
 
 impl Server {
-    /// Starts a server with all its threads restricted to its CPUs, and waits until it is ready.
-    ///
-    /// # Errors
-    /// If the server does not start. The error includes the end of its log.
-    pub fn start(spec: &ServerSpec) -> Result<Self> {
-        fs::create_dir_all(&spec.data)
-            .with_context(|| format!("creating {}", spec.data.display()))?;
-        let log = spec.log();
-        let stderr = File::options()
-            .create(true)
-            .append(true)
-            .open(&log)
-            .with_context(|| format!("opening {}", log.display()))?;
-        // Use ranges: a single number would be parsed as a core count.
-        let list: Vec<String> = spec.cpus.iter().map(|cpu| format!("{cpu}-{cpu}")).collect();
-        let mut command = Command::new(&spec.program);
-        command.args([
-            "serve",
-            "--json",
-            "--listen",
-            "127.0.0.1:0",
-            "--http",
-            "127.0.0.1:0",
-            "--log",
-            "warn",
-        ]);
-        command.arg("--data").arg(&spec.data).arg("--cores").arg(list.join(","));
-        if let Some(memory) = &spec.memory {
-            command.arg("--memory").arg(memory);
-        }
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
-        let mut child = spawn_on(command, &spec.cpus)
-            .with_context(|| format!("starting {}", spec.program.display()))?;
-        let stdout = child.stdout.take().context("server stdout is not a pipe")?;
-        match first_line(stdout) {
-            Ok(ready) => {
-                let Ready { listen, http } = serde_json::from_str(&ready)
-                    .with_context(|| format!("reading `{}`", ready.trim()))?;
-                let http = http.context("the server has no HTTP listener")?;
-                Ok(Self { child, spec: spec.clone(), listen: listen.to_string(), http })
-            }
-            Err(error) => {
-                // The process may already have exited.
-                let _ = child.kill();
-                let status =
-                    child.wait().map_or_else(|e| e.to_string(), |status| status.to_string());
-                Err(error.context(format!(
-                    "the server did not start ({status}); the end of its log:\n{}",
-                    tail(&log)
-                )))
-            }
-        }
+    /// Starts the server of [`NodeSpec::measured`] and waits until it is ready.
+    pub(crate) fn start(spec: NodeSpec) -> Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("starting a runtime")?;
+        let node = runtime.block_on(spec.start())?;
+        let probe = ServerProbe {
+            pid: node.pid()?,
+            http: node.http.context("the server has no HTTP listener")?,
+            cpus: spec.measured_on.clone().unwrap_or_default(),
+        };
+        Ok(Self { node, runtime, spec, probe })
     }
 
-    /// Returns the process id.
-    #[must_use]
-    pub fn pid(&self) -> u32 {
-        self.child.id()
+    /// Returns the address for clients.
+    pub(crate) fn address(&self) -> String {
+        self.node.listen.to_string()
     }
 
     /// Returns the data directory.
-    #[must_use]
-    pub fn data(&self) -> &Path {
-        &self.spec.data
+    pub(crate) fn data(&self) -> PathBuf {
+        self.spec.data()
     }
 
-    /// Returns the CPUs that the server is pinned to.
-    #[must_use]
-    pub fn cpus(&self) -> &[usize] {
-        &self.spec.cpus
+    /// Stops the server with SIGTERM, waits for it to exit and returns its configuration.
+    pub(crate) fn stop(self) -> Result<NodeSpec> {
+        self.runtime.block_on(self.node.stop())?;
+        Ok(self.spec)
     }
+}
 
-    /// Stops the server with SIGTERM and waits for it to exit.
-    ///
-    /// # Errors
-    /// If the server does not exit in time or exits with an error.
-    pub fn stop(mut self) -> Result<ServerSpec> {
-        sys::terminate(self.child.id()).context("sending SIGTERM to the server")?;
-        let until = Instant::now() + STOP_TIMEOUT;
-        loop {
-            if let Some(status) = self.child.try_wait().context("waiting for the server")? {
-                let log = self.spec.log();
-                ensure!(
-                    status.success(),
-                    "the server ended with {status}; the end of its log:\n{}",
-                    tail(&log)
-                );
-                return Ok(self.spec.clone());
-            }
-            ensure!(
-                Instant::now() < until,
-                "the server did not stop within {STOP_TIMEOUT:?} and was killed"
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
+/// The sources of a server's samples.
+#[derive(Clone, Debug)]
+pub(crate) struct ServerProbe {
+    pub(crate) pid: u32,
+    /// The address of the metrics endpoint.
+    pub(crate) http: SocketAddr,
+    /// The CPUs that the server is pinned to.
+    pub(crate) cpus: Vec<usize>,
+}
 
+impl ServerProbe {
     /// Samples the server's resource usage and metrics.
-    ///
-    /// # Errors
-    /// If the server has exited.
-    pub fn sample(&self) -> Result<ServerSample> {
-        sample(self.pid(), self.http, &self.spec.cpus)
+    pub(crate) fn sample(&self) -> Result<ServerSample> {
+        let process = Process::sample(self.pid).context("reading the server's resource usage")?;
+        let busy_s = busy_s(&self.cpus).context("reading CPU utilization")?;
+        let cpus_busy_s = Some(busy_s / self.cpus.len().max(1) as f64);
+        Ok(ServerSample { process, cpus_busy_s, metrics: scrape(self.http)? })
     }
-}
-
-/// Samples the resource usage and metrics of a server pinned to `cpus`.
-pub(crate) fn sample(pid: u32, http: SocketAddr, cpus: &[usize]) -> Result<ServerSample> {
-    let process = Process::sample(pid).context("reading the server's resource usage")?;
-    let busy_s = busy_s(cpus).context("reading CPU utilization")? / cpus.len().max(1) as f64;
-    Ok(ServerSample { process, cpus_busy_s: Some(busy_s), metrics: scrape(http)? })
-}
-
-impl ServerSpec {
-    fn log(&self) -> PathBuf {
-        self.data.with_extension("log")
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The process may already have exited. Its pid cannot be reused until it is reaped.
-        if matches!(self.child.try_wait(), Ok(None)) {
-            let _ = self.child.kill();
-            let _ = self.child.wait();
-        }
-    }
-}
-
-/// Spawns a program restricted to `cpus`; it inherits the affinity of the spawning thread.
-fn spawn_on(mut command: Command, cpus: &[usize]) -> std::io::Result<Child> {
-    let cpus = cpus.to_vec();
-    let start = move || {
-        sys::pin_thread(&cpus)?;
-        command.spawn()
-    };
-    std::thread::spawn(start)
-        .join()
-        .unwrap_or_else(|_| Err(std::io::Error::other("the spawning thread panicked")))
-}
-
-fn first_line(stdout: impl Read + Send + 'static) -> Result<String> {
-    let (line, receiver) = mpsc::channel();
-    std::thread::spawn(move || {
-        let mut stdout = BufReader::new(stdout);
-        let mut first = String::new();
-        let read = stdout.read_line(&mut first).map(|n| (n > 0).then_some(first));
-        // The receiver is gone only after the timeout.
-        let _ = line.send(read);
-        // Drain the pipe so that the server never blocks on stdout.
-        let _ = std::io::copy(&mut stdout, &mut std::io::sink());
-    });
-    let read = receiver
-        .recv_timeout(START_TIMEOUT)
-        .with_context(|| format!("waiting {START_TIMEOUT:?} for the server to become ready"))?;
-    read.context("reading server output")?.context("the server exited before it was ready")
-}
-
-pub(crate) fn tail(log: &Path) -> String {
-    let text = fs::read_to_string(log).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
 }
 
 /// A sample of the server's resource usage and metrics.
@@ -357,7 +184,7 @@ fn get(at: SocketAddr, path: &str) -> Result<String> {
 }
 
 /// The server's resource usage and activity during a run.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ServerUsage {
     /// Length of the sampled interval in seconds.
     pub seconds: f64,
@@ -366,7 +193,6 @@ pub struct ServerUsage {
     /// The part of `cpu_s` spent in the kernel.
     pub system_s: f64,
     /// Utilization of the server's CPUs, from 0 to 1; `None` if the server is not pinned.
-    #[serde(default)]
     pub cpus_busy: Option<f64>,
     /// Name and CPU seconds of the busiest group of same-named threads; with one core, that core.
     pub busiest: Option<(String, f64)>,

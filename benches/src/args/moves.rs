@@ -1,6 +1,5 @@
 //! Command-line arguments of `millpond bench moves` and `millpond bench groups`.
 
-use super::{AcksArg, Codec, Distribution, Payload, WorkArgs};
 use crate::units;
 use clap::{Args, ValueEnum};
 use std::{path::PathBuf, time::Duration};
@@ -125,31 +124,4 @@ pub struct GroupsArgs {
     /// Program to start as the server [default: millpond]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
-}
-
-impl GroupsArgs {
-    /// Returns the workload options. The caller selects the partitions separately.
-    #[must_use]
-    pub fn work(&self) -> WorkArgs {
-        WorkArgs {
-            connections: self.connections,
-            partitions: 1,
-            topics: 1,
-            message_size: self.message_size,
-            batch_records: None,
-            batch_bytes: self.batch_bytes,
-            keys: 0.0,
-            key_distribution: Distribution::Sequential,
-            in_flight: self.in_flight,
-            acks: AcksArg::All,
-            compression: Codec::None,
-            payload: Payload::Realistic,
-            idempotent: false,
-            fetch_bytes: 1 << 20,
-            load_bytes: 0,
-            verify: false,
-            seed: 1,
-            keep: false,
-        }
-    }
 }

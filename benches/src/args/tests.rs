@@ -29,17 +29,6 @@ fn rate_parses_as_number_or_percentage() {
 }
 
 #[test]
-fn steps_are_separated_by_commas() {
-    let cli = Cli::try_parse_from(["bench", "produce", "--rate", "10k,70%", "--connections", "8"])
-        .map_err(|e| e.to_string());
-    let Scenario::Produce(load) = cli.expect("a valid command line").bench.scenario else {
-        panic!("expected the produce scenario")
-    };
-    assert_eq!(load.pace.rate, [Rate::PerSecond(10_000.0), Rate::OfMax(0.7)]);
-    assert_eq!(load.work.connections, 8);
-}
-
-#[test]
 fn compare_parses_as_subcommand_or_flag() {
     for line in [["bench", "compare", "kafka"], ["bench", "--compare", "kafka"]] {
         let cli =

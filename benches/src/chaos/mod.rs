@@ -18,11 +18,12 @@ mod summary;
 use crate::{
     args::{ChaosArgs, Common},
     cluster::{Cluster, ClusterSpec, disk::SmallDisk, net::Net, timeline::Timeline},
+    command,
     crash::{
         audit,
         work::{self, Shared, Worker, Workload},
     },
-    node::{Scratch, interrupted},
+    scratch::Scratch,
 };
 use anyhow::{Context, Result, bail, ensure};
 use faults::{Destination, Fault, Kind, Ms};
@@ -32,7 +33,7 @@ use std::{
     fs::{self, File},
     io::{Read, Seek, SeekFrom},
     path::{Path, PathBuf},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 use summary::Summary;
 use tokio::{
@@ -65,25 +66,7 @@ const DISK_RESERVE: &str = "64MiB";
 pub(crate) fn run(args: &ChaosArgs, common: &Common) -> Result<()> {
     ensure!(args.nodes >= 3, "at least three nodes are required to tolerate the loss of one");
     ensure!(args.nodes <= 9, "at most nine nodes are supported on one machine");
-    let clock = || {
-        SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .map_or(1, |since| since.as_micros() as u64)
-    };
-    let seed = args.seed.unwrap_or_else(clock);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .context("starting the chaos test")?;
-    let done = runtime.block_on(async {
-        tokio::select! {
-            done = run_trials(args, common, seed) => done,
-            why = interrupted() => bail!("{why}"),
-        }
-    });
-    runtime.shutdown_background();
-    done?.print(common.json)
+    command::run(2, run_trials(args, common, command::seed(args.seed)))?.print(common.json)
 }
 
 async fn run_trials(args: &ChaosArgs, common: &Common, seed: u64) -> Result<Summary> {

@@ -1,13 +1,14 @@
 //! Final report of the chaos test.
 
 use super::{faults::Kind, replicas::CompareStats};
+use crate::command;
 use crate::{
     crash::ledger::{Ledger, Totals},
     units::{show_bytes, show_count, show_ns},
 };
-use anyhow::{Context, Result};
+use anyhow::Result;
 use serde::Serialize;
-use std::{collections::BTreeMap, io::Write, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 /// Counters of a chaos test run.
 #[derive(Debug, Default, Serialize)]
@@ -87,17 +88,7 @@ impl Summary {
                 .map_or(0.0, Duration::as_secs_f64)
         };
         (self.whole_p50_s, self.whole_max_s) = (at(0.5), at(1.0));
-        let text = if json {
-            serde_json::to_string(&self).context("writing results as JSON")?
-        } else {
-            self.text()
-        };
-        match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-                Err(error).context("writing to standard output")
-            }
-            _ => Ok(()),
-        }
+        command::print(&self, json, Self::text)
     }
 
     fn undelivered_reasons(&self) -> String {

@@ -11,7 +11,9 @@ fn parse(line: &str) -> Result<ArgMatches, clap::Error> {
 fn help_matches_golden_files() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let root = command();
-    let names: Vec<_> = root.get_subcommands().map(Command::get_name).chain([""]).collect();
+    let mut names: Vec<_> = root.get_subcommands().map(Command::get_name).chain([""]).collect();
+    // These have the options of `produce`.
+    names.retain(|name| !["consume", "end-to-end", "replay"].contains(name));
     for &name in &names {
         let help = parse(&format!("{name} --help")).expect_err("help ends parsing").to_string();
         let path =

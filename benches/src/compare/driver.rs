@@ -10,8 +10,7 @@ use super::{
 };
 use crate::{
     machine::usage::{Cpu, Process as Usage},
-    process::Process,
-    server::tail,
+    process::{Process, tail},
 };
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;

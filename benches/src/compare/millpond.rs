@@ -24,9 +24,7 @@ impl Millpond {
     fn args(&self) -> Vec<String> {
         let mut args = Vec::new();
         if !self.cpus.is_empty() {
-            // Use ranges: a single number would be parsed as a core count.
-            let list: Vec<String> = self.cpus.iter().map(|cpu| format!("{cpu}-{cpu}")).collect();
-            args.extend(["--cores".to_owned(), list.join(",")]);
+            args.extend(["--cores".to_owned(), crate::cpus::as_cores(&self.cpus)]);
         }
         if let Some(memory) = &self.memory {
             args.extend(["--memory".to_owned(), memory.clone()]);

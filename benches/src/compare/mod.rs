@@ -27,13 +27,14 @@ mod wire;
 use crate::{
     args::{Client, Common, CompareArgs, OtherSystem, Payload},
     batches::Shape,
+    command,
+    cpus::cpu_list,
     machine::facts::Facts,
-    node::{Scratch, interrupted},
     results::{
         Results,
         compared::{Comparison, SystemInfo, Unit},
     },
-    server::cpu_list,
+    scratch::Scratch,
     sys,
     units::show_bytes,
 };
@@ -78,20 +79,7 @@ pub(crate) fn run(args: &CompareArgs, common: &Common, progress: &ProgressBar) -
         (8..=1 << 20).contains(&args.record_size),
         "--record-size must be between 8 bytes and 1 MiB"
     );
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .context("starting the comparison")?;
-    let done = runtime.block_on(async {
-        tokio::select! {
-            done = compare(args, common, progress) => done,
-            why = interrupted() => bail!("{why}"),
-        }
-    });
-    // A probe may still be waiting for a response.
-    runtime.shutdown_background();
-    done
+    command::run(1, compare(args, common, progress))
 }
 
 async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {

@@ -14,8 +14,7 @@ use super::{driver::Driver, wire};
 use crate::{
     machine::usage::Process as Usage,
     ports,
-    process::Process,
-    server::{START_TIMEOUT, tail},
+    process::{Process, START_TIMEOUT, tail},
 };
 use anyhow::{Context, Result, bail, ensure};
 use std::{

@@ -19,7 +19,9 @@ pub(crate) mod work;
 
 use crate::{
     args::{Common, CrashArgs},
-    node::{Node, NodeSpec, Scratch, interrupted},
+    command,
+    node::{Node, NodeSpec},
+    scratch::Scratch,
 };
 use anyhow::{Context, Result, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -30,7 +32,7 @@ use std::{
     fs,
     io::{IsTerminal, Read, Seek, SeekFrom},
     path::{Path, PathBuf},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 use summary::Summary;
 use tokio::{
@@ -53,25 +55,7 @@ const MS: Duration = Duration::from_millis(1);
 
 /// Runs the crash test. The servers are always terminated; the directory is kept if a check failed.
 pub(crate) fn run(args: &CrashArgs, common: &Common) -> Result<()> {
-    let clock = || {
-        SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .map_or(1, |since| since.as_micros() as u64)
-    };
-    let seed = args.seed.unwrap_or_else(clock);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .context("starting the crash test")?;
-    let done = runtime.block_on(async {
-        tokio::select! {
-            done = rounds(args, common, seed) => done,
-            why = interrupted() => bail!("{why}"),
-        }
-    });
-    runtime.shutdown_background();
-    done?.print(common.json)
+    command::run(2, rounds(args, common, command::seed(args.seed)))?.print(common.json)
 }
 
 async fn rounds(args: &CrashArgs, common: &Common, seed: u64) -> Result<Summary> {

@@ -1,10 +1,11 @@
 //! Final report of the crash test.
 
 use super::ledger::Totals;
+use crate::command;
 use crate::units::{show_count, show_ns};
-use anyhow::{Context, Result};
+use anyhow::Result;
 use serde::Serialize;
-use std::{io::Write, time::Duration};
+use std::time::Duration;
 
 /// Counters of a crash test run.
 #[derive(Debug, Default, Serialize)]
@@ -45,17 +46,7 @@ impl Summary {
         if !self.recoveries.is_empty() {
             (self.recovery_p50_s, self.recovery_max_s) = (at(0.5), at(1.0));
         }
-        let text = if json {
-            serde_json::to_string(&self).context("writing results as JSON")?
-        } else {
-            self.text()
-        };
-        match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-                Err(error).context("writing to standard output")
-            }
-            _ => Ok(()),
-        }
+        command::print(&self, json, Self::text)
     }
 
     fn text(&self) -> String {

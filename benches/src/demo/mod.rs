@@ -9,7 +9,6 @@
 //! leader of their collection. Transactions commit documents with events, and projections summarise
 //! the flights.
 //!
-//! - `servers`: the server or cluster
 //! - [`load`]: the write phase
 //! - [`replay`]: the read phase
 //! - [`check`]: comparison with the input
@@ -23,15 +22,16 @@ mod check;
 mod load;
 mod orders;
 mod replay;
-mod servers;
 mod statistics;
 mod table;
 mod verdict;
 
 use crate::{
     args::{Common, DemoArgs},
+    cluster::{Cluster, ClusterSpec},
+    command,
     flights::{Flight, Source},
-    node::{Scratch, interrupted},
+    scratch::Scratch,
 };
 use anyhow::{Context, Result, bail};
 use check::Sent;
@@ -39,9 +39,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use load::{Counts, SendTrace};
 use millpond_client::{Client, NewTopic, Position};
 use replay::Read;
-use servers::Deployment;
 use std::{
-    io::{IsTerminal, Write},
+    io::IsTerminal,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -53,34 +52,14 @@ const TOPIC: &str = "flights";
 const NUMBER: &str = "n";
 /// How long a transaction is retried, and a projection may take to catch up.
 const PATIENCE: Duration = Duration::from_secs(300);
+/// Time allowed for the cluster to become healthy.
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the demo. The servers and, unless `--keep` is set, the directory are removed even on
 /// failure.
 pub(crate) fn run(args: &DemoArgs, common: &Common) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .context("starting the demo")?;
-    let report = runtime.block_on(async {
-        tokio::select! {
-            report = demonstrate(args, common) => report,
-            why = interrupted() => bail!("{why}"),
-        }
-    });
-    runtime.shutdown_background();
-    let report = report?;
-    let text = if common.json {
-        serde_json::to_string(&report).context("writing results as JSON")?
-    } else {
-        report.text()
-    };
-    match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            return Err(error).context("writing to standard output");
-        }
-        _ => {}
-    }
+    let report = command::run(2, demonstrate(args, common))?;
+    command::print(&report, common.json, Report::text)?;
     if report.differences > 0 {
         bail!(
             "the check failed: {} differences between what was acknowledged and what was read",
@@ -149,30 +128,47 @@ async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
         flights.len()
     ));
     let scratch = Scratch::new(args.dir.as_deref(), "demo", args.keep)?;
-    let mut deployment = Deployment::start(args, scratch.path()).await?;
-    progress.print(format_args!("Started {deployment}; data in {}", scratch.path().display()));
+    let is_single = args.nodes == 1;
+    let spec = ClusterSpec {
+        program: args.program.clone(),
+        nodes: args.nodes,
+        cores: args.server_cpus.clone().or_else(|| (!is_single).then(|| "1".into())),
+        pin: is_single && args.server_cpus.is_some(),
+        memory: None,
+        disk_reserve: None,
+    };
+    let mut cluster = Cluster::start(&spec, scratch.path(), None).await?;
+    cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
+    let what = if is_single {
+        "one server".to_owned()
+    } else {
+        format!("a cluster of {} servers", args.nodes)
+    };
+    let at = cluster.addresses().join(", ");
+    progress.print(format_args!("Started {what} on {at}; data in {}", scratch.path().display()));
     progress.print(
         "Writing the flights as records, and orders as documents; a server is killed halfway",
     );
-    let loaded = load(&mut deployment, &flights, args.partitions, &progress).await?;
-    deployment.wait_healthy().await?;
+    let loaded = load(&mut cluster, &flights, args.partitions, &progress).await?;
+    cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     progress.print("Reading everything back and comparing it with the input");
     let report = read_back(source, &flights, &loaded, args.partitions as u32, &progress).await?;
-    deployment.check().await?;
+    cluster.check_nodes().await?;
     drop(loaded);
-    drop(deployment);
+    drop(cluster);
     Ok(report)
 }
 
 /// Produces all flights and kills a server halfway through.
 async fn load(
-    deployment: &mut Deployment,
+    cluster: &mut Cluster,
     flights: &Arc<Vec<Flight>>,
     partitions: usize,
     progress: &Progress,
 ) -> Result<Loaded> {
+    let (servers, bootstrap) = (cluster.addresses().len(), cluster.addresses().join(","));
     let client = Client::builder()
-        .bootstrap(&deployment.servers())
+        .bootstrap(&bootstrap)
         .client_id("millpond-demo")
         .request_timeout(Duration::from_secs(10));
     let client = client.connect().await.context("connecting")?;
@@ -181,12 +177,16 @@ async fn load(
         .partitions(u32::try_from(partitions).context("too many partitions")?)
         .set("retention.ms", "-1");
     client.admin().create_topic(topic).await.context("creating the topic")?;
-    let patient = Client::builder().bootstrap(&deployment.servers());
+    let patient = Client::builder().bootstrap(&bootstrap);
     let patient = patient.request_timeout(PATIENCE).api_timeout(PATIENCE).connect().await?;
     statistics::create(&patient, TOPIC).await?;
     let bookers = bookings::Bookers::start(&patient).await?;
-    let writers = orders::Writers::start(&deployment.servers()).await?;
-    let victim = deployment.leader(orders::NAMESPACE).await?;
+    let writers = orders::Writers::start(&bootstrap).await?;
+    let victim = if servers == 1 {
+        0
+    } else {
+        *cluster.leaders(orders::NAMESPACE).await?.first().context("the orders have no leader")?
+    };
     let counts = Arc::new(Counts::new(flights.len()));
     let bar = progress.bar("writing", flights.len() as u64);
     let began = Instant::now();
@@ -199,7 +199,7 @@ async fn load(
     );
     let mut loading = tokio::spawn(loading);
     let (killed, in_flight) = tokio::select! {
-        killed = kill(deployment, victim, &counts, &bar, progress) => killed?,
+        killed = kill(cluster, victim, &counts, &bar, progress) => killed?,
         done = &mut loading => {
             done.context("loading")??;
             bail!(
@@ -209,14 +209,15 @@ async fn load(
         }
     };
     // In a cluster, the write phase may finish before this server is ready again.
-    let recovery = deployment.restart().await?;
+    let restarted = Instant::now();
+    cluster.start_all().await?;
     let ready = Instant::now();
-    let down = if deployment.is_single_node() { ready - killed } else { Duration::ZERO };
-    let crash = Crash { killed, ready, in_flight, recovery, down };
+    let down = if servers == 1 { ready - killed } else { Duration::ZERO };
+    let crash = Crash { killed, ready, in_flight, recovery: ready - restarted, down };
     let ways = loading.await.context("loading")??;
     let took = began.elapsed();
     let orders = writers.finish().await?;
-    let (booked, servers) = (bookers.finish().await?, deployment.servers_count());
+    let booked = bookers.finish().await?;
     bar.finish_and_clear();
     Ok(Loaded { client, servers, traces: ways, took, crash, orders, patient, booked })
 }
@@ -224,7 +225,7 @@ async fn load(
 /// Kills a server once half the records are acknowledged. Returns the kill time and the number of
 /// records in flight.
 async fn kill(
-    deployment: &mut Deployment,
+    cluster: &mut Cluster,
     victim: usize,
     counts: &Counts,
     bar: &ProgressBar,
@@ -233,11 +234,15 @@ async fn kill(
     counts.reached.notified().await;
     let in_flight = counts.in_flight();
     let killed = Instant::now();
-    deployment.kill(victim).await?;
+    cluster.kill(victim).await?;
+    let name = if cluster.addresses().len() == 1 {
+        "the server".to_owned()
+    } else {
+        format!("server {}, the leader of the orders,", victim + 1)
+    };
     bar.suspend(|| {
         progress.print(format_args!(
-            "Killed {} with {in_flight} records on their way; starting it again",
-            deployment.name(victim)
+            "Killed {name} with {in_flight} records on their way; starting it again"
         ))
     });
     Ok((killed, in_flight))

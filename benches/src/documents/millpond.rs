@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     mongo::Session,
-    server::{Server, ServerSpec},
+    node::{Node, NodeSpec},
 };
 use anyhow::Result;
 use bson::{RawArrayBuf, RawDocumentBuf, oid::ObjectId, raw::CStr, rawdoc};
@@ -15,15 +15,15 @@ use std::time::Duration;
 /// A server with a new collection.
 pub(super) struct Millpond {
     /// How to start the server; `None` for one that is already running.
-    spec: Option<ServerSpec>,
-    server: Option<Server>,
+    spec: Option<NodeSpec>,
+    server: Option<Node>,
     addresses: Vec<String>,
     collection: String,
 }
 
 impl Millpond {
     /// Creates the collection on a server started from `spec`, or else on one at `addresses`.
-    pub(super) async fn create(spec: Option<ServerSpec>, addresses: &[String]) -> Result<Self> {
+    pub(super) async fn create(spec: Option<NodeSpec>, addresses: &[String]) -> Result<Self> {
         let collection = format!("ycsb-{}", ObjectId::new());
         let mut millpond = Self { spec, server: None, addresses: addresses.to_vec(), collection };
         millpond.start().await?;
@@ -58,12 +58,13 @@ impl Database for Millpond {
     }
 
     async fn stop(&mut self) -> Result<()> {
-        self.server.take().map(Server::stop).transpose().map(drop)
+        let Some(server) = self.server.take() else { return Ok(()) };
+        server.stop().await
     }
 
     async fn start(&mut self) -> Result<()> {
         if let Some(spec) = &self.spec {
-            self.addresses = vec![self.server.insert(Server::start(spec)?).listen.clone()];
+            self.addresses = vec![self.server.insert(spec.start().await?).listen.to_string()];
         }
         Ok(())
     }

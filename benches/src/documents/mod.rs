@@ -18,19 +18,20 @@ mod workload;
 
 use crate::{
     args::{Common, DocumentsArgs},
+    command::{self, unless_interrupted},
     machine::facts::Facts,
-    node::{Scratch, interrupted},
-    program,
-    server::{Placement, ServerSpec},
+    node::NodeSpec,
+    scratch::Scratch,
+    server::Placement,
     sys, units,
 };
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use database::Database;
 use indicatif::ProgressBar;
 use millpond::Millpond;
 use phases::Phases;
 use postgres::Postgres;
-use std::{fs, io::Write, path::Path};
+use std::{fs, path::Path};
 use summary::{Measured, Summary};
 
 const MEMORY_DEFAULT: &str = "2GiB";
@@ -40,16 +41,12 @@ pub(crate) fn run(args: &DocumentsArgs, common: &Common, progress: &ProgressBar)
     let summary = measure(args, common, progress);
     progress.finish_and_clear();
     let summary = summary?;
-    let text = if common.json { serde_json::to_string(&summary)? } else { summary.text() };
-    let printed = writeln!(std::io::stdout().lock(), "{}", text.trim_end());
+    let printed = command::print(&summary, common.json, Summary::text);
     if let Some(path) = &args.markdown {
         let page = summary.markdown(args);
         fs::write(path, page).with_context(|| format!("writing {}", path.display()))?;
     }
-    match printed {
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        printed => printed.context("writing to standard output"),
-    }
+    printed
 }
 
 fn measure(args: &DocumentsArgs, common: &Common, progress: &ProgressBar) -> Result<Summary> {
@@ -95,11 +92,13 @@ async fn measure_systems(
         };
         postgres = Some(unless_interrupted(Postgres::create(spec)).await?);
     }
-    let spec = dir.map(|dir| ServerSpec {
-        program: program::locate(args.server.program.as_deref()),
-        data: dir.join("millpond"),
-        cpus: placement.server.clone(),
+    let spec = dir.map(|dir| NodeSpec {
         memory: Some(memory_bytes.to_string()),
+        ..NodeSpec::measured(
+            args.server.program.as_deref(),
+            &dir.join("millpond"),
+            &placement.server,
+        )
     });
     let mut millpond = unless_interrupted(Millpond::create(spec, servers)).await?;
     let measured = unless_interrupted(phases.run(&mut millpond)).await;
@@ -111,12 +110,4 @@ async fn measure_systems(
         systems.push(unless_interrupted(phases.run(&mut postgres)).await?);
     }
     Ok(systems)
-}
-
-async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::select! {
-        biased;
-        why = interrupted() => bail!("{why}"),
-        done = work => done,
-    }
 }

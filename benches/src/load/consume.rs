@@ -3,24 +3,27 @@
 use super::{Measured, Window, Work, produce::record_arrivals, try_join_all, unshare};
 use crate::{
     batches::Shape,
-    system::{Chunk, ConnectionIndex, Consumer, ConsumerSpec, ReadMode, System, Topic},
+    system::{
+        Chunk, ConnectionIndex, ConsumerSpec, ReadMode, Topic,
+        native::{Native, consumer::NativeConsumer},
+    },
 };
 use anyhow::Result;
 use std::{
     cell::RefCell,
     rc::Rc,
-    time::{Duration, Instant},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Instant,
 };
-
-/// Maximum time that tailing consumers keep reading after the window, to receive the records sent
-/// within it.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A consumer workload.
 #[derive(Clone, Debug)]
-pub struct Consume<S> {
+pub struct Consume {
     /// The system under test.
-    pub system: S,
+    pub system: Native,
     /// The topics to read.
     pub topics: Vec<Topic>,
     /// Total number of connections.
@@ -33,16 +36,18 @@ pub struct Consume<S> {
     pub verify: bool,
     /// For tailing consumers: the shape of the batches and the origin of their timestamps.
     pub stamps: Option<(Shape, Instant)>,
+    /// The number of producer connections that are still sending. Tailing ends after the last.
+    pub producing: Arc<AtomicUsize>,
 }
 
-impl<S: System> Work for Consume<S> {
-    type Open = S::Consumer;
+impl Work for Consume {
+    type Open = NativeConsumer;
 
     fn connections(&self) -> usize {
         self.connections
     }
 
-    async fn open(&self, number: usize) -> Result<S::Consumer> {
+    async fn open(&self, number: usize) -> Result<NativeConsumer> {
         let spec = ConsumerSpec {
             index: ConnectionIndex { number, total: self.connections },
             topics: self.topics.clone(),
@@ -54,11 +59,10 @@ impl<S: System> Work for Consume<S> {
         self.system.consumer(spec).await
     }
 
-    async fn run(&self, open: Vec<(usize, S::Consumer)>, window: Window) -> Result<Measured> {
+    async fn run(&self, open: Vec<(usize, NativeConsumer)>, window: Window) -> Result<Measured> {
         let measured = Rc::new(RefCell::new(Measured::new(&window, self.is_finite())));
-        let since = self.stamps.as_ref().map(|(_, since)| *since);
-        let read = |(_, consumer): (usize, S::Consumer)| {
-            read(consumer, self.reading, since, window, Rc::clone(&measured))
+        let read = |(_, consumer): (usize, NativeConsumer)| {
+            read(consumer, self.clone(), window, Rc::clone(&measured))
         };
         try_join_all(open.into_iter().map(read).collect()).await?;
         unshare(measured)
@@ -70,23 +74,21 @@ impl<S: System> Work for Consume<S> {
 }
 
 async fn read(
-    mut consumer: impl Consumer,
-    reading: ReadMode,
-    since: Option<Instant>,
+    mut consumer: NativeConsumer,
+    work: Consume,
     window: Window,
     measured: Rc<RefCell<Measured>>,
 ) -> Result<()> {
     let mut chunk = Chunk::default();
-    let end = if reading == ReadMode::Tail { window.to + DRAIN_TIMEOUT } else { window.to };
     loop {
-        match reading {
-            ReadMode::Once { .. } => consumer.next(&mut chunk).await?,
-            ReadMode::Tail | ReadMode::Repeat { .. } => {
-                match tokio::time::timeout_at(end.into(), consumer.next(&mut chunk)).await {
-                    Ok(read) => read?,
-                    Err(_) => return Ok(()),
-                }
+        let is_all_sent = work.producing.load(Ordering::Acquire) == 0;
+        if let ReadMode::Repeat { .. } = work.reading {
+            match tokio::time::timeout_at(window.to.into(), consumer.fetch(&mut chunk)).await {
+                Ok(fetched) => fetched?,
+                Err(_) => return Ok(()),
             }
+        } else {
+            consumer.fetch(&mut chunk).await?;
         }
         let now = Instant::now();
         let mut measured = measured.borrow_mut();
@@ -102,14 +104,14 @@ async fn read(
             measured.requests.record_latency(requested_at, now - requested_at);
             measured.ended = measured.ended.max(now);
         }
-        if let Some(since) = since {
+        if let Some((_, since)) = work.stamps {
             record_arrivals(&mut measured, since, &window, &chunk.stamps);
         }
-        let over = match reading {
+        let over = match work.reading {
             ReadMode::Once { .. } => false,
-            ReadMode::Repeat { .. } => now >= end,
-            // Stop only once all records sent in the window must have arrived.
-            ReadMode::Tail => now >= end || (now >= window.to && chunk.bytes == 0),
+            ReadMode::Repeat { .. } => now >= window.to,
+            // A fetch that was sent after the last ack has found nothing more.
+            ReadMode::Tail => is_all_sent && chunk.bytes == 0,
         };
         if over || chunk.finished {
             return Ok(());

@@ -18,10 +18,12 @@ use crate::{
     sys,
 };
 use anyhow::{Context, Result, bail};
+use consume::Consume;
 use hdrhistogram::Histogram;
+use produce::Produce;
 use std::{
     rc::Rc,
-    sync::mpsc,
+    sync::{atomic::Ordering, mpsc},
     time::{Duration, Instant},
 };
 use tokio::task::LocalSet;
@@ -185,11 +187,20 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
 
 /// Producers and tailing consumers that share a window and threads.
 #[derive(Clone, Debug)]
-pub struct EndToEnd<A, B> {
+pub struct EndToEnd {
     /// Source of the request measurements.
-    pub producers: A,
+    pub producers: Produce,
     /// Source of the end-to-end latencies.
-    pub consumers: B,
+    pub consumers: Consume,
+}
+
+impl EndToEnd {
+    /// Makes `consumers` read until they have received all that `producers` send in one run.
+    #[must_use]
+    pub fn new(producers: Produce, consumers: Consume) -> Self {
+        consumers.producing.store(producers.connections, Ordering::Release);
+        Self { producers, consumers }
+    }
 }
 
 /// A producer or consumer connection.
@@ -200,8 +211,8 @@ pub enum Either<A, B> {
     Consumer(B),
 }
 
-impl<A: Work, B: Work> Work for EndToEnd<A, B> {
-    type Open = Either<A::Open, B::Open>;
+impl Work for EndToEnd {
+    type Open = Either<<Produce as Work>::Open, <Consume as Work>::Open>;
 
     fn connections(&self) -> usize {
         self.producers.connections() + self.consumers.connections()
@@ -225,10 +236,13 @@ impl<A: Work, B: Work> Work for EndToEnd<A, B> {
                 Either::Consumer(one) => consumers.push((number, one)),
             }
         }
-        let (mut sent, seen) = tokio::try_join!(
-            self.producers.run(producers, window),
-            self.consumers.run(consumers, window)
-        )?;
+        let produce = async {
+            let count = producers.len();
+            let sent = self.producers.run(producers, window).await?;
+            self.consumers.producing.fetch_sub(count, Ordering::AcqRel);
+            anyhow::Ok(sent)
+        };
+        let (mut sent, seen) = tokio::try_join!(produce, self.consumers.run(consumers, window))?;
         sent.end_to_end = seen.end_to_end;
         Ok(sent)
     }

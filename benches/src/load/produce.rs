@@ -10,7 +10,10 @@ use crate::{
     args::{Arrivals, Distribution},
     batches::{Picker, Shape},
     measure::{Totals, record},
-    system::{Acks, ConnectionIndex, Producer, ProducerSpec, System, Topic},
+    system::{
+        Acks, ConnectionIndex, ProducerSpec, Topic,
+        native::{Native, producer::NativeProducer},
+    },
 };
 use anyhow::{Result, ensure};
 use std::{cell::RefCell, rc::Rc, time::Instant};
@@ -40,9 +43,9 @@ pub enum LoopMode {
 
 /// A producer workload.
 #[derive(Clone, Debug)]
-pub struct Produce<S> {
+pub struct Produce {
     /// The system under test.
-    pub system: S,
+    pub system: Native,
     /// The topics to write to.
     pub topics: Vec<Topic>,
     /// The shape of the batches.
@@ -55,23 +58,20 @@ pub struct Produce<S> {
     pub acks: Acks,
     /// Whether the producers are idempotent.
     pub idempotent: bool,
-    /// Expected send interval for correcting coordinated omission in a closed loop: a stall adds
-    /// one sample per interval.
-    pub correct_omission: Option<std::time::Duration>,
     /// See [`ProducerSpec::stamp_since`].
     pub stamp_since: Option<Instant>,
     /// Total bytes to send, instead of running until the window ends. Closed loop only.
     pub bytes_total: Option<u64>,
 }
 
-impl<S: System> Work for Produce<S> {
-    type Open = S::Producer;
+impl Work for Produce {
+    type Open = NativeProducer;
 
     fn connections(&self) -> usize {
         self.connections
     }
 
-    async fn open(&self, number: usize) -> Result<S::Producer> {
+    async fn open(&self, number: usize) -> Result<NativeProducer> {
         let spec = ProducerSpec {
             index: ConnectionIndex { number, total: self.connections },
             topics: self.topics.clone(),
@@ -83,10 +83,10 @@ impl<S: System> Work for Produce<S> {
         self.system.producer(spec).await
     }
 
-    async fn run(&self, open: Vec<(usize, S::Producer)>, window: Window) -> Result<Measured> {
+    async fn run(&self, open: Vec<(usize, NativeProducer)>, window: Window) -> Result<Measured> {
         let measured = Rc::new(RefCell::new(Measured::new(&window, self.is_finite())));
         let mine = open.len();
-        let task = |(number, producer): (usize, S::Producer)| Sender {
+        let task = |(number, producer): (usize, NativeProducer)| Sender {
             partitions: PartitionPicker::new(
                 &self.shape,
                 producer.partition_count(),
@@ -95,7 +95,6 @@ impl<S: System> Work for Produce<S> {
             batch: producer.batch(),
             producer,
             measured: Rc::clone(&measured),
-            correct_omission: self.correct_omission,
             bytes_left: self.bytes_total.map_or(u64::MAX, |bytes| bytes / self.connections as u64),
             window,
         };
@@ -157,17 +156,16 @@ impl PartitionPicker {
     }
 }
 
-struct Sender<P> {
-    producer: P,
+struct Sender {
+    producer: NativeProducer,
     partitions: PartitionPicker,
     batch: (u64, u64),
     measured: Rc<RefCell<Measured>>,
-    correct_omission: Option<std::time::Duration>,
     bytes_left: u64,
     window: Window,
 }
 
-impl<P: Producer> Sender<P> {
+impl Sender {
     /// Keeps `in_flight` requests outstanding until the window ends or all bytes are sent.
     async fn closed(mut self, in_flight: usize) -> Result<()> {
         let mut slots = vec![self.window.begin; in_flight];
@@ -242,18 +240,11 @@ impl<P: Producer> Sender<P> {
             measured.acknowledged.add(Totals { requests: 1, records, bytes });
             measured.requests.record_completion(now, latency, records, bytes);
             measured.requests.record_latency(intended, latency);
-            if let Some(interval) = self.correct_omission {
-                let mut missed = latency.saturating_sub(interval);
-                while missed >= interval && !interval.is_zero() {
-                    measured.requests.record_latency(intended, missed);
-                    missed -= interval;
-                }
-            }
         }
     }
 }
 
-impl<S> Produce<S> {
+impl Produce {
     /// Validates the workload.
     ///
     /// # Errors

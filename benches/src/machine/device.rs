@@ -4,7 +4,7 @@
 //! Cache flushes per ack show the actual durability: a write acknowledged without a flush is not
 //! durable. The counters cover the whole device, including I/O by other processes.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::{
     fs, io,
     os::unix::fs::MetadataExt,
@@ -18,7 +18,7 @@ pub struct Device {
 }
 
 /// A sample of a device's I/O counters, or the difference of two samples.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counters {
     /// Reads that reached the device.
     pub reads: u64,

@@ -1,11 +1,11 @@
 //! The environment recorded with each result.
 
 use super::device::Device;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::{fs, path::Path};
 
 /// The machine and the build.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Facts {
     /// The harness and its version.
     pub version: String,

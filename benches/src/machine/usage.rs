@@ -1,6 +1,6 @@
 //! CPU time and memory of processes, from /proc.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::{collections::BTreeMap, fs, io};
 
 /// Clock ticks per second in /proc; fixed in the kernel's interface on every architecture that
@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fs, io};
 pub(super) const TICKS_PER_S: f64 = 100.0;
 
 /// CPU time, in seconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Cpu {
     /// User time.
     pub user_s: f64,
@@ -99,17 +99,8 @@ pub fn written_bytes(pid: u32) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
 }
 
-/// Returns the total busy time of all CPUs in seconds, excluding iowait and steal time.
-pub fn all_busy_s() -> io::Result<f64> {
-    busy_of(|_| true)
-}
-
 /// Returns the total busy time of `cpus` in seconds, excluding iowait and steal time.
 pub fn busy_s(cpus: &[usize]) -> io::Result<f64> {
-    busy_of(|cpu| cpus.contains(&cpu))
-}
-
-fn busy_of(counts: impl Fn(usize) -> bool) -> io::Result<f64> {
     let text = fs::read_to_string("/proc/stat")?;
     let busy = |line: &str| -> Option<f64> {
         let (name, ticks) = line.strip_prefix("cpu")?.split_once(' ')?;
@@ -117,7 +108,7 @@ fn busy_of(counts: impl Fn(usize) -> bool) -> io::Result<f64> {
             ticks.split_ascii_whitespace().filter_map(|n| n.parse().ok()).collect();
         // user, nice, system, (idle, iowait), irq, softirq
         let busy = [0, 1, 2, 5, 6].iter().filter_map(|at| ticks.get(*at)).sum::<f64>();
-        counts(name.parse().ok()?).then_some(busy / TICKS_PER_S)
+        cpus.contains(&name.parse().ok()?).then_some(busy / TICKS_PER_S)
     };
     Ok(text.lines().filter_map(busy).sum())
 }

@@ -16,11 +16,12 @@ use crate::{
     args::{Common, Move, MovesArgs},
     chaos::replicas,
     cluster::{Cluster, ClusterSpec, health, timeline::Timeline},
+    command,
     crash::{audit, work},
     machine::usage::Process,
-    node::{Scratch, interrupted},
+    scratch::Scratch,
 };
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use load::{Load, Measured, Monitor, TOPIC};
 use millpond_client::{Client, NewTopic};
 use std::{
@@ -48,20 +49,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the benchmark. The servers are always terminated; the directory is kept if a check failed.
 pub(crate) fn run(args: &MovesArgs, common: &Common) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .context("starting the moves benchmark")?;
-    let done = runtime.block_on(async {
-        tokio::select! {
-            done = moves(args, common) => done,
-            why = interrupted() => bail!("{why}"),
-        }
-    });
-    runtime.shutdown_background();
-    let summary = done?;
-    summary.print(common.json)?;
+    let summary = command::run(2, moves(args, common))?;
+    command::print(&summary, common.json, Summary::text)?;
     summary.verdict()
 }
 

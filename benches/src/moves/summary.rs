@@ -7,9 +7,9 @@ use crate::{
     crash::ledger::{Ledger, Totals},
     units::{show_bytes, show_count, show_ns, show_number},
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use serde::Serialize;
-use std::{io::Write, time::Duration};
+use std::time::Duration;
 
 /// Target: the longest partition stall while a drained node restarts.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -182,22 +182,8 @@ impl Summary {
         )
     }
 
-    /// Prints the report to standard output.
-    pub(super) fn print(&self, json: bool) -> Result<()> {
-        let text = if json {
-            serde_json::to_string(self).context("writing results as JSON")?
-        } else {
-            self.text()
-        };
-        match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-                Err(error).context("writing to standard output")
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn text(&self) -> String {
+    /// Formats the report.
+    pub(super) fn text(&self) -> String {
         let count = |n: u64| show_count(n as f64);
         let mut out = format!(
             "{} records/s to {} partitions with {} in them\n",

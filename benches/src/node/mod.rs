@@ -1,9 +1,9 @@
-//! A server child process for crash tests, which keeps its directory and ports across restarts.
+//! A server as a child process, which keeps its directory across restarts.
 
 use crate::{
+    cpus::{as_cores, cpus},
     ports,
-    process::Process,
-    server::{START_TIMEOUT, cpus, tail},
+    process::{Process, START_TIMEOUT, tail},
     sys,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -42,6 +42,8 @@ pub(crate) struct NodeSpec {
     pub(crate) netns: Option<String>,
     /// Value of `millpond serve --disk-reserve`.
     pub(crate) disk_reserve: Option<String>,
+    /// The CPUs of all threads, for a server of [`Self::measured`].
+    pub(crate) measured_on: Option<Vec<usize>>,
 }
 
 impl NodeSpec {
@@ -50,20 +52,33 @@ impl NodeSpec {
     pub(crate) fn new(program: Option<&Path>, dir: &Path, cores: Option<&str>) -> Result<Self> {
         let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
         let count = cpus(cores.unwrap_or("all"), &allowed)?.len();
-        let program = crate::program::locate(program);
         let port = ports::reserve(u16::try_from(count + 1).context("too many cores")?)?;
         Ok(Self {
-            program,
+            pin: cores.is_some(),
+            ..Self::on_port(program, dir, port, cores.unwrap_or("all"))
+        })
+    }
+
+    /// Creates the spec of a server whose speed is measured: all its threads stay on `cpus`, it
+    /// serves metrics, and it takes settings from the environment. Each start has new ports.
+    pub(crate) fn measured(program: Option<&Path>, dir: &Path, cpus: &[usize]) -> Self {
+        Self { measured_on: Some(cpus.to_vec()), ..Self::on_port(program, dir, 0, &as_cores(cpus)) }
+    }
+
+    fn on_port(program: Option<&Path>, dir: &Path, port: u16, cores: &str) -> Self {
+        Self {
+            program: crate::program::locate(program),
             dir: dir.to_owned(),
             listen: SocketAddr::from(([127, 0, 0, 1], port)),
-            cores: cores.unwrap_or("all").to_owned(),
-            pin: cores.is_some(),
+            cores: cores.to_owned(),
+            pin: true,
             memory: None,
             join: Vec::new(),
             replace: None,
             netns: None,
             disk_reserve: None,
-        })
+            measured_on: None,
+        }
     }
 
     /// Returns the data directory.
@@ -95,10 +110,15 @@ impl NodeSpec {
                 command
             }
         };
-        for name in crate::program::foreign_settings() {
-            command.env_remove(name);
+        command.args(["serve", "--json", "--cores", &self.cores]);
+        if self.measured_on.is_some() {
+            command.args(["--http", "127.0.0.1:0", "--log", "warn"]);
+        } else {
+            command.args(["--http", "off"]);
+            for name in crate::program::foreign_settings() {
+                command.env_remove(name);
+            }
         }
-        command.args(["serve", "--json", "--http", "off", "--cores", &self.cores]);
         command.arg("--listen").arg(self.listen.to_string()).arg("--data").arg(self.data());
         if !self.pin {
             command.arg("--no-pin");
@@ -123,8 +143,12 @@ impl NodeSpec {
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
         let began = Instant::now();
-        let mut process = Process::spawn(command, &[])
-            .with_context(|| format!("starting {}", self.program.display()))?;
+        let spawned = match &self.measured_on {
+            Some(cpus) => Process::spawn_attached(command, cpus),
+            None => Process::spawn(command, &[]),
+        };
+        let mut process =
+            spawned.with_context(|| format!("starting {}", self.program.display()))?;
         let stdout = process.stdout().context("server stdout is not a pipe")?;
         Ok(Launch { process, lines: BufReader::new(stdout).lines(), log, began })
     }
@@ -151,10 +175,13 @@ impl Launch {
         let took = self.began.elapsed();
         let why = match first_line {
             Ok(Ok(Some(line))) => match serde_json::from_str::<Ready>(&line) {
-                Ok(Ready { node_id }) => {
+                Ok(Ready { node_id, listen, http }) => {
                     return Ok(Node {
                         process: self.process,
                         id: node_id,
+                        listen,
+                        http,
+                        log: self.log,
                         _lines: self.lines,
                         startup_time: took,
                     });
@@ -181,6 +208,8 @@ impl Launch {
 #[derive(Deserialize)]
 struct Ready {
     node_id: u64,
+    listen: SocketAddr,
+    http: Option<SocketAddr>,
 }
 
 /// A server that is ready, killed on drop.
@@ -189,6 +218,11 @@ pub(crate) struct Node {
     process: Process,
     /// The node id within the cluster.
     pub(crate) id: u64,
+    /// The address for clients.
+    pub(crate) listen: SocketAddr,
+    /// The address of the metrics endpoint, if the server has one.
+    pub(crate) http: Option<SocketAddr>,
+    log: PathBuf,
     /// Kept open so that the server's writes to stdout do not fail.
     _lines: Lines<BufReader<ChildStdout>>,
     /// Time from spawn until the server was ready.
@@ -204,7 +238,11 @@ impl Node {
     /// Stops the server with SIGTERM and waits for it to exit.
     pub(crate) async fn stop(self) -> Result<()> {
         let status = self.process.stop().await.context("stopping the server")?;
-        ensure!(status.success(), "the server exited with {status} during shutdown");
+        ensure!(
+            status.success(),
+            "the server exited with {status} during shutdown; the end of its log:\n{}",
+            tail(&self.log)
+        );
         Ok(())
     }
 
@@ -230,81 +268,6 @@ impl Node {
             Ok(Some(status)) => Some(status.to_string()),
             Err(error) => Some(error.to_string()),
         }
-    }
-}
-
-/// A working directory, removed on drop unless `keep` is set.
-#[derive(Debug)]
-pub(crate) struct Scratch {
-    path: PathBuf,
-    keep: bool,
-}
-
-impl Scratch {
-    /// Uses `dir`, which must be empty or missing, or creates a directory in the current one.
-    pub(crate) fn new(dir: Option<&Path>, name: &str, keep: bool) -> Result<Self> {
-        let path = dir.map_or_else(
-            || PathBuf::from(format!("millpond-{name}-{}", std::process::id())),
-            Path::to_owned,
-        );
-        fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
-        let mut inside =
-            fs::read_dir(&path).with_context(|| format!("listing {}", path.display()))?;
-        ensure!(
-            inside.next().is_none(),
-            "{} is not empty; specify an empty or nonexistent directory",
-            path.display()
-        );
-        Ok(Self { path, keep })
-    }
-
-    /// Creates `dir` or, if it exists, a directory in it. The default is as for [`Self::new`].
-    pub(crate) fn inside(dir: Option<&Path>, name: &str) -> Result<Self> {
-        let unique = format!("millpond-{name}-{}", std::process::id());
-        let inner = dir.filter(|dir| dir.exists()).map(|dir| dir.join(unique));
-        Self::new(inner.as_deref().or(dir), name, false)
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Disables removal on drop.
-    pub(crate) fn keep(&mut self) {
-        self.keep = true;
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if !self.keep
-            && let Err(error) = fs::remove_dir_all(&self.path)
-        {
-            tracing::warn!(path = %self.path.display(), %error, "failed to remove directory");
-        }
-    }
-}
-
-/// Waits for SIGINT, SIGTERM or SIGHUP and returns a description of the signal.
-pub(crate) async fn interrupted() -> &'static str {
-    use tokio::signal::unix::{SignalKind, signal};
-    let listen_for = |kind| signal(kind).ok();
-    let (mut int, mut term, mut hup) = (
-        listen_for(SignalKind::interrupt()),
-        listen_for(SignalKind::terminate()),
-        listen_for(SignalKind::hangup()),
-    );
-    async fn one(signal: &mut Option<tokio::signal::unix::Signal>) {
-        match signal {
-            Some(signal) => drop(signal.recv().await),
-            // Without a handler, the signal's default action terminates the process.
-            None => std::future::pending().await,
-        }
-    }
-    tokio::select! {
-        () = one(&mut int) => "interrupted",
-        () = one(&mut term) => "received SIGTERM",
-        () = one(&mut hup) => "received SIGHUP",
     }
 }
 

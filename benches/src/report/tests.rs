@@ -3,7 +3,7 @@ use super::{
     *,
 };
 use crate::{
-    measure::{Latency, Recorder, Totals},
+    measure::{Latency, Recorder},
     results::{
         Results, Row, Run, Target, Turn, Value,
         compared::{self, Comparison},
@@ -124,15 +124,6 @@ fn plot_skips_invalid_points_and_is_empty_without_points() {
     assert_eq!(drawn.matches("<circle").count(), 3);
     // A single point must get a valid position too.
     assert!(!plot(&axis(false), &axis(true), &line(vec![(3.0, 3.0)])).contains("NaN"));
-}
-
-#[test]
-fn results_survive_json() {
-    let results = results();
-    let text = serde_json::to_string(&results).expect("it is plain data");
-    let back: Results = serde_json::from_str(&text).expect("it is what we wrote");
-    assert_eq!(back.runs[1].totals, Totals { requests: 2000, records: 2000, bytes: 2_000_000 });
-    assert_eq!(back.rows[0].turns, results.rows[0].turns);
 }
 
 #[test]

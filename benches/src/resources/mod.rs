@@ -13,17 +13,17 @@ mod syscalls;
 
 use crate::{
     args::{Common, ResourcesArgs},
+    command,
     machine::facts::Facts,
-    node::{Scratch, interrupted},
+    scratch::Scratch,
     server::Placement,
     sys,
 };
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use indicatif::ProgressBar;
 use meter::Meter;
 use std::{
     fs::{self, File},
-    io::{self, Write},
     path::Path,
 };
 use subject::{Place, Stopped};
@@ -38,15 +38,11 @@ pub(crate) fn run(args: &ResourcesArgs, common: &Common, progress: &ProgressBar)
     progress.finish_and_clear();
     let summary = summary?;
     let page = summary.markdown(args);
-    let text = if common.json { serde_json::to_string(&summary)? } else { page.clone() };
-    let printed = writeln!(io::stdout().lock(), "{}", text.trim_end());
+    let printed = command::print(&summary, common.json, |_| page.clone());
     if let Some(path) = &args.markdown {
         fs::write(path, page).with_context(|| format!("writing {}", path.display()))?;
     }
-    match printed {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        printed => printed.context("writing to standard output"),
-    }
+    printed
 }
 
 fn measure(args: &ResourcesArgs, progress: &ProgressBar) -> Result<Summary> {
@@ -59,19 +55,8 @@ fn measure(args: &ResourcesArgs, progress: &ProgressBar) -> Result<Summary> {
     if !placement.client.is_empty() {
         sys::pin_thread(&placement.client).context("pinning the load generator")?;
     }
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(1).enable_all().build()?;
     let runner = Runner { args, dir: scratch.path(), cpus: &placement.server, progress };
-    let systems = runtime.block_on(async {
-        tokio::select! {
-            biased;
-            why = interrupted() => bail!("{why}"),
-            systems = runner.measure_all() => systems,
-        }
-    });
-    // After a failure, a writer may still be waiting for a response.
-    runtime.shutdown_background();
-    Ok(Summary { facts, systems: systems?, placement })
+    Ok(Summary { facts, systems: command::run(1, runner.measure_all())?, placement })
 }
 
 /// The conditions that are the same for all systems.

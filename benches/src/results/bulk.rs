@@ -6,7 +6,7 @@ use crate::{
     measure::Totals,
     units::{show_bytes, show_count, show_number},
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 /// Throughput as a share of the raw disk's.
 const THROUGHPUT: Target = Target::AtLeast(0.75);
@@ -16,7 +16,7 @@ const WRITTEN_IN_LOAD: Target = Target::AtMost(1.25);
 const WRITTEN_IN_TOTAL: Target = Target::AtMost(1.5);
 
 /// The figures of one run.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Bulk {
     /// The best of the raw disk's write measurements.
     pub disk_bytes_per_s: f64,
@@ -41,7 +41,7 @@ pub struct Bulk {
 }
 
 /// A sample of the counters of disk activity, or the difference of two samples.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct DiskUse {
     /// The counters of the whole device, if it is known.
     pub device: Option<Counters>,
@@ -52,7 +52,7 @@ pub struct DiskUse {
 }
 
 /// Result of the wait for the flush to segments.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Flush {
     /// How the wait ended.
     pub end: FlushEnd,
@@ -63,7 +63,7 @@ pub struct Flush {
 }
 
 /// The end of the wait for the flush.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FlushEnd {
     /// The server flushed nothing after the light traffic.

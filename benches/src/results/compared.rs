@@ -9,10 +9,10 @@ use crate::{
     measure::median,
     units::{show_bytes, show_count, show_ns, show_number, show_rate},
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 /// The whole comparison.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Comparison {
     /// Settings common to all systems.
     pub on: Vec<(String, String)>,
@@ -25,7 +25,7 @@ pub struct Comparison {
 }
 
 /// A system of the comparison.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct SystemInfo {
     /// The system's name.
     pub name: String,
@@ -34,7 +34,7 @@ pub struct SystemInfo {
 }
 
 /// The unit of a metric.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
     /// Bytes per second.
@@ -70,7 +70,7 @@ impl Unit {
 }
 
 /// One metric for all systems.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     /// The metric's name.
     pub name: String,
@@ -81,7 +81,7 @@ pub struct Row {
 }
 
 /// One metric for one system.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Figure {
     /// The value in each round.
     pub turns: Vec<f64>,

@@ -9,74 +9,34 @@ use crate::{
         usage::Process,
     },
     measure::Latency,
+    node::NodeSpec,
     results::{Results, Run},
-    server::{Placement, Server, ServerSample, ServerSpec, ServerUsage, sample},
+    scratch::Scratch,
+    server::{Placement, Server, ServerProbe, ServerSample, ServerUsage},
     sys,
-    system::{System, Topic, native::Native},
+    system::{Topic, native::Native},
 };
 use anyhow::{Context, Result};
 use indicatif::ProgressBar;
-use std::{
-    fs,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    sync::mpsc,
-    time::Instant,
-};
-
-/// A working directory, removed on drop if the benchmark created it.
-#[derive(Debug)]
-struct Scratch {
-    path: PathBuf,
-    remove: bool,
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if self.remove
-            && let Err(error) = fs::remove_dir_all(&self.path)
-        {
-            tracing::warn!(
-                path = %self.path.display(),
-                %error,
-                "failed to remove the benchmark directory"
-            );
-        }
-    }
-}
-
-impl Scratch {
-    fn of(dir: Option<&Path>) -> Result<Self> {
-        let path = dir.map_or_else(
-            || PathBuf::from(format!("millpond-bench-{}", std::process::id())),
-            Path::to_owned,
-        );
-        let remove = !path.exists();
-        fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
-        Ok(Self { path, remove })
-    }
-}
+use std::{fs, path::Path, sync::mpsc, time::Instant};
 
 /// A benchmark session. Dropping it kills a spawned server and removes its directory.
 pub(super) struct Bench {
     server: Option<Server>,
     /// The directory with the server's data and log.
     scratch: Option<Scratch>,
-    spec: Option<ServerSpec>,
     pub(super) system: Native,
     pub(super) placement: Option<Placement>,
     client_cpus: Vec<usize>,
     pub(super) results: Results,
     progress: ProgressBar,
     topics: usize,
-    data_dir_number: usize,
 }
 
 /// The sources sampled at the start and end of a window.
 #[derive(Clone)]
 struct Probe {
-    /// The server's pid, metrics address and CPUs.
-    server: Option<(u32, SocketAddr, Vec<usize>)>,
+    server: Option<ServerProbe>,
     device: Option<Device>,
 }
 
@@ -90,8 +50,7 @@ struct Sample {
 
 impl Probe {
     fn sample(&self) -> Result<Sample> {
-        let server =
-            self.server.as_ref().map(|(pid, http, cpus)| sample(*pid, *http, cpus)).transpose()?;
+        let server = self.server.as_ref().map(ServerProbe::sample).transpose()?;
         let own =
             Process::sample(std::process::id()).context("reading the harness's resource usage")?;
         let device = self.device.as_ref().and_then(Device::counters);
@@ -106,90 +65,77 @@ fn sleep_until(at: Instant) {
 impl Bench {
     /// Spawns or connects to a server, as the command line specifies.
     pub(super) fn of(args: &ServerArgs, common: &Common, progress: &ProgressBar) -> Result<Self> {
-        if !args.spawn {
-            let system = Native::new(&common.servers);
-            let results = Results { facts: facts(Path::new(".")), ..Results::default() };
-            return Self {
-                server: None,
-                scratch: None,
-                spec: None,
-                system,
-                placement: None,
-                client_cpus: args.client_cpus.clone(),
-                results,
-                progress: progress.clone(),
-                topics: 0,
-                data_dir_number: 0,
-            }
-            .with_system_name();
+        if args.spawn {
+            return Self::spawn(args, progress);
         }
-        Self::spawn(args, progress)
+        let bench = Self::connect(&common.servers, progress)?;
+        Ok(Self { client_cpus: args.client_cpus.clone(), ..bench })
     }
 
-    /// Spawns a server in its own directory.
-    pub(super) fn spawn(args: &ServerArgs, progress: &ProgressBar) -> Result<Self> {
-        let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
-        let placement = Placement::of(args, &allowed)?;
-        let scratch = Scratch::of(args.dir.as_deref())?;
-        let program = crate::program::locate(args.program.as_deref());
-        let spec = ServerSpec {
-            program,
-            data: scratch.path.join("data-0"),
-            cpus: placement.server.clone(),
-            memory: args.server_memory.clone(),
-        };
+    /// Connects to running servers.
+    pub(super) fn connect(servers: &[String], progress: &ProgressBar) -> Result<Self> {
+        let system = Native::new(servers);
         let results = Results {
-            facts: facts(&scratch.path),
-            placement: Some(placement.clone()),
+            facts: facts(Path::new(".")),
+            system: wait(system.describe())?,
             ..Results::default()
         };
-        progress.set_message("starting the server");
-        let server = Server::start(&spec)?;
-        let system = Native::new(std::slice::from_ref(&server.listen));
-        Self {
-            server: Some(server),
-            scratch: Some(scratch),
-            spec: Some(spec),
+        Ok(Self {
+            server: None,
+            scratch: None,
             system,
-            client_cpus: placement.client.clone(),
-            placement: Some(placement),
+            placement: None,
+            client_cpus: Vec::new(),
             results,
             progress: progress.clone(),
             topics: 0,
-            data_dir_number: 0,
-        }
-        .with_system_name()
+        })
     }
 
-    fn with_system_name(mut self) -> Result<Self> {
-        self.results.system = wait(self.system.describe())?;
-        Ok(self)
+    /// Spawns a server in a new directory.
+    pub(super) fn spawn(args: &ServerArgs, progress: &ProgressBar) -> Result<Self> {
+        let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
+        let placement = Placement::of(args, &allowed)?;
+        let scratch = Scratch::inside(args.dir.as_deref(), "bench")?;
+        progress.set_message("starting the server");
+        let server = Server::start(NodeSpec {
+            memory: args.server_memory.clone(),
+            ..NodeSpec::measured(args.program.as_deref(), scratch.path(), &placement.server)
+        })?;
+        let mut bench = Self::connect(&[server.address()], progress)?;
+        bench.results.facts = facts(scratch.path());
+        bench.results.placement = Some(placement.clone());
+        Ok(Self {
+            server: Some(server),
+            scratch: Some(scratch),
+            client_cpus: placement.client.clone(),
+            placement: Some(placement),
+            ..bench
+        })
     }
 
     /// Restarts the spawned server, on an empty directory if `fresh`. Returns `false` for an
     /// external server.
     pub(super) fn restart(&mut self, fresh: bool) -> Result<bool> {
-        let (Some(server), Some(mut spec)) = (self.server.take(), self.spec.take()) else {
-            return Ok(false);
-        };
+        let Some(server) = self.server.take() else { return Ok(false) };
         self.progress.set_message("restarting the server");
-        server.stop()?;
+        let spec = server.stop()?;
         if fresh {
-            self.data_dir_number += 1;
-            let next = spec.data.with_file_name(format!("data-{}", self.data_dir_number));
-            fs::remove_dir_all(&spec.data)
-                .with_context(|| format!("removing {}", spec.data.display()))?;
-            spec.data = next;
+            let data = spec.data();
+            fs::remove_dir_all(&data).with_context(|| format!("removing {}", data.display()))?;
         }
-        let server = Server::start(&spec)?;
-        self.system.servers = vec![server.listen.clone()];
-        (self.server, self.spec) = (Some(server), Some(spec));
+        self.system.servers = vec![self.server.insert(Server::start(spec)?).address()];
         Ok(true)
+    }
+
+    /// Keeps the directory of a spawned server after the session.
+    pub(super) fn keep_data(&mut self) {
+        self.scratch.iter_mut().for_each(Scratch::keep);
     }
 
     /// Returns the directory with the server's data, or `None` for an external server.
     pub(super) fn dir(&self) -> Option<&Path> {
-        self.scratch.as_ref().map(|scratch| scratch.path.as_path())
+        self.scratch.as_ref().map(Scratch::path)
     }
 
     /// Returns the spawned server, or `None` for an external server.
@@ -230,10 +176,7 @@ impl Bench {
     pub(super) fn measure<W: Work>(&self, name: &str, work: &W, plan: &Plan) -> Result<Run> {
         self.progress.set_message(name.to_owned());
         let probe = Probe {
-            server: self
-                .server
-                .as_ref()
-                .map(|server| (server.pid(), server.http, server.cpus().to_vec())),
+            server: self.server.as_ref().map(|server| server.probe.clone()),
             device: self.dir().and_then(|dir| Device::under(dir).ok().flatten()),
         };
         let is_finite = work.is_finite();

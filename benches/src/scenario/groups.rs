@@ -6,15 +6,16 @@
 mod storm;
 mod summary;
 
-use super::{bench::Bench, load::produce_run};
+use super::{bench::Bench, load::produce_run, suite};
 use crate::{
-    args::{Common, GroupsArgs, GroupsPart, ServerArgs},
+    args::{Common, GroupsArgs, GroupsPart, WorkArgs},
     cluster::{Cluster, ClusterSpec, health},
+    command,
     load::produce::LoopMode,
-    node::{Scratch, interrupted},
     results::Run,
+    scratch::Scratch,
 };
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use indicatif::ProgressBar;
 use std::time::Duration;
 use summary::{Summary, Turn};
@@ -26,18 +27,7 @@ const CLUSTER_SIZES: [usize; 2] = [1, 3];
 
 /// Runs the benchmark. The servers are terminated afterwards, even on failure.
 pub(super) fn run(args: &GroupsArgs, common: &Common, progress: &ProgressBar) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .context("starting the servers")?;
-    let done = runtime.block_on(async {
-        tokio::select! {
-            done = parts(args, progress) => done,
-            why = interrupted() => bail!("{why}"),
-        }
-    });
-    runtime.shutdown_background();
+    let done = command::run(1, parts(args, progress));
     progress.finish_and_clear();
     done?.print(common.json)
 }
@@ -93,21 +83,14 @@ fn run_alternating(
     addresses: Vec<String>,
     progress: &ProgressBar,
 ) -> Result<Vec<Turn>> {
-    let server = ServerArgs {
-        spawn: false,
-        dir: None,
-        server_cpus: None,
-        client_cpus: Vec::new(),
-        server_memory: None,
-        program: None,
-    };
     let nodes = addresses.len();
-    let common = Common { servers: addresses.clone(), json: false, quiet: true };
-    let mut bench = Bench::of(&server, &common, progress)?;
+    let mut bench = Bench::connect(&addresses, progress)?;
     let few = bench.topics(1, args.few)?;
     let many = bench.topics(1, args.active)?;
     super::bench::wait(health::wait_healthy(&addresses, HEALTHY_TIMEOUT))?;
     let plan = bench.plan(args.warm_up, args.duration);
+    let GroupsArgs { connections, message_size, batch_bytes, .. } = *args;
+    let work = WorkArgs { connections, message_size, batch_bytes, ..suite::work() };
     let mut turns = Vec::new();
     for turn in 0..args.turns {
         for (topics, partitions) in [(&few, args.few), (&many, args.active)] {
@@ -119,7 +102,7 @@ fn run_alternating(
             let run: Run = produce_run(
                 &bench,
                 &name,
-                &args.work(),
+                &work,
                 topics,
                 LoopMode::Closed { in_flight: args.in_flight },
                 &plan,

@@ -18,14 +18,15 @@ use crate::{
     units::{show_bytes, show_count},
 };
 use anyhow::{Result, bail, ensure};
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// Read mode of a replay: one pass at background priority.
 const REPLAY: ReadMode = ReadMode::Once { background: true };
 /// Requests in flight per connection while preloading.
 const LOAD_IN_FLIGHT: usize = 8;
-/// Default rate of the mixed scenario, as a fraction of the closed-loop rate.
-const MIXED_RATE_FRACTION: f64 = 0.3;
 
 /// Returns the report's rows on replication and on the partitions that the connections reach.
 fn coverage_settings(
@@ -44,7 +45,7 @@ fn coverage_settings(
 }
 
 /// Returns the producer settings for the report.
-fn producer_settings(work: &WorkArgs, produce: &Produce<Native>) -> Result<Vec<(String, String)>> {
+fn producer_settings(work: &WorkArgs, produce: &Produce) -> Result<Vec<(String, String)>> {
     let Produce { shape, mode: pace, .. } = produce;
     let acks = match work.acks {
         AcksArg::All => "all: every replica has synced (fdatasync) before the ack",
@@ -97,7 +98,7 @@ pub(super) fn producers(
     work: &WorkArgs,
     topics: &[Topic],
     pace: LoopMode,
-) -> Result<Produce<Native>> {
+) -> Result<Produce> {
     let produce = Produce {
         system: bench.system.clone(),
         topics: topics.to_vec(),
@@ -109,7 +110,6 @@ pub(super) fn producers(
             AcksArg::Leader => Acks::Leader,
         },
         idempotent: work.idempotent,
-        correct_omission: None,
         stamp_since: None,
         bytes_total: None,
     };
@@ -123,7 +123,7 @@ pub(super) fn consumers(
     work: &WorkArgs,
     topics: &[Topic],
     reading: ReadMode,
-) -> Consume<Native> {
+) -> Consume {
     let all = topics.iter().map(|topic| topic.partitions).sum();
     Consume {
         system: bench.system.clone(),
@@ -133,6 +133,7 @@ pub(super) fn consumers(
         fetch_bytes: usize::try_from(work.fetch_bytes).unwrap_or(usize::MAX),
         verify: work.verify,
         stamps: None,
+        producing: Arc::default(),
     }
 }
 
@@ -145,16 +146,7 @@ pub(super) fn produce_run(
     pace: LoopMode,
     plan: &Plan,
 ) -> Result<Run> {
-    run_producers(bench, name, work, producers(bench, work, topics, pace)?, plan)
-}
-
-fn run_producers(
-    bench: &Bench,
-    name: &str,
-    work: &WorkArgs,
-    produce: Produce<Native>,
-    plan: &Plan,
-) -> Result<Run> {
+    let produce = producers(bench, work, topics, pace)?;
     let mut run = bench.measure(name, &produce, plan)?;
     run.on = producer_settings(work, &produce)?;
     run.offered_per_s = offered(&produce.mode);
@@ -184,7 +176,7 @@ pub(super) fn load(bench: &Bench, work: &WorkArgs, topics: &[Topic], bytes: u64)
 }
 
 /// Returns the name and mode of each step. `of_max` measures the closed-loop rate.
-fn steps(
+pub(super) fn steps(
     pace: &RateArgs,
     in_flight: usize,
     mut of_max: impl FnMut() -> Result<f64>,
@@ -213,21 +205,30 @@ fn steps(
     Ok(out)
 }
 
+/// Returns the steps of `--rate`. If one is relative, adds a closed-loop run to `runs` first.
+fn calibrate(
+    bench: &Bench,
+    args: &LoadArgs,
+    topics: &[Topic],
+    plan: &Plan,
+    runs: &mut Vec<Run>,
+) -> Result<Vec<(String, LoopMode)>> {
+    let closed = LoopMode::Closed { in_flight: args.work.in_flight };
+    steps(&args.pace, args.work.in_flight, || {
+        let run = produce_run(bench, "produce, closed loop", &args.work, topics, closed, plan)?;
+        let max = run.requests_per_s();
+        runs.push(run);
+        Ok(max)
+    })
+}
+
 pub(super) fn produce(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     let topics = bench.topics(args.work.topics, args.work.partitions)?;
     let plan = bench.plan(args.pace.warm_up, args.pace.duration);
     let mut runs = Vec::new();
-    let closed = LoopMode::Closed { in_flight: args.work.in_flight };
-    let steps = steps(&args.pace, args.work.in_flight, || {
-        let run = produce_run(&bench, "produce, closed loop", &args.work, &topics, closed, &plan)?;
-        let max = run.requests_per_s();
-        runs.push(run);
-        Ok(max)
-    })?;
-    for (name, pace) in steps {
-        let mut produce = producers(&bench, &args.work, &topics, pace)?;
-        produce.correct_omission = args.pace.correct_omission;
-        runs.push(run_producers(&bench, &format!("produce, {name}"), &args.work, produce, &plan)?);
+    for (name, pace) in calibrate(&bench, args, &topics, &plan, &mut runs)? {
+        let name = format!("produce, {name}");
+        runs.push(produce_run(&bench, &name, &args.work, &topics, pace, &plan)?);
     }
     finish(bench, args, &topics, runs)
 }
@@ -245,7 +246,7 @@ pub(super) fn consume(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
 /// Returns the consumer settings for the report.
 pub(super) fn consumer_settings(
     work: &WorkArgs,
-    consume: &Consume<Native>,
+    consume: &Consume,
     what: &str,
 ) -> Result<Vec<(String, String)>> {
     let row = |name: &str, value: String| (name.to_owned(), value);
@@ -263,14 +264,7 @@ pub(super) fn end_to_end(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     let topics = bench.topics(args.work.topics, args.work.partitions)?;
     let plan = bench.plan(args.pace.warm_up, args.pace.duration);
     let mut runs = Vec::new();
-    let closed = LoopMode::Closed { in_flight: args.work.in_flight };
-    let steps = steps(&args.pace, args.work.in_flight, || {
-        let run = produce_run(&bench, "produce, closed loop", &args.work, &topics, closed, &plan)?;
-        let max = run.requests_per_s();
-        runs.push(run);
-        Ok(max)
-    })?;
-    for (name, pace) in steps {
+    for (name, pace) in calibrate(&bench, args, &topics, &plan, &mut runs)? {
         let since = Instant::now();
         let mut produce = producers(&bench, &args.work, &topics, pace)?;
         ensure!(
@@ -280,7 +274,7 @@ pub(super) fn end_to_end(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
         produce.stamp_since = Some(since);
         let mut follow = consumers(&bench, &args.work, &topics, ReadMode::Tail);
         follow.stamps = Some((produce.shape.clone(), since));
-        let both = EndToEnd { producers: produce, consumers: follow };
+        let both = EndToEnd::new(produce, follow);
         let mut run = bench.measure(&format!("end to end, {name}"), &both, &plan)?;
         run.on = producer_settings(&args.work, &both.producers)?;
         run.on.push(("followers".into(), both.consumers.connections.to_string()));
@@ -319,36 +313,6 @@ pub(super) fn replay_run(
     Ok((run, consume.connections))
 }
 
-pub(super) fn mixed(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
-    let live = bench.topics(args.work.topics, args.work.partitions)?;
-    let old = bench.topics(1, args.work.partitions)?;
-    let mut runs = vec![load(&bench, &args.work, &old, args.work.load_bytes)?];
-    bench.restart(false)?;
-    let plan = bench.plan(args.pace.warm_up, args.pace.duration);
-    let closed = LoopMode::Closed { in_flight: args.work.in_flight };
-    let pace = match args.pace.rate[..] {
-        [Rate::PerSecond(per_s)] => LoopMode::Open { per_s, arrivals: args.pace.arrivals },
-        [_, _, ..] => bail!("a mixed run takes one rate"),
-        [] | [Rate::OfMax(_)] => {
-            let share = if let [Rate::OfMax(share)] = args.pace.rate[..] {
-                share
-            } else {
-                MIXED_RATE_FRACTION
-            };
-            let run =
-                produce_run(&bench, "produce, closed loop", &args.work, &live, closed, &plan)?;
-            let per_s = share * run.requests_per_s();
-            runs.push(run);
-            LoopMode::Open { per_s, arrivals: args.pace.arrivals }
-        }
-    };
-    runs.push(produce_run(&bench, "produce alone", &args.work, &live, pace, &plan)?);
-    let (with, replay) = produce_with_replay(&bench, &args.work, (&live, &old), pace, &plan)?;
-    runs.extend([with, replay]);
-    let all: Vec<Topic> = live.into_iter().chain(old).collect();
-    finish(bench, args, &all, runs)
-}
-
 /// Runs producers concurrently with a full-speed replay on low-priority threads.
 pub(super) fn produce_with_replay(
     bench: &Bench,
@@ -376,7 +340,9 @@ pub(super) fn produce_with_replay(
 }
 
 fn finish(mut bench: Bench, args: &LoadArgs, topics: &[Topic], runs: Vec<Run>) -> Result<Results> {
-    if !args.work.keep {
+    if args.work.keep {
+        bench.keep_data();
+    } else {
         bench.drop_topics(topics)?;
     }
     bench.results.runs = runs;

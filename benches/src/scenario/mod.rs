@@ -4,83 +4,65 @@
 //! - [`load`]: single-workload scenarios
 //! - [`bulk`]: large batches against the raw disk
 //! - [`suite`]: the benchmark suite
-//! - [`replication`]: a single node against a cluster
 //! - [`groups`]: many partitions against few
 
 mod bench;
 mod bulk;
 mod groups;
 mod load;
-mod replication;
 mod suite;
 
 use crate::{
-    args::{BenchArgs, Common, LimitArgs, OutArgs, Scenario},
-    chaos, compare, crash, documents, failover,
+    args::{BenchArgs, Common, LimitArgs, LoadArgs, OutArgs, Scenario},
+    chaos, command, compare, crash, documents,
     limit::{self, LimitSpec},
     machine::facts::Facts,
     moves, report, resources,
     results::Results,
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use bench::Bench;
 use indicatif::ProgressBar;
 use std::{fs, path::Path, time::SystemTime};
 
-/// Runs a scenario, writes its results and prints them.
+/// Runs a scenario and prints its report.
 pub(crate) fn run(args: &BenchArgs, common: &Common) -> Result<()> {
+    let loaded = |args: &LoadArgs, scenario: fn(Bench, &LoadArgs) -> Result<Results>| {
+        publish(&args.out, common, |progress| {
+            scenario(Bench::of(&args.server, common, progress)?, args)
+        })
+    };
     match &args.scenario {
-        Scenario::Crash(args) => return crash::run(args, common),
-        Scenario::Chaos(args) => return chaos::run(args, common),
-        Scenario::Failover(args) => return failover::run(args, common),
-        Scenario::Documents(args) => return documents::run(args, common, &spinner(common)),
-        Scenario::Resources(args) => return resources::run(args, common, &spinner(common)),
-        Scenario::Moves(args) => return moves::run(args, common),
-        Scenario::Groups(args) => return groups::run(args, common, &spinner(common)),
-        Scenario::Replication(args) => return replication::run(args, common, &spinner(common)),
-        _ => {}
+        Scenario::Produce(args) => loaded(args, load::produce),
+        Scenario::Consume(args) => loaded(args, load::consume),
+        Scenario::EndToEnd(args) => loaded(args, load::end_to_end),
+        Scenario::Replay(args) => loaded(args, load::replay),
+        Scenario::Bulk(args) => publish(&args.out, common, |bar| bulk::run(args, bar)),
+        Scenario::Limit(args) => publish(&args.out, common, |bar| run_limit(args, bar)),
+        Scenario::Suite(args) => publish(&args.out, common, |bar| suite::run(args, common, bar)),
+        Scenario::Compare(args) => {
+            publish(&args.out, common, |bar| compare::run(args, common, bar))
+        }
+        Scenario::Crash(args) => crash::run(args, common),
+        Scenario::Chaos(args) => chaos::run(args, common),
+        Scenario::Moves(args) => moves::run(args, common),
+        Scenario::Groups(args) => groups::run(args, common, &spinner(common)),
+        Scenario::Documents(args) => documents::run(args, common, &spinner(common)),
+        Scenario::Resources(args) => resources::run(args, common, &spinner(common)),
     }
-    let results = measure(args, common)?;
-    print(&results, common)
 }
 
-/// Runs a scenario and writes its results to the requested files.
-fn measure(args: &BenchArgs, common: &Common) -> Result<Results> {
+/// Runs `measure`, writes its results to the requested files and prints them.
+fn publish(
+    out: &OutArgs,
+    common: &Common,
+    measure: impl FnOnce(&ProgressBar) -> Result<Results>,
+) -> Result<()> {
     let progress = spinner(common);
-    let (results, out) = match &args.scenario {
-        Scenario::Produce(args) => {
-            (load::produce(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
-        }
-        Scenario::Consume(args) => {
-            (load::consume(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
-        }
-        Scenario::EndToEnd(args) => {
-            (load::end_to_end(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
-        }
-        Scenario::Replay(args) => {
-            (load::replay(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
-        }
-        Scenario::Mixed(args) => {
-            (load::mixed(Bench::of(&args.server, common, &progress)?, args)?, &args.out)
-        }
-        Scenario::Bulk(args) => (bulk::run(args, &progress)?, &args.out),
-        Scenario::Limit(args) => (run_limit(args, &progress)?, &args.out),
-        Scenario::Suite(args) => (suite::run(args, common, &progress)?, &args.out),
-        Scenario::Compare(args) => (compare::run(args, common, &progress)?, &args.out),
-        Scenario::Crash(_)
-        | Scenario::Chaos(_)
-        | Scenario::Failover(_)
-        | Scenario::Documents(_)
-        | Scenario::Resources(_)
-        | Scenario::Moves(_)
-        | Scenario::Groups(_)
-        | Scenario::Replication(_) => {
-            bail!("this scenario has its own report format")
-        }
-    };
+    let results = measure(&progress)?;
     progress.finish_and_clear();
     write(&results, out)?;
-    Ok(results)
+    command::print(&results, common.json, report::table::text)
 }
 
 fn spinner(common: &Common) -> ProgressBar {
@@ -111,20 +93,6 @@ fn write(results: &Results, out: &OutArgs) -> Result<()> {
             .with_context(|| format!("writing {}", path.display()))?;
     }
     Ok(())
-}
-
-fn print(results: &Results, common: &Common) -> Result<()> {
-    use std::io::Write;
-    let text = if common.json {
-        serde_json::to_string(results).context("writing results as JSON")?
-    } else {
-        report::table::text(results)
-    };
-    match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-        // The reader of stdout has exited.
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        done => done.context("writing to standard output"),
-    }
 }
 
 #[cfg(test)]

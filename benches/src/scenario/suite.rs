@@ -487,9 +487,3 @@ fn mixed(suite: &mut Suite<'_>) -> Result<Row> {
     suite.bench.drop_topics(&old)?;
     Ok(row)
 }
-
-/// The names of all rows.
-#[cfg(test)]
-pub(super) fn names() -> Vec<&'static str> {
-    ROWS.iter().map(|row| row.0).collect()
-}

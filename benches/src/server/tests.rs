@@ -61,31 +61,3 @@ fn usage_is_the_difference_of_two_samples() {
     assert!((used.utilization() - 0.75).abs() < 1e-9, "3 s in 4 s");
     assert_eq!(ServerUsage { cpus_busy: None, ..used.clone() }.utilization(), used.busiest_share());
 }
-
-#[test]
-fn exit_during_startup_is_an_error() {
-    let data =
-        std::env::temp_dir().join(format!("millpond-bench-no-server-{}", std::process::id()));
-    let spec = ServerSpec {
-        program: "/bin/false".into(),
-        data: data.clone(),
-        cpus: vec![0],
-        memory: None,
-    };
-    let error = Server::start(&spec).expect_err("it does not serve");
-    assert!(format!("{error:#}").contains("exited before it was ready"), "{error:#}");
-    let _ = fs::remove_dir_all(&data);
-    let _ = fs::remove_file(spec.log());
-}
-
-#[test]
-fn single_number_is_a_count_for_cpus_and_an_id_for_cpu_list() {
-    let allowed = [0, 2, 3];
-    assert_eq!(cpus("2", &allowed).expect("a count"), [0, 2]);
-    assert_eq!(cpus("2-3", &allowed).expect("a list"), [2, 3]);
-    assert_eq!(cpu_list("0", &allowed).expect("one"), [0]);
-    assert_eq!(cpu_list("0,2-3", &allowed).expect("some"), [0, 2, 3]);
-    for bad in ["1", "", "0-1", "all", "3-2", "x", "9999999"] {
-        assert!(cpu_list(bad, &allowed).is_err(), "{bad}");
-    }
-}

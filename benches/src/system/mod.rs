@@ -1,12 +1,11 @@
-//! The traits through which the harness drives a system under test.
+//! The connections through which the load generator drives a server.
 //!
-//! [`native`] implements them for Millpond's own protocol. Another system needs a sibling module
-//! that implements the same three traits.
+//! This module has their settings and results; [`native`] speaks Millpond's own protocol.
 //!
 //! ```text
-//!   System ── create / drop a topic
+//!   Native ── create / delete a topic
 //!     ├── producer(spec): one connection    put(slot) ... ── receive_acks() ──> freed slots
-//!     └── consumer(spec): one connection    next() ──> bytes, records, stamps
+//!     └── consumer(spec): one connection    fetch() ──> bytes, records, stamps
 //! ```
 //!
 //! The load generator controls timing: a producer neither delays sends nor measures them. Batches
@@ -16,7 +15,6 @@
 pub mod native;
 
 use crate::batches::Shape;
-use anyhow::Result;
 use std::{rc::Rc, time::Instant};
 
 /// A topic to create for a run.
@@ -120,55 +118,4 @@ pub struct Chunk {
     pub stamps: Vec<u64>,
     /// Whether there is nothing left to read.
     pub finished: bool,
-}
-
-/// A system under test. Futures run on one thread.
-pub trait System: Clone + Send + Sync + 'static {
-    /// A producer connection.
-    type Producer: Producer + 'static;
-    /// A consumer connection.
-    type Consumer: Consumer + 'static;
-
-    /// Returns the system's name and version for the report.
-    fn describe(&self) -> impl Future<Output = Result<String>>;
-
-    /// Creates an empty topic that is ready for use.
-    fn create(&self, topic: &Topic) -> impl Future<Output = Result<()>>;
-
-    /// Deletes a topic.
-    fn delete(&self, topic: &Topic) -> impl Future<Output = Result<()>>;
-
-    /// Opens a producer connection.
-    fn producer(&self, spec: ProducerSpec) -> impl Future<Output = Result<Self::Producer>>;
-
-    /// Opens a consumer connection.
-    fn consumer(&self, spec: ConsumerSpec) -> impl Future<Output = Result<Self::Consumer>>;
-}
-
-/// A producer connection.
-pub trait Producer {
-    /// Returns the number of partitions that this connection writes to; at least 1.
-    fn partition_count(&self) -> usize;
-
-    /// Queues a batch for a partition. `slot` is returned with its ack; `intended` is its scheduled
-    /// send time.
-    ///
-    /// # Errors
-    /// If the connection is broken.
-    fn put(&mut self, slot: usize, partition: usize, intended: Instant) -> Result<()>;
-
-    /// Sends queued batches, waits for at least one ack and appends the acks to `acks`.
-    ///
-    /// Waits forever if nothing is in flight. Cancel safe: dropping the future loses neither bytes
-    /// nor acks.
-    fn receive_acks(&mut self, acks: &mut Vec<Ack>) -> impl Future<Output = Result<()>>;
-
-    /// Returns the number of records and bytes per batch.
-    fn batch(&self) -> (u64, u64);
-}
-
-/// A consumer connection.
-pub trait Consumer {
-    /// Fetches the next data into `chunk`.
-    fn next(&mut self, chunk: &mut Chunk) -> impl Future<Output = Result<()>>;
 }

@@ -8,8 +8,7 @@ use super::{
 };
 use crate::{
     ports,
-    process::Process,
-    server::{START_TIMEOUT, tail},
+    process::{Process, START_TIMEOUT, tail},
 };
 use anyhow::{Context, Result, ensure};
 use std::{

@@ -25,7 +25,6 @@ fn our_own_process_uses_cpu_and_memory() {
         }
     };
     assert!(busy_s(&cpus).expect("/proc/stat is readable") > busy);
-    assert!(all_busy_s().expect("/proc/stat is readable") > busy);
     assert_eq!(busy_s(&[]).expect("/proc/stat is readable"), 0.0);
     assert!(after.rss_bytes > 100_000 && after.rss_peak_bytes >= after.rss_bytes);
     assert!(!after.threads.is_empty());

@@ -44,7 +44,7 @@ pub(super) fn wait(
     progress: impl Fn(String),
 ) -> Result<Flush> {
     let read = || -> Result<(u64, Option<u64>)> {
-        let metrics = scrape(server.http)?;
+        let metrics = scrape(server.probe.http)?;
         let backlog = metrics.find("journal_backlog_bytes").map(|bytes| bytes as u64);
         Ok((metrics.get("journal_settled_bytes") as u64, backlog))
     };

@@ -13,7 +13,7 @@ mod read_back;
 
 use super::{bench::Bench, load::produce_run, suite};
 use crate::{
-    args::{Arrivals, BulkArgs, ServerArgs, WorkArgs},
+    args::{Arrivals, BulkArgs, WorkArgs},
     limit::{self, Limit, LimitSpec},
     load::produce::LoopMode,
     machine::{device::Device, usage},
@@ -55,7 +55,7 @@ pub(super) fn run(args: &BulkArgs, progress: &ProgressBar) -> Result<Results> {
     ensure!(args.batch_bytes >= BATCH_BYTES_MIN, "--batch-bytes must be at least 256KiB");
     let shortest = args.duration.min(args.light_duration);
     ensure!(!shortest.is_zero(), "--duration and --light-duration must not be zero");
-    let mut bench = Bench::spawn(&on_new_directory(&args.server), progress)?;
+    let mut bench = Bench::spawn(&args.server, progress)?;
     let light_topics = bench.topics(1, args.partitions)?;
     bench.system.settings.extend(args.retention_bytes.into_iter().flat_map(retention_settings));
     let load_topics = bench.topics(1, args.partitions)?;
@@ -77,13 +77,6 @@ fn retention_settings(bytes: u64) -> [(String, String); 2] {
         .map(|(name, bytes)| (name.to_owned(), bytes.to_string()))
 }
 
-/// Replaces an existing `--dir` with a new directory inside it.
-fn on_new_directory(args: &ServerArgs) -> ServerArgs {
-    let name = format!("millpond-bulk-{}", std::process::id());
-    let dir = args.dir.as_ref().map(|dir| if dir.exists() { dir.join(name) } else { dir.clone() });
-    ServerArgs { dir, ..args.clone() }
-}
-
 /// The server and the topics that the phases share.
 struct Phases<'a> {
     args: &'a BulkArgs,
@@ -102,7 +95,7 @@ impl Phases<'_> {
             writers: LIMIT_WRITERS,
             file_bytes: 1 << 30,
             duration: self.args.duration.min(LIMIT_DURATION),
-            cpu: self.server.cpus().first().copied(),
+            cpu: self.server.probe.cpus.first().copied(),
             writes: true,
             reads: false,
         };
@@ -122,7 +115,7 @@ impl Phases<'_> {
         let flush = flush::wait(self.server, load_ended, self.args.flush_timeout, progress)?;
         let after_flush = self.disk_use()?;
         let directory_bytes =
-            occupied_bytes(self.server.data()).context("measuring the data directory")?;
+            occupied_bytes(&self.server.data()).context("measuring the data directory")?;
         let read = self.read_back(&[&alone, &load, &after])?;
         let writes = [&limit.one_by_one, &limit.gathered, &limit.side_by_side];
         let bulk = Bulk {
@@ -141,7 +134,7 @@ impl Phases<'_> {
     }
 
     fn light(&self, name: &str, warm_up: Duration) -> Result<Run> {
-        let connections = LIGHT_CONNECTIONS.max(self.server.cpus().len());
+        let connections = LIGHT_CONNECTIONS.max(self.server.probe.cpus.len());
         let work = suite::single(connections, self.args.partitions);
         let plan = self.bench.plan(warm_up, self.args.light_duration);
         let run = produce_run(self.bench, name, &work, &self.light_topics, LIGHT_RATE, &plan)?;
@@ -168,11 +161,11 @@ impl Phases<'_> {
     }
 
     fn disk_use(&self) -> Result<DiskUse> {
-        let device = Device::under(self.server.data()).context("finding the device")?;
+        let device = Device::under(&self.server.data()).context("finding the device")?;
         Ok(DiskUse {
             device: device.as_ref().and_then(Device::counters),
-            process_written_bytes: usage::written_bytes(self.server.pid()),
-            journal_syncs: scrape(self.server.http)?.get("journal_syncs") as u64,
+            process_written_bytes: usage::written_bytes(self.server.probe.pid),
+            journal_syncs: scrape(self.server.probe.http)?.get("journal_syncs") as u64,
         })
     }
 

@@ -2,12 +2,12 @@
 
 use crate::{
     args::GroupsArgs,
+    command,
     measure::median,
     units::{show_count, show_ns, show_number, show_rate},
 };
 use anyhow::{Context, Result};
 use serde::Serialize;
-use std::io::Write;
 
 /// Target: the minimum throughput with many partitions, relative to few.
 const THROUGHPUT_RATIO_MIN: f64 = 0.7;
@@ -67,16 +67,10 @@ impl Summary {
 
     /// Prints the report to standard output.
     pub(super) fn print(&self, json: bool) -> Result<()> {
-        let text = if json { self.json()? } else { self.text() };
-        match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-                Err(error).context("writing to standard output")
-            }
-            _ => Ok(()),
-        }
+        command::print(&self.json()?, json, |_| self.text())
     }
 
-    fn json(&self) -> Result<String> {
+    fn json(&self) -> Result<serde_json::Value> {
         let mut value = serde_json::to_value(self).context("writing results as JSON")?;
         let shares: Vec<serde_json::Value> = self
             .throughput_ratios()
@@ -91,7 +85,7 @@ impl Summary {
             .collect();
         value["shares"] = shares.into();
         value["storm_is_met"] = self.storm_is_met().into();
-        Ok(value.to_string())
+        Ok(value)
     }
 
     /// Returns, per cluster size, the ratio of median throughput with many partitions to that with

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     batches::STAMP_BYTES,
-    system::{Chunk, Consumer, ConsumerSpec, ReadMode},
+    system::{Chunk, ConsumerSpec, ReadMode},
 };
 use anyhow::{Context, Result, bail, ensure};
 use millpond_batch::{check, split};
@@ -186,10 +186,9 @@ impl NativeConsumer {
         }
         Ok(())
     }
-}
 
-impl Consumer for NativeConsumer {
-    async fn next(&mut self, chunk: &mut Chunk) -> Result<()> {
+    /// Fetches the next data into `chunk`.
+    pub(crate) async fn fetch(&mut self, chunk: &mut Chunk) -> Result<()> {
         *chunk = Chunk { stamps: std::mem::take(&mut chunk.stamps), ..Chunk::default() };
         chunk.stamps.clear();
         self.fill_pipeline()?;

@@ -13,7 +13,7 @@ pub mod producer;
 #[cfg(test)]
 mod tests;
 
-use super::{ConnectionIndex, ConsumerSpec, ProducerSpec, System, Topic};
+use super::{ConnectionIndex, ConsumerSpec, ProducerSpec, Topic};
 use anyhow::{Context, Result, bail, ensure};
 use conn::Conn;
 use millpond_wire::messages::{
@@ -192,6 +192,49 @@ impl Native {
         }
         Ok(sides[0].iter().copied().zip(sides[1].iter().copied()).collect())
     }
+
+    /// Returns the server's name and version for the report.
+    pub(crate) async fn describe(&self) -> Result<String> {
+        Ok(self.any().await?.software().to_owned())
+    }
+
+    /// Creates an empty topic.
+    pub(crate) async fn create(&self, topic: &Topic) -> Result<()> {
+        let setting = |(name, value): &(String, String)| Setting {
+            name: name.clone(),
+            value: value.clone(),
+            is_default: false,
+        };
+        let create = CreateTopic {
+            name: topic.name.clone(),
+            partitions: u32::try_from(topic.partitions).context("too many partitions")?,
+            settings: self.settings.iter().map(setting).collect(),
+            ..CreateTopic::default()
+        };
+        let _: TopicReply = self.any().await?.request(Kind::CreateTopic, &create).await?;
+        Ok(())
+    }
+
+    /// Deletes a topic.
+    pub(crate) async fn delete(&self, topic: &Topic) -> Result<()> {
+        let delete = DeleteTopic { name: topic.name.clone(), if_exists: true, topic_id: None };
+        let _: Done = self.any().await?.request(Kind::DeleteTopic, &delete).await?;
+        Ok(())
+    }
+
+    /// Opens a producer connection.
+    pub(crate) async fn producer(&self, spec: ProducerSpec) -> Result<producer::NativeProducer> {
+        let (owner, locations) = self.assignment(&spec.topics, spec.index, true).await?;
+        let id = if spec.idempotent { Some(self.any().await?.producer_id().await?) } else { None };
+        producer::NativeProducer::new(Conn::open(&owner).await?, &locations, &spec, id)
+    }
+
+    /// Opens a consumer connection.
+    pub(crate) async fn consumer(&self, spec: ConsumerSpec) -> Result<consumer::NativeConsumer> {
+        let (owner, locations) = self.assignment(&spec.topics, spec.index, false).await?;
+        let bounds = self.bounds(&locations).await?;
+        Ok(consumer::NativeConsumer::new(Conn::open(&owner).await?, locations, &bounds, &spec))
+    }
 }
 
 /// Assigns a core and partitions to a connection.
@@ -227,47 +270,4 @@ fn assign_partitions(
         });
     }
     (owner, locations)
-}
-
-impl System for Native {
-    type Producer = producer::NativeProducer;
-    type Consumer = consumer::NativeConsumer;
-
-    async fn describe(&self) -> Result<String> {
-        Ok(self.any().await?.software().to_owned())
-    }
-
-    async fn create(&self, topic: &Topic) -> Result<()> {
-        let setting = |(name, value): &(String, String)| Setting {
-            name: name.clone(),
-            value: value.clone(),
-            is_default: false,
-        };
-        let create = CreateTopic {
-            name: topic.name.clone(),
-            partitions: u32::try_from(topic.partitions).context("too many partitions")?,
-            settings: self.settings.iter().map(setting).collect(),
-            ..CreateTopic::default()
-        };
-        let _: TopicReply = self.any().await?.request(Kind::CreateTopic, &create).await?;
-        Ok(())
-    }
-
-    async fn delete(&self, topic: &Topic) -> Result<()> {
-        let delete = DeleteTopic { name: topic.name.clone(), if_exists: true, topic_id: None };
-        let _: Done = self.any().await?.request(Kind::DeleteTopic, &delete).await?;
-        Ok(())
-    }
-
-    async fn producer(&self, spec: ProducerSpec) -> Result<Self::Producer> {
-        let (owner, locations) = self.assignment(&spec.topics, spec.index, true).await?;
-        let id = if spec.idempotent { Some(self.any().await?.producer_id().await?) } else { None };
-        producer::NativeProducer::new(Conn::open(&owner).await?, &locations, &spec, id)
-    }
-
-    async fn consumer(&self, spec: ConsumerSpec) -> Result<Self::Consumer> {
-        let (owner, locations) = self.assignment(&spec.topics, spec.index, false).await?;
-        let bounds = self.bounds(&locations).await?;
-        Ok(consumer::NativeConsumer::new(Conn::open(&owner).await?, locations, &bounds, &spec))
-    }
 }

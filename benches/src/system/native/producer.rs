@@ -8,7 +8,7 @@ use super::{
 use crate::{
     args::Codec,
     batches::{STAMP_BYTES, Shape},
-    system::{Ack, Acks, Producer, ProducerSpec},
+    system::{Ack, Acks, ProducerSpec},
 };
 use anyhow::{Context, Result, bail, ensure};
 use bytes::BytesMut;
@@ -142,14 +142,15 @@ impl NativeProducer {
             Some(failure) => bail!("the server refused a batch: {}", describe(failure)),
         }
     }
-}
 
-impl Producer for NativeProducer {
-    fn partition_count(&self) -> usize {
+    /// Returns the number of partitions that this connection writes to; at least 1.
+    pub(crate) fn partition_count(&self) -> usize {
         self.partitions.len()
     }
 
-    fn put(&mut self, slot: usize, partition: usize, intended: Instant) -> Result<()> {
+    /// Queues a batch for a partition. `slot` is returned with its ack; `intended` is its scheduled
+    /// send time.
+    pub(crate) fn put(&mut self, slot: usize, partition: usize, intended: Instant) -> Result<()> {
         self.next = if self.next + 1 < self.pool.len() { self.next + 1 } else { 0 };
         let (batch, partition) = (&mut self.pool[self.next], &mut self.partitions[partition]);
         let ms = self.clock.1 + intended.saturating_duration_since(self.clock.0).as_millis() as i64;
@@ -185,7 +186,11 @@ impl Producer for NativeProducer {
         self.conn.send(&partition.head, batch)
     }
 
-    async fn receive_acks(&mut self, acks: &mut Vec<Ack>) -> Result<()> {
+    /// Sends queued batches, waits for at least one ack and appends the acks to `acks`.
+    ///
+    /// Waits forever if nothing is in flight. Cancel safe: dropping the future loses neither bytes
+    /// nor acks.
+    pub(crate) async fn receive_acks(&mut self, acks: &mut Vec<Ack>) -> Result<()> {
         let before = acks.len();
         loop {
             while let Some(frame) = self.conn.take()? {
@@ -198,7 +203,8 @@ impl Producer for NativeProducer {
         }
     }
 
-    fn batch(&self) -> (u64, u64) {
+    /// Returns the number of records and bytes per batch.
+    pub(crate) fn batch(&self) -> (u64, u64) {
         (u64::from(self.records), self.bytes)
     }
 }

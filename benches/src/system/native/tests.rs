@@ -2,7 +2,7 @@ use super::*;
 use crate::{
     batches::Shape,
     mock::Mock,
-    system::{Acks, Chunk, Consumer, Producer, ReadMode},
+    system::{Acks, Chunk, ReadMode},
 };
 use millpond_batch::{DecompressLimits, records};
 use std::{rc::Rc, time::Instant};
@@ -82,7 +82,7 @@ fn produced_batches_are_read_back_with_timestamps() {
         let mut consumer = system.consumer(consumer).await?;
         let (mut chunk, mut stamps, mut read) = (Chunk::default(), Vec::new(), 0);
         while !chunk.finished {
-            consumer.next(&mut chunk).await?;
+            consumer.fetch(&mut chunk).await?;
             stamps.append(&mut chunk.stamps);
             read += chunk.records;
         }
