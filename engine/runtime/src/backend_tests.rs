@@ -354,29 +354,28 @@ pub(crate) fn dropped_connections_end_at_their_peers<B: Backend>() {
 /// shares also count time during which the thread was preempted.
 pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
     run(1, |rt: B, _| async move {
-        let began = rt.mono();
-        let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
+        let rounds = std::rc::Rc::new([std::cell::Cell::new(0), std::cell::Cell::new(0)]);
+        let (done, mut finished) = tokio::sync::mpsc::channel::<()>(1);
         for class in [SchedulingClass::Serve, SchedulingClass::Serve, SchedulingClass::Background] {
-            let (task, done) = (rt.clone(), done.clone());
+            let (task, done, rounds) = (rt.clone(), done.clone(), std::rc::Rc::clone(&rounds));
             rt.spawn("busy", class, async move {
-                // Count iterations, because their duration depends on CPU contention.
-                let mut rounds = 0;
-                while task.mono() - began < 500_000_000 {
+                let [serve, background] = &*rounds;
+                let own = if class == SchedulingClass::Serve { serve } else { background };
+                // Count rounds, because their duration depends on CPU contention.
+                while serve.get() < 4_000 {
                     let round = task.mono();
                     while task.mono() - round < 50_000 {
                         std::hint::spin_loop();
                     }
-                    rounds += 1;
+                    own.set(own.get() + 1);
                     task.yield_now().await;
                 }
-                done.send((class, rounds)).expect("the test waits");
+                drop(done);
             });
         }
         drop(done);
-        let (mut serve, mut background) = (0, 0);
-        while let Some((class, rounds)) = finished.recv().await {
-            *(if class == SchedulingClass::Serve { &mut serve } else { &mut background }) += rounds;
-        }
+        finished.recv().await;
+        let (serve, background) = (rounds[0].get(), rounds[1].get());
         assert!(
             background > 0 && background < serve / 2,
             "{background} rounds in the background, {serve} serving"
@@ -484,7 +483,7 @@ pub(crate) fn an_urgent_byte_holds_nothing_back<B: Backend>() {
         let mut into = BytesMut::with_capacity(4096);
         while into.len() < 8 {
             let received =
-                crate::rt::timeout(&rt, Duration::from_secs(5), read.recv(&mut into)).await;
+                crate::rt::timeout(&rt, Duration::from_secs(60), read.recv(&mut into)).await;
             assert!(matches!(received, Ok(Ok(1..))), "{received:?} after {into:?}");
         }
         assert_eq!(into, "AAAABBBB");

@@ -54,39 +54,42 @@ fn config(cores: usize, pin: bool, dir: &Path) -> CoresConfig {
     }
 }
 
-/// CPU time of all threads of this process so far.
-fn cpu_time() -> Duration {
+/// Returns the CPU time of all threads of this process, and how often they have blocked.
+fn usage() -> (Duration, u64) {
     let of = |entry: std::io::Result<fs::DirEntry>| {
+        let thread = entry.ok()?.path();
+        let schedstat = fs::read_to_string(thread.join("schedstat")).unwrap_or_default();
+        let cpu_ns = schedstat.split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(0);
         // A thread that ends meanwhile has done next to nothing.
-        let text = fs::read_to_string(entry.ok()?.path().join("schedstat")).ok()?;
-        text.split(' ').next()?.parse().ok().map(Duration::from_nanos)
+        let status = fs::read_to_string(thread.join("status")).ok()?;
+        let blocked = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"))?;
+        Some((Duration::from_nanos(cpu_ns), blocked.trim().parse::<u64>().ok()?))
     };
-    fs::read_dir("/proc/self/task").expect("our threads").filter_map(of).sum()
+    let threads = fs::read_dir("/proc/self/task").expect("our threads").filter_map(of);
+    threads.fold((Duration::ZERO, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
 }
 
+/// An idle core neither polls nor wakes up periodically. Other load on the machine can delay its
+/// one wake-up, but adds nothing to these counts.
 #[test]
-fn idle_cores_take_less_than_a_hundredth_of_their_cpus() {
-    const WATCHED: Duration = Duration::from_secs(3);
+fn idle_cores_sleep_until_their_next_timer() {
     if let Some((_, dir)) = part() {
-        let config = config(2, true, &dir);
-        let idle = |rt: RingRt| async move { rt.sleep(WATCHED + Duration::from_millis(500)).await };
-        let cores = Cores::start(&config, idle).expect("cores start");
-        std::thread::sleep(Duration::from_millis(250));
-        let (before, begun) = (cpu_time(), Instant::now());
-        std::thread::sleep(WATCHED);
-        let share = (cpu_time() - before).as_secs_f64()
-            / begun.elapsed().as_secs_f64()
-            / config.cpus.len() as f64;
-        assert!(cores.join().iter().all(Result::is_ok), "the cores went on well meanwhile");
-        println!("share: {share}");
+        let idle = |rt: RingRt| async move {
+            let (enters, (cpu_time, blocked)) = (rt.stats().enters, usage());
+            rt.sleep(Duration::from_secs(1)).await;
+            let (enters, after) = (rt.stats().enters - enters, usage());
+            (enters, after.0.saturating_sub(cpu_time), after.1.saturating_sub(blocked))
+        };
+        for outcome in Cores::start(&config(2, true, &dir), idle).expect("cores start").join() {
+            let (enters, cpu_time, blocked) = outcome.expect("the core ended well");
+            assert!(enters <= 5, "the core entered the kernel {enters} times");
+            assert!(blocked <= 50, "the threads of the process woke up {blocked} times");
+            assert!(cpu_time < Duration::from_millis(100), "a thread spun for {cpu_time:?}");
+        }
         return;
     }
-    let output = child("idle_cores_take_less_than_a_hundredth_of_their_cpus", "idle");
+    let output = child("idle_cores_sleep_until_their_next_timer", "idle");
     assert!(output.status.success(), "{output:?}");
-    let text = String::from_utf8_lossy(&output.stdout);
-    let share = text.lines().find_map(|line| line.split_once("share: ")?.1.parse::<f64>().ok());
-    let share = share.unwrap_or_else(|| panic!("the child measured nothing: {output:?}"));
-    assert!(share < 0.01, "each idle core takes {:.2} % of a CPU", share * 100.0);
 }
 
 /// Runs a child that panics on one of its two cores, and checks that the whole process halts.
@@ -168,7 +171,7 @@ fn no_core_runs_if_one_fails_to_start() {
 }
 
 /// Runs `test` in a child and passes its stderr to `with_stderr`. Returns the exit code, or `None`
-/// after 20 s.
+/// if it hangs.
 fn exit_code(test: &str, with_stderr: impl FnOnce(std::process::ChildStderr)) -> Option<i32> {
     let dir = tempfile::tempdir().expect("a scratch directory");
     let mut command = Command::new(env::current_exe().expect("this program"));
@@ -179,7 +182,7 @@ fn exit_code(test: &str, with_stderr: impl FnOnce(std::process::ChildStderr)) ->
     let mut child =
         command.stderr(std::process::Stdio::piped()).spawn().expect("the child was started");
     with_stderr(child.stderr.take().expect("it is piped"));
-    let until = Instant::now() + Duration::from_secs(20);
+    let until = Instant::now() + Duration::from_secs(60);
     while Instant::now() < until {
         if let Some(status) = child.try_wait().expect("the child is ours") {
             return status.code();

@@ -98,7 +98,10 @@ impl Estimator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::{Duration, Instant};
+    use std::{
+        sync::atomic::{AtomicUsize, Ordering},
+        time::{Duration, Instant},
+    };
 
     #[test]
     fn high_wait_ratio_means_contention() {
@@ -131,29 +134,29 @@ mod tests {
     /// Two threads that never sleep, on one CPU: each waits for about half of the time.
     #[test]
     fn two_threads_on_one_cpu_detect_contention() {
-        fn spin(until: Instant) {
-            while Instant::now() < until {
+        let cpu = crate::sys::allowed_cpus().expect("the CPU affinity")[0];
+        let (began, finished) = (Instant::now(), AtomicUsize::new(0));
+        let is_hung = || began.elapsed() > Duration::from_secs(60);
+        let spin = || {
+            crate::sys::run_on(&[cpu]).expect("a CPU that we may run on");
+            let mut contention = Contention::new();
+            // Brings the thread's statistics up to date.
+            std::thread::sleep(Duration::from_millis(1));
+            // Without scheduler statistics the file is missing or all zeros.
+            let times = contention.schedstat.as_ref().and_then(read);
+            let has_statistics = times.is_some_and(|times| times.worked > 0);
+            while contention.is_contended(crate::clock::now()) != has_statistics {
+                assert!(!is_hung(), "contention was not detected");
+            }
+            // Keeps competing until the other thread has detected it too.
+            finished.fetch_add(1, Ordering::Relaxed);
+            while finished.load(Ordering::Relaxed) < 2 && !is_hung() {
                 std::hint::spin_loop();
             }
-        }
-        let cpu = crate::sys::allowed_cpus().expect("the CPU affinity")[0];
-        let until = Instant::now() + Duration::from_millis(200);
-        let threads = [(); 2].map(|()| {
-            std::thread::spawn(move || {
-                crate::sys::run_on(&[cpu]).expect("a CPU that we may run on");
-                let mut contention = Contention::new();
-                spin(until);
-                // Without scheduler statistics the file is missing or all zeros.
-                let counts = contention
-                    .schedstat
-                    .as_ref()
-                    .and_then(read)
-                    .is_some_and(|times| times.worked > 0);
-                assert_eq!(contention.is_contended(u64::MAX), counts);
-            })
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(spin);
+            scope.spawn(spin);
         });
-        for thread in threads {
-            thread.join().expect("the thread does not panic");
-        }
     }
 }
