@@ -219,6 +219,13 @@ struct Slot {
     failures: u32,
 }
 
+impl Slot {
+    /// Returns the rest of the backoff. Time since the connection failed counts towards it.
+    fn reconnect_delay(&self, backoff: &Backoff) -> Duration {
+        backoff.after(self.failures).saturating_sub(self.conn.dead_for())
+    }
+}
+
 struct Inner {
     config: ClientBuilder,
     bootstrap: Vec<Arc<str>>,
@@ -370,10 +377,7 @@ impl Client {
         });
         if !slot.conn.is_alive() {
             slot.failures = if slot.conn.was_connected() { 1 } else { slot.failures + 1 };
-            // Time since the connection failed counts towards the backoff.
-            let delay =
-                self.inner.backoff.after(slot.failures).saturating_sub(slot.conn.dead_for());
-            slot.conn = self.private_conn(endpoint, delay);
+            slot.conn = self.private_conn(endpoint, slot.reconnect_delay(&self.inner.backoff));
         }
         slot.conn.clone()
     }
@@ -603,5 +607,17 @@ mod tests {
     fn parses_bootstrap_addresses() {
         let b = Client::builder().bootstrap("a, b:1 ,::1").bootstrap("[::1]:9");
         assert_eq!(b.bootstrap, ["a:7400", "b:1", "[::1]:7400", "[::1]:9"]);
+    }
+
+    /// A connection that failed while unused reconnects without backoff when it is needed again.
+    #[tokio::test]
+    async fn reconnect_skips_elapsed_backoff() {
+        let (short, long) = (Duration::from_millis(10), Duration::from_secs(3_600));
+        let conn = Conn::open("unused:1".into(), Client::builder().conn, long);
+        conn.abandon();
+        let slot = Slot { conn, failures: 1 };
+        tokio::time::sleep(short).await;
+        assert_eq!(slot.reconnect_delay(&Backoff::new(short, short)), Duration::ZERO);
+        assert!(!slot.reconnect_delay(&Backoff::new(long, long)).is_zero());
     }
 }

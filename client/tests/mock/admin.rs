@@ -1,15 +1,16 @@
 //! Tests of administration, connection handling, retries and error reporting.
 
 use crate::{
-    client,
+    NEVER, builder, client, completes,
     server::{Fault, Mock},
+    with_growing_timeout,
 };
 use millpond_client::{
     Client, Code, Effect, Error, NewTopic, OffsetSpec, ProducerRecord,
     messages::{AlterQuota, Failure, Kind, Position},
     setting,
 };
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[tokio::test]
 async fn manages_topics_groups_and_quotas() {
@@ -140,24 +141,26 @@ async fn retries_only_requests_that_are_safe_to_repeat() {
 }
 
 #[tokio::test]
-async fn unresponsive_or_unreachable_server_fails_promptly() {
+async fn api_timeout_ends_a_request_that_the_server_ignores() {
     let mock = Mock::start(1).await;
-    let client = client(&mock).await;
+    let client = builder(&mock).request_timeout(NEVER).api_timeout(Duration::from_millis(200));
+    let admin = client.connect().await.expect("connected").admin();
     mock.hook(|_, kind, _, _| (kind == Kind::ListGroups).then_some(Fault::Silence));
-    let began = Instant::now();
-    let error = client.admin().list_groups().await.expect_err("silence");
+    let error = completes("the request fails", admin.list_groups()).await.expect_err("silence");
     assert!(matches!(error, Error::Timeout { .. }), "{error}");
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
-    let address = mock.address();
-    drop(client);
-    drop(mock);
-    let began = Instant::now();
-    let error =
-        Client::builder().bootstrap(&address).connect().await.expect_err("server unreachable");
+}
+
+#[tokio::test]
+async fn bootstrap_does_not_retry_a_refused_connection() {
+    // The socket does not listen, and keeps other tests from using its port.
+    let closed = tokio::net::TcpSocket::new_v4().expect("a socket");
+    closed.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+    let address = closed.local_addr().expect("bound").to_string();
+    let patient = Client::builder().bootstrap(&address).api_timeout(NEVER);
+    let error = completes("it fails", patient.connect()).await.expect_err("server unreachable");
     assert!(matches!(error, Error::Connect { .. }), "{error}");
     assert_eq!(error.effect(), Effect::None);
     assert!(error.advice().contains("millpond serve"));
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }
 
 /// A dead machine does not refuse connections; it just never responds.
@@ -166,14 +169,10 @@ async fn bootstrap_skips_unresponsive_server() {
     let mock = Mock::start(1).await;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let address = silent.local_addr().expect("bound").to_string();
-    let patient = Client::builder()
-        .bootstrap(&address)
-        .bootstrap(&mock.address())
-        .connect_timeout(Duration::from_secs(3_600));
-    let client = tokio::time::timeout(Duration::from_secs(60), patient.connect())
+    let patient =
+        Client::builder().bootstrap(&address).bootstrap(&mock.address()).connect_timeout(NEVER);
+    completes("it skips the silent server", patient.connect())
         .await
-        .expect("it does not wait for the silent one");
-    client
         .expect("one answers")
         .admin()
         .list_topics(true)
@@ -207,12 +206,10 @@ async fn reports_peer_with_another_protocol() {
             let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, answer).await;
         }
     });
-    let error = Client::builder()
-        .bootstrap(&address)
-        .api_timeout(Duration::from_millis(300))
-        .connect()
-        .await
-        .expect_err("not a Millpond server");
-    assert!(error.to_string().contains("protocol"), "{error}");
+    with_growing_timeout("the error names the protocol", async |timeout| {
+        let connected = Client::builder().bootstrap(&address).api_timeout(timeout).connect().await;
+        connected.expect_err("not a Millpond server").to_string().contains("protocol").then_some(())
+    })
+    .await;
     web.abort();
 }

@@ -1,7 +1,7 @@
 //! Consumer tests: positions, rebalances and offset commits.
 
 use crate::{
-    client,
+    HANG_TIMEOUT, NEVER, client, client_with_short_request_timeout, completes, eventually,
     server::{Fault, Mock},
 };
 use millpond_client::{
@@ -14,9 +14,6 @@ use std::{
     sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
-
-/// Upper bound for any wait. Reaching it fails the test.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn produce(client: &Client, partitions: u32, from: usize, to: usize) {
     let producer = client.producer().build().await.expect("built");
@@ -31,23 +28,9 @@ async fn produce(client: &Client, partitions: u32, from: usize, to: usize) {
 }
 
 async fn next(consumer: &mut Consumer) -> usize {
-    let began = tokio::time::Instant::now();
-    let record = tokio::time::timeout(TIMEOUT, consumer.next())
-        .await
-        .expect("in time")
-        .expect("not the end")
-        .expect("read");
-    // `timeout` polls once more when it expires, which would hide a lost wake-up.
-    assert!(began.elapsed() < TIMEOUT, "lost wake-up");
+    let record = completes("a record arrives", consumer.next()).await;
+    let record = record.expect("not the end").expect("read");
     std::str::from_utf8(record.value().expect("a value")).expect("text").parse().expect("a number")
-}
-
-async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let until = tokio::time::Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(tokio::time::Instant::now() < until, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 /// The consumer follows the old owner's redirect immediately, without a metadata request.
@@ -56,7 +39,7 @@ async fn consumer_follows_redirect() {
     let mock = Mock::start(3).await;
     mock.topic("t", 1);
     mock.0.redirects.store(true, Ordering::Relaxed);
-    let client = Client::builder().bootstrap(&mock.address()).backoff(2 * TIMEOUT, 2 * TIMEOUT);
+    let client = Client::builder().bootstrap(&mock.address()).backoff(NEVER, NEVER);
     let client = client.connect().await.expect("connected");
     let producer = client.producer().build().await.expect("built");
     let mut consumer = client
@@ -201,7 +184,7 @@ async fn auto_commit_commits_processed_records() {
         assert_eq!(next(&mut consumer).await, n);
     }
     eventually("four records are committed", || mock.committed("g", "t", 0) == Some(4)).await;
-    let rest = consumer.poll(100, TIMEOUT).await.expect("read");
+    let rest = consumer.poll(100, HANG_TIMEOUT).await.expect("read");
     assert_eq!(rest.len(), 5);
     eventually("the records before the poll are committed", || {
         mock.committed("g", "t", 0) == Some(5)
@@ -393,7 +376,7 @@ async fn consumer_survives_lost_connections() {
     for fault in [Fault::DropBefore, Fault::DropAfter, Fault::HalfReply, Fault::Silence] {
         let mock = Mock::start(1).await;
         mock.topic("t", 2);
-        let client = client(&mock).await;
+        let client = client_with_short_request_timeout(&mock).await;
         let again = fault.clone();
         mock.hook(move |_, kind, before, _| {
             let hit = matches!(

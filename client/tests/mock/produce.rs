@@ -1,12 +1,12 @@
 //! Producer tests: ordering, deduplication, memory limits and error reporting.
 
 use crate::{
-    client,
+    NEVER, builder, client, client_with_short_request_timeout, completes, eventually,
     server::{Fault, Mock},
+    with_growing_timeout,
 };
 use millpond_client::{
-    Acks, Client, Code, Compression, Delivery, Effect, Error, Partitioner, Producer,
-    ProducerRecord,
+    Acks, Code, Compression, Delivery, Effect, Error, Partitioner, Producer, ProducerRecord,
     messages::{Failure, Kind},
     partition_of_key,
 };
@@ -70,8 +70,8 @@ async fn retries_preserve_order_without_duplicates() {
         mock.hook(move |_, kind, before, _| {
             (kind == Kind::Produce && before % 7 == 3 && before < 60).then(|| again.clone())
         });
-        let producer =
-            client(&mock).await.producer().batch_bytes(1024).build().await.expect("built");
+        let client = client_with_short_request_timeout(&mock).await;
+        let producer = client.producer().batch_bytes(1024).build().await.expect("built");
         let mut deliveries = Vec::new();
         for n in 0..2_000 {
             deliveries.push(send(&producer, n).await);
@@ -127,18 +127,8 @@ async fn producer_follows_redirect() {
     let mock = Mock::start(3).await;
     mock.topic("t", 1);
     mock.0.redirects.store(true, Ordering::Relaxed);
-    // Any backoff would exceed the delivery timeout.
-    let client = Client::builder()
-        .bootstrap(&mock.address())
-        .backoff(Duration::from_secs(60), Duration::from_secs(60));
-    let client = client.connect().await.expect("connected");
-    let producer = client
-        .producer()
-        .batch_bytes(1024)
-        .delivery_timeout(Duration::from_secs(20))
-        .build()
-        .await
-        .expect("built");
+    let client = builder(&mock).backoff(NEVER, NEVER).connect().await.expect("connected");
+    let producer = client.producer().batch_bytes(1024).build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
     mock.hook(|_, kind, _, _| (kind == Kind::Metadata).then_some(Fault::Silence));
     let mut sent = 1;
@@ -148,83 +138,46 @@ async fn producer_follows_redirect() {
             send(&producer, n).await;
         }
         sent += 100;
-        producer.flush().await.expect("all delivered");
+        completes("the records arrive", producer.flush()).await.expect("all delivered");
     }
     assert_eq!(mock.values("t", 0), expected(sent));
 }
 
-/// A connection that failed while unused reconnects without backoff when it is needed again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reconnect_skips_elapsed_backoff() {
-    let mock = Mock::start(2).await;
-    mock.topic("t", 1);
-    mock.0.redirects.store(true, Ordering::Relaxed);
-    let wait = Duration::from_millis(400);
-    let client = Client::builder()
-        .bootstrap(&mock.address_of(1))
-        .backoff(wait, wait)
-        .connect()
-        .await
-        .expect("connected");
-    let producer = client.producer().build().await.expect("built");
-    send(&producer, 0).await.await.expect("delivered");
-    // The old owner closes the connection, which stays closed while the producer sends elsewhere.
-    mock.state().topics.get_mut("t").expect("created").partitions[0].owner = 1;
-    mock.hook(|node, kind, _, _| (node == 0 && kind == Kind::Produce).then_some(Fault::DropBefore));
-    send(&producer, 1).await.await.expect("delivered");
-    mock.hook(|_, _, _, _| None);
-    tokio::time::sleep(wait).await;
-    mock.state().topics.get_mut("t").expect("created").partitions[0].owner = 0;
-    let began = std::time::Instant::now();
-    send(&producer, 2).await.await.expect("delivered");
-    assert!(began.elapsed() < wait / 2, "reconnect was delayed: {:?}", began.elapsed());
-    assert_eq!(mock.values("t", 0), expected(3));
+/// Waits for further metadata requests, which a producer repeats while a partition backs off.
+async fn wait_for_metadata_requests(mock: &Mock) {
+    let before = mock.count(Kind::Metadata);
+    eventually("the producer polls for metadata", || mock.count(Kind::Metadata) >= before + 3)
+        .await;
 }
 
 /// Batches waiting to connect to a stopped owner go to the new owner as soon as it is known.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn owner_change_aborts_pending_reconnect() {
-    let (mock, partitions) = (Mock::start(2).await, 16);
-    mock.topic("t", partitions);
+    let mock = Mock::start(2).await;
+    mock.topic("t", 2);
     let owned_by = |owner| {
-        mock.state()
-            .topics
-            .get_mut("t")
-            .expect("created")
-            .partitions
-            .iter_mut()
-            .for_each(|p| p.owner = owner)
+        let mut state = mock.state();
+        let partitions = &mut state.topics.get_mut("t").expect("created").partitions;
+        partitions.iter_mut().for_each(|partition| partition.owner = owner);
     };
     owned_by(1);
-    let client = Client::builder()
-        .bootstrap(&mock.address())
-        .backoff(Duration::from_millis(300), Duration::from_secs(60));
+    let client = builder(&mock).backoff(NEVER, NEVER).request_timeout(NEVER);
     let producer =
         client.connect().await.expect("connected").producer().build().await.expect("built");
-    let send_all = async |value: &str| {
-        let mut sent = Vec::new();
-        for partition in 0..partitions as u32 {
-            let record = ProducerRecord::to("t").partition(partition).value(value);
-            sent.push(producer.send(record).await.expect("queued"));
-        }
-        sent
-    };
-    for delivery in send_all("first").await {
-        delivery.await.expect("delivered");
-    }
-    mock.stop_listening(1);
     mock.hook(|node, kind, _, _| (node == 1 && kind == Kind::Produce).then_some(Fault::DropBefore));
-    let sent = send_all("second").await;
-    // Every retry of every partition increases the reconnect backoff.
-    tokio::time::sleep(Duration::from_millis(1500)).await;
-    let began = std::time::Instant::now();
-    owned_by(0);
-    for delivery in sent {
-        delivery.await.expect("delivered");
+    // The first batch loses the connection. The second is queued on the next one, which backs off.
+    let mut deliveries = Vec::new();
+    for partition in 0..2 {
+        let record = ProducerRecord::to("t").partition(partition).value("moved");
+        deliveries.push(producer.send(record).await.expect("queued"));
+        wait_for_metadata_requests(&mock).await;
     }
-    assert!(began.elapsed() < Duration::from_millis(500), "it took {:?}", began.elapsed());
-    (0..partitions)
-        .for_each(|partition| assert_eq!(mock.values("t", partition), ["first", "second"]));
+    assert_eq!(mock.count(Kind::Produce), 1, "the second batch waits for the connection");
+    owned_by(0);
+    for (partition, delivery) in deliveries.into_iter().enumerate() {
+        completes("the new owner has the batch", delivery).await.expect("delivered");
+        assert_eq!(mock.values("t", partition), ["moved"]);
+    }
 }
 
 /// Two servers that redirect to each other do not cause a busy loop.
@@ -233,18 +186,14 @@ async fn redirect_loop_backs_off() {
     let mock = Mock::start(2).await;
     mock.topic("t", 1);
     mock.0.redirects.store(true, Ordering::Relaxed);
-    let producer = client(&mock)
-        .await
-        .producer()
-        .delivery_timeout(Duration::from_millis(600))
-        .build()
-        .await
-        .expect("built");
+    let client = builder(&mock).backoff(NEVER, NEVER).connect().await.expect("connected");
+    let producer = client.producer().build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
     mock.state().topics.get_mut("t").expect("created").partitions[0].owner = usize::MAX;
-    let error = send(&producer, 1).await.await.expect_err("the partition has no owner");
-    assert_eq!((error.code(), error.effect()), (Some(Code::NotOwner), Effect::None), "{error}");
-    assert!(mock.count(Kind::Produce) < 50, "it was tried {} times", mock.count(Kind::Produce));
+    let _delivery = send(&producer, 1).await;
+    wait_for_metadata_requests(&mock).await;
+    let attempts = mock.count(Kind::Produce) - 1;
+    assert!((2..50).contains(&attempts), "it was tried {attempts} times");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -284,17 +233,15 @@ async fn memory_is_bounded_and_senders_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_report_their_effect() {
+async fn permanent_error_has_no_effect_and_is_reported_once() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
-    let short = |c: &Client| c.producer().delivery_timeout(Duration::from_millis(300));
     let client = client(&mock).await;
-    // Permanent error: definitely not appended.
     mock.hook(|_, kind, _, _| {
         (kind == Kind::Produce)
             .then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "fix it")))
     });
-    let producer = short(&client).build().await.expect("built");
+    let producer = client.producer().build().await.expect("built");
     let error = send(&producer, 0).await.await.expect_err("refused");
     assert_eq!(
         (error.effect(), error.code(), error.advice()),
@@ -305,26 +252,43 @@ async fn errors_report_their_effect() {
         Some(Code::BadBatch)
     );
     producer.flush().await.expect("the failure is reported once");
-    // Transient errors until the timeout: definitely not appended.
-    mock.hook(|_, kind, _, _| {
-        (kind == Kind::Produce)
-            .then(|| Fault::Refuse(Failure::new(Code::DiskFull, "full", "free disk space")))
-    });
-    let error = send(&producer, 1).await.await.expect_err("disk full");
+}
+
+/// Sends a record to a server that injects `fault` into all requests of a `kind`. Returns the
+/// server, and the error at the end of the delivery timeout.
+async fn expire(timeout: Duration, kind: Kind, fault: Fault) -> (Mock, Error) {
+    let mock = Mock::start(1).await;
+    mock.topic("t", 1);
+    let producer = client(&mock).await.producer().delivery_timeout(timeout);
+    let producer = producer.build().await.expect("built");
+    mock.hook(move |_, of, _, _| (of == kind).then(|| fault.clone()));
+    let error = send(&producer, 0).await.await.expect_err("it expires");
     assert!(matches!(error, Error::Timeout { .. }), "{error}");
-    assert_eq!((error.effect(), error.code()), (Effect::None, Some(Code::DiskFull)));
-    // Appended, but every response was lost: the outcome is unknown.
-    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then_some(Fault::DropAfter));
-    let producer = short(&client).build().await.expect("built");
-    let error = send(&producer, 2).await.await.expect_err("unanswered");
-    assert_eq!(error.effect(), Effect::Unknown, "{error}");
-    assert_eq!(mock.values("t", 0), ["2"], "appended once despite retries");
-    // No connection was ever made: surely not appended.
-    let producer = short(&crate::client(&mock).await).build().await.expect("built");
-    mock.hook(|_, kind, _, _| {
-        matches!(kind, Kind::Produce | Kind::Hello).then_some(Fault::DropBefore)
+    (mock, error)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delivery_timeout_reports_its_effect() {
+    // A transient error: definitely not appended. No retry is in flight when the timeout expires.
+    let error = with_growing_timeout("the server has refused the record", async |timeout| {
+        let full = Failure::new(Code::DiskFull, "full", "free disk space").retry_after(60_000);
+        let (_, error) = expire(timeout, Kind::Produce, Fault::Refuse(full)).await;
+        error.code().is_some().then_some(error)
     });
-    let error = send(&producer, 3).await.await.expect_err("server unreachable");
+    let error = error.await;
+    assert_eq!((error.effect(), error.code()), (Effect::None, Some(Code::DiskFull)));
+
+    // Appended, but every response was lost: the outcome is unknown.
+    let (mock, error) = with_growing_timeout("the record was retried", async |timeout| {
+        let (mock, error) = expire(timeout, Kind::Produce, Fault::DropAfter).await;
+        (mock.count(Kind::Produce) > 2).then_some((mock, error))
+    })
+    .await;
+    assert_eq!(error.effect(), Effect::Unknown, "{error}");
+    assert_eq!(mock.values("t", 0), ["0"], "appended once despite retries");
+
+    // No connection was ever made: surely not appended.
+    let (_, error) = expire(Duration::from_millis(200), Kind::Hello, Fault::DropBefore).await;
     assert_eq!(error.effect(), Effect::None, "{error}");
 }
 
@@ -406,12 +370,7 @@ async fn without_acknowledgements_memory_is_free_once_written() {
     producer.close().await.expect("written");
     assert_eq!(producer.buffered_bytes(), 0);
     // Without acknowledgements, poll until the records have arrived.
-    for _ in 0..500 {
-        if mock.state().topics["t"].partitions[0].end == 1_000 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    eventually("all records arrive", || mock.state().topics["t"].partitions[0].end == 1_000).await;
     assert_eq!(mock.values("t", 0), expected(1_000));
 }
 
@@ -465,16 +424,10 @@ async fn stale_topic_metadata_causes_no_false_duplicates() {
 async fn a_dropped_producer_still_delivers() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
-    let producer = client(&mock)
-        .await
-        .producer()
-        .linger(Duration::from_secs(60))
-        .build()
-        .await
-        .expect("built");
+    let producer = client(&mock).await.producer().linger(NEVER).build().await.expect("built");
     let delivery = send(&producer, 0).await;
     drop(producer);
-    delivery.await.expect("delivered without lingering");
+    completes("it is sent without lingering", delivery).await.expect("delivered");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -553,8 +506,7 @@ async fn concurrent_sends_do_not_deadlock_on_a_small_buffer() {
                 }
             });
         }
-        let sent = tokio::time::timeout(Duration::from_secs(10), tasks.join_all()).await;
-        assert!(sent.is_ok(), "blocked with {senders} senders");
+        completes(&format!("{senders} senders finish"), tasks.join_all()).await;
         producer.close().await.expect("delivered");
         assert_eq!(mock.state().topics["t"].partitions[0].end, 20 * senders as u64);
     }
@@ -569,8 +521,7 @@ async fn batch_size_above_the_buffer_size_does_not_block_sends() {
     let value = vec![0; 1200];
     for _ in 0..3 {
         let send = producer.send(ProducerRecord::to("t").value(&value));
-        let sent = tokio::time::timeout(Duration::from_secs(10), send).await;
-        sent.expect("not blocked").expect("queued");
+        completes("the record is queued", send).await.expect("queued");
     }
     producer.close().await.expect("delivered");
 }

@@ -1,7 +1,7 @@
 //! Replay tests: completeness, ordering, memory limits and fault handling.
 
 use crate::{
-    client,
+    client, completes,
     server::{Fault, Mock},
 };
 use millpond_client::{Code, Error, Position, ProducerRecord, messages::Kind};
@@ -292,7 +292,8 @@ async fn prefetch_is_bounded() {
     producer.close().await.expect("delivered");
     let mut replay = client.replay("t").buffer_bytes(256 * 1024).records().await.expect("begun");
     replay.next().await.expect("a record").expect("read");
-    // The reader has stopped, so fetching must stop well short of the 4 MB in the topic.
+    // The reader has stopped, so fetching must stop well short of the 4 MB in the topic. A slow
+    // machine can only end this wait early, with fewer fetches.
     let mut before = 0;
     loop {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -316,5 +317,5 @@ async fn replay_of_no_partitions_ends_immediately() {
         assert!(replay.clone().batches().await.expect("begun").next().await.is_none());
         assert!(replay.merged().await.expect("begun").next().await.is_none());
     };
-    tokio::time::timeout(std::time::Duration::from_secs(10), read).await.expect("ended");
+    completes("the replays end", read).await;
 }

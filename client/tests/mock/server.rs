@@ -155,11 +155,6 @@ impl Mock {
         self.0.addrs[node].to_string()
     }
 
-    /// Closes a node's listener. Established connections stay open.
-    pub(crate) fn stop_listening(&self, node: usize) {
-        self.0.tasks.lock().expect("not poisoned")[node].abort();
-    }
-
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
