@@ -4,7 +4,7 @@ use crate::{
     clients::Client,
     history::{GROUPS, TOPIC},
     nodes::{CLIENTS, Nodes, PORT, RECOVERY_TIMEOUT, is_healthy},
-    rpc::call,
+    wait::Wait,
 };
 use millpond_runtime::{Rt, sim::FaultPlan};
 use millpond_wire::messages::{Kind, Metadata, MetadataReply};
@@ -54,18 +54,7 @@ impl Nodes {
         self.until("all clients make progress", has_progressed);
         self.history.stopping.set(true);
         self.until("no operations are in flight", || self.history.busy.get() == 0);
-        self.wait_for("the cluster is healthy", is_healthy);
-    }
-
-    fn until(&self, what: &str, done: impl Fn() -> bool) {
-        for _ in 0..RECOVERY_TIMEOUT.as_millis() / 100 {
-            self.schedule.nodes.iter().for_each(|node| self.up(*node));
-            if done() {
-                return;
-            }
-            self.run_for(Duration::from_millis(100));
-        }
-        panic!("timed out after healing, waiting until {what}; {:?}", self.history.marks.borrow());
+        self.until("the cluster is healthy", || self.health(is_healthy));
     }
 
     pub(crate) fn check(&self) {
@@ -139,7 +128,7 @@ impl Nodes {
     }
 
     /// Reads a whole partition from one replica, waiting until it has all acknowledged records.
-    fn read_replica(&self, at: SocketAddr, partition: u32) -> Vec<(u64, u64)> {
+    pub(crate) fn read_replica(&self, at: SocketAddr, partition: u32) -> Vec<(u64, u64)> {
         let (history, least) =
             (Rc::clone(&self.history), self.history.ends.borrow()[partition as usize]);
         let read = self.sim.block_on(CLIENTS, move |rt| async move {
@@ -227,23 +216,12 @@ impl Nodes {
     }
 
     /// Polls a node's metadata until it satisfies `enough`.
-    fn metadata(
-        &self,
-        at: SocketAddr,
-        enough: impl Fn(&MetadataReply) -> bool + 'static,
-    ) -> MetadataReply {
-        let result = self.sim.block_on(CLIENTS, move |rt| async move {
-            let until = rt.mono() + RECOVERY_TIMEOUT.as_nanos() as u64;
-            loop {
-                let result =
-                    call::<MetadataReply>(&rt, at, Kind::Metadata, &Metadata::default(), &[]).await;
-                match result {
-                    Ok((reply, _)) if enough(&reply) => return reply,
-                    other => assert!(rt.mono() < until, "the topics that {at} knows: {other:?}"),
-                }
-                rt.sleep(Duration::from_millis(100)).await;
+    fn metadata(&self, at: SocketAddr, enough: impl Fn(&MetadataReply) -> bool) -> MetadataReply {
+        self.until(&format!("{at} knows the topics"), || {
+            match self.call(at, Kind::Metadata, Metadata::default()) {
+                Ok(reply) if enough(&reply) => Ok(reply),
+                other => Err(format!("{other:?}")),
             }
-        });
-        result.unwrap()
+        })
     }
 }

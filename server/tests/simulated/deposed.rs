@@ -6,17 +6,17 @@
 use crate::{
     clients::{Client, batch},
     history::TOPIC,
-    nodes::{CLIENTS, Nodes, is_healthy},
+    nodes::{CLIENTS, Nodes, is_fully_replicated},
     rpc::{RequestError, call},
     schedule::Schedule,
+    wait::Wait,
 };
 use millpond_batch::Producer;
 use millpond_runtime::{CoreId, NodeId, Rt, sim::SimRt};
 use millpond_wire::messages::{
     Code, CreateTopic, DeleteTopic, DescribeCluster, DescribeClusterReply, DescribeGroup,
     DescribeGroupReply, Done, Failure, Fetch, FetchPartition, FetchReply, FetchedPartition,
-    GroupHeartbeat, GroupHeartbeatReply, Kind, NodeHealth, Produce, ProduceBatch, ProduceReply,
-    TopicReply,
+    GroupHeartbeat, GroupHeartbeatReply, Kind, Produce, ProduceBatch, ProduceReply, TopicReply,
 };
 use std::{net::SocketAddr, rc::Rc, time::Duration};
 
@@ -74,11 +74,7 @@ pub(crate) fn cluster_with_cores(seed: u64, cores: u16) -> Nodes {
         steps: Vec::new(),
         ..Schedule::generate(seed)
     });
-    let everywhere = |node: &NodeHealth, partitions| node.up && node.replicas == partitions;
-    let grown = move |health: &DescribeClusterReply| {
-        is_healthy(health) && health.nodes.iter().all(|node| everywhere(node, health.partitions))
-    };
-    cluster.wait_for("all nodes have all partitions", grown);
+    cluster.until("all nodes have all partitions", || cluster.health(is_fully_replicated));
     cluster
 }
 

@@ -19,24 +19,22 @@
 //! - [`schedule`]: the fault schedule
 //! - [`nodes`]: the nodes and fault injection
 //! - [`rpc`]: requests to a node
+//! - [`wait`]: waiting for a state
 //! - [`clients`]: client workloads
 //! - [`members`]: consumer group members
 //! - [`history`]: results observed by clients
 //! - [`check`]: final invariants
 //! - [`deposed`]: stale leaders
 //! - [`operators`]: lost disks and clock skew
+//! - [`damage`]: corrupt segments
 //! - [`documents`]: a collection under the same faults, and disk faults
 //! - [`transactions`]: a bank with a ledger
 //! - [`regions`]: replication between clusters
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "seeds run on several threads"
-)]
 
 mod check;
 mod clients;
+mod damage;
 mod deposed;
 mod documents;
 mod history;
@@ -47,6 +45,7 @@ mod regions;
 mod rpc;
 mod schedule;
 mod transactions;
+mod wait;
 
 use nodes::Nodes;
 use schedule::Schedule;

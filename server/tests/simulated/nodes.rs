@@ -3,8 +3,9 @@
 use crate::{
     clients,
     history::{History, TOPIC},
-    rpc::call,
+    rpc::{RequestError, call},
     schedule::{Fault, Schedule},
+    wait::Wait,
 };
 use millpond::boot::{self, Start, Started};
 use millpond_coordinator::Retention;
@@ -24,9 +25,11 @@ use millpond_runtime::{
 use millpond_wire::messages::{
     CreateTopic, DescribeCluster, DescribeClusterReply, Kind, Setting, TopicReply,
 };
+use prost::Message;
 use std::{
     cell::RefCell,
     collections::BTreeMap,
+    net::SocketAddr,
     path::PathBuf,
     rc::{Rc, Weak},
     sync::Arc,
@@ -94,11 +97,9 @@ impl Nodes {
         let this = Self::new(schedule, |_| ());
         this.schedule.nodes.iter().for_each(|node| this.boot(*node));
         let count = this.schedule.nodes.len();
-        this.wait_for("all nodes have joined", move |health| {
-            health.nodes.len() == count && health.nodes.iter().all(|node| node.up)
-        });
+        this.until("all nodes have joined", || this.health(|it| has_joined(it, count)));
         this.create_topic();
-        this.wait_for("the topic is fully replicated", is_healthy);
+        this.until("the topic is fully replicated", || this.health(is_healthy));
         this
     }
 
@@ -189,43 +190,41 @@ impl Nodes {
         }
     }
 
-    /// Waits until any node's cluster description satisfies `enough`.
-    pub(crate) fn wait_for(
+    /// Returns the address of a node's shared port.
+    pub(crate) fn address(&self, node: NodeId) -> SocketAddr {
+        self.sim.node(node).addr(PORT)
+    }
+
+    /// Sends one request on a new connection, and lets time pass until it ends.
+    pub(crate) fn call<M: Message + Default + 'static>(
         &self,
-        what: &str,
-        enough: impl Fn(&DescribeClusterReply) -> bool + 'static,
-    ) {
-        let servers = self.history.servers.clone();
-        let result = self.sim.block_on(CLIENTS, move |rt| async move {
-            let mut last = "no node responded".to_owned();
-            let until = rt.mono() + RECOVERY_TIMEOUT.as_nanos() as u64;
-            while rt.mono() < until {
-                for at in &servers {
-                    match call::<DescribeClusterReply>(
-                        &rt,
-                        *at,
-                        Kind::DescribeCluster,
-                        &DescribeCluster {},
-                        &[],
-                    )
-                    .await
-                    {
-                        Ok((health, _)) if enough(&health) => return Ok(()),
-                        Ok((health, _)) => last = format!("{health:?}"),
-                        Err(_) => {}
-                    }
-                }
-                rt.sleep(Duration::from_millis(200)).await;
+        at: SocketAddr,
+        kind: Kind,
+        request: impl Message + 'static,
+    ) -> Result<M, RequestError> {
+        let send = move |rt| async move { call(&rt, at, kind, &request, &[]).await };
+        self.sim.block_on(CLIENTS, send).unwrap().map(|(reply, _)| reply)
+    }
+
+    /// Succeeds if any node's cluster description satisfies `enough`. The error has the last
+    /// description.
+    pub(crate) fn health(
+        &self,
+        enough: impl Fn(&DescribeClusterReply) -> bool,
+    ) -> Result<(), String> {
+        let mut last = "no node responded".to_owned();
+        for at in &self.history.servers {
+            match self.call(*at, Kind::DescribeCluster, DescribeCluster {}) {
+                Ok(health) if enough(&health) => return Ok(()),
+                Ok(health) => last = format!("{health:?}"),
+                Err(_) => {}
             }
-            Err(last)
-        });
-        if let Err(last) = result.unwrap() {
-            panic!("timed out waiting until {what}: {last}; halted: {:?}", self.halt_reasons());
         }
+        Err(last)
     }
 
     /// Returns each node's halt reason, if it has halted.
-    fn halt_reasons(&self) -> Vec<Option<String>> {
+    pub(crate) fn halt_reasons(&self) -> Vec<Option<String>> {
         self.schedule.nodes.iter().map(|node| self.sim.halted(*node)).collect()
     }
 
@@ -244,10 +243,7 @@ impl Nodes {
             settings,
             ..CreateTopic::default()
         };
-        let made = self.sim.block_on(CLIENTS, move |rt| async move {
-            call::<TopicReply>(&rt, at, Kind::CreateTopic, &request, &[]).await
-        });
-        made.unwrap().unwrap();
+        self.call::<TopicReply>(at, Kind::CreateTopic, request).unwrap();
     }
 
     /// Starts a node that is down.
@@ -323,6 +319,16 @@ impl Nodes {
             Fault::UpAll => self.schedule.nodes.iter().for_each(|node| self.up(*node)),
         }
     }
+}
+
+/// Returns whether the cluster has `count` nodes, and all are up.
+pub(crate) fn has_joined(health: &DescribeClusterReply, count: usize) -> bool {
+    health.nodes.len() == count && health.nodes.iter().all(|node| node.up)
+}
+
+/// Returns whether the cluster is healthy and every node has a replica of every partition.
+pub(crate) fn is_fully_replicated(health: &DescribeClusterReply) -> bool {
+    is_healthy(health) && health.nodes.iter().all(|node| node.replicas == health.partitions)
 }
 
 /// Returns whether all nodes are up and every partition has a leader and all replicas in sync.

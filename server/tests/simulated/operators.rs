@@ -5,9 +5,12 @@ use crate::{
     clients::{Client, batch},
     deposed::{cluster, cluster_with_cores},
     history::TOPIC,
-    nodes::{CLIENTS, Nodes},
+    nodes::{CLIENTS, Nodes, has_joined, is_healthy},
     rpc::{RequestError, call},
+    schedule::Schedule,
+    wait::Wait,
 };
+use millpond_metadata::catalog::META;
 use millpond_runtime::{NodeId, Rt};
 use millpond_wire::messages::{
     Code, DescribeCluster, DescribeClusterReply, Kind, ListOffset, ListOffsets, ListOffsetsReply,
@@ -173,5 +176,23 @@ fn restarted_founder_serves_no_stale_metadata_on_any_core() {
             panic!("core {core} did not refuse the request");
         };
         assert_eq!(failure.code(), Code::Unavailable, "core {core}");
+    }
+}
+
+/// A new node's replica of the catalog is a learner at first, and cannot replace a lost voter.
+#[test]
+fn new_cluster_is_healthy_only_when_the_catalog_survives_the_loss_of_a_node() {
+    for seed in 0..8 {
+        let ids = Vec::from_iter((1..=3).map(NodeId));
+        let nodes =
+            Nodes::new(&Schedule { nodes: ids.clone(), ..Schedule::generate(seed) }, |_| ());
+        ids.iter().for_each(|node| nodes.boot(*node));
+        nodes.until("the cluster is healthy", || {
+            nodes.health(|health| has_joined(health, 3) && is_healthy(health))
+        });
+        nodes.sim.kill(ids[0]);
+        nodes.run_for(Duration::from_secs(20));
+        let elected = nodes.health(|health| health.leaderless.iter().all(|it| it.topic != META));
+        assert_eq!(elected, Ok(()), "seed {seed}");
     }
 }

@@ -7,8 +7,9 @@ use super::{
 };
 use crate::{
     Outcome,
-    nodes::{CLIENTS, Nodes, RECOVERY_TIMEOUT},
+    nodes::{CLIENTS, Nodes},
     schedule::Fault,
+    wait::{POLL, Wait},
 };
 use millpond_batch::{DecompressLimits, records};
 use millpond_bson::{Document, key};
@@ -30,8 +31,6 @@ use std::{
     rc::Rc,
     time::Duration,
 };
-
-const POLL: Duration = Duration::from_millis(100);
 
 /// The core of a node that has a replica of the collection.
 pub(super) struct Replica {
@@ -60,6 +59,17 @@ fn shrink(config: &mut NodeConfig) {
     config.log.flush_threshold_bytes = 8 << 10;
     config.log.history_min = HISTORY;
     config.log.history_disk_millionths = 0;
+}
+
+impl Wait for Cluster {
+    fn nodes(&self) -> &Nodes {
+        &self.nodes
+    }
+
+    fn between_attempts(&self) {
+        self.restart_all();
+        self.run_for(POLL);
+    }
 }
 
 impl Cluster {
@@ -182,15 +192,6 @@ impl Cluster {
         ] {
             let before = self.counted.borrow_mut().insert((replica.node, mark), now);
             (before.unwrap_or(0)..now).for_each(|_| self.nodes.history.mark(mark));
-        }
-    }
-
-    fn until(&self, what: &str, mut done: impl FnMut() -> bool) {
-        let end = self.nodes.sim.elapsed() + RECOVERY_TIMEOUT;
-        while !done() {
-            assert!(self.nodes.sim.elapsed() < end, "timed out waiting until {what}");
-            self.restart_all();
-            self.run_for(POLL);
         }
     }
 

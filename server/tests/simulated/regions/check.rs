@@ -7,7 +7,7 @@ use super::{
     workload::{Attempted, History, Part, SimCore, Verdict},
     world::World,
 };
-use crate::Outcome;
+use crate::{Outcome, wait::Wait};
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::regions::{Mode, RegionMap};
 use millpond_node::regions::CONFLICTS;

@@ -8,7 +8,7 @@ use super::{
     workload::{Client, SimCore, Verdict},
     world::World,
 };
-use crate::{clients::batch, nodes::CLIENTS};
+use crate::{clients::batch, nodes::CLIENTS, wait::Wait};
 use millpond_batch::{Builder, Compression, Producer};
 use millpond_bson::{Value, doc};
 use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};

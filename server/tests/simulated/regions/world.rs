@@ -9,6 +9,7 @@ use crate::{
     env,
     nodes::{CLIENTS, Nodes, PORT},
     schedule::{Fault, Schedule},
+    wait::{POLL, Wait},
 };
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::regions::{Mode, RegionMap};
@@ -21,7 +22,6 @@ use millpond_store::StoreConfig;
 use millpond_wire::messages::{AlterTopic, CreateTopic, Setting};
 use std::{collections::BTreeSet, fmt::Debug, rc::Rc, time::Duration};
 
-const POLL: Duration = Duration::from_millis(200);
 /// Interval at which the maps are searched for a lost region. None is back that soon.
 const WATCH: Duration = Duration::from_millis(20);
 /// How long a founder refuses clients, because another cluster might expect it.
@@ -30,8 +30,6 @@ const BOOTSTRAP: Duration = Duration::from_millis(2_600);
 const HISTORY: Duration = Duration::from_secs(6);
 /// Time within which an outage or a switchover begins to move a home, if it does.
 const MOVE_WITHIN: Duration = Duration::from_millis(3_500);
-/// Time within which anything that is awaited must happen.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct World {
     pub(super) nodes: Nodes,
@@ -84,6 +82,19 @@ async fn create(core: SimCore, subject: Subject, plan: Plan) -> Result<(), Strin
         core.change(Change::Alter(alter)).await.map_err(|it| it.message)?;
     }
     Ok(())
+}
+
+impl Wait for World {
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn nodes(&self) -> &Nodes {
+        &self.nodes
+    }
+
+    /// Lets time pass. A region that is down stays down.
+    fn between_attempts(&self) {
+        self.nodes.run_for(2 * POLL);
+    }
 }
 
 impl World {
@@ -154,24 +165,6 @@ impl World {
 
     pub(super) fn client(&self, region: u8) -> Client {
         Client { rt: self.rt(), workload: Rc::clone(&self.workload), region }
-    }
-
-    /// Repeats an attempt until it succeeds. A timeout shows its last error.
-    pub(super) fn until<T, E: Debug>(
-        &self,
-        what: &str,
-        mut attempt: impl FnMut() -> Result<T, E>,
-    ) -> T {
-        let end = self.nodes.sim.elapsed() + TIMEOUT;
-        loop {
-            match attempt() {
-                Ok(result) => return result,
-                Err(last) if self.nodes.sim.elapsed() > end => {
-                    panic!("timed out waiting until {what}: {last:?}")
-                }
-                Err(_) => self.nodes.run_for(POLL),
-            }
-        }
     }
 
     /// Repeats an attempt on the cores of a region until it succeeds.

@@ -6,8 +6,9 @@ use super::{
 };
 use crate::{
     Outcome,
-    nodes::{CLIENTS, Nodes, RECOVERY_TIMEOUT},
+    nodes::{CLIENTS, Nodes, has_joined},
     schedule::{Fault, Schedule, fault},
+    wait::Wait,
 };
 use millpond_batch::{DecompressLimits, records};
 use millpond_bson::doc;
@@ -29,7 +30,6 @@ use millpond_store::StoreConfig;
 use millpond_wire::messages::{AlterTopic, CreateTopic, FetchOffsets, Setting};
 use std::{rc::Rc, time::Duration};
 
-const POLL: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_millis(2_500);
 
 type SimCore = Rc<Core<SimRt>>;
@@ -75,6 +75,12 @@ fn index_entries(store: &Contents) -> Vec<Vec<[&[u8]; 2]>> {
     of_index.map(|rows| rows.map(|row| [&row.key[..], &row.value]).collect()).collect()
 }
 
+impl Wait for Cluster {
+    fn nodes(&self) -> &Nodes {
+        &self.nodes
+    }
+}
+
 impl Cluster {
     /// Starts the nodes, and opens the bank.
     pub(super) fn open(seed: u64) -> Self {
@@ -97,8 +103,8 @@ impl Cluster {
         });
         let this = Self { nodes, workload };
         schedule.nodes.iter().for_each(|node| this.nodes.boot(*node));
-        this.nodes.wait_for("all nodes have joined", move |health| {
-            health.nodes.len() == count as usize && health.nodes.iter().all(|node| node.up)
+        this.until("all nodes have joined", || {
+            this.nodes.health(|it| has_joined(it, count as usize))
         });
         this.on_any_core("the bank is open", move |core| open_bank(core, 2 + seed % 2));
         this
@@ -131,18 +137,6 @@ impl Cluster {
         let cores = self.nodes.cores.all();
         let stats = cores.iter().flat_map(|(_, core)| core.log_dirs.logs()).map(|log| log.stats());
         stats.map(|stats| stats.syncs - stats.marks).sum()
-    }
-
-    fn until<T>(&self, what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-        let end = self.nodes.sim.elapsed() + RECOVERY_TIMEOUT;
-        loop {
-            if let Some(result) = attempt() {
-                return result;
-            }
-            assert!(self.nodes.sim.elapsed() < end, "timed out waiting until {what}");
-            self.nodes.perform(&Fault::UpAll);
-            self.nodes.run_for(POLL);
-        }
     }
 
     /// Runs `work` on a core, and waits for its result.
@@ -291,14 +285,14 @@ impl Cluster {
         let (before, marks) = (self.workload.acknowledged.clone(), &self.nodes.history);
         self.until("all clients commit again", || {
             let mut counts = self.workload.acknowledged.iter().zip(&before);
-            counts.all(|(now, before)| now > before).then_some(())
+            counts.all(|(now, before)| now > before)
         });
         marks.stopping.set(true);
-        self.until("the clients have stopped", || (marks.busy.get() == 0).then_some(()));
+        self.until("the clients have stopped", || marks.busy.get() == 0);
     }
 
     pub(super) fn check(&self) -> Outcome {
-        self.until("all transactions have ended", || self.are_stores_equal().then_some(()));
+        self.until("all transactions have ended", || self.are_stores_equal());
         self.note_recoveries();
         let accounts = self.on_any_core("the accounts are read", async |core| {
             let (caller, find) =
