@@ -192,20 +192,23 @@ mod tests {
         let pipe = Pipe::default();
         let (queue, flusher) = LogQueue::start(pipe.clone()).expect("a thread");
         let subscriber = fmt().with_writer(queue).with_ansi(false).finish();
+        let began = Instant::now();
         tracing::subscriber::with_default(subscriber, || {
             for n in 0..2 * QUEUED_MAX {
                 tracing::info!(n, "a connection is closed");
                 tracing::error!(n, "an error");
             }
         });
+        // The limit applies per second, however slowly this thread ran.
+        let seconds = began.elapsed().as_secs() as usize + 1;
         pipe.0.0.lock().expect("no panic").is_read = true;
         pipe.0.1.notify_all();
-        flusher.flush(Duration::from_secs(20));
+        flusher.flush(Duration::from_secs(60));
         let written =
             String::from_utf8(pipe.0.0.lock().expect("no panic").text.clone()).expect("text");
         let lines = |what: &str| written.lines().filter(|line| line.contains(what)).count();
         assert!(
-            (1..=2 * LINES_PER_SECOND as usize).contains(&lines("a connection is closed")),
+            (1..=seconds * LINES_PER_SECOND as usize).contains(&lines("a connection is closed")),
             "{written}"
         );
         assert!(

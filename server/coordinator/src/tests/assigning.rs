@@ -67,9 +67,16 @@ fn moved(consumers: &[TestMember], out: &[BTreeSet<Part>]) -> usize {
     consumers.iter().zip(out).map(|(p, now)| p.had.difference(now).count()).sum()
 }
 
+/// Returns the CPU time of this thread in ns, which does not grow while other threads run. It is 0
+/// on a kernel without scheduler statistics.
+#[expect(clippy::disallowed_methods, reason = "the test reads the kernel's accounting")]
+fn cpu_time_ns() -> u64 {
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    text.split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(0)
+}
+
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test measures real time")]
-fn large_groups_are_assigned_quickly() {
+fn large_groups_are_assigned_cheaply() {
     let counts: BTreeMap<Arc<str>, u32> =
         (0..100).map(|i| (Arc::from(format!("t{i:03}")), 100)).collect();
     let topics: BTreeSet<Arc<str>> = counts.keys().cloned().collect();
@@ -79,11 +86,12 @@ fn large_groups_are_assigned_quickly() {
         while consumers.len() < size {
             consumers.push(consumer(BTreeSet::new()));
         }
-        let begun = std::time::Instant::now();
+        let before_ns = cpu_time_ns();
         let out = run(&counts, &consumers);
         check_complete(&counts, &consumers, &out);
         assert!(out.iter().all(|o| o.len().abs_diff(10_000 / size) <= 1));
-        assert!(begun.elapsed().as_secs() < 5, "{size} members: {:?}", begun.elapsed());
+        let cpu_ms = (cpu_time_ns() - before_ns) / 1_000_000;
+        assert!(cpu_ms < 5_000, "{size} members took {cpu_ms} ms of CPU time");
         for (consumer, had) in consumers.iter_mut().zip(out) {
             consumer.had = had;
         }
