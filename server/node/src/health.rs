@@ -1,6 +1,8 @@
 //! Cluster health: per-node replica reports and their aggregation.
 
-use crate::{Core, disk::fuller, node_info::to_wire, partition::LAG_ENTRIES_MAX};
+use crate::{
+    Core, disk::fuller, node_info::to_wire, partition::LAG_ENTRIES_MAX, reconcile::intended_voters,
+};
 use millpond_metadata::catalog::{META, META_GROUP, Partition};
 use millpond_runtime::{GroupId, NodeId, Rt, rt::timeout};
 use millpond_wire::messages::{
@@ -21,7 +23,7 @@ const LISTED_MAX: usize = 1_000;
 /// Health of a partition's target replicas, as seen by its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaHealth {
-    /// Whether a replica is missing, unresponsive or lagging.
+    /// Whether a replica is missing, unresponsive or lagging, or does not vote yet.
     pub(crate) under_replicated: bool,
     /// Lag of the slowest replica, in entries.
     pub(crate) lag_entries: u64,
@@ -87,21 +89,30 @@ impl<R: Rt> Core<R> {
     /// Returns the health of the target replicas of a partition led by this core; `None` if it is
     /// unreplicated.
     pub(crate) fn replica_health(&self, partition: &Partition) -> Option<ReplicaHealth> {
-        let (driver, wanted) =
-            (self.log_dirs.driver(partition.log_dir)?, &partition.replicas.as_ref()?.wanted);
+        let driver = self.log_dirs.driver(partition.log_dir)?;
+        let replicas = partition.replicas.as_ref()?;
         let matched = |id| driver.matched_by(partition.group, id).map(|index| index.0);
         let Some(last) = driver.status(partition.group).and_then(|status| matched(status.me))
         else {
             return Some(ReplicaHealth { under_replicated: true, lag_entries: 0 });
         };
         let mut copies = ReplicaHealth::default();
-        for replica in wanted {
+        for replica in &replicas.wanted {
             let lag = last.saturating_sub(matched(replica.id).unwrap_or(0));
             let there =
                 replica.node == self.identity.node_id || driver.is_peer_alive(NodeId(replica.node));
             copies.under_replicated |=
                 !there || matched(replica.id).is_none() || lag > LAG_ENTRIES_MAX;
             copies.lag_entries = copies.lag_entries.max(lag);
+        }
+        // The catalog records when other groups have converged, but not when its own group has.
+        if partition.group == META_GROUP {
+            let intended = intended_voters(META_GROUP, replicas, &self.catalog.leaving_nodes());
+            copies.under_replicated |= driver.members(META_GROUP).is_none_or(|members| {
+                let conf = &members.conf;
+                !conf.voters_outgoing.is_empty()
+                    || intended.iter().any(|id| !conf.voters.contains(id))
+            });
         }
         Some(copies)
     }

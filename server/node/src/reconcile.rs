@@ -338,6 +338,17 @@ fn demote(voter: RaftId, node: NodeId) -> MemberChange {
     MemberChange::AddLearner(voter, node)
 }
 
+/// Returns the wanted replicas that vote once the group has converged.
+pub(crate) fn intended_voters(
+    group: GroupId,
+    replicas: &Replicas,
+    leaving: &BTreeSet<u64>,
+) -> BTreeSet<RaftId> {
+    let voters_max = if group == META_GROUP { META_VOTERS } else { usize::MAX };
+    let staying = replicas.wanted.iter().filter(|replica| !leaving.contains(&replica.node));
+    staying.take(voters_max).map(|replica| replica.id).collect()
+}
+
 /// The next step towards the wanted members. Those on `leaving` nodes do not vote.
 fn step<R: Rt>(
     driver: &Driver<R>,
@@ -366,14 +377,7 @@ fn step<R: Rt>(
     if !stale.is_empty() {
         return Step::Change(stale);
     }
-    let voters_max = if group == META_GROUP { META_VOTERS } else { usize::MAX };
-    let voting: BTreeSet<RaftId> = replicas
-        .wanted
-        .iter()
-        .filter(|r| !leaving.contains(&r.node))
-        .take(voters_max)
-        .map(|r| r.id)
-        .collect();
+    let voting = intended_voters(group, replicas, leaving);
     let all: BTreeSet<RaftId> = replicas.wanted.iter().map(|r| r.id).collect();
     let unknown =
         replicas.wanted.iter().find(|r| !voters.contains(&r.id) && !learners.contains(&r.id));
