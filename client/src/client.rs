@@ -620,4 +620,14 @@ mod tests {
         assert_eq!(slot.reconnect_delay(&Backoff::new(short, short)), Duration::ZERO);
         assert!(!slot.reconnect_delay(&Backoff::new(long, long)).is_zero());
     }
+
+    #[tokio::test]
+    async fn unwritten_request_may_arrive_until_its_connection_closes() {
+        let never = Duration::from_secs(3_600);
+        let conn = Conn::open("unused:1".into(), Client::builder().conn, never);
+        let sent = conn.submit(Kind::Ping, &wire::Ping {}, &[], Duration::ZERO, None);
+        assert!(sent.may_arrive());
+        conn.abandon();
+        assert!(!sent.may_arrive());
+    }
 }

@@ -169,9 +169,11 @@ pub(crate) struct Sent {
 }
 
 impl Sent {
-    /// Whether any bytes of the request were written to the socket.
-    pub(crate) fn is_written(&self) -> bool {
-        self.stream_offset < self.shared.lock().written
+    /// Whether the server may receive the request: it was written, at least in part, or it is still
+    /// queued on a connection that will write it.
+    pub(crate) fn may_arrive(&self) -> bool {
+        let state = self.shared.lock();
+        self.stream_offset < state.written || !matches!(state.phase, Phase::Dead(..))
     }
 }
 
@@ -237,7 +239,7 @@ impl Conn {
         &self.0.0.endpoint
     }
 
-    /// Sends a request and returns a handle that reports whether any of it was written.
+    /// Sends a request and returns a handle that reports whether the server may receive it.
     ///
     /// `wait` is how long the server may deliberately delay the response; it is added to the
     /// request timeout. Requests that expect no response have no callback.

@@ -502,7 +502,7 @@ impl SendQueue {
                 else {
                     continue;
                 };
-                let maybe_done = batch.maybe_done || batch.frame.get().is_none_or(Sent::is_written);
+                let maybe_done = batch.maybe_done || batch.frame.get().is_none_or(Sent::may_arrive);
                 finished.push(Finished {
                     done: batch.done,
                     records: batch.count,

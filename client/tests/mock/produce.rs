@@ -286,10 +286,17 @@ async fn delivery_timeout_reports_its_effect() {
     .await;
     assert_eq!(error.effect(), Effect::Unknown, "{error}");
     assert_eq!(mock.values("t", 0), ["0"], "appended once despite retries");
+}
 
-    // No connection was ever made: surely not appended.
-    let (_, error) = expire(Duration::from_millis(200), Kind::Hello, Fault::DropBefore).await;
-    assert_eq!(error.effect(), Effect::None, "{error}");
+/// The request waits on its connection for the handshake, and is written after the record expired.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn record_that_expires_on_a_connection_may_still_be_appended() {
+    let mock = with_growing_timeout("the request was submitted", async |timeout| {
+        let (mock, error) = expire(timeout, Kind::Hello, Fault::Late(2 * timeout)).await;
+        (error.effect() == Effect::Unknown).then_some(mock)
+    })
+    .await;
+    eventually("the record is appended", || mock.values("t", 0) == ["0"]).await;
 }
 
 /// After a batch fails, later batches are still delivered in order.
