@@ -6,8 +6,6 @@
 //! string   = length i32 | bytes | 0             the length counts what follows it
 //! ```
 
-use std::ffi::CStr;
-
 use crate::Type;
 
 /// The document without fields.
@@ -33,7 +31,8 @@ pub(crate) struct Elements<'a> {
 impl<'a> Iterator for Elements<'a> {
     type Item = Element<'a>;
 
-    #[inline]
+    // The compiler declines a plain hint, and a call for each field slows every scan.
+    #[inline(always)]
     fn next(&mut self) -> Option<Element<'a>> {
         let [kind, rest @ ..] = self.rest else { return None };
         let kind = Type::from_byte(*kind)?;
@@ -70,14 +69,22 @@ pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
 /// Returns the bytes before and after the first zero.
 #[inline]
 pub(crate) fn split_cstring(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    // Most names end within one word. The lowest bit set in `zeros` marks the first zero byte.
-    let word = bytes.first_chunk().map_or(u64::MAX, |word| u64::from_le_bytes(*word));
-    let zeros = word.wrapping_sub(0x0101_0101_0101_0101) & !word & 0x8080_8080_8080_8080;
-    let len = match zeros {
-        0 => CStr::from_bytes_until_nul(bytes).ok()?.count_bytes(),
-        _ => zeros.trailing_zeros() as usize / 8,
-    };
+    let len = first_zero(bytes)?;
     Some((&bytes[..len], &bytes[len + 1..]))
+}
+
+/// Returns the position of the first zero. Searches a word at a time, since most names are short.
+#[inline]
+fn first_zero(bytes: &[u8]) -> Option<usize> {
+    let (words, rest) = bytes.as_chunks::<8>();
+    for (index, word) in words.iter().map(|word| u64::from_le_bytes(*word)).enumerate() {
+        // The lowest bit set in `zeros` marks the first zero byte.
+        let zeros = word.wrapping_sub(0x0101_0101_0101_0101) & !word & 0x8080_8080_8080_8080;
+        if zeros != 0 {
+            return Some(8 * index + zeros.trailing_zeros() as usize / 8);
+        }
+    }
+    Some(8 * words.len() + rest.iter().position(|byte| *byte == 0)?)
 }
 
 /// Returns the content of the string at the start of `bytes`, and the bytes after the string.

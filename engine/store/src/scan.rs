@@ -155,6 +155,7 @@ fn open_cursors<'a>(
     cursors
 }
 
+#[inline]
 fn next_key<'a>(cursors: &'a [Cursor<'_>], direction: Direction) -> Option<&'a [u8]> {
     let keys = cursors.iter().filter_map(|cursor| Some(cursor.entry()?.key));
     match direction {
@@ -256,6 +257,7 @@ impl<'a> PageBuilder<'a> {
         }
     }
 
+    #[inline]
     fn end_key(&mut self) {
         self.examined_keys += 1;
         let is_row = |found: &mut Copied| !found.is_tombstone && found.time >= self.expired_before;

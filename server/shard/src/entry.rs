@@ -62,6 +62,7 @@ impl Entry {
     }
 
     /// Decodes a value without copying.
+    #[inline]
     pub fn decode(mut value: Bytes) -> Result<Self, Malformed> {
         let marked = u64::take(&mut value)?;
         let offset = Offset(marked & !HAS_POSITION);
