@@ -6,11 +6,11 @@ mod documents;
 mod moves;
 mod resources;
 
-pub use bulk::BulkArgs;
-pub use compare::{Client, CompareArgs, OtherSystem};
-pub use documents::{DocumentsArgs, Workload};
-pub use moves::{GroupsArgs, GroupsPart, Move, MovesArgs};
-pub use resources::{ResourcesArgs, Subject};
+pub(crate) use bulk::BulkArgs;
+pub(crate) use compare::{Client, CompareArgs, OtherSystem};
+pub(crate) use documents::{DocumentsArgs, Workload};
+pub(crate) use moves::{GroupsArgs, GroupsPart, Move, MovesArgs};
+pub(crate) use resources::{ResourcesArgs, Subject};
 
 use crate::units;
 use clap::{Args, Subcommand, ValueEnum};
@@ -18,7 +18,7 @@ use std::{path::PathBuf, str::FromStr, time::Duration};
 
 /// Options that the scenarios share.
 #[derive(Clone, Debug)]
-pub struct Common {
+pub(crate) struct Common {
     /// Servers as `host:port`; the first is used unless the benchmark starts its own.
     pub servers: Vec<String>,
     /// Results as JSON on standard output instead of a table.
@@ -39,7 +39,7 @@ Examples:
   millpond bench limit --dir ./data
   millpond bench suite --report bench.html"
 )]
-pub struct BenchArgs {
+pub(crate) struct BenchArgs {
     /// The scenario to run.
     #[command(subcommand)]
     pub scenario: Scenario,
@@ -47,7 +47,7 @@ pub struct BenchArgs {
 
 /// The scenarios.
 #[derive(Subcommand, Clone, Debug)]
-pub enum Scenario {
+pub(crate) enum Scenario {
     /// Measure producing, at full speed or at given rates
     Produce(LoadArgs),
     /// Measure consuming from memory
@@ -81,7 +81,7 @@ pub enum Scenario {
 
 /// A scenario that puts load on a server.
 #[derive(Args, Clone, Debug)]
-pub struct LoadArgs {
+pub(crate) struct LoadArgs {
     /// Server options.
     #[command(flatten)]
     pub server: ServerArgs,
@@ -99,7 +99,7 @@ pub struct LoadArgs {
 /// Options that select the server under test and the CPUs.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server")]
-pub struct ServerArgs {
+pub(crate) struct ServerArgs {
     /// Start a server for the measurement and stop it afterwards
     #[arg(long)]
     pub spawn: bool,
@@ -124,7 +124,7 @@ pub struct ServerArgs {
 /// Workload options.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Load")]
-pub struct WorkArgs {
+pub(crate) struct WorkArgs {
     /// Number of connections
     #[arg(long, default_value = "64", value_parser = units::positive, value_name = "N")]
     pub connections: usize,
@@ -184,7 +184,7 @@ pub struct WorkArgs {
 /// Rate and duration options.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Pace")]
-pub struct RateArgs {
+pub(crate) struct RateArgs {
     /// Batches per second, one step per value; `70%` is relative to full speed [default: full
     /// speed]
     #[arg(long, value_delimiter = ',', value_name = "RATE")]
@@ -203,7 +203,7 @@ pub struct RateArgs {
 /// Output options.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Results")]
-pub struct OutArgs {
+pub(crate) struct OutArgs {
     /// Write an HTML report with tables and plots
     #[arg(long, value_name = "FILE.html")]
     pub report: Option<PathBuf>,
@@ -214,7 +214,7 @@ pub struct OutArgs {
 
 /// Arguments of the raw disk benchmark.
 #[derive(Args, Clone, Debug)]
-pub struct LimitArgs {
+pub(crate) struct LimitArgs {
     /// Directory on the disk to measure, for a temporary file
     #[arg(long, default_value = ".", value_name = "DIR")]
     pub dir: PathBuf,
@@ -240,7 +240,7 @@ pub struct LimitArgs {
 
 /// Arguments of the benchmark suite.
 #[derive(Args, Clone, Debug)]
-pub struct SuiteArgs {
+pub(crate) struct SuiteArgs {
     /// Server options. The suite always starts its own server.
     #[command(flatten)]
     pub server: ServerArgs,
@@ -266,7 +266,7 @@ pub struct SuiteArgs {
 
 /// Arguments of the crash test.
 #[derive(Args, Clone, Debug)]
-pub struct CrashArgs {
+pub(crate) struct CrashArgs {
     /// Number of rounds, each with at least one kill
     #[arg(
         long,
@@ -302,7 +302,7 @@ pub struct CrashArgs {
 
 /// Arguments of the chaos test.
 #[derive(Args, Clone, Debug)]
-pub struct ChaosArgs {
+pub(crate) struct ChaosArgs {
     /// Total time with faults, without the checks in between
     #[arg(long, default_value = "60s", value_parser = units::duration, value_name = "TIME")]
     pub duration: Duration,
@@ -346,7 +346,7 @@ pub struct ChaosArgs {
 #[command(after_help = "\
 The default for --flights is ../shared/data/flights.ndjson.zst if that file
 exists, else a sample that is part of this program.")]
-pub struct DemoArgs {
+pub(crate) struct DemoArgs {
     /// Flights as ndjson, plain or zstd-compressed: objects with `ts` and `key`
     #[arg(long, visible_alias = "data", value_name = "FILE")]
     pub flights: Option<PathBuf>,
@@ -375,7 +375,7 @@ pub struct DemoArgs {
 
 /// A rate in batches per second, or a fraction of the closed-loop rate.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Rate {
+pub(crate) enum Rate {
     /// Batches per second, all connections together.
     PerSecond(f64),
     /// Fraction of the closed-loop rate, where 1 is 100%.
@@ -414,7 +414,7 @@ pub enum Distribution {
 
 /// Acknowledgement level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum AcksArg {
+pub(crate) enum AcksArg {
     /// Synced.
     All,
     /// In the server's memory.
@@ -449,7 +449,7 @@ pub enum Payload {
 
 /// Spacing of intended send times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Arrivals {
+pub(crate) enum Arrivals {
     /// Evenly.
     Even,
     /// At random, as from many independent senders.

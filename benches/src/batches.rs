@@ -52,7 +52,7 @@ impl Shape {
     ///
     /// # Errors
     /// If the message size or the batch size is out of range.
-    pub fn of(work: &WorkArgs) -> Result<Self> {
+    pub(crate) fn of(work: &WorkArgs) -> Result<Self> {
         ensure!(
             work.message_size >= 1 && work.message_size <= 8 << 20,
             "--message-size must be between 1 byte and 8 MiB"

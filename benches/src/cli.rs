@@ -3,7 +3,10 @@
 //! `millpond bench ARGS` runs `millpond-bench ARGS`, and `millpond demo ARGS` runs
 //! `millpond-bench demo ARGS`.
 
-use crate::args::{BenchArgs, Common, DemoArgs};
+use crate::{
+    args::{BenchArgs, Common, DemoArgs},
+    demo, scenario,
+};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use std::{
     io::{self, Write},
@@ -57,10 +60,21 @@ pub fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
+/// Runs a command line, given without the name of the program. For tests in other crates.
+///
+/// It starts its own async runtime, so it must not be called from within one.
+///
+/// # Errors
+/// If the arguments are invalid, or the scenario or one of its checks fails.
+pub fn run_args<'a>(args: impl IntoIterator<Item = &'a str>) -> anyhow::Result<()> {
+    let matches = command().no_binary_name(true).try_get_matches_from(args)?;
+    run(&matches, &common(&matches))
+}
+
 fn run(matches: &ArgMatches, common: &Common) -> anyhow::Result<()> {
     match matches.subcommand_matches("demo") {
-        Some(args) => crate::demo(&DemoArgs::from_arg_matches(args)?, common),
-        None => crate::run(&BenchArgs::from_arg_matches(matches)?, common),
+        Some(args) => demo::run(&DemoArgs::from_arg_matches(args)?, common),
+        None => scenario::run(&BenchArgs::from_arg_matches(matches)?, common),
     }
 }
 

@@ -1,14 +1,14 @@
 //! The benchmark and fault-injection harness: the program `millpond-bench`, which `millpond bench`
 //! and `millpond demo` run. It starts servers as processes and uses them as a client does.
 //!
-//! - [`cli`], [`args`]: the command line. `command` has what all commands share.
+//! - [`cli`], `args`: the command line. `command` has what all commands share.
 //! - `scenario`, `compare`, `documents`, `resources`, `moves`: the benchmarks.
-//!   [`limit`] measures the raw disk.
+//!   `limit` measures the raw disk.
 //! - `crash`, `chaos`, `demo`: runs that inject faults and check every acknowledged record.
-//! - [`load`] sends [`batches`] to a [`system`]; [`measure`] and [`machine`] record the effect.
-//! - [`server`], `node`, `cluster`: the server processes, on reserved [`ports`].
+//! - `load` sends [`batches`] to a `system`; `measure` and `machine` record the effect.
+//! - `server`, `node`, `cluster`: the server processes, on reserved [`ports`].
 //! - `mongo`: a minimal client of MongoDB's protocol.
-//! - [`results`], [`report`]: the output, as JSON, text and HTML.
+//! - `results`, `report`: the output, as JSON, text and HTML.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -16,7 +16,7 @@
               and sockets directly"
 )]
 
-pub mod args;
+mod args;
 pub mod batches;
 mod chaos;
 pub mod cli;
@@ -28,10 +28,10 @@ mod crash;
 mod demo;
 mod documents;
 mod flights;
-pub mod limit;
-pub mod load;
-pub mod machine;
-pub mod measure;
+mod limit;
+mod load;
+mod machine;
+mod measure;
 #[cfg(test)]
 mod mock;
 mod mongo;
@@ -40,30 +40,12 @@ mod node;
 pub mod ports;
 mod process;
 mod program;
-pub mod report;
+mod report;
 mod resources;
-pub mod results;
+mod results;
 mod scenario;
 mod scratch;
-pub mod server;
-pub mod sys;
-pub mod system;
-pub mod units;
-
-pub use args::{BenchArgs, Common, DemoArgs};
-
-/// Runs `millpond bench`.
-///
-/// # Errors
-/// If the benchmark or one of its checks fails.
-pub fn run(args: &BenchArgs, common: &Common) -> anyhow::Result<()> {
-    scenario::run(args, common)
-}
-
-/// Runs `millpond demo`. Starts its own async runtime, so it must not be called from within one.
-///
-/// # Errors
-/// If the demo or one of its checks fails.
-pub fn demo(args: &DemoArgs, common: &Common) -> anyhow::Result<()> {
-    demo::run(args, common)
-}
+mod server;
+mod sys;
+mod system;
+mod units;

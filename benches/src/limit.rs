@@ -31,7 +31,7 @@ const READ_DEPTH: usize = 8;
 
 /// Parameters of the raw disk measurement.
 #[derive(Clone, Debug)]
-pub struct LimitSpec {
+pub(crate) struct LimitSpec {
     /// Directory on the disk to measure.
     pub dir: PathBuf,
     /// Bytes of one write; a multiple of 4 KiB.
@@ -52,7 +52,7 @@ pub struct LimitSpec {
 
 /// One measurement.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Figure {
+pub(crate) struct Figure {
     /// Bytes per second.
     pub bytes_per_s: f64,
     /// Writes (or reads) per second.
@@ -65,7 +65,7 @@ pub struct Figure {
 
 /// Results of the four raw disk measurements.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Limit {
+pub(crate) struct Limit {
     /// Bytes of one write.
     pub write_bytes: usize,
     /// Writes that share a sync in the grouped measurements.
@@ -85,7 +85,7 @@ impl LimitSpec {
     ///
     /// # Errors
     /// If the sizes are invalid or inconsistent.
-    pub fn of(args: &LimitArgs) -> Result<Self> {
+    pub(crate) fn of(args: &LimitArgs) -> Result<Self> {
         let spec = Self {
             dir: args.dir.clone(),
             write_bytes: usize::try_from(args.write_bytes).context("--write-bytes is too large")?,
@@ -131,7 +131,7 @@ impl Drop for Scratch {
 ///
 /// # Errors
 /// If the parameters are invalid, disk I/O fails, or the thread cannot be pinned or panics.
-pub fn run(spec: &LimitSpec, progress: impl Fn(&str) + Sync) -> Result<Limit> {
+pub(crate) fn run(spec: &LimitSpec, progress: impl Fn(&str) + Sync) -> Result<Limit> {
     spec.check()?;
     std::fs::create_dir_all(&spec.dir)
         .with_context(|| format!("creating {}", spec.dir.display()))?;

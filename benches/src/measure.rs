@@ -15,18 +15,18 @@ const SLOT_MIN: Duration = Duration::from_millis(100);
 
 /// Creates a histogram of latencies in nanoseconds with three significant digits.
 #[must_use]
-pub fn latencies() -> Histogram<u64> {
+pub(crate) fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("valid histogram bounds")
 }
 
 /// Counts one latency.
-pub fn record(histogram: &mut Histogram<u64>, latency: Duration) {
+pub(crate) fn record(histogram: &mut Histogram<u64>, latency: Duration) {
     histogram.saturating_record(latency.as_nanos().try_into().unwrap_or(u64::MAX));
 }
 
 /// A summary of latencies, all in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Latency {
+pub(crate) struct Latency {
     /// Number of samples.
     pub count: u64,
     /// Mean.
@@ -52,7 +52,7 @@ pub struct Latency {
 impl Latency {
     /// Summarizes a histogram.
     #[must_use]
-    pub fn of(histogram: &Histogram<u64>) -> Self {
+    pub(crate) fn of(histogram: &Histogram<u64>) -> Self {
         if histogram.is_empty() {
             return Self::default();
         }
@@ -78,7 +78,7 @@ impl Latency {
 
 /// One interval of a time series.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Slot {
+pub(crate) struct Slot {
     /// Start of the slot, in seconds since the start of the window.
     pub at_s: f64,
     /// Length of the slot in seconds.
@@ -117,7 +117,7 @@ impl SlotRecorder {
 
 /// Records throughput and latency within a window. Each generator thread has one; they are merged
 /// at the end.
-pub struct Recorder {
+pub(crate) struct Recorder {
     from: Instant,
     to: Instant,
     slot_len: Duration,
@@ -128,7 +128,7 @@ pub struct Recorder {
 
 /// Totals of the measurement window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// Successful requests.
     pub requests: u64,
     /// Records in the successful requests.
@@ -139,7 +139,7 @@ pub struct Totals {
 
 impl Totals {
     /// Adds `other` to these totals.
-    pub fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         self.requests += other.requests;
         self.records += other.records;
         self.bytes += other.bytes;
@@ -149,7 +149,7 @@ impl Totals {
 impl Recorder {
     /// Measures from `from` on, for `length`.
     #[must_use]
-    pub fn new(from: Instant, length: Duration) -> Self {
+    pub(crate) fn new(from: Instant, length: Duration) -> Self {
         let slot_len = (length / SLOTS_MAX).max(SLOT_MIN);
         Self {
             from,
@@ -163,7 +163,7 @@ impl Recorder {
 
     /// Measures from `from` without a planned end. Slots get longer as the run continues.
     #[must_use]
-    pub fn open_ended(from: Instant) -> Self {
+    pub(crate) fn open_ended(from: Instant) -> Self {
         Self { slot_len: SLOT_MIN, ..Self::new(from, OPEN_ENDED) }
     }
 
@@ -194,18 +194,18 @@ impl Recorder {
 
     /// Beginning of the window.
     #[must_use]
-    pub fn from(&self) -> Instant {
+    pub(crate) fn from(&self) -> Instant {
         self.from
     }
 
-    /// End of the window.
-    #[must_use]
-    pub fn to(&self) -> Instant {
-        self.to
-    }
-
     /// Counts a request towards throughput if it completed inside the window.
-    pub fn record_completion(&mut self, now: Instant, latency: Duration, records: u64, bytes: u64) {
+    pub(crate) fn record_completion(
+        &mut self,
+        now: Instant,
+        latency: Duration,
+        records: u64,
+        bytes: u64,
+    ) {
         let Some(since) = now.checked_duration_since(self.from) else { return };
         if now >= self.to {
             return;
@@ -219,14 +219,14 @@ impl Recorder {
     }
 
     /// Records a request's latency if its intended send time is inside the window.
-    pub fn record_latency(&mut self, intended: Instant, latency: Duration) {
+    pub(crate) fn record_latency(&mut self, intended: Instant, latency: Duration) {
         if intended >= self.from && intended < self.to {
             record(&mut self.latency, latency);
         }
     }
 
     /// Merges another thread's measurements of the same window.
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.total.add(other.total);
         self.latency.add(&other.latency).expect("histograms of the same bounds");
         while self.slot_len < other.slot_len {
@@ -239,19 +239,19 @@ impl Recorder {
 
     /// Returns the totals of the window.
     #[must_use]
-    pub fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> Totals {
         self.total
     }
 
     /// All latencies.
     #[must_use]
-    pub fn latency(&self) -> &Histogram<u64> {
+    pub(crate) fn latency(&self) -> &Histogram<u64> {
         &self.latency
     }
 
     /// Returns the time series.
     #[must_use]
-    pub fn series(&self) -> Vec<Slot> {
+    pub(crate) fn series(&self) -> Vec<Slot> {
         let length = self.to - self.from;
         let sum = |(n, counting): (usize, &SlotRecorder)| {
             let at = self.slot_len * n as u32;
@@ -276,7 +276,7 @@ impl Recorder {
 
 /// Returns the median, or 0 for an empty slice.
 #[must_use]
-pub fn median(values: &[f64]) -> f64 {
+pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     match sorted.len() {

@@ -1,7 +1,7 @@
 //! Benchmark results, as written to JSON and rendered by the reports.
 
-pub mod bulk;
-pub mod compared;
+pub(crate) mod bulk;
+pub(crate) mod compared;
 
 use crate::{
     limit::Limit,
@@ -13,7 +13,7 @@ use serde::Serialize;
 
 /// All results of one harness invocation.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Results {
+pub(crate) struct Results {
     /// The machine and build.
     pub facts: Facts,
     /// The system that was measured, and its version.
@@ -36,7 +36,7 @@ pub struct Results {
 
 /// One run of load.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Run {
+pub(crate) struct Run {
     /// The name of the run.
     pub name: String,
     /// The suite row that the run belongs to; empty outside the suite.
@@ -72,25 +72,25 @@ pub struct Run {
 impl Run {
     /// Requests per second.
     #[must_use]
-    pub fn requests_per_s(&self) -> f64 {
+    pub(crate) fn requests_per_s(&self) -> f64 {
         self.totals.requests as f64 / self.seconds.max(1e-9)
     }
 
     /// Records per second.
     #[must_use]
-    pub fn records_per_s(&self) -> f64 {
+    pub(crate) fn records_per_s(&self) -> f64 {
         self.totals.records as f64 / self.seconds.max(1e-9)
     }
 
     /// Bytes of batches per second.
     #[must_use]
-    pub fn bytes_per_s(&self) -> f64 {
+    pub(crate) fn bytes_per_s(&self) -> f64 {
         self.totals.bytes as f64 / self.seconds.max(1e-9)
     }
 
     /// Flushes of the device, and syncs of the journal, per request.
     #[must_use]
-    pub fn flushes_per_request(&self) -> Option<(f64, f64)> {
+    pub(crate) fn flushes_per_request(&self) -> Option<(f64, f64)> {
         let requests = (self.totals.requests > 0).then_some(self.totals.requests as f64)?;
         Some((self.device?.flushes as f64 / requests, self.server.as_ref()?.syncs / requests))
     }
@@ -99,7 +99,7 @@ impl Run {
 /// A value in its unit.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "unit", content = "value")]
-pub enum Value {
+pub(crate) enum Value {
     /// Bytes per second.
     BytesPerS(f64),
     /// Acks per second.
@@ -115,7 +115,7 @@ pub enum Value {
 impl Value {
     /// The bare number.
     #[must_use]
-    pub fn number(self) -> f64 {
+    pub(crate) fn number(self) -> f64 {
         match self {
             Self::BytesPerS(v)
             | Self::AcksPerS(v)
@@ -127,7 +127,7 @@ impl Value {
 
     /// Returns `number` in this value's unit.
     #[must_use]
-    pub fn with(self, number: f64) -> Self {
+    pub(crate) fn with(self, number: f64) -> Self {
         match self {
             Self::BytesPerS(_) => Self::BytesPerS(number),
             Self::AcksPerS(_) => Self::AcksPerS(number),
@@ -139,7 +139,7 @@ impl Value {
 
     /// Formats the value with its unit.
     #[must_use]
-    pub fn show(self) -> String {
+    pub(crate) fn show(self) -> String {
         use crate::units::{show_bytes, show_count, show_ns, show_number, show_rate};
         match self {
             Self::BytesPerS(v) => show_rate(v),
@@ -154,7 +154,7 @@ impl Value {
 /// The target of a suite row.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Target {
+pub(crate) enum Target {
     /// The result is at least this.
     AtLeast(f64),
     /// The result is at most this.
@@ -164,7 +164,7 @@ pub enum Target {
 impl Target {
     /// Returns whether `result` meets the target.
     #[must_use]
-    pub fn is_met(self, result: f64) -> bool {
+    pub(crate) fn is_met(self, result: f64) -> bool {
         match self {
             Self::AtLeast(bound) => result >= bound,
             Self::AtMost(bound) => result <= bound,
@@ -174,7 +174,7 @@ impl Target {
 
 /// One repetition of a row: the server and its baseline, measured back to back.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Turn {
+pub(crate) struct Turn {
     /// The server's measurement.
     pub ours: Value,
     /// The baseline measurement.
@@ -185,7 +185,7 @@ pub struct Turn {
 
 /// A row of the suite.
 #[derive(Clone, Debug, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     /// The row's name, as accepted by `--only`.
     pub name: String,
     /// Description of the measurement.
@@ -216,20 +216,20 @@ const SATURATED: f64 = 0.95;
 impl Row {
     /// Returns the median result of all repetitions.
     #[must_use]
-    pub fn result(&self) -> f64 {
+    pub(crate) fn result(&self) -> f64 {
         crate::measure::median(&self.turns.iter().map(|turn| turn.result).collect::<Vec<_>>())
     }
 
     /// The median of one side.
     #[must_use]
-    pub fn side(&self, side: impl Fn(&Turn) -> Value) -> Option<Value> {
+    pub(crate) fn side(&self, side: impl Fn(&Turn) -> Value) -> Option<Value> {
         let values: Vec<f64> = self.turns.iter().map(|turn| side(turn).number()).collect();
         self.turns.first().map(|turn| side(turn).with(crate::measure::median(&values)))
     }
 
     /// Returns whether the row meets its targets, ignoring core saturation.
     #[must_use]
-    pub fn is_met(&self) -> bool {
+    pub(crate) fn is_met(&self) -> bool {
         let other = self.side(|turn| turn.other).map(Value::number).filter(|n| !n.is_nan());
         self.wanted.is_met(self.result())
             && self.other_wanted.zip(other).is_none_or(|(wanted, other)| wanted.is_met(other))
@@ -237,13 +237,13 @@ impl Row {
 
     /// Returns whether the core was saturated and this row accepts saturation.
     #[must_use]
-    pub fn is_saturated(&self) -> bool {
+    pub(crate) fn is_saturated(&self) -> bool {
         self.core_counts && self.core >= SATURATED
     }
 
     /// `yes`, `core full` or `no`.
     #[must_use]
-    pub fn verdict(&self) -> &'static str {
+    pub(crate) fn verdict(&self) -> &'static str {
         match (self.is_met(), self.is_saturated()) {
             (true, _) => "yes",
             (false, true) => "core full",

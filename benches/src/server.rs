@@ -23,7 +23,7 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// CPU assignment of the server and the load generator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Placement {
+pub(crate) struct Placement {
     /// The server's cores, one CPU each.
     pub server: Vec<usize>,
     /// The load generator's threads, one CPU each.
@@ -36,7 +36,7 @@ impl Placement {
     ///
     /// # Errors
     /// If a CPU list is invalid or names an unavailable CPU.
-    pub fn of(args: &ServerArgs, allowed: &[usize]) -> Result<Self> {
+    pub(crate) fn of(args: &ServerArgs, allowed: &[usize]) -> Result<Self> {
         let server = cpus(args.server_cpus.as_deref().unwrap_or("1"), allowed)?;
         if let Some(cpu) = args.client_cpus.iter().find(|cpu| !allowed.contains(cpu)) {
             bail!("CPU {cpu} is not available; allowed CPUs: {allowed:?}");
@@ -115,7 +115,7 @@ impl ServerProbe {
 
 /// A sample of the server's resource usage and metrics.
 #[derive(Clone, Debug, Default)]
-pub struct ServerSample {
+pub(crate) struct ServerSample {
     /// Resource usage of the process.
     pub process: Process,
     /// Mean busy time of the server's CPUs in seconds; `None` if the server is not pinned.
@@ -126,12 +126,12 @@ pub struct ServerSample {
 
 /// Metrics by name without labels, added up over cores and all other labels.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Metrics(BTreeMap<String, f64>);
+pub(crate) struct Metrics(BTreeMap<String, f64>);
 
 impl Metrics {
     /// Parses the Prometheus text format.
     #[must_use]
-    pub fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let mut out = BTreeMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let Some((series, value)) = line.rsplit_once(' ') else { continue };
@@ -145,13 +145,13 @@ impl Metrics {
 
     /// Returns a counter or gauge by its name without the `millpond_` prefix, or 0 if it is absent.
     #[must_use]
-    pub fn get(&self, name: &str) -> f64 {
+    pub(crate) fn get(&self, name: &str) -> f64 {
         self.find(name).unwrap_or(0.0)
     }
 
     /// Returns a counter or gauge by its name without the `millpond_` prefix, if it is present.
     #[must_use]
-    pub fn find(&self, name: &str) -> Option<f64> {
+    pub(crate) fn find(&self, name: &str) -> Option<f64> {
         let name = format!("millpond_{name}");
         self.0.get(&name).or_else(|| self.0.get(&format!("{name}_total"))).copied()
     }
@@ -161,7 +161,7 @@ impl Metrics {
 ///
 /// # Errors
 /// If the request fails or the status is not 200.
-pub fn scrape(at: SocketAddr) -> Result<Metrics> {
+pub(crate) fn scrape(at: SocketAddr) -> Result<Metrics> {
     let body = get(at, "/metrics").with_context(|| format!("reading http://{at}/metrics"))?;
     Ok(Metrics::parse(&body))
 }
@@ -185,7 +185,7 @@ fn get(at: SocketAddr, path: &str) -> Result<String> {
 
 /// The server's resource usage and activity during a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct ServerUsage {
+pub(crate) struct ServerUsage {
     /// Length of the sampled interval in seconds.
     pub seconds: f64,
     /// CPU time of all its threads, in seconds.
@@ -215,7 +215,7 @@ pub struct ServerUsage {
 impl ServerUsage {
     /// Returns the usage between two samples.
     #[must_use]
-    pub fn between(before: &ServerSample, after: &ServerSample, seconds: f64) -> Self {
+    pub(crate) fn between(before: &ServerSample, after: &ServerSample, seconds: f64) -> Self {
         let cpu = after.process.cpu.since(before.process.cpu);
         let zero = crate::machine::usage::Cpu::default();
         let thread = |(name, cpu): (&String, &crate::machine::usage::Cpu)| {
@@ -251,20 +251,20 @@ impl ServerUsage {
 
     /// Share of one CPU that its busiest thread used, 0 to 1.
     #[must_use]
-    pub fn busiest_share(&self) -> f64 {
+    pub(crate) fn busiest_share(&self) -> f64 {
         self.busiest.as_ref().map_or(0.0, |(_, used)| used / self.seconds.max(1e-9))
     }
 
     /// Returns the utilization, from 0 to 1, of the server's CPUs if it is pinned, otherwise of its
     /// busiest thread.
     #[must_use]
-    pub fn utilization(&self) -> f64 {
+    pub(crate) fn utilization(&self) -> f64 {
         self.cpus_busy.unwrap_or_else(|| self.busiest_share())
     }
 
     /// Returns a human-readable summary.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let busiest = self.busiest.as_ref().map_or_else(String::new, |(name, _)| {
             format!("{name} {:.0} %", self.busiest_share() * 100.0)
         });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A number of bytes: `4096`, `16KiB`, `1MB`.
-pub fn bytes(text: &str) -> Result<u64, String> {
+pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     let bad = || format!("invalid size `{text}`; try 16KiB, 1MiB or 4096");
     let digits = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
     let number: f64 = text[..digits].parse().map_err(|_| bad())?;
@@ -22,7 +22,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 }
 
 /// A count or a rate: `1000`, `10k`, `1.5M`.
-pub fn count(text: &str) -> Result<f64, String> {
+pub(crate) fn count(text: &str) -> Result<f64, String> {
     let bad = || format!("invalid number `{text}`; try 1000, 10k or 1.5M");
     let (digits, unit) = match text.char_indices().last() {
         Some((at, 'k' | 'K')) => (&text[..at], 1e3),
@@ -34,7 +34,7 @@ pub fn count(text: &str) -> Result<f64, String> {
 }
 
 /// A whole number, at least 1.
-pub fn positive(text: &str) -> Result<usize, String> {
+pub(crate) fn positive(text: &str) -> Result<usize, String> {
     let value = count(text)?;
     if value >= 1.0 && value.fract() == 0.0 && value < 1e9 {
         Ok(value as usize)
@@ -44,14 +44,14 @@ pub fn positive(text: &str) -> Result<usize, String> {
 }
 
 /// A time span: `10s`, `500ms`, `2m`.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text)
         .map_err(|_| format!("invalid duration `{text}`; try 10s, 500ms or 2m"))
 }
 
 /// Formats nanoseconds in the most readable unit.
 #[must_use]
-pub fn show_ns(ns: f64) -> String {
+pub(crate) fn show_ns(ns: f64) -> String {
     if ns < 1e3 {
         format!("{ns:.0} ns")
     } else if ns < 1e6 {
@@ -65,7 +65,7 @@ pub fn show_ns(ns: f64) -> String {
 
 /// Formats bytes per second in decimal units, as is usual for disks and networks.
 #[must_use]
-pub fn show_rate(bytes_per_s: f64) -> String {
+pub(crate) fn show_rate(bytes_per_s: f64) -> String {
     if bytes_per_s >= 1e9 {
         format!("{} GB/s", show_number(bytes_per_s / 1e9))
     } else if bytes_per_s >= 1e6 {
@@ -77,7 +77,7 @@ pub fn show_rate(bytes_per_s: f64) -> String {
 
 /// A number of bytes, in binary units.
 #[must_use]
-pub fn show_bytes(bytes: u64) -> String {
+pub(crate) fn show_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;
     let mut unit = 0;
@@ -90,7 +90,7 @@ pub fn show_bytes(bytes: u64) -> String {
 
 /// Formats a count with thousands separators, or in millions from ten million up.
 #[must_use]
-pub fn show_count(n: f64) -> String {
+pub(crate) fn show_count(n: f64) -> String {
     if n >= 1e7 {
         return format!("{} M", show_number(n / 1e6));
     }
@@ -107,7 +107,7 @@ pub fn show_count(n: f64) -> String {
 
 /// Formats a value with about three significant digits, keeping all integer digits.
 #[must_use]
-pub fn show_number(value: f64) -> String {
+pub(crate) fn show_number(value: f64) -> String {
     if value == 0.0 || value >= 100.0 {
         format!("{value:.0}")
     } else if value >= 10.0 {

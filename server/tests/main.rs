@@ -1,7 +1,5 @@
-//! Integration tests of the `millpond` program: real processes, real clients, and whole nodes in
-//! the simulator.
-//!
-//! They are one program, so that the generic code under test is compiled once.
+//! Integration tests of the `millpond` program: real processes and real clients, started by
+//! [`harness`]. The simulator of whole nodes is a program of its own, in `simulated`.
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 #![expect(
     clippy::disallowed_methods,
@@ -13,16 +11,14 @@ mod bounded;
 mod cli;
 mod cluster;
 mod console;
-mod crash;
 mod dependencies;
 mod docs;
+mod harness;
 mod import_cycles;
 mod kafka;
-mod member;
 mod mongo;
 mod native;
-mod node;
-mod operations;
-mod ports;
+mod oracle;
 mod readme;
 mod regions;
+mod scenarios;

@@ -1,6 +1,6 @@
 //! The commands of README.md, one after the other in one shell, as a newcomer pastes them.
 
-use crate::ports;
+use crate::harness::{command::MILLPOND, program::tool, server};
 use std::{
     fs,
     os::unix::fs::{PermissionsExt, symlink},
@@ -25,26 +25,13 @@ fn commands(readme: &str) -> String {
     blocks.collect::<Vec<_>>().join("\n")
 }
 
-/// Installs the clients of Kafka that the README uses, where they are missing.
-fn install() {
-    let script = "kcat -V > /dev/null 2>&1 && python3 -c 'import ensurepip' && exit; set -e; s=; [ \
-             \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; \
-             DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq kcat python3-venv";
-    let done = Command::new("sh").args(["-c", script]).output().expect("a shell");
-    assert!(
-        done.status.success(),
-        "install kcat and python3-venv: {}",
-        String::from_utf8_lossy(&done.stderr)
-    );
-}
-
 /// A directory that looks like a checkout after `make build`: with the program of this test, and a
 /// `make` that has nothing to do.
 fn checkout(dir: &Path) -> PathBuf {
     let (release, bin) = (dir.join("target/release"), dir.join("bin"));
     fs::create_dir_all(&release).expect("made");
     fs::create_dir_all(&bin).expect("made");
-    symlink(env!("CARGO_BIN_EXE_millpond"), release.join("millpond")).expect("linked");
+    symlink(MILLPOND, release.join("millpond")).expect("linked");
     symlink(root().join("benches"), dir.join("benches")).expect("linked");
     let make = bin.join("make");
     fs::write(&make, "#!/bin/sh\n").expect("written");
@@ -54,12 +41,11 @@ fn checkout(dir: &Path) -> PathBuf {
 
 #[test]
 fn commands_of_the_readme_work_in_order() {
-    install();
     let readme = fs::read_to_string(root().join("README.md")).expect("a README");
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let mut dir = server::directory();
     let bin = checkout(dir.path());
     // The README's ports may be in use by other tests or by a local server.
-    let first = ports::free_ports(PORTS_COUNT);
+    let first = server::ports(PORTS_COUNT);
     let moved = |text: String, port: &u16| {
         text.replace(&port.to_string(), &(first + port - PORTS[0]).to_string())
     };
@@ -79,17 +65,15 @@ fn commands_of_the_readme_work_in_order() {
         ("MILLPOND_HTTP", at(first + 80)),
         ("MILLPOND_SERVER", at(first)),
     ]);
+    // pip takes the packages that `make setup` has downloaded.
+    shell.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", tool("wheels"));
     shell.envs(std::env::vars_os().filter(|(name, _)| name == "MILLPOND_RUNTIME"));
     let done = shell.output().expect("timeout is there");
     let (out, err) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
-    let log = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap_or_default();
-    assert!(
-        done.status.success(),
-        "{}\n{out}\n{err}\n{}\n{}",
-        done.status,
-        log("server.log"),
-        log("cluster.log")
-    );
+    if !done.status.success() {
+        server::keep_and_print_logs(&mut dir);
+        panic!("{}\n{out}\n{err}", done.status);
+    }
     let updated = r#"{"_id":1,"item":"apples","count":5}"#;
     for expected in [
         "hello\n",

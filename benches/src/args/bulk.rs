@@ -12,7 +12,7 @@ Starts a server on a new directory, then measures: the raw disk, light traffic, 
 batches at full speed, light traffic again, and the flush to segments. Finally it reads
 all records back. Device bytes include those of other processes. The exit code is 1 if a
 record is missing, not if a target is missed.")]
-pub struct BulkArgs {
+pub(crate) struct BulkArgs {
     /// Duration of the load at full speed
     #[arg(long, default_value = "20s", value_parser = units::duration, value_name = "TIME")]
     pub duration: Duration,

@@ -12,7 +12,7 @@ pub(super) const NATS_VERSION: &str = "2.15.2";
 
 /// A system that Millpond is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum OtherSystem {
+pub(crate) enum OtherSystem {
     /// Apache Kafka: with a sync before each ack, and at its defaults.
     Kafka,
     /// NATS with JetStream: the same two modes, each system with its own client.
@@ -21,7 +21,7 @@ pub enum OtherSystem {
 
 /// A client library that generates the same load on each system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Client {
+pub(crate) enum Client {
     /// The other system's official Java client.
     Java,
     /// librdkafka, through Confluent's Python client.
@@ -31,7 +31,7 @@ pub enum Client {
 impl Client {
     /// Returns the name used on the command line.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Java => "java",
             Self::Librdkafka => "librdkafka",
@@ -45,7 +45,7 @@ impl Client {
 Needs a JDK (17 or newer) and Maven; librdkafka also needs Python with venv, and
 NATS needs Go. Downloads are kept. The exit code is 1 if a run fails, not if
 Millpond is slower.")]
-pub struct CompareArgs {
+pub(crate) struct CompareArgs {
     /// Other system: kafka or nats, with a sync before each ack and with its defaults
     #[arg(value_enum, hide_possible_values = true)]
     pub rival: OtherSystem,

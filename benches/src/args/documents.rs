@@ -15,7 +15,7 @@ e short scans, f read-modify-write. A started server has 2GiB of memory by defau
 Examples:
   millpond bench documents --spawn
   millpond bench documents --spawn --postgres --markdown docs/results/documents.md")]
-pub struct DocumentsArgs {
+pub(crate) struct DocumentsArgs {
     /// Documents of about 1 KiB to load first
     #[arg(long, default_value = "100k", value_parser = units::positive, value_name = "N")]
     pub records: usize,
@@ -48,7 +48,7 @@ pub struct DocumentsArgs {
 
 /// A core workload of the Yahoo! Cloud Serving Benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
-pub enum Workload {
+pub(crate) enum Workload {
     /// Update heavy.
     A,
     /// Read mostly.

@@ -6,7 +6,7 @@ use std::{path::PathBuf, time::Duration};
 
 /// A scenario of `millpond bench moves`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Move {
+pub(crate) enum Move {
     /// Each node in turn is drained, stopped and started again.
     Drain,
     /// Two nodes join and the cluster is rebalanced.
@@ -19,7 +19,7 @@ pub enum Move {
 
 /// Arguments of the cluster reconfiguration benchmark.
 #[derive(Args, Clone, Debug)]
-pub struct MovesArgs {
+pub(crate) struct MovesArgs {
     /// Scenarios to run: drain, grow, replace, decommission [default: all]
     #[arg(
         long,
@@ -63,7 +63,7 @@ pub struct MovesArgs {
 
 /// A part of `millpond bench groups`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum GroupsPart {
+pub(crate) enum GroupsPart {
     /// The same load, alternating between many partitions and few.
     Active,
     /// A node of a cluster with many quiescent groups is killed and restarted.
@@ -72,7 +72,7 @@ pub enum GroupsPart {
 
 /// Arguments of the benchmark with many Raft groups.
 #[derive(Args, Clone, Debug)]
-pub struct GroupsArgs {
+pub(crate) struct GroupsArgs {
     /// Parts to run: active, storm [default: both]
     #[arg(
         long,

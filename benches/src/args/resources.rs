@@ -13,7 +13,7 @@ use std::{path::PathBuf, time::Duration};
 #[command(after_help = "\
 Prints a Markdown page. Kafka needs a JDK (17 or newer) and Maven, NATS needs Go, and
 PostgreSQL must be installed. Counting system calls needs perf and, usually, root.")]
-pub struct ResourcesArgs {
+pub(crate) struct ResourcesArgs {
     /// Systems to measure, in this order
     #[arg(long, value_delimiter = ',', value_name = "LIST", hide_possible_values = true)]
     #[arg(default_value = "millpond-kafka,millpond-mongodb,kafka,nats,postgres")]
@@ -53,7 +53,7 @@ pub struct ResourcesArgs {
 
 /// A server and the protocol through which it receives writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Subject {
+pub(crate) enum Subject {
     /// Millpond through Kafka's protocol.
     MillpondKafka,
     /// Millpond through MongoDB's protocol.

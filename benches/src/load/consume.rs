@@ -21,7 +21,7 @@ use std::{
 
 /// A consumer workload.
 #[derive(Clone, Debug)]
-pub struct Consume {
+pub(crate) struct Consume {
     /// The system under test.
     pub system: Native,
     /// The topics to read.

@@ -7,9 +7,9 @@
 //! - [`consume`]: tailing and bulk consumers
 //! - `schedule`: the intended send times of an open loop
 
-pub mod consume;
-pub mod produce;
-pub mod schedule;
+pub(crate) mod consume;
+pub(crate) mod produce;
+pub(crate) mod schedule;
 #[cfg(test)]
 mod tests;
 
@@ -31,11 +31,11 @@ use tokio::task::LocalSet;
 /// Delay between opening the last connection and starting the run.
 const START_DELAY: Duration = Duration::from_millis(20);
 /// Time allowed for outstanding responses after the end of the run.
-pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Duration and CPU placement of a run.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// Time before the measurement starts.
     pub warm_up: Duration,
     /// Length of the measurement window.
@@ -48,7 +48,7 @@ pub struct Plan {
 
 /// The start time and measurement window of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Window {
+pub(crate) struct Window {
     /// Sending begins.
     pub begin: Instant,
     /// Measuring begins.
@@ -58,7 +58,7 @@ pub struct Window {
 }
 
 /// Measurements of one thread, or of all threads merged.
-pub struct Measured {
+pub(crate) struct Measured {
     /// Request throughput, and latency from the intended send time to the response.
     pub requests: Recorder,
     /// All acknowledged batches, including those outside the window.
@@ -103,7 +103,7 @@ impl Measured {
 }
 
 /// A workload that the generator runs on each thread.
-pub trait Work: Sync {
+pub(crate) trait Work: Sync {
     /// An open connection.
     type Open;
 
@@ -131,7 +131,7 @@ pub trait Work: Sync {
 ///
 /// # Errors
 /// The first error of any thread.
-pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result<Measured> {
+pub(crate) fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result<Measured> {
     let cpus: Vec<Option<usize>> = if plan.cpus.is_empty() {
         vec![None]
     } else {
@@ -187,7 +187,7 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
 
 /// Producers and tailing consumers that share a window and threads.
 #[derive(Clone, Debug)]
-pub struct EndToEnd {
+pub(crate) struct EndToEnd {
     /// Source of the request measurements.
     pub producers: Produce,
     /// Source of the end-to-end latencies.
@@ -197,14 +197,14 @@ pub struct EndToEnd {
 impl EndToEnd {
     /// Makes `consumers` read until they have received all that `producers` send in one run.
     #[must_use]
-    pub fn new(producers: Produce, consumers: Consume) -> Self {
+    pub(crate) fn new(producers: Produce, consumers: Consume) -> Self {
         consumers.producing.store(producers.connections, Ordering::Release);
         Self { producers, consumers }
     }
 }
 
 /// A producer or consumer connection.
-pub enum Either<A, B> {
+pub(crate) enum Either<A, B> {
     /// A producer connection.
     Producer(A),
     /// A tailing consumer connection.

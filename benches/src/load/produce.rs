@@ -26,7 +26,7 @@ const OPEN_IN_FLIGHT: usize = 256;
 
 /// Closed-loop or open-loop sending.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum LoopMode {
+pub(crate) enum LoopMode {
     /// Sends whenever a connection has fewer than `in_flight` requests outstanding.
     Closed {
         /// Requests in flight per connection.
@@ -43,7 +43,7 @@ pub enum LoopMode {
 
 /// A producer workload.
 #[derive(Clone, Debug)]
-pub struct Produce {
+pub(crate) struct Produce {
     /// The system under test.
     pub system: Native,
     /// The topics to write to.
@@ -249,7 +249,7 @@ impl Produce {
     ///
     /// # Errors
     /// If a parameter is out of range or the parameters conflict.
-    pub fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         ensure!(
             self.connections >= 1 && !self.topics.is_empty(),
             "a run needs a connection and a topic"

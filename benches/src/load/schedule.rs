@@ -22,7 +22,7 @@ const DISPATCH_BATCH: usize = 64;
 
 /// One connection's queue of send times that are due.
 #[derive(Debug, Default)]
-pub struct DueQueue {
+pub(crate) struct DueQueue {
     times: RefCell<VecDeque<Instant>>,
     over: Cell<bool>,
     changed: Notify,
@@ -30,22 +30,22 @@ pub struct DueQueue {
 
 impl DueQueue {
     /// Takes the next due send time.
-    pub fn pop(&self) -> Option<Instant> {
+    pub(crate) fn pop(&self) -> Option<Instant> {
         self.times.borrow_mut().pop_front()
     }
 
     /// Returns whether no send is due.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.times.borrow().is_empty()
     }
 
     /// Returns whether the schedule has ended and the queue is empty.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.over.get() && self.is_empty()
     }
 
     /// Waits until a send may be due or the schedule has ended.
-    pub async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         if self.is_empty() && !self.over.get() {
             self.changed.notified().await;
         }

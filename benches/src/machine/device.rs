@@ -13,13 +13,13 @@ use std::{
 
 /// A disk.
 #[derive(Clone, Debug)]
-pub struct Device {
+pub(crate) struct Device {
     sys: PathBuf,
 }
 
 /// A sample of a device's I/O counters, or the difference of two samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Counters {
+pub(crate) struct Counters {
     /// Reads that reached the device.
     pub reads: u64,
     /// Bytes read.
@@ -49,7 +49,7 @@ impl Counters {
 
     /// Returns the change since `before`.
     #[must_use]
-    pub fn since(self, before: Self) -> Self {
+    pub(crate) fn since(self, before: Self) -> Self {
         Self {
             reads: self.reads.saturating_sub(before.reads),
             read_bytes: self.read_bytes.saturating_sub(before.read_bytes),
@@ -63,7 +63,7 @@ impl Counters {
 impl Device {
     /// Returns the device that holds `path`, or `None` if the kernel shows none (tmpfs, overlays,
     /// network file systems).
-    pub fn under(path: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn under(path: &Path) -> io::Result<Option<Self>> {
         let dev = fs::metadata(path)?.dev();
         let sys =
             PathBuf::from(format!("/sys/dev/block/{}:{}", libc::major(dev), libc::minor(dev)));
@@ -77,13 +77,13 @@ impl Device {
 
     /// Reads the counters. Returns `None` on kernels before 5.5, which do not count flushes.
     #[must_use]
-    pub fn counters(&self) -> Option<Counters> {
+    pub(crate) fn counters(&self) -> Option<Counters> {
         Counters::parse(&fs::read_to_string(self.sys.join("stat")).ok()?)
     }
 
     /// Returns a human-readable description: name, model, scheduler and write cache.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let read = |name: &str| {
             fs::read_to_string(self.sys.join(name)).ok().map(|text| text.trim().to_owned())
         };

@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 
 /// The machine and the build.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Facts {
+pub(crate) struct Facts {
     /// The harness and its version.
     pub version: String,
     /// The source commit, if `MILLPOND_COMMIT` was set at build time.
@@ -52,7 +52,7 @@ impl Facts {
     /// Collects the facts, leaving unavailable ones empty. `data` is a directory on the measured
     /// disk.
     #[must_use]
-    pub fn read(data: &Path, started_ms: u64) -> Self {
+    pub(crate) fn read(data: &Path, started_ms: u64) -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let cpuinfo = text("/proc/cpuinfo");
         let memory_kib = first_of(&text("/proc/meminfo"), "MemTotal")

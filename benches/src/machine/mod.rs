@@ -1,7 +1,7 @@
 //! Information about the benchmark machine: its description ([`facts`]), disk counters ([`device`])
 //! and process resource usage ([`usage`]).
 
-pub mod device;
-pub mod facts;
-pub mod tree;
-pub mod usage;
+pub(crate) mod device;
+pub(crate) mod facts;
+pub(crate) mod tree;
+pub(crate) mod usage;

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 /// A process and its descendants at one moment.
 #[derive(Clone, Debug)]
-pub struct Tree(Vec<Member>);
+pub(crate) struct Tree(Vec<Member>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Member {
@@ -34,7 +34,7 @@ impl Tree {
     ///
     /// # Errors
     /// If /proc cannot be read or `root` does not exist.
-    pub fn sample(root: u32) -> io::Result<Self> {
+    pub(crate) fn sample(root: u32) -> io::Result<Self> {
         // Skips entries that are not processes, and processes that have exited since the listing.
         let member = |entry: fs::DirEntry| {
             let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
@@ -56,13 +56,13 @@ impl Tree {
 
     /// Returns the ids of the processes.
     #[must_use]
-    pub fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.0.iter().map(|member| member.pid).collect()
     }
 
     /// Returns the CPU time in seconds, including that of descendants that have exited.
     #[must_use]
-    pub fn cpu_s(&self) -> f64 {
+    pub(crate) fn cpu_s(&self) -> f64 {
         self.0.iter().map(|member| member.ticks).sum::<u64>() as f64 / TICKS_PER_S
     }
 
@@ -70,7 +70,7 @@ impl Tree {
     ///
     /// # Errors
     /// If the memory of the root process cannot be read. Descendants may have exited.
-    pub fn resident_bytes(&self) -> io::Result<u64> {
+    pub(crate) fn resident_bytes(&self) -> io::Result<u64> {
         let pss = |member: &Member| {
             let rollup = fs::read_to_string(format!("/proc/{}/smaps_rollup", member.pid))?;
             io::Result::Ok(status_bytes(&rollup, "Pss"))

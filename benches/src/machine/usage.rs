@@ -9,7 +9,7 @@ pub(super) const TICKS_PER_S: f64 = 100.0;
 
 /// CPU time, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Cpu {
+pub(crate) struct Cpu {
     /// User time.
     pub user_s: f64,
     /// System time.
@@ -19,13 +19,13 @@ pub struct Cpu {
 impl Cpu {
     /// Returns user plus system time.
     #[must_use]
-    pub fn total_s(self) -> f64 {
+    pub(crate) fn total_s(self) -> f64 {
         self.user_s + self.system_s
     }
 
     /// Returns the CPU time used since `before`.
     #[must_use]
-    pub fn since(self, before: Self) -> Self {
+    pub(crate) fn since(self, before: Self) -> Self {
         Self {
             user_s: (self.user_s - before.user_s).max(0.0),
             system_s: (self.system_s - before.system_s).max(0.0),
@@ -35,7 +35,7 @@ impl Cpu {
 
 /// A sample of a process's resource usage.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Process {
+pub(crate) struct Process {
     /// CPU time of all threads.
     pub cpu: Cpu,
     /// CPU time summed by thread name.
@@ -64,7 +64,7 @@ pub(super) fn status_bytes(status: &str, name: &str) -> u64 {
 
 impl Process {
     /// Samples the resource usage of process `pid`.
-    pub fn sample(pid: u32) -> io::Result<Self> {
+    pub(crate) fn sample(pid: u32) -> io::Result<Self> {
         let bad =
             || io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat"));
         let (_, cpu) = stat(&fs::read_to_string(format!("/proc/{pid}/stat"))?).ok_or_else(bad)?;
@@ -94,13 +94,13 @@ impl Process {
 
 /// Returns the bytes that process `pid` has sent to block devices, if the kernel counts them.
 #[must_use]
-pub fn written_bytes(pid: u32) -> Option<u64> {
+pub(crate) fn written_bytes(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
     text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
 }
 
 /// Returns the total busy time of `cpus` in seconds, excluding iowait and steal time.
-pub fn busy_s(cpus: &[usize]) -> io::Result<f64> {
+pub(crate) fn busy_s(cpus: &[usize]) -> io::Result<f64> {
     let text = fs::read_to_string("/proc/stat")?;
     let busy = |line: &str| -> Option<f64> {
         let (name, ticks) = line.strip_prefix("cpu")?.split_once(' ')?;

@@ -330,7 +330,7 @@ fn settings(row: &str, runs: &[&Run]) -> String {
 
 /// Renders the complete HTML report.
 #[must_use]
-pub fn page(results: &Results) -> String {
+pub(crate) fn page(results: &Results) -> String {
     let mut out = String::from(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" \
          content=\"width=device-width\">",

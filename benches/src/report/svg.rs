@@ -19,7 +19,7 @@ const COLOURS: [&str; 8] =
     ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00", "#7f7f7f", "#8c564b"];
 
 /// One axis.
-pub struct Axis<'a> {
+pub(crate) struct Axis<'a> {
     /// The axis label.
     pub label: &'a str,
     /// Logarithmic; values must be above 0, others are left out.
@@ -29,7 +29,7 @@ pub struct Axis<'a> {
 }
 
 /// One line.
-pub struct Line {
+pub(crate) struct Line {
     /// The name shown in the legend.
     pub name: String,
     /// Points in order.
@@ -95,13 +95,13 @@ impl Scale {
 
 /// Escapes text for use in HTML and SVG.
 #[must_use]
-pub fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 /// Renders a line plot, or returns an empty string if there are no points.
 #[must_use]
-pub fn plot(x: &Axis<'_>, y: &Axis<'_>, lines: &[Line]) -> String {
+pub(crate) fn plot(x: &Axis<'_>, y: &Axis<'_>, lines: &[Line]) -> String {
     let fits = |(px, py): &(f64, f64)| {
         px.is_finite() && py.is_finite() && (!x.log || *px > 0.0) && (!y.log || *py > 0.0)
     };

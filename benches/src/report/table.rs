@@ -29,7 +29,7 @@ pub(crate) fn columns(rows: &[Vec<String>]) -> String {
 
 /// Formats a row's target.
 #[must_use]
-pub fn show_target(row: &Row) -> String {
+pub(crate) fn show_target(row: &Row) -> String {
     let core = if row.core_counts { " or a full core" } else { "" };
     match row.wanted {
         Target::AtLeast(bound) => format!("≥ {}{core}", show_result(bound)),
@@ -39,13 +39,13 @@ pub fn show_target(row: &Row) -> String {
 
 /// Formats a result: to three digits below 1,000, otherwise as a count.
 #[must_use]
-pub fn show_result(value: f64) -> String {
+pub(crate) fn show_result(value: f64) -> String {
     if value.abs() >= 1000.0 { show_count(value) } else { show_number(value) }
 }
 
 /// Formats a row as one line.
 #[must_use]
-pub fn row_line(row: &Row) -> String {
+pub(crate) fn row_line(row: &Row) -> String {
     format!(
         "{:12} {}: {} (wanted {}), core {:.0} %: {}",
         row.name,
@@ -206,7 +206,7 @@ fn comparison(compared: &Comparison) -> String {
 
 /// Renders all results as text.
 #[must_use]
-pub fn text(results: &Results) -> String {
+pub(crate) fn text(results: &Results) -> String {
     let mut out = String::new();
     let facts = &results.facts;
     let place = results

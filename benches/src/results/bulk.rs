@@ -17,7 +17,7 @@ const WRITTEN_IN_TOTAL: Target = Target::AtMost(1.5);
 
 /// The figures of one run.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Bulk {
+pub(crate) struct Bulk {
     /// The best of the raw disk's write measurements.
     pub disk_bytes_per_s: f64,
     /// Throughput of the load.
@@ -42,7 +42,7 @@ pub struct Bulk {
 
 /// A sample of the counters of disk activity, or the difference of two samples.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct DiskUse {
+pub(crate) struct DiskUse {
     /// The counters of the whole device, if it is known.
     pub device: Option<Counters>,
     /// Bytes written by the server's process, without the file system's own writes.
@@ -53,7 +53,7 @@ pub struct DiskUse {
 
 /// Result of the wait for the flush to segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Flush {
+pub(crate) struct Flush {
     /// How the wait ended.
     pub end: FlushEnd,
     /// Time from the end of the load to that end.
@@ -65,7 +65,7 @@ pub struct Flush {
 /// The end of the wait for the flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum FlushEnd {
+pub(crate) enum FlushEnd {
     /// The server flushed nothing after the light traffic.
     #[default]
     BeforeWait,
@@ -78,7 +78,7 @@ pub enum FlushEnd {
 impl DiskUse {
     /// Returns the change since `before`.
     #[must_use]
-    pub fn since(self, before: Self) -> Self {
+    pub(crate) fn since(self, before: Self) -> Self {
         let written = self.process_written_bytes.zip(before.process_written_bytes);
         Self {
             device: self.device.zip(before.device).map(|(now, before)| now.since(before)),
@@ -102,7 +102,7 @@ impl Flush {
 impl Bulk {
     /// Returns one row per target. A target that could not be measured has no row.
     #[must_use]
-    pub fn rows(&self) -> Vec<Row> {
+    pub(crate) fn rows(&self) -> Vec<Row> {
         let rows = [Some(self.throughput_row()), self.load_row(), self.total_row()];
         rows.into_iter().flatten().collect()
     }
@@ -152,7 +152,7 @@ impl Bulk {
 
     /// Returns the figures as labelled lines of text.
     #[must_use]
-    pub fn lines(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn lines(&self) -> Vec<(&'static str, String)> {
         let Totals { requests, bytes, .. } = self.acknowledged;
         let syncs = self.load.journal_syncs as f64 / requests.max(1) as f64;
         let batches = show_count(requests as f64);

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 /// The whole comparison.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Comparison {
+pub(crate) struct Comparison {
     /// Settings common to all systems.
     pub on: Vec<(String, String)>,
     /// The systems, ours first.
@@ -26,7 +26,7 @@ pub struct Comparison {
 
 /// A system of the comparison.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct SystemInfo {
+pub(crate) struct SystemInfo {
     /// The system's name.
     pub name: String,
     /// Settings specific to this system.
@@ -36,7 +36,7 @@ pub struct SystemInfo {
 /// The unit of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Unit {
+pub(crate) enum Unit {
     /// Bytes per second.
     BytesPerS,
     /// Records per second.
@@ -52,7 +52,7 @@ pub enum Unit {
 impl Unit {
     /// Formats `value` in this unit.
     #[must_use]
-    pub fn show(self, value: f64) -> String {
+    pub(crate) fn show(self, value: f64) -> String {
         match self {
             Self::BytesPerS => show_rate(value),
             Self::RecordsPerS => format!("{}/s", show_count(value)),
@@ -64,14 +64,14 @@ impl Unit {
 
     /// Returns whether higher values are better.
     #[must_use]
-    pub fn more_is_better(self) -> bool {
+    pub(crate) fn more_is_better(self) -> bool {
         matches!(self, Self::BytesPerS | Self::RecordsPerS)
     }
 }
 
 /// One metric for all systems.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     /// The metric's name.
     pub name: String,
     /// The metric's unit.
@@ -82,7 +82,7 @@ pub struct Row {
 
 /// One metric for one system.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Figure {
+pub(crate) struct Figure {
     /// The value in each round.
     pub turns: Vec<f64>,
     /// Factor by which Millpond should beat this system; `None` without a target and for Millpond
@@ -92,7 +92,7 @@ pub struct Figure {
 
 /// The median, minimum and maximum of a set of values.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Spread {
+pub(crate) struct Spread {
     /// The median.
     pub median: f64,
     /// The lowest.
@@ -104,7 +104,7 @@ pub struct Spread {
 impl Spread {
     /// Summarizes `values`, or returns `None` if there are none.
     #[must_use]
-    pub fn of(values: &[f64]) -> Option<Self> {
+    pub(crate) fn of(values: &[f64]) -> Option<Self> {
         let low = values.iter().copied().min_by(f64::total_cmp)?;
         let high = values.iter().copied().max_by(f64::total_cmp)?;
         Some(Self { median: median(values), low, high })
@@ -112,7 +112,7 @@ impl Spread {
 
     /// Formats the median, followed by the range if its ends differ.
     #[must_use]
-    pub fn show(&self, show: impl Fn(f64) -> String) -> String {
+    pub(crate) fn show(&self, show: impl Fn(f64) -> String) -> String {
         let [median, low, high] = [self.median, self.low, self.high].map(show);
         if low == high { median } else { format!("{median} ({low} to {high})") }
     }
@@ -121,13 +121,13 @@ impl Spread {
 impl Row {
     /// Returns the values of `system`; index 0 is Millpond.
     #[must_use]
-    pub fn figure(&self, system: usize) -> Option<Spread> {
+    pub(crate) fn figure(&self, system: usize) -> Option<Spread> {
         Spread::of(&self.figures.get(system)?.turns)
     }
 
     /// Returns the factor by which Millpond is better than `system`.
     #[must_use]
-    pub fn ratio(&self, system: usize) -> Option<Spread> {
+    pub(crate) fn ratio(&self, system: usize) -> Option<Spread> {
         let (ours, theirs) = (&self.figures.first()?.turns, &self.figures.get(system)?.turns);
         let better = |(ours, theirs): (&f64, &f64)| {
             let (above, below) =
@@ -139,7 +139,7 @@ impl Row {
 
     /// Returns whether the target against `system` is met, or `None` without a target or data.
     #[must_use]
-    pub fn is_met(&self, system: usize) -> Option<bool> {
+    pub(crate) fn is_met(&self, system: usize) -> Option<bool> {
         let wanted = self.figures.get(system)?.wanted?;
         let ratio = self.ratio(system)?.median;
         // A target of 1 means strictly better: a tie misses it.
@@ -148,7 +148,7 @@ impl Row {
 
     /// Formats the target against `system` and whether it is met; empty without a target.
     #[must_use]
-    pub fn verdict(&self, system: usize) -> String {
+    pub(crate) fn verdict(&self, system: usize) -> String {
         let Some((wanted, is_met)) =
             self.figures.get(system).and_then(|figure| figure.wanted).zip(self.is_met(system))
         else {
@@ -166,7 +166,7 @@ impl Row {
 impl Comparison {
     /// Returns the header and the rows of the table.
     #[must_use]
-    pub fn table(&self) -> Vec<Vec<String>> {
+    pub(crate) fn table(&self) -> Vec<Vec<String>> {
         let mut heads = vec!["figure".to_owned()];
         for (n, side) in self.systems.iter().enumerate() {
             heads.push(side.name.clone());
@@ -195,7 +195,7 @@ impl Comparison {
 
     /// Returns the number of targets met and the total number of targets.
     #[must_use]
-    pub fn met(&self) -> (usize, usize) {
+    pub(crate) fn met(&self) -> (usize, usize) {
         let verdicts = self
             .rows
             .iter()

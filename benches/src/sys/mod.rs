@@ -6,7 +6,7 @@
 
 #![expect(unsafe_code, reason = "std has no safe API for affinity, timerfd, signals or io_uring")]
 
-pub mod ring;
+pub(crate) mod ring;
 
 use std::{
     fs::File,
@@ -18,7 +18,7 @@ use std::{
 use tokio::io::{Interest, unix::AsyncFd};
 
 /// CPUs that this thread may run on, in order.
-pub fn cpus_allowed() -> io::Result<Vec<usize>> {
+pub(crate) fn cpus_allowed() -> io::Result<Vec<usize>> {
     // SAFETY: `cpu_set_t` is a plain array of bits, for which all zeros is a value; the call writes
     // at most its size.
     let set = unsafe {
@@ -35,7 +35,7 @@ pub fn cpus_allowed() -> io::Result<Vec<usize>> {
 }
 
 /// Binds this thread, and those that it starts later, to these CPUs.
-pub fn pin_thread(cpus: &[usize]) -> io::Result<()> {
+pub(crate) fn pin_thread(cpus: &[usize]) -> io::Result<()> {
     // SAFETY: as above; indexes beyond the set are left out.
     let done = unsafe {
         let mut set: libc::cpu_set_t = mem::zeroed();
@@ -48,7 +48,7 @@ pub fn pin_thread(cpus: &[usize]) -> io::Result<()> {
 }
 
 /// Sets the calling thread to the lowest scheduling priority (nice 19).
-pub fn lower_priority() -> io::Result<()> {
+pub(crate) fn lower_priority() -> io::Result<()> {
     // SAFETY: no memory is involved; 0 is the calling thread.
     let done = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -56,12 +56,12 @@ pub fn lower_priority() -> io::Result<()> {
 
 /// Sends SIGTERM to a child process. The child must not have been reaped, or its pid may have been
 /// reused.
-pub fn terminate(pid: u32) -> io::Result<()> {
+pub(crate) fn terminate(pid: u32) -> io::Result<()> {
     signal(pid, libc::SIGTERM)
 }
 
 /// Allocates `bytes` of disk space for `file` at offset `at` (`fallocate`).
-pub fn allocate(file: &mut File, at: u64, bytes: u64) -> io::Result<()> {
+pub(crate) fn allocate(file: &mut File, at: u64, bytes: u64) -> io::Result<()> {
     let offset =
         |n: u64| libc::off_t::try_from(n).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput));
     // SAFETY: no memory is involved, and the descriptor is open as long as the file is.
@@ -70,19 +70,19 @@ pub fn allocate(file: &mut File, at: u64, bytes: u64) -> io::Result<()> {
 }
 
 /// Syncs the file system that contains `file` (`syncfs`). Blocks.
-pub fn sync_file_system(file: &File) -> io::Result<()> {
+pub(crate) fn sync_file_system(file: &File) -> io::Result<()> {
     // SAFETY: no memory is involved, and the descriptor is open as long as the file is.
     let done = unsafe { libc::syncfs(file.as_raw_fd()) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Sends SIGSTOP to a child process, which must not have been reaped.
-pub fn pause(pid: u32) -> io::Result<()> {
+pub(crate) fn pause(pid: u32) -> io::Result<()> {
     signal(pid, libc::SIGSTOP)
 }
 
 /// Sends SIGCONT to a child process, which must not have been reaped.
-pub fn resume(pid: u32) -> io::Result<()> {
+pub(crate) fn resume(pid: u32) -> io::Result<()> {
     signal(pid, libc::SIGCONT)
 }
 
@@ -99,13 +99,13 @@ fn signal(pid: u32, signal: libc::c_int) -> io::Result<()> {
 /// A timer with microsecond precision for open-loop send times; Tokio's has only millisecond
 /// precision.
 #[derive(Debug)]
-pub struct Timer {
+pub(crate) struct Timer {
     fd: AsyncFd<File>,
 }
 
 impl Timer {
     /// Creates a disarmed timer. Must be called within a Tokio runtime.
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         // SAFETY: no memory is involved, and the returned descriptor has no other owner.
         let fd = unsafe {
             let fd =
@@ -122,7 +122,7 @@ impl Timer {
     }
 
     /// Waits until `at`, returning immediately if it has passed. Cancel safe.
-    pub async fn until(&self, at: Instant) -> io::Result<()> {
+    pub(crate) async fn until(&self, at: Instant) -> io::Result<()> {
         let left = at.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Ok(());

@@ -15,7 +15,7 @@ use std::{
 };
 
 /// Alignment of buffers, offsets and lengths; sufficient for O_DIRECT on all known disks.
-pub const ALIGN: usize = 4096;
+pub(crate) const ALIGN: usize = 4096;
 
 /// Aligned, zeroed memory.
 struct Memory {
@@ -47,7 +47,7 @@ impl Drop for Memory {
 }
 
 /// A ring over one file.
-pub struct Ring {
+pub(crate) struct Ring {
     ring: IoUring,
     memory: Memory,
     in_flight: usize,
@@ -57,7 +57,7 @@ pub struct Ring {
 
 /// Result of a completed operation.
 #[derive(Clone, Copy, Debug)]
-pub struct Completed {
+pub(crate) struct Completed {
     /// The tag given when the operation was queued.
     pub tag: u64,
     /// Bytes moved; 0 for a sync.
@@ -67,7 +67,7 @@ pub struct Completed {
 impl Ring {
     /// Creates a ring with capacity for `depth` operations and `memory_bytes` of zeroed buffer
     /// memory.
-    pub fn new(file: File, depth: usize, memory_bytes: usize) -> io::Result<Self> {
+    pub(crate) fn new(file: File, depth: usize, memory_bytes: usize) -> io::Result<Self> {
         let depth = u32::try_from(depth.next_power_of_two())
             .map_err(|_| io::Error::other("ring depth is too large"))?;
         let ring = IoUring::builder().setup_single_issuer().setup_coop_taskrun().build(depth)?;
@@ -79,7 +79,7 @@ impl Ring {
     ///
     /// # Panics
     /// If operations are in flight.
-    pub fn memory(&mut self) -> &mut [u8] {
+    pub(crate) fn memory(&mut self) -> &mut [u8] {
         assert_eq!(self.in_flight, 0, "the kernel still uses the memory");
         // SAFETY: the memory is owned by `self`, initialised and of this length, and no operation
         // is in flight.
@@ -98,7 +98,13 @@ impl Ring {
     }
 
     /// Queues a write of `len` bytes of the memory from `from` on, to `position` of the file.
-    pub fn write(&mut self, tag: u64, from: usize, len: usize, position: u64) -> io::Result<()> {
+    pub(crate) fn write(
+        &mut self,
+        tag: u64,
+        from: usize,
+        len: usize,
+        position: u64,
+    ) -> io::Result<()> {
         let at = self.at(from, len)?;
         self.push(
             opcode::Write::new(types::Fixed(0), at, len as u32)
@@ -109,7 +115,13 @@ impl Ring {
     }
 
     /// Queues a read of `len` bytes from `position` of the file into the memory at `from`.
-    pub fn read(&mut self, tag: u64, from: usize, len: usize, position: u64) -> io::Result<()> {
+    pub(crate) fn read(
+        &mut self,
+        tag: u64,
+        from: usize,
+        len: usize,
+        position: u64,
+    ) -> io::Result<()> {
         let at = self.at(from, len)?;
         self.push(
             opcode::Read::new(types::Fixed(0), at, len as u32)
@@ -120,7 +132,7 @@ impl Ring {
     }
 
     /// Queues an fdatasync. It does not wait for what was queued before.
-    pub fn sync(&mut self, tag: u64) -> io::Result<()> {
+    pub(crate) fn sync(&mut self, tag: u64) -> io::Result<()> {
         self.push(
             opcode::Fsync::new(types::Fixed(0))
                 .flags(types::FsyncFlags::DATASYNC)
@@ -143,7 +155,11 @@ impl Ring {
     /// every successful one.
     ///
     /// Returns an error if any operation failed.
-    pub fn wait(&mut self, wanted: usize, mut each: impl FnMut(Completed)) -> io::Result<()> {
+    pub(crate) fn wait(
+        &mut self,
+        wanted: usize,
+        mut each: impl FnMut(Completed),
+    ) -> io::Result<()> {
         self.ring.submit_and_wait(wanted.min(self.in_flight))?;
         let mut failed = None;
         let mut done = 0;

@@ -12,14 +12,14 @@
 //! are built before the run ([`crate::batches`]), so the generator takes little CPU from a server
 //! on the same machine.
 
-pub mod native;
+pub(crate) mod native;
 
 use crate::batches::Shape;
 use std::{rc::Rc, time::Instant};
 
 /// A topic to create for a run.
 #[derive(Clone, Debug)]
-pub struct Topic {
+pub(crate) struct Topic {
     /// The topic name.
     pub name: String,
     /// Partitions.
@@ -28,7 +28,7 @@ pub struct Topic {
 
 /// Acknowledgement level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acks {
+pub(crate) enum Acks {
     /// All required replicas have synced the batch.
     Synced,
     /// The leader has the batch in memory.
@@ -37,7 +37,7 @@ pub enum Acks {
 
 /// The position of a connection among all connections of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConnectionIndex {
+pub(crate) struct ConnectionIndex {
     /// The connection's number, from 0.
     pub number: usize,
     /// Total number of connections, at least 1.
@@ -46,7 +46,7 @@ pub struct ConnectionIndex {
 
 /// Configuration of a producer connection.
 #[derive(Clone, Debug)]
-pub struct ProducerSpec {
+pub(crate) struct ProducerSpec {
     /// The position of this connection in the workload.
     pub index: ConnectionIndex,
     /// The topics to write to.
@@ -63,7 +63,7 @@ pub struct ProducerSpec {
 
 /// The read mode of a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadMode {
+pub(crate) enum ReadMode {
     /// Reads new records from the end of the log.
     Tail,
     /// Reads once at full speed, from the start to the current end.
@@ -80,7 +80,7 @@ pub enum ReadMode {
 
 /// Configuration of a consumer connection.
 #[derive(Clone, Debug)]
-pub struct ConsumerSpec {
+pub(crate) struct ConsumerSpec {
     /// The position of this connection in the workload.
     pub index: ConnectionIndex,
     /// The topics to read.
@@ -98,7 +98,7 @@ pub struct ConsumerSpec {
 
 /// The response to a produced batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ack {
+pub(crate) struct Ack {
     /// The slot passed to `put`, which is now free.
     pub slot: usize,
     /// False if the system rejected the batch as overloaded.
@@ -107,7 +107,7 @@ pub struct Ack {
 
 /// Result of one fetch.
 #[derive(Clone, Debug, Default)]
-pub struct Chunk {
+pub(crate) struct Chunk {
     /// Records.
     pub records: u64,
     /// Bytes of batches as stored.

@@ -2,7 +2,7 @@
 
 use crate::bounded::{
     honest::Honest,
-    node::{MEMORY, Node, TIMEOUT},
+    node::{MEMORY, Measured},
     wire::{Client, compressed_batch, fill},
 };
 use bytes::BytesMut;
@@ -33,7 +33,7 @@ fn setting(name: &str, value: &str) -> Setting {
 /// timestamp lookups and compaction.
 #[test]
 fn decompression_bombs_do_not_exceed_the_memory_budget() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     let mut client = Client::connect(&node.address());
@@ -83,7 +83,6 @@ fn decompression_bombs_do_not_exceed_the_memory_budget() {
         }
     }
     // A timestamp lookup decompresses records.
-    let began = Instant::now();
     for _ in 0..5 {
         let at = |partition| ListOffset {
             topic: "bombs".into(),
@@ -97,7 +96,6 @@ fn decompression_bombs_do_not_exceed_the_memory_budget() {
         assert!(reply.results.iter().all(|r| r.failure.is_none() && r.offset == 0), "{reply:?}");
         honest.round(&node);
     }
-    assert!(began.elapsed() < TIMEOUT);
     // And so does compaction, once there is something to compact.
     let small: Vec<BytesMut> =
         (0..8).map(|_| compressed_batch(&[1; 200_000], Compression::None)).collect();

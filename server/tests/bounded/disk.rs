@@ -3,7 +3,7 @@
 
 use crate::bounded::{
     honest::Honest,
-    node::{Bytes, Node},
+    node::{Bytes, Measured},
     wire::{Client, batch},
 };
 use bytes::BytesMut;
@@ -70,14 +70,14 @@ fn check_refused(result: &ProduceResult) {
 
 #[test]
 fn a_full_disk_refuses_writes_and_loses_nothing() {
-    let mut node = Node::start();
+    let mut node = Measured::start();
     let mut honest = Honest::new(&node);
     honest.round(&node);
     Client::connect(&node.address()).create("filling", 2);
     node.kill();
     let free = sys::space(&node.data()).expect("a file system").free;
     assert!(free > 2 * HEADROOM.0, "not enough free disk space for this test");
-    node.set_options(&["--disk-reserve", &(free - HEADROOM.0).to_string()]);
+    node.set_args(&["--disk-reserve", &(free - HEADROOM.0).to_string()]);
     node.serve();
     let mut client = Client::connect(&node.address());
     let mut acked = [0, 0];
@@ -123,7 +123,7 @@ fn a_full_disk_refuses_writes_and_loses_nothing() {
     honest.check_all();
     // Restart with free space.
     node.kill();
-    node.set_options(&[]);
+    node.set_args(&[]);
     node.serve();
     let mut client = Client::connect(&node.address());
     for partition in 0..2 {

@@ -2,9 +2,10 @@
 
 use crate::bounded::{
     honest::Honest,
-    node::{MEMORY, Node, eventually},
+    node::{MEMORY, Measured},
     wire::{Client, Response, Swarm, batch, fill, frame, hello, produce},
 };
+use crate::harness::wait::{holds, until};
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_wire::{
     VERSION,
@@ -31,7 +32,7 @@ fn partial_frame(claimed: u32, sent: usize) -> Bytes {
 }
 
 /// Returns the maximum frame size that the server advertises.
-fn frame_bytes_max(node: &Node) -> u32 {
+fn frame_bytes_max(node: &Measured) -> u32 {
     let hello = Hello { version_min: VERSION, version_max: VERSION, ..Hello::default() };
     let (welcome, _): (Welcome, _) = Client::connect_raw(&node.address()).get(Kind::Hello, &hello);
     assert!(welcome.frame_bytes_max >= 4 << 20, "a batch of the default maximum size fits");
@@ -42,7 +43,7 @@ fn frame_bytes_max(node: &Node) -> u32 {
 /// does not handle markers.
 #[test]
 fn transactions_cannot_be_ended_in_internal_topics() {
-    let mut node = Node::start();
+    let mut node = Measured::start();
     let ours: Vec<TopicPartitions> = ["__consumer_offsets", "__meta"]
         .map(|topic| TopicPartitions { topic: topic.into(), partitions: vec![0] })
         .into();
@@ -60,7 +61,7 @@ fn transactions_cannot_be_ended_in_internal_topics() {
         .failure();
     assert_eq!(refused.code(), Code::BadRequest, "a client: {refused:?}");
     for core in 0..2 {
-        let mut client = Client::connect_raw(&node.core(core));
+        let mut client = Client::connect_raw(&node.core_address(core));
         let hello =
             Hello { version_min: VERSION, version_max: VERSION, from_node: 7, ..Hello::default() };
         let (_, _): (Welcome, _) = client.get(Kind::Hello, &hello);
@@ -75,7 +76,7 @@ fn transactions_cannot_be_ended_in_internal_topics() {
 /// Over a thousand connections send partial headers, small frames or large frames, and then stall.
 #[test]
 fn stalled_partial_frames_use_bounded_memory() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     let mut heads = Swarm::connect(&node, 300);
@@ -99,7 +100,7 @@ fn stalled_partial_frames_use_bounded_memory() {
 
 #[test]
 fn a_frame_of_two_gibibytes_is_refused_by_its_length() {
-    let node = Node::start();
+    let node = Measured::start();
     let mut honest = Honest::new(&node);
     let limit = frame_bytes_max(&node);
     for claimed in [1_u32 << 31, u32::MAX, limit + 1] {
@@ -127,7 +128,7 @@ fn a_frame_of_two_gibibytes_is_refused_by_its_length() {
 
 #[test]
 fn invalid_frames_are_rejected() {
-    let node = Node::start();
+    let node = Measured::start();
     let mut honest = Honest::new(&node);
     let http = b"GET / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: somebody\r\n\r\n".to_vec();
     let tls = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[0x5a; 500]].concat();
@@ -179,7 +180,7 @@ fn invalid_frames_are_rejected() {
 
 #[test]
 fn unsupported_versions_and_protocol_violations_get_clear_errors() {
-    let node = Node::start();
+    let node = Measured::start();
     for (version_min, version_max) in [(0, 0), (VERSION + 1, VERSION + 9), (u32::MAX, u32::MAX)] {
         let mut client = Client::connect_raw(&node.address());
         let failure = client
@@ -239,7 +240,7 @@ fn unsupported_versions_and_protocol_violations_get_clear_errors() {
 /// at a time.
 #[test]
 fn flood_of_tiny_frames_uses_bounded_memory() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     let ping = frame(Kind::Ping, &Ping {}, &[]);
@@ -267,7 +268,7 @@ fn flood_of_tiny_frames_uses_bounded_memory() {
 /// A small batch that arrives in a large read must not pin the whole receive buffer.
 #[test]
 fn small_batch_does_not_pin_its_receive_buffer() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     let mut client = Client::connect(&node.address());
@@ -277,9 +278,9 @@ fn small_batch_does_not_pin_its_receive_buffer() {
     let mixed = [&produce("kept", 0, &[batch(&[7; 5_000])])[..], &ping.repeat(10_000)[..]].concat();
     let mixed = Bytes::from(mixed.repeat(20));
     swarm.set_output(|_| mixed.clone());
-    eventually("all is sent", || {
+    until("all is sent", || {
         swarm.push(Duration::from_millis(20));
-        swarm.read_some(1 << 20) == 0
+        holds(swarm.read_some(1 << 20) == 0, "more arrives")
     });
     honest.round(&node);
     node.check_memory();

@@ -2,9 +2,10 @@
 //! them back.
 
 use crate::bounded::{
-    node::{CORES, Node},
+    node::Measured,
     wire::{Client, Response, batch},
 };
+use crate::harness::node::CORES;
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, records, split};
 use millpond_wire::messages::{
@@ -13,7 +14,7 @@ use millpond_wire::messages::{
 use std::time::{Duration, Instant};
 
 /// Latency limit for a small request of the honest client while abusive clients load the machine.
-pub(crate) const SERVED_WITHIN: Duration = Duration::from_secs(10);
+const SERVED_WITHIN: Duration = Duration::from_secs(10);
 /// Write and read cycles per round.
 const TIMES: usize = 10;
 
@@ -25,7 +26,7 @@ pub(crate) struct Honest {
 
 impl Honest {
     /// Connects, and makes the topic `honest`.
-    pub(crate) fn new(node: &Node) -> Self {
+    pub(crate) fn new(node: &Measured) -> Self {
         let mut first = Client::connect(&node.address());
         first.create("honest", 2);
         first.create("honest-large", 1);
@@ -33,21 +34,21 @@ impl Honest {
     }
 
     /// Connects to the existing topic, which must contain the records in `written`.
-    fn connect(node: &Node, written: Vec<Vec<u8>>) -> Self {
+    fn connect(node: &Measured, written: Vec<Vec<u8>>) -> Self {
         Self {
-            clients: (0..CORES).map(|core| Client::connect(&node.core(core))).collect(),
+            clients: (0..CORES).map(|core| Client::connect(&node.core_address(core))).collect(),
             written,
         }
     }
 
     /// Replaces all connections with new ones.
-    pub(crate) fn reconnect(&mut self, node: &Node) {
+    pub(crate) fn reconnect(&mut self, node: &Measured) {
         *self = Self::connect(node, std::mem::take(&mut self.written));
     }
 
     /// Writes and reads through every core, in a partition of each core; panics if anything fails
     /// or takes too long. New connections are served too.
-    pub(crate) fn round(&mut self, node: &Node) {
+    pub(crate) fn round(&mut self, node: &Measured) {
         let began = Instant::now();
         let mut worst = Duration::ZERO;
         for turn in 0..TIMES {

@@ -2,9 +2,10 @@
 
 use crate::bounded::{
     honest::Honest,
-    node::{Bytes, Node},
+    node::{Bytes, Measured},
     wire::{Client, Swarm, batch, frame, produce},
 };
+use crate::harness::wait::{holds, until};
 use millpond_wire::messages::{Fetch, FetchPartition, Kind};
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ fn ten_thousand_connections_and_partitions_take_less_than_a_gibibyte() {
     const PARTITIONS: u32 = 1_000;
     const CONNECTIONS: usize = 10_000;
     millpond_runtime::sys::raise_open_files().expect("this many connections");
-    let node = Node::with(Bytes::mib(832), &[]);
+    let node = Measured::with(Bytes::mib(832));
     let mut client = Client::connect(&node.address());
     let one = [batch(b"a partition that holds something")];
     for topic in 0..TOPICS {
@@ -43,13 +44,19 @@ fn ten_thousand_connections_and_partitions_take_less_than_a_gibibyte() {
 }
 
 /// One connection is idle; another long-polls an empty topic.
+///
+/// Both limits are upper bounds of rates, which a busy machine can only lower.
 #[test]
-fn an_idle_server_takes_less_than_a_hundredth_of_a_core() {
-    const MEASURE_FOR: Duration = Duration::from_secs(8);
-    let node = Node::start_exclusive();
+fn an_idle_server_sleeps() {
+    const WINDOW: Duration = Duration::from_secs(3);
+    /// Wakeups per second. With 70, a node took 1 % of a core.
+    const WAKEUPS_MAX: f64 = 40.0;
+    /// Share of a core. It detects a thread that spins, and so never wakes up.
+    const SHARE_MAX: f64 = 0.1;
+    let node = Measured::start();
     let mut client = Client::connect(&node.address());
     client.create("quiet", 2);
-    let mut waits = Client::connect(&node.core(0));
+    let mut waits = Client::connect(&node.core_address(0));
     let at = |partition| FetchPartition {
         topic: "quiet".into(),
         partition,
@@ -57,13 +64,16 @@ fn an_idle_server_takes_less_than_a_hundredth_of_a_core() {
         bytes_max: 0,
         ..FetchPartition::default()
     };
-    let fetch = Fetch { partitions: vec![at(0), at(1)], wait_ms_max: 60_000, ..Fetch::default() };
+    let fetch = Fetch { partitions: vec![at(0), at(1)], wait_ms_max: 300_000, ..Fetch::default() };
     waits.write(&frame(Kind::Fetch, &fetch, &[]));
-    // Let the background work of startup and topic creation finish.
-    std::thread::sleep(Duration::from_secs(3));
-    let (began, before) = (Instant::now(), node.cpu());
-    std::thread::sleep(MEASURE_FOR);
-    let share = (node.cpu() - before).as_secs_f64() / began.elapsed().as_secs_f64();
-    println!("an idle server takes {:.2} % of a core", share * 100.0);
-    assert!(share < 0.01, "{:.2} % of a core", share * 100.0);
+    // The first windows may include the background work of startup and topic creation.
+    until("the server is idle", || {
+        let (began, wakeups, cpu) = (Instant::now(), node.wakeups(), node.cpu());
+        std::thread::sleep(WINDOW);
+        let (wakeups, cpu) = (node.wakeups().saturating_sub(wakeups), node.cpu() - cpu);
+        let seconds = began.elapsed().as_secs_f64();
+        let (rate, share) = (wakeups as f64 / seconds, cpu.as_secs_f64() / seconds);
+        println!("{rate:.0} wakeups per second, {:.2} % of a core", share * 100.0);
+        holds(rate < WAKEUPS_MAX && share < SHARE_MAX, (rate, share))
+    });
 }

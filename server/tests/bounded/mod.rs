@@ -7,7 +7,7 @@
 //! honest client writes and reads, and then checks the peak RSS. The bound is exactly the budget
 //! plus the baseline measured after startup (binary, rings, thread stacks).
 //!
-//! - [`node`]: the server process
+//! - [`node`]: the node and its measurements
 //! - [`wire`]: raw clients, single and in bulk
 //! - [`honest`]: the client that must be served
 //! - other modules: one per kind of abuse
@@ -18,7 +18,7 @@ mod frames;
 mod honest;
 mod idle;
 mod kafka;
-pub(crate) mod node;
+mod node;
 mod open_files;
 mod slow;
 mod waits;

@@ -1,27 +1,15 @@
-//! A `millpond serve` process with memory and CPU monitoring.
+//! A node with a memory budget, and measurements of its process.
 
-use crate::ports::free_ports;
+use crate::harness::Node;
 use std::{
-    fmt,
-    fs::{self, File},
-    io::{BufRead, BufReader},
-    path::PathBuf,
-    process::{Child, Command, Stdio},
-    sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, mpsc},
-    time::{Duration, Instant},
+    fmt, fs,
+    ops::{Deref, DerefMut},
+    path::{Path, PathBuf},
+    time::Duration,
 };
 
-pub(crate) const CORES: u16 = 2;
 /// Smallest memory budget that a two-core server accepts.
 pub(crate) const MEMORY: Bytes = Bytes::mib(128);
-/// Timeout for operations whose duration depends mainly on the machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Lines of the server's log that are shown when a test fails.
-const LOG_LINES: usize = 60;
-
-/// Lock that tests hold exclusively while they measure CPU time.
-static MACHINE: RwLock<()> = RwLock::new(());
 
 /// A number of bytes, shown in MiB.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,170 +27,57 @@ impl fmt::Display for Bytes {
     }
 }
 
-enum MachineGuard {
-    Shared { _held: RwLockReadGuard<'static, ()> },
-    Exclusive { _held: RwLockWriteGuard<'static, ()> },
-}
-
-/// A server process. Dropping it kills the process and removes its data.
-pub(crate) struct Node {
-    child: Option<Child>,
-    data: tempfile::TempDir,
-    port: u16,
+/// A node whose use of memory and CPU is measured.
+pub(crate) struct Measured {
+    node: Node,
     memory: Bytes,
-    extra_args: Vec<String>,
     /// RSS right after startup.
     base: Bytes,
-    _guard: MachineGuard,
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = self.log();
-            let last: Vec<&str> = log.lines().rev().take(LOG_LINES).collect();
-            eprintln!("the end of the server's log:");
-            last.iter().rev().for_each(|line| eprintln!("{line}"));
-        }
-        self.kill();
-    }
-}
-
-impl Node {
-    /// Starts a server with the smallest memory budget.
+impl Measured {
+    /// Starts a node with the smallest memory budget.
     pub(crate) fn start() -> Self {
-        Self::with(MEMORY, &[])
+        Self::with(MEMORY)
     }
 
-    /// Starts a server with the given budget and extra arguments.
-    pub(crate) fn with(memory: Bytes, extra_args: &[&str]) -> Self {
-        // Ignore poisoning, so that one failed test does not fail the others.
-        let held = MACHINE.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-        Self::begin(memory, extra_args, MachineGuard::Shared { _held: held })
+    /// Starts a node with the given budget.
+    pub(crate) fn with(memory: Bytes) -> Self {
+        let mut measured = Self { node: Node::new(), memory, base: Bytes(0) };
+        measured.node.memory = memory.0.to_string();
+        measured.serve();
+        measured
     }
 
-    /// Like `start`, but excludes all other tests of this target.
-    pub(crate) fn start_exclusive() -> Self {
-        let held = MACHINE.write().unwrap_or_else(std::sync::PoisonError::into_inner);
-        Self::begin(MEMORY, &[], MachineGuard::Exclusive { _held: held })
-    }
-
-    fn begin(memory: Bytes, extra_args: &[&str], guard: MachineGuard) -> Self {
-        // Use a real disk: in-memory file systems do not support O_DIRECT.
-        let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
-        let extra_args = extra_args.iter().map(|&option| option.to_owned()).collect();
-        let mut node = Self {
-            child: None,
-            data,
-            port: free_ports(CORES + 1),
-            memory,
-            extra_args,
-            base: Bytes(0),
-            _guard: guard,
-        };
-        node.serve();
-        node
-    }
-
-    /// Starts the process with the same data directory and ports.
+    /// Starts the process again, and measures its RSS.
     pub(crate) fn serve(&mut self) {
-        let log =
-            File::options().create(true).append(true).open(self.log_path()).expect("a log file");
-        let mut child = Command::new(env!("CARGO_BIN_EXE_millpond"))
-            .args([
-                "serve",
-                "--http",
-                "off",
-                "--no-pin",
-                "--json",
-                "--memory",
-                &self.memory.0.to_string(),
-            ])
-            .args(["--cores", &CORES.to_string(), "--listen", &self.address()])
-            .args(&self.extra_args)
-            .arg("--data")
-            .arg(self.data.path().join("data"))
-            .stdout(Stdio::piped())
-            .stderr(log)
-            .spawn()
-            .expect("the program was built");
-        let stdout = child.stdout.take().expect("piped");
-        self.child = Some(child);
-        let (sender, receiver) = mpsc::channel();
-        std::thread::spawn(move || {
-            let mut line = String::new();
-            // After a read error, the assertion below fails.
-            let _ = BufReader::new(stdout).read_line(&mut line);
-            let _ = sender.send(line);
-        });
-        let line = receiver.recv_timeout(TIMEOUT).unwrap_or_else(|_| "timed out".into());
-        assert!(line.contains("listen"), "server failed to start: {line}\n{}", self.log());
+        self.node.serve();
         self.base = self.resident();
     }
 
-    /// Kills the process to simulate a crash.
-    pub(crate) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().expect("it is ours");
-            child.wait().expect("it was started");
-        }
+    fn proc(&self, file: &str) -> PathBuf {
+        format!("/proc/{}/{file}", self.pid()).into()
     }
 
-    /// Sets the extra arguments for later starts.
-    pub(crate) fn set_options(&mut self, extra_args: &[&str]) {
-        self.extra_args = extra_args.iter().map(|&option| option.to_owned()).collect();
+    /// Returns a memory field of the process, which a dead process does not have.
+    fn memory_field(&self, field: &str) -> Bytes {
+        Bytes(status_field(&self.proc(""), field).expect("the server is alive") << 10)
     }
 
-    /// Returns the address shared by all cores.
-    pub(crate) fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
-    }
-
-    /// Returns the address of one core.
-    pub(crate) fn core(&self, core: u16) -> String {
-        format!("127.0.0.1:{}", self.port + 1 + core)
-    }
-
-    pub(crate) fn data(&self) -> PathBuf {
-        self.data.path().into()
-    }
-
-    fn log_path(&self) -> PathBuf {
-        self.data.path().join("log")
-    }
-
-    /// Returns the server's log.
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.log_path()).unwrap_or_default()
-    }
-
-    fn proc(&self, file: &str) -> String {
-        let pid = self.child.as_ref().expect("it runs").id();
-        let path = format!("/proc/{pid}/{file}");
-        fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}\n{}", self.log()))
-    }
-
-    fn status(&self, field: &str) -> Bytes {
-        let status = self.proc("status");
-        let line = status.lines().find_map(|line| line.strip_prefix(field));
-        let kib = line.and_then(|rest| {
-            rest.trim_start_matches(':').trim().strip_suffix("kB")?.trim().parse::<u64>().ok()
-        });
-        // The status of a dead process has no memory fields.
-        Bytes(
-            kib.unwrap_or_else(|| panic!("no {field} of the server: has it died?\n{}", self.log()))
-                * 1024,
-        )
+    /// Returns how often the current threads have gone to sleep.
+    pub(crate) fn wakeups(&self) -> u64 {
+        let threads = fs::read_dir(self.proc("task")).expect("the server is alive").flatten();
+        threads.filter_map(|thread| status_field(&thread.path(), "voluntary_ctxt_switches:")).sum()
     }
 
     /// Returns the current RSS.
     pub(crate) fn resident(&self) -> Bytes {
-        self.status("VmRSS")
+        self.memory_field("VmRSS:")
     }
 
     /// Returns the peak RSS.
     pub(crate) fn peak(&self) -> Bytes {
-        self.status("VmHWM")
+        self.memory_field("VmHWM:")
     }
 
     /// Returns the RSS right after startup.
@@ -217,7 +92,7 @@ impl Node {
 
     /// Returns the CPU time used, user plus system.
     pub(crate) fn cpu(&self) -> Duration {
-        let stat = self.proc("stat");
+        let stat = fs::read_to_string(self.proc("stat")).expect("the server is alive");
         // Skip the name, which may contain any character. The state is field 3; the times are
         // fields 14 and 15.
         let rest = stat.rsplit_once(')').expect("a name in parentheses").1;
@@ -244,11 +119,28 @@ impl Node {
     }
 }
 
-/// Polls until `done` returns true. Panics on timeout.
-pub(crate) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let until = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < until, "{what}: timed out");
-        std::thread::sleep(Duration::from_millis(10));
+/// Returns the number in a field of the `status` file of a process or thread.
+fn status_field(dir: &Path, field: &str) -> Option<u64> {
+    let status = fs::read_to_string(dir.join("status")).ok()?;
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix(field))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
+}
+
+impl Deref for Measured {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl DerefMut for Measured {
+    fn deref_mut(&mut self) -> &mut Node {
+        &mut self.node
     }
 }

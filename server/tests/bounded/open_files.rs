@@ -1,11 +1,11 @@
 //! Idle connections neither lock out clients nor take the file descriptors that storage needs.
 
 use crate::{
-    bounded::{
-        node::eventually,
-        wire::{Client, Response, batch, hello},
+    bounded::wire::{Client, Response, batch, hello},
+    harness::{
+        Node,
+        wait::{holds, until},
     },
-    node::Node,
 };
 use std::{fs, path::Path};
 
@@ -21,28 +21,29 @@ fn count_segments(path: &Path) -> usize {
 #[test]
 fn more_idle_connections_than_open_files_do_not_stop_a_producer() {
     millpond_runtime::sys::raise_open_files().expect("this many connections");
-    let mut node = Node::new(None, None);
-    node.open_files_max = Some(OPEN_FILES_MAX);
-    node.serve();
+    let node = Node::start_with(|node| node.open_files_max = Some(OPEN_FILES_MAX));
     let segments = count_segments(&node.data());
     let _idle: Vec<_> =
         (0..2 * OPEN_FILES_MAX).map(|_| Client::connect_raw(&node.address())).collect();
 
     // A connection is refused, with the advice to retry, while many evicted ones are closing.
     let mut client = Client::connect_raw(&node.address());
-    eventually("a client is admitted", || {
+    until("a client is admitted", || {
         client = Client::connect_raw(&node.address());
         client.write(&hello());
-        matches!(client.read_response(), Response::Reply(_))
+        let response = client.read_response();
+        holds(matches!(response, Response::Reply(_)), response)
     });
-    let log = || fs::read_to_string(node.log()).expect("a log");
-    assert!(!log().contains("handshake timed out"), "admitted only after the idle ones expired");
+    assert!(
+        !node.log().contains("handshake timed out"),
+        "admitted only after the idle ones expired"
+    );
 
     client.create("t", 1);
     let batches = [batch(&vec![7; 500_000])];
-    eventually("a segment is written", || {
+    until("a segment is written", || {
         assert_eq!(client.produce("t", 0, &batches).results[0].failure, None);
-        count_segments(&node.data()) > segments
+        holds(count_segments(&node.data()) > segments, segments)
     });
-    assert!(!log().contains("could not be accepted"), "{}", log());
+    assert!(!node.log().contains("could not be accepted"), "{}", node.log());
 }

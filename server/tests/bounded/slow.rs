@@ -2,7 +2,7 @@
 
 use crate::bounded::{
     honest::Honest,
-    node::{MEMORY, Node},
+    node::{MEMORY, Measured},
     wire::{Client, Swarm, fill, frame},
 };
 use bytes::Bytes;
@@ -32,7 +32,7 @@ const STORED: usize = 2 * MEMORY.0 as usize;
 
 #[test]
 fn a_client_that_never_reads() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, STORED);
     let mut honest = Honest::new(&node);
     let mut swarm = Swarm::connect(&node, 200);
@@ -45,7 +45,7 @@ fn a_client_that_never_reads() {
 /// The consumers keep reading small amounts, so none of them counts as stalled.
 #[test]
 fn slow_consumers() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, STORED);
     let mut honest = Honest::new(&node);
     let mut swarm = Swarm::connect(&node, 100);
@@ -70,13 +70,13 @@ fn slow_consumers() {
 /// A slow but steady consumer eventually receives all records in order.
 #[test]
 fn a_steady_slow_consumer_gets_all() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize / 2);
     let mut honest = Honest::new(&node);
     let mut swarm = Swarm::connect(&node, 100);
     swarm.set_output(|n| Bytes::from(fetch(n).repeat(1_000)));
     swarm.push(SEND_TIMEOUT);
-    let mut client = Client::connect(&node.core(0));
+    let mut client = Client::connect(&node.core_address(0));
     let mut next = 0;
     let end = loop {
         let at = FetchPartition {
@@ -109,7 +109,7 @@ fn a_steady_slow_consumer_gets_all() {
 /// Memory is also bounded for responses other than fetches.
 #[test]
 fn unread_metadata_responses_use_bounded_memory() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut client = Client::connect(&node.address());
     for topic in 0..20 {

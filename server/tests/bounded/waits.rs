@@ -2,7 +2,7 @@
 
 use crate::bounded::{
     honest::Honest,
-    node::{MEMORY, Node},
+    node::{MEMORY, Measured},
     wire::{Client, Swarm, fill, frame},
 };
 use bytes::Bytes;
@@ -34,7 +34,7 @@ fn long_poll(partitions: u32) -> Bytes {
 
 #[test]
 fn long_polls_by_the_thousand() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     Client::connect(&node.address()).create("quiet", 2_000);
@@ -49,7 +49,7 @@ fn long_polls_by_the_thousand() {
 
 #[test]
 fn group_calls_by_the_thousand() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     Client::connect(&node.address()).create("grouped", 100);
@@ -98,7 +98,7 @@ fn group_calls_by_the_thousand() {
 #[test]
 fn a_message_of_millions_of_parts_is_refused() {
     const PARTS: usize = 500_000;
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     let list = |message: &dyn Fn() -> Bytes| message();

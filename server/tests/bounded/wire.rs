@@ -1,7 +1,13 @@
 //! Raw clients of the native protocol: a blocking client, and a swarm of connections driven by one
 //! thread.
 
-use crate::bounded::node::{Node, TIMEOUT, eventually};
+use crate::{
+    bounded::node::Measured,
+    harness::{
+        node::CORES,
+        wait::{TIMEOUT, holds, until},
+    },
+};
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_wire::{
@@ -189,7 +195,7 @@ impl Client {
 }
 
 /// Fills the server's caches by producing about `bytes` across the partitions of the topic `full`.
-pub(crate) fn fill(node: &Node, bytes: usize) {
+pub(crate) fn fill(node: &Measured, bytes: usize) {
     const BATCH_BYTES: usize = 60_000;
     let mut client = Client::connect(&node.address());
     client.create("full", 2);
@@ -223,7 +229,7 @@ const STUCK_AFTER: Duration = Duration::from_millis(700);
 impl Swarm {
     /// Opens `count` connections across all cores and completes their handshakes. Later responses
     /// are left unread.
-    pub(crate) fn connect(node: &Node, count: usize) -> Self {
+    pub(crate) fn connect(node: &Measured, count: usize) -> Self {
         let mut swarm = Self::connect_raw(node, count);
         let handshake = hello();
         for member in &mut swarm.members {
@@ -242,12 +248,10 @@ impl Swarm {
     }
 
     /// Like `connect`, but without handshakes.
-    pub(crate) fn connect_raw(node: &Node, count: usize) -> Self {
+    pub(crate) fn connect_raw(node: &Measured, count: usize) -> Self {
         let one = |n: usize| {
-            let stream = TcpStream::connect(
-                node.core((n % usize::from(crate::bounded::node::CORES)) as u16),
-            )
-            .expect("it listens");
+            let stream = TcpStream::connect(node.core_address((n % usize::from(CORES)) as u16))
+                .expect("it listens");
             stream.set_nodelay(true).expect("a socket");
             Member { stream, out: Bytes::new(), closed: false }
         };
@@ -309,9 +313,9 @@ impl Swarm {
 
     /// Waits until the server has closed all of them.
     pub(crate) fn wait_until_closed(&mut self) {
-        eventually("the server closes them", || {
+        until("the server closes them", || {
             self.read_some(64 << 10);
-            self.members.iter().all(|m| m.closed)
+            holds(self.members.iter().all(|m| m.closed), self.alive())
         });
     }
 

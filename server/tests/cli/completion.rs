@@ -1,10 +1,10 @@
 //! Completion of names in a real bash.
 
-use super::{
+use super::served::at;
+use crate::harness::{
+    Node,
     command::{CommandOutput, isolated, millpond},
-    served::at,
 };
-use crate::node::Node;
 use std::{net::TcpListener, path::Path};
 
 /// Calls the completion function as bash does, and prints the candidates.

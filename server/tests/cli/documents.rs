@@ -1,7 +1,7 @@
 //! `millpond import` and `millpond export` against a real server.
 
 use super::served::at;
-use crate::node::Node;
+use crate::harness::Node;
 use serde_json::{Value, json};
 use std::fs;
 

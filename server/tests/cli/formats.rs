@@ -1,7 +1,7 @@
 //! `--output-format`.
 
 use super::served::at;
-use crate::node::Node;
+use crate::harness::Node;
 
 #[test]
 fn results_are_printed_as_table_json_or_template() {

@@ -1,7 +1,6 @@
 //! End-to-end tests of the `millpond` command: help, usage errors, exit codes, pipes, and every
 //! command against a real server.
 
-mod command;
 mod completion;
 mod documents;
 mod formats;

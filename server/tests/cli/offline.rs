@@ -1,6 +1,6 @@
 //! CLI tests that need no server.
 
-use super::command::{millpond, run};
+use crate::harness::command::{millpond, run};
 use std::{fs, path::Path, process::Stdio};
 
 /// The paths of all commands below one, as its help lists them.

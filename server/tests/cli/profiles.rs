@@ -1,7 +1,7 @@
 //! `millpond profile` and `--profile`.
 
-use super::command::{CommandOutput, millpond};
-use crate::node::Node;
+use crate::harness::Node;
+use crate::harness::command::{CommandOutput, millpond};
 use std::{fs, os::unix::fs::PermissionsExt};
 
 #[test]

@@ -1,13 +1,15 @@
 //! Every command against a real server.
 
-use super::command::{CommandOutput, millpond, run, run_with};
-use crate::node::Node;
+use crate::harness::command::{CommandOutput, millpond, run, run_with};
+use crate::harness::{
+    Node,
+    server::{Server, signal},
+};
 use serde_json::{Value, json};
 use std::{
     fs,
     io::{BufRead, BufReader},
     process::Stdio,
-    time::{Duration, Instant},
 };
 
 /// Runs commands against one server.
@@ -103,11 +105,7 @@ fn consume_follows_new_records() {
     at.run_with(&["produce", "live"], "after\n").ok();
     assert_eq!(lines.next().as_deref(), Some("after"));
     // As Ctrl-C does.
-    let killed = std::process::Command::new("kill")
-        .args(["-INT", &child.id().to_string()])
-        .status()
-        .expect("kill is there");
-    assert!(killed.success());
+    signal(&child, "INT");
     assert_eq!(lines.next(), None);
     let output = child.wait_with_output().expect("it ends");
     assert_eq!(
@@ -426,35 +424,13 @@ fn second_server_cannot_bind_a_port_in_use() {
     let address = node.address();
     let (host, port) = address.rsplit_once(':').expect("an address");
     let port: u16 = port.parse().expect("a port");
-    let dir = tempfile::tempdir().expect("a directory");
     for taken in [port, port + 1, port - 1] {
-        let (listen, data) =
-            (format!("{host}:{taken}"), dir.path().join(taken.to_string()).display().to_string());
-        let mut command = millpond(&[
-            "serve", "--no-pin", "--cores", "1", "--http", "off", "--listen", &listen, "--data",
-            &data,
-        ]);
-        let mut other = command
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the binary was built for this test");
-        let end = Instant::now() + Duration::from_secs(20);
-        while other.try_wait().expect("a child of ours").is_none() {
-            if Instant::now() > end {
-                other.kill().expect("a child of ours");
-                panic!("it serves on {listen}, and so does the one at {address}");
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        let result = other.wait_with_output().expect("it has ended");
-        let stderr = String::from_utf8_lossy(&result.stderr);
-        assert!(
-            !result.status.success()
-                && stderr.contains("cannot listen")
-                && stderr.contains("--listen"),
-            "{listen}: {stderr}"
-        );
+        let mut other = Server::new();
+        let mut command = millpond(&["serve", "--no-pin", "--cores=1", "--http=off"]);
+        command.args(["--listen", &format!("{host}:{taken}")]).current_dir(other.dir());
+        other.spawn(&mut command);
+        assert!(!other.wait_for_exit().success());
+        assert!(other.log().contains("cannot listen") && other.log().contains("--listen"));
     }
 }
 
@@ -465,10 +441,10 @@ fn full_disk_is_reported_at_once() {
     at(&node).run(&["topic", "create", "t"]).ok();
     assert!(at(&node).run(&["cluster", "health"]).ok().out.starts_with("healthy: 1 node(s)"));
     node.kill();
-    node.extra_args = vec!["--disk-reserve".into(), "1000TiB".into()];
+    node.args = vec!["--disk-reserve".into(), "1000TiB".into()];
     node.serve();
-    let began = Instant::now();
-    let health = at(&node).run(&["cluster", "health", "--wait", "60s"]);
+    // A command that waited for a change would outlast the time limit of the test.
+    let health = at(&node).run(&["cluster", "health", "--wait", "24h"]);
     assert!(
         health.code == 1
             && health.err.contains("the disk of node 1 is full, and it refuses writes"),
@@ -484,7 +460,7 @@ fn full_disk_is_reported_at_once() {
     assert!(refused.code == 1 && refused.err.contains("is full:"), "{refused:?}");
     let created = at(&node).run(&["topic", "create", "u"]);
     assert!(created.code == 1 && created.err.contains("is full:"), "{created:?}");
-    assert!(began.elapsed() < Duration::from_secs(10), "it took {:?}", began.elapsed());
+    assert!(!(refused.err + &created.err).contains("timed out"), "the commands retried");
 }
 
 #[test]

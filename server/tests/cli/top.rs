@@ -1,7 +1,10 @@
 //! `millpond top`.
 
-use super::{command::isolated, served::at};
-use crate::node::Node;
+use super::served::at;
+use crate::harness::{
+    Node,
+    command::{MILLPOND, isolated},
+};
 use std::{
     io::{BufRead, BufReader, Read, Write},
     process::Stdio,
@@ -20,8 +23,7 @@ fn top_prints_one_frame_without_a_terminal() {
 #[test]
 fn top_quits_on_a_key_and_restores_the_terminal() {
     let node = Node::start();
-    let program = env!("CARGO_BIN_EXE_millpond");
-    let line = format!("stty -g && '{program}' top -s {} && echo && stty -g", node.address());
+    let line = format!("stty -g && '{MILLPOND}' top -s {} && echo && stty -g", node.address());
     for key in [b"q", b"\x03"] {
         // `script` runs the line in a pseudo-terminal.
         let mut script = isolated("timeout", &["60", "script", "-qec", &line, "/dev/null"]);

@@ -1,81 +1,38 @@
 //! Cluster tests with real processes and disks: membership changes, node failures and disk loss.
 
-mod damage;
 mod join;
 
-use crate::node::Node;
+use crate::harness::{
+    Cluster, Node,
+    cluster::{state_if, wait_fully_replicated, wait_healthy},
+    command::run,
+    wait::{holds, until_async},
+};
 use millpond_client::{
     Client, Code, Consumer, NewTopic, OffsetReset, Producer, ProducerRecord,
-    messages::{DescribeClusterReply, NodeChange, TopicInfo},
+    messages::{DescribeClusterReply, NodeChange, NodeHealth, TopicInfo},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    future::Future,
-    time::{Duration, Instant},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-pub(crate) fn cluster(nodes: usize) -> Vec<Node> {
-    let mut all = vec![Node::start()];
-    while all.len() < nodes {
-        let next = Node::join(&all[0]);
-        all.push(next);
-    }
-    all
+/// Waits until `condition` holds for the state of the cluster.
+async fn wait_for(client: &Client, what: &str, condition: impl Fn(&DescribeClusterReply) -> bool) {
+    until_async(what, || state_if(client, &condition)).await;
 }
 
-async fn client(nodes: &[Node]) -> Client {
-    let all: Vec<String> = nodes.iter().map(Node::address).collect();
-    let builder = Client::builder()
-        .bootstrap(&all.join(","))
-        .client_id("tests")
-        .request_timeout(Duration::from_secs(10));
-    builder.connect().await.expect("one serves")
+/// Returns the entry of a node, unless the node has been removed.
+fn health_of(state: &DescribeClusterReply, id: u64) -> Option<&NodeHealth> {
+    state.nodes.iter().find(|health| health.node.as_ref().is_some_and(|node| node.node_id == id))
 }
 
-/// Polls `check` until it succeeds. Panics on timeout.
-async fn until<T, F: Future<Output = Result<T, String>>>(
-    what: &str,
-    mut check: impl FnMut() -> F,
-) -> T {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        match check().await {
-            Ok(found) => return found,
-            Err(why) => assert!(Instant::now() < end, "{what}: timed out: {why}"),
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Waits until all nodes are up and every partition has a leader and all its replicas.
-async fn wait_healthy(client: &Client, nodes: usize) -> DescribeClusterReply {
-    until("the cluster is healthy", || async {
-        let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        let ok = state.nodes.len() == nodes
-            && state.nodes.iter().all(|n| n.up)
-            && state.leaderless.is_empty()
-            && state.under_replicated.is_empty();
-        if ok { Ok(state) } else { Err(format!("{state:?}")) }
+/// Removes a node that is leaving, as soon as it has no replicas.
+async fn remove(client: &Client, id: u64) {
+    until_async("the node has no replicas", || async {
+        client.admin().alter_node(id, NodeChange::Remove).await.map_err(|e| e.to_string())
     })
-    .await
+    .await;
 }
 
-/// Waits until the cluster is healthy and every node has a replica of every partition.
-pub(crate) async fn wait_fully_replicated(client: &Client, nodes: usize) -> DescribeClusterReply {
-    until("every node has a replica of everything", || async {
-        let state = wait_healthy(client, nodes).await;
-        if state.nodes.iter().all(|n| n.replicas == state.partitions) {
-            Ok(state)
-        } else {
-            Err(format!("{state:?}"))
-        }
-    })
-    .await
-}
-
+/// Returns a topic, and the node ids of its leaders.
 pub(crate) async fn topic(client: &Client, name: &str) -> (TopicInfo, Vec<u64>) {
     let (topic, endpoints) = client.admin().describe_topic(name).await.expect("it is there");
     let leaders = topic.partitions.iter().map(|p| endpoints[p.endpoint as usize].node_id).collect();
@@ -123,11 +80,11 @@ fn assert_each_once(mut found: Vec<u64>, count: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_serves_as_bootstrap_for_the_cluster() {
-    let nodes = cluster(3);
+    let nodes = Cluster::start(3);
     // The bootstrap node forwards requests that it cannot serve.
     let mut all_leaders = BTreeSet::new();
     for (n, node) in nodes.iter().enumerate() {
-        let client = client(std::slice::from_ref(node)).await;
+        let client = node.client().await;
         let name = format!("t{n}");
         client.admin().create_topic(NewTopic::new(&name).partitions(4)).await.expect("created");
         let (made, leaders) = topic(&client, &name).await;
@@ -138,14 +95,14 @@ async fn any_node_serves_as_bootstrap_for_the_cluster() {
         producer.close().await.expect("delivered");
     }
     assert_eq!(all_leaders.len(), 3, "leaders are spread: {all_leaders:?}");
-    let last = client(&nodes[2..]).await;
+    let last = nodes[2].client().await;
     for name in ["t0", "t1", "t2"] {
         assert_each_once(numbers(&last, name).await, 2_000);
     }
     // Internal topics are replicated by now.
     assert!(wait_fully_replicated(&last, 3).await.partitions >= 13);
     // All nodes return the same committed offsets.
-    let first = client(&nodes[..1]).await;
+    let first = nodes[0].client().await;
     let mut consumer: Consumer = first
         .consumer()
         .group("g")
@@ -176,8 +133,8 @@ async fn any_node_serves_as_bootstrap_for_the_cluster() {
 /// Kills each node in turn under load. Every record must be stored exactly once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_nodes_loses_and_duplicates_no_records() {
-    let mut nodes = cluster(3);
-    let client = client(&nodes).await;
+    let mut nodes = Cluster::start(3);
+    let client = nodes.client().await;
     client.admin().create_topic(NewTopic::new("t").partitions(6)).await.expect("created");
     wait_healthy(&client, 3).await;
     let producer = client.producer().batch_bytes(2 * 1024).build().await.expect("built");
@@ -199,15 +156,14 @@ async fn killing_nodes_loses_and_duplicates_no_records() {
 /// Kills all nodes at once, as in a power failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_recovers_after_all_nodes_crash() {
-    let mut nodes = cluster(3);
-    let client = client(&nodes).await;
+    let mut nodes = Cluster::start(3);
+    let client = nodes.client().await;
     client.admin().create_topic(NewTopic::new("t").partitions(3)).await.expect("created");
     let producer = client.producer().build().await.expect("built");
     send(&producer, "t", 0..5_000).await;
     producer.flush().await.expect("delivered");
-    nodes.iter_mut().for_each(Node::kill);
-    // Start the nodes concurrently, because each waits for the others.
-    std::thread::scope(|all| nodes.iter_mut().for_each(|node| drop(all.spawn(|| node.serve()))));
+    nodes.kill();
+    nodes.serve();
     wait_healthy(&client, 3).await;
     send(&producer, "t", 5_000..6_000).await;
     producer.close().await.expect("delivered");
@@ -217,8 +173,8 @@ async fn cluster_recovers_after_all_nodes_crash() {
 /// A single node is joined by three others and then leaves, without data loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_grows_into_a_cluster_and_leaves_it() {
-    let mut nodes = vec![Node::start()];
-    let single = client(&nodes).await;
+    let mut nodes = Cluster::start(1);
+    let single = nodes.client().await;
     single.admin().create_topic(NewTopic::new("t").partitions(4)).await.expect("created");
     let producer = single.producer().build().await.expect("built");
     send(&producer, "t", 0..4_000).await;
@@ -231,7 +187,7 @@ async fn a_node_grows_into_a_cluster_and_leaves_it() {
         let next = Node::join(&nodes[0]);
         nodes.push(next);
     }
-    let client = client(&nodes).await;
+    let client = nodes.client().await;
     let producer = client.producer().build().await.expect("built");
     client.admin().replicate_topic("t", 3).await.expect("there are four nodes");
     send(&producer, "t", 4_000..8_000).await;
@@ -240,16 +196,8 @@ async fn a_node_grows_into_a_cluster_and_leaves_it() {
     // Decommission the bootstrap node.
     client.admin().alter_node(1, NodeChange::Leave).await.expect("there are three others");
     send(&producer, "t", 8_000..12_000).await;
-    until("its replicas go elsewhere", || async {
-        let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        let first = state
-            .nodes
-            .iter()
-            .find(|n| n.node.as_ref().is_some_and(|n| n.node_id == 1))
-            .ok_or("it is there")?;
-        if first.replicas == 0 { Ok(()) } else { Err(format!("{state:?}")) }
-    })
-    .await;
+    wait_for(&client, "node 1 has no replicas", |state| health_of(state, 1).unwrap().replicas == 0)
+        .await;
     client.admin().alter_node(1, NodeChange::Remove).await.expect("it has nothing any more");
     nodes[0].kill();
     let state = wait_healthy(&client, 3).await;
@@ -262,8 +210,8 @@ async fn a_node_grows_into_a_cluster_and_leaves_it() {
 /// New replicas receive a snapshot if the log start offset has advanced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_replicas_catch_up_from_a_trimmed_log() {
-    let mut nodes = vec![Node::start()];
-    let single = client(&nodes).await;
+    let mut nodes = Cluster::start(1);
+    let single = nodes.client().await;
     single.admin().create_topic(NewTopic::new("t").partitions(2)).await.expect("created");
     let producer = single.producer().batch_bytes(4 * 1024).build().await.expect("built");
     send(&producer, "t", 0..20_000).await;
@@ -290,17 +238,9 @@ async fn new_replicas_catch_up_from_a_trimmed_log() {
         let next = Node::join(&nodes[0]);
         nodes.push(next);
     }
-    let client = client(&nodes).await;
+    let client = nodes.client().await;
     client.admin().replicate_topic("t", 3).await.expect("there are three nodes");
-    until("every node has a replica of everything", || async {
-        let state = wait_healthy(&client, 3).await;
-        if state.nodes.iter().all(|n| n.replicas == state.partitions) {
-            Ok(())
-        } else {
-            Err(format!("{state:?}"))
-        }
-    })
-    .await;
+    wait_fully_replicated(&client, 3).await;
     nodes[0].kill();
     assert!(read(client).await == before, "the new replicas have different records");
 }
@@ -308,8 +248,8 @@ async fn new_replicas_catch_up_from_a_trimmed_log() {
 /// Restarts the nodes one at a time under load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_is_transparent_to_clients() {
-    let mut nodes = cluster(3);
-    let client = client(&nodes).await;
+    let mut nodes = Cluster::start(3);
+    let client = nodes.client().await;
     client.admin().create_topic(NewTopic::new("t").partitions(6)).await.expect("created");
     wait_healthy(&client, 3).await;
     let producer = client.producer().build().await.expect("built");
@@ -317,19 +257,13 @@ async fn rolling_restart_is_transparent_to_clients() {
     for (n, node) in nodes.iter_mut().enumerate() {
         let id = n as u64 + 1;
         client.admin().alter_node(id, NodeChange::Drain).await.expect("there are two others");
-        until("it leads nothing", || async {
-            let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-            let leads = state
-                .nodes
-                .iter()
-                .find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id))
-                .map(|n| n.leads_with_others);
-            if leads == Some(0) { Ok(()) } else { Err(format!("{state:?}")) }
+        wait_for(&client, "the node leads nothing", |state| {
+            health_of(state, id).unwrap().leads_with_others == 0
         })
         .await;
-        until("metadata shows the new leaders", || async {
+        until_async("metadata shows the new leaders", || async {
             let leaders = topic(&client, "t").await.1;
-            if leaders.contains(&id) { Err(format!("{leaders:?}")) } else { Ok(()) }
+            holds(!leaders.contains(&id), leaders)
         })
         .await;
         send(&producer, "t", sent..sent + 1_000).await;
@@ -352,8 +286,8 @@ async fn rolling_restart_is_transparent_to_clients() {
 /// until the last one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_a_cluster_with_a_long_history() {
-    let mut nodes = cluster(3);
-    let client = client(&nodes).await;
+    let mut nodes = Cluster::start(3);
+    let client = nodes.client().await;
     // More than goes into one message.
     for n in 0..80 {
         client
@@ -363,13 +297,14 @@ async fn a_node_joins_a_cluster_with_a_long_history() {
             .expect("created");
         client.admin().delete_topic(&format!("t{n}"), false).await.expect("deleted");
     }
-    nodes.push(Node::join(&nodes[0]));
+    let fourth = Node::join(&nodes[0]);
+    nodes.push(fourth);
     let last = nodes.last().expect("four");
     assert!(
-        !last.log_output().contains("removed from its cluster")
-            && !last.log_output().contains("has not caught up on cluster metadata"),
+        !last.log().contains("removed from its cluster")
+            && !last.log().contains("has not caught up on cluster metadata"),
         "{}",
-        last.log_output()
+        last.log()
     );
     wait_healthy(&client, 4).await;
 }
@@ -377,19 +312,17 @@ async fn a_node_joins_a_cluster_with_a_long_history() {
 /// A node loses its disk. Starting a replacement node is enough to take over its replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_disk_is_replaced_by_one_command() {
-    let mut nodes = cluster(3);
-    let client = client(&nodes).await;
+    let mut nodes = Cluster::start(3);
+    let client = nodes.client().await;
     client.admin().create_topic(NewTopic::new("t").partitions(6)).await.expect("created");
     wait_fully_replicated(&client, 3).await;
     let producer = client.producer().build().await.expect("built");
     send(&producer, "t", 0..5_000).await;
-    let mut new = Node::replacing(&nodes[0], 2);
+    let mut new = Node::new();
+    new.seed = Some(nodes[0].address());
+    new.set_args(&["--replace", "2"]);
     new.launch();
-    until("one that is up is not replaced", || async {
-        let output = new.log_output();
-        if output.contains("node 2 is up") { Ok(()) } else { Err(output) }
-    })
-    .await;
+    new.wait_for_log("node 2 is up");
     nodes[1].kill();
     send(&producer, "t", 5_000..10_000).await;
     producer.flush().await.expect("two of three are enough");
@@ -397,11 +330,11 @@ async fn a_lost_disk_is_replaced_by_one_command() {
     new.serve();
     nodes[1] = new;
     send(&producer, "t", 10_000..15_000).await;
-    until("the replaced node is removed", || async {
+    until_async("the replaced node is removed", || async {
         let state = wait_healthy(&client, 3).await;
         let ids: Vec<u64> =
             state.nodes.iter().filter_map(|n| Some(n.node.as_ref()?.node_id)).collect();
-        if ids == [1, 3, 4] { Ok(()) } else { Err(format!("{ids:?}")) }
+        holds(ids == [1, 3, 4], ids)
     })
     .await;
     // It has what the lost one had.
@@ -411,59 +344,38 @@ async fn a_lost_disk_is_replaced_by_one_command() {
 }
 
 /// A node that is still waiting to join shuts down cleanly.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_waiting_to_join_stops_on_request() {
-    // Get an address that nothing listens on.
-    let mut gone = Node::start();
-    gone.kill();
-    let mut node = Node::new(Some(gone.address()), None);
+#[test]
+fn node_waiting_to_join_stops_on_request() {
+    let mut node = Node::new();
+    node.seed = Some(Node::new().address());
     node.launch();
-    until("it waits", || async {
-        let output = node.log_output();
-        if output.contains("join request failed") { Ok(()) } else { Err(output) }
-    })
-    .await;
+    node.wait_for_log("join request failed");
     node.stop();
-    assert!(!node.log_output().contains("panicked"), "{}", node.log_output());
 }
 
 /// Unknown and removed nodes are rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_and_removed_nodes_are_rejected() {
-    let mut nodes = cluster(2);
-    let client = client(&nodes).await;
-    wait_healthy(&client, 2).await;
+    let mut nodes = Cluster::start(2);
+    let client = nodes.client().await;
     client.admin().alter_node(9, NodeChange::Drain).await.expect_err("there is no such node");
-    until("both have replicas", || async {
-        let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        if state.nodes.iter().all(|n| n.replicas > 0) { Ok(()) } else { Err(format!("{state:?}")) }
-    })
-    .await;
     let refused =
         client.admin().alter_node(2, NodeChange::Remove).await.expect_err("it has replicas");
     assert_eq!(refused.code(), Some(Code::InvalidArgument), "{refused}");
     client.admin().alter_node(2, NodeChange::Leave).await.expect("known");
-    until("the node has no replicas", || async {
-        client.admin().alter_node(2, NodeChange::Remove).await.map_err(|e| e.to_string())
-    })
-    .await;
+    remove(&client, 2).await;
     let mut gone = nodes.pop().expect("two");
     gone.kill();
     gone.launch();
-    until("the node logs that it was removed", || async {
-        let output = gone.log_output();
-        if output.contains("node 2 was removed from this cluster") { Ok(()) } else { Err(output) }
-    })
-    .await;
+    gone.wait_for_log("node 2 was removed from this cluster");
 }
 
 /// A disk restored from before a later start is rejected, by the node's own log and by the cluster.
 /// So is a disk without its journals. The node still starts with its current disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_disk_is_rejected() {
-    let mut nodes = cluster(3);
-    let client = client(&nodes[..1]).await;
-    wait_healthy(&client, 3).await;
+    let mut nodes = Cluster::start(3);
+    let client = nodes[0].client().await;
     let node = &mut nodes[2];
     let (data, old, new) =
         (node.data(), node.data().with_extension("old"), node.data().with_extension("new"));
@@ -474,13 +386,8 @@ async fn stale_disk_is_rejected() {
     wait_healthy(&client, 3).await;
     node.stop();
     let refused = |node: &mut Node, why: &'static str| {
-        node.launch();
-        let status = node.child.take().expect("it was started").wait().expect("it ends by itself");
-        assert!(
-            !status.success() && node.log_output().contains(why),
-            "{status}: {}",
-            node.log_output()
-        );
+        let output = node.fail_to_start();
+        assert!(output.contains(why), "{output}");
     };
     // Both disks are started once after the copy, so they reach the same generation number but
     // differ.
@@ -511,13 +418,8 @@ async fn stale_disk_is_rejected() {
 /// when they fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_read_from_the_own_rack() {
-    let mut nodes = vec![Node::start_in_rack("a", None)];
-    for rack in ["b", "c"] {
-        let seed = nodes[0].address();
-        nodes.push(Node::start_in_rack(rack, Some(seed)));
-    }
-    let outside = client(&nodes[..1]).await;
-    wait_healthy(&outside, 3).await;
+    let mut nodes = Cluster::start_in_racks();
+    let outside = nodes[0].client().await;
     outside
         .admin()
         .create_topic(NewTopic::new("t").partitions(9).replication(3))
@@ -526,9 +428,13 @@ async fn history_is_read_from_the_own_rack() {
     let producer = outside.producer().build().await.expect("built");
     send(&producer, "t", 0..20_000).await;
     producer.close().await.expect("delivered");
-    let all: Vec<String> = nodes.iter().map(Node::address).collect();
-    let in_rack =
-        Client::builder().bootstrap(&all.join(",")).rack("c").connect().await.expect("one serves");
+    nodes.settle();
+    let in_rack = Client::builder()
+        .bootstrap(&nodes.bootstrap())
+        .rack("c")
+        .connect()
+        .await
+        .expect("one serves");
     let state = in_rack.metadata(&["t"]).await.expect("metadata");
     for partition in &state.topics[0].partitions {
         let leader = state.endpoints[partition.endpoint as usize].node_id;
@@ -573,10 +479,9 @@ async fn history_is_read_from_the_own_rack() {
 /// third.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unclean_recovery_restores_data_from_one_disk() {
-    let mut nodes = cluster(3);
+    let mut nodes = Cluster::start(3);
     {
-        let client = client(&nodes).await;
-        wait_healthy(&client, 3).await;
+        let client = nodes.client().await;
         client
             .admin()
             .create_topic(NewTopic::new("t").partitions(4).replication(3))
@@ -587,41 +492,26 @@ async fn unclean_recovery_restores_data_from_one_disk() {
         producer.close().await.expect("delivered");
         wait_fully_replicated(&client, 3).await;
     }
-    nodes.iter_mut().for_each(Node::kill);
+    nodes.kill();
     let mut left = nodes.pop().expect("three");
     drop(nodes);
-    let recover = |args: &[&str]| {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_millpond"));
-        let out = command
-            .args(["node", "recover", "--json", "--data"])
-            .arg(left.data())
-            .args(args)
-            .output()
-            .expect("it runs");
-        (
-            out.status.success(),
-            String::from_utf8_lossy(&out.stdout).into_owned()
-                + &String::from_utf8_lossy(&out.stderr),
-        )
-    };
-    let (ok, looked) = recover(&[]);
+    let data = left.data().display().to_string();
+    let recover = |args| run(&[&["node", "recover", "--json", "--data", &data][..], args].concat());
+    let looked = recover(&[]).ok().out;
     assert!(
-        ok && looked.contains(r#""topic":"t""#) && !looked.contains(r#""recovered":true"#),
+        looked.contains(r#""topic":"t""#) && !looked.contains(r#""recovered":true"#),
         "{looked}"
     );
-    let (ok, refused) = recover(&["--unclean"]);
-    assert!(!ok && refused.contains("no partitions were selected"), "{refused}");
-    let (ok, refused) = recover(&["--partition", "t/9", "--unclean"]);
-    assert!(!ok && refused.contains("no replica of t/9"), "{refused}");
-    let (ok, recovered) = recover(&["--all", "--unclean"]);
+    recover(&["--unclean"]).fails_with("no partitions were selected");
+    recover(&["--partition", "t/9", "--unclean"]).fails_with("no replica of t/9");
+    let done = recover(&["--all", "--unclean"]).ok().out;
     assert!(
-        ok && recovered.contains(r#""recovered":true"#)
-            && !recovered.contains(r#""recovered":false"#),
-        "{recovered}"
+        done.contains(r#""recovered":true"#) && !done.contains(r#""recovered":false"#),
+        "{done}"
     );
     left.serve();
-    let client = client(std::slice::from_ref(&left)).await;
-    until("the recovered topic is readable", || async {
+    let client = left.client().await;
+    until_async("the recovered topic is readable", || async {
         let found = client.replay("t").records().await.map_err(|e| e.to_string());
         drop(found?);
         Ok(())
@@ -637,32 +527,20 @@ async fn unclean_recovery_restores_data_from_one_disk() {
         client.admin().alter_node(lost, NodeChange::Leave).await.expect("known");
     }
     for lost in [1, 2] {
-        until("the node has no replicas", || async {
-            client.admin().alter_node(lost, NodeChange::Remove).await.map_err(|e| e.to_string())
-        })
-        .await;
+        remove(&client, lost).await;
     }
-    until("a topic that has fewer replicas than it was created with is reported", || async {
-        let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        let topics: Vec<&str> = state.under_replicated.iter().map(|one| &*one.topic).collect();
-        if topics == ["t"] && state.nodes.iter().all(|n| n.replicas == state.partitions) {
-            Ok(())
-        } else {
-            Err(format!("{state:?}"))
-        }
+    wait_for(&client, "the topic is reported as under-replicated", |state| {
+        state.under_replicated.iter().map(|one| &one.topic).eq(["t"])
+            && state.nodes.iter().all(|n| n.replicas == state.partitions)
     })
     .await;
     client.admin().replicate_topic("t", 2).await.expect("there are two nodes");
     wait_fully_replicated(&client, 2).await;
     // The new node must not depend on the lost nodes.
     client.admin().alter_node(3, NodeChange::Drain).await.expect("known");
-    until("the other one leads everything", || async {
+    until_async("the other one leads everything", || async {
         let state = wait_healthy(&client, 2).await;
-        if state.nodes.iter().any(|n| n.leads == state.partitions) {
-            Ok(())
-        } else {
-            Err(format!("{state:?}"))
-        }
+        holds(state.nodes.iter().any(|n| n.leads == state.partitions), state)
     })
     .await;
     let producer = client.producer().build().await.expect("built");

@@ -1,82 +1,49 @@
-//! The console in headless Chromium. The programs drive the tests, as those of `mongo::cluster` do.
+//! The console in headless Chromium. The programs in `clients/` drive the tests.
 //!
 //! `SCREENSHOTS=DIRECTORY` saves each page, at desktop and phone width, light and dark.
 
-use crate::{
-    kafka::{
-        python::{assert_success, install_packages, script},
-        secure::Certificates,
-    },
-    mongo::cluster::serve_actions,
-    node::Node,
-    ports::free_ports,
-};
-use std::{process::Command, sync::Once};
+use crate::harness::{Certificates, Cluster, Node, program::Program, server::ports};
 
-const PACKAGES: [&str; 2] = ["playwright==1.66.1", "axe-playwright-python==0.1.8"];
-
-fn install() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let script = "set -e; command -v chromium && exit; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; \
-                      $s apt-get update -qq; DEBIAN_FRONTEND=noninteractive $s apt-get install -y \
-                      -qq --no-install-recommends chromium fonts-dejavu-core";
-        let installed = Command::new("sh").args(["-c", script]).output();
-        assert_success("install Chromium", installed.unwrap());
-        install_packages(&PACKAGES);
-    });
+/// Starts nodes whose consoles listen on `ip`.
+fn serve(nodes: usize, ip: &str, configure: impl Fn(&mut Node)) -> Cluster {
+    Cluster::start_with(nodes, |_, node| {
+        (node.memory, node.http) = ("1024MiB".into(), format!("{ip}:{}", ports(1)));
+        configure(node);
+    })
 }
 
-/// Starts a node whose console listens on `ip`.
-fn serve(seed: Option<&Node>, ip: &str, args: &[String]) -> Node {
-    let mut node = Node::new(seed.map(Node::address), None);
-    (node.memory, node.http) = ("1024MiB", format!("{ip}:{}", free_ports(1)));
-    node.extra_args = args.into();
-    node.serve();
-    node
-}
-
-fn drive(program: &str, test: &str, mut nodes: Vec<Node>) {
-    install();
-    let mut command = script("console", program, &[test, nodes[0].memory]);
-    command.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mongo/clients"));
-    command.env("CONSOLES", Vec::from_iter(nodes.iter().map(|node| &*node.http)).join(","));
-    serve_actions(program, &mut command, &mut nodes);
+fn drive(script: &str, test: &str, mut nodes: Cluster) {
+    let consoles = Vec::from_iter(nodes.iter().map(|node| &*node.http)).join(",");
+    let program = Program::python("console", script, &[test, &nodes[0].memory]);
+    program.env("CONSOLES", &consoles).drive(&mut nodes);
 }
 
 #[test]
 fn user_finds_and_changes_records_documents_and_groups() {
-    drive("tasks.py", "everything", vec![serve(None, "127.0.0.1", &[])]);
+    drive("tasks.py", "everything", serve(1, "127.0.0.1", |_| {}));
 }
 
 #[test]
 fn each_page_works_with_many_topics_and_hostile_data() {
-    drive("pages.py", "alone", vec![serve(None, "127.0.0.1", &[])]);
+    drive("pages.py", "alone", serve(1, "127.0.0.1", |_| {}));
 }
 
 /// It has 250 topics, and with `CONSOLE_SCALE=full` 5,000.
 #[test]
 fn each_page_works_on_three_nodes_with_one_down() {
-    let mut nodes = vec![serve(None, "127.0.0.1", &[])];
-    (0..2).for_each(|_| nodes.push(serve(nodes.first(), "127.0.0.1", &[])));
-    drive("pages.py", "cluster", nodes);
+    drive("pages.py", "cluster", serve(3, "127.0.0.1", |_| {}));
 }
 
 #[test]
 fn other_sites_and_machines_cannot_use_the_console() {
-    drive("security.py", "strangers", vec![serve(None, "0.0.0.0", &["--insecure".into()])]);
+    drive("security.py", "strangers", serve(1, "0.0.0.0", |node| node.set_args(&["--insecure"])));
 }
 
 #[test]
 fn users_log_in_over_tls_and_have_their_own_rights() {
     let certificates = Certificates::new();
-    let mut args = certificates.node_args();
-    args.extend(["--authenticate", "--authorize", "--super-user", "root"].map(String::from));
-    let node = serve(None, "0.0.0.0", &args);
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, "secret").unwrap();
-    let mut create = certificates.command(&node, &["user", "create", "root"]);
-    create.arg("--password-file").arg(file.path());
-    assert_success("create a user", create.output().unwrap());
-    drive("security.py", "rights", vec![node]);
+    let args = ["--authenticate", "--authorize", "--super-user", "root"];
+    let nodes = serve(1, "0.0.0.0", |node| certificates.secure(node, &args));
+    certificates.create_user(&nodes[0], "root", "secret");
+    drive("security.py", "rights", nodes);
 }

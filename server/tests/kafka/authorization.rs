@@ -2,9 +2,12 @@
 //! rules take precedence.
 
 use crate::{
-    bounded::{node::eventually, wire},
-    kafka::{client, ids, raw::Raw},
-    node::Node,
+    bounded::wire,
+    harness::{
+        Node,
+        wait::{holds, until},
+    },
+    kafka::{ids, raw::Raw},
 };
 use bytes::Bytes;
 use kafka_protocol::{
@@ -69,7 +72,7 @@ fn acl(resource: i8, name: &str, prefixed: bool, operation: i8, allow: bool) -> 
 /// Starts a node, creates the topics and ACLs, and restarts it with authorization enabled.
 async fn node(topics: &[&str], acls: Vec<ca::AclCreation>) -> Node {
     let mut node = Node::start();
-    let admin = client(&node).await.admin();
+    let admin = node.client().await.admin();
     for name in topics {
         admin.create_topic(NewTopic::new(*name).partitions(1)).await.expect("created");
     }
@@ -78,7 +81,7 @@ async fn node(topics: &[&str], acls: Vec<ca::AclCreation>) -> Node {
         .expect("a response");
     assert!(response.results.iter().all(|result| result.error_code == 0), "{response:?}");
     node.kill();
-    node.extra_args = vec!["--authorize".into()];
+    node.args = vec!["--authorize".into()];
     node.serve();
     node
 }
@@ -578,7 +581,7 @@ async fn every_api_denies_access_without_an_acl() {
     for api in advertised {
         assert_eq!(error_codes(&mut raw, api.api_key), refusal(api.api_key), "API {}", api.api_key);
     }
-    let client = client(&node).await;
+    let client = node.client().await;
     let admin = client.admin();
     let refused = [
         admin.create_topic(NewTopic::new("new")).await.map(drop).expect_err("it may not be made"),
@@ -673,7 +676,7 @@ async fn acls_allow_and_deny() {
     assert_eq!(add(&["in-one", "out"]), [NOT_ATTEMPTED, TOPIC]);
     assert_eq!(add(&["in-one"]), [0]);
     // The native protocol uses the same ACLs.
-    let client = client(&node).await;
+    let client = node.client().await;
     let producer = client.producer().build().await.expect("an id may be had");
     producer
         .send(ProducerRecord::to("in-one").value(b"another"))
@@ -703,7 +706,7 @@ async fn no_acl_lets_a_client_read_the_catalog() {
     for authorize in [true, false] {
         if !authorize {
             node.kill();
-            node.extra_args.clear();
+            node.args.clear();
             node.serve();
         }
         let part = |name| {
@@ -718,7 +721,7 @@ async fn no_acl_lets_a_client_read_the_catalog() {
         let codes: Vec<i16> =
             fetched.responses.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect();
         assert_eq!(codes, [0, TOPIC], "with ACLs: {authorize}");
-        let client = client(&node).await;
+        let client = node.client().await;
         let start = millpond_client::Position::Earliest;
         let refused = match client.replay("__meta").from(start).records().await {
             Ok(mut records) => records.next().await.and_then(Result::err),
@@ -775,7 +778,7 @@ async fn authorized_operations_are_returned_on_request() {
     );
     // Without an authorizer, everything that applies to a resource is allowed.
     node.kill();
-    node.extra_args = Vec::new();
+    node.args = Vec::new();
     node.serve();
     let [topic, cluster, group] = [
         bits(&[3, 4, 5, 6, 7, 8, 10, 11]),
@@ -810,7 +813,7 @@ async fn subscriptions_do_not_reveal_hidden_topics() {
         "one of two is seen"
     );
 
-    let client = client(&node).await;
+    let client = node.client().await;
     let mut refusals = Vec::new();
     for name in ["t-hidden", "t-absent"] {
         let joined = client.consumer().group(format!("g-{name}")).topics([name]).build().await;
@@ -841,14 +844,16 @@ async fn group_descriptions_do_not_reveal_hidden_topics() {
 
     let describe = DescribeGroupsRequest::default().with_groups(vec![group("g")]);
     let mut descriptions = vec![format!("{:?}", raw.call(5, &describe))];
-    let mut second = Node::new(Some(first.address()), None);
-    second.extra_args = vec!["--authorize".into()];
-    second.serve();
+    let second = Node::start_with(|node| {
+        node.seed = Some(first.address());
+        node.set_args(&["--authorize"]);
+    });
     for node in [&first, &second] {
         let request = DescribeGroup { group: "g".into() };
         let mut native = wire::Client::connect(&node.address());
-        eventually("the node knows the coordinator", || {
-            matches!(native.request(Kind::DescribeGroup, &request), wire::Response::Reply(_))
+        until("the node knows the coordinator", || {
+            let response = native.request(Kind::DescribeGroup, &request);
+            holds(matches!(response, wire::Response::Reply(_)), response)
         });
         let (described, _): (DescribeGroupReply, _) = native.get(Kind::DescribeGroup, &request);
         descriptions.push(format!("{described:?}"));

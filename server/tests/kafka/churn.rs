@@ -4,7 +4,13 @@
 //! Members record their partitions in a shared tracker. A partition with two owners is detected
 //! immediately, and one without an owner at the end.
 
-use crate::{kafka::raw::Raw, node::Node};
+use crate::{
+    harness::{
+        Node,
+        wait::{holds, until},
+    },
+    kafka::raw::Raw,
+};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{
@@ -26,8 +32,6 @@ use std::{
 const MEMBERS: usize = 50;
 const DEATHS: usize = 100;
 const BETWEEN_DEATHS: Duration = Duration::from_millis(120);
-/// Timeout for the whole test.
-const TIMEOUT: Duration = Duration::from_secs(88);
 
 const MEMBER_ID_REQUIRED: i16 = 79;
 const REBALANCE_IN_PROGRESS: i16 = 27;
@@ -295,7 +299,6 @@ pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Group
     let tracker = Arc::default();
     let world = World { address: node.address(), topic, group: "crowd", partitions, tracker };
     let mut threads: Vec<JoinHandle<()>> = Vec::new();
-    let start = Instant::now();
     let begin = |threads: &mut Vec<JoinHandle<()>>| {
         let member = Member {
             world: world.clone(),
@@ -309,22 +312,13 @@ pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Group
         }));
     };
     let wait = |what: &str| {
-        loop {
+        until(&format!("all members read all partitions {what}"), || {
             let tracker = world.tracker();
             assert!(tracker.violations.is_empty(), "{what}: {:?}", tracker.violations);
             let busy: BTreeSet<usize> = tracker.readers.values().copied().collect();
-            if tracker.readers.len() == partitions as usize && busy.len() == MEMBERS {
-                return;
-            }
-            assert!(
-                start.elapsed() < TIMEOUT,
-                "{what}: {} partitions are read by {} members",
-                tracker.readers.len(),
-                busy.len()
-            );
-            drop(tracker);
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            let counts = (tracker.readers.len(), busy.len());
+            holds(counts == (partitions as usize, MEMBERS), counts)
+        });
     };
     (0..MEMBERS).for_each(|_| begin(&mut threads));
     wait("in the beginning");

@@ -1,7 +1,10 @@
 //! Validation of offset commits by the group coordinator, tested with raw requests. Apache Kafka
 //! 4.1 returns the same codes.
 
-use crate::kafka::raw::Raw;
+use crate::{
+    harness::wait::{holds, until},
+    kafka::raw::Raw,
+};
 use kafka_protocol::{
     messages::{
         AddOffsetsToTxnRequest, ConsumerGroupHeartbeatRequest, CreateTopicsRequest, GroupId,
@@ -19,7 +22,6 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use std::time::{Duration, Instant};
 
 const NONE: i16 = 0;
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
@@ -34,7 +36,6 @@ const GROUP_ID_NOT_FOUND: i16 = 69;
 const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 const PRODUCER_FENCED: i16 = 90;
 const TOPIC: &str = "commits";
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn text(string: &str) -> StrBytes {
     StrBytes::from_string(string.to_owned())
@@ -53,17 +54,13 @@ fn init(raw: &mut Raw, id: &str, (producer, epoch): (i64, i16)) -> (i16, i64, i1
         .with_transaction_timeout_ms(60_000)
         .with_producer_id(ProducerId(producer))
         .with_producer_epoch(epoch);
-    let end = Instant::now() + TIMEOUT;
-    loop {
+    until("the coordinator responds", || {
         let response = raw.call(4, &request).expect("a response");
-        if ![COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, CONCURRENT_TRANSACTIONS]
-            .contains(&response.error_code)
-        {
-            return (response.error_code, response.producer_id.0, response.producer_epoch);
-        }
-        assert!(Instant::now() < end, "timed out waiting for the coordinator: {response:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        let retriable =
+            [COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, CONCURRENT_TRANSACTIONS];
+        holds(!retriable.contains(&response.error_code), &response)?;
+        Ok((response.error_code, response.producer_id.0, response.producer_epoch))
+    })
 }
 
 /// A raw client with the producer ID and epoch for its transactional commits.

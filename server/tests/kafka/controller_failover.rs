@@ -1,19 +1,15 @@
 //! A node forwards a catalog change to the catalog leader, which dies before it responds.
 
-use crate::{
-    kafka::{epochs::NONE, ids::name, raw::Raw},
-    node::Node,
+use super::{epochs::NONE, ids::name, raw::Raw};
+use crate::harness::{
+    Cluster,
+    wait::{holds, until},
 };
 use kafka_protocol::messages::{
     CreateTopicsRequest, DeleteTopicsRequest, MetadataRequest,
     create_topics_request::CreatableTopic, metadata_request::MetadataRequestTopic,
 };
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT_MS: i32 = 30_000;
 const UNKNOWN_TOPIC: i16 = 3;
 
@@ -52,20 +48,17 @@ fn topic_exists(server: &str, topic: &'static str) -> bool {
         != UNKNOWN_TOPIC
 }
 
-/// Suspends a node with SIGSTOP.
-fn pause(node: &Node) {
-    let child = node.child.as_ref().expect("it runs");
-    let request = Command::new("kill").args(["-STOP", &child.id().to_string()]).status();
-    assert!(request.expect("kill is there").success());
-}
-
 /// The forwarded changes eventually succeed, and the client never sees an unknown outcome.
-pub(crate) fn forwarded_changes_survive_leader_failure(mut nodes: Vec<Node>, servers: &[String]) {
+#[test]
+fn forwarded_catalog_change_is_retried_on_the_next_leader() {
+    let mut nodes = Cluster::start(3);
+    let servers = nodes.addresses();
     assert_eq!(create(&servers[0], "old"), NONE);
+    nodes.settle();
     let leader = controller(&servers[0]);
     let other = &servers[(leader + 1) % servers.len()];
     assert!(topic_exists(other, "old"));
-    pause(&nodes[leader]);
+    nodes[leader].signal("STOP");
     let request =
         [("new", create as fn(&str, &'static str) -> i16), ("old", delete)].map(|(topic, send)| {
             let server = other.clone();
@@ -73,11 +66,7 @@ pub(crate) fn forwarded_changes_survive_leader_failure(mut nodes: Vec<Node>, ser
         });
     // The requests are forwarded to the suspended leader and wait there while the other nodes elect
     // a new one.
-    let end = Instant::now() + TIMEOUT;
-    while controller(other) == leader {
-        assert!(Instant::now() < end, "no new catalog leader was elected");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    until("the catalog has a new leader", || holds(controller(other) != leader, leader));
     nodes[leader].kill();
     assert_eq!(request.map(|request| request.join().expect("a response")), [NONE; 2]);
     assert!(topic_exists(other, "new") && !topic_exists(other, "old"));

@@ -1,6 +1,9 @@
 //! Leader epochs (KIP-320), tested with raw requests.
 
-use crate::kafka::raw::Raw;
+use crate::{
+    harness::wait::{holds, until},
+    kafka::raw::Raw,
+};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{
@@ -22,7 +25,7 @@ use kafka_protocol::{
     protocol::StrBytes,
 };
 use millpond_batch::{Builder, Compression, split};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(crate) const NONE: i16 = 0;
 const OFFSET_OUT_OF_RANGE: i16 = 1;
@@ -30,7 +33,6 @@ const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 pub(crate) const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 pub(crate) const FENCED_LEADER_EPOCH: i16 = 74;
 const UNKNOWN_LEADER_EPOCH: i16 = 75;
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn name(topic: &'static str) -> TopicName {
     TopicName(StrBytes::from_static_str(topic))
@@ -79,16 +81,12 @@ impl PartitionClient {
     /// Waits for a different leader, asserts that its epoch is higher, and returns its ID and
     /// epoch.
     pub(crate) fn leader_after(&mut self, (before, epoch): (i32, i32)) -> (i32, i32) {
-        let end = Instant::now() + TIMEOUT;
-        loop {
+        let now = until("another node leads", || {
             let now = self.leader();
-            if now.0 != before {
-                assert!(now.1 > epoch, "{now:?} follows {before} in {epoch}");
-                return now;
-            }
-            assert!(Instant::now() < end, "still led by {before}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            holds(now.0 != before, now).map(|()| now)
+        });
+        assert!(now.1 > epoch, "{now:?} follows {before} in {epoch}");
+        now
     }
 
     /// Produces `records` batches of one record each.
@@ -102,18 +100,12 @@ impl PartitionClient {
                 .with_acks(-1)
                 .with_timeout_ms(10_000)
                 .with_topic_data(vec![topic]);
-            let end = Instant::now() + TIMEOUT;
-            loop {
+            until("the elected leader accepts the batch", || {
                 let result = self.raw.call(9, &request).expect("a response");
-                match result.responses[0].partition_responses[0].error_code {
-                    NONE => break,
-                    // The leader was only just elected.
-                    NOT_LEADER_OR_FOLLOWER if Instant::now() < end => {
-                        std::thread::sleep(Duration::from_millis(20))
-                    }
-                    code => panic!("{code}"),
-                }
-            }
+                let code = result.responses[0].partition_responses[0].error_code;
+                assert!([NONE, NOT_LEADER_OR_FOLLOWER].contains(&code), "{code}");
+                holds(code == NONE, code)
+            });
         }
     }
 
@@ -205,13 +197,10 @@ impl PartitionClient {
         let request =
             OffsetCommitRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
         let request = request.with_generation_id_or_member_epoch(-1).with_topics(vec![topic]);
-        let end = Instant::now() + TIMEOUT;
-        while self.raw.call(9, &request).expect("a response").topics[0].partitions[0].error_code
-            != NONE
-        {
-            assert!(Instant::now() < end, "the group has no coordinator");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        until("the group has a coordinator", || {
+            let response = self.raw.call(9, &request).expect("a response");
+            holds(response.topics[0].partitions[0].error_code == NONE, &response)
+        });
     }
 
     /// Returns the committed offset, using a single-group version of OffsetFetch.
@@ -252,8 +241,7 @@ pub(crate) fn agreed_leader(
     topic: &'static str,
     after: i32,
 ) -> (i32, i32) {
-    let end = Instant::now() + TIMEOUT;
-    loop {
+    until("all nodes name the same leader", || {
         let leader = |server: &str| {
             let mut client = PartitionClient::new(server, topic);
             (client.list(-1, -1).0 != UNKNOWN_TOPIC_OR_PARTITION).then(|| client.leader())
@@ -261,12 +249,11 @@ pub(crate) fn agreed_leader(
         let all = Vec::from_iter(servers.iter().map(|server| leader(server.as_ref())));
         match all[0] {
             Some((id, epoch)) if id > 0 && epoch > after && all.iter().all(|it| *it == all[0]) => {
-                return (id, epoch);
+                Ok((id, epoch))
             }
-            _ => assert!(Instant::now() < end, "the leaders of {topic} differ: {all:?}"),
+            _ => Err(format!("{all:?}")),
         }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    })
 }
 
 /// An unreplicated partition has a single epoch.

@@ -3,7 +3,7 @@
 //! To check the tables against Kafka, set `KAFKA_REFERENCE` to the HOST:PORT of a single broker
 //! with ID 1 and default settings.
 
-use crate::{kafka::raw::Raw, node::Node};
+use crate::{harness::Node, kafka::raw::Raw};
 use kafka_protocol::{
     messages::{
         alter_client_quotas_request as aq, alter_configs_request as ac,
@@ -313,8 +313,8 @@ fn topic_auto_creation_follows_node_settings() {
         (["--num-partitions", "3"], NONE, 3),
         (["--auto-create-topics-enable", "false"], UNKNOWN_TOPIC_OR_PARTITION, 0),
     ] {
-        let mut node = Node::new(None, None);
-        node.extra_args = options.map(str::to_owned).to_vec();
+        let mut node = Node::new();
+        node.args = options.map(str::to_owned).to_vec();
         node.serve();
         let mut raw = Raw::connect(&node.address());
         let wanted = md::MetadataRequestTopic::default().with_name(Some(topic("used")));

@@ -1,5 +1,6 @@
 //! Topic IDs (KIP-516) and leader hints (KIP-951), tested with raw requests.
 
+use crate::harness::wait::{holds, until};
 use crate::kafka::{
     epochs::{NOT_LEADER_OR_FOLLOWER, batch},
     raw::Raw,
@@ -13,13 +14,11 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 const NONE: i16 = 0;
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const UNKNOWN_TOPIC_ID: i16 = 100;
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Result for one partition: error code, leader ID and epoch, and the endpoints of the brokers
 /// named.
@@ -39,22 +38,16 @@ pub(crate) struct Topic {
 impl Topic {
     /// Waits until the topic exists with a leader and an ID other than `old_id`.
     pub(crate) fn of(raw: &mut Raw, topic: &'static str, old_id: Uuid) -> Self {
-        let end = Instant::now() + TIMEOUT;
-        loop {
+        until("the topic has a leader", || {
             let request = MetadataRequest::default().with_topics(Some(vec![
                 MetadataRequestTopic::default().with_name(Some(name(topic))),
             ]));
             let response = raw.call(12, &request).expect("a response");
             let id = response.topics[0].topic_id;
-            if response.topics[0].error_code == NONE
-                && id != old_id
-                && response.topics[0].partitions[0].leader_id.0 >= 0
-            {
-                return Self { name: topic, id };
-            }
-            assert!(Instant::now() < end, "{topic} is not there: {response:?}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            let found = &response.topics[0];
+            let is_led = found.error_code == NONE && found.partitions[0].leader_id.0 >= 0;
+            holds(is_led && id != old_id, found).map(|()| Self { name: topic, id })
+        })
     }
 
     /// Produces a record, by topic ID or by name depending on `version`.

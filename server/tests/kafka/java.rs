@@ -1,87 +1,109 @@
-//! Runs Apache Kafka's Java client and command line tools, built with Maven. Installs Java and
-//! Maven if they are missing.
+//! Apache Kafka's Java client, Kafka Streams, Kafka Connect and the command line tools.
 
-use crate::kafka::python::{Running, assert_success, run_command_with};
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-    process::Command,
-    sync::Mutex,
-};
+use super::is_full_suite;
+use crate::harness::{Node, program::Program};
 
-/// Timeout of one program, in seconds.
-const TIMEOUT_SECS: &str = "180";
-
-/// A set of Java programs in one subdirectory of `clients`.
+/// A Maven project in `clients`.
 #[derive(Clone, Copy)]
-pub(crate) struct Programs(&'static str);
+pub(super) struct Project(&'static str);
 
 /// Programs that need only the client library.
-pub(crate) const CLIENT: Programs = Programs("java");
+pub(super) const CLIENT: Project = Project("java");
 /// Programs that need Kafka Streams.
-pub(crate) const STREAMS: Programs = Programs("streams");
+pub(super) const STREAMS: Project = Project("streams");
 /// Programs that need Kafka's tools.
-pub(crate) const TOOLS: Programs = Programs("tools");
+pub(super) const TOOLS: Project = Project("tools");
 
-impl Programs {
-    fn built(self) -> PathBuf {
-        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("kafka-clients-{}", self.0))
+impl Project {
+    pub(super) fn program(self, class: &str, args: &[&str]) -> Program {
+        Program::java(self.0, class, args)
     }
 
-    fn build(self) {
-        static BUILT: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-        let mut built = BUILT.lock().expect("no earlier build failed");
-        if built.contains(self.0) {
-            return;
-        }
-        let is_there = |name: &str| {
-            Command::new(name).arg("-version").output().is_ok_and(|output| output.status.success())
-        };
-        if !is_there("javac") || !is_there("mvn") {
-            let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; \
-                     DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq \
-                     default-jdk-headless maven";
-            assert_success(
-                "install Java and Maven",
-                Command::new("sh").args(["-c", script]).output().expect("a shell"),
-            );
-        }
-        let pom = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("tests/kafka/clients")
-            .join(self.0)
-            .join("pom.xml");
-        let mut maven = Command::new("mvn");
-        maven.args(["-q", "-B", "-f"]).arg(pom).arg(format!("-Dout={}", self.built().display()));
-        maven
-            .args(["package", "dependency:copy-dependencies"])
-            .arg(format!("-DoutputDirectory={}", self.built().join("lib").display()));
-        assert_success("compile the programs in Java", maven.output().expect("it is there"));
-        built.insert(self.0);
+    pub(super) fn run(self, class: &str, args: &[&str]) {
+        self.program(class, args).run();
     }
 
-    /// Runs a program and asserts that it succeeds.
-    pub(crate) fn run(self, class: &str, args: &[&str]) {
-        assert_success(class, self.command(class, args).output().expect("timeout is there"));
+    pub(super) fn run_with(self, class: &str, args: &[&str], meanwhile: impl FnOnce(&str)) {
+        self.program(class, args).run_with(meanwhile);
     }
+}
 
-    /// Like `run`, but calls `meanwhile` when the program prints a line and then lets the program
-    /// resume.
-    pub(crate) fn run_with(self, class: &str, args: &[&str], meanwhile: impl FnOnce(&str)) {
-        run_command_with(class, &mut self.command(class, args), meanwhile);
+/// Consumer groups of the Java client, including static members.
+#[test]
+fn java_groups_rebalance_resume_and_are_administered() {
+    let node = Node::start();
+    for assignor in ["RangeAssignor", "CooperativeStickyAssignor"] {
+        CLIENT.run("Groups", &[&node.address(), assignor]);
     }
+}
 
-    /// Starts a program in the background.
-    pub(crate) fn spawn(self, class: &str, args: &[&str]) -> Running {
-        Running::spawn(class, &mut self.command(class, args))
+/// KIP-848 groups of the Java client, including static members and member epochs.
+#[test]
+fn java_kip_848_groups_survive_a_kill() {
+    let mut node = Node::start();
+    for assignor in ["uniform", "range"] {
+        CLIENT.run_with("Groups", &[&node.address(), assignor, "consumer"], |_| {
+            node.kill();
+            node.serve();
+        });
     }
+}
 
-    fn command(self, class: &str, args: &[&str]) -> Command {
-        self.build();
-        let path = format!("{0}/classes:{0}/lib/*", self.built().display());
-        let mut command = Command::new("timeout");
-        // The programs are short, so the optimising compiler would only take CPU time.
-        command.args([TIMEOUT_SECS, "java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
-        command.args(["-cp", &path, class]).args(args);
-        command
+/// Java client with transaction protocol version 2 (KIP-890): isolation, fencing, offset commits,
+/// timeouts and admin queries.
+#[test]
+fn transactions_of_the_java_client() {
+    let node = Node::start();
+    CLIENT.run("Transactions", &[&node.address(), "java", "1"]);
+}
+
+/// Kafka Streams counts words exactly once, though the server is killed in the middle.
+#[test]
+fn kafka_streams_counts_exactly_once_over_a_kill() {
+    let mut node = Node::start();
+    let dir = tempfile::tempdir().expect("a directory");
+    for n in 0..if is_full_suite() { 5 } else { 1 } {
+        let at = dir.path().join(n.to_string()).display().to_string();
+        STREAMS.run_with("WordCount", &[&node.address(), &format!("words-{n}"), &at, "1"], |_| {
+            node.kill();
+            node.serve();
+        });
     }
+}
+
+#[test]
+fn topics_are_administered_by_the_java_client() {
+    let node = Node::start();
+    CLIENT.run("Administration", &[&node.address(), "1"]);
+}
+
+/// Kafka Connect stores its state in compacted topics and uses its own group protocol. After the
+/// server is killed, a second worker resumes where the first stopped.
+#[test]
+fn kafka_connect_copies_files_and_resumes() {
+    let mut node = Node::start();
+    let dir = tempfile::tempdir().expect("a directory");
+    let at = dir.path().display().to_string();
+    TOOLS.run("Connect", &[&node.address(), &at, "0", "1000"]);
+    node.kill();
+    node.serve();
+    TOOLS.run("Connect", &[&node.address(), &at, "1000", "2000"]);
+}
+
+/// The Java client reads 200 partitions in a fetch session. Its requests stay small, and it
+/// continues after the session is lost with the connection.
+#[test]
+fn the_java_client_reads_in_a_session() {
+    let mut node = Node::start();
+    CLIENT.run_with("Sessions", &[&node.address()], |_| {
+        node.kill();
+        node.serve();
+    });
+}
+
+/// Runs Kafka's command line tools against a single node.
+#[test]
+fn kafkas_command_line_tools_work() {
+    let node = Node::start();
+    TOOLS.run("Tools", &[&node.address(), "1"]);
 }

@@ -5,8 +5,8 @@
 
 use crate::{
     bounded::wire,
-    kafka::{client, raw::Raw},
-    node::Node,
+    harness::Node,
+    kafka::raw::{self, Raw},
 };
 use bytes::Bytes;
 use kafka_protocol::{
@@ -20,7 +20,7 @@ use kafka_protocol::{
         produce_request::{PartitionProduceData, TopicProduceData},
         write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic},
     },
-    protocol::StrBytes,
+    protocol::{Decodable, Encodable, Request, StrBytes},
 };
 use millpond_batch::{Builder, Compression, Header, Marker, Producer};
 use millpond_client::{
@@ -37,6 +37,7 @@ const INVALID_REQUEST: i16 = 42;
 const INVALID_TOPIC: i16 = 17;
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 const COMMITTED: i8 = 1;
+const FETCH_VERSION: i16 = 11;
 
 /// A producer of transaction protocol version 1 that can send its requests in any order.
 struct Tx {
@@ -273,7 +274,7 @@ pub(crate) fn external_markers_cannot_break_atomicity(address: &str, topic: &'st
     assert_eq!(mark(topic, 0, epoch, 1, false), NONE, "nothing is open");
     assert_eq!(last_stable_offset(&mut tx.raw, topic), 3, "two records, and the one marker");
     assert_eq!((tx.add(), tx.produce(2), tx.end(true)), (NONE, (NONE, 3), NONE), "the next one");
-    let response = fetch(&mut tx.raw, topic, 1);
+    let response = fetch(&mut tx.raw, topic);
     let partition = &response.responses[0].partitions[0];
     assert!(partition.aborted_transactions.as_ref().is_none_or(Vec::is_empty));
     assert_eq!(markers(partition.records.as_ref().expect("records")), [(2, true), (4, true)]);
@@ -288,17 +289,22 @@ fn last_stable_offset(raw: &mut Raw, topic: &'static str) -> i64 {
     raw.call(7, &request).expect("a response").topics[0].partitions[0].offset
 }
 
-fn fetch(raw: &mut Raw, topic: &'static str, min_bytes: i32) -> FetchResponse {
+fn fetch_request(topic: &'static str, min_bytes: usize) -> FetchRequest {
     let partition = FetchPartition::default()
         .with_partition(0)
         .with_fetch_offset(0)
         .with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition]);
-    let request = FetchRequest::default()
+    FetchRequest::default()
         .with_isolation_level(COMMITTED)
-        .with_max_wait_ms(5_000)
-        .with_min_bytes(min_bytes);
-    raw.call(11, &request.with_max_bytes(1 << 20).with_topics(vec![topic])).expect("a response")
+        .with_max_wait_ms(60_000)
+        .with_min_bytes(min_bytes as i32)
+        .with_max_bytes(1 << 20)
+        .with_topics(vec![topic])
+}
+
+fn fetch(raw: &mut Raw, topic: &'static str) -> FetchResponse {
+    raw.call(FETCH_VERSION, &fetch_request(topic, 1)).expect("a response")
 }
 
 pub(crate) fn late_write_is_not_part_of_the_next_transaction(address: &str, topic: &'static str) {
@@ -327,7 +333,7 @@ pub(crate) fn late_write_is_not_part_of_the_next_transaction(address: &str, topi
     assert_eq!(next.add(), NONE);
     assert_eq!(next.produce(0), (NONE, 4));
     assert_eq!(next.end(true), NONE);
-    let response = fetch(&mut next.raw, topic, 1);
+    let response = fetch(&mut next.raw, topic);
     let partition = &response.responses[0].partitions[0];
     assert_eq!(
         (partition.error_code, partition.high_watermark, partition.last_stable_offset),
@@ -361,17 +367,20 @@ pub(crate) fn aborted_transaction_is_reported_once(address: &str, topic: &'stati
     assert_eq!((second.add(), second.produce(0)), (NONE, (NONE, 1)));
     assert_eq!((first.produce(1), first.end(false)), ((NONE, 2), NONE));
     assert_eq!(last_stable_offset(&mut first.raw, topic), 1, "start of the open transaction");
-    let reader = std::thread::spawn({
-        let mut raw = Raw::connect(address);
-        // `min_bytes` is never reached, so the fetch waits until it times out.
-        move || fetch(&mut raw, topic, 1 << 20)
-    });
-    // Let the fetch read the available records first.
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    let stable = fetch(&mut first.raw, topic).responses.remove(0).partitions.remove(0).records;
+    // This fetch needs one byte more than is stable, so it waits for the commit. It is sent in one
+    // write with another request, whose response shows that the server has received both.
+    let mut body = Vec::new();
+    let request = fetch_request(topic, stable.expect("records").len() + 1);
+    request.encode(&mut body, FETCH_VERSION).expect("a request of this version");
+    let request = raw::request(2, FetchRequest::KEY, FETCH_VERSION, &body);
+    first.raw.send(&[raw::api_versions(1, 3), request].concat());
+    assert_eq!(first.raw.receive().expect("a response").0, 1);
     assert_eq!(second.end(true), NONE);
-    let response = reader.join().expect("a response");
+    let mut body = Bytes::from(first.raw.receive().expect("a response").1);
+    let response = FetchResponse::decode(&mut body, FETCH_VERSION).expect("a fetch response");
     let partition = &response.responses[0].partitions[0];
-    assert_eq!(partition.last_stable_offset, 5);
+    assert_eq!(markers(partition.records.as_ref().expect("records"))[0], (3, false));
     let aborted = partition.aborted_transactions.as_ref().expect("aborted transactions are listed");
     assert_eq!(
         aborted.iter().map(|a| (a.producer_id.0, a.first_offset)).collect::<Vec<_>>(),
@@ -385,7 +394,7 @@ pub(crate) fn aborted_transaction_is_reported_once(address: &str, topic: &'stati
 async fn producer_of_another_transactional_id_is_refused() {
     const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
     let node = Node::start();
-    client(&node)
+    node.client()
         .await
         .admin()
         .create_topic(NewTopic::new("t").partitions(1))

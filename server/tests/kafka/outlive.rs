@@ -1,51 +1,37 @@
 //! Client workloads (admin, produce, group rebalances, transactions, replays) while three nodes are
 //! killed in turn.
 
-use crate::{
-    kafka::{
-        java,
-        kcat::{self, Kcat},
-        python::{self, Running},
-        wait_fully_replicated,
-    },
-    node::Node,
+use super::{is_full_suite, java, python};
+use crate::harness::{
+    Cluster,
+    command::CommandOutput,
+    kcat::Kcat,
+    program::{Running, Terminated},
+    wait::{holds, until},
 };
-use millpond_client::{Client, NewTopic};
+use millpond_client::NewTopic;
 use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::Write,
-    process::{Child, Command, Stdio},
+    process::Stdio,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread::{self, JoinHandle},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// Downtime of each node, and the pause before the next kill.
 const DOWNTIME: Duration = Duration::from_secs(2);
 /// Interval between lines produced by kcat.
 const LINE_INTERVAL: Duration = Duration::from_millis(10);
-/// Timeout for consuming all produced records.
-const TIMEOUT: Duration = Duration::from_secs(60);
 const TOPIC: &str = "outlive-kcat";
 const PARTITIONS: u32 = 6;
 /// Number of lines that Kafka Connect copies, one every `PAUSE_MS`.
 const LINES: &str = "5000";
 const PAUSE_MS: &str = "10";
-
-/// A child process that is terminated on drop.
-struct ChildGuard(Child);
-
-impl Drop for ChildGuard {
-    fn drop(&mut self) {
-        // Use SIGTERM, which `timeout` forwards to its child. The process may already have exited.
-        let _ = Command::new("kill").arg(self.0.id().to_string()).status();
-        let _ = self.0.wait();
-    }
-}
 
 /// A kcat producer and a group of two kcat consumers.
 struct KcatWorkload {
@@ -53,7 +39,7 @@ struct KcatWorkload {
     stop: Arc<AtomicBool>,
     writing: Option<JoinHandle<usize>>,
     dir: tempfile::TempDir,
-    readers: Vec<ChildGuard>,
+    readers: Vec<Terminated>,
 }
 
 impl KcatWorkload {
@@ -65,18 +51,18 @@ impl KcatWorkload {
             .command("-P", &["-E", "-t", TOPIC, "-X", "enable.idempotence=true"])
             .spawn()
             .expect("it is installed");
-        let until = Arc::clone(&stop);
+        let stopped = Arc::clone(&stop);
         let writing = thread::spawn(move || {
             let mut lines = writer.stdin.take().expect("piped");
             let mut count = 0;
             // A write fails if kcat has exited. Its output then has the reason.
-            while !until.load(Ordering::Relaxed) && writeln!(lines, "{count}").is_ok() {
+            while !stopped.load(Ordering::Relaxed) && writeln!(lines, "{count}").is_ok() {
                 count += 1;
                 thread::sleep(LINE_INTERVAL);
             }
             drop(lines);
-            kcat::succeeded(writer.wait_with_output().expect("it ends"));
-            assert!(until.load(Ordering::Relaxed), "kcat has exited before the end of its input");
+            CommandOutput::from(writer.wait_with_output().expect("it ends")).ok();
+            assert!(stopped.load(Ordering::Relaxed), "kcat has exited before the end of its input");
             count
         });
         let dir = tempfile::tempdir().expect("a directory");
@@ -96,7 +82,7 @@ impl KcatWorkload {
                 "session.timeout.ms=10000",
             ];
             let mut command = kcat.command("-G", &args);
-            ChildGuard(
+            Terminated(
                 command.stdout(file("out")).stderr(file("err")).spawn().expect("it is installed"),
             )
         };
@@ -119,14 +105,6 @@ impl KcatWorkload {
             .collect()
     }
 
-    fn await_first_record(&self) {
-        let end = Instant::now() + TIMEOUT;
-        while self.read().is_empty() {
-            assert!(Instant::now() < end, "the group of kcat reads nothing");
-            thread::sleep(LINE_INTERVAL * 10);
-        }
-    }
-
     /// Checks that every acknowledged record was consumed by the group and is stored once and in
     /// order, and that seeks by offset and time work.
     fn finish(mut self) {
@@ -137,15 +115,10 @@ impl KcatWorkload {
             .expect("it is waited for once")
             .join()
             .expect("all was acknowledged");
-        let end = Instant::now() + TIMEOUT;
-        while self.read() != (0..count).collect() {
-            assert!(
-                Instant::now() < end,
-                "{} of {count} are read by the group of kcat",
-                self.read().len()
-            );
-            thread::sleep(LINE_INTERVAL * 10);
-        }
+        until("the group has read all", || {
+            let read = self.read();
+            holds(read == (0..count).collect(), (read.len(), count))
+        });
         let mut found: Vec<usize> = Vec::new();
         for partition in 0..PARTITIONS {
             let part = ["-t", TOPIC, "-p", &partition.to_string()];
@@ -183,41 +156,42 @@ impl KcatWorkload {
 
 /// Runs all clients concurrently while the nodes are killed and restarted one at a time.
 ///
-/// kafka-python and aiokafka are excluded (see `docs/known-issues.md`). `with_all` adds Kafka
-/// Streams and Connect.
-pub(crate) async fn all_clients(
-    nodes: &mut [Node],
-    servers: &str,
-    client: &Client,
-    with_all: bool,
-) {
+/// kafka-python and aiokafka are excluded (see `docs/known-issues.md`). The full suite adds
+/// Kafka Streams and Connect.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_outlive_nodes() {
+    let mut nodes = Cluster::start(3);
+    let (servers, client) = (&nodes.bootstrap(), nodes.client().await);
     client
         .admin()
         .create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS).replication(3))
         .await
         .expect("created");
     let mut others: Vec<Running> = vec![
-        java::CLIENT.spawn("Outlive", &[servers, "classic"]),
-        java::CLIENT.spawn("Outlive", &[servers, "consumer"]),
+        java::CLIENT.program("Outlive", &[servers, "classic"]).spawn(),
+        java::CLIENT.program("Outlive", &[servers, "consumer"]).spawn(),
     ];
-    others.push(python::spawn("outlive.py", &["confluent", servers]));
+    others.push(python("outlive.py", &["confluent", servers]).spawn());
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    if with_all {
+    if is_full_suite() {
         let [counts, copies] = dirs.each_ref().map(|dir| dir.path().display().to_string());
-        others.push(java::STREAMS.spawn("WordCount", &[servers, "outlive", &counts, "3"]));
-        others.push(java::TOOLS.spawn("Connect", &[servers, &copies, "0", LINES, PAUSE_MS]));
+        others
+            .push(java::STREAMS.program("WordCount", &[servers, "outlive", &counts, "3"]).spawn());
+        others.push(
+            java::TOOLS.program("Connect", &[servers, &copies, "0", LINES, PAUSE_MS]).spawn(),
+        );
     }
     for other in &mut others {
         other.expect_line("go");
     }
-    // Last, because kcat has a time limit, and the other clients may first have to be installed.
+    // Last, because kcat has a time limit.
     let kcat = KcatWorkload::begin(servers);
-    kcat.await_first_record();
-    for node in nodes {
-        node.kill();
+    until("the group of kcat reads", || holds(!kcat.read().is_empty(), "no record"));
+    for index in 0..nodes.len() {
+        nodes[index].kill();
         tokio::time::sleep(DOWNTIME).await;
-        node.serve();
-        wait_fully_replicated(client).await;
+        nodes.serve();
+        nodes.settle();
         tokio::time::sleep(DOWNTIME).await;
     }
     others.iter_mut().for_each(Running::resume);

@@ -1,9 +1,7 @@
 //! Rack-aware fetching from followers (KIP-392).
 
-use crate::{
-    kafka::{client, python, raw::Raw, wait_fully_replicated},
-    node::Node,
-};
+use super::{python, raw::Raw};
+use crate::harness::Cluster;
 use kafka_protocol::{
     messages::{
         BrokerId, FetchRequest, TopicName,
@@ -49,14 +47,8 @@ fn fetch(server: &str, rack: &'static str, partition: u32) -> (i16, i32, usize) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_fetch_from_their_rack_and_fall_back_to_the_leader() {
     const NOT_LEADER: i16 = 6;
-    let mut nodes = vec![Node::start_in_rack("a", None)];
-    for rack in ["b", "c"] {
-        let seed = nodes[0].address();
-        nodes.push(Node::start_in_rack(rack, Some(seed)));
-    }
-    let servers: Vec<String> = nodes.iter().map(Node::address).collect();
-    let client = client(&nodes[0]).await;
-    wait_fully_replicated(&client).await;
+    let mut nodes = Cluster::start_in_racks();
+    let (servers, client) = (nodes.addresses(), nodes.client().await);
     client
         .admin()
         .create_topic(NewTopic::new("near").partitions(PARTITIONS).replication(3))
@@ -71,7 +63,7 @@ async fn clients_fetch_from_their_rack_and_fall_back_to_the_leader() {
             .expect("sent");
     }
     producer.close().await.expect("delivered");
-    wait_fully_replicated(&client).await;
+    nodes.settle();
 
     let metadata = client.metadata(&["near"]).await.expect("metadata");
     let leads = |p: u32| {
@@ -92,5 +84,5 @@ async fn clients_fetch_from_their_rack_and_fall_back_to_the_leader() {
         );
         assert_eq!(fetch(&servers[2], "", p).0, NOT_LEADER, "the follower rejects other clients");
     }
-    python::run_with("rack.py", &[&servers.join(","), "c", "6000"], |_| nodes[2].kill());
+    python("rack.py", &[&servers.join(","), "c", "6000"]).run_with(|_| nodes[2].kill());
 }

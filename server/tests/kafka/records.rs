@@ -4,7 +4,8 @@ use crate::kafka::{epochs::PartitionClient, raw::Raw};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
     messages::{
-        ProduceRequest, TopicName,
+        FetchRequest, ProduceRequest, TopicName,
+        fetch_request::{FetchPartition, FetchTopic},
         produce_request::{PartitionProduceData, TopicProduceData},
         produce_response::PartitionProduceResponse,
     },
@@ -181,8 +182,17 @@ pub(crate) fn a_missing_largest_timestamp_is_computed(server: &str, topic: &'sta
         seal(&mut records);
         assert_eq!(produce(&mut Raw::connect(server), 9, topic, records.freeze()).error_code, NONE);
     }
-    // Retention runs every second.
-    std::thread::sleep(std::time::Duration::from_millis(2_500));
+    // Retention goes by the stored header.
+    let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
+    let wanted = FetchTopic::default()
+        .with_topic(TopicName(StrBytes::from_static_str(topic)))
+        .with_partitions(vec![partition]);
+    let request = FetchRequest::default().with_max_bytes(1 << 20).with_topics(vec![wanted]);
+    let response = Raw::connect(server).call(11, &request).expect("a response");
+    let stored = response.responses[0].partitions[0].records.as_ref().expect("records");
+    let largest =
+        millpond_batch::split(stored).map(|it| it.expect("whole batches").0.max_timestamp);
+    assert_eq!(Vec::from_iter(largest), [now + 2; 2]);
     let mut at = PartitionClient::new(server, topic);
     let offset = |found: (i16, i32, i64)| (found.0, found.2);
     assert_eq!(

@@ -2,8 +2,8 @@
 
 use crate::{
     bounded::wire,
+    harness::Node,
     kafka::raw::{self, Raw},
-    node::Node,
 };
 use bytes::BytesMut;
 use kafka_protocol::{

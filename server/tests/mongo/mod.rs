@@ -1,55 +1,55 @@
 //! MongoDB's protocol against a real server: pymongo, and hostile bytes.
 
-pub(crate) mod cluster;
+mod cluster;
 
-use crate::{
-    kafka::{
-        python::{assert_success, run_command_with, script},
-        secure::Certificates,
-    },
-    node::Node,
-    ports::free_ports,
+use crate::harness::{
+    Certificates, Cluster, Node, command::MILLPOND, program::Program, server::ports,
 };
 
-fn run(program: &str, args: &[&str]) {
-    assert_success(program, script("mongo", program, args).output().unwrap());
+fn python(script: &str, args: &[&str]) -> Program {
+    Program::python("mongo", script, args)
+}
+
+fn run(script: &str, args: &[&str]) {
+    python(script, args).run();
+}
+
+/// Runs a script, and kills and restarts the node when the script prints a line.
+fn run_across_a_kill(script: &str, args: &[&str], node: &mut Node) {
+    python(script, args).run_with(|_| {
+        node.kill();
+        node.serve();
+    });
+}
+
+/// Runs a test of a script that [drives](Program::drive) its nodes.
+fn drive(script: &str, test: &str, nodes: usize, memory: &str) {
+    let mut cluster = Cluster::start_with(nodes, |_, node| node.memory = memory.into());
+    python(script, &[test, memory]).drive(&mut cluster);
 }
 
 /// The node is killed once the documents are written.
 #[test]
 fn pymongo_writes_and_reads_across_a_kill() {
-    let listener = format!("127.0.0.1:{}", free_ports(1));
-    let mut node = Node::new(None, None);
-    node.extra_args = vec!["--mongo-listen".into(), listener.clone()];
-    node.serve();
-    let mut program =
-        script("mongo", "scenario.py", &[&listener, &node.core_address(0), &node.core_address(1)]);
-    run_command_with("scenario.py", &mut program, |_| {
-        node.kill();
-        node.serve();
-    });
+    let listener = format!("127.0.0.1:{}", ports(1));
+    let mut node = Node::start_with(|node| node.set_args(&["--mongo-listen", &listener]));
+    let args = [&*listener, &node.core_address(0), &node.core_address(1)];
+    run_across_a_kill("scenario.py", &args, &mut node);
 }
 
 #[test]
 fn options_of_collections_are_enforced_across_a_kill() {
     let mut node = Node::start();
-    let mut program = script("mongo", "options.py", &[&node.address()]);
-    run_command_with("options.py", &mut program, |_| {
-        node.kill();
-        node.serve();
-    });
+    run_across_a_kill("options.py", &[&node.address()], &mut node);
 }
 
 #[test]
 fn logins_and_acls_protect_collections() {
     let certificates = Certificates::new();
-    let node = certificates.serve(None, &["--authenticate", "--authorize", "--super-user", "root"]);
+    let node = certificates.serve(&["--authenticate", "--authorize", "--super-user", "root"]);
     // SASLprep changes the second password.
     for (user, password) in [("root", "secret"), ("ann", "chapter\u{a0}\u{2163}")] {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, password).unwrap();
-        let mut create = certificates.command(&node, &["user", "create", user]);
-        assert_success(user, create.arg("--password-file").arg(file.path()).output().unwrap());
+        certificates.create_user(&node, user, password);
     }
     run("security.py", &[&node.address(), &certificates.authority()]);
 }
@@ -62,12 +62,10 @@ fn joins_and_spilled_sorts_return_their_results() {
 
 #[test]
 fn administrators_inspect_the_node_and_manage_users() {
-    let mut node = Node::new(None, None);
-    node.serve();
+    let mut node = Node::start();
     run("admin.py", &[&node.address(), "open"]);
     node.kill();
-    node.extra_args =
-        ["--authenticate", "--authorize", "--enable-test-commands"].map(String::from).into();
+    node.set_args(&["--authenticate", "--authorize", "--enable-test-commands"]);
     node.serve();
     run("admin.py", &[&node.address(), "secured"]);
 }
@@ -93,32 +91,52 @@ fn hostile_messages_harm_no_other_client() {
 
 #[test]
 fn costly_queries_end_while_another_client_is_served() {
-    let mut node = Node::new(None, None);
     // With the usual memory, a `$in` with 100,000 values would only be refused.
-    node.memory = "1GiB";
-    node.serve();
+    let node = Node::start_with(|node| node.memory = "1GiB".into());
     run("costly.py", &[&node.core_address(0)]);
 }
 
 #[test]
 fn indexes_narrow_reads_and_stay_unique_across_a_kill() {
     let mut node = Node::start();
-    let mut program = script("mongo", "indexes.py", &[&node.address()]);
-    run_command_with("indexes.py", &mut program, |_| {
-        node.kill();
-        node.serve();
-    });
+    run_across_a_kill("indexes.py", &[&node.address()], &mut node);
 }
 
 /// The program starts and kills the server itself, so that long runs need no test harness.
 #[test]
 fn indexes_shards_compactions_and_restarts_change_no_result() {
-    let (program, directory) = (env!("CARGO_BIN_EXE_millpond"), env!("CARGO_TARGET_TMPDIR"));
-    run("random_queries.py", &[program, directory, "--port", &free_ports(2).to_string()]);
+    let (program, directory) = (MILLPOND, env!("CARGO_TARGET_TMPDIR"));
+    run("random_queries.py", &[program, directory, "--port", &ports(2).to_string()]);
 }
 
 #[test]
 fn sharded_collections_behave_like_unsharded_ones() {
     let node = Node::start();
     run("sharding.py", &[&node.core_address(0), &node.core_address(1)]);
+}
+
+#[test]
+fn out_and_merge_write_each_result_once() {
+    drive("cluster.py", "outputs", 1, "256MiB");
+}
+
+/// `COLLECTIONS` sets the number of collections. With many, also raise `CLIENT_TIMEOUT_SECS`.
+#[test]
+fn memory_stays_within_its_limit() {
+    drive("memory.py", "everything", 1, "1024MiB");
+}
+
+#[test]
+fn change_streams_report_each_change() {
+    drive("changes.py", "events", 1, "256MiB");
+}
+
+#[test]
+fn transactions_isolate_their_changes_and_events() {
+    drive("transactions.py", "semantics", 1, "1024MiB");
+}
+
+#[test]
+fn projections_follow_their_sources_and_their_commands() {
+    drive("projections.py", "lifecycle", 1, "1024MiB");
 }

@@ -1,7 +1,10 @@
 //! `Collection` when replies are lost, commands stall and servers crash.
 
-use super::{TIMEOUT, client, topic};
-use crate::{cluster, node::Node};
+use super::topic;
+use crate::{
+    cluster,
+    harness::{Cluster, Node, wait::TIMEOUT},
+};
 use millpond_client::{
     Client, Collection, Effect, Error, ProducerRecord, Result,
     bson::{Document, doc},
@@ -75,8 +78,8 @@ async fn lost_reply_repeats_no_write_and_skips_no_document() -> Result<()> {
 
 #[tokio::test]
 async fn stalled_query_blocks_no_other_operation() -> Result<()> {
-    let mut node = Node::new(None, None);
-    node.extra_args = vec!["--enable-test-commands".into()];
+    let mut node = Node::new();
+    node.args = vec!["--enable-test-commands".into()];
     node.serve();
     let client = Client::builder().bootstrap(&node.address()).pool_size_max(2).connect().await?;
     let data = doc! {"failCommands": ["find"], "blockConnection": true, "blockTimeMS": 600_000};
@@ -103,16 +106,16 @@ async fn stalled_query_blocks_no_other_operation() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn increments_take_effect_once_when_the_leader_is_killed() -> Result<()> {
-    let mut nodes = cluster::cluster(3);
-    let admin = client(&nodes[0]).await;
+    let mut nodes = Cluster::start(3);
+    let admin = nodes[0].client().await;
     admin.collection::<Document>(ORDERS).insert_one(doc! {"_id": 1, "n": 0}).await?;
-    cluster::wait_fully_replicated(&admin, 3).await;
+    nodes.settle();
     let leader = cluster::topic(&admin, ORDERS).await.1[0] as usize - 1;
     // Each client knows one node at first, so two of them lose theirs.
     let (mut writers, (progress, mut done)) = (JoinSet::new(), tokio::sync::watch::channel(0));
-    for node in nodes.iter().chain(&nodes) {
+    for node in nodes.iter().chain(nodes.iter()) {
         let (orders, progress) =
-            (client(node).await.collection::<Document>(ORDERS), progress.clone());
+            (node.client().await.collection::<Document>(ORDERS), progress.clone());
         writers.spawn(async move {
             let mut seen = Vec::new();
             for _ in 0..100 {

@@ -1,7 +1,9 @@
 //! The operations of `Collection`, with their options and errors.
 
-use super::{TIMEOUT, client};
-use crate::{kafka::secure::Certificates, node::Node};
+use crate::harness::{
+    Certificates, Node,
+    wait::{holds, until_async},
+};
 use millpond_client::{
     Client, Code, Collection, ConsumerRecord, Effect, Error, NewTopic, ProducerRecord, Result,
     ReturnDocument, Tls, Transaction,
@@ -10,7 +12,7 @@ use millpond_client::{
 use serde::{Deserialize, Serialize};
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -27,7 +29,7 @@ fn order(id: i32, quantity: i32) -> Order {
 #[tokio::test]
 async fn collection_works_with_serde_types() -> Result<()> {
     let node = Node::start();
-    let client = client(&node).await;
+    let client = node.client().await;
     queries(client.collection("shop.queries")).await?;
     // Spawning also checks that the futures are `Send`.
     tokio::spawn(writes(client.collection("shop.writes"))).await.unwrap()?;
@@ -226,30 +228,26 @@ async fn dropped_cursor_is_closed(client: &Client) -> Result<()> {
     let more = doc! {"getMore": id, "collection": "cursors", "batchSize": 1};
     client.run_command("shop", more.clone()).await?;
     drop(cursor);
-    // These polls are too few to exhaust the cursor.
-    let deadline = Instant::now() + TIMEOUT;
-    while !matches!(
-        client.run_command("shop", more.clone()).await,
-        Err(Error::Command { code: 43, .. })
-    ) {
-        assert!(Instant::now() < deadline, "the cursor is still open");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    until_async("the cursor is closed", || async {
+        let reply = client.run_command("shop", more.clone()).await;
+        // An exhausted cursor is closed too, which would prove nothing.
+        if let Ok(reply) = &reply {
+            assert_ne!(reply.get_document("cursor").unwrap().get_i64("id").unwrap(), 0);
+        }
+        holds(matches!(reply, Err(Error::Command { code: 43, .. })), reply)
+    })
+    .await;
     Ok(())
 }
 
 #[tokio::test]
 async fn collection_uses_the_tls_and_the_user_of_its_client() -> Result<()> {
     let certificates = Certificates::new();
-    let node =
-        certificates.serve(None, &["--authenticate", "--authorize", "--super-user", "alice"]);
-    let password = node.data().with_file_name("password");
-    std::fs::write(&password, "a long password").unwrap();
+    let node = certificates.serve(&["--authenticate", "--authorize", "--super-user", "alice"]);
     let builder = Client::builder().bootstrap(&node.address());
     let builder = builder.tls(Tls::with_authority(certificates.authority()).unwrap());
     let insert_as = async |user| {
-        let mut create = certificates.command(&node, &["user", "create", user]);
-        assert!(create.arg("--password-file").arg(&password).output().unwrap().status.success());
+        certificates.create_user(&node, user, "a long password");
         let client = builder.clone().user(user, "a long password").connect().await?;
         client.collection::<Order>("shop.orders").insert_one(order(1, 1)).await
     };

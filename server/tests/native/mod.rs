@@ -3,7 +3,10 @@
 mod collection_failures;
 mod collections;
 
-use crate::node::Node;
+use crate::harness::{
+    Node,
+    wait::{TIMEOUT, holds, until, until_async},
+};
 use millpond_client::{
     Client, Code, Compression, Consumer, Delivery, Effect, Error, NewTopic, OffsetReset,
     OffsetSpec, Position, ProducerRecord, messages::AlterQuota, setting,
@@ -12,19 +15,6 @@ use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
 };
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Connects a client whose request timeout outlasts a restart.
-async fn client(node: &Node) -> Client {
-    Client::builder()
-        .bootstrap(&node.address())
-        .client_id("tests")
-        .request_timeout(Duration::from_secs(10))
-        .connect()
-        .await
-        .expect("it serves")
-}
 
 async fn topic(client: &Client, name: &str, partitions: u32) {
     client.admin().create_topic(NewTopic::new(name).partitions(partitions)).await.expect("created");
@@ -59,18 +49,18 @@ async fn next(consumer: &mut Consumer) -> u64 {
     number(record.value().expect("a value"))
 }
 
-async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let until = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < until, "{what}: timed out");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+/// Waits until each member has `share` partitions.
+fn wait_for_shares(members: &[&Consumer], share: usize) {
+    until("the partitions are assigned", || {
+        let shares = Vec::from_iter(members.iter().map(|member| member.assignment().len()));
+        holds(shares.iter().all(|found| *found == share), &shares)
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn produced_records_are_read_by_every_read_api() {
     let node = Node::start();
-    let client = client(&node).await;
+    let client = node.client().await;
     topic(&client, "t", 4).await;
     let mut next_number = 0_u64;
     for compression in [
@@ -157,7 +147,7 @@ async fn produced_records_are_read_by_every_read_api() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn crashes_lose_and_repeat_nothing() {
     let mut node = Node::start();
-    let client = client(&node).await;
+    let client = node.client().await;
     topic(&client, "t", 2).await;
     let producer =
         client.producer().batch_bytes(4 * 1024).buffer_bytes(1 << 20).build().await.expect("built");
@@ -193,7 +183,7 @@ async fn crashes_lose_and_repeat_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_rebalance_and_survive_a_restart() {
     let mut node = Node::start();
-    let client = client(&node).await;
+    let client = node.client().await;
     topic(&client, "t", 4).await;
     let producer = client.producer().build().await.expect("built");
     let produce = |from: u64, to: u64| {
@@ -212,7 +202,7 @@ async fn groups_rebalance_and_survive_a_restart() {
     let member =
         || client.consumer().group("g").topics(["t"]).offset_reset(OffsetReset::Earliest).build();
     let mut one = member().await.expect("built");
-    eventually("one has all", || one.assignment().len() == 4).await;
+    wait_for_shares(&[&one], 4);
     produce(0, 100).await;
     let mut seen = BTreeSet::new();
     for _ in 0..100 {
@@ -220,8 +210,7 @@ async fn groups_rebalance_and_survive_a_restart() {
     }
     one.commit().await.expect("committed");
     let mut two = member().await.expect("built");
-    eventually("both have two", || one.assignment().len() == 2 && two.assignment().len() == 2)
-        .await;
+    wait_for_shares(&[&one, &two], 2);
     let group = client.admin().describe_group("g").await.expect("described");
     assert_eq!((group.members.len(), group.offsets.len()), (2, 4));
     assert!(
@@ -251,17 +240,14 @@ async fn groups_rebalance_and_survive_a_restart() {
     }
     assert_eq!(fresh, (200..300).collect());
     // The members find out with their next heartbeat. Until then they can neither commit nor leave.
-    let until = Instant::now() + TIMEOUT;
-    while !client.admin().describe_group("g").await.is_ok_and(|group| group.members.len() == 2) {
-        assert!(Instant::now() < until, "they did not join again");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    eventually("both have two again", || {
-        one.assignment().len() == 2 && two.assignment().len() == 2
+    until_async("both members have joined again", || async {
+        let group = client.admin().describe_group("g").await;
+        holds(group.as_ref().is_ok_and(|group| group.members.len() == 2), group)
     })
     .await;
+    wait_for_shares(&[&one, &two], 2);
     one.close().await.expect("left");
-    eventually("two has all", || two.assignment().len() == 4).await;
+    wait_for_shares(&[&two], 4);
     let error = client.admin().delete_group("g").await.expect_err("it has a member");
     assert_eq!(error.code(), Some(Code::GroupNotEmpty));
     two.close().await.expect("left");
@@ -271,7 +257,7 @@ async fn groups_rebalance_and_survive_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_offsets_and_quotas_are_administered() {
     let mut node = Node::start();
-    let client = client(&node).await;
+    let client = node.client().await;
     let admin = client.admin();
     admin
         .create_topic(NewTopic::new("t").partitions(2).set("retention.ms", "86400000"))
@@ -364,7 +350,7 @@ async fn topics_offsets_and_quotas_are_administered() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_replayed_from_disk() {
     let mut node = Node::start();
-    let client = client(&node).await;
+    let client = node.client().await;
     topic(&client, "t", 3).await;
     let producer = client.producer().build().await.expect("built");
     let filler = "0123456789abcdef".repeat(64);

@@ -24,7 +24,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A native protocol connection that sends and receives raw frames.
 #[derive(Debug)]
-pub struct Conn {
+pub(crate) struct Conn {
     stream: TcpStream,
     out: BytesMut,
     inbox: BytesMut,
@@ -47,7 +47,7 @@ impl Conn {
     ///
     /// # Errors
     /// If the connection fails or times out, or the server rejects the handshake.
-    pub async fn open(address: &str) -> Result<Self> {
+    pub(crate) async fn open(address: &str) -> Result<Self> {
         let doing = || format!("connecting to {address}");
         tokio::time::timeout(OPEN_TIMEOUT, Self::handshake(address))
             .await
@@ -82,12 +82,12 @@ impl Conn {
 
     /// The server's software and version.
     #[must_use]
-    pub fn software(&self) -> &str {
+    pub(crate) fn software(&self) -> &str {
         &self.software
     }
 
     /// Sets the number of bytes per read.
-    pub fn set_read_bytes(&mut self, bytes: usize) {
+    pub(crate) fn set_read_bytes(&mut self, bytes: usize) {
         self.read_bytes = bytes.clamp(READ_BYTES, 1 << 20);
     }
 
@@ -95,7 +95,7 @@ impl Conn {
     ///
     /// # Errors
     /// If the connection is broken.
-    pub fn send(&mut self, head: &[u8], payload: &[u8]) -> Result<()> {
+    pub(crate) fn send(&mut self, head: &[u8], payload: &[u8]) -> Result<()> {
         let mut sent = 0;
         if self.out.is_empty() && payload.len() >= DIRECT_BYTES_MIN {
             match self
@@ -128,7 +128,7 @@ impl Conn {
     ///
     /// # Errors
     /// If the received bytes are not a valid frame.
-    pub fn take(&mut self) -> Result<Option<Frame>> {
+    pub(crate) fn take(&mut self) -> Result<Option<Frame>> {
         Ok(Decoder { frame_bytes_max: FRAME_BYTES_MAX }.decode(&mut self.inbox)?)
     }
 
@@ -136,7 +136,7 @@ impl Conn {
     ///
     /// # Errors
     /// If the connection is broken or was closed.
-    pub async fn receive(&mut self) -> Result<()> {
+    pub(crate) async fn receive(&mut self) -> Result<()> {
         loop {
             self.flush()?;
             self.inbox.reserve(self.read_bytes);
@@ -160,7 +160,7 @@ impl Conn {
     ///
     /// # Errors
     /// If the connection is broken.
-    pub async fn frame(&mut self) -> Result<Frame> {
+    pub(crate) async fn frame(&mut self) -> Result<Frame> {
         loop {
             if let Some(frame) = self.take()? {
                 return Ok(frame);
@@ -173,7 +173,7 @@ impl Conn {
     ///
     /// # Errors
     /// If the connection fails or the server rejects the request.
-    pub async fn request<A, B>(&mut self, kind: Kind, message: &A) -> Result<B>
+    pub(crate) async fn request<A, B>(&mut self, kind: Kind, message: &A) -> Result<B>
     where
         A: prost::Message,
         B: prost::Message + Default,
@@ -189,7 +189,7 @@ impl Conn {
     ///
     /// # Errors
     /// If the server refuses it.
-    pub async fn producer_id(&mut self) -> Result<(u64, u32)> {
+    pub(crate) async fn producer_id(&mut self) -> Result<(u64, u32)> {
         let reply: InitProducerReply = self.request(Kind::InitProducer, &InitProducer {}).await?;
         Ok((reply.producer_id, reply.epoch))
     }

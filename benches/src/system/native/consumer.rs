@@ -37,7 +37,7 @@ struct Part {
 
 /// A consumer that sends raw fetch frames over one connection.
 #[derive(Debug)]
-pub struct NativeConsumer {
+pub(crate) struct NativeConsumer {
     conn: Conn,
     parts: Vec<Part>,
     reading: ReadMode,

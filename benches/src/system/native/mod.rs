@@ -7,9 +7,9 @@
 //! - [`producer`]: producer connections
 //! - [`consumer`]: consumer connections
 
-pub mod conn;
-pub mod consumer;
-pub mod producer;
+pub(crate) mod conn;
+pub(crate) mod consumer;
+pub(crate) mod producer;
 #[cfg(test)]
 mod tests;
 
@@ -28,7 +28,7 @@ const START: i64 = -2;
 
 /// A running Millpond.
 #[derive(Clone, Debug)]
-pub struct Native {
+pub(crate) struct Native {
     /// Server addresses as `host:port`; the first that responds is used.
     pub servers: Vec<String>,
     /// Settings of created topics.
@@ -81,7 +81,7 @@ impl Coverage {
 impl Native {
     /// A system at these addresses.
     #[must_use]
-    pub fn new(servers: &[String]) -> Self {
+    pub(crate) fn new(servers: &[String]) -> Self {
         Self { servers: servers.to_vec(), settings: Vec::new() }
     }
 
@@ -89,7 +89,7 @@ impl Native {
     ///
     /// # Errors
     /// If no server responds.
-    pub async fn any(&self) -> Result<Conn> {
+    pub(crate) async fn any(&self) -> Result<Conn> {
         let mut last = None;
         for server in &self.servers {
             match Conn::open(server).await {

@@ -39,7 +39,7 @@ struct PartitionState {
 
 /// A producer that sends raw produce frames over one connection.
 #[derive(Debug)]
-pub struct NativeProducer {
+pub(crate) struct NativeProducer {
     conn: Conn,
     partitions: Vec<PartitionState>,
     pool: Vec<BytesMut>,

@@ -1,7 +1,7 @@
 //! A raw Kafka client that sends arbitrary bytes and checks the framing of responses.
 
 use super::requests::{CORRELATION_ID, ValidRequest, frame, of};
-use crate::bounded::node::{Node, TIMEOUT};
+use crate::{bounded::node::Measured, harness::wait::TIMEOUT};
 use std::{
     io::{ErrorKind, Read, Write},
     net::{Shutdown, TcpStream},
@@ -113,7 +113,7 @@ fn take_responses(buf: &mut Vec<u8>) -> usize {
 }
 
 /// Returns a valid request for every API and version that the server advertises.
-pub(crate) fn advertised(node: &Node) -> Vec<ValidRequest> {
+pub(crate) fn advertised(node: &Measured) -> Vec<ValidRequest> {
     let mut raw = Raw::connect(&node.address());
     raw.send(&frame(18, 0, false, &[]));
     let response = raw.read_response().expect("the versions");

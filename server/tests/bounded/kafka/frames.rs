@@ -5,10 +5,8 @@ use super::{
     client::{Raw, Received, advertised},
     requests::{ValidRequest, frame},
 };
-use crate::bounded::{
-    honest::Honest,
-    node::{Node, TIMEOUT},
-};
+use crate::bounded::{honest::Honest, node::Measured};
+use crate::harness::wait::TIMEOUT;
 use std::time::Duration;
 
 /// Number of concurrent connections.
@@ -67,7 +65,7 @@ fn broken(valid: &ValidRequest) -> Vec<Vec<u8>> {
 
 /// Sends each input on its own connection after an ApiVersions request that selects the protocol,
 /// then half-closes and reads to the end.
-fn send_each(node: &Node, key: i16, all: &[Vec<u8>]) {
+fn send_each(node: &Measured, key: i16, all: &[Vec<u8>]) {
     for some in all.chunks(AT_ONCE) {
         let mut open: Vec<Raw> = some
             .iter()
@@ -91,7 +89,7 @@ fn send_each(node: &Node, key: i16, all: &[Vec<u8>]) {
 
 #[test]
 fn malformed_requests_do_not_affect_other_clients() {
-    let node = Node::start();
+    let node = Measured::start();
     let mut honest = Honest::new(&node);
     crate::bounded::wire::Client::connect(&node.address()).create("t", 2);
     let all = advertised(&node);
@@ -114,7 +112,7 @@ fn malformed_requests_do_not_affect_other_clients() {
 /// connection.
 #[test]
 fn valid_requests_are_served_however_they_are_fragmented() {
-    let node = Node::start();
+    let node = Measured::start();
     crate::bounded::wire::Client::connect(&node.address()).create("t", 2);
     // The server drains a connection for a second before closing it, so wait for all of them at the
     // end.

@@ -4,9 +4,10 @@
 use super::{client::Raw, requests::frame};
 use crate::bounded::{
     honest::Honest,
-    node::{MEMORY, Node, TIMEOUT},
+    node::{MEMORY, Measured},
     wire::{Client, fill},
 };
+use crate::harness::wait::TIMEOUT;
 use std::time::Duration;
 
 /// Request size: slightly below the limit of a server with the smallest memory budget.
@@ -187,7 +188,7 @@ impl Many {
 /// Tests three element counts: as many as fit in a frame, just under the limit, and well under it.
 #[test]
 fn requests_with_many_elements_stay_within_the_memory_budget() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     Client::connect(&node.address()).create("t", 1);
@@ -195,7 +196,7 @@ fn requests_with_many_elements_stay_within_the_memory_budget() {
         for count_max in [usize::MAX, 256 * 1024 - 8, 16_000] {
             let bytes = many.frame(count_max);
             let mut open: Vec<Raw> =
-                (0..AT_ONCE).map(|n| Raw::connect(&node.core((n % 2) as u16))).collect();
+                (0..AT_ONCE).map(|n| Raw::connect(&node.core_address((n % 2) as u16))).collect();
             for raw in &mut open {
                 raw.send(&bytes);
                 raw.end();
@@ -215,7 +216,7 @@ fn requests_with_many_elements_stay_within_the_memory_budget() {
 /// Pipelined requests of a client that reads no responses count against the memory budget.
 #[test]
 fn pending_requests_count_against_the_memory_budget() {
-    let node = Node::start();
+    let node = Measured::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
     // A thousand names of a thousand bytes, each with no partition at all.
@@ -231,7 +232,7 @@ fn pending_requests_count_against_the_memory_budget() {
         let times = (64 << 20) / bytes.len();
         let floods: Vec<_> = (0..4)
             .map(|n| {
-                let (address, bytes) = (node.core((n % 2) as u16), bytes.clone());
+                let (address, bytes) = (node.core_address((n % 2) as u16), bytes.clone());
                 std::thread::spawn(move || {
                     let mut raw = Raw::connect(&address);
                     raw.send_within(&bytes.repeat(times.min(400)), Duration::from_secs(2));

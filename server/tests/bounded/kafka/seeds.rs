@@ -1,7 +1,7 @@
 //! Seed corpus of the `kafka_front` fuzz target: the valid requests, encoded as its steps.
 
 use super::{client::advertised, requests::ValidRequest};
-use crate::bounded::node::Node;
+use crate::bounded::node::Measured;
 use std::{collections::BTreeMap, env, fs, path::Path};
 
 /// A request on the first connection.
@@ -19,7 +19,7 @@ fn step(valid: &ValidRequest) -> Vec<u8> {
 /// versions of the API.
 #[test]
 fn frontend_fuzz_seeds_cover_every_request() {
-    let node = Node::start();
+    let node = Measured::start();
     let mut files: BTreeMap<i16, Vec<u8>> = BTreeMap::new();
     // Old Metadata versions always auto-create a missing topic.
     let made = step(&ValidRequest {

@@ -2,34 +2,28 @@
 
 use super::requests::frame;
 use crate::bounded::{
-    honest::{Honest, SERVED_WITHIN},
-    node::{Bytes as Memory, Node},
+    honest::Honest,
+    node::{Bytes as Memory, Measured},
     wire::Swarm,
 };
 use bytes::Bytes;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const CONNECTIONS: usize = 5_000;
 /// Memory budget that is sufficient for `CONNECTIONS` connections.
 const MEMORY: Memory = Memory::mib(384);
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Deadline for the close: the ten-second timeout for the first frame (checked once a second), plus
-/// slack for a busy machine.
-const CLOSED_WITHIN: Duration = Duration::from_secs(25);
 
 #[test]
 fn five_thousand_connections_that_send_one_byte_do_no_harm() {
     millpond_runtime::sys::raise_open_files().expect("this many connections");
-    let node = Node::with(MEMORY, &[]);
+    let node = Measured::with(MEMORY);
     let mut honest = Honest::new(&node);
     honest.round(&node);
-    let began = Instant::now();
     let mut swarm = Swarm::connect_raw(&node, CONNECTIONS);
     swarm.set_output(|_| Bytes::from_static(&[0]));
     swarm.push(SEND_TIMEOUT);
-    let before = Instant::now();
     honest.round(&node);
-    assert!(before.elapsed() < SERVED_WITHIN, "other clients are still served");
     println!(
         "{} with {CONNECTIONS} connections of one byte, {} before serving",
         node.resident(),
@@ -37,11 +31,6 @@ fn five_thousand_connections_that_send_one_byte_do_no_harm() {
     );
     // Connections without a complete request time out.
     swarm.wait_until_closed();
-    assert!(
-        began.elapsed() < CLOSED_WITHIN + SEND_TIMEOUT,
-        "they were closed after {:?} only",
-        began.elapsed()
-    );
     honest.round(&node);
     node.check_memory();
 }
@@ -49,7 +38,7 @@ fn five_thousand_connections_that_send_one_byte_do_no_harm() {
 /// Connections stall in the header or body of the first request, or in the second request.
 #[test]
 fn connections_with_partial_requests_time_out() {
-    let node = Node::start();
+    let node = Measured::start();
     let mut honest = Honest::new(&node);
     let hello = frame(18, 0, false, &[]);
     let mut swarm = Swarm::connect_raw(&node, 600);

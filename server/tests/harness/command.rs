@@ -1,9 +1,12 @@
-//! Runs the command and captures its output.
+//! Runs commands, above all `millpond`, and captures their output.
 
 use std::{
     io::Write,
     process::{Command, Output, Stdio},
 };
+
+/// Path of the program under test.
+pub(crate) const MILLPOND: &str = env!("CARGO_BIN_EXE_millpond");
 
 /// Exit code and output of a command.
 #[derive(Debug)]
@@ -26,7 +29,7 @@ impl From<Output> for CommandOutput {
 impl CommandOutput {
     /// Runs a command to completion.
     pub(crate) fn of(command: &mut Command) -> Self {
-        command.output().expect("it starts").into()
+        command.output().unwrap_or_else(|error| panic!("{command:?}: {error}")).into()
     }
 
     /// The lines of standard output as JSON.
@@ -35,15 +38,23 @@ impl CommandOutput {
         self.out.lines().map(parse).collect()
     }
 
+    /// Asserts that the command succeeded.
+    #[track_caller]
     pub(crate) fn ok(self) -> Self {
-        assert_eq!(self.code, 0, "{self:?}");
+        assert!(self.code == 0, "exit code {}\n{}{}", self.code, self.out, self.err);
         self
+    }
+
+    /// Asserts that the command failed, and that its error output contains `reason`.
+    #[track_caller]
+    pub(crate) fn fails_with(self, reason: &str) {
+        assert!(self.code != 0 && self.err.contains(reason), "expected {reason:?}: {self:?}");
     }
 }
 
 /// Builds the command in an [`isolated`] environment.
 pub(crate) fn millpond(args: &[&str]) -> Command {
-    isolated(env!("CARGO_BIN_EXE_millpond"), args)
+    isolated(MILLPOND, args)
 }
 
 /// Builds a command without the user's profiles, and without inherited `MILLPOND_*` variables except

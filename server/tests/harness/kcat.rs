@@ -1,10 +1,10 @@
-//! Runs Debian's kcat, installing it if it is missing.
+//! Runs Debian's kcat.
 
+use super::command::CommandOutput;
 use std::{
     collections::BTreeMap,
     io::Write,
-    process::{Command, Output, Stdio},
-    sync::Once,
+    process::{Command, Stdio},
 };
 
 /// Timeout of one command, in seconds.
@@ -14,33 +14,8 @@ pub(crate) struct Kcat {
     server: String,
 }
 
-/// Installs it, as root or with sudo.
-fn install() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        if Command::new("kcat").arg("-V").output().is_ok() {
-            return;
-        }
-        let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; \
-                 DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq kcat";
-        let done = Command::new("sh").args(["-c", script]).output().expect("a shell");
-        assert!(
-            done.status.success(),
-            "install kcat (Debian: apt-get install kcat): {}",
-            String::from_utf8_lossy(&done.stderr)
-        );
-    });
-}
-
-pub(crate) fn succeeded(output: Output) -> String {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "kcat has ended with {}: {stderr}", output.status);
-    String::from_utf8(output.stdout).expect("text")
-}
-
 impl Kcat {
     pub(crate) fn new(server: &str) -> Self {
-        install();
         Self { server: server.to_owned() }
     }
 
@@ -55,35 +30,29 @@ impl Kcat {
     pub(crate) fn produce(&self, args: &[&str], lines: &str) {
         let mut child = self.command("-P", args).spawn().expect("it is installed");
         child.stdin.take().expect("piped").write_all(lines.as_bytes()).expect("it reads");
-        succeeded(child.wait_with_output().expect("it ends"));
+        CommandOutput::from(child.wait_with_output().expect("it ends")).ok();
     }
 
     /// Consumes to the end, from the beginning unless `args` gives an offset.
     pub(crate) fn consume(&self, args: &[&str]) -> String {
-        succeeded(
-            self.command("-C", &[&["-e", "-q"], args].concat()).output().expect("it is installed"),
-        )
+        CommandOutput::of(&mut self.command("-C", &[&["-e", "-q"], args].concat())).ok().out
     }
 
     /// Consumes to the end as a member of `group`.
     pub(crate) fn group(&self, group: &str, topics: &[&str]) -> String {
         let args =
             ["-e", "-q", "-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=6000"];
-        succeeded(
-            self.command("-G", &[&[group], topics, &args].concat())
-                .output()
-                .expect("it is installed"),
-        )
+        CommandOutput::of(&mut self.command("-G", &[&[group], topics, &args].concat())).ok().out
     }
 
     /// Offsets by time: `topic:partition:time`.
     pub(crate) fn query(&self, what: &str) -> String {
-        succeeded(self.command("-Q", &["-t", what]).output().expect("it is installed"))
+        CommandOutput::of(&mut self.command("-Q", &["-t", what])).ok().out
     }
 
     /// Returns the cluster metadata listing.
     pub(crate) fn list(&self) -> String {
-        succeeded(self.command("-L", &[]).output().expect("it is installed"))
+        CommandOutput::of(&mut self.command("-L", &[])).ok().out
     }
 }
 
