@@ -6,12 +6,12 @@ FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libhwloc-dev pkg-config && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked -p millpond -p millpond-bench
+RUN cargo build --profile dist --locked -p millpond -p millpond-bench
 
 FROM debian:bookworm-slim
 RUN apt-get update && apt-get install -y --no-install-recommends libhwloc15 && rm -rf /var/lib/apt/lists/* \
     && useradd --system --uid 7400 --home-dir /var/lib/millpond --create-home millpond
-COPY --from=build /src/target/release/millpond /src/target/release/millpond-bench /usr/local/bin/
+COPY --from=build /src/target/dist/millpond /src/target/dist/millpond-bench /usr/local/bin/
 USER millpond
 WORKDIR /var/lib/millpond
 VOLUME /var/lib/millpond

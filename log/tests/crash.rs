@@ -1,7 +1,7 @@
 //! Simulated crashes at any await point: acknowledged records survive exactly once and in order,
 //! and no spurious ones appear.
 //!
-//! One seed: `SEED=123 cargo test -p millpond-log --test integration crash:: -- --nocapture`. Many:
+//! One seed: `SEED=123 cargo test --workspace --test integration crash:: -- --nocapture`. Many:
 //! `SEEDS=20000`, from `FIRST` on (0).
 
 use crate::support::run::run;
@@ -67,7 +67,7 @@ fn nothing_acked_is_lost() {
     let failed = failed.into_inner().unwrap();
     for (seed, what) in &failed {
         println!(
-            "SEED={seed} cargo test -p millpond-log --test integration crash:: -- \
+            "SEED={seed} cargo test --workspace --test integration crash:: -- \
                  --nocapture   # {what}"
         );
     }

@@ -2,7 +2,7 @@
 //! point. Recovery must yield a state that the journal once held, no older than the last synced
 //! one.
 //!
-//! One seed: `SEED=123 cargo test -p millpond-log --test integration replica:: -- --nocapture`.
+//! One seed: `SEED=123 cargo test --workspace --test integration replica:: -- --nocapture`.
 //! Many: `SEEDS=20000`.
 
 use crate::support::run::with_backlog;

@@ -2,7 +2,7 @@
 //! them with a power loss at any await point. Recovery yields the old replica or the new one, a
 //! synced install is never lost, and readers see no intermediate state.
 //!
-//! One seed: `SEED=123 cargo test -p millpond-log --test integration snapshot:: -- --nocapture`.
+//! One seed: `SEED=123 cargo test --workspace --test integration snapshot:: -- --nocapture`.
 //! Many: `SEEDS=20000`.
 
 use crate::support::run::with_backlog;

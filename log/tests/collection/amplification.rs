@@ -1,7 +1,7 @@
 //! Bytes that compaction rewrites per byte updated, at several sizes of a collection.
 //!
 //! `DOCUMENTS=1000000,10000000` sets the sizes, and `UPDATE=1` then writes
-//! `docs/results/log-compaction.md`. Large sizes need `--config .cargo/optimized.toml`.
+//! `docs/results/log-compaction.md`.
 
 use super::fixture::{Collection, GROUP, log_config};
 use millpond_log::{DiskUse, GroupConfig, LogConfig};

@@ -12,7 +12,7 @@
 //! - Disk corruption is detected or harmless.
 //! - After healing, all replicas converge and the cluster accepts writes.
 //!
-//! Run one seed with `SEED=123 cargo test -p millpond-raft --test integration cluster:: --
+//! Run one seed with `SEED=123 cargo test --workspace --test integration cluster:: --
 //! --nocapture`, and select steps with `STEPS=1,4,7`. `SEEDS=5000` runs many, starting at `FIRST`
 //! (default 0), on `JOBS` threads. `TABLE=file` writes the coverage table, and `SHRINK=0` disables
 //! shrinking. See `docs/simulation.md`.
