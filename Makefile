@@ -3,7 +3,7 @@
 export CARGO ?= cargo
 export JOBS ?= $(shell nproc)
 
-TARGET = $(abspath $(or $(CARGO_TARGET_DIR),target))
+TARGET = "$(or $(CARGO_TARGET_DIR),target)"
 FLAGS = --locked -j $(JOBS)
 # Tests always select the whole workspace: another selection enables other features of the
 # dependencies, which then compile again.
@@ -21,7 +21,7 @@ SIMULATE_NODES = $(TEST) --test simulated -- --nocapture
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
 
-setup: ## Install all that any test needs; Debian's packages as root or with sudo
+setup: ## Install all that `test-all` needs; Debian's packages as root or with sudo
 	@.ci/setup all
 
 # Each other target installs only what it needs.
@@ -47,7 +47,7 @@ quick: setup-test ## Format and the fast unit tests
 test: setup-test ## What CI runs: lints, unit tests, simulators, real processes and clients
 	@.ci/test default
 
-test-all: setup ## `test`, and Java, Chromium, a real MongoDB, glommio and the long suites
+test-all: setup ## `test`, and Java, Chromium, a real MongoDB, glommio and the long suites [WITHOUT_MONGOD=1]
 	@.ci/test all glommio
 
 run-tests: setup-test ## Only the tests of a tier, or those that match [PROFILE=all ONLY=name]
@@ -70,7 +70,7 @@ lint: setup-test ## Format, lints of all targets, API documentation
 kafka-compat: setup ## All scenarios of Kafka's clients and tools, and hostile requests
 	KAFKA_COMPAT=all $(TEST) --test integration -- --nocapture kafka::
 
-mongo-compat: build ## MongoDB's unified tests, and its drivers and tools on one node and three
+mongo-compat: build setup-test ## MongoDB's unified tests, drivers and tools; fetches them, needs Node and Go
 	server/scripts/mongo-unified $(TARGET)/release/millpond
 	server/tests/mongo/drivers/run $(TARGET)/release/millpond
 
@@ -80,26 +80,26 @@ console-test: setup ## The console in Chromium, also with 10,000 partitions on t
 mongo-functional: build ## Score a node with documentdb/functional-tests [CHECKOUT=path ARGS=]
 	server/scripts/mongo-functional $(TARGET)/release/millpond $(CHECKOUT) $(ARGS)
 
-sim: setup-test ## Simulate crashes of one log [SEEDS=2000 FIRST=0, or SEED=]
+sim: setup-build ## Simulate crashes of one log [SEEDS=2000 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),2000) $(SIMULATE_LOG) crash::nothing_acked_is_lost
 
-cluster-sim: setup-test ## Simulate replication [SEEDS=500 FIRST=0 TABLE=path, or SEED= STEPS=1,4,7]
+cluster-sim: setup-build ## Simulate replication [SEEDS=500 FIRST=0 TABLE=path, or SEED= STEPS=1,4,7]
 	SEEDS=$(or $(SEEDS),500) $(if $(TABLE),TABLE=$(abspath $(TABLE))) $(SIMULATE_LOG) \
 		cluster::acknowledged_writes_are_on_every_replica_exactly_once
 
-store-sim: setup-test ## Simulate crashes of one store [SEEDS=500]
+store-sim: setup-build ## Simulate crashes of one store [SEEDS=500]
 	SEEDS=$(or $(SEEDS),500) $(TEST) --lib -- store_matches_the_model
 
-node-sim: setup-test ## Simulate whole nodes and their clients [SEEDS=500 FIRST=0, or SEED=]
+node-sim: setup-build ## Simulate whole nodes and their clients [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) client_observations_are_consistent_under_faults
 
-document-sim: setup-test ## Simulate collections on whole nodes [SEEDS=500 FIRST=0, or SEED=]
+document-sim: setup-build ## Simulate collections on whole nodes [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) documents::documents_are_linearizable
 
-bank-sim: setup-test ## Simulate transactions on documents and events [SEEDS=500 FIRST=0, or SEED=]
+bank-sim: setup-build ## Simulate transactions on documents and events [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) transactions:: --skip regions::
 
-region-sim: setup-test ## Simulate replication between regions [SEEDS=500 FIRST=0, or SEED=]
+region-sim: setup-build ## Simulate replication between regions [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) regions::
 
 cluster-mutants: setup-test ## Check that the simulators find injected bugs [SEEDS=1000 ONLY= REPORT=]
@@ -111,11 +111,11 @@ crash-test: build ## Kill a server under load repeatedly and check its records [
 chaos-test: build ## Kill, pause, isolate and fill three servers under load (root) [D=60s SEED=]
 	$(TARGET)/release/millpond bench chaos --duration $(or $(D),60s) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-bench: build ## Compare the server with the limits of its disk [ARGS=]
-	$(TARGET)/release/millpond bench suite --report target/bench.html --results target/bench.json $(ARGS)
+bench: build-dist ## Compare the server with the limits of its disk [ARGS=]
+	$(TARGET)/dist/millpond bench suite --report target/bench.html --results target/bench.json $(ARGS)
 
-bench-bulk: build ## Measure 1 MB batches against the disk, and device bytes per byte [ARGS=]
-	$(TARGET)/release/millpond bench bulk $(ARGS)
+bench-bulk: build-dist ## Measure 1 MB batches against the disk, and device bytes per byte [ARGS=]
+	$(TARGET)/dist/millpond bench bulk $(ARGS)
 
-bench-resources: build ## Memory, CPU and system calls beside Kafka, NATS and PostgreSQL [ARGS=]
-	$(TARGET)/release/millpond bench resources --markdown docs/results/resources.md $(ARGS)
+bench-resources: build-dist ## Memory, CPU and system calls beside Kafka, NATS and PostgreSQL [ARGS=]
+	$(TARGET)/dist/millpond bench resources --markdown docs/results/resources.md $(ARGS)

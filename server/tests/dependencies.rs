@@ -16,7 +16,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
     ("millpond-batch", &[], &[]),
     ("millpond-log", &["millpond-batch", "millpond-runtime"], &[]),
     ("millpond-raft", &["millpond-batch", "millpond-log", "millpond-runtime"], &[]),
-    ("millpond-wire", &["millpond-batch"], &[]),
+    ("millpond-wire", &[], &[]),
     ("millpond-client", &["millpond-batch", "millpond-wire"], &[]),
     ("millpond-kafka", &["millpond-wire"], &[]),
     (
@@ -144,7 +144,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ),
     // HTTP, on the control thread.
     ("tokio-rustls", &["millpond"]),
-    ("tokio-stream", &["millpond-bench", "millpond-client"]),
+    ("tokio-stream", &["millpond-client"]),
     ("axum", &["millpond", "millpond-console"]),
     ("prometheus-client", &["millpond"]),
     ("clap", &["millpond", "millpond-bench"]),

@@ -66,7 +66,8 @@ fn commands_of_the_readme_work_in_order() {
         ("MILLPOND_SERVER", at(first)),
     ]);
     // pip takes the packages that `make setup` has downloaded.
-    shell.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", tool("wheels"));
+    symlink(tool("python/wheels"), dir.path().join("wheels")).expect("linked");
+    shell.envs([("PIP_NO_INDEX", "1"), ("PIP_FIND_LINKS", "wheels")]);
     shell.envs(std::env::vars_os().filter(|(name, _)| name == "MILLPOND_RUNTIME"));
     let done = shell.output().expect("timeout is there");
     let (out, err) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));

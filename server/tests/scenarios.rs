@@ -22,12 +22,12 @@ fn run(line: &str) -> tempfile::TempDir {
 
 #[test]
 fn demo_passes_on_one_node() {
-    run(&format!("demo {FLIGHTS}"));
+    run(&format!("demo --keep {FLIGHTS}"));
 }
 
 #[test]
 fn demo_passes_on_three_nodes() {
-    run(&format!("demo {FLIGHTS} --nodes 3"));
+    run(&format!("demo --keep {FLIGHTS} --nodes 3"));
 }
 
 #[test]

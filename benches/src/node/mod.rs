@@ -88,7 +88,7 @@ impl NodeSpec {
 
     /// Returns the path of the server's log file.
     pub(crate) fn log(&self) -> PathBuf {
-        self.dir.join("log")
+        self.dir.join("server.log")
     }
 
     /// Spawns the server without waiting for it to recover and become ready.

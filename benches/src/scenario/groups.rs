@@ -25,21 +25,21 @@ const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The cluster sizes to measure.
 const CLUSTER_SIZES: [usize; 2] = [1, 3];
 
-/// Runs the benchmark. The servers are terminated afterwards, even on failure.
+/// Runs the benchmark. The servers are terminated afterwards; the directory is kept on failure.
 pub(super) fn run(args: &GroupsArgs, common: &Common, progress: &ProgressBar) -> Result<()> {
-    let done = command::run(1, parts(args, progress));
+    let mut scratch = Scratch::new(args.dir.as_deref(), "groups", false)?;
+    let done = command::run(1, parts(args, &scratch, progress)).inspect_err(|_| scratch.keep());
     progress.finish_and_clear();
     done?.print(common.json)
 }
 
-async fn parts(args: &GroupsArgs, progress: &ProgressBar) -> Result<Summary> {
-    let scratch = Scratch::new(args.dir.as_deref(), "groups", false)?;
+async fn parts(args: &GroupsArgs, scratch: &Scratch, progress: &ProgressBar) -> Result<Summary> {
     let mut summary = Summary::new(args);
     let wants = |part| args.only.is_empty() || args.only.contains(&part);
     if wants(GroupsPart::Active) {
         for nodes in CLUSTER_SIZES {
             let mut cluster =
-                start(args, &scratch, nodes, &format!("active-{nodes}"), progress).await?;
+                start(args, scratch, nodes, &format!("active-{nodes}"), progress).await?;
             let (of, addresses, shown) = (args.clone(), cluster.addresses(), progress.clone());
             // The load generator starts its own threads and runtimes.
             let measured =
@@ -49,7 +49,7 @@ async fn parts(args: &GroupsArgs, progress: &ProgressBar) -> Result<Summary> {
         }
     }
     if wants(GroupsPart::Storm) {
-        let mut cluster = start(args, &scratch, 3, "storm", progress).await?;
+        let mut cluster = start(args, scratch, 3, "storm", progress).await?;
         summary.storms = storm::storms(args, &mut cluster, progress).await?;
         cluster.stop().await?;
     }

@@ -48,11 +48,11 @@ fn ten_thousand_connections_and_partitions_take_less_than_a_gibibyte() {
 /// Both limits are upper bounds of rates, which a busy machine can only lower.
 #[test]
 fn an_idle_server_sleeps() {
-    const WINDOW: Duration = Duration::from_secs(3);
+    const WINDOW: Duration = Duration::from_secs(6);
     /// Wakeups per second. With 70, a node took 1 % of a core.
     const WAKEUPS_MAX: f64 = 40.0;
     /// Share of a core. It detects a thread that spins, and so never wakes up.
-    const SHARE_MAX: f64 = 0.1;
+    const SHARE_MAX: f64 = 0.03;
     let node = Measured::start();
     let mut client = Client::connect(&node.address());
     client.create("quiet", 2);

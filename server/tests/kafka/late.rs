@@ -380,7 +380,7 @@ pub(crate) fn aborted_transaction_is_reported_once(address: &str, topic: &'stati
     let mut body = Bytes::from(first.raw.receive().expect("a response").1);
     let response = FetchResponse::decode(&mut body, FETCH_VERSION).expect("a fetch response");
     let partition = &response.responses[0].partitions[0];
-    assert_eq!(markers(partition.records.as_ref().expect("records"))[0], (3, false));
+    assert_eq!(markers(partition.records.as_ref().expect("records")), [(3, false), (4, true)]);
     let aborted = partition.aborted_transactions.as_ref().expect("aborted transactions are listed");
     assert_eq!(
         aborted.iter().map(|a| (a.producer_id.0, a.first_offset)).collect::<Vec<_>>(),

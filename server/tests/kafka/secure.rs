@@ -47,14 +47,13 @@ fn run_as_user(
     certificates.run_as(&["--username", user, "--login-password-file", &file], node, args)
 }
 
-/// Runs Java, current and Debian librdkafka, kafka-python, aiokafka and the native client against
+/// Runs current and Debian librdkafka, kafka-python, aiokafka and the native client against
 /// three nodes that use mutual TLS. Plaintext and certificates of another authority are rejected.
 #[test]
-fn all_clients_support_tls() {
+fn clients_support_tls() {
     let ours = Certificates::new();
     let cluster = Cluster::start_with(3, |_, node| ours.secure(node, &[]));
     let (first, address) = (&cluster[0], cluster[0].address());
-    CLIENT.run("Secure", &[&address, &java_settings(&ours, "java", "SSL", ""), "by-java"]);
     ours.run(first, &["topic", "create", "by-all", "--partitions", "6", "--replication", "3"]).ok();
     python("secure.py", &[&address, "by-all", &ours.authority()]).run();
     let (kcat, tls) = (Kcat::new(&address), kcat_settings(&ours, "ssl", &[]));
@@ -72,10 +71,23 @@ fn all_clients_support_tls() {
     assert!(untrusted.fail_to_start().contains("cannot join the cluster"));
 }
 
+#[test]
+fn java_client_supports_tls_and_sasl() {
+    let certificates = Certificates::new();
+    let cluster = Cluster::start_with(3, |_, node| certificates.secure(node, &[]));
+    let settings = java_settings(&certificates, "java", "SSL", "");
+    CLIENT.run("Secure", &[&cluster[0].address(), &settings, "by-java"]);
+
+    let (node, password) = (certificates.serve(&["--authenticate"]), "s3cret, with a comma");
+    certificates.create_user(&node, "alice", password);
+    let settings = java_login(&certificates, "alice", password);
+    CLIENT.run("Secure", &[&node.address(), &settings, "by-java"]);
+}
+
 /// Three nodes enforce ACLs: a super user may do everything, and a regular user only what is
 /// granted.
 #[test]
-fn users_are_authorized_by_acls() {
+fn java_users_are_authorized_by_acls() {
     let certificates = Certificates::new();
     let more = ["--authenticate", "--authorize", "--super-user", "root"];
     let cluster = Cluster::start_with(3, |_, node| certificates.secure(node, &more));
@@ -95,7 +107,7 @@ fn users_are_authorized_by_acls() {
 /// Users authenticate with SCRAM, or with PLAIN over TLS. Wrong passwords and unauthenticated
 /// requests are rejected.
 #[test]
-fn all_clients_authenticate_with_sasl() {
+fn clients_authenticate_with_sasl() {
     const PASSWORD: &str = "s3cret, with a comma";
     const WRONG: &str = "the name or the password is wrong";
     let certificates = Certificates::new();
@@ -103,7 +115,6 @@ fn all_clients_authenticate_with_sasl() {
     certificates.create_user(&node, "alice", PASSWORD);
     certificates.run(&node, &["topic", "create", "known", "--partitions", "6"]).ok();
     let (address, authority) = (node.address(), certificates.authority());
-    CLIENT.run("Secure", &[&address, &java_login(&certificates, "alice", PASSWORD), "by-java"]);
     for mechanism in ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"] {
         let topic = format!("by-{}", mechanism.to_lowercase());
         certificates.run(&node, &["topic", "create", &topic]).ok();
@@ -142,7 +153,7 @@ const NAME: &str = "Mill, \"pond\" #1";
 /// Client certificates map to users, with the same principal names as in Java. Clients without a
 /// certificate are rejected. A renewed server certificate is used without a restart.
 #[test]
-fn clients_authenticate_with_certificates() {
+fn java_and_kcat_authenticate_with_certificates() {
     let certificates = Certificates::new();
     let (dir, clients) = (certificates.dir(), certificates.file("clients.pem"));
     run(&["certificate", "authority", "--clients", "-o", &dir]).ok();

@@ -5,7 +5,7 @@ mod collections;
 
 use crate::harness::{
     Node,
-    wait::{TIMEOUT, holds, until, until_async},
+    wait::{TIMEOUT, holds, until_async},
 };
 use millpond_client::{
     Client, Code, Compression, Consumer, Delivery, Effect, Error, NewTopic, OffsetReset,
@@ -50,11 +50,12 @@ async fn next(consumer: &mut Consumer) -> u64 {
 }
 
 /// Waits until each member has `share` partitions.
-fn wait_for_shares(members: &[&Consumer], share: usize) {
-    until("the partitions are assigned", || {
+async fn wait_for_shares(members: &[&Consumer], share: usize) {
+    until_async("the partitions are assigned", || async {
         let shares = Vec::from_iter(members.iter().map(|member| member.assignment().len()));
         holds(shares.iter().all(|found| *found == share), &shares)
-    });
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,7 +203,7 @@ async fn groups_rebalance_and_survive_a_restart() {
     let member =
         || client.consumer().group("g").topics(["t"]).offset_reset(OffsetReset::Earliest).build();
     let mut one = member().await.expect("built");
-    wait_for_shares(&[&one], 4);
+    wait_for_shares(&[&one], 4).await;
     produce(0, 100).await;
     let mut seen = BTreeSet::new();
     for _ in 0..100 {
@@ -210,7 +211,7 @@ async fn groups_rebalance_and_survive_a_restart() {
     }
     one.commit().await.expect("committed");
     let mut two = member().await.expect("built");
-    wait_for_shares(&[&one, &two], 2);
+    wait_for_shares(&[&one, &two], 2).await;
     let group = client.admin().describe_group("g").await.expect("described");
     assert_eq!((group.members.len(), group.offsets.len()), (2, 4));
     assert!(
@@ -245,9 +246,9 @@ async fn groups_rebalance_and_survive_a_restart() {
         holds(group.as_ref().is_ok_and(|group| group.members.len() == 2), group)
     })
     .await;
-    wait_for_shares(&[&one, &two], 2);
+    wait_for_shares(&[&one, &two], 2).await;
     one.close().await.expect("left");
-    wait_for_shares(&[&two], 4);
+    wait_for_shares(&[&two], 4).await;
     let error = client.admin().delete_group("g").await.expect_err("it has a member");
     assert_eq!(error.code(), Some(Code::GroupNotEmpty));
     two.close().await.expect("left");
