@@ -8,7 +8,7 @@ from pathlib import Path
 
 from known_differences import KNOWN
 from pymongo import MongoClient
-from recorder import Recorder, Work, show
+from recorder import Recorder, Work, digest, show
 from waiting import HANG_SECONDS, until
 
 SCRIPTS = sorted(path.stem for path in Path(__file__).with_name("scripts").glob("*.py"))
@@ -48,8 +48,6 @@ def record(client, script):
 
 
 def agree(theirs, ours):
-    if theirs is None or ours is None:
-        return False
     if isinstance(theirs.answer, Work) and isinstance(ours.answer, Work):
         return ours.answer.is_close_to(theirs.answer)
     return show(theirs.answer) == show(ours.answer)
@@ -63,6 +61,22 @@ def print_case(title, theirs, ours):
     for label, text in [("MongoDB: ", mongodb), ("Millpond:", millpond)]:
         end = start + SHOWN_CHARACTERS_MAX
         print(f"  {label} {'...' * (start > 0)}{text[start:end]}{'...' * (end < len(text))}")
+
+
+def fault(name, theirs, ours):
+    """Returns the title of the report if a case fails, and otherwise `None`."""
+    if theirs is None or ours is None:
+        return f"NOT REACHED {name}"
+    if agree(theirs, ours):
+        stale = f"NO LONGER DIFFERENT {name}: remove it from known_differences.py"
+        return stale if name in KNOWN else None
+    actual = digest(ours.answer)
+    if name not in KNOWN:
+        return f"DIFFERENT {name}: Millpond's answer has the hash {actual}"
+    pinned, _ = KNOWN[name]
+    if actual != pinned:
+        return f"CHANGED {name}: Millpond's answer has the hash {actual}, not {pinned}"
+    return None
 
 
 def main():
@@ -82,21 +96,14 @@ def main():
     failures, known = 0, 0
     for name in theirs | ours:
         pair = theirs.get(name), ours.get(name)
-        match agree(*pair), name in KNOWN:
-            case False, False:
-                failures += 1
-                print_case(f"DIFFERENT {name}", *pair)
-            case True, True:
-                failures += 1
-                print_case(
-                    f"NO LONGER DIFFERENT {name}: remove it from known_differences.py", *pair
-                )
-            case _, is_known:
-                known += is_known
-                if arguments.verbose:
-                    print_case(
-                        f"known {name}: {KNOWN[name]}" if is_known else f"same {name}", *pair
-                    )
+        if title := fault(name, *pair):
+            failures += 1
+            print_case(title, *pair)
+            continue
+        known += name in KNOWN
+        if arguments.verbose:
+            title = f"known {name}: {KNOWN[name][1]}" if name in KNOWN else f"same {name}"
+            print_case(title, *pair)
     for name in KNOWN:
         script = name.split("/")[0]
         if script not in SCRIPTS or (script == arguments.script and name not in theirs | ours):

@@ -4,6 +4,8 @@ Everything that the comparison ignores is named in this file, or in the call of 
 numbers and the order of the fields of a document always count.
 """
 
+import hashlib
+import itertools
 from dataclasses import dataclass
 
 from bson import Int64
@@ -16,6 +18,8 @@ IGNORED_IN_WRITE_ERROR = {"errmsg", "codeName"}
 # The fields of a change event of which only the type is compared.
 OPAQUE_IN_EVENT = {"_id", "clusterTime", "wallTime", "collectionUUID", "lsid", "txnNumber"}
 LAST_ID = "end of the events"
+# Millpond's `explain` does not count the work of the subqueries of these stages.
+STAGES_WITH_SUBQUERIES = ["$lookup", "$graphLookup", "$unionWith"]
 
 
 @dataclass
@@ -49,20 +53,25 @@ def show(value):
     return repr(value)
 
 
+def digest(answer):
+    """Returns the short hash that identifies an answer in `known_differences.py`."""
+    return hashlib.sha256(show(answer).encode()).hexdigest()[:8]
+
+
 def envelope(fields, ignored=IGNORED_IN_REPLY):
     """Sorts the outermost fields of a reply, an error or an event, whose order has no meaning."""
     return {name: fields[name] for name in sorted(fields) if name not in ignored}
 
 
-def counter(explanation, name):
-    """Adds up a counter over the stages of an explanation."""
-    match explanation:
-        case dict() if name in explanation:
-            return [explanation[name]]
+def values_named(value, name):
+    """Returns the values of the outermost fields with a name, at any depth."""
+    match value:
+        case dict() if name in value:
+            return [value[name]]
         case dict():
-            return counter(list(explanation.values()), name)
+            return values_named(list(value.values()), name)
         case list():
-            return [count for inner in explanation for count in counter(inner, name)]
+            return [found for inner in value for found in values_named(inner, name)]
     return []
 
 
@@ -71,6 +80,9 @@ class Recorder:
 
     def __init__(self, db, prefix, cases):
         self.db, self.c, self._prefix, self._cases = db, db.c, prefix, cases
+        self._marker_numbers = itertools.count()
+        # Millpond presents itself as a router, and the `mongod` is a member of a replica set.
+        self.is_millpond = db.client.is_mongos
 
     def record(self, name, request, answer):
         """Adds a case. The other methods cover the usual ones."""
@@ -85,11 +97,16 @@ class Recorder:
             self.db[collection].insert_many({"_id": at} | it for at, it in enumerate(documents))
 
     def send(self, command, session=None, database=None):
-        """Returns the reply or the error of a command, with all `documents` of its cursor."""
+        """Returns the reply or the error of a command, with all `documents` of its cursor.
+
+        The shape of the cursor is omitted: its namespace, the sizes of its batches, and whether
+        it is still open after the last document. The section `queries/cursors` compares a shape.
+        """
         db = self.db.client[database] if database else self.db
         options = {"check": False, "session": session, "codec_options": db.codec_options}
-        reply, documents = db.command(command, **options), []
+        reply, documents, deadline = db.command(command, **options), [], Deadline()
         while cursor := reply.pop("cursor", None):
+            deadline.check(lambda: f"the cursor of {command} is still open")
             documents += cursor.get("firstBatch", []) + cursor.get("nextBatch", [])
             if cursor["id"]:
                 collection = cursor["ns"].split(".", 1)[1]
@@ -136,10 +153,15 @@ class Recorder:
 
     def work(self, name, command):
         """Compares the keys and documents that `explain` reports. Millpond may examine fewer."""
+        for stage in STAGES_WITH_SUBQUERIES:
+            assert not values_named(command, stage), f"{name}: explain omits the work of {stage}"
         explanation = self.db.command("explain", command, verbosity="executionStats")
-        counts = [counter(explanation, it) for it in ["totalKeysExamined", "totalDocsExamined"]]
+        counters = ["totalKeysExamined", "totalDocsExamined"]
+        counts = [values_named(explanation, it) for it in counters]
         assert all(counts), f"no counters in {explanation}"
-        self.record(name, command, Work(*map(sum, counts)))
+        work = Work(*map(sum, counts))
+        assert self.is_millpond or work.keys + work.documents > 0, f"{name}: MongoDB did no work"
+        self.record(name, command, work)
 
     def watch(self, *stages, scope=None, **options):
         """Opens a change stream for `events`. It must report the inserts into `c`."""
@@ -151,7 +173,7 @@ class Recorder:
 
         An insert marks the end, so a missing or a surplus event is found without a quiet period.
         """
-        last, events, deadline = f"{LAST_ID} {len(self._cases)}", [], Deadline()
+        last, events, deadline = f"{LAST_ID} {next(self._marker_numbers)}", [], Deadline()
         self.c.insert_one({"_id": last})
         self.c.delete_one({"_id": last})
         while stream.alive:

@@ -82,6 +82,10 @@ def transactions(t):
             t.c.insert_one({"_id": 4}, session=tx)
             t.c.update_one({"_id": 4}, {"$set": {"n": 1}}, session=tx)
         t.events("two writes of a document", stream)
+        with tx.start_transaction():
+            t.c.insert_one({"_id": 6}, session=tx)
+            t.c.delete_one({"_id": 6}, session=tx)
+        t.events("insert and delete of a document", stream)
 
 
 def database(t):

@@ -1,11 +1,13 @@
 """Filters, sorts, projections and collations over values of mixed types."""
 
 from datetime import datetime
+from functools import partial
 
 import query_generator as generate
 from bson import Decimal128, Int64, MaxKey, MinKey, ObjectId, Regex, Timestamp
 
 SEEDS, QUERIES_PER_SEED, WRITES_PER_SEED = [1, 2, 3], 300, 30
+DELETED_MAX, FILTER_ATTEMPTS_MAX = 5, 200
 VALUES = [
     *[MaxKey(), Regex("a"), Timestamp(1, 1), datetime(2020, 1, 1), True, ObjectId(b"0" * 12), b"a"],
     *[[], [1, "b"], [[1]], [None], {}, {"x": 1}, [{"x": 2}, {}], "a", "B", "10", "9", "é", None],
@@ -28,7 +30,8 @@ def mixed_types(t):
 
 
 def collations(t):
-    t.given(*({"s": s} for s in ["a", "A", "á", "ä", "b", "z", "10", "9", "a b", "ab", "ß", "ss"]))
+    texts = ["a", "A", "á", "ä", "b", "B", "z", "10", "9", "a b", "a c", "ab", "ß", "ss"]
+    t.given(*({"s": s} for s in texts))
     for name, collation in {
         "default": {"locale": "en"},
         "base letters": {"locale": "en", "strength": 1},
@@ -75,17 +78,80 @@ def natural_order(t):
     t.find("no sort", {}, sort={})
 
 
+def cursors(t):
+    t.given({}, {}, {})
+    command = {"find": "c", "limit": 2, "batchSize": 2}
+    cursor = t.db.command(command)["cursor"]
+    t.record("limit equal to batchSize", command, [len(cursor["firstBatch"]), bool(cursor["id"])])
+
+
+def groups(t):
+    t.given({"v": MinKey()}, {"v": MaxKey()})
+    group, by_id = {"$group": {"_id": None, "all": {"$push": "$v"}}}, {"$sort": {"_id": 1}}
+    # MongoDB wraps the values only with the second sort.
+    t.aggregate("MinKey and MaxKey", by_id, group, by_id)
+
+
+def _unwrap(value):
+    """Removes the documents in which MongoDB's groups wrap MinKey and MaxKey (see `groups`)."""
+    match value:
+        case {"": MinKey() | MaxKey() as key} if len(value) == 1:
+            return key
+        case dict():
+            return {name: _unwrap(inner) for name, inner in value.items()}
+        case list():
+            return [_unwrap(inner) for inner in value]
+    return value
+
+
+def _representative(value, ignores_case):
+    """Returns one representation for the values that compare as equal, such as 1 and 1.0."""
+    match value:
+        case dict():
+            return {name: _representative(inner, ignores_case) for name, inner in value.items()}
+        case list():
+            return [_representative(inner, ignores_case) for inner in value]
+        case str() if not ignores_case:
+            return value
+    return generate.comparable(value)
+
+
+def _comparable(t, query, result):
+    """Converts the fields in which a group may return any of several equal values.
+
+    Counts, sums and averages keep their types.
+    """
+    result = result if t.is_millpond else _unwrap(result)
+    chosen = {"_id", "min", "max"} & set(result) if query.has_groups else []
+    return result | {it: _representative(result[it], "collation" in query.options) for it in chosen}
+
+
+def _matching_filter(t, method):
+    """Returns a random filter that matches several documents. A delete leaves most of them."""
+    matches_max = DELETED_MAX if method == "delete_many" else generate.DOCUMENTS
+    for _ in range(FILTER_ATTEMPTS_MAX):
+        filter = generate.condition()
+        if 2 <= t.c.count_documents(filter) <= matches_max:
+            return filter
+    raise AssertionError(f"no random filter matches 2 to {matches_max} documents")
+
+
 def generated(t):
+    # Indexes change MongoDB's own answers: a covered projection returns null for a missing field.
+    if t.is_millpond:
+        t.db.command("createIndexes", "c", indexes=generate.INDEXES)
     for seed in SEEDS:
         generate.rng.seed(seed)
         t.given(*(generate.document(id) for id in range(generate.DOCUMENTS)))
         for number in range(QUERIES_PER_SEED):
             query = generate.query()
-            each = generate.comparable if query.has_groups else None
-            name = f"seed {seed}, query {number}"
+            name, each = f"seed {seed}, query {number}", partial(_comparable, t, query)
             t.command(name, query.on("c"), unordered=not query.is_ordered, each=each)
         for number in range(WRITES_PER_SEED):
             method, arguments = generate.write()
+            if method in ["update_many", "delete_many"]:
+                # The generator's own filters are so narrow that most match nothing.
+                arguments["filter"] = _matching_filter(t, method)
             result = generate.outcome(getattr(t.c, method)(**arguments))
             stored = list(t.c.find(sort=[("_id", 1)]))
             t.record(f"seed {seed}, write {number}", [method, arguments], [result, stored])

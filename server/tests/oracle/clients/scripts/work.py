@@ -20,4 +20,7 @@ def queries(t):
     t.work("element of an array", _find({"tags": 7}))
     t.work("$or of two indexes", _find({"$or": [{"customer": 7}, {"at": 8}]}))
     t.work("no index", _find({"state": 1}))
+    t.work("$in, sort and limit", _find({"customer": {"$in": list(range(10))}}, **newest))
+    t.work("$all, common value first", _find({"tags": {"$all": [99, 7]}}))
+    t.work("$expr with a range", _find({"$expr": {"$lt": ["$at", 10]}}))
     t.work("distinct", {"distinct": "c", "key": "customer"})
