@@ -9,7 +9,7 @@ FLAGS = --locked -j $(JOBS)
 # dependencies, which then compile again.
 TEST = $(CARGO) test --workspace $(FLAGS)
 NEXTEST = $(TARGET)/tools/bin/cargo-nextest nextest run --workspace --locked \
-	--build-jobs $(JOBS) --test-threads $(JOBS)
+	--build-jobs $(JOBS) --test-threads $$((2 * $(JOBS)))
 # Long runs use cargo's own runner, which has no time limit and shows the output.
 SIMULATE_LOG = $(TEST) --test integration -- --nocapture
 SIMULATE_NODES = $(TEST) --test simulated -- --nocapture

@@ -52,7 +52,8 @@ fn config() -> NodeConfig {
         rack: String::new(),
         join: Vec::new(),
         replace: None,
-        new_cluster: false,
+        // Otherwise the node refuses clients while it listens for a previous cluster.
+        new_cluster: true,
         memory_bytes: MEMORY_BYTES,
         retention: millpond_coordinator::Retention::default(),
         topics: TopicDefaults::default(),

@@ -2,6 +2,7 @@
 
 use std::{
     io::Write,
+    os::unix::process::ExitStatusExt,
     process::{Command, Output, Stdio},
 };
 
@@ -11,6 +12,7 @@ pub(crate) const MILLPOND: &str = env!("CARGO_BIN_EXE_millpond");
 /// Exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct CommandOutput {
+    /// As a shell reports it: 128 plus the number of a signal. kcat can crash on its way out.
     pub(crate) code: i32,
     pub(crate) out: String,
     pub(crate) err: String,
@@ -19,7 +21,7 @@ pub(crate) struct CommandOutput {
 impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
         Self {
-            code: output.status.code().expect("not killed by a signal"),
+            code: output.status.code().or(output.status.signal().map(|n| 128 + n)).unwrap(),
             out: String::from_utf8(output.stdout).expect("text"),
             err: String::from_utf8(output.stderr).expect("text"),
         }

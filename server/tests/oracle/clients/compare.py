@@ -87,8 +87,10 @@ def main():
     parser.add_argument("--verbose", action="store_true", help="print the cases that pass, too")
     arguments = parser.parse_args()
 
+    # A driver that has connected before the initiation does not know that there are sessions.
+    with connect(arguments.mongod) as early:
+        prepare_mongod(early, arguments.mongod)
     mongod = connect(arguments.mongod)
-    prepare_mongod(mongod, arguments.mongod)
     theirs = record(mongod, arguments.script)
     ours = record(connect(arguments.millpond), arguments.script)
     assert theirs, "the script has no cases"
