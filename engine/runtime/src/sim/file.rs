@@ -249,7 +249,8 @@ impl IoBuf for SimBuf {
 
     fn put_zeros(&mut self, n: usize) {
         self.check_capacity(n);
-        self.bytes.resize(self.bytes.len() + n, 0);
+        // With debug assertions, `resize` writes byte by byte, which took most of a simulation's time.
+        self.bytes.extend_from_slice(&vec![0; n]);
     }
 
     fn filled(&mut self) -> &mut [u8] {
