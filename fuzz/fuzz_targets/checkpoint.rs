@@ -13,6 +13,13 @@ use millpond_log::{
 };
 use millpond_runtime::{GroupId, Index, Term, codec::Reader};
 
+/// Returns the length of an encoded group without its settings.
+fn len_after_settings(group: &[u8]) -> usize {
+    let mut r = Reader::new(group);
+    decode_config(&mut r).expect("the group was decoded");
+    r.left()
+}
+
 /// Checks that decoded values encode back to the same bytes.
 fn round_trip(data: &[u8]) {
     let mut r = Reader::new(data);
@@ -20,8 +27,8 @@ fn round_trip(data: &[u8]) {
         let mut out = Vec::new();
         encode_group(&group, &mut out);
         let read = &data[..data.len() - r.left()];
-        // Undefined flags are dropped.
-        assert_eq!(out.len(), read.len());
+        // Undefined flags are dropped, and settings of an old version grow to the current one.
+        assert_eq!(len_after_settings(&out), len_after_settings(read));
         let again = decode_group(GroupId(1), &mut Reader::new(&out)).expect("what we encoded");
         assert_eq!(
             (again.config, again.flushed, again.producers),
