@@ -59,18 +59,27 @@ impl Conn for GloConn {
     }
 
     fn split(self) -> (GloRead, GloWrite) {
-        (GloRead { stream: Rc::clone(&self.stream) }, GloWrite { stream: self.stream })
+        (GloRead { stream: Rc::clone(&self.stream), receives: 0 }, GloWrite { stream: self.stream })
     }
 }
 
 /// The half that receives.
 pub struct GloRead {
     stream: Shared,
+    receives: u32,
 }
+
+/// The most receives between two turns of other tasks. glommio ends a turn by a timer of the kernel,
+/// which is late on an overloaded machine.
+const RECEIVES_PER_TURN_MAX: u32 = 1024;
 
 impl ConnRead for GloRead {
     async fn recv(&mut self, into: &mut BytesMut) -> Result<usize> {
         // The socket may always have something to receive, and other tasks must run as well.
+        self.receives = (self.receives + 1) % RECEIVES_PER_TURN_MAX;
+        if self.receives == 0 {
+            futures_lite::future::yield_now().await;
+        }
         glommio::yield_if_needed().await;
         poll_fn(|cx| {
             let mut stream = self.stream.borrow_mut();
