@@ -41,6 +41,7 @@ mod history;
 mod members;
 mod nodes;
 mod operators;
+mod quiet;
 mod regions;
 mod rpc;
 mod schedule;

@@ -33,6 +33,9 @@ pub(super) struct Planner<'a, R: Rt> {
     pub(super) shard: &'a Execution<'a, R>,
     /// The time that the statement reads at; `None` for the newest.
     pub(super) time: Option<CommitTime>,
+    /// Whether all its pages read at that time. Otherwise each reads the newest state, however long
+    /// ago the shard was written to.
+    pub(super) is_snapshot: bool,
     /// The number of matches after which the statement ends.
     pub(super) limit: Option<u64>,
     pub(super) explains: bool,
@@ -66,8 +69,8 @@ impl<R: Rt> Planner<'_, R> {
     async fn available(&self, waits: bool) -> Result<Vec<Available>> {
         let (set, mut all) = (self.shard.indexes().await?, Vec::new());
         let storage = self.shard.replica.storage();
-        if !waits && self.time.is_some_and(|time| storage.is_outside_window(time, self.shard.now()))
-        {
+        let is_old = |time| storage.is_outside_window(time, self.shard.now());
+        if !waits && self.is_snapshot && self.time.is_some_and(is_old) {
             // Only the documents themselves can be read from the log.
             return Ok(all);
         }

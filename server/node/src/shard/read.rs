@@ -46,8 +46,9 @@ pub(crate) async fn plan<R: Rt>(
         return Ok(Response::Planned(Planned { access, time, plans }));
     }
     let search_indexes = shard.search_indexes().await?;
-    let planner =
-        Planner { shard, time: Some(time), limit: request.limit, explains: request.explains };
+    let (limit, explains) = (request.limit, request.explains);
+    let is_snapshot = matches!(request.concern, ReadConcern::At(_));
+    let planner = Planner { shard, time: Some(time), is_snapshot, limit, explains };
     let parse = move |effort| Read::parse(&request, search_indexes.clone(), time, seed, effort);
     let mut read = Movable::new(shard.evaluator.parse(parse).await?);
     let Choice { access, plans } = planner.choose(&mut read).await?;

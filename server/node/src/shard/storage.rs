@@ -78,6 +78,8 @@ pub(super) struct Storage {
     /// Whether log compaction had removed a record, and its successor may not be applied yet. The
     /// states that the store then passes through never existed, so it keeps no history.
     has_gap: Cell<bool>,
+    /// The times of the records before and after the last long pause in the writes.
+    last_pause: Cell<(CommitTime, CommitTime)>,
 }
 
 impl Storage {
@@ -90,8 +92,17 @@ impl Storage {
         let (state, has_gap, authors, backlog) =
             decode_progress(progress.state).map_err(unavailable)?;
         let (state, has_gap, backlog) = (Cell::new(state), Cell::new(has_gap), Cell::new(backlog));
-        let authors = RefCell::new(authors);
-        Ok(Self { store, incarnation, snapshot_window, state, backlog, authors, has_gap })
+        let (authors, last_pause) = (RefCell::new(authors), Cell::default());
+        Ok(Self {
+            store,
+            incarnation,
+            snapshot_window,
+            state,
+            backlog,
+            authors,
+            has_gap,
+            last_pause,
+        })
     }
 
     /// The state after the applied records.
@@ -217,8 +228,24 @@ impl Storage {
         Ok(batch)
     }
 
+    /// Returns the earliest time that stays readable once a record at `time` is applied.
+    ///
+    /// A read of the newest state has the time of the last record, however old that is. So the first
+    /// write after a pause must not end that time: the reads that are running still use it.
+    fn horizon(&self, time: CommitTime) -> CommitTime {
+        if self.has_gap.get() {
+            return time;
+        }
+        let (last, window) = (self.state().time, self.snapshot_window.as_secs() * SECOND);
+        if time.0.saturating_sub(last.0) > window / 2 {
+            self.last_pause.set((last, time));
+        }
+        let (before, after) = self.last_pause.get();
+        let horizon = CommitTime(time.0.saturating_sub(window));
+        if horizon < after { horizon.min(before) } else { horizon }
+    }
+
     fn write(&self, batch: &Batch, state: State, backlog: Backlog) -> Result<()> {
-        let window = if self.has_gap.get() { 0 } else { self.snapshot_window.as_secs() };
         let mut encoded = Vec::with_capacity(256);
         state.put(&mut encoded);
         encoded.push(HAS_AUTHORS | if self.has_gap.get() { HAS_GAP } else { 0 });
@@ -229,7 +256,7 @@ impl Storage {
         let progress = Progress {
             applied: state.end,
             time: Time(state.time.0),
-            horizon: Time(state.time.0.saturating_sub(window.saturating_mul(SECOND))),
+            horizon: Time(self.horizon(state.time).0),
             state: encoded.into(),
         };
         self.store.write(batch, progress).map_err(of_store)?;
@@ -251,7 +278,7 @@ impl Storage {
         }
     }
 
-    /// Whether the next write, at `now`, ends the versions of `time`.
+    /// Whether writes at `now` may end the versions of `time`.
     pub(super) fn is_outside_window(&self, time: CommitTime, now: CommitTime) -> bool {
         now.ms() - time.ms() > self.snapshot_window.as_millis() as i64
     }

@@ -325,7 +325,8 @@ impl<'a, R: Rt> Writer<'a, R> {
     async fn modify_matches(&mut self, plan: &mut Movable<Plan>) -> Result<()> {
         let (shard, limit) = (self.shard, (!plan.multi).then_some(1));
         let time = isolation::begin_search(shard).await?;
-        let access = Planner { shard, time, limit, explains: false }.choose(plan).await?.access;
+        let planner = Planner { shard, time, is_snapshot: time.is_some(), limit, explains: false };
+        let access = planner.choose(plan).await?.access;
         if plan.query().sort.is_none() {
             let mut candidates = Candidates::new(shard, access).await?;
             while let Some((candidate, _)) = candidates.next(plan).await? {

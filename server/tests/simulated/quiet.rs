@@ -1,0 +1,133 @@
+//! The same queries and writes examine the same keys and documents after time has passed: two quiet
+//! minutes, a restart, and a clock that has moved by eight days. All periods have their defaults.
+
+use crate::{
+    nodes::{CLIENTS, Nodes},
+    schedule::{Fault, Schedule},
+    wait::Wait,
+};
+use millpond_bson::{Document, doc};
+use millpond_metadata::catalog::Namespace;
+use millpond_node::{
+    Core,
+    documents::{Caller, DocumentError, ReadOptions},
+};
+use millpond_query::{index::Index, pipeline::Find, plan::Hint};
+use millpond_runtime::{NodeId, Rt, SchedulingClass, sim::SimRt};
+use millpond_shard::{Action, Modify, ReadConcern, Statement, Write};
+use std::{rc::Rc, time::Duration};
+
+const NODE: NodeId = NodeId(1);
+const QUIET: Duration = Duration::from_secs(120);
+
+type Result<T> = std::result::Result<T, DocumentError>;
+
+fn users() -> Namespace {
+    Namespace::parse("shop.users").unwrap()
+}
+
+/// Runs `work` on the first core, once all partitions have leaders.
+pub(crate) fn on_node<T: 'static>(
+    nodes: &Nodes,
+    work: impl AsyncFnOnce(Rc<Core<SimRt>>) -> Result<T> + 'static,
+) -> T {
+    let serving = || nodes.health(|it| it.leaderless.is_empty()).map(|()| nodes.cores.all());
+    let (_, core) = nodes.until("the node serves", serving).remove(0);
+    let (rt, (sender, receiver)) = (core.rt.clone(), tokio::sync::oneshot::channel());
+    rt.spawn("test", SchedulingClass::Serve, async move { drop(sender.send(work(core).await)) });
+    nodes.sim.block_on(CLIENTS, |_| receiver).unwrap().unwrap().unwrap()
+}
+
+async fn fill(core: Rc<Core<SimRt>>) -> Result<()> {
+    let (caller, user) =
+        (Caller::default(), |n: i32| doc! {"_id": n, "a": n, "b": n % 10, "c": -n});
+    let documents = core.documents(&caller);
+    let statements = (0..2_000).map(user).map(Statement::Insert).collect();
+    documents.write(&users(), Write { statements, ..Write::default() }, true).await?;
+    let specs = [doc! {"name": "a", "key": {"a": 1}}, doc! {"name": "bc", "key": {"b": 1, "c": 1}}];
+    let indexes = specs.map(|spec| Index::parse(&spec, None).unwrap());
+    documents.create_indexes(&users(), &indexes).await.map(drop)
+}
+
+/// Returns the results, the keys and the documents of each query.
+async fn costs(core: Rc<Core<SimRt>>, concern: ReadConcern) -> Result<Vec<[u64; 3]>> {
+    let (caller, mut all) = (Caller::default(), Vec::new());
+    let documents = core.documents(&caller);
+    let find = |filter| Find { filter, ..Find::default() };
+    for query in [
+        find(doc! {"a": 50}),
+        find(doc! {"a": {"$lt": 5}, "b": 3}),
+        find(doc! {"$or": [{"a": 1}, {"b": 2, "c": -2}]}),
+        Find { sort: doc! {"c": 1}, limit: Some(4), ..find(doc! {"b": 3}) },
+    ] {
+        let options = ReadOptions { concern, ..ReadOptions::default() };
+        let plan =
+            documents.explain(documents.find(&users(), &query, &options).await?, true).await?;
+        all.push([plan.returned, plan.keys, plan.examined]);
+    }
+    Ok(all)
+}
+
+/// Updates the matches of a filter, and returns their number and the documents that it examined.
+async fn update(core: Rc<Core<SimRt>>, filter: Document) -> Result<(u64, u64)> {
+    let (update, array_filters) = (doc! {"$inc": {"n": 1}}.into(), Vec::new());
+    let action = Action::Update { update, array_filters, constants: None, upsert: false };
+    let statements = vec![Modify { multi: true, ..Modify::new(filter, action) }.into()];
+    let (caller, before) = (Caller::default(), core.shards.snapshot().examined);
+    let write = Write { statements, ..Write::default() };
+    let outcome = core.documents(&caller).write(&users(), write, false).await?.outcomes.remove(0);
+    assert_eq!(outcome.error, None);
+    Ok((outcome.modified, core.shards.snapshot().examined - before))
+}
+
+/// Starts a node, and fills its collection.
+fn start() -> Nodes {
+    let (nodes, steps) = (vec![NODE], Vec::new());
+    let schedule = Schedule { seed: 1, nodes, cores: 1, partitions: 0, leases: false, steps };
+    let nodes = Nodes::new(&schedule, |_| ());
+    nodes.boot(NODE);
+    on_node(&nodes, fill);
+    nodes
+}
+
+#[test]
+fn costs_do_not_change_with_time() {
+    let nodes = start();
+    let expected = on_node(&nodes, |core| costs(core, ReadConcern::Committed));
+    assert!(expected.iter().flatten().all(|count| (1..10).contains(count)), "{expected:?}");
+    let week = Fault::JumpClock(NODE, 8 * 24 * 3_600_000);
+    for faults in [vec![], vec![Fault::Crash(NODE), Fault::UpAll], vec![week]] {
+        for concern in [ReadConcern::Committed, ReadConcern::Linearizable, ReadConcern::Snapshot] {
+            faults.iter().for_each(|fault| nodes.perform(fault));
+            nodes.run_for(QUIET);
+            assert_eq!(on_node(&nodes, move |core| costs(core, concern)), expected, "{faults:?}");
+        }
+        nodes.run_for(QUIET);
+        let (modified, examined) = on_node(&nodes, |core| update(core, doc! {"a": 7}));
+        assert!(modified == 1 && examined < 5, "an update has examined {examined} documents");
+    }
+}
+
+/// A query that has begun before that write reads at the time of the last one, as this snapshot does.
+#[test]
+fn first_write_after_a_pause_leaves_the_state_before_it_readable() {
+    let nodes = start();
+    let read = |time| {
+        on_node(&nodes, async move |core| {
+            update(Rc::clone(&core), doc! {"_id": 7}).await?;
+            let hints = Some(Hint::Name("a".into())).into();
+            let options = ReadOptions { concern: ReadConcern::At(time), hints, ..<_>::default() };
+            let (caller, find) = (Caller::default(), Find::default());
+            let query = core.documents(&caller).find(&users(), &find, &options).await?;
+            Ok(core.documents(&caller).explain(query, true).await.map(|plan| plan.keys).ok())
+        })
+    };
+    let last_write = on_node(&nodes, async |core| {
+        let (caller, find) = (Caller::default(), Find::default());
+        Ok(core.documents(&caller).count(&users(), &find, &<_>::default()).await?.time)
+    });
+    nodes.run_for(QUIET);
+    assert_eq!(read(last_write), Some(2_000));
+    nodes.run_for(QUIET);
+    assert_eq!(read(last_write), None, "the store keeps old versions for ever");
+}
