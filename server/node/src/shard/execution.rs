@@ -6,6 +6,7 @@ use super::{
     index_tree::IndexTree,
     indexes::IndexSet,
     leader::Leader,
+    locks::Guard,
     replica::Replica,
     workspace::Workspace,
 };
@@ -116,6 +117,8 @@ pub(crate) struct Execution<'a, R: Rt> {
     pub(super) leader: Rc<Leader>,
     /// The transaction of the request. A write may advance or pin its view.
     pub(super) membership: Cell<Option<Membership>>,
+    /// The lock of [`super::locks::Resource::Search`], while the running statement has it.
+    pub(super) search_lock: Cell<Option<Guard>>,
 }
 
 impl<'a, R: Rt> Execution<'a, R> {
@@ -151,6 +154,7 @@ impl<'a, R: Rt> Execution<'a, R> {
                             replica,
                             leader,
                             membership: Cell::new(membership),
+                            search_lock: Cell::new(None),
                         });
                     }
                     "its store is catching up on the log"

@@ -20,7 +20,7 @@ use millpond_query::{
     plan::prefix_range,
 };
 use millpond_runtime::Rt;
-use millpond_shard::{ErrorKind, indexes::Definition};
+use millpond_shard::{CommitTime, ErrorKind, indexes::Definition};
 use millpond_store::Time;
 use std::{rc::Rc, sync::Arc};
 
@@ -66,12 +66,12 @@ impl IndexKeys {
     }
 
     /// Locks the unique keys that `after` has and `before` lacks. Fails if another document has one.
-    pub(super) async fn lock_unique<'a, R: Rt>(
+    pub(super) async fn lock_unique<R: Rt>(
         &self,
-        shard: &'a Execution<'_, R>,
+        shard: &Execution<'_, R>,
         before: Option<&Document>,
         after: &Document,
-    ) -> Result<Result<Vec<Guard<'a>>, Blocked>> {
+    ) -> Result<Result<Vec<Guard>, Blocked>> {
         let mut locks = Vec::new();
         for (definition, _) in self.set.iter().filter(|(index, _)| index.checks_duplicates()) {
             let Some(tree) = shard.built_tree(definition.id).await? else { continue };
@@ -94,6 +94,7 @@ impl IndexKeys {
                 }
                 if let Some(membership) = shard.membership.get() {
                     shard.leader.workspaces(|all| all.grant(membership.id, resource));
+                    check_former_owners(shard, &tree, key, membership.view.time).await?;
                 }
             }
         }
@@ -160,6 +161,26 @@ impl IndexKeys {
     pub(super) fn into_keys(self) -> Vec<(IndexId, Bytes)> {
         self.keys
     }
+}
+
+/// Keeps a transaction from seeing two owners of a key that is free now, and was not in its snapshot.
+async fn check_former_owners<R: Rt>(
+    shard: &Execution<'_, R>,
+    tree: &IndexTree,
+    key: &Bytes,
+    snapshot: CommitTime,
+) -> Result<()> {
+    if shard.leader.pending(|pending| pending.state().time)? <= snapshot {
+        return Ok(());
+    }
+    let (storage, ranges) = (shard.replica.storage(), vec![prefix_range(key.to_vec())]);
+    let pinned = storage.pin_index(tree.incarnation, snapshot)?;
+    let mut owners = Cursor::new(storage, ranges, Direction::Ascending, pinned.time(), 2)
+        .in_index(tree.incarnation);
+    while let Some((_, owner)) = owners.next_entry(shard.rt()).await? {
+        isolation::require_newest(shard, &owner.id).await?;
+    }
+    Ok(())
 }
 
 async fn keys_of<R: Rt>(

@@ -44,7 +44,7 @@ pub(super) type Scope<'a> = Option<&'a [KeyRange]>;
 pub(super) struct Blocked(pub(super) Resource);
 
 /// Waits for the lock of a statement, and until no other transaction holds the resource.
-async fn lock<'a, R: Rt>(shard: &'a Execution<'_, R>, resource: Resource) -> Result<Guard<'a>> {
+async fn lock<R: Rt>(shard: &Execution<'_, R>, resource: Resource) -> Result<Guard> {
     loop {
         let guard = shard.leader.locks().lock(resource.clone()).await;
         if is_free(shard, &resource) {
@@ -63,6 +63,7 @@ pub(super) fn is_free<R: Rt>(shard: &Execution<'_, R>, resource: &Resource) -> b
 
 /// Waits until a resource [is free](is_free). A transaction fails if that takes too long.
 pub(super) async fn await_free<R: Rt>(shard: &Execution<'_, R>, resource: &Resource) -> Result<()> {
+    drop(shard.search_lock.take());
     let free = || shard.leader.wait_until(|| is_free(shard, resource));
     let Some(waiter) = shard.membership.get() else { return free().await };
     let holds_locks = waiter.holds_locks || shard.workspace(|own| own.holds_locks())?;
@@ -93,10 +94,10 @@ fn in_use() -> Error {
 ///
 /// A transaction with a pinned snapshot reads that version, and locks it only in [`lock_unchanged`].
 /// Any other write locks the newest one.
-pub(super) async fn begin_change<'a, R: Rt>(
-    shard: &'a Execution<'_, R>,
+pub(super) async fn begin_change<R: Rt>(
+    shard: &Execution<'_, R>,
     key: &Bytes,
-) -> Result<(Option<Entry>, Option<Guard<'a>>)> {
+) -> Result<(Option<Entry>, Option<Guard>)> {
     let resource = Resource::Document(key.clone());
     let Some(Membership { id, view, .. }) = shard.membership.get() else {
         let guard = lock(shard, resource).await?;
@@ -169,6 +170,15 @@ pub(super) async fn check_visible<R: Rt>(shard: &Execution<'_, R>, key: &[u8]) -
         return Ok(());
     }
     Err(changed_since_snapshot().into())
+}
+
+/// Makes sure that the request's transaction does not see an earlier version of a document than the
+/// newest. Advances its snapshot, or fails if that is pinned.
+pub(super) async fn require_newest<R: Rt>(shard: &Execution<'_, R>, key: &[u8]) -> Result<()> {
+    match shard.membership.get().map(|it| it.view) {
+        Some(View { time, is_pinned: false }) => advance_to_newest(shard, key, time).await,
+        _ => check_visible(shard, key).await,
+    }
 }
 
 fn changed_since_snapshot() -> Error {

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use millpond_query::index::IndexId;
 use millpond_shard::SessionId;
-use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// What a lock protects.
@@ -19,7 +19,10 @@ pub(super) enum Resource {
     Session(SessionId),
     /// A capped collection, so that only one write at a time deletes its oldest documents.
     Capped,
-    /// The search for the first of all matches, which concurrent writes would all find.
+    /// The upserts whose filters have this checksum, so that only the first of them inserts.
+    Upsert(u32),
+    /// The search for the first of all matches, which concurrent writes would all find. It only
+    /// saves work, so a write gives it up when it must wait for a transaction.
     Search,
     /// The document with this key.
     Document(Bytes),
@@ -38,34 +41,34 @@ impl Resource {
 type UsedLock = (Arc<Mutex<()>>, usize);
 
 /// Exclusive locks that are granted in FIFO order. Only locks in use take memory.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Locks {
-    used: RefCell<BTreeMap<Resource, UsedLock>>,
+    used: Rc<RefCell<BTreeMap<Resource, UsedLock>>>,
 }
 
 /// A lock that is held or requested.
-pub(super) struct Guard<'a> {
-    locks: &'a Locks,
+pub(super) struct Guard {
+    locks: Locks,
     resource: Resource,
     held: Option<OwnedMutexGuard<()>>,
 }
 
 impl Locks {
     /// Waits for the lock of a resource.
-    pub(super) async fn lock(&self, resource: Resource) -> Guard<'_> {
+    pub(super) async fn lock(&self, resource: Resource) -> Guard {
         let mutex = {
             let mut used = self.used.borrow_mut();
             let (mutex, guards) = used.entry(resource.clone()).or_default();
             *guards += 1;
             Arc::clone(mutex)
         };
-        let mut guard = Guard { locks: self, resource, held: None };
+        let mut guard = Guard { locks: self.clone(), resource, held: None };
         guard.held = Some(mutex.lock_owned().await);
         guard
     }
 }
 
-impl Drop for Guard<'_> {
+impl Drop for Guard {
     fn drop(&mut self) {
         let mut used = self.locks.used.borrow_mut();
         match used.get_mut(&self.resource) {

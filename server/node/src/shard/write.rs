@@ -48,6 +48,8 @@ use millpond_shard::{
 
 /// Memory of variables and of a parsed statement that counts as part of the request.
 const UNCHARGED_BYTES_MAX: usize = 16 * 1024;
+/// How often an upsert searches again after another write has taken one of its unique keys.
+const UPSERT_RETRIES_MAX: u32 = 3;
 
 /// Returns the memory of a staged change of `bytes`: its version, its record and their index.
 pub(super) fn memory_for(bytes: usize) -> usize {
@@ -217,7 +219,9 @@ impl<'a, R: Rt> Writer<'a, R> {
                     return Ok(());
                 }
                 let plan = self.shard.evaluator.plan(modify, self.write, context);
-                self.modify(&mut Movable::new(plan.await?)).await
+                let result = self.modify(&mut Movable::new(plan.await?), &modify.filter).await;
+                drop(self.shard.search_lock.take());
+                result
             }
             (Statement::Modify(modify), Some(executed)) => self.recall(modify, executed).await,
         }
@@ -300,26 +304,37 @@ impl<'a, R: Rt> Writer<'a, R> {
         }
     }
 
-    async fn modify(&mut self, plan: &mut Movable<Plan>) -> Result<()> {
-        let shard = self.shard;
-        let _search;
+    async fn modify(&mut self, plan: &mut Movable<Plan>, filter: &Document) -> Result<()> {
+        let (shard, locks) = (self.shard, self.shard.leader.locks());
         self.charge(plan.memory_bytes())?;
-        if let Some(key) = plan.filter().id_key()
-            && plan.query().hints.hint.is_none()
-        {
-            self.modify_document(plan, &Bytes::copy_from_slice(&key)).await?;
-        } else {
-            // Concurrent upserts would each insert, and sorted searches would each find the same
-            // document and have to start again.
-            if (plan.upsert || plan.query().sort.is_some()) && shard.membership.get().is_none() {
-                _search = shard.leader.locks().lock(Resource::Search).await;
+        let id = plan.filter().id_key().filter(|_| plan.query().hints.hint.is_none());
+        let id = id.map(|key| Bytes::copy_from_slice(&key));
+        let is_alone = shard.membership.get().is_none();
+        let _upsert;
+        if id.is_none() && is_alone && plan.upsert {
+            _upsert = locks.lock(Resource::Upsert(crc32c::crc32c(filter.as_bytes()))).await;
+        } else if id.is_none() && is_alone && plan.query().sort.is_some() {
+            shard.search_lock.set(Some(locks.lock(Resource::Search).await));
+        }
+        let mut retries_left = if is_alone { UPSERT_RETRIES_MAX } else { 0 };
+        loop {
+            match &id {
+                Some(key) => _ = self.modify_document(plan, key).await?,
+                None => Box::pin(self.modify_matches(plan)).await?,
             }
-            Box::pin(self.modify_matches(plan)).await?;
+            if !plan.upsert || self.outcome.count > 0 {
+                return Ok(());
+            }
+            match Box::pin(self.upsert(plan)).await {
+                // The owner of the key may be a match that has appeared since the search.
+                Err(ErrorKind::Failed(it))
+                    if it.code == Code::DUPLICATE_KEY && retries_left > 0 =>
+                {
+                    retries_left -= 1;
+                }
+                result => return result,
+            }
         }
-        if plan.upsert && self.outcome.count == 0 {
-            Box::pin(self.upsert(plan)).await?;
-        }
-        Ok(())
     }
 
     async fn modify_matches(&mut self, plan: &mut Movable<Plan>) -> Result<()> {

@@ -153,6 +153,38 @@ def a_waiting_write_holds_no_locks(db):
             plain.result()
 
 
+def a_waiting_upsert_delays_no_other_and_updates_the_new_owner(db):
+    db.counts.create_index("k", unique=True)
+    db.counts.insert_many({"k": k, "n": 0} for k in range(3))
+    tx, count, by_key = begin(db.client), {"$inc": {"n": 1}}, [("k", 1)]
+    db.counts.update_one({"k": 0}, count, session=tx)
+    db.counts.insert_one({"k": 5, "n": 1}, session=tx)
+    with ThreadPoolExecutor() as pool:
+        waiting = [pool.submit(db.counts.update_one, {"k": k}, count, upsert=True) for k in (0, 5)]
+        waiting.append(pool.submit(db.counts.find_one_and_update, {}, count, sort=by_key))
+        on_counts = {"ns": db.counts.full_name}
+        until(lambda: len(db.client.admin.command("currentOp", **on_counts)["inprog"]) == 3)
+        db.counts.update_one({"k": 7}, count, upsert=True)
+        db.counts.find_one_and_update({"k": 2}, count, sort=by_key)
+        tx.commit_transaction()
+        [it.result() for it in waiting]
+    assert {it["k"]: it["n"] for it in db.counts.find()} == {0: 3, 1: 0, 2: 1, 5: 2, 7: 1}
+
+
+def a_snapshot_has_one_owner_of_a_unique_key(db):
+    db.owners.create_index("mail", unique=True)
+    db.owners.insert_one({"_id": 1, "mail": "a"})
+    reader, blind = begin(db.client), begin(db.client)
+    assert db.owners.find_one(session=reader)
+    db.other.insert_one({}, session=blind)
+    db.owners.delete_one({"_id": 1})
+    db.owners.insert_one({"_id": 3, "mail": "a"}, session=blind)
+    assert ids(db.owners.find({"mail": "a"}, session=blind)) == [3]
+    blind.abort_transaction()
+    with fails(112):
+        db.owners.insert_one({"_id": 2, "mail": "a"}, session=reader)
+
+
 def a_deleted_document_stays_deleted(db):
     db.brief.insert_one({"_id": 0})
     db.other.insert_many({"_id": n, "n": 0} for n in range(2))
@@ -230,6 +262,8 @@ def semantics():
     a_first_array_is_matched_once(db)
     a_waiting_write_holds_no_locks(db)
     a_deleted_document_stays_deleted(db)
+    a_waiting_upsert_delays_no_other_and_updates_the_new_owner(db)
+    a_snapshot_has_one_owner_of_a_unique_key(db)
     a_drop_aborts_the_transaction(db)
     offsets_commit_with_the_documents(db)
     a_stream_that_catches_up_has_whole_transactions(db)
