@@ -64,4 +64,4 @@ pub use projection::Projection;
 pub use resume_token::{Progress, ResumeToken, TokenKind};
 pub use sort::Sort;
 pub use storage::{STORED_DEPTH_MAX, prepare_insert};
-pub use update::{Update, Updated};
+pub use update::{Update, Updated, complete_description};

@@ -1,8 +1,11 @@
 //! Positions in a change stream. Clients store them, and treat them as opaque.
 //!
 //! ```text
-//!   {_data: hex(| version u8 | time u64 | kind u8 | collection 16 | shard u32 | offset u64 |)}
+//!   {_data: hex(| 82 | time u64 | kind u8 | write u32 | collection 16 | shard u32 | offset u64 |)}
 //! ```
+//!
+//! The first nine bytes are those of MongoDB's tokens, from which connectors read the time. The
+//! tokens of earlier releases begin with 01 and have no `write`.
 //!
 //! Numbers are big-endian, so the texts sort as the positions do. In a cluster that is a region, a
 //! [`Progress`] follows the offset.
@@ -16,8 +19,9 @@ use self::hex::{Reader, push};
 pub use self::progress::Progress;
 use crate::{Code, Result, error::fail};
 
-const VERSION: u8 = 1;
-const TOKEN_BYTES: usize = 38;
+const FIRST_BYTE: u8 = 0x82;
+const FIRST_BYTE_WITHOUT_WRITE: u8 = 1;
+const TOKEN_BYTES: usize = 42;
 /// MongoDB's code for a token with unknown contents.
 const UNKNOWN_CONTENTS: i32 = 50811;
 
@@ -43,6 +47,8 @@ pub struct ResumeToken {
     pub time: u64,
     /// What the token stands for.
     pub kind: TokenKind,
+    /// The place of a record among the writes of its transaction; 0 without one.
+    pub write_number: u32,
     /// The UUID of the collection; zeros for none.
     pub collection: [u8; 16],
     /// The number of a record's shard.
@@ -54,7 +60,7 @@ pub struct ResumeToken {
 impl ResumeToken {
     /// Returns a token that names no record.
     pub fn new(time: u64, kind: TokenKind, collection: [u8; 16]) -> Self {
-        Self { time, kind, collection, shard: 0, offset: 0 }
+        Self { time, kind, write_number: 0, collection, shard: 0, offset: 0 }
     }
 
     /// Returns the collection that the token names, unless it stands for that collection's removal.
@@ -76,9 +82,10 @@ impl ResumeToken {
     /// Returns the form that the clients of a region receive, if `progress` is given.
     pub fn to_document_with(&self, progress: Option<&Progress>) -> Document {
         let mut text = String::with_capacity(2 * TOKEN_BYTES);
-        push(&mut text, &[VERSION]);
+        push(&mut text, &[FIRST_BYTE]);
         push(&mut text, &self.time.to_be_bytes());
         push(&mut text, &[self.kind as u8]);
+        push(&mut text, &self.write_number.to_be_bytes());
         push(&mut text, &self.collection);
         push(&mut text, &self.shard.to_be_bytes());
         push(&mut text, &self.offset.to_be_bytes());
@@ -112,10 +119,15 @@ impl ResumeToken {
     fn decode(text: &str) -> Option<(Self, Option<Progress>)> {
         use TokenKind::{Invalidate, Mark, Notice, Record, Removal};
         let mut input = Reader(text);
-        input.take(1).filter(|version| *version == VERSION.into())?;
+        let has_write_number = match input.take(1)? as u8 {
+            FIRST_BYTE => true,
+            FIRST_BYTE_WITHOUT_WRITE => false,
+            _ => return None,
+        };
         let position = Self {
             time: input.take(8)? as u64,
             kind: *[Removal, Invalidate, Notice, Record, Mark].get(input.take(1)? as usize)?,
+            write_number: if has_write_number { input.take(4)? as u32 } else { 0 },
             collection: input.take(16)?.to_be_bytes(),
             shard: input.take(4)? as u32,
             offset: input.take(8)? as u64,
@@ -137,6 +149,7 @@ mod tests {
             ResumeToken::new(9, TokenKind::Invalidate, [1; 16]),
             ResumeToken { offset: u64::MAX, ..record },
             ResumeToken { shard: 10, ..record },
+            ResumeToken { write_number: 1, collection: [1; 16], ..record },
             ResumeToken::new(9, TokenKind::Mark, [0; 16]),
             ResumeToken::new(u64::MAX, TokenKind::Notice, [0; 16]),
         ];
@@ -150,7 +163,10 @@ mod tests {
     #[test]
     fn progress_is_a_suffix_of_the_unchanged_position() {
         let position = ResumeToken::new(0xab, TokenKind::Record, [0xcd; 16]);
-        let plain = format!("01{:016X}03{}{}", 0xab, "CD".repeat(16), "0".repeat(24));
+        let rest = "CD".repeat(16) + &"0".repeat(24);
+        let (plain, old) =
+            (format!("82{:016X}0300000000{rest}", 0xab), format!("01{:016X}03{rest}", 0xab));
+        assert_eq!(ResumeToken::parse(doc! {"_data": old}.view()), Ok(position));
         assert_eq!(position.to_document(), doc! {"_data": &plain});
         let seen = [((0, 1), 5), ((u64::MAX, 2), 6)].into();
         let moved = Some([1, 2, 3, 4]);
@@ -169,9 +185,14 @@ mod tests {
         let valid = ResumeToken::new(9, TokenKind::Mark, [0; 16]).to_document();
         let text = valid.get("_data").and_then(|data| data.as_str()).expect("a text");
         let unknown_kind = format!("{}05{}", &text[..18], &text[20..]);
-        for damaged in
-            [&text[2..], &format!("{text}00"), &format!("82{}", &text[2..]), &unknown_kind]
-        {
+        let of_mongodb = "8263515EAC000000022B0429296E1404";
+        for damaged in [
+            &text[2..],
+            &format!("{text}00"),
+            &format!("83{}", &text[2..]),
+            &unknown_kind,
+            of_mongodb,
+        ] {
             let refusal = ResumeToken::parse(doc! {"_data": damaged}.view()).expect_err(damaged);
             assert_eq!(refusal.code, Code(UNKNOWN_CONTENTS));
         }

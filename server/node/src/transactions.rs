@@ -65,6 +65,8 @@ pub(crate) struct Effects {
     pub(crate) view: View,
     /// The topic ids of the collections that it has used.
     collections: BTreeMap<Namespace, u64>,
+    /// The number of its requests that were writes.
+    writes: u32,
     /// The shards at which it holds locks, in the order in which they joined.
     pub(crate) participants: Vec<GroupId>,
     /// The shards that were sent a write, and have not responded.
@@ -221,8 +223,16 @@ impl Transaction {
         if is_write && !has_joined && !effects.unconfirmed.contains(&shard) {
             effects.unconfirmed.push(shard);
         }
-        let (view, holds_locks) = (effects.view, !effects.participants.is_empty());
-        Ok(Membership { id: self.id, began: self.began, router, view, holds_locks, has_joined })
+        effects.writes = effects.writes.saturating_add(is_write.into());
+        Ok(Membership {
+            id: self.id,
+            began: self.began,
+            router,
+            view: effects.view,
+            holds_locks: !effects.participants.is_empty(),
+            has_joined,
+            write_number: effects.writes,
+        })
     }
 
     /// Takes in the response to a write. After an error the transaction must be aborted.

@@ -9,7 +9,7 @@ use crate::{
 };
 use millpond_bson::{Document, DocumentBuilder, Value, ValueRef, doc};
 use millpond_query::{
-    Code, Error, Result,
+    Code, Error, Result, complete_description,
     pipeline::{ChangeStream, ImageMode},
 };
 use millpond_runtime::Offset;
@@ -34,6 +34,7 @@ impl Changed {
             logged: change.time,
             closed,
             transaction: change.committed.map(|committed| committed.transaction),
+            write_number: change.write_number,
             kind: change.kind,
             document: document.map(Document::detach).unwrap_or_default(),
             description: change.description.as_ref().map(Document::detach),
@@ -82,6 +83,7 @@ impl Changed {
         event.append("documentKey", self.document_key(shard_key));
         match self.description.as_ref().filter(|_| self.kind == ChangeKind::Update) {
             Some(description) => {
+                let description = &complete_description(description, &self.document);
                 let is_expanded = stream.is_expanded == Some(true);
                 let paths =
                     is_expanded.then(|| disambiguate(description, &self.document)).flatten();

@@ -13,6 +13,8 @@
 //!   flag 32: | session 24 | txnNumber u64 | commit time u64 |
 //!   flag 64: | prepared transactions u32 | 0, or 1 and the time of the oldest unresolved one u64 |
 //!   flag 16: | provenance |
+//!   flag 128: | write number u32 |
+//!   flag 256: | step u32 |
 //! ```
 
 pub use crate::{
@@ -39,7 +41,7 @@ const NO_PREVIOUS: Offset = Offset(u64::MAX);
 /// Reserved for logs with several collections.
 const COLLECTION: u32 = 0;
 /// Bytes of a record besides its key and its documents, at most.
-const OVERHEAD_BYTES_MAX: usize = 160;
+const OVERHEAD_BYTES_MAX: usize = 168;
 
 /// The key of the ceiling that seals a shard. No `_id` has it.
 pub(crate) const SEAL_KEY: &[u8] = b"\0seal";
@@ -51,8 +53,10 @@ const HAS_DESCRIPTION: u16 = 8;
 const HAS_PROVENANCE: u16 = 16;
 const HAS_TRANSACTION: u16 = 32;
 const HAS_BACKLOG: u16 = 64;
+const HAS_WRITE_NUMBER: u16 = 128;
+const HAS_STEP: u16 = 256;
 const HAS_POSITION: u16 = 1 << 14;
-const KNOWN_FLAGS: u16 = (2 * HAS_PROVENANCE - 1) | HAS_TRANSACTION | HAS_BACKLOG | HAS_POSITION;
+const KNOWN_FLAGS: u16 = (2 * HAS_STEP - 1) | HAS_POSITION;
 
 /// The transaction that a record belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,12 +118,17 @@ pub struct Change {
     pub deleted_id: Option<Document>,
     /// For a retryable write: the statement.
     pub origin: Option<Origin>,
-    /// For an update: `{updatedFields, removedFields, truncatedArrays}`, unless that is too large.
+    /// For an update: `{updatedFields, removedFields, truncatedArrays}`, in the stored form
+    /// that [`millpond_query::complete_description`] reads.
     pub description: Option<Document>,
     /// In a capped collection: the offset of the document's insert.
     pub position: Option<Offset>,
     /// For a change of a transaction, and for a [`ChangeKind::Commit`]: the transaction.
     pub committed: Option<Committed>,
+    /// For a change of a transaction: its [`Intent::write_number`]. Otherwise 0.
+    pub write_number: u32,
+    /// For a change of a prepared transaction: its index in [`Prepared::intents`].
+    pub step: Option<u32>,
     /// The prepared transactions of the shard after the record.
     pub backlog: Backlog,
     /// For a change of a collection that is replicated to other regions.
@@ -127,8 +136,9 @@ pub struct Change {
 }
 
 impl From<Intent> for Change {
-    fn from(Intent { kind, key, document, description, provenance, .. }: Intent) -> Self {
-        let change = Self { description, provenance, ..Self::new(kind, key) };
+    fn from(intent: Intent) -> Self {
+        let Intent { kind, key, document, description, provenance, write_number, .. } = intent;
+        let change = Self { description, provenance, write_number, ..Self::new(kind, key) };
         match kind {
             ChangeKind::Delete => Self { deleted_id: Some(document), ..change },
             _ => Self { document: Some(document), ..change },
@@ -155,6 +165,8 @@ impl Change {
             description: None,
             position: None,
             committed: None,
+            write_number: 0,
+            step: None,
             backlog: Backlog::default(),
             provenance: None,
         }
@@ -176,11 +188,11 @@ impl Change {
 
     /// Returns the change of a document as an intent to replace the version at `previous`.
     #[must_use]
-    pub fn into_intent(self, previous: Option<Offset>) -> Intent {
+    pub fn into_intent(self, previous: Option<Offset>, write_number: u32) -> Intent {
         let Self { kind, key, document, deleted_id, description, provenance, .. } = self;
         // The copy does not keep the request in memory.
         let document = document.or(deleted_id).unwrap_or_default().detach();
-        Intent { kind, key, document, description, previous, provenance }
+        Intent { kind, key, document, description, previous, write_number, provenance }
     }
 
     /// Returns the time from which the change is visible.
@@ -226,6 +238,8 @@ impl Change {
             | flag(HAS_PROVENANCE, self.provenance.is_some())
             | flag(HAS_POSITION, self.position.is_some())
             | flag(HAS_TRANSACTION, self.committed.is_some())
+            | flag(HAS_WRITE_NUMBER, self.write_number > 0)
+            | flag(HAS_STEP, self.step.is_some())
             | flag(HAS_BACKLOG, self.backlog.count > 0);
         let mut out = Vec::with_capacity(2 * OVERHEAD_BYTES_MAX);
         VERSION.put(&mut out);
@@ -256,6 +270,12 @@ impl Change {
         }
         if let Some(provenance) = &self.provenance {
             provenance.put(&mut out);
+        }
+        if self.write_number > 0 {
+            self.write_number.put(&mut out);
+        }
+        if let Some(step) = self.step {
+            step.put(&mut out);
         }
         out
     }
@@ -299,6 +319,8 @@ impl Change {
             committed: has(HAS_TRANSACTION).then(|| Wire::take(input)).transpose()?,
             backlog: has(HAS_BACKLOG).then(|| Wire::take(input)).transpose()?.unwrap_or_default(),
             provenance: has(HAS_PROVENANCE).then(|| Wire::take(input)).transpose()?,
+            write_number: if has(HAS_WRITE_NUMBER) { Wire::take(input)? } else { 0 },
+            step: has(HAS_STEP).then(|| Wire::take(input)).transpose()?,
         })
     }
 }
@@ -346,7 +368,7 @@ mod tests {
         let delete = Change { deleted_id, ..Change::new(ChangeKind::Delete, "key".into()) };
         let backlog = Backlog { count: 2, unresolved_since: Some(CommitTime(8)) };
         let committed = Some(Committed { transaction, time: CommitTime(9) });
-        let delete = Change { committed, backlog, ..delete };
+        let delete = Change { committed, backlog, write_number: 2, step: Some(0), ..delete };
         for change in [update, delete, Change::new(ChangeKind::Ceiling, Bytes::new())] {
             let mut batch = Builder::new(Compression::None, 0);
             change.append_to(&mut batch);

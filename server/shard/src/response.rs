@@ -143,6 +143,8 @@ pub struct Changed {
     pub closed: CommitTime,
     /// The transaction that has made it.
     pub transaction: Option<TransactionId>,
+    /// Its place among the writes of that transaction at all shards; 0 without one.
+    pub write_number: u32,
     /// What it does.
     pub kind: ChangeKind,
     /// Its value; for a delete, `{_id: ...}`.

@@ -56,6 +56,8 @@ pub struct Membership {
     pub holds_locks: bool,
     /// Whether it holds locks at this shard. The request fails if they are lost.
     pub has_joined: bool,
+    /// The number of its writes so far, at all shards and with this request.
+    pub write_number: u32,
 }
 
 /// The state that a transaction reads, besides its own changes.
@@ -268,7 +270,7 @@ pub struct Prepared {
     pub id: TransactionId,
     /// Its other parts.
     pub manifest: Manifest,
-    /// Its changes at this shard, at most one for each document.
+    /// Its changes at this shard, in the order of its statements.
     pub intents: Vec<Intent>,
 }
 
@@ -283,8 +285,10 @@ pub struct Intent {
     pub document: Document,
     /// For an update: its description.
     pub description: Option<Document>,
-    /// The record of the version that it replaces. Any other version means that it was applied.
+    /// The record of the version that the transaction found, if this is its first change of it.
     pub previous: Option<Offset>,
+    /// The [`Membership::write_number`] of the write that made it.
+    pub write_number: u32,
     /// For a collection that is replicated to other regions.
     pub provenance: Option<Box<crate::provenance::Provenance>>,
 }
@@ -294,18 +298,6 @@ impl Intent {
     #[must_use]
     pub fn after(&self) -> Option<&Document> {
         (self.kind != ChangeKind::Delete).then_some(&self.document)
-    }
-
-    /// Returns the one change that equals `earlier` followed by this; `None` if they cancel out.
-    #[must_use]
-    pub fn combined_with(self, earlier: &Self) -> Option<Self> {
-        let kind = match (earlier.previous, self.kind) {
-            (None, ChangeKind::Delete) => return None,
-            (None, _) => ChangeKind::Insert,
-            (Some(_), ChangeKind::Delete) => ChangeKind::Delete,
-            (Some(_), _) => ChangeKind::Replace,
-        };
-        Some(Self { kind, description: None, previous: earlier.previous, ..self })
     }
 }
 
@@ -356,7 +348,6 @@ pub fn write_conflict(why: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use millpond_bson::doc;
 
     #[test]
     fn commit_time_is_the_latest_time_of_a_prepare() {
@@ -376,27 +367,5 @@ mod tests {
         assert_eq!(view(1, false).merge(view(2, true)), Ok(view(2, true)));
         assert!(view(1, true).merge(view(2, false)).is_err());
         assert!(view(2, false).merge(view(1, true)).is_err());
-    }
-
-    #[test]
-    fn changes_of_one_document_are_combined() {
-        use ChangeKind::{Delete, Insert, Replace, Update};
-        let intent = |kind| Intent {
-            provenance: None,
-            kind,
-            key: Bytes::new(),
-            document: doc! {"_id": 1},
-            description: None,
-            previous: (kind != Insert).then_some(Offset(3)),
-        };
-        for (first, second, combined) in [
-            (Insert, Update, Some(Insert)),
-            (Insert, Delete, None),
-            (Update, Update, Some(Replace)),
-            (Update, Delete, Some(Delete)),
-            (Delete, Insert, Some(Replace)),
-        ] {
-            assert_eq!(intent(second).combined_with(&intent(first)), combined.map(intent));
-        }
     }
 }

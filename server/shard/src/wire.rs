@@ -128,6 +128,7 @@ wire_struct!(Changed {
     logged,
     closed,
     transaction,
+    write_number,
     kind,
     document,
     description,
@@ -137,7 +138,7 @@ wire_struct!(Changed {
     has_several_writers
 });
 
-wire_struct!(Membership { id, began, router, view, holds_locks, has_joined });
+wire_struct!(Membership { id, began, router, view, holds_locks, has_joined, write_number });
 wire_struct!(View { time, is_pinned });
 wire_struct!(Joined { view, holds_locks });
 wire_enum!(Command {
@@ -155,8 +156,9 @@ wire_struct!(Event { key, value, headers });
 wire_struct!(Publisher { id, epoch });
 wire_struct!(Prepared { id, manifest, intents });
 
-/// The bit of an intent's first byte that announces a provenance. The other bits are its kind.
+/// The bits of an intent's first byte that announce further fields. The others are its kind.
 const INTENT_HAS_PROVENANCE: u8 = 0x80;
+const INTENT_HAS_NUMBER: u8 = 0x40;
 
 impl Wire for Intent {
     fn put(&self, out: &mut Vec<u8>) {
@@ -166,6 +168,8 @@ impl Wire for Intent {
         self.document.put(out);
         self.description.put(out);
         self.previous.put(out);
+        out[first] |= INTENT_HAS_NUMBER;
+        self.write_number.put(out);
         if let Some(provenance) = &self.provenance {
             out[first] |= INTENT_HAS_PROVENANCE;
             provenance.put(out);
@@ -174,14 +178,16 @@ impl Wire for Intent {
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let first = u8::take(input)?;
-        let has_provenance = first & INTENT_HAS_PROVENANCE != 0;
+        let has = |bit| first & bit != 0;
+        let kind = first & !(INTENT_HAS_PROVENANCE | INTENT_HAS_NUMBER);
         Ok(Self {
-            kind: ChangeKind::decode(vec![first & !INTENT_HAS_PROVENANCE].into())?,
+            kind: ChangeKind::decode(vec![kind].into())?,
             key: Wire::take(input)?,
             document: Wire::take(input)?,
             description: Wire::take(input)?,
             previous: Wire::take(input)?,
-            provenance: has_provenance.then(|| Wire::take(input)).transpose()?,
+            write_number: if has(INTENT_HAS_NUMBER) { Wire::take(input)? } else { 0 },
+            provenance: has(INTENT_HAS_PROVENANCE).then(|| Wire::take(input)).transpose()?,
         })
     }
 }

@@ -74,10 +74,28 @@ fn update_cannot_exceed_the_stored_depth() {
 }
 
 #[test]
+fn large_update_is_described_without_storing_its_values_twice() {
+    let (large, items) = ("x".repeat(20_000), Vec::from_iter(0..5_000));
+    let old = doc! {"_id": 0, "a": [{"b": 1}, {"b": 2}], "gone": 1, "list": [-1]};
+    let set = doc! {"a.1.b": &large, "c.d": &large, "small": 1};
+    let change = doc! {"$set": &set, "$unset": {"gone": 1}, "$push": {"list": {"$each": items}}};
+    let updated = update(&change, &old).expect("valid");
+    let stored = updated.description.expect("it is no replacement");
+    assert!(!stored.as_bytes().windows(4).any(|bytes| bytes == b"xxxx"));
+    let described = crate::complete_description(&stored, &updated.document);
+    let fields = described.get("updatedFields").and_then(|it| it.as_document()).expect("fields");
+    assert_eq!(fields.iter().count(), 5_003);
+    assert_eq!(fields.get("a.1.b"), set.get("a.1.b"));
+    assert_eq!(fields.get("list.5000").and_then(|it| it.as_i32()), Some(4_999));
+    assert_eq!(described.get("removedFields"), stored.get("removedFields"));
+}
+
+#[test]
 fn update_cannot_exceed_the_stored_size() {
     let small = doc! {"_id": 0, "a": ""};
     let set = |bytes| update(&doc! {"$set": {"a": "x".repeat(bytes - small.byte_len())}}, &small);
-    assert_eq!(set(DOCUMENT_BYTES_MAX).map(|updated| updated.description), Ok(None));
+    let largest = set(DOCUMENT_BYTES_MAX).expect("it fits");
+    assert!(largest.description.is_some_and(|it| it.byte_len() < 100));
     assert_eq!(set(DOCUMENT_BYTES_MAX + 1).err(), Some(Code::BSON_OBJECT_TOO_LARGE));
 }
 

@@ -1,10 +1,21 @@
 //! The description of an update, as change events carry it.
+//!
+//! It is stored beside the updated document, which has all the new values. So it repeats only the
+//! first 16 KiB of them, and lists the paths of the others in `updatedPaths`.
 
 use millpond_bson::{
-    ArrayBuilder, ArrayRef, Document, DocumentBuilder, DocumentRef, StrRef, ValueRef, doc,
+    ArrayBuilder, ArrayRef, DOCUMENT_BYTES_MAX, Document, DocumentBuilder, DocumentRef, StrRef,
+    ValueRef, doc,
 };
+use std::collections::BTreeSet;
 
-const BYTES_MAX: usize = 16 << 10;
+/// Size of the values that a description stores, and the size that it may always have.
+const VALUES_BYTES_MAX: usize = 16 << 10;
+/// Size of all paths and values.
+const BYTES_MAX: usize = 4 << 20;
+/// The most fields of one document that a comparison reports one by one.
+const FIELDS_MAX: usize = 16 << 10;
+const PATHS: &str = "updatedPaths";
 /// Comparison reads each level again. Below this path length, values are described as a whole.
 const COMPARED_DEPTH_MAX: usize = 16;
 
@@ -12,6 +23,8 @@ const COMPARED_DEPTH_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct Description {
     updated: DocumentBuilder,
+    paths: ArrayBuilder,
+    has_paths: bool,
     removed: ArrayBuilder,
     truncated: ArrayBuilder,
     /// The size of all paths and values. Above the maximum, nothing more is recorded.
@@ -26,8 +39,13 @@ impl Description {
     }
 
     pub(super) fn set(&mut self, path: &[u8], value: ValueRef<'_>) {
-        if self.admit(path.len() + value.byte_len()) {
+        let bytes = path.len() + value.byte_len();
+        if self.bytes + bytes <= VALUES_BYTES_MAX {
+            self.bytes += bytes;
             self.updated.append(path, value);
+        } else if self.admit(path.len()) {
+            self.has_paths = true;
+            self.paths.push(StrRef::from(path));
         }
     }
 
@@ -47,14 +65,16 @@ impl Description {
         }
     }
 
-    /// Returns the description unless it exceeds 16 KiB.
-    pub(super) fn finish(self) -> Option<Document> {
-        let description = doc! {
-            "updatedFields": self.updated.finish(),
-            "removedFields": self.removed.finish(),
-            "truncatedArrays": self.truncated.finish(),
-        };
-        (self.bytes.max(description.byte_len()) <= BYTES_MAX).then_some(description)
+    /// Returns the stored form, unless it does not fit into a record beside the updated document.
+    pub(super) fn finish(self, after: &Document) -> Option<Document> {
+        let mut fields = DocumentBuilder::new();
+        fields.append("updatedFields", self.updated.finish());
+        fields.append("removedFields", self.removed.finish());
+        fields.append("truncatedArrays", self.truncated.finish());
+        fields.append_some(PATHS, self.has_paths.then(|| self.paths.finish()));
+        let (description, room) = (fields.finish(), DOCUMENT_BYTES_MAX + VALUES_BYTES_MAX);
+        let fits = self.bytes <= BYTES_MAX && description.byte_len() + after.byte_len() <= room;
+        fits.then_some(description)
     }
 
     fn admit(&mut self, bytes: usize) -> bool {
@@ -93,7 +113,7 @@ impl Description {
     ) -> bool {
         let mut changes = Vec::new();
         let (mut old, mut new) = (old.iter(), new.iter().peekable());
-        while changes.len() <= BYTES_MAX {
+        while changes.len() <= FIELDS_MAX {
             let (name, before, after) = if let Some((name, before)) = old.next() {
                 (name, Some(before), new.next_if(|(next, _)| *next == name).map(|(_, after)| after))
             } else if let Some((name, after)) = new.next() {
@@ -106,8 +126,8 @@ impl Description {
             }
         }
         // A field that moved appears twice, as removed and as added.
-        let mut names = std::collections::BTreeSet::new();
-        let is_expressible = changes.len() <= BYTES_MAX
+        let mut names = BTreeSet::new();
+        let is_expressible = changes.len() <= FIELDS_MAX
             && changes.iter().all(|(name, ..)| !name.contains(&b'.') && names.insert(*name));
         if is_expressible {
             changes.into_iter().for_each(|(name, old, new)| self.compare(path, &name, old, new));
@@ -130,5 +150,51 @@ impl Description {
             let (field, size) = (StrRef::from(&path[..]), new.len() as i32);
             self.truncated.push(doc! {"field": field, "newSize": size});
         }
+    }
+}
+
+/// Returns the `updateDescription` of an event, from its stored form and the updated document.
+pub fn complete_description(stored: &Document, after: &Document) -> Document {
+    let Some(paths) = stored.get(PATHS).and_then(ValueRef::as_array) else { return stored.clone() };
+    let names = |path: StrRef<'_>| Vec::from_iter(path.split(|it| *it == b'.').map(<[u8]>::to_vec));
+    let mut paths = Vec::from_iter(paths.iter().filter_map(|path| match path {
+        ValueRef::String(path) => Some(names(path)),
+        _ => None,
+    }));
+    paths.sort_unstable();
+    let mut updated = DocumentBuilder::new();
+    updated
+        .extend(stored.get("updatedFields").and_then(ValueRef::as_document).into_iter().flatten());
+    append_values(ValueRef::Document(after.view()), &paths, 0, &mut updated);
+    doc! {
+        "updatedFields": updated.finish(),
+        "removedFields": stored.get("removedFields"),
+        "truncatedArrays": stored.get("truncatedArrays"),
+    }
+}
+
+/// Appends the values at ascending `paths`, whose first `depth` names all lead to `value`.
+fn append_values(
+    value: ValueRef<'_>,
+    paths: &[Vec<Vec<u8>>],
+    depth: usize,
+    updated: &mut DocumentBuilder,
+) {
+    let Some(first) = paths.first() else { return };
+    if first.len() == depth {
+        updated.append(first.join(&b'.'), value);
+        return;
+    }
+    let mut descend = |name: &[u8], child| {
+        let start = paths.partition_point(|path| path[depth][..] < *name);
+        let count = paths[start..].partition_point(|path| path[depth] == name);
+        append_values(child, &paths[start..start + count], depth + 1, updated);
+    };
+    match value {
+        ValueRef::Document(fields) => fields.iter().for_each(|(name, it)| descend(&name, it)),
+        ValueRef::Array(items) => {
+            items.iter().enumerate().for_each(|(at, it)| descend(at.to_string().as_bytes(), it));
+        }
+        _ => {}
     }
 }

@@ -13,6 +13,7 @@ mod tree;
 
 use millpond_bson::{Document, ObjectId, ValueRef, compare};
 
+pub use self::description::complete_description;
 use self::{apply::Applier, description::Description, tree::Operators};
 use crate::{
     Code, Context, Filter, Result, error::fail, path::is_operator, pipeline::UpdatePipeline,
@@ -35,9 +36,10 @@ enum Kind {
 pub struct Updated {
     /// The new document. It is valid for storage, and its `_id` has the same key as before.
     pub document: Document,
-    /// `{updatedFields, removedFields, truncatedArrays}`, as in a change event.
+    /// What [`complete_description`] turns into the `updateDescription` of a change event.
     ///
-    /// `None` for a replacement, above 16 KiB, or if paths cannot express the change.
+    /// `None` for a replacement, if paths cannot express the change, or if the paths alone exceed
+    /// 4 MiB or the space that the document leaves in a record.
     pub description: Option<Document>,
 }
 
@@ -100,7 +102,8 @@ impl Update {
         } else if let Kind::Pipeline(_) = self.0 {
             description = Description::between(old.view(), document.view());
         }
-        Ok(Some(Updated { document, description: description.and_then(Description::finish) }))
+        let description = description.and_then(|it| it.finish(&document));
+        Ok(Some(Updated { document, description }))
     }
 
     /// Returns the document to insert when `filter` matched nothing, valid for storage.

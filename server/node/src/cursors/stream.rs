@@ -24,7 +24,7 @@ use millpond_query::{
     Code, Error, ResumeToken, TokenKind,
     pipeline::{ChangeStream, ImageMode},
 };
-use millpond_shard::{Changes, CommitTime, ReadChanges, ShardId};
+use millpond_shard::{Changes, CommitTime, ReadChanges, ShardId, time::AHEAD_MS_MAX};
 use roster::Roster;
 
 /// The most shards that one stream reads.
@@ -32,6 +32,10 @@ const SHARDS_MAX: usize = 4096;
 /// Size of the responses of all shards in one round, unless they are many.
 const ROUND_BYTES: usize = 512 << 10;
 const RESPONSE_BYTES_MIN: usize = 1 << 10;
+/// Bounds of the time after which the token of a quiet stream advances. It doubles while no event
+/// comes, because each advance costs every shard a record. MongoDB's period is the upper one.
+const QUIET_MS_MIN: i64 = 1_000;
+const QUIET_MS_MAX: i64 = 10_000;
 
 /// How far a stream has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,6 +56,8 @@ pub(crate) struct Stream {
     position: ResumeToken,
     /// The `_id` of the last event.
     last_id: Document,
+    /// How far the token may be behind the clock while there are no events.
+    quiet_ms: i64,
     /// Present if the cluster was a region when the stream was opened.
     tracker: Option<Tracker>,
     /// The version of the local catalog that the roster reflects.
@@ -73,9 +79,17 @@ impl Stream {
         let is_removed = coverage.is_one_collection() && start.kind == TokenKind::Removal;
         let phase = if is_removed { Phase::Removed } else { Phase::Open };
         let roster = Roster::open(coverage, options.is_expanded(), catalog, &mut merge)?;
-        let (position, last_id) = (start, Document::new());
-        let mut this =
-            Self { options, roster, merge, phase, position, last_id, tracker, catalog_version };
+        let mut this = Self {
+            options,
+            roster,
+            merge,
+            phase,
+            position: start,
+            last_id: Document::new(),
+            quiet_ms: QUIET_MS_MIN,
+            tracker,
+            catalog_version,
+        };
         this.forget_unread_shards();
         check_shards(this.shards()).map(|()| this)
     }
@@ -106,6 +120,16 @@ impl Stream {
     pub(crate) fn namespaces(&self) -> Vec<String> {
         let first_shards = self.merge.feeds().iter().filter(|feed| feed.shard.number == 0);
         first_shards.map(|feed| feed.collection.namespace.to_string()).collect()
+    }
+
+    /// Advances a quiet stream to the present from time to time, so that its token does not fall
+    /// out of the history.
+    pub(crate) fn note_time(&mut self, now: CommitTime) {
+        if !self.is_behind() && now.ms() - self.merge.horizon().ms() >= self.quiet_ms {
+            // No shard has to wait for its clock to reach this time.
+            self.merge.aim_at(CommitTime::from_ms(now.ms() - AHEAD_MS_MAX));
+            self.quiet_ms = QUIET_MS_MAX.min(2 * self.quiet_ms);
+        }
     }
 
     /// Returns the next round of requests, each with the number that [`Self::push`] takes. Only
@@ -162,7 +186,7 @@ impl Stream {
             Phase::Invalidated => None,
         };
         let Some((token, event)) = next else { return Ok(None) };
-        self.position = token;
+        (self.position, self.quiet_ms) = (token, QUIET_MS_MIN);
         self.phase = match token.kind {
             TokenKind::Removal if self.is_one_collection() => Phase::Removed,
             TokenKind::Invalidate => Phase::Invalidated,

@@ -71,6 +71,7 @@ impl<R: Rt> Documents<'_, R> {
         if self.follow_catalog(stream)? == Round::NeedsAuthorization {
             return Ok(Round::NeedsAuthorization);
         }
+        stream.note_time(self.core.cluster_time());
         let wait_ms = patience.left.min(SHARD_WAIT_NS_MAX).div_ceil(MILLISECOND) as u32;
         self.read_shards(stream, wait_ms).await?;
         let limit = self.release_limit(stream).await?;
@@ -92,7 +93,7 @@ impl<R: Rt> Documents<'_, R> {
     /// Returns a time up to which no collection that the local catalog lacks has a change to report;
     /// `None` if the stream has nothing to release.
     async fn release_limit(self, stream: &Stream) -> Result<Option<CommitTime>> {
-        if stream.is_one_collection() {
+        if stream.is_one_collection() && stream.shards() > 0 {
             return Ok(Some(CommitTime::END));
         }
         let Some(time) = stream.releasable() else { return Ok(None) };

@@ -14,15 +14,13 @@ use super::{
     locks::Resource,
     workspace::{Buffered, Phase, Preparation, Workspace, too_large},
 };
-use crate::budget::MemoryPermit;
 use millpond_query::{Code, Error};
 use millpond_runtime::{GroupId, Nanos, NodeId, Offset, Rt};
 use millpond_shard::{
     CommitTime, ErrorKind, Response, TransactionId,
     entry::Entry,
-    pending::Pending,
     record::{Change, Committed, decode_prepared},
-    transaction::{Command, Intent, Manifest, Prepared, Status},
+    transaction::{Command, Manifest, Prepared, Status},
 };
 use millpond_store::Time;
 
@@ -133,9 +131,7 @@ pub(super) fn commit_at_once<R: Rt>(
         let (end, time) = leader.pending(|pending| {
             let committed = Committed { transaction, time: pending.next_time(now) };
             pending.atomically(|pending| {
-                while let Some(change) = workspace.take_change() {
-                    stage(pending, change, committed, now);
-                }
+                while workspace.stage_change(pending, committed, now) {}
                 pending.stage_commit(committed, now);
             });
             (pending.state().end, committed.time)
@@ -144,17 +140,6 @@ pub(super) fn commit_at_once<R: Rt>(
         all.note_commit(transaction);
         Ok(())
     })
-}
-
-fn stage(
-    pending: &mut Pending<MemoryPermit>,
-    Buffered { intent, replaced, index_keys }: Buffered,
-    committed: Committed,
-    now: CommitTime,
-) {
-    let change = Change { committed: Some(committed), ..intent.into() };
-    pending.stage(change, replaced.as_ref(), now, None);
-    pending.stage_index_keys(index_keys);
 }
 
 /// Returns the status of a transaction that is not open, once that is durable.
@@ -209,15 +194,20 @@ fn stage_next<R: Rt>(shard: &Execution<'_, R>, committed: Committed) -> Result<b
     let (leader, id, now) = (&shard.leader, committed.transaction, shard.now());
     leader.workspaces(|all| {
         let Some(workspace) = all.get_mut(&id).filter(|it| !it.is_open()) else { return Ok(false) };
-        let (change, is_last) = (workspace.take_change(), workspace.intents().next().is_none());
-        let Phase::Prepared(prepared) = &mut workspace.phase else { return Ok(false) };
-        if let Some(change) = change {
-            prepared.staged_end = leader.pending(|pending| {
-                pending.set_unresolved(prepared.time, !is_last);
-                stage(pending, change, committed, now);
+        let Phase::Prepared(Preparation { time, owes_commit, .. }) = workspace.phase else {
+            return Ok(false);
+        };
+        let left = workspace.intents().len();
+        if left > 0 {
+            let end = leader.pending(|pending| {
+                pending.set_unresolved(time, left > 1);
+                workspace.stage_change(pending, committed, now);
                 pending.state().end
             })?;
-        } else if prepared.owes_commit {
+            if let Phase::Prepared(prepared) = &mut workspace.phase {
+                prepared.staged_end = end;
+            }
+        } else if owes_commit {
             leader.pending(|pending| pending.stage_commit(committed, now))?;
             all.note_commit(id);
         } else {
@@ -310,33 +300,28 @@ async fn load<R: Rt>(
     // It is overdue at once. Its memory was granted by the earlier leader, and is not charged again.
     let since = shard.rt().mono().saturating_sub(OVERDUE_NS);
     let mut workspace = Workspace::new(Phase::Prepared(prepared), since, shard.host.query_memory());
-    let mut locks = Vec::new();
-    for intent in intents {
+    let (storage, mut locks) = (shard.replica.storage(), Vec::new());
+    let resolved = storage.resolved_steps(id).await?;
+    for (step, intent) in (0..).zip(intents) {
         shard.rt().yield_if_needed().await;
         locks.push(Resource::Document(intent.key.clone()));
-        if let Some(change) = unless_applied(shard, intent, &mut locks).await? {
-            workspace.buffer(change);
+        let stored = storage.get(&intent.key, Time::LATEST).await?;
+        // Releases that numbered no writes had one change of each document, and logged no steps.
+        let is_unnumbered = intent.write_number == 0;
+        if step < resolved
+            || (is_unnumbered && stored.as_ref().map(|entry| entry.offset) != intent.previous)
+        {
+            workspace.skip_change();
+            continue;
         }
+        let mut index_keys = Vec::new();
+        if let Some(after) = intent.after() {
+            let keys = IndexKeys::of(shard, &intent.key, after).await?;
+            locks.extend(keys.unique());
+            index_keys = keys.into_keys();
+        }
+        let replaced = stored.map(|entry| Entry { document: None, ..entry });
+        workspace.buffer(Buffered { intent, replaced, index_keys });
     }
     Ok(Restored { id, time, workspace, locks })
-}
-
-/// Returns an intent as a change, and adds its unique keys to `locks`, unless the store has it.
-async fn unless_applied<R: Rt>(
-    shard: &Execution<'_, R>,
-    intent: Intent,
-    locks: &mut Vec<Resource>,
-) -> Result<Option<Buffered>> {
-    let replaced = shard.replica.storage().get(&intent.key, Time::LATEST).await?;
-    if replaced.as_ref().map(|entry| entry.offset) != intent.previous {
-        return Ok(None);
-    }
-    let mut index_keys = Vec::new();
-    if let Some(after) = intent.after() {
-        let keys = IndexKeys::of(shard, &intent.key, after).await?;
-        locks.extend(keys.unique());
-        index_keys = keys.into_keys();
-    }
-    let replaced = replaced.map(|entry| Entry { document: None, ..entry });
-    Ok(Some(Buffered { intent, replaced, index_keys }))
 }

@@ -192,7 +192,8 @@ pub(super) fn buffer<R: Rt>(
     replaced: Option<&Entry>,
     index_keys: Vec<(IndexId, Bytes)>,
 ) -> Result<()> {
-    let intent = change.into_intent(replaced.map(|entry| entry.offset));
+    let write_number = shard.membership.get().map_or(0, |it| it.write_number);
+    let intent = change.into_intent(replaced.map(|entry| entry.offset), write_number);
     let replaced = replaced.map(|entry| Entry { document: None, ..*entry });
     Ok(shard.workspace(|own| {
         own.buffer(Buffered { intent, replaced, index_keys });

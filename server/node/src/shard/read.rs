@@ -163,7 +163,14 @@ async fn read_time<R: Rt>(
         ReadConcern::At(time) => return isolation::settle(shard, time, scope).await.map(|()| time),
     }
     isolation::await_acknowledged(shard, scope).await?;
-    Ok(applied())
+    loop {
+        // The read must not see a part of a transaction that was prepared during that wait.
+        let time = applied();
+        isolation::await_prepared(shard, scope, |_, prepared| prepared <= time).await?;
+        if time == applied() || shard.replica.storage().try_pin(time)?.is_some() {
+            return Ok(time);
+        }
+    }
 }
 
 /// Waits until the store has every change that a client or a consumer may have seen.

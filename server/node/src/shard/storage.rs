@@ -37,6 +37,8 @@ const DEFINITIONS: Tree = Tree(2);
 const PREPARED: Tree = Tree(3);
 /// The provenance of the last change of each document, also of a deleted one, if it has any.
 const PROVENANCES: Tree = Tree(4);
+/// For each prepared transaction that has records in the log: their number.
+const RESOLVED: Tree = Tree(5);
 /// The flags of the stored progress. Versions before regions have stored no authors.
 const HAS_GAP: u8 = 1;
 const HAS_AUTHORS: u8 = 2;
@@ -197,6 +199,10 @@ impl Storage {
             if let Some(provenance) = &change.provenance {
                 batch.put(PROVENANCES, &change.key, time, &provenance.encode())?;
             }
+            if let Some((committed, step)) = change.committed.zip(change.step) {
+                let key = Change::about(ChangeKind::End, committed.transaction).key;
+                batch.put(RESOLVED, &key, time, &step.saturating_add(1).encode())?;
+            }
             value.clear();
             match (change.kind, &change.document, change.committed) {
                 (ChangeKind::Indexes, Some(definitions), _) => {
@@ -207,7 +213,10 @@ impl Storage {
                     Entry::encode(*offset, None, transaction, &mut value);
                     batch.put(PREPARED, &change.key, time, &value)?;
                 }
-                (ChangeKind::End, ..) => batch.delete(PREPARED, &change.key, time)?,
+                (ChangeKind::End, ..) => {
+                    batch.delete(PREPARED, &change.key, time)?;
+                    batch.delete(RESOLVED, &change.key, time)?;
+                }
                 (ChangeKind::Commit, _, Some(committed)) => {
                     let key = session::commit_key(&committed.transaction.session);
                     batch.put(SESSIONS, &key, session_time(change), &committed.encode())?;
@@ -399,6 +408,13 @@ impl Storage {
             .map(|it| Committed::decode(it.value))
             .transpose()
             .map_err(unavailable)
+    }
+
+    /// Returns how many changes of a prepared transaction are applied.
+    pub(super) async fn resolved_steps(&self, id: TransactionId) -> Result<u32> {
+        let key = Change::about(ChangeKind::End, id).key;
+        let found = self.store.get(self.incarnation, RESOLVED, &key, Time::LATEST).await;
+        found.map_err(of_store)?.map_or(Ok(0), |it| u32::decode(it.value).map_err(unavailable))
     }
 
     /// Returns the records of the prepared transactions, each with its time.

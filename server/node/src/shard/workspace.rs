@@ -15,16 +15,18 @@ use millpond_runtime::{Nanos, NodeId, Offset};
 use millpond_shard::{
     CommitTime, TransactionId,
     entry::Entry,
+    pending::Pending,
+    record::{Change, Committed},
     transaction::{Intent, Manifest},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Bound,
 };
 
 /// Memory of the changes of one transaction at one shard. It admits the largest document.
 const BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
-/// Memory of a workspace, of a lock and of an index key, besides their bytes.
+/// Memory of a workspace, of a change, of a lock and of an index key, besides their bytes.
 const OVERHEAD_BYTES: usize = 192;
 
 /// How far a transaction has come at this shard.
@@ -54,7 +56,7 @@ pub(super) struct Preparation {
 /// A change with what staging it needs.
 pub(super) struct Buffered {
     pub(super) intent: Intent,
-    /// The version that it replaces, without the document.
+    /// The version that it replaces, without the document, unless that is the transaction's own.
     pub(super) replaced: Option<Entry>,
     /// The index keys of the new version, without the `_id` at their end.
     pub(super) index_keys: Vec<(IndexId, Bytes)>,
@@ -75,7 +77,8 @@ impl Buffered {
     fn bytes(&self) -> usize {
         let Intent { key, document, description, .. } = &self.intent;
         let of_key = |(_, of): &(_, Bytes)| OVERHEAD_BYTES + 2 * of.len() + key.len();
-        document.byte_len()
+        OVERHEAD_BYTES
+            + document.byte_len()
             + description.as_ref().map_or(0, |it| it.byte_len())
             + self.intent.provenance.as_ref().map_or(0, |it| it.bytes_max())
             + self.index_keys.iter().map(of_key).sum::<usize>()
@@ -87,9 +90,15 @@ pub(super) struct Workspace {
     pub(super) phase: Phase,
     /// When this leader began to wait for the end of the phase.
     pub(super) since: Nanos,
-    /// The changes that are not staged, by the keys of their documents.
-    changes: BTreeMap<Bytes, Buffered>,
-    /// The index entries of these changes, each with the key of its document.
+    /// The changes that are not staged, in the order of their statements.
+    changes: VecDeque<Buffered>,
+    /// The number of changes before these. It is the *step* of the first.
+    staged: u32,
+    /// The step of the last change of each document.
+    last_steps: BTreeMap<Bytes, u32>,
+    /// The versions that it has staged and will replace, without their documents.
+    intermediate: BTreeMap<Bytes, Option<Entry>>,
+    /// The index entries of the last changes, each with the key of its document.
     index_entries: BTreeMap<(IndexId, Bytes), Bytes>,
     /// The fields of each index in which its changes have had arrays.
     arrays: BTreeMap<IndexId, u32>,
@@ -100,8 +109,19 @@ pub(super) struct Workspace {
 
 impl Workspace {
     pub(super) fn new(phase: Phase, since: Nanos, memory: Charge) -> Self {
-        let (changes, index_entries, arrays, locks) = Default::default();
-        Self { phase, since, changes, index_entries, arrays, locks, bytes: OVERHEAD_BYTES, memory }
+        Self {
+            phase,
+            since,
+            changes: VecDeque::new(),
+            staged: 0,
+            last_steps: BTreeMap::new(),
+            intermediate: BTreeMap::new(),
+            index_entries: BTreeMap::new(),
+            arrays: BTreeMap::new(),
+            locks: BTreeSet::new(),
+            bytes: OVERHEAD_BYTES,
+            memory,
+        }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -129,23 +149,28 @@ impl Workspace {
         self.memory.resize(self.bytes, Activity::Idle)
     }
 
+    fn last_change(&self, key: &[u8]) -> Option<&Buffered> {
+        self.changes.get(self.last_steps.get(key)?.checked_sub(self.staged)? as usize)
+    }
+
     /// Returns its version of a document that it has changed; `Some(None)` after a delete.
     pub(super) fn version(&self, key: &[u8]) -> Option<Option<Entry>> {
-        self.changes.get(key).map(Buffered::version)
+        self.last_change(key).map(Buffered::version)
     }
 
     /// Returns its last change of a document.
     pub(super) fn intent(&self, key: &[u8]) -> Option<&Intent> {
-        self.changes.get(key).map(|change| &change.intent)
+        self.last_change(key).map(|change| &change.intent)
     }
 
     /// Returns its keys in a range of `_id` or of an index, each with the key of its document.
     pub(super) fn keys_in(&self, index: Option<IndexId>, range: &KeyRange) -> Vec<(Bytes, Bytes)> {
         let Some(index) = index else {
             let from = (Bound::Included(&range.start[..]), Bound::Unbounded);
-            let within = self.changes.range::<[u8], _>(from).take_while(|it| range.contains(it.0));
-            let kept = within.filter(|(_, change)| change.intent.after().is_some());
-            return kept.map(|(key, _)| (key.clone(), key.clone())).collect();
+            let keys = self.last_steps.range::<[u8], _>(from).map(|(key, _)| key);
+            let within = keys.take_while(|key| range.contains(key));
+            let kept = within.filter(|key| self.intent(key).and_then(Intent::after).is_some());
+            return kept.map(|key| (key.clone(), key.clone())).collect();
         };
         let entries = self.index_entries.range((index, Bytes::copy_from_slice(&range.start))..);
         let within = entries.take_while(|((of, key), _)| *of == index && range.contains(key));
@@ -160,27 +185,53 @@ impl Workspace {
         *self.arrays.entry(index).or_default() |= fields.0;
     }
 
-    /// Adds a change, and combines it with an earlier one of the same document.
-    pub(super) fn buffer(&mut self, mut change: Buffered) {
-        if let Some(earlier) = self.changes.remove(&change.intent.key) {
-            self.bytes -= earlier.bytes();
-            earlier.index_entries().for_each(|entry| drop(self.index_entries.remove(&entry)));
-            let Some(intent) = change.intent.combined_with(&earlier.intent) else { return };
-            change = Buffered { intent, replaced: earlier.replaced, ..change };
-        }
+    /// Adds a change. Each becomes a record, also if a later one undoes it.
+    pub(super) fn buffer(&mut self, change: Buffered) {
         let key = change.intent.key.clone();
+        let earlier = self.last_change(&key).into_iter().flat_map(Buffered::index_entries);
+        Vec::from_iter(earlier).iter().for_each(|entry| drop(self.index_entries.remove(entry)));
         self.bytes += change.bytes();
         self.index_entries.extend(change.index_entries().map(|entry| (entry, key.clone())));
-        self.changes.insert(key, change);
+        self.last_steps.insert(key, self.staged + self.changes.len() as u32);
+        self.changes.push_back(change);
     }
 
-    pub(super) fn intents(&self) -> impl Iterator<Item = &Intent> {
-        self.changes.values().map(|change| &change.intent)
+    /// Counts a change that an earlier leader has put into the log. These precede all others.
+    pub(super) fn skip_change(&mut self) {
+        self.staged += 1;
     }
 
-    /// Removes the next change to stage. Its memory stays charged until the transaction ends.
-    pub(super) fn take_change(&mut self) -> Option<Buffered> {
-        self.changes.pop_first().map(|(_, change)| change)
+    /// Returns the changes that are not staged.
+    pub(super) fn intents(&self) -> impl ExactSizeIterator<Item = &Intent> {
+        self.changes.iter().map(|change| &change.intent)
+    }
+
+    /// Stages the next change, and returns whether there was one. Its memory stays charged until
+    /// the transaction ends.
+    pub(super) fn stage_change<M>(
+        &mut self,
+        pending: &mut Pending<M>,
+        committed: Committed,
+        now: CommitTime,
+    ) -> bool {
+        let Some(Buffered { intent, replaced, index_keys }) = self.changes.pop_front() else {
+            return false;
+        };
+        let (key, step) = (intent.key.clone(), self.staged);
+        let replaced = self.intermediate.remove(&key).unwrap_or(replaced);
+        let change = Change {
+            committed: Some(committed),
+            step: matches!(self.phase, Phase::Prepared(_)).then_some(step),
+            ..intent.into()
+        };
+        pending.stage(change, replaced.as_ref(), now, None);
+        pending.stage_index_keys(index_keys);
+        self.staged += 1;
+        if self.last_change(&key).is_some() {
+            let version = pending.version(&key).flatten();
+            self.intermediate.insert(key, version.map(|entry| Entry { document: None, ..entry }));
+        }
+        true
     }
 
     /// Returns its preparation if the store, whose records end at `applied`, lacks its changes.
@@ -296,6 +347,7 @@ impl Workspaces {
 
 /// Returns the error of a transaction whose changes exceed the limit of one shard.
 pub(super) fn too_large() -> Error {
-    let message = "the changes of one shard and the events exceed 16 MiB: divide the transaction";
+    let message = "the documents that its statements write to one shard, and the events, exceed \
+                   16 MiB: divide the transaction";
     Error::new(Code::TRANSACTION_TOO_LARGE, message)
 }

@@ -10,6 +10,7 @@ use millpond_bson::{
     Array, Document, DocumentRef, Error, StrRef, ValueRef, doc,
     json::{self, Mode},
 };
+use millpond_query::complete_description;
 
 /// The largest key and value of a record together. Holds 16 MiB of binary data as base64.
 pub const RECORD_BYTES_MAX: usize = 22 << 20;
@@ -62,6 +63,10 @@ impl Format {
     pub(super) fn bytes_max(&self, change: &Change) -> usize {
         let bytes = match self {
             Self::Bson => change.bytes_max() + GROWTH_MAX * change.key.len(),
+            // The description repeats values of the document.
+            Self::Debezium { .. } if change.description.is_some() => {
+                2 * GROWTH_MAX * change.bytes_max() + ENVELOPE_BYTES_MAX
+            }
             _ => GROWTH_MAX * change.bytes_max() + ENVELOPE_BYTES_MAX,
         };
         bytes.min(RECORD_BYTES_MAX)
@@ -84,6 +89,9 @@ impl Format {
         let fits = self.write(id, change, room.min(RECORD_BYTES_MAX), out).is_ok();
         if fits || room < RECORD_BYTES_MAX {
             return Ok(fits);
+        }
+        if change.description.is_some() {
+            return self.render(&Change { description: None, ..change.clone() }, room, out);
         }
         out.error = Some(TOO_LARGE);
         let document = Some(doc! { "_id": id, "$error": TOO_LARGE });
@@ -155,10 +163,12 @@ fn debezium_event(
         _ => "u",
     };
     let time = change.commit_time();
+    let update = change.description.as_ref().zip(change.document.as_ref());
+    let description = update.map(|(stored, after)| complete_description(stored, after));
     doc! {
         "before": null,
         "after": after,
-        "updateDescription": change.description.as_ref().map(debezium_description),
+        "updateDescription": description.as_ref().map(debezium_description),
         "source": {
             "connector": "mongodb",
             "name": "millpond",

@@ -13,22 +13,6 @@ KNOWN = {
         "160f8fee",
         "docs/change-streams.md: updateLookup returns the document as the update left it",
     ),
-    "change_streams/transactions/descending ids": (
-        "f675ebfb",
-        "bug: the events of a transaction are in the order of _id, not of its statements",
-    ),
-    "change_streams/transactions/insert and delete of a document": (
-        "4f53cda1",
-        "bug (issue 46): a transaction that inserts and deletes a document emits no events",
-    ),
-    "change_streams/transactions/two writes of a document": (
-        "e41910ff",
-        "docs/transactions.md: a transaction reports the net change of each document",
-    ),
-    "change_streams/writes/large $set": (
-        "18bd9b6d",
-        "docs/change-streams.md: an update of more than 16 KiB is reported as a replacement",
-    ),
     "collection_options/default_collation/ids that differ in case": (
         "7c1500b0",
         "docs/mongodb.md: _id is unique by its value, not under the collation",

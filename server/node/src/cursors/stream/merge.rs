@@ -103,6 +103,11 @@ impl Merge {
         }
     }
 
+    /// Lets the horizon advance to a time, although no event has it.
+    pub(super) fn aim_at(&mut self, time: CommitTime) {
+        self.goal = self.goal.max(time);
+    }
+
     /// Removes the waiting events whose tokens `is_void` accepts.
     pub(super) fn discard(&mut self, is_void: impl Fn(&ResumeToken) -> bool) {
         let removed = self.waiting.extract_if(.., |token, _| is_void(token));
@@ -144,7 +149,8 @@ impl Merge {
             (Arc::clone(&feed.collection), feed.shard.number, feed.until);
         for changed in page.changes.into_iter().filter(|changed| changed.time <= until) {
             let record = ResumeToken::new(changed.time.0, TokenKind::Record, collection.uuid);
-            let token = ResumeToken { shard, offset: changed.offset.0, ..record };
+            let (write_number, offset) = (changed.write_number, changed.offset.0);
+            let token = ResumeToken { write_number, shard, offset, ..record };
             let event = if changed.kind.changes_document() {
                 Event::Document(Arc::clone(&collection), changed)
             } else if let Some((operation, description)) = changed.describe_indexes() {
