@@ -8,7 +8,7 @@
 use crate::{Frontend, conn::Conn};
 use millpond_coordinator::classic::Refused;
 use millpond_metadata::{
-    catalog::{META, STAGING},
+    catalog::{META, is_hidden},
     security::acl::{CLUSTER, Operation, ResourceType},
 };
 use millpond_node::regions::CONFLICTS;
@@ -162,10 +162,11 @@ pub(crate) fn is_node<R: Rt>(conn: &Conn<R>) -> bool {
 }
 
 /// Whether an operation would show a client the catalog's records: with them it could guess the
-/// passwords of all users. No ACL permits that, nor any use of the unfinished results of `$out`.
+/// passwords of all users. No ACL permits that, nor any use of the unfinished results of `$out`
+/// or of dropped collections.
 pub(crate) fn is_secret<R: Rt>(conn: &Conn<R>, operation: Operation, topic: &str) -> bool {
-    let is_staging = topic.strip_prefix(STAGING).is_some_and(|rest| rest.starts_with('.'));
-    (is_staging || (operation == Operation::Read && topic == META)) && !is_node(conn)
+    let has_hidden_database = topic.split_once('.').is_some_and(|(prefix, _)| is_hidden(prefix));
+    (has_hidden_database || (operation == Operation::Read && topic == META)) && !is_node(conn)
 }
 
 /// Whether the peer may act as a node: always if TLS and authentication are off, otherwise only

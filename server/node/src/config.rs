@@ -104,13 +104,19 @@ pub struct DocumentConfig {
     /// How long a replaced version stays readable by snapshots. It should not exceed the log's
     /// shortest history, because large documents are read from the log.
     pub snapshot_window: Duration,
+    /// How long a dropped collection is kept, while the disks have space for it.
+    pub drop_grace: Duration,
     /// Settings of each store, in place of those that follow from the memory plan.
     pub store: Option<StoreConfig>,
 }
 
 impl Default for DocumentConfig {
     fn default() -> Self {
-        Self { snapshot_window: Duration::from_secs(60), store: None }
+        Self {
+            snapshot_window: Duration::from_secs(60),
+            drop_grace: Duration::from_secs(24 * 3600),
+            store: None,
+        }
     }
 }
 

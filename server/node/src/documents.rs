@@ -8,6 +8,8 @@
 //! shard. The caller checks permissions. Decision 0025 gives the reasons.
 //!
 //! - collections: [`resolve`] finds them, [`ddl`] changes them, [`stats`] describes them
+//! - the loss of a name: [`close`] prepares it, [`dropped`] keeps and purges, [`predecessors`]
+//!   recognises retries
 //! - their options: [`options`], [`views`], [`capped`], [`expiry`]
 //! - indexes: [`indexes`] lists and changes them, [`sweep`] expires documents
 //! - writes: [`mod@write`]; [`output`], [`merge_key`] and [`staging`] for `$out` and `$merge`
@@ -25,11 +27,13 @@
 mod accounts;
 mod batch;
 mod capped;
+mod close;
 mod commit;
 pub(crate) mod concurrent;
 mod cursor;
 mod ddl;
 mod distribute;
+mod dropped;
 mod error;
 mod events;
 mod expiry;
@@ -42,6 +46,7 @@ mod offsets;
 mod options;
 mod output;
 mod planning;
+mod predecessors;
 mod projections;
 mod pushdown;
 mod query;
@@ -71,6 +76,8 @@ pub use crate::transactions::Presence;
 pub use batch::Batch;
 pub use cursor::{CursorOptions, Sessions};
 pub use ddl::Created;
+pub use dropped::Dropped;
+pub(crate) use dropped::start_purging;
 pub use error::DocumentError;
 pub use events::{CARRIER as EVENT_CARRIER, Destination};
 pub use inspect::{IdleCursor, LinkCounts};

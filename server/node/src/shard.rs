@@ -12,7 +12,7 @@
 //!
 //! Each layer uses only those listed after it:
 //! 1. Requests: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
-//!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`seal`]; [`commit`]
+//!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`close`]; [`commit`]
 //!    and [`local_commit`]; [`merge`] for the changes of other regions. They share [`versions`],
 //!    [`capped`], the [`planner`], the [`reader`] with [`time_travel`], [`isolation`]
 //!    and an [`execution`].
@@ -27,6 +27,7 @@ mod append;
 mod candidates;
 mod capped;
 pub(crate) mod changes;
+pub(crate) mod close;
 pub(crate) mod commit;
 mod cursor;
 pub(crate) mod directory;
@@ -52,7 +53,6 @@ mod recent;
 pub(crate) mod reduce;
 mod replica;
 mod rules;
-pub(crate) mod seal;
 mod storage;
 mod time_travel;
 mod versions;

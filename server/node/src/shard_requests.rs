@@ -6,13 +6,13 @@ use crate::{
     error::NodeError,
     partition::CAPACITY_WAIT,
     shard::{
-        changes,
+        changes, close,
         commit::{self, Overdue},
-        execution::{Execution, Host},
+        execution::{Execution, Host, Tenure},
         failure::{of_partition, unavailable},
         index_commands, isolation,
         local_commit::LocalCommit,
-        read, reduce, seal,
+        read, reduce,
         write::Writer,
     },
 };
@@ -113,10 +113,18 @@ async fn execute<R: Rt>(
         Operation::Changes(request) => {
             Ok(or(Box::pin(changes::read(&shard, request)), expire(timer)).await?)
         }
-        Operation::PrepareDrop => {
-            Ok(or(Box::pin(isolation::prepare_drop(&shard)), expire(timer)).await?)
+        Operation::Close { generation, only_if_empty } => {
+            let closed = Box::pin(close::close(&shard, generation, only_if_empty));
+            Ok(or(closed, expire(timer)).await?)
         }
-        Operation::Seal => Ok(or(seal::seal(&shard), expire(timer)).await?),
+        Operation::AwaitTransactions => {
+            Ok(or(Box::pin(close::await_transactions(&shard)), expire(timer)).await?)
+        }
+        Operation::CheckUnexecuted { retry_id, first, count } => {
+            let check =
+                close::check_unexecuted(&shard, retry_id, first..first.saturating_add(count));
+            Ok(or(Box::pin(check), expire(timer)).await?)
+        }
         Operation::Write(write) => {
             let mut writer = Writer::new(&shard, &write);
             let result = or(writer.run(), expire(timer)).await;
@@ -221,6 +229,13 @@ impl<R: Rt> Host for Core<R> {
 
     fn now_ms(&self) -> i64 {
         self.record_ms()
+    }
+
+    fn tenure(&self, group: GroupId) -> Option<Tenure> {
+        let catalog = self.catalog.borrow();
+        let (topic, _) = catalog.partition_of(group).filter(|(topic, _)| !topic.is_dropped())?;
+        let since = CommitTime(topic.renamed.as_ref().map_or(0, |renamed| renamed.time));
+        Some(Tenure { generation: topic.generation(), since })
     }
 
     fn has_lease(&self) -> bool {

@@ -145,6 +145,8 @@ impl State {
 pub struct Transaction {
     pub(crate) id: TransactionId,
     pub(crate) began: CommitTime,
+    /// The time of its snapshot at the start, which outlives its effects.
+    first_snapshot: CommitTime,
     state: Mutex<State>,
 }
 
@@ -175,6 +177,11 @@ impl Transaction {
     /// Returns a shard that knows its outcome; `None` if it has written nothing.
     pub(crate) fn witness(&self) -> Option<GroupId> {
         self.state().witness
+    }
+
+    /// Returns the time of its snapshot, which may still advance.
+    pub(crate) fn snapshot_time(&self) -> CommitTime {
+        self.state().effects.view.time.max(self.first_snapshot)
     }
 
     /// Fixes its snapshot, before a read that takes no locks. Returns the time.
@@ -399,7 +406,7 @@ impl Transactions {
             effects,
             witness: None,
         });
-        let new = Arc::new(Transaction { id, began: now, state });
+        let new = Arc::new(Transaction { id, began: now, first_snapshot: view.time, state });
         stripe.insert(id.session, Arc::clone(&new));
         Ok(new)
     }

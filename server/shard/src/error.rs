@@ -1,6 +1,6 @@
 //! Failures of whole requests, and of decoding.
 
-use crate::time::CommitTime;
+use crate::fence::Fence;
 use millpond_runtime::NodeId;
 
 /// Failure of a request. The failure of a single statement is in its [`crate::Outcome`].
@@ -26,9 +26,9 @@ pub enum ErrorKind {
     /// The shard cannot serve at the moment, for example while its store is rebuilt.
     #[error("the collection is temporarily unavailable: {0}")]
     Unavailable(String),
-    /// The shard accepts no writes since this time: another collection is taking its place.
-    #[error("the collection is being sharded")]
-    Sealed(CommitTime),
+    /// The collection is about to lose the name by which the request has found it.
+    #[error("the collection is being dropped, renamed or replaced")]
+    Closed(Fence),
     /// The request's timeout has passed.
     #[error("the operation exceeded its time limit")]
     TimedOut,

@@ -12,7 +12,7 @@ pub enum ChangeKind {
     /// Removes a document.
     Delete,
     /// Changes no document: later leaders commit only after [its ceiling](crate::record::Change::ceiling). The value is
-    /// empty, and so is the key unless the record seals the shard. Consumers do not receive it.
+    /// empty. Consumers do not receive it.
     Ceiling,
     /// Changes no document: the value replaces the [definitions](crate::indexes::Definitions) of the
     /// shard's indexes. Consumers do not receive the record.
@@ -24,6 +24,8 @@ pub enum ChangeKind {
     Commit,
     /// Removes a prepared transaction. The value is null.
     End,
+    /// Ends a generation of the collection: see [`crate::fence::Fence`]. The value is empty.
+    Fence,
 }
 
 impl ChangeKind {

@@ -12,7 +12,7 @@
 //! - [`time`]: commit times and the hybrid clock
 //! - [`request`], [`response`], [`error`]: what a shard executes; [`wire`] encodes them
 //! - [`transaction`]: how several shards and topics commit together
-//! - [`record`]: a change in the log
+//! - [`record`]: a change in the log; [`fence`]: the record that closes a shard
 //! - [`entry`], [`session`], [`state`]: what applying a change puts into the store
 //! - [`evaluate`]: what a statement does to a document
 //! - [`rules`]: what the options of a collection demand of a write
@@ -34,6 +34,7 @@ pub mod codec;
 pub mod entry;
 pub mod error;
 pub mod evaluate;
+pub mod fence;
 pub mod indexes;
 pub mod key;
 mod kind;

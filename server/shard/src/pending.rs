@@ -8,7 +8,7 @@
 use crate::{
     entry::{Entry, INLINE_BYTES_MAX},
     indexes::RECORD_KEY,
-    record::{Backlog, Change, ChangeKind, Committed, Provenance, SEAL_KEY},
+    record::{Backlog, Change, ChangeKind, Committed, Provenance},
     response::Totals,
     state::State,
     time::CommitTime,
@@ -247,16 +247,12 @@ impl<M> Pending<M> {
         }
     }
 
-    /// Stages a seal, unless the shard has documents or is sealed. The caller stages nothing more
-    /// once [`State::sealed_at`] reports it.
-    pub fn seal_if_empty(&mut self, now: CommitTime) {
-        if self.state.totals.documents == 0 && self.state.sealed_at().is_none() {
-            self.push(&mut Change {
-                time: self.next_time(now),
-                previous: self.state.ceiling_offset,
-                totals: self.state.totals,
-                ..Change::new(ChangeKind::Ceiling, Bytes::from_static(SEAL_KEY))
-            });
+    /// Stages a fence, unless the generation is closed. The caller stages no change of a generation
+    /// for which [`State::fence_of`] returns one.
+    pub fn stage_fence(&mut self, generation: u64, now: CommitTime) {
+        if self.state.fence_of(generation).is_none() {
+            let (time, totals) = (self.next_time(now), self.state.totals);
+            self.push(&mut Change { time, totals, ..Change::fence(generation) });
         }
     }
 
@@ -438,20 +434,12 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_shard_is_sealed_and_no_record_follows() {
-        let (mut used, mut empty) =
-            (Pending::new(State::default(), 0), Pending::new(State::default(), 0));
-        put(&mut used, "a", 100);
-        for pending in [&mut used, &mut empty] {
-            pending.seal_if_empty(CommitTime(5));
-            pending.seal_if_empty(CommitTime(6));
-        }
-        empty.close_time(CommitTime::from_ms(9_000));
-        assert_eq!(used.state().sealed_at(), None);
-        assert_eq!(
-            (empty.state().sealed_at(), empty.state().end),
-            (Some(CommitTime(5)), Offset(1))
-        );
+    fn fence_closes_its_generation_and_all_earlier_ones() {
+        let mut pending = Pending::<()>::new(State::default(), 0);
+        pending.stage_fence(7, CommitTime(5));
+        pending.stage_fence(6, CommitTime(6));
+        let times = [6, 7, 8].map(|it| pending.state().fence_of(it).map(|fence| fence.time.0));
+        assert_eq!((times, pending.state().end), ([Some(5), Some(5), None], Offset(1)));
     }
 
     #[test]

@@ -43,8 +43,8 @@ const COLLECTION: u32 = 0;
 /// Bytes of a record besides its key and its documents, at most.
 const OVERHEAD_BYTES_MAX: usize = 168;
 
-/// The key of the ceiling that seals a shard. No `_id` has it.
-pub(crate) const SEAL_KEY: &[u8] = b"\0seal";
+/// The start of the key of a fence, before its generation. No `_id` has it.
+const FENCE_PREFIX: &[u8] = b"\0fence";
 
 const HAS_ID: u16 = 1;
 const HAS_ORIGIN: u16 = 2;
@@ -201,14 +201,23 @@ impl Change {
         self.committed.map_or(self.time, |committed| committed.time)
     }
 
-    /// Returns the time that a [`ChangeKind::Ceiling`] reserves: one second after its own, or all
-    /// time if it is a seal.
+    /// Returns the time that a [`ChangeKind::Ceiling`] reserves: one second after its own.
     #[must_use]
     pub fn ceiling(&self) -> Option<CommitTime> {
-        (self.kind == ChangeKind::Ceiling).then(|| match &self.key[..] {
-            SEAL_KEY => CommitTime::END,
-            _ => CommitTime(self.time.0.saturating_add(1 << 32)),
-        })
+        (self.kind == ChangeKind::Ceiling).then(|| CommitTime(self.time.0.saturating_add(1 << 32)))
+    }
+
+    /// Returns the record that closes a generation of the collection.
+    #[must_use]
+    pub fn fence(generation: u64) -> Self {
+        Self::new(ChangeKind::Fence, [FENCE_PREFIX, &generation.to_be_bytes()].concat().into())
+    }
+
+    /// Returns the generation that a [`ChangeKind::Fence`] closes.
+    #[must_use]
+    pub fn fenced_generation(&self) -> Option<u64> {
+        let key = (self.kind == ChangeKind::Fence).then_some(&self.key)?;
+        Some(u64::from_be_bytes(key.strip_prefix(FENCE_PREFIX)?.try_into().ok()?))
     }
 
     /// An upper bound of the record's size.
@@ -223,7 +232,7 @@ impl Change {
     /// Appends the record to a batch.
     pub fn append_to(&self, batch: &mut Builder) {
         let value = match self.kind {
-            ChangeKind::Ceiling => Some(&[][..]),
+            ChangeKind::Ceiling | ChangeKind::Fence => Some(&[][..]),
             _ => self.document.as_ref().map(Document::as_bytes),
         };
         batch.append(self.time.ms(), Some(&self.key), value, &[(HEADER, Some(self.header()))]);
@@ -304,7 +313,8 @@ impl Change {
             let (transaction, statement) = (Wire::take(input)?, Wire::take(input)?);
             Ok::<_, Malformed>(Origin { transaction, statement, is_first: has(IS_FIRST) })
         };
-        let value = record.value.clone().filter(|_| kind != ChangeKind::Ceiling);
+        let is_empty = matches!(kind, ChangeKind::Ceiling | ChangeKind::Fence);
+        let value = record.value.clone().filter(|_| !is_empty);
         Ok(Self {
             kind,
             key: record.key.clone().ok_or(Malformed("change: no key"))?,
@@ -369,7 +379,8 @@ mod tests {
         let backlog = Backlog { count: 2, unresolved_since: Some(CommitTime(8)) };
         let committed = Some(Committed { transaction, time: CommitTime(9) });
         let delete = Change { committed, backlog, write_number: 2, step: Some(0), ..delete };
-        for change in [update, delete, Change::new(ChangeKind::Ceiling, Bytes::new())] {
+        let ceiling = Change::new(ChangeKind::Ceiling, Bytes::new());
+        for change in [update, delete, ceiling, Change::fence(7)] {
             let mut batch = Builder::new(Compression::None, 0);
             change.append_to(&mut batch);
             assert!(batch.len() <= HEADER_BYTES + change.bytes_max());

@@ -52,8 +52,14 @@ pub enum Operation {
     Indexes(IndexCommand),
     /// Reads a page, and returns the results of a pipeline in place of its documents.
     Reduce(Scan, Reduction),
-    /// Closes the shard to writes for ever, unless it has documents. Responds as `Stats` does.
-    Seal,
+    /// Lets the running writes and transactions end, and adds a [fence](crate::fence::Fence).
+    /// Responds as `Stats` does, with the time of the fence.
+    Close {
+        /// The generation to close.
+        generation: u64,
+        /// Whether a shard that has documents stays open.
+        only_if_empty: bool,
+    },
     /// Reads the log, for a change stream.
     Changes(ReadChanges),
     /// Takes a step towards the end of a transaction.
@@ -63,9 +69,18 @@ pub enum Operation {
     Publish(Bytes),
     /// Returns the last stable offset of any partition.
     StableOffset,
-    /// Waits until the shard has no transactions, and refuses new ones for a while. Responds as
-    /// `Transaction` does.
-    PrepareDrop,
+    /// Waits until the shard has no transactions. Responds as `Transaction` does.
+    AwaitTransactions,
+    /// Fails if the shard has executed one of so many statements of a retryable write, from the
+    /// first id on. Responds as `Transaction` does.
+    CheckUnexecuted {
+        /// The write.
+        retry_id: TransactionId,
+        /// The id of the first statement.
+        first: u32,
+        /// The number of statements.
+        count: u32,
+    },
 }
 
 /// Statements that execute one after the other. The change of each document is atomic.

@@ -1,15 +1,18 @@
 //! The state of a shard as a whole, after a prefix of its log.
 
 use crate::{
+    error::Malformed,
+    fence::Fence,
     record::{Change, ChangeKind},
     response::Totals,
     time::CommitTime,
-    wire::wire_struct,
+    wire::Wire,
 };
+use bytes::Bytes;
 use millpond_runtime::Offset;
 
 /// What a prefix of the log amounts to, besides the documents. Log compaction does not change the
-/// state at the end of the log, because it keeps the last record, ceiling and definitions.
+/// state at the end of the log, because it keeps the last record, ceiling, definitions and fence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct State {
     /// The offset after the last record.
@@ -24,15 +27,35 @@ pub struct State {
     pub ceiling_offset: Option<Offset>,
     /// The record that defines the indexes.
     pub indexes_offset: Option<Offset>,
+    /// The last fence. The encoding of the state is older than this field, and leaves it out.
+    pub fence: Option<Fence>,
 }
 
-wire_struct!(State { end, time, totals, ceiling, ceiling_offset, indexes_offset });
+impl Wire for State {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.end.put(out);
+        self.time.put(out);
+        self.totals.put(out);
+        self.ceiling.put(out);
+        self.ceiling_offset.put(out);
+        self.indexes_offset.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (end, time, totals) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
+        // Earlier releases closed a shard by a ceiling at the end of time.
+        let ceiling = Some(CommitTime::take(input)?).filter(|it| *it != CommitTime::END);
+        let (ceiling_offset, indexes_offset) = (Wire::take(input)?, Wire::take(input)?);
+        let ceiling = ceiling.unwrap_or(time);
+        Ok(Self { end, time, totals, ceiling, ceiling_offset, indexes_offset, fence: None })
+    }
+}
 
 impl State {
-    /// Returns the time at which the shard was sealed, if it was. No record follows a seal.
+    /// Returns the fence, if it has closed this generation.
     #[must_use]
-    pub fn sealed_at(&self) -> Option<CommitTime> {
-        (self.ceiling == CommitTime::END).then_some(self.time)
+    pub fn fence_of(&self, generation: u64) -> Option<Fence> {
+        self.fence.filter(|fence| generation <= fence.generation)
     }
 
     /// Extends the prefix by the record at `offset`.
@@ -42,6 +65,8 @@ impl State {
             (self.ceiling, self.ceiling_offset) = (ceiling, Some(offset));
         } else if change.kind == ChangeKind::Indexes {
             self.indexes_offset = Some(offset);
+        } else if let Some(generation) = change.fenced_generation() {
+            self.fence = Some(Fence { generation, time: change.time });
         }
     }
 }

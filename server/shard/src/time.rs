@@ -28,7 +28,7 @@ const PHYSICAL_MS_MAX: i64 = (u32::MAX as i64 - 86_400) * 1000;
 pub struct CommitTime(pub u64);
 
 impl CommitTime {
-    /// The end of time. A shard with this ceiling is sealed: no change can follow.
+    /// The end of time.
     pub const END: Self = Self(u64::MAX);
 
     /// Returns the first time of a millisecond since 1970, clamped to the representable range.

@@ -4,6 +4,7 @@ pub use crate::codec::{Wire, wire_enum, wire_struct};
 
 use crate::{
     error::{Error, ErrorKind, Malformed},
+    fence::Fence,
     indexes::{IndexCommand, IndexList, IndexStatus},
     kind::ChangeKind,
     request::{
@@ -28,9 +29,10 @@ wire_struct!(ShardId { topic_id, number });
 wire_struct!(Request { timeout_ms, cluster_time, membership, operation });
 wire_enum!(Operation {
     1 => Write(write), 2 => Scan(scan), 3 => Stats(concern), 10 => Plan(query),
-    11 => Indexes(command), 16 => Reduce(scan, reduction), 17 => Seal,
+    11 => Indexes(command), 16 => Reduce(scan, reduction),
     18 => Changes(request), 19 => Transaction(id, command), 20 => Publish(batch),
-    21 => StableOffset, 22 => PrepareDrop
+    21 => StableOffset, 22 => AwaitTransactions, 23 => Close { generation, only_if_empty },
+    24 => CheckUnexecuted { retry_id, first, count }
 });
 wire_struct!(Write {
     ordered,
@@ -108,7 +110,7 @@ wire_struct!(IndexStatus { spec, is_ready, bytes, accesses, since_ms });
 
 wire_enum!(ChangeKind {
     1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes,
-    7 => Prepare, 8 => Commit, 9 => End
+    7 => Prepare, 8 => Commit, 9 => End, 10 => Fence
 });
 
 wire_struct!(ReadChanges {
@@ -192,10 +194,11 @@ impl Wire for Intent {
     }
 }
 
+wire_struct!(Fence { generation, time });
 wire_struct!(Error { maybe_applied, kind });
 wire_enum!(ErrorKind {
     1 => UnknownShard, 2 => NotLeader(node), 3 => Unavailable(why), 4 => TimedOut, 5 => Failed(why),
-    16 => Sealed(time)
+    17 => Closed(fence)
 });
 wire_struct!(QueryError { code, message, details });
 

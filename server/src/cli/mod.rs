@@ -23,6 +23,7 @@
 mod bench;
 mod certificate;
 mod cluster;
+mod collection;
 mod complete;
 mod consume;
 mod dev_cluster;
@@ -99,6 +100,8 @@ enum Command {
     Import(import::Import),
     Export(export::Export),
     History(history::History),
+    #[command(subcommand)]
+    Collection(collection::Collection),
     #[command(subcommand)]
     Projection(projection::Projection),
     #[command(subcommand)]
@@ -177,6 +180,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result {
     match cli.command {
         Command::Topic(args) => block_on(args.run(&global, &mut out))?,
         Command::Group(args) => block_on(args.run(&global, &mut out))?,
+        Command::Collection(args) => block_on(args.run(&global, &mut out))?,
         Command::Projection(args) => block_on(args.run(&global, &mut out))?,
         Command::Quota(args) => block_on(args.run(&global, &mut out))?,
         Command::User(args) => block_on(args.run(&global, &mut out))?,

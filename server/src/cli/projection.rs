@@ -300,12 +300,12 @@ fn show(all: &[(String, Document)], out: &mut Out) -> Result {
     out.table(&heading, &Vec::from_iter(all.iter().map(row)))
 }
 
-fn documents_in(mut reply: Document, field: &str) -> Vec<Document> {
+pub(super) fn documents_in(mut reply: Document, field: &str) -> Vec<Document> {
     let items = reply.get_array_mut(field).map(std::mem::take).unwrap_or_default();
     items.into_iter().filter_map(|item| item.as_document().cloned()).collect()
 }
 
-fn number(document: &Document, field: &str) -> i64 {
+pub(super) fn number(document: &Document, field: &str) -> i64 {
     document.get_i64(field).or(document.get_i32(field).map(i64::from)).unwrap_or_default()
 }
 

@@ -13,7 +13,7 @@ use millpond_metadata::{
     catalog::{PARTITIONS_PER_TOPIC_MAX, cluster::REPLICATION_MAX},
     security::{PrincipalRules, Rule},
 };
-use millpond_node::config::{MongoConfig, Security, TopicDefaults};
+use millpond_node::config::{DocumentConfig, MongoConfig, Security, TopicDefaults};
 use millpond_runtime::{any::RuntimeKind, tls::TlsFiles};
 use serde::Deserialize;
 use std::{
@@ -189,6 +189,12 @@ pub(super) struct Serve {
     /// Disk space for bulk writes in the journal, beyond 1GiB per core [default: 25% of the disk]
     #[arg(long, env = "MILLPOND_JOURNAL_BACKLOG", hide_env_values = true, value_name = "SIZE")]
     journal_backlog: Option<Size>,
+    /// How long a dropped collection can be brought back, if the disk has space [default: 24h]
+    #[arg(long, env = "MILLPOND_DROP_GRACE", hide_env_values = true, value_name = "TIME")]
+    drop_grace: Option<humantime::Duration>,
+    /// How long indexes and transactions can read replaced documents, in place of a minute. For tests
+    #[arg(long, hide = true, requires = "enable_test_commands", value_name = "TIME")]
+    snapshot_window: Option<humantime::Duration>,
     /// Retention of committed offsets after their group has lost its last member, in minutes
     /// [default: 10080, a week]
     #[arg(
@@ -363,6 +369,7 @@ struct File {
     memory: Option<Text<Size>>,
     disk_reserve: Option<Text<Size>>,
     journal_backlog: Option<Text<Size>>,
+    drop_grace: Option<Text<humantime::Duration>>,
     offsets_retention_minutes: Option<NonZeroU32>,
     transactional_id_expiration_ms: Option<NonZeroU32>,
     log: Option<String>,
@@ -373,7 +380,7 @@ struct File {
 #[derive(Clone, Debug, PartialEq)]
 struct Text<T>(T);
 
-impl<'de, T: FromStr<Err = String>> Deserialize<'de> for Text<T> {
+impl<'de, T: FromStr<Err: std::fmt::Display>> Deserialize<'de> for Text<T> {
     fn deserialize<D: serde::Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged)]
@@ -414,6 +421,7 @@ pub(super) struct Settings {
     pub(super) disk_reserve: Option<u64>,
     pub(super) journal_backlog: Option<u64>,
     pub(super) retention: Retention,
+    pub(super) documents: DocumentConfig,
     pub(super) log: String,
     pub(super) log_format: LogFormat,
     pub(super) security: Security,
@@ -496,6 +504,10 @@ impl Serve {
                 .journal_backlog
                 .or(file.journal_backlog.map(|t| t.0))
                 .map(|size| size.0),
+            documents: documents(
+                self.drop_grace.or(file.drop_grace.map(|t| t.0)),
+                self.snapshot_window,
+            ),
             retention: retention(
                 self.offsets_retention_minutes.or(file.offsets_retention_minutes),
                 self.transactional_id_expiration_ms.or(file.transactional_id_expiration_ms),
@@ -555,6 +567,18 @@ impl Serve {
             ));
         }
         Ok(settings)
+    }
+}
+
+fn documents(
+    drop_grace: Option<humantime::Duration>,
+    snapshot_window: Option<humantime::Duration>,
+) -> DocumentConfig {
+    let default = DocumentConfig::default();
+    DocumentConfig {
+        drop_grace: drop_grace.map_or(default.drop_grace, Into::into),
+        snapshot_window: snapshot_window.map_or(default.snapshot_window, Into::into),
+        ..default
     }
 }
 

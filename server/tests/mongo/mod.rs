@@ -98,7 +98,8 @@ fn costly_queries_end_while_another_client_is_served() {
 
 #[test]
 fn indexes_narrow_reads_and_stay_unique_across_a_kill() {
-    let mut node = Node::start();
+    let short_window = ["--enable-test-commands", "--snapshot-window", "1s"];
+    let mut node = Node::start_with(|node| node.set_args(&short_window));
     run_across_a_kill("indexes.py", &[&node.address()], &mut node);
 }
 
@@ -129,6 +130,11 @@ fn memory_stays_within_its_limit() {
 #[test]
 fn change_streams_report_each_change() {
     drive("changes.py", "events", 1, "256MiB");
+}
+
+#[test]
+fn dropped_collections_are_read_to_their_end_and_come_back() {
+    drive("drops.py", "everything", 1, "256MiB");
 }
 
 #[test]

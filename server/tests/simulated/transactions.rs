@@ -16,11 +16,13 @@
 //! - [`cluster`]: the nodes and their faults
 //! - [`clients`]: the workload
 //! - [`history`]: what the clients saw, and its check
+//! - [`receipts`]: a collection that is dropped, renamed and replaced meanwhile
 //! - [`rounds`]: the duration and the syncs of a commit, without faults
 
 mod clients;
 mod cluster;
 mod history;
+mod receipts;
 mod rounds;
 
 use super::{Outcome, run_seeds};
@@ -29,16 +31,23 @@ use cluster::Cluster;
 const DEFAULT_SEEDS: u64 = 6;
 /// Coverage marks that a run of the default seeds must hit.
 const REQUIRED_MARKS: &[&str] = &[
+    "changes of receipts watched",
     "changes watched",
+    "collections purged",
     "commits in doubt",
     "commits repeated on another node",
     "conflicts",
+    "drops",
     "kills during commits",
     "leadership transfers",
     "offsets refused",
+    "outputs",
     "power cuts",
+    "renames",
+    "retries found at a former holder of the name",
     "snapshots",
     "snapshots from the log",
+    "snapshots of receipts repeated",
     "transactions completed by a shard",
     "transfers",
     "transfers in one entry",

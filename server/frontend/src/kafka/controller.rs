@@ -1,7 +1,10 @@
 //! Catalog changes, forwarded to the catalog's leader (Kafka's controller) and retried.
 
 use crate::{Frontend, catalog::refresh_catalog};
-use millpond_node::meta::{Change, Changed};
+use millpond_node::{
+    documents::Caller,
+    meta::{Change, Changed},
+};
 use millpond_runtime::{Nanos, Rt};
 use millpond_wire::messages::{
     AlterTopic, Code, CreateTopic, DeleteTopic, Done, Failure, Kind, PartitionInfo, ReplicaInfo,
@@ -137,7 +140,9 @@ pub(super) async fn delete_topic<R: Rt>(
     loop {
         let request =
             DeleteTopic { name: name.to_owned(), topic_id: Some(id), ..DeleteTopic::default() };
-        let here = frontend.core.change(Change::Delete(request.clone())).await.map(|_| Done {});
+        let caller = Caller::default();
+        let here =
+            frontend.core.documents(&caller).delete_topic(request.clone()).await.map(|()| Done {});
         let Err(failure) = frontend.core.peers.or_forward(Kind::DeleteTopic, &request, here).await
         else {
             return Ok(());

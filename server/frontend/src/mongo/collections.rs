@@ -77,23 +77,15 @@ pub(super) async fn drop_database<R: Rt>(call: &Call<'_, R>) -> Result {
     collection::drop_database(call.request)?;
     let is_internal = ["admin", "config"].contains(&database);
     ensure!(!is_internal, Code::ILLEGAL_OPERATION, "the database {database} cannot be dropped");
-    if !call.frontend.core.config.security.authorize {
-        documents.drop_database(database).await?;
-        return Ok(Reply::default());
-    }
-    let collections = documents.collections(database).await?;
-    for collection in &collections {
+    let check = |collection: &Collection| {
         ensure!(
             call.may(Delete, &collection.namespace),
             Code::UNAUTHORIZED,
             "not authorized: dropDatabase needs the right 'delete' on every collection"
         );
-        call.rt().yield_if_needed().await;
-    }
-    // One by one, so that a collection created since the check stays.
-    for collection in &collections {
-        documents.drop_collection(&collection.namespace).await?;
-    }
+        Ok(())
+    };
+    documents.drop_database(database, check).await?;
     Ok(Reply::default())
 }
 

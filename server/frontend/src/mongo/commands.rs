@@ -2,9 +2,9 @@
 
 use super::{
     call::{Call, Result},
-    checks, collections, diagnostics, fail_point, handshake, host, indexes, listings, operations,
-    options, plan_cache, projections, reads, regions, search_indexes, sessions, settings, sharding,
-    stable_api, status, transactions, users, writes,
+    checks, collections, diagnostics, dropped, fail_point, handshake, host, indexes, listings,
+    operations, options, plan_cache, projections, reads, regions, search_indexes, sessions,
+    settings, sharding, stable_api, status, transactions, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -117,6 +117,10 @@ commands! {
     listDatabases => listings::databases, InHandler, [Admin, Stable];
     dbStats | dbstats => listings::database_stats, InHandler, [];
     collStats | collstats => listings::collection_stats, Collection(&[Describe]), [];
+
+    listDroppedCollections => dropped::list, InHandler, [];
+    undropCollection => dropped::undrop, Collection(&[Read, Delete]), [Writes];
+    purgeCollection => dropped::purge, Collection(&[Delete]), [Writes];
 
     createProjection => projections::create, Collection(&[Create, Write, Alter]), [Writes];
     alterProjection => projections::alter, Collection(&[Alter]), [Writes];

@@ -7,7 +7,7 @@
 //! - [`execute`]: one command, whichever protocol carried it
 //! - [`commands`]: the table of commands; start here
 //! - [`handshake`], [`writes`], [`reads`], [`explain`], [`collections`], [`indexes`], [`listings`],
-//!   [`sessions`], [`transactions`], [`projections`], [`regions`],
+//!   [`sessions`], [`transactions`], [`projections`], [`regions`], [`dropped`],
 //!   [`sharding`], [`diagnostics`], [`fail_point`]: the handlers
 //! - [`users`], [`operations`], [`status`], [`settings`], [`host`], [`checks`]: the handlers for
 //!   administrators; [`tracking`] records what they report
@@ -18,6 +18,7 @@ mod checks;
 mod collections;
 mod commands;
 mod diagnostics;
+mod dropped;
 mod execute;
 mod explain;
 mod fail_point;

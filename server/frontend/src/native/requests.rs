@@ -27,6 +27,7 @@ use millpond_metadata::{
 };
 use millpond_node::{
     budget::{MemoryPermit, RequestPermit},
+    documents::Caller,
     meta::{Change, Changed},
     read::{Fetched, PARTITION_BYTES},
 };
@@ -236,7 +237,8 @@ async fn execute_locally<R: Rt>(
         }
         Kind::AlterTopic => reply(kind, change(frontend, Change::Alter(decode(kind, meta)?)).await),
         Kind::DeleteTopic => {
-            reply(kind, done(core.change(Change::Delete(decode(kind, meta)?)).await))
+            let (caller, request) = (Caller::default(), decode(kind, meta)?);
+            reply(kind, core.documents(&caller).delete_topic(request).await.map(|()| Done {}))
         }
         Kind::AlterQuota => {
             reply(kind, done(core.change(Change::Quota(decode(kind, meta)?)).await))

@@ -23,6 +23,7 @@ pub mod cluster;
 mod collections;
 mod copies;
 mod counts;
+mod departures;
 mod disk_generation;
 mod error;
 pub mod names;
@@ -45,8 +46,10 @@ pub use accounts::{ROLES_MAX, USER_DROPS_PER_CHANGE_MAX};
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
 pub use cluster::Hosting;
 pub use collections::{
-    Alter, CollectionChange, DROPS_PER_CHANGE_MAX, OPTIONS_BYTES_MAX, Rename, SHARDS_MAX,
+    Alter, Closed, Closure, CollectionChange, DROPS_PER_CHANGE_MAX, OPTIONS_BYTES_MAX, Rename,
+    SHARDS_MAX, is_hidden,
 };
+pub use departures::{DEPARTURES_MAX, Departure, Fate, Holder};
 pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
 pub use error::CatalogError;
 pub use namespace::Namespace;
@@ -64,6 +67,7 @@ use crate::{
 use bytes::Bytes;
 use cluster::NewReplicas;
 use counts::Counts;
+use departures::Departures;
 use millpond_runtime::GroupId;
 use millpond_wire::messages::{AlterTopic, CreateTopic, DeleteTopic, Setting};
 use records::MetaRecord;
@@ -80,6 +84,8 @@ pub const META: &str = "__meta";
 pub const OFFSETS: &str = "__consumer_offsets";
 /// The database of the collections that the server is still filling. Clients have no access to it.
 pub const STAGING: &str = "__staging";
+/// The database of the dropped collections that are not purged yet. Clients have no access to it.
+pub const DROPPED: &str = "__dropped";
 /// The Raft group of `__meta`, in [`LogDirId`] 0.
 pub const META_GROUP: GroupId = GroupId(1);
 /// Default partition count of a topic.
@@ -137,6 +143,8 @@ pub struct Topic {
     pub collection: Option<Arc<Collection>>,
     /// The rename by which the collection got its name, if any.
     pub renamed: Option<Renamed>,
+    /// The [generation](Topic::generation) of a collection that was reopened; otherwise 0.
+    pub reopened: u64,
 }
 
 /// The last rename of a collection.
@@ -192,6 +200,7 @@ impl Topic {
             provisional: false,
             collection: None,
             renamed: None,
+            reopened: 0,
         }
     }
 
@@ -216,6 +225,8 @@ struct Ids {
     epoch: u64,
     /// Epoch of the most recent topic deletion.
     deleted: u64,
+    /// See [`Catalog::forgotten_until`].
+    forgotten_until: u64,
 }
 
 impl Ids {
@@ -272,6 +283,7 @@ pub struct Catalog {
     by_id: BTreeMap<u64, Arc<Topic>>,
     groups: BTreeMap<GroupId, (Arc<Topic>, u32)>,
     counts: Counts,
+    departures: Departures,
     quotas: BTreeMap<QuotaEntity, Quota>,
     users: BTreeMap<String, BTreeMap<Mechanism, Credential>>,
     accounts: BTreeMap<String, Account>,
@@ -304,6 +316,7 @@ impl Catalog {
             by_id: BTreeMap::from([(meta.topic_id, Arc::clone(&meta))]),
             topics: BTreeMap::from([(META.to_owned(), meta)]),
             counts: Counts::default(),
+            departures: Departures::default(),
             quotas: BTreeMap::new(),
             users: BTreeMap::new(),
             accounts: BTreeMap::new(),
@@ -320,6 +333,7 @@ impl Catalog {
                 replica: 1,
                 epoch: 0,
                 deleted: 0,
+                forgotten_until: 0,
             },
         }
     }
@@ -479,13 +493,15 @@ impl Catalog {
         Ok(Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) })
     }
 
-    /// Plans the deletion of a topic and its records.
+    /// Plans the deletion of a plain topic and its records. A collection must be dropped instead.
     pub fn plan_delete(&self, request: &DeleteTopic) -> Result<Plan, CatalogError> {
         if request.if_exists && !self.topics.contains_key(&request.name) {
             return Ok(Plan { records: Vec::new(), topic: None });
         }
         let topic = self.find_user_topic(&request.name)?;
-        if request.topic_id.is_some_and(|expected| expected != topic.topic_id) {
+        if request.topic_id.is_some_and(|expected| expected != topic.topic_id)
+            || topic.collection.is_some()
+        {
             return Err(CatalogError::Outdated { name: request.name.clone() });
         }
         let ids = self.ids.after_deletion();
@@ -513,6 +529,10 @@ impl Catalog {
                 self.put_topic(name, topic).map_err(|why| BadRecord::new(META, key, why))
             }
             MetaRecord::Topic(name, None) => Ok(self.drop_topic(&name)),
+            MetaRecord::Departure(id, departure) => {
+                self.departures.put(id, departure);
+                Ok(Vec::new())
+            }
             MetaRecord::Quota(entity, quota) => {
                 let quota = quota.unwrap_or_default();
                 self.put_quota(&entity, quota);

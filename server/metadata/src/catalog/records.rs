@@ -7,6 +7,8 @@
 //!                     "settings":{"retention.ms":"1000"},
 //!                     "replicas":[null,{"first":[[5,1]],"now":[[5,1]],"wanted":[[5,1],[6,2]]}],
 //!                     "attempt":77}
+//!   departure/<id>   {"v":1,"namespace":"shop.drafts","uuid":"00ff","topic_id":3,"group":17,
+//!                     "arrival":null,"time":77,"is_exact":true,"fate":{"renamed":"shop.orders"}}
 //!   node/<id>        {"v":1,"host":"a.example","ip":"10.0.0.1","port":7400,"ports":[7401],
 //!                     "homes":1,"rack":"","meta":1,"state":"in"}
 //!   meta             {"v":1,"first":[[1,1]]}
@@ -37,6 +39,7 @@
 //!   `"collection":{"namespace":"shop.orders","uuid":"00ff","options":"00ff"}`. A record with the
 //!   UUID and the groups of another collection renames that collection.
 //! - `"renamed":["shop.drafts",77]` has the name before the last rename, and its commit time.
+//! - `"reopened":9` is the generation of a collection that was closed, and has kept its name.
 //! - A sharded collection also has `"shard_key":"00ff"`, and `"v":3`: a node that ignored the key
 //!   would use only the first shard.
 //! - `"provisional":true` marks an empty topic that a collection may replace. It also has `"v":2`:
@@ -49,8 +52,9 @@
 //! A record with an unknown version `v` is rejected.
 
 use super::{
-    Account, CatalogError, Collection, FOUNDER, Ids, LogDirId, META, Namespace, Node, Partition,
-    Quota, QuotaEntity, Replica, Replicas, Sharding, Topic, TopicSettings, regions::Regions,
+    Account, CatalogError, Collection, Departure, FOUNDER, Fate, Ids, LogDirId, META, Namespace,
+    Node, Partition, Quota, QuotaEntity, Renamed, Replica, Replicas, Sharding, Topic,
+    TopicSettings, regions::Regions,
 };
 use crate::{
     keyed::{BadRecord, Record},
@@ -74,6 +78,7 @@ const SHARDED_VERSION: u32 = 3;
 #[derive(Debug)]
 pub(super) enum MetaRecord {
     Topic(String, Option<Topic>),
+    Departure(u64, Option<Departure>),
     Quota(QuotaEntity, Option<Quota>),
     User(String, Mechanism, Option<Credential>),
     Account(String, Option<Account>),
@@ -105,6 +110,30 @@ struct TopicValue {
     collection: Option<CollectionValue>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     renamed: Option<(String, u64)>,
+    #[serde(default, skip_serializing_if = "is_none")]
+    reopened: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct DepartureValue {
+    v: u32,
+    namespace: String,
+    uuid: String,
+    topic_id: u64,
+    group: u64,
+    arrival: Option<(String, u64)>,
+    time: u64,
+    is_exact: bool,
+    fate: FateValue,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum FateValue {
+    Dropped,
+    DroppedWithDatabase,
+    Renamed(String),
+    Replaced,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -186,6 +215,8 @@ struct IdsValue {
     epoch: u64,
     #[serde(default)]
     deleted: u64,
+    #[serde(default, skip_serializing_if = "is_none")]
+    forgotten_until: u64,
 }
 
 fn second_node() -> u64 {
@@ -226,13 +257,60 @@ pub(super) fn topic(topic: &Topic) -> Record {
             options: hex(&collection.options),
             shard_key: collection.sharding.as_ref().map(|sharding| hex(&sharding.key)),
         }),
-        renamed: topic.renamed.as_ref().map(|renamed| (renamed.from.to_string(), renamed.time)),
+        renamed: topic.renamed.as_ref().map(renamed_value),
+        reopened: topic.reopened,
     };
     Record { key: topic_key(&topic.name), value: Some(json(&value)) }
 }
 
 pub(super) fn topic_tombstone(name: &str) -> Record {
     Record { key: topic_key(name), value: None }
+}
+
+pub(super) fn departure(id: u64, departure: Option<&Departure>) -> Record {
+    let value = departure.map(|it| DepartureValue {
+        v: VERSION,
+        namespace: it.namespace.to_string(),
+        uuid: hex(&it.uuid),
+        topic_id: it.topic_id,
+        group: it.group.0,
+        arrival: it.arrival.as_ref().map(renamed_value),
+        time: it.time,
+        is_exact: it.is_exact,
+        fate: match &it.fate {
+            Fate::Dropped => FateValue::Dropped,
+            Fate::DroppedWithDatabase => FateValue::DroppedWithDatabase,
+            Fate::Renamed(to) => FateValue::Renamed(to.to_string()),
+            Fate::Replaced => FateValue::Replaced,
+        },
+    });
+    Record { key: format!("departure/{id}").into(), value: value.as_ref().map(json) }
+}
+
+fn read_departure(value: &DepartureValue) -> Option<Departure> {
+    Some(Departure {
+        namespace: Namespace::parse(&value.namespace).ok()?,
+        uuid: of_hex(&value.uuid)?.try_into().ok()?,
+        topic_id: value.topic_id,
+        group: GroupId(value.group),
+        arrival: value.arrival.as_ref().map(read_renamed).transpose().ok()?,
+        time: value.time,
+        is_exact: value.is_exact,
+        fate: match &value.fate {
+            FateValue::Dropped => Fate::Dropped,
+            FateValue::DroppedWithDatabase => Fate::DroppedWithDatabase,
+            FateValue::Renamed(to) => Fate::Renamed(Namespace::parse(to).ok()?),
+            FateValue::Replaced => Fate::Replaced,
+        },
+    })
+}
+
+fn renamed_value(renamed: &Renamed) -> (String, u64) {
+    (renamed.from.to_string(), renamed.time)
+}
+
+fn read_renamed((from, time): &(String, u64)) -> Result<Renamed, CatalogError> {
+    Ok(Renamed { from: Namespace::parse(from)?, time: *time })
 }
 
 pub(super) fn quota(entity: &QuotaEntity, quota: Quota) -> Record {
@@ -332,8 +410,18 @@ fn read_user(mechanism: Mechanism, value: &UserValue) -> Result<Credential, Stri
 }
 
 pub(super) fn ids(ids: Ids) -> Record {
-    let Ids { group, topic, producer, node, replica, epoch, deleted } = ids;
-    let value = IdsValue { v: VERSION, group, topic, producer, node, replica, epoch, deleted };
+    let Ids { group, topic, producer, node, replica, epoch, deleted, forgotten_until } = ids;
+    let value = IdsValue {
+        v: VERSION,
+        group,
+        topic,
+        producer,
+        node,
+        replica,
+        epoch,
+        deleted,
+        forgotten_until,
+    };
     Record { key: Bytes::from_static(b"ids"), value: Some(json(&value)) }
 }
 
@@ -367,6 +455,12 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
     if let Some(name) = text.strip_prefix("topic/") {
         let topic = value.map(|v| parse_topic(key, name, v)).transpose()?;
         return Ok(MetaRecord::Topic(name.to_owned(), topic));
+    }
+    if let Some(id) = text.strip_prefix("departure/") {
+        let id = id.parse().map_err(|_| bad("invalid departure id".into()))?;
+        let read =
+            |v| read_departure(&parse(key, v)?).ok_or_else(|| bad("invalid departure".into()));
+        return Ok(MetaRecord::Departure(id, value.map(read).transpose()?));
     }
     let of_client = text.strip_prefix("quota/").map(|client| Ok(QuotaEntity::client(client)));
     let of_user = |pair| {
@@ -411,9 +505,27 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
     }
     match (text, value) {
         ("ids", Some(v)) => {
-            let IdsValue { v: _, group, topic, producer, node, replica, epoch, deleted } =
-                parse(key, v)?;
-            Ok(MetaRecord::Ids(Ids { group, topic, producer, node, replica, epoch, deleted }))
+            let IdsValue {
+                v: _,
+                group,
+                topic,
+                producer,
+                node,
+                replica,
+                epoch,
+                deleted,
+                forgotten_until,
+            } = parse(key, v)?;
+            Ok(MetaRecord::Ids(Ids {
+                group,
+                topic,
+                producer,
+                node,
+                replica,
+                epoch,
+                deleted,
+                forgotten_until,
+            }))
         }
         ("meta", Some(v)) => Ok(MetaRecord::MetaFirst(parse::<MetaValue>(key, v)?.first)),
         ("regions", Some(v)) => Ok(MetaRecord::Regions(parse::<RegionsValue<_>>(key, v)?.state)),
@@ -487,12 +599,8 @@ fn read_topic(
         reduced_from: usize::try_from(value.reduced_from).unwrap_or(0),
         provisional: value.provisional,
         collection: collection.map(Arc::new),
-        renamed: match &value.renamed {
-            Some((from, time)) => {
-                Some(super::Renamed { from: Namespace::parse(from)?, time: *time })
-            }
-            None => None,
-        },
+        renamed: value.renamed.as_ref().map(read_renamed).transpose()?,
+        reopened: value.reopened,
     })
 }
 

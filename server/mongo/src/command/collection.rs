@@ -95,6 +95,42 @@ pub fn drop_database(request: &Request) -> Result<()> {
     Ok(())
 }
 
+/// Parses `listDroppedCollections`.
+pub fn list_dropped(request: &Request) -> Result<()> {
+    read_fields!(request.arguments(), { "listDroppedCollections" => _: Number });
+    Ok(())
+}
+
+/// A request to bring a dropped collection back.
+#[derive(Debug)]
+pub struct Undrop<'a> {
+    /// Which of the collections that had the name; `None` for the last.
+    pub id: Option<u64>,
+    /// Its new namespace, if that is not the old one.
+    pub to: Option<&'a str>,
+}
+
+/// Parses `undropCollection`.
+pub fn undrop(request: &Request) -> Result<Undrop<'_>> {
+    read_fields!(request.arguments(), { "id" => id: Option<u64>, "to" => to: Option<&str> });
+    Ok(Undrop { id, to })
+}
+
+/// A request to delete dropped collections for good.
+#[derive(Debug)]
+pub struct Purge {
+    /// Which of the collections that had the name; `None` for all.
+    pub id: Option<u64>,
+    /// Whether to go on if a shard does not respond.
+    pub force: bool,
+}
+
+/// Parses `purgeCollection`.
+pub fn purge(request: &Request) -> Result<Purge> {
+    read_fields!(request.arguments(), { "id" => id: Option<u64>, "force" => force: Option<bool> });
+    Ok(Purge { id, force: force == Some(true) })
+}
+
 /// A request to rename a collection.
 #[derive(Debug)]
 pub struct Rename<'a> {

@@ -6,10 +6,10 @@ use crate::{
     cursors::{Budget, CursorTable},
 };
 use millpond_runtime::{GroupId, Nanos};
-use millpond_shard::{TransactionId, transaction::Publisher};
+use millpond_shard::{SessionId, TransactionId, transaction::Publisher};
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
 };
 
@@ -34,6 +34,8 @@ pub(crate) struct Router {
     pub(crate) publishers: RefCell<Vec<Publisher>>,
     /// The overdue transactions of this core's shards that a task is looking after.
     pub(crate) recovering: RefCell<BTreeSet<(GroupId, TransactionId)>>,
+    /// For a departure from a name and a session: a write that the former holder has not executed.
+    pub(crate) asked_predecessors: RefCell<BTreeMap<(u64, SessionId), u64>>,
 }
 
 impl Router {
@@ -49,6 +51,7 @@ impl Router {
             lease_renewal: Cell::new(0),
             publishers: RefCell::default(),
             recovering: RefCell::default(),
+            asked_predecessors: RefCell::default(),
         }
     }
 }

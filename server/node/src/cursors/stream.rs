@@ -41,7 +41,7 @@ const QUIET_MS_MAX: i64 = 10_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Open,
-    /// Its collection was removed. The next event is the last.
+    /// Its collection or its database was removed. The next event is the last.
     Removed,
     Invalidated,
 }
@@ -76,7 +76,7 @@ impl Stream {
     ) -> Result<Self, Error> {
         let start = options.start.unwrap_or(ResumeToken::new(now.0, TokenKind::Mark, [0; 16]));
         let mut merge = Merge::new(start);
-        let is_removed = coverage.is_one_collection() && start.kind == TokenKind::Removal;
+        let is_removed = coverage.ends_with(&start);
         let phase = if is_removed { Phase::Removed } else { Phase::Open };
         let roster = Roster::open(coverage, options.is_expanded(), catalog, &mut merge)?;
         let mut this = Self {
@@ -188,7 +188,7 @@ impl Stream {
         let Some((token, event)) = next else { return Ok(None) };
         (self.position, self.quiet_ms) = (token, QUIET_MS_MIN);
         self.phase = match token.kind {
-            TokenKind::Removal if self.is_one_collection() => Phase::Removed,
+            _ if self.roster.coverage().ends_with(&token) => Phase::Removed,
             TokenKind::Invalidate => Phase::Invalidated,
             _ => Phase::Open,
         };

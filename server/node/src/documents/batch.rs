@@ -135,7 +135,8 @@ impl<R: Rt> Documents<'_, R> {
     async fn follow_name(self, cursor: &mut Cursor) -> Result<()> {
         let unread = cursor.position().filter(|_| cursor.time().is_none());
         let old = Arc::clone(&unread.ok_or_else(DocumentError::collection_gone)?.collection);
-        let Some(Target { topic_id, collection }) = self.resolve(&old.namespace).await? else {
+        let found = self.resolve_for(&old.namespace, cursor.concern).await?;
+        let Some(Target { topic_id, collection }) = found else {
             cursor.input = Input::Nothing;
             return Ok(());
         };

@@ -3,6 +3,7 @@
 use super::{
     Documents,
     batch::{Batch, Limits, Progress},
+    close::Demand,
     error::{DocumentError, Result},
     query::{Access, Query, ReadOptions},
     resolve::{Target, options_of},
@@ -10,10 +11,10 @@ use super::{
 };
 use crate::cursors::{Cursor, Input};
 use millpond_bson::{Document, DocumentBuilder};
-use millpond_metadata::catalog::{Collection, Namespace};
+use millpond_metadata::catalog::{Closed, Collection, CollectionChange, Namespace, Rename};
 use millpond_query::{Code, pipeline::Find};
 use millpond_runtime::{Nanos, Rt};
-use millpond_shard::{Order, ReadConcern, SessionId, Statement, TransactionId, Write};
+use millpond_shard::{CommitTime, Order, ReadConcern, SessionId, Statement, TransactionId, Write};
 use std::time::Duration;
 
 /// How long a `getMore` with `awaitData` waits, unless it has a time of its own.
@@ -88,7 +89,8 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Copies a collection, without its indexes, into a capped one with the options `cap`.
     ///
-    /// Without a new name the copy replaces the source. That fails if the source changes meanwhile.
+    /// Without a new name the copy replaces the source, and writes wait for it. If they have waited
+    /// for ten seconds, they go ahead and the command fails.
     pub async fn copy_as_capped(
         self,
         from: &Namespace,
@@ -115,18 +117,34 @@ impl<R: Rt> Documents<'_, R> {
         let (namespace, options) = (from.clone(), options.finish().into_bytes());
         let capped = Collection { namespace, uuid: self.new_uuid(), options, sharding: None };
         let staging = self.create_staging(capped).await?;
-        let before = self.read_totals(from, ReadConcern::Linearizable).await?;
         let caller = super::Caller { bypasses_validation: true, ..self.caller.clone() };
-        self.core.documents(&caller).copy(from, &staging.target).await?;
-        if to.is_none() && self.read_totals(from, ReadConcern::Linearizable).await? != before {
-            let message = format!("{from} was written to during its conversion");
+        let copy = async || self.core.documents(&caller).copy(from, &staging.target).await;
+        if let Some(to) = to {
+            copy().await?;
+            return self.rename_target(&staging.target, to, false).await;
+        }
+        let attempt = self.core.rt.rand().max(1);
+        let plan = |closed: &[Closed], time: CommitTime| {
+            let (source, replaced, to) = (closed[0], Some(closed[1]), from.clone());
+            CollectionChange::Rename(Rename { source, to, replaced, attempt, time: time.0 })
+        };
+        let both = [(&staging.target, Demand::All), (&source, Demand::All)];
+        let closing = self.close(&both, plan).await?;
+        copy().await?;
+        // A snapshot up to this time reads the old collection, and a later one the whole copy.
+        let time = closing.time.max(self.common_time(&[staging.target.shard(0)]).await?);
+        self.pass(time).await;
+        self.change(plan(&closing.all, time)).await?;
+        if self.still_has_name(&staging.target) {
+            let message = format!("{from} was changed during its conversion: try again");
             return Err(DocumentError::failed(Code::CONFLICTING_OPERATION_IN_PROGRESS, message));
         }
-        self.rename_target(&staging.target, to.unwrap_or(from), to.is_none()).await
+        self.await_all_nodes().await
     }
 
     async fn copy(self, from: &Namespace, to: &Target) -> Result<()> {
-        let mut query = self.find(from, &Find::default(), &ReadOptions::default()).await?;
+        let options = ReadOptions { concern: ReadConcern::Linearizable, ..ReadOptions::default() };
+        let mut query = self.find(from, &Find::default(), &options).await?;
         let session = SessionId { uuid: self.new_uuid(), ..SessionId::default() };
         for number in 1.. {
             let (batch, progress) = self.next_batch(&mut query.cursor, Limits::INTERNAL).await?;

@@ -215,7 +215,7 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Executes a command at a shard, whatever its name is.
     ///
-    /// A drop waits until the shard has no transactions. So a dropped shard has either never prepared
+    /// A purge waits until the shard has no transactions. So a purged shard has either never prepared
     /// this one, or has ended it after all participants had resolved it. Nothing is left to resolve in
     /// both cases, but the client cannot learn which it was.
     pub(super) async fn command(

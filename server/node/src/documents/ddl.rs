@@ -2,25 +2,29 @@
 
 use super::{
     Documents,
+    close::Demand,
     error::{DocumentError, Result},
     messages::{CatalogChange, Control},
     resolve::{LEASE, Target},
     retry::Retries,
 };
+use crate::meta::Change;
 use bytes::Bytes;
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
-    Collection, CollectionChange, DROPS_PER_CHANGE_MAX, META_GROUP, Namespace, Rename,
+    Closed, Collection, CollectionChange, DROPS_PER_CHANGE_MAX, META_GROUP, Namespace, Rename,
+    is_hidden,
 };
 use millpond_query::Code;
 use millpond_runtime::{Rt, rt::timeout};
-use millpond_shard::Operation;
+use millpond_shard::CommitTime;
+use millpond_wire::messages::{Code as NativeCode, DeleteTopic, Failure};
 use std::{sync::Arc, time::Duration};
 
 /// How much longer than a lease a change waits for it, for clocks that run at different rates.
 const LEASE_MARGIN: Duration = Duration::from_millis(200);
-/// How long a drop waits for the transactions of its collections.
-const TRANSACTIONS_END_WITHIN: Duration = Duration::from_secs(5);
+/// Size of the catalog's records of the collections that one change drops. A batch has 1 MiB.
+const DROP_BYTES_MAX: usize = 512 << 10;
 
 /// Result of [`Documents::create`].
 #[derive(Clone, Debug)]
@@ -52,6 +56,26 @@ impl<R: Rt> Documents<'_, R> {
         self.drop_all(target.filter(|it| it.collection.uuid == collection.uuid).as_slice()).await
     }
 
+    /// Deletes a topic at the catalog's leader, which this node must be. The topic of a collection
+    /// is deleted from any node, by dropping the collection.
+    pub async fn delete_topic(self, request: DeleteTopic) -> Result<(), Failure> {
+        let found = self.core.catalog.borrow().topic(&request.name).and_then(Target::of);
+        let Some(target) = found.filter(|it| request.topic_id.is_none_or(|id| id == it.topic_id))
+        else {
+            return self.core.change(Change::Delete(request)).await.map(drop);
+        };
+        Box::pin(self.drop_all(&[target])).await.map_err(|error| match error {
+            DocumentError::Failed(error) => Failure::new(
+                NativeCode::InvalidArgument,
+                error.message,
+                "the collection is unchanged",
+            ),
+            error => {
+                Failure::new(NativeCode::MaybeDone, error.to_string(), "retry").retry_after(100)
+            }
+        })
+    }
+
     /// Flushes the stores of this node that hold a collection, so that they need less of its log.
     pub async fn compact(self, namespace: &Namespace) -> Result<()> {
         let groups: Vec<_> = (self.core.catalog.borrow().collection(namespace).iter())
@@ -65,21 +89,26 @@ impl<R: Rt> Documents<'_, R> {
         Ok(())
     }
 
-    /// Drops the collections of a database, several at a time. Returns their number.
-    pub async fn drop_database(self, database: &str) -> Result<usize> {
-        let targets = self.resolve_all(database).await?;
-        self.drop_all(&targets).await?;
-        Ok(targets.len())
+    /// Drops those collections of a database that `check` has seen, several at a time.
+    pub async fn drop_database(
+        self,
+        database: &str,
+        check: impl Fn(&Collection) -> Result<()>,
+    ) -> Result<()> {
+        let mut targets = self.resolve_all(database).await?;
+        for target in &targets {
+            check(&target.collection)?;
+            self.core.rt.yield_if_needed().await;
+        }
+        // Change streams learn of the database's end with its last collection that is no view.
+        targets.sort_by_cached_key(|target| !target.is_view());
+        self.drop_in_batches(&targets, true).await
     }
 
     /// Renames a collection atomically, without copying it. Its open cursors fail.
     pub async fn rename(self, from: &Namespace, to: &Namespace, drop_target: bool) -> Result<()> {
         let source = self.resolve(from).await?.ok_or_else(|| DocumentError::not_found(from))?;
-        if from != to && !drop_target && self.resolve(to).await?.is_some() {
-            let message = format!("target namespace exists: {to}");
-            return Err(DocumentError::failed(Code::NAMESPACE_EXISTS, message));
-        }
-        self.rename_target(&source, to, drop_target).await
+        if from == to { Ok(()) } else { self.rename_target(&source, to, drop_target).await }
     }
 
     pub(super) async fn rename_target(
@@ -88,22 +117,33 @@ impl<R: Rt> Documents<'_, R> {
         to: &Namespace,
         drop_target: bool,
     ) -> Result<()> {
-        let replaced = self.lookup(to).filter(|it| drop_target && it.topic_id != source.topic_id);
-        self.end_transactions(replaced.as_slice()).await;
-        let attempt = self.core.rt.rand().max(1);
-        let time = self.common_time(&Vec::from_iter(source.shards())).await?.0;
-        let rename =
-            Rename { topic_id: source.topic_id, to: to.clone(), drop_target, attempt, time };
-        self.change(CollectionChange::Rename(rename)).await?;
-        self.await_all_nodes().await
+        let mut retries = Retries::default();
+        loop {
+            let replaced = self.resolve(to).await?;
+            if replaced.is_some() && !drop_target {
+                let message = format!("target namespace exists: {to}");
+                return Err(DocumentError::failed(Code::NAMESPACE_EXISTS, message));
+            }
+            let mut both = vec![(source, Demand::All)];
+            both.extend(replaced.as_ref().map(|target| (target, Demand::Reachable)));
+            let attempt = self.core.rt.rand().max(1);
+            let plan = |closed: &[Closed], time: CommitTime| {
+                let (source, replaced, to) = (closed[0], closed.get(1).copied(), to.clone());
+                CollectionChange::Rename(Rename { source, to, replaced, attempt, time: time.0 })
+            };
+            let closing = self.close(&both, plan).await?;
+            self.change(plan(&closing.all, closing.time)).await?;
+            if !self.still_has_name(source) {
+                return self.await_all_nodes().await;
+            }
+            drop(closing);
+            retries.pause(self.core, overtaken()).await?;
+        }
     }
 
-    /// Gives a collection the shards of a staging collection, unless either has changed.
-    pub(super) async fn replace_shards(self, old: &Target, staging: &Target) -> Result<()> {
-        self.end_transactions(std::slice::from_ref(old)).await;
-        let (topic_id, by) = (old.topic_id, staging.topic_id);
-        self.change(CollectionChange::Replace { topic_id, by }).await?;
-        self.await_all_nodes().await
+    /// Whether a collection has the name by which it was found, in the local catalog.
+    pub(super) fn still_has_name(self, target: &Target) -> bool {
+        self.core.catalog.borrow().topic_by_id(target.topic_id).is_some()
     }
 
     pub(super) async fn create_with(
@@ -141,20 +181,37 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     pub(super) async fn drop_all(self, targets: &[Target]) -> Result<()> {
-        for some in targets.chunks(DROPS_PER_CHANGE_MAX) {
-            self.end_transactions(some).await;
-            self.change(CollectionChange::Drop(some.iter().map(|t| t.topic_id).collect())).await?;
+        self.drop_in_batches(targets, false).await
+    }
+
+    async fn drop_in_batches(self, targets: &[Target], is_database: bool) -> Result<()> {
+        let mut rest = targets;
+        while !rest.is_empty() {
+            let some;
+            (some, rest) = rest.split_at(drops_of_change(rest));
+            self.drop_batch(some, is_database && rest.is_empty()).await?;
         }
         if targets.is_empty() { Ok(()) } else { self.await_all_nodes().await }
     }
 
-    /// Waits until collections that are about to be dropped take part in no transaction. Otherwise
-    /// the other participants could not find its outcome. A shard without a leader is left out.
-    async fn end_transactions(self, targets: &[Target]) {
-        let shards = targets.iter().filter(|it| !it.is_view()).flat_map(Target::shards);
-        let ended = self.at_shards(shards, &Operation::PrepareDrop);
-        if !matches!(timeout(&self.core.rt, TRANSACTIONS_END_WITHIN, ended).await, Ok(Ok(_))) {
-            tracing::warn!("dropping a collection whose transactions may not have ended");
+    async fn drop_batch(self, targets: &[Target], ends_database: bool) -> Result<()> {
+        let visible = targets.iter().filter(|it| !is_hidden(it.collection.namespace.database()));
+        let mut left = Vec::from_iter(visible.map(|target| (target, Demand::Reachable)));
+        let plan = |all: &[Closed], time: CommitTime| CollectionChange::Drop {
+            all: all.to_vec(),
+            time: time.0,
+            ends_database,
+        };
+        let mut retries = Retries::default();
+        loop {
+            let closing = self.close(&left, plan).await?;
+            self.change(plan(&closing.all, closing.time)).await?;
+            left.retain(|(target, _)| self.still_has_name(target));
+            if left.is_empty() {
+                return Ok(());
+            }
+            drop(closing);
+            retries.pause(self.core, overtaken()).await?;
         }
     }
 
@@ -192,4 +249,20 @@ impl<R: Rt> Documents<'_, R> {
         })
         .await
     }
+}
+
+/// Returns how many of the collections the next change drops: at least one.
+fn drops_of_change(targets: &[Target]) -> usize {
+    let mut bytes = 0;
+    let fits = |target: &&Target| {
+        // The options are stored as hexadecimal digits, and each shard with its replicas.
+        bytes += 2048 + 2 * target.collection.options.len() + 256 * target.shards().len();
+        bytes <= DROP_BYTES_MAX
+    };
+    targets.iter().take(DROPS_PER_CHANGE_MAX).take_while(fits).count().max(1)
+}
+
+fn overtaken() -> DocumentError {
+    let why = "other commands keep changing the collection".into();
+    DocumentError::Unavailable { why, maybe_applied: false }
 }

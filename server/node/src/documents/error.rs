@@ -48,6 +48,10 @@ impl DocumentError {
         Self::failed(Code::QUERY_PLAN_KILLED, message)
     }
 
+    pub(super) fn not_empty() -> Self {
+        QueryError::unsupported("sharding a collection that has documents").into()
+    }
+
     pub(super) fn unexpected_response() -> Self {
         Self::failed(Code::INTERNAL_ERROR, "the shard's response does not fit the request")
     }

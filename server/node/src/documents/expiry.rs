@@ -34,7 +34,7 @@ impl<R: Rt> Core<R> {
 
     fn expiring_collections(&self) -> Vec<Namespace> {
         let expiring = |topic: &Topic| {
-            let collection = topic.collection.as_ref()?;
+            let collection = topic.collection.as_ref().filter(|_| !topic.is_dropped())?;
             let leader = || topic.partitions.first().map(|it| self.leaders.leader_or_preferred(it));
             let is_due = options_of(collection).contains_key(OPTION)
                 && leader().is_some_and(|leader| leader.0 == self.identity.node_id);

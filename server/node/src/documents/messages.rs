@@ -7,7 +7,7 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_metadata::catalog::{
-    Alter, Collection, CollectionChange, Namespace, Rename, Sharding,
+    Alter, Closed, Closure, Collection, CollectionChange, Namespace, Rename, Sharding,
 };
 use millpond_runtime::Nanos;
 use millpond_shard::{
@@ -40,11 +40,12 @@ impl Call {
                 Operation::Write(_) => CallClass::LargeWrite,
                 Operation::Scan(_) | Operation::Stats(_) | Operation::Plan(_) => CallClass::Read,
                 Operation::StableOffset
+                | Operation::CheckUnexecuted { .. }
                 | Operation::Indexes(_)
                 | Operation::Reduce(..)
                 | Operation::Changes(_) => CallClass::Read,
-                Operation::Seal
-                | Operation::PrepareDrop
+                Operation::Close { .. }
+                | Operation::AwaitTransactions
                 | Operation::Transaction(_, Command::Join) => CallClass::SmallWrite,
                 Operation::Transaction(..) | Operation::Publish(_) => CallClass::Commit,
             },
@@ -138,22 +139,34 @@ impl Wire for CatalogChange {
                 sharding.as_ref().map(|sharding| sharding.key.clone()).put(out);
                 sharding.iter().for_each(|sharding| sharding.shards.put(out));
             }
-            CollectionChange::Replace { topic_id, by } => {
-                out.push(8);
-                topic_id.put(out);
+            CollectionChange::Replace { old, by, time } => {
+                out.push(17);
+                Sent(*old).put(out);
                 by.put(out);
+                time.put(out);
             }
-            CollectionChange::Drop(topic_ids) => {
-                out.push(2);
-                topic_ids.put(out);
+            CollectionChange::Drop { all, time, ends_database } => {
+                out.push(18);
+                Vec::from_iter(all.iter().copied().map(Sent)).put(out);
+                time.put(out);
+                ends_database.put(out);
             }
-            CollectionChange::Rename(Rename { topic_id, to, drop_target, attempt, time }) => {
-                out.push(3);
-                topic_id.put(out);
+            CollectionChange::Rename(Rename { source, to, replaced, attempt, time }) => {
+                out.push(19);
+                Sent(*source).put(out);
                 to.to_string().put(out);
-                drop_target.put(out);
+                replaced.map(Sent).put(out);
                 attempt.put(out);
                 time.put(out);
+            }
+            CollectionChange::Purge(topic_ids) => {
+                out.push(20);
+                topic_ids.put(out);
+            }
+            CollectionChange::Reopen { topic_id, generation } => {
+                out.push(21);
+                topic_id.put(out);
+                generation.put(out);
             }
             CollectionChange::Alter(Alter { topic_id, expected, options }) => {
                 out.push(16);
@@ -175,15 +188,28 @@ impl Wire for CatalogChange {
                     None => None,
                 },
             }),
-            8 => CollectionChange::Replace { topic_id: Wire::take(input)?, by: Wire::take(input)? },
-            2 => CollectionChange::Drop(Wire::take(input)?),
-            3 => CollectionChange::Rename(Rename {
-                topic_id: Wire::take(input)?,
+            17 => CollectionChange::Replace {
+                old: Sent::take(input)?.0,
+                by: Wire::take(input)?,
+                time: Wire::take(input)?,
+            },
+            18 => CollectionChange::Drop {
+                all: <Vec<Sent> as Wire>::take(input)?.into_iter().map(|it| it.0).collect(),
+                time: Wire::take(input)?,
+                ends_database: Wire::take(input)?,
+            },
+            19 => CollectionChange::Rename(Rename {
+                source: Sent::take(input)?.0,
                 to: take_namespace(input)?,
-                drop_target: Wire::take(input)?,
+                replaced: <Option<Sent> as Wire>::take(input)?.map(|it| it.0),
                 attempt: Wire::take(input)?,
                 time: Wire::take(input)?,
             }),
+            20 => CollectionChange::Purge(Wire::take(input)?),
+            21 => CollectionChange::Reopen {
+                topic_id: Wire::take(input)?,
+                generation: Wire::take(input)?,
+            },
             16 => CollectionChange::Alter(Alter {
                 topic_id: Wire::take(input)?,
                 expected: Wire::take(input)?,
@@ -191,6 +217,25 @@ impl Wire for CatalogChange {
             }),
             _ => return Err(Malformed("change of the catalog")),
         }))
+    }
+}
+
+/// A [`Closed`] with an encoding.
+struct Sent(Closed);
+
+impl Wire for Sent {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.topic_id.put(out);
+        self.0.generation.put(out);
+        out.push(self.0.closure as u8);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (topic_id, generation) = Wire::take(input)?;
+        let (all, tag) =
+            ([Closure::Complete, Closure::Partial, Closure::Needless], u8::take(input)?);
+        let closure = all.into_iter().find(|it| *it as u8 == tag).ok_or(Malformed("closure"))?;
+        Ok(Self(Closed { topic_id, generation, closure }))
     }
 }
 

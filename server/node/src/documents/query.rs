@@ -199,7 +199,7 @@ impl<R: Rt> Documents<'_, R> {
         find: &Find,
         options: &ReadOptions,
     ) -> Result<Query> {
-        let target = self.resolve(namespace).await?;
+        let target = self.resolve_for(namespace, options.concern).await?;
         if is_computed(namespace, target.as_ref()) {
             return Box::pin(self.find_in_view(namespace, find, options)).await;
         }
@@ -252,7 +252,9 @@ impl<R: Rt> Documents<'_, R> {
         options: &ReadOptions,
     ) -> Result<Query> {
         let (name, target) = match namespace {
-            Some(namespace) => (namespace.to_string(), self.resolve(namespace).await?),
+            Some(namespace) => {
+                (namespace.to_string(), self.resolve_for(namespace, options.concern).await?)
+            }
             None => (format!("{database}.$cmd.aggregate"), None),
         };
         let is_view = target.as_ref().is_some_and(Target::is_view);

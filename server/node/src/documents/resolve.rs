@@ -11,9 +11,10 @@ use super::{
 };
 pub use crate::collection::{options_of, shard_key_of};
 use millpond_bson::Document;
-use millpond_metadata::catalog::{Collection, Namespace, STAGING};
+use millpond_metadata::catalog::{Collection, Holder, Namespace, Topic, is_hidden};
+use millpond_query::Code;
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
-use millpond_shard::ShardId;
+use millpond_shard::{ReadConcern, ShardId, transaction::write_conflict};
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 /// The name under which the views of a database can be read.
@@ -42,6 +43,11 @@ pub(super) fn is_computed(namespace: &Namespace, target: Option<&Target>) -> boo
 }
 
 impl Target {
+    /// Returns the collection of a topic, if it has one.
+    pub(super) fn of(topic: &Topic) -> Option<Self> {
+        Some(Self { topic_id: topic.topic_id, collection: topic.collection.clone()? })
+    }
+
     /// Returns the address of one of the collection's shards.
     pub(super) fn shard(&self, number: u32) -> ShardId {
         ShardId { topic_id: self.topic_id, number }
@@ -79,7 +85,7 @@ impl<R: Rt> Documents<'_, R> {
         self.catch_up().await?;
         let catalog = self.core.catalog.borrow();
         let names = catalog.databases().map(|(name, _)| name);
-        Ok(names.filter(|name| *name != STAGING).map(str::to_owned).collect())
+        Ok(names.filter(|name| !is_hidden(name)).map(str::to_owned).collect())
     }
 
     /// Returns the collections of a database.
@@ -95,8 +101,43 @@ impl<R: Rt> Documents<'_, R> {
         }
         if let Some(transaction) = &self.caller.transaction {
             transaction.note_collection(namespace, found.as_ref().map(|it| it.topic_id))?;
+            let time = transaction.snapshot_time().0;
+            if self.core.catalog.borrow().holder_at(namespace, time) != Holder::Present {
+                let why = format!("{namespace} was dropped or renamed since the transaction began");
+                return Err(write_conflict(&why).into());
+            }
         }
         Ok(found)
+    }
+
+    /// Returns the collection that a read sees under a name. For a snapshot, that may be one which
+    /// has lost the name since.
+    pub(super) async fn resolve_for(
+        self,
+        namespace: &Namespace,
+        concern: ReadConcern,
+    ) -> Result<Option<Target>> {
+        let present = self.resolve(namespace).await?;
+        let ReadConcern::At(time) = concern else { return Ok(present) };
+        match self.core.catalog.borrow().holder_at(namespace, time.0) {
+            Holder::Present => Ok(present),
+            // An empty result would hide that its documents had another name.
+            Holder::Vacant => {
+                let message = format!("{namespace} got its name after that time: read the former");
+                Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message))
+            }
+            Holder::Former(topic) => {
+                Ok(Target::of(topic).map(|Target { topic_id, collection }| {
+                    let former =
+                        Collection { namespace: namespace.clone(), ..(*collection).clone() };
+                    Target { topic_id, collection: Arc::new(former) }
+                }))
+            }
+            Holder::Unknown => {
+                let message = format!("{namespace} was dropped after that time, and is purged");
+                Err(DocumentError::failed(Code::SNAPSHOT_TOO_OLD, message))
+            }
+        }
     }
 
     pub(super) async fn resolve_all(self, database: &str) -> Result<Vec<Target>> {
@@ -135,9 +176,7 @@ impl<R: Rt> Documents<'_, R> {
 
     /// Looks a collection up in the local catalog, however old that is.
     pub(super) fn lookup(self, namespace: &Namespace) -> Option<Target> {
-        let catalog = self.core.catalog.borrow();
-        let topic = catalog.collection(namespace)?;
-        Some(Target { topic_id: topic.topic_id, collection: topic.collection.clone()? })
+        Target::of(self.core.catalog.borrow().collection(namespace)?)
     }
 
     /// Waits until the local catalog has every change that was acknowledged before the call.

@@ -75,8 +75,8 @@ impl<R: Rt> Documents<'_, R> {
             if error.maybe_applied && write.is_some_and(|write| write.retry_id.is_none()) {
                 return Err(error.into());
             }
-            if let ErrorKind::Sealed(since) = error.kind {
-                Box::pin(self.reopen_if_abandoned(id.topic_id, since)).await?;
+            if let ErrorKind::Closed(fence) = error.kind {
+                Box::pin(self.reopen_if_abandoned(id.topic_id, fence)).await?;
             } else {
                 failed.push(to.node);
             }
@@ -213,9 +213,12 @@ impl<R: Rt> Core<R> {
         if owner == self.id() {
             return self.execute_on_shard(group, request).await;
         }
-        self.watch_at(owner, move |core| async move { core.execute_on_shard(group, request).await })
-            .await
-            .map_err(|stopped| unavailable(&stopped, true))?
+        let execute = async move |core: Rc<Self>| {
+            // The owner's catalog decides under which name the request executes.
+            core.group_of(id).ok_or(ErrorKind::UnknownShard)?;
+            core.execute_on_shard(group, request).await
+        };
+        self.watch_at(owner, execute).await.map_err(|stopped| unavailable(&stopped, true))?
     }
 
     fn has_several_shards(&self, id: ShardId) -> bool {

@@ -1,14 +1,15 @@
 //! Shards a new or an empty collection. Decision 0028 gives the reasons.
 //!
 //! ```text
-//!   create the new shards in staging -> seal the old shard -> copy the indexes -> replace it
+//!   create the new shards in staging -> close the old shard -> copy the indexes -> replace it
 //! ```
 //!
-//! A write that arrives before the seal makes the command fail. A later one waits for the new
-//! shards. If the command does not finish, that write replaces the sealed shard with an open one.
+//! A write that arrives before the shard is [closed](super::close) makes the command fail. A later
+//! one waits for the new shards.
 
 use super::{
     Documents,
+    close::Demand,
     error::{DocumentError, Result},
     indexes::check_shard_key,
     resolve::{Target, options_of, shard_key_of},
@@ -16,17 +17,17 @@ use super::{
 use crate::cursors::List;
 use bytes::Bytes;
 use millpond_bson::{Document, Value, compare, doc};
-use millpond_metadata::catalog::{Collection, Namespace, SHARDS_MAX, Sharding};
+use millpond_metadata::catalog::{
+    Closed, Collection, CollectionChange, Namespace, SHARDS_MAX, Sharding,
+};
 use millpond_query::{Code, Error as QueryError, index::Index};
 use millpond_runtime::Rt;
-use millpond_shard::{CommitTime, Operation, ReadConcern, Response, key::ShardKey};
+use millpond_shard::{CommitTime, Operation, ReadConcern, key::ShardKey};
 use std::sync::Arc;
 
 /// Limits of the default number of shards, which is that of the cluster's cores.
 const SHARDS_DEFAULT_MIN: usize = 4;
 const SHARDS_DEFAULT_MAX: usize = 256;
-/// Age at which a seal counts as abandoned. Writes wait for longer than this.
-const SEAL_MS_MAX: i64 = 10_000;
 
 impl<R: Rt> Documents<'_, R> {
     /// Shards a collection that is missing or empty by the key `pattern`. Succeeds without a change
@@ -72,7 +73,10 @@ impl<R: Rt> Documents<'_, R> {
     async fn shard_empty(self, old: &Target, sharding: Sharding) -> Result<()> {
         // Most failures show here, before the collection is closed to writes.
         check_options(&options_of(&old.collection))?;
-        self.check_empty(old, &Operation::Stats(ReadConcern::Linearizable)).await?;
+        let totals = self.read_totals(&old.collection.namespace, ReadConcern::Linearizable).await?;
+        if totals.is_some_and(|(totals, _)| totals.documents > 0) {
+            return Err(DocumentError::not_empty());
+        }
         let new = Collection { sharding: Some(sharding), ..Collection::clone(&old.collection) };
         for index in self.indexes(&new.namespace).await?.unwrap_or_default() {
             check_shard_key(&new, &Index::parse(&index.spec, None)?)?;
@@ -116,39 +120,22 @@ impl<R: Rt> Documents<'_, R> {
         Ok(List::lazy(all.into_iter().map(describe), bytes))
     }
 
-    /// Opens a collection to writes again if the command that sealed it has not replaced it.
-    pub(super) async fn reopen_if_abandoned(self, topic_id: u64, sealed: CommitTime) -> Result<()> {
-        if (self.core.cluster_time().ms() - sealed.ms()).abs() < SEAL_MS_MAX {
-            return Ok(());
-        }
-        self.catch_up().await?;
-        let found = self.core.catalog.borrow().topic_by_id(topic_id).map(|t| t.collection.clone());
-        let Some(collection) = found.flatten() else { return Ok(()) };
-        tracing::warn!(namespace = %collection.namespace, "shardCollection did not finish");
-        let same = Collection::clone(&collection);
-        self.replace_empty(&Target { topic_id, collection }, same).await
-    }
-
     /// Gives an empty collection the shards of `new`, unless another command changes it first.
     async fn replace_empty(self, old: &Target, new: Collection) -> Result<()> {
         let staging = self.create_staging(new).await?;
         // The new shards elect their leaders before any write has to wait for them.
         let stats = Operation::Stats(ReadConcern::Committed);
         self.at_shards(staging.target.shards(), &stats).await?;
-        self.check_empty(old, &Operation::Seal).await?;
+        let by = staging.target.topic_id;
+        let plan = |closed: &[Closed], time: CommitTime| CollectionChange::Replace {
+            old: closed[0],
+            by,
+            time: time.0,
+        };
+        let closing = self.close(&[(old, Demand::Empty)], plan).await?;
         self.copy_indexes(&old.collection.namespace, &staging.target).await?;
-        self.replace_shards(old, &staging.target).await
-    }
-
-    /// Executes an operation that returns the totals, and fails if there are documents.
-    async fn check_empty(self, target: &Target, operation: &Operation) -> Result<()> {
-        match self.at_shard(target.shard(0), operation).await? {
-            Some(Response::Stats(totals, _)) if totals.documents > 0 => {
-                Err(QueryError::unsupported("sharding a collection that has documents").into())
-            }
-            Some(Response::Stats(..)) | None => Ok(()),
-            Some(_) => Err(DocumentError::unexpected_response()),
-        }
+        self.change(plan(&closing.all, closing.time)).await?;
+        self.await_all_nodes().await
     }
 }
 

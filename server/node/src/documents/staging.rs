@@ -5,9 +5,9 @@
 
 use super::{Caller, Documents, error::Result, resolve::Target};
 use crate::core::Core;
-use millpond_metadata::catalog::{Collection, Namespace, STAGING};
+use millpond_metadata::catalog::{Collection, CollectionChange, Namespace, STAGING};
 use millpond_runtime::{Rt, SchedulingClass};
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{rc::Rc, time::Duration};
 use tokio::sync::oneshot;
 
 /// Pause after a failure to drop staging collections.
@@ -48,10 +48,7 @@ impl<R: Rt> Core<R> {
         let abandoned: Vec<Target> = catalog
             .collections_of(STAGING, None)
             .filter(|(_, collection)| is_abandoned(&collection.namespace))
-            .map(|(topic, found)| Target {
-                topic_id: topic.topic_id,
-                collection: Arc::clone(found),
-            })
+            .filter_map(|(topic, _)| Target::of(topic))
             .collect();
         if !abandoned.is_empty() {
             self.rt.spawn(
@@ -65,10 +62,16 @@ impl<R: Rt> Core<R> {
     async fn drop_staging(self: Rc<Self>, mut targets: Vec<Target>) {
         targets.retain(|target| self.catalog.borrow().topic_by_id(target.topic_id).is_some());
         while !self.lifecycle.is_stopping()
-            && let Err(error) = self.documents(&Caller::default()).drop_all(&targets).await
+            && let Some(target) = targets.last()
         {
-            tracing::warn!(%error, "failed to drop the staging collection of $out");
-            self.rt.sleep(DROP_RETRY).await;
+            let purge = CollectionChange::Purge(vec![target.topic_id]);
+            match self.documents(&Caller::default()).change(purge).await {
+                Ok(()) => drop(targets.pop()),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to drop the staging collection of $out");
+                    self.rt.sleep(DROP_RETRY).await;
+                }
+            }
         }
     }
 }

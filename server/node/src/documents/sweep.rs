@@ -1,7 +1,7 @@
 //! The periodic work of leaders on indexes: deletes the documents that TTL indexes have expired, and
 //! completes the indexes whose `createIndexes` was interrupted. Also aborts expired transactions.
 
-use crate::core::Core;
+use crate::{core::Core, shard::execution::Host};
 use millpond_query::index::Index;
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use millpond_shard::{
@@ -28,7 +28,10 @@ impl<R: Rt> Core<R> {
                 for group in core.shards.to_sweep() {
                     rt.yield_if_needed().await;
                     let leads = core.partition(group).is_some_and(|shard| shard.serves().is_ok());
-                    if leads && let Err(error) = core.sweep(group).await {
+                    if leads
+                        && core.tenure(group).is_some()
+                        && let Err(error) = core.sweep(group).await
+                    {
                         tracing::debug!(group = group.0, %error, "failed to sweep the indexes");
                     }
                 }

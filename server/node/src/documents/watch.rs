@@ -49,13 +49,15 @@ impl<R: Rt> Documents<'_, R> {
     ) -> Result<Stream> {
         self.catch_up().await?;
         let mut now = CommitTime::default();
-        if options.start.is_none() {
+        let mut is_closed = options.start.is_some();
+        // Each further round follows a drop or a rename.
+        while !is_closed {
             let shards = coverage.shards(&self.core.catalog.borrow());
             check_shards(shards.len())?;
             now = self.common_time(&shards).await?.next();
             let only_close =
                 ReadChanges { from: Some(Offset(0)), close: Some(now), ..ReadChanges::default() };
-            self.at_shards(shards, &Operation::Changes(only_close)).await?;
+            is_closed = self.at_shards(shards, &Operation::Changes(only_close)).await?.is_some();
             self.pass(now).await;
         }
         let tracker = Box::pin(self.track_regions(&mut options, &coverage)).await?;
@@ -133,7 +135,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Waits until the physical clock is beyond `time`.
-    async fn pass(self, time: CommitTime) {
+    pub(super) async fn pass(self, time: CommitTime) {
         let ahead_ms = time.ms() - self.core.cluster_ms();
         if ahead_ms >= 0 {
             let pause = ahead_ms.min(FUTURE_MS_MAX) as u64 + 1;

@@ -198,6 +198,7 @@ impl<R: Rt> Documents<'_, R> {
             }
         };
         let found = self.resolve(namespace).await?;
+        self.check_predecessors(namespace, found.as_ref(), write).await?;
         if found.is_some() || !write.statements.iter().any(Statement::may_insert) {
             return Ok(found);
         }

@@ -7,7 +7,7 @@ use super::{
 use crate::{collection::options_of, core::Core};
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
-    Namespace, STAGING, Topic,
+    DROPPED, Namespace, STAGING, Topic,
     regions::{Edit, Mode, Region, RegionId, RegionMap, Stream},
 };
 use millpond_query::index::Index;
@@ -214,7 +214,9 @@ impl<R: Rt> Core<R> {
         };
         let (options, namespace) = (options_of(collection), &collection.namespace);
         let has = |name| options.get(name).is_some_and(|value| value.is_truthy());
-        if ["config", "local", STAGING].contains(&namespace.database()) && topic.name != CONFLICTS {
+        if ["config", "local", STAGING, DROPPED].contains(&namespace.database())
+            && topic.name != CONFLICTS
+        {
             return fail("it is internal");
         } else if has("viewOn") || has("capped") || has(crate::documents::PROJECTION_OPTION) {
             return fail("it is a view, a projection or a capped collection");

@@ -53,6 +53,8 @@ pub(crate) async fn read<R: Rt>(
         let (limit, applied) = (request.wait_ms.into(), shard.leader.wait_applied(from.plus(1)));
         timeout(shard.rt(), Duration::from_millis(limit), applied).await.unwrap_or(Ok(()))?;
     }
+    // The stream continues once the catalog says up to which time the collection had its name.
+    shard.check_unfenced()?;
     let backlog = shard.replica.storage().backlog();
     let (state, bytes_max) =
         (shard.replica.storage().state(), BYTES_MAX.min(request.bytes_max as usize));

@@ -74,7 +74,7 @@ fn prepare<R: Rt>(
     manifest: Manifest,
 ) -> Result<()> {
     let (leader, now) = (&shard.leader, shard.now());
-    shard.check_unsealed()?;
+    shard.check_open()?;
     leader.pending(|pending| pending.observe(after))?;
     let describe = |it: &Workspace| (it.bytes(), it.intents().any(|it| it.after().is_some()));
     let found = leader.workspaces(|all| all.get(&id).map(describe));

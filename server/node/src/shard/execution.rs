@@ -27,7 +27,7 @@ use millpond_shard::{
     entry::Entry,
     indexes::Phase,
     time::{FUTURE_MS_MAX, UNAWAITED_MS_MAX},
-    transaction::{Membership, View},
+    transaction::{Membership, View, write_conflict},
 };
 use millpond_store::Time;
 use std::{
@@ -44,6 +44,15 @@ const BUILD_POLL_MAX: Duration = Duration::from_millis(100);
 /// How long a core waits for the cluster time before it commits by its own clock.
 const CLOCK_WITHIN: Duration = Duration::from_secs(5);
 
+/// A period in which a collection has one name and accepts writes.
+#[derive(Clone, Copy)]
+pub(crate) struct Tenure {
+    /// See [`millpond_shard::fence::Fence`].
+    pub(crate) generation: u64,
+    /// The last commit time before the collection got its name.
+    pub(crate) since: CommitTime,
+}
+
 /// What the shards need to know of their node.
 pub(crate) trait Host {
     /// The time that the nodes agree on, in milliseconds since 1970, if it is known.
@@ -52,6 +61,8 @@ pub(crate) trait Host {
     fn now_ms(&self) -> i64;
     /// The name of a shard's collection, for messages.
     fn namespace(&self, group: GroupId) -> String;
+    /// What the local catalog says of a shard's collection; `None` if that is dropped.
+    fn tenure(&self, group: GroupId) -> Option<Tenure>;
     /// Whether this region may accept writes as a home.
     fn has_lease(&self) -> bool;
     /// An empty charge to the memory of queries.
@@ -115,6 +126,8 @@ pub(crate) struct Execution<'a, R: Rt> {
     pub(super) partition: Rc<Partition<R>>,
     pub(super) replica: Rc<Replica>,
     pub(super) leader: Rc<Leader>,
+    /// The collection when the request arrived; `None` if it is dropped.
+    tenure: Option<Tenure>,
     /// The transaction of the request. A write may advance or pin its view.
     pub(super) membership: Cell<Option<Membership>>,
     /// The lock of [`super::locks::Resource::Search`], while the running statement has it.
@@ -132,7 +145,7 @@ impl<'a, R: Rt> Execution<'a, R> {
         partition: Rc<Partition<R>>,
         membership: Option<Membership>,
     ) -> Result<Self> {
-        let mut waited = Duration::ZERO;
+        let (tenure, mut waited) = (host.tenure(partition.group), Duration::ZERO);
         loop {
             let has_clock =
                 || host.agreed_ms().is_some() || resources.has_awaited_clock(partition.rt().mono());
@@ -153,6 +166,7 @@ impl<'a, R: Rt> Execution<'a, R> {
                             partition,
                             replica,
                             leader,
+                            tenure,
                             membership: Cell::new(membership),
                             search_lock: Cell::new(None),
                         });
@@ -196,10 +210,19 @@ impl<'a, R: Rt> Execution<'a, R> {
         ObjectId::new((self.host.now_ms() / 1000) as u32, unique)
     }
 
-    /// Fails if the shard is sealed. Call it before staging a record, without an await in between.
-    pub(super) fn check_unsealed(&self) -> Result<()> {
-        let sealed_at = self.leader.pending(|pending| pending.state().sealed_at())?;
-        sealed_at.map_or(Ok(()), |time| Err(ErrorKind::Sealed(time)))
+    /// Fails unless the request may change the collection. Call it before staging a record, without
+    /// an await in between.
+    pub(super) fn check_open(&self) -> Result<()> {
+        let tenure = self.tenure.ok_or_else(|| write_conflict("the collection was dropped"))?;
+        self.check_unfenced()?;
+        self.leader.pending(|pending| pending.observe(tenure.since))
+    }
+
+    /// Fails if the collection is losing the name by which the request has found it.
+    pub(super) fn check_unfenced(&self) -> Result<()> {
+        let Some(Tenure { generation, .. }) = self.tenure else { return Ok(()) };
+        let fence = self.leader.pending(|pending| pending.state().fence_of(generation))?;
+        fence.map_or(Ok(()), |fence| Err(ErrorKind::Closed(fence)))
     }
 
     /// Confirms with a quorum that no other leader has acknowledged a write.

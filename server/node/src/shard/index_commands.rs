@@ -85,7 +85,7 @@ async fn edit<R: Rt, T>(
             _drained = isolation::drain(shard).await?;
             continue;
         }
-        shard.check_unsealed()?;
+        shard.check_open()?;
         let end = shard.leader.pending(|pending| pending.stage_indexes(record, shard.now()))?;
         append::start(&shard.partition, &shard.leader);
         shard.leader.wait_applied(end).await?;

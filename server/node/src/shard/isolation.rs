@@ -9,18 +9,19 @@ use super::{
     append,
     execution::Execution,
     failure::Result,
+    leader::Counted,
     locks::{Guard, Resource},
     workspace::{Buffered, Phase, Preparation, Workspace},
 };
 use bytes::Bytes;
 use millpond_query::{Code, Error, KeyRange, index::IndexId};
-use millpond_runtime::{Nanos, Offset, Rt, rt::timeout};
+use millpond_runtime::{Offset, Rt, rt::timeout};
 use millpond_shard::{
-    CommitTime, Response,
+    CommitTime,
     entry::Entry,
     record::Change,
     time::{AHEAD_MS_MAX, FUTURE_MS_MAX},
-    transaction::{Joined, Membership, Status, View, write_conflict},
+    transaction::{Joined, Membership, View, write_conflict},
 };
 use millpond_store::Time;
 use std::time::Duration;
@@ -31,8 +32,6 @@ const COMMIT_WAIT: Duration = Duration::from_secs(5);
 /// The same if it holds locks itself, and the other is open and older. Every deadlock has such a
 /// wait, so none lasts longer.
 const DEADLOCK_WAIT: Duration = Duration::from_millis(20);
-/// How long a shard expects its drop after [`prepare_drop`].
-const DROP_WITHIN_NS: Nanos = 10_000_000_000;
 /// The most ranges for which a read looks for the transactions that concern it.
 const RANGES_MAX: usize = 16;
 
@@ -217,9 +216,7 @@ pub(super) async fn join<R: Rt>(shard: &Execution<'_, R>, membership: Membership
     if !has_joined {
         let leader = &shard.leader;
         leader.wait_until(|| !leader.is_draining()).await?;
-        if leader.refuses_transactions(shard.rt().mono()) {
-            return Err(write_conflict("the collection is being dropped").into());
-        }
+        shard.check_open()?;
         let (phase, now) = (Phase::Open(router, began), shard.rt().mono());
         leader.workspaces(|all| {
             all.add(id, || Workspace::new(phase, now, shard.host.query_memory()))
@@ -247,35 +244,26 @@ pub(crate) fn check_joined<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
     }
 }
 
-/// Keeps new transactions out until it is dropped.
-pub(super) struct Drained<'a, R: Rt>(&'a Execution<'a, R>);
-
-impl<R: Rt> Drop for Drained<'_, R> {
-    fn drop(&mut self) {
-        self.0.leader.end_draining();
-    }
+/// Waits until the shard has no transactions. Aborts those that stay open for too long. New ones
+/// wait until the result is dropped.
+pub(super) async fn drain<'a, R: Rt>(shard: &'a Execution<'_, R>) -> Result<Counted<'a>> {
+    drain_until(shard, |_| false).await
 }
 
-/// Waits until the shard has no transactions. Aborts those that stay open for too long.
-pub(super) async fn drain<'a, R: Rt>(shard: &'a Execution<'a, R>) -> Result<Drained<'a, R>> {
-    let leader = &shard.leader;
-    leader.begin_draining();
-    let (drained, empty) = (Drained(shard), || leader.wait_until(|| !leader.has_transactions()));
-    if timeout(shard.rt(), OPEN_WAIT, empty()).await.is_err() {
+/// As [`drain`], but does not wait for the transactions that `may_remain` accepts.
+pub(super) async fn drain_until<'a, R: Rt>(
+    shard: &'a Execution<'_, R>,
+    may_remain: fn(&Workspace) -> bool,
+) -> Result<Counted<'a>> {
+    let (leader, held) = (&shard.leader, shard.leader.hold_transactions());
+    let is_drained = || leader.workspaces(|all| all.iter().all(|(_, it)| may_remain(it)));
+    if timeout(shard.rt(), OPEN_WAIT, leader.wait_until(is_drained)).await.is_err() {
         let open = leader.workspaces(|all| {
             Vec::from_iter(all.iter().filter(|(_, it)| it.is_open()).map(|(id, _)| *id))
         });
         open.iter().for_each(|id| leader.forget(id));
     }
-    empty().await.map(|()| drained)
-}
-
-/// Ends the transactions of a shard that is about to be dropped, and refuses new ones for a while.
-pub(crate) async fn prepare_drop<R: Rt>(shard: &Execution<'_, R>) -> Result<Response> {
-    let _drained = drain(shard).await?;
-    shard.confirm_leadership().await?;
-    shard.leader.refuse_transactions_until(shard.rt().mono() + DROP_WITHIN_NS);
-    Ok(Response::Transaction(Status::Done))
+    leader.wait_until(is_drained).await.map(|()| held)
 }
 
 /// Waits until the store has the changes of the transactions whose clients may have their reply.
@@ -317,6 +305,8 @@ pub(super) async fn settle<R: Rt>(
 
 /// Waits until no further record gets `time` or an earlier one, under this leader and all later
 /// ones, and until the store has those of `scope`.
+///
+/// Fails while the collection is losing its name: at that time, another one may have had the name.
 pub(super) async fn close<R: Rt>(
     shard: &Execution<'_, R>,
     time: CommitTime,
@@ -324,7 +314,7 @@ pub(super) async fn close<R: Rt>(
 ) -> Result<()> {
     let state = shard.replica.storage().state();
     if time <= state.time {
-        return Ok(());
+        return shard.check_unfenced();
     }
     while time > state.ceiling && !shard.resources.clock.observe(time, shard.host.physical_ms()) {
         let ahead_ms = time.ms() - shard.host.physical_ms();
@@ -334,6 +324,7 @@ pub(super) async fn close<R: Rt>(
         }
         shard.rt().sleep(Duration::from_millis((ahead_ms - AHEAD_MS_MAX).max(1) as u64)).await;
     }
+    shard.check_unfenced()?;
     let scope = scope.filter(|ranges| ranges.len() <= RANGES_MAX && time <= state.ceiling);
     let end = shard.leader.pending(|pending| {
         pending.close_time(time);

@@ -10,7 +10,7 @@
 use super::{failure::Result, locks::Locks, workspace::Workspaces};
 use crate::budget::MemoryPermit;
 use bytes::Bytes;
-use millpond_runtime::{Nanos, Offset, Term};
+use millpond_runtime::{Offset, Term};
 use millpond_shard::{CommitTime, ErrorKind, TransactionId, pending::Pending, state::State};
 use std::cell::{Cell, RefCell};
 use tokio::sync::Notify;
@@ -37,8 +37,26 @@ pub(super) struct Leader {
     is_restored: Cell<bool>,
     /// The number of commands that wait for all transactions to end.
     drains: Cell<usize>,
-    /// Until when the shard expects to be dropped.
-    refuses_until: Cell<Nanos>,
+    /// The writes outside of transactions that are executing their statements.
+    running_writes: Cell<usize>,
+    /// The number of commands that keep further ones from starting.
+    write_holds: Cell<usize>,
+}
+
+/// One unit of a counter of a [`Leader`], until it is dropped.
+pub(super) struct Counted<'a> {
+    leader: &'a Leader,
+    counter: &'a Cell<usize>,
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        // Only commands and the requests that they hold up wait for these counters.
+        if self.leader.drains.get() + self.leader.write_holds.get() > 0 {
+            self.leader.changed.notify_waiters();
+        }
+        self.counter.update(|count| count - 1);
+    }
 }
 
 impl Leader {
@@ -59,7 +77,8 @@ impl Leader {
             workspaces: RefCell::default(),
             is_restored: Cell::new(prepared == 0),
             drains: Cell::new(0),
-            refuses_until: Cell::new(0),
+            running_writes: Cell::new(0),
+            write_holds: Cell::new(0),
         }
     }
 
@@ -122,21 +141,31 @@ impl Leader {
         self.drains.get() > 0
     }
 
-    pub(super) fn refuse_transactions_until(&self, end: Nanos) {
-        self.refuses_until.set(end);
+    /// Makes new transactions wait.
+    pub(super) fn hold_transactions(&self) -> Counted<'_> {
+        self.count(&self.drains)
     }
 
-    pub(super) fn refuses_transactions(&self, now: Nanos) -> bool {
-        now < self.refuses_until.get()
+    /// Makes new writes wait.
+    pub(super) fn hold_writes(&self) -> Counted<'_> {
+        self.count(&self.write_holds)
     }
 
-    pub(super) fn begin_draining(&self) {
-        self.drains.update(|drains| drains + 1);
+    /// Waits until a write may start, and counts it as running.
+    pub(super) async fn admit_write(&self) -> Result<Counted<'_>> {
+        if self.write_holds.get() > 0 {
+            Box::pin(self.wait_until(|| self.write_holds.get() == 0)).await?;
+        }
+        Ok(self.count(&self.running_writes))
     }
 
-    pub(super) fn end_draining(&self) {
-        self.drains.update(|drains| drains - 1);
-        self.changed.notify_waiters();
+    pub(super) fn has_running_writes(&self) -> bool {
+        self.running_writes.get() > 0
+    }
+
+    fn count<'a>(&'a self, counter: &'a Cell<usize>) -> Counted<'a> {
+        counter.update(|count| count + 1);
+        Counted { leader: self, counter }
     }
 
     /// Waits until a condition on the transactions or the applied records holds. Fails once the

@@ -61,7 +61,7 @@ impl<R: Rt> LocalCommit<'_, R> {
     /// Appends what other writes have staged. Returns whether all shards accept a further batch.
     fn append_earlier_writes(&self) -> bool {
         self.shards.iter().all(|shard| {
-            shard.check_unsealed().is_ok() && append::try_all(&shard.partition, &shard.leader)
+            shard.check_open().is_ok() && append::try_all(&shard.partition, &shard.leader)
         })
     }
 

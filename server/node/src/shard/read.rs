@@ -174,7 +174,7 @@ async fn read_time<R: Rt>(
 }
 
 /// Waits until the store has every change that a client or a consumer may have seen.
-async fn catch_up<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
+pub(super) async fn catch_up<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
     shard.confirm_leadership().await?;
     shard.leader.wait_applied(shard.partition.state().map_err(of_partition)?.high_watermark).await
 }

@@ -42,6 +42,7 @@ const RESOLVED: Tree = Tree(5);
 /// The flags of the stored progress. Versions before regions have stored no authors.
 const HAS_GAP: u8 = 1;
 const HAS_AUTHORS: u8 = 2;
+const HAS_FENCE: u8 = 4;
 /// One second of commit time.
 const SECOND: u64 = 1 << 32;
 /// The times of sessions are rounded down to this, so that a write replaces the entry of the one
@@ -257,8 +258,11 @@ impl Storage {
     fn write(&self, batch: &Batch, state: State, backlog: Backlog) -> Result<()> {
         let mut encoded = Vec::with_capacity(256);
         state.put(&mut encoded);
-        encoded.push(HAS_AUTHORS | if self.has_gap.get() { HAS_GAP } else { 0 });
+        let flag = |flag, is_set| if is_set { flag } else { 0 };
+        let (has_gap, has_fence) = (self.has_gap.get(), state.fence.is_some());
+        encoded.push(HAS_AUTHORS | flag(HAS_GAP, has_gap) | flag(HAS_FENCE, has_fence));
         self.authors.borrow().put(&mut encoded);
+        state.fence.iter().for_each(|fence| fence.put(&mut encoded));
         if backlog.count > 0 {
             backlog.put(&mut encoded);
         }
@@ -457,12 +461,13 @@ fn decode_progress(mut encoded: Bytes) -> Result<(State, bool, Authors, Backlog)
     if encoded.is_empty() {
         return Ok(Default::default());
     }
-    let (state, flags): (State, u8) = Wire::take(&mut encoded)?;
-    let authors = match flags & !HAS_GAP {
+    let (mut state, flags): (State, u8) = Wire::take(&mut encoded)?;
+    let authors = match flags & !(HAS_GAP | HAS_FENCE) {
         0 => Authors::local_until(state.time),
         HAS_AUTHORS => Authors::take(&mut encoded)?,
         _ => return Err(Malformed("progress: it has an unknown flag")),
     };
+    state.fence = (flags & HAS_FENCE != 0).then(|| Wire::take(&mut encoded)).transpose()?;
     let backlog = if encoded.is_empty() { Backlog::default() } else { Backlog::decode(encoded)? };
     Ok((state, flags & HAS_GAP != 0, authors, backlog))
 }

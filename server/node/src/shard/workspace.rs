@@ -128,6 +128,11 @@ impl Workspace {
         matches!(self.phase, Phase::Open(..))
     }
 
+    /// Whether all its changes have their places in the log.
+    pub(super) fn has_staged_all(&self) -> bool {
+        !self.is_open() && self.changes.is_empty()
+    }
+
     pub(super) fn holds(&self, lock: &Resource) -> bool {
         self.locks.contains(lock)
     }

@@ -112,7 +112,9 @@ impl<'a, R: Rt> Writer<'a, R> {
         if let Some(membership) = shard.membership.get() {
             return Box::pin(self.run_in_transaction(membership)).await;
         }
+        let running = shard.leader.admit_write().await?;
         let (outcomes, seen) = self.execute_all().await?;
+        drop(running);
         self.parsed = None;
         shard.leader.wait_visible(seen.end).await?;
         if self.first_staged.is_none() {
@@ -525,7 +527,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         memory: MemoryPermit,
     ) -> Result<()> {
         let shard = self.shard;
-        shard.check_unsealed()?;
+        shard.check_open()?;
         versions::check_writable(shard)?;
         if change.document.is_some() && shard.directory.is_disk_low() {
             return Err(disk_full());

@@ -351,13 +351,19 @@ fn nearly_full_disk_refuses_documents_and_accepts_deletes() {
 }
 
 #[test]
-fn dropped_collection_leaves_nothing_in_the_store() {
+fn purged_collection_leaves_nothing_in_the_store() {
     run(&Sim::new(12), async |shard| {
         shard.write(inserts(0..50)).await;
         shard.sleep(70).await;
         assert!(shard.core.shards.snapshot().store_bytes > 0);
         let (caller, name) = (Default::default(), Namespace::parse("shop.orders").expect("valid"));
         assert_eq!(shard.core.documents(&caller).drop_collection(&name).await, Ok(true));
+        let late = shard.execute(Operation::Write(inserts([1]))).await;
+        let Ok(Response::Written(late)) = late else { panic!("{late:?}") };
+        assert_eq!((late.outcomes[0].count, late.outcomes[0].error.is_some()), (0, true));
+        let documents = shard.core.documents(&caller);
+        let dropped = documents.dropped().await.expect("a single node is available");
+        assert_eq!(documents.purge(&dropped, false).await, Ok(()));
         let late = shard.execute(Operation::Write(inserts([1]))).await;
         assert_eq!(late, Err(ErrorKind::UnknownShard.into()));
         shard.sleep(70).await;

@@ -207,6 +207,7 @@ pub async fn load_catalog<R: Rt>(
     core.drop_abandoned_staging();
     core.remove_spill_files().await;
     core.expire_collections();
+    crate::documents::start_purging(core);
     let topics = core.catalog.borrow().topics().count();
     let partitions = core.catalog.borrow().partitions();
     let epoch = core.catalog.borrow().epoch();

@@ -207,7 +207,7 @@ impl Settings {
             memory_bytes: usize::try_from(memory).unwrap_or(usize::MAX),
             retention: self.retention,
             topics: self.topics,
-            documents: millpond_node::config::DocumentConfig::default(),
+            documents: self.documents,
             region_delay: self.region_delay,
             connections_max: CONNECTIONS_PER_CORE_MAX,
             security: self.security,

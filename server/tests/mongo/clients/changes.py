@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pymongo
 from nodes import NODES, TEST
 from support import fails
+from waiting import until
 
 IMAGES = {"changeStreamPreAndPostImages": {"enabled": True}}
 
@@ -83,8 +84,7 @@ def renames_and_drops_are_reported_in_order(db):
     twice = db.client.archive.c.watch()
     db.client.archive.c.rename("d")
     db.client.archive.d.rename("e")
-    with fails(286):
-        twice.next()
+    assert summary(twice) == [("rename", "c"), ("invalidate", None)]
 
     dropped = db.b.watch()
     token = dropped.resume_token
@@ -109,11 +109,47 @@ def expanded_events_report_indexes_and_options(db):
         assert summary(take(stream, 1)) == [(operation, "c")]
 
 
+def transactions_report_each_write_in_order(db):
+    db.users.create_index("mail", unique=True)
+    db.users.insert_one({"_id": 9, "mail": "a"})
+    db.create_collection("outbox")
+    stream, large = db.watch(), "x" * 300_000
+
+    def write(tx):
+        db.users.delete_one({"_id": 9}, session=tx)
+        db.outbox.insert_one({"_id": 5}, session=tx)
+        db.users.insert_one({"_id": 1, "mail": "a"}, session=tx)
+        db.outbox.delete_one({"_id": 5}, session=tx)
+        db.users.update_one({"_id": 1}, {"$set": {"n": 1}}, session=tx)
+        db.users.update_one({"_id": 1}, {"$set": {"a.b": large}}, session=tx)
+
+    with db.client.start_session() as tx:
+        tx.with_transaction(write)
+    events = take(stream, 6)
+    assert [it["documentKey"]["_id"] for it in events] == [9, 5, 1, 5, 1, 1]
+    updates = [it["updateDescription"]["updatedFields"] for it in events[4:]]
+    assert updates == [{"n": 1}, {"a": {"b": large}}]
+    for at in range(5):
+        assert db.watch(resume_after=events[at]["_id"]).next() == events[at + 1]
+    assert db.users.estimated_document_count() == 1 and db.outbox.estimated_document_count() == 0
+
+
+def token_of_a_quiet_stream_advances(db):
+    db.create_collection("quiet")
+    streams = [it.watch(max_await_time_ms=50) for it in (db.quiet, db.missing, db)]
+    later = db.client.elsewhere.command("insert", "c", documents=[{}])["operationTime"]
+    wanted = f"82{later.time:08X}{later.inc:08X}"
+    for stream in streams:
+        until(lambda: stream.try_next() is None and stream.resume_token["_data"] > wanted)
+
+
 def events():
     for test in (
         events_describe_their_changes,
         renames_and_drops_are_reported_in_order,
         expanded_events_report_indexes_and_options,
+        transactions_report_each_write_in_order,
+        token_of_a_quiet_stream_advances,
     ):
         test(NODES[0].client[test.__name__])
 

@@ -3,7 +3,7 @@
     indexes.py SERVER [DOCUMENTS]
 
 The keys that queries examine are compared between 100 documents and DOCUMENTS. The server is
-restarted after a line of output.
+restarted after a line of output. Its snapshot window is a second.
 """
 
 import sys
@@ -13,6 +13,7 @@ import gridfs
 from pymongo import MongoClient
 from pymongo.errors import DuplicateKeyError
 from support import fails
+from waiting import until
 
 server = sys.argv[1]
 documents = int(sys.argv[2]) if len(sys.argv) > 2 else 3000
@@ -24,12 +25,16 @@ def examined(collection, query, **options):
     return stats["nReturned"], stats["totalKeysExamined"], stats["totalDocsExamined"]
 
 
-def check_costs(size):
-    """The counts are the same for any size."""
+def fill(size):
     it = db[f"costs{size}"]
     it.insert_many({"_id": n, "a": n, "b": n % 10, "c": -n} for n in range(size))
     for keys in ["a", [("b", 1), ("c", -1)]]:
         it.create_index(keys)
+    return it
+
+
+def check_costs(it):
+    """The counts are the same for any size, and at any time."""
     assert examined(it, {"a": 50}) == (1, 1, 1)
     assert examined(it, {"a": {"$gte": 20, "$lt": 30}}) == (10, 10, 10)
     assert examined(it, {"a": {"$lt": 5}}, projection={"a": 1}) == (5, 5, 0)
@@ -79,8 +84,13 @@ def check_unique():
     users.insert_one({"mail": "a"})
 
 
-check_costs(100)
-check_costs(documents)
+collections = [fill(100), fill(documents)]
+for collection in collections:
+    check_costs(collection)
+written = db.command("ping")["operationTime"].time
+until(lambda: db.command("ping")["operationTime"].time > written + 2)
+for collection in collections:
+    check_costs(collection)
 check_index_filters()
 check_capped()
 check_unique()
@@ -90,6 +100,8 @@ file = files.put(b"x" * 600_000)
 print("written", flush=True)
 input()
 
+for collection in collections:
+    check_costs(collection)
 with fails(11000):
     db.users.insert_one({"mail": "b"})
 assert files.get(file).read() == b"x" * 600_000

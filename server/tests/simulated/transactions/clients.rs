@@ -1,6 +1,9 @@
 //! Clients that transfer, read and watch. Each request runs on a core, as a connection's would.
 
-use super::history::{ACCOUNTS, Account, History, Read, Transfer, Verdict};
+use super::{
+    history::{ACCOUNTS, Account, History, Read, Transfer, Verdict},
+    receipts::Receipts,
+};
 use crate::{history::History as Marks, nodes::RunningCores};
 use millpond_bson::{Document, ValueRef, array, doc};
 use millpond_metadata::catalog::Namespace;
@@ -24,10 +27,12 @@ use std::{
 pub(super) const HISTORY: Duration = Duration::from_secs(10);
 pub(super) const LEDGER: &str = "ledger";
 pub(super) const GROUP: &str = "auditors";
+/// The clients that transfer. [`OTHER_CLIENTS`] follow them, each with one job.
 pub(super) const CLIENT_COUNT: usize = 4;
+pub(super) const OTHER_CLIENTS: usize = 4;
 const ATTEMPT: Duration = Duration::from_millis(1_500);
 
-type Result<T> = std::result::Result<T, DocumentError>;
+pub(super) type Result<T> = std::result::Result<T, DocumentError>;
 
 pub(super) fn namespace() -> Namespace {
     Namespace::parse("bank.accounts").unwrap()
@@ -43,19 +48,22 @@ pub(super) struct Workload {
     pub(super) cores: Rc<RunningCores>,
     pub(super) marks: Rc<Marks>,
     pub(super) history: RefCell<History>,
+    pub(super) receipts: RefCell<Receipts>,
     /// The acknowledged transfers of each client.
     pub(super) acknowledged: [Cell<u64>; CLIENT_COUNT],
     /// The router of the commit that has begun last.
     pub(super) last_router: Cell<Option<NodeId>>,
     /// The first offset that the group is not known to have processed.
     pub(super) next_offset: Cell<u64>,
+    /// Each running change of a name has a clone of this.
+    pub(super) name_changes: Rc<()>,
 }
 
 /// A command on a core.
-struct Command {
-    core: Rc<Core<SimRt>>,
-    caller: Caller,
-    workload: Rc<Workload>,
+pub(super) struct Command {
+    pub(super) core: Rc<Core<SimRt>>,
+    pub(super) caller: Caller,
+    pub(super) workload: Rc<Workload>,
 }
 
 impl Command {
@@ -120,6 +128,10 @@ impl Command {
             let (own, _) = self.read(vec![self.filter(from)]).await?;
             assert_eq!(own[0].list.last(), Some(&id), "a transaction misses its own change");
         }
+        if rt.rand().is_multiple_of(2) {
+            self.workload.receipts.borrow_mut().of_transfers.insert(id);
+            self.write_receipt(id).await?;
+        }
         if transfer.has_event {
             let documents = self.core.documents(&self.caller);
             let (key, value) =
@@ -146,6 +158,10 @@ impl Client {
         while !marks.stopping.get() {
             match self.below(4) {
                 _ if self.number == CLIENT_COUNT => self.watch(&mut stream).await,
+                _ if self.number == CLIENT_COUNT + 1 => self.watch_receipts().await,
+                0 if self.number == CLIENT_COUNT + 2 => self.change_name().await,
+                _ if self.number == CLIENT_COUNT + 2 => self.read_receipts().await,
+                _ if self.number == CLIENT_COUNT + 3 => self.insert_receipt().await,
                 0 if self.below(2) == 0 => self.consume().await,
                 0 => self.read_all().await,
                 _ => self.transfer().await,
@@ -155,7 +171,7 @@ impl Client {
         marks.busy.set(marks.busy.get() - 1);
     }
 
-    fn below(&self, n: usize) -> usize {
+    pub(super) fn below(&self, n: usize) -> usize {
         (self.rt.rand() % n as u64) as usize
     }
 
@@ -163,12 +179,12 @@ impl Client {
         Caller { session: Some([self.number as u8; 16]), ..Caller::default() }
     }
 
-    fn any_node(&self) -> NodeId {
+    pub(super) fn any_node(&self) -> NodeId {
         NodeId(1 + self.below(3) as u64)
     }
 
     /// Runs `request` on a random core of a node.
-    async fn call<T: 'static>(
+    pub(super) async fn call<T: 'static>(
         &self,
         node: NodeId,
         request: impl AsyncFnOnce(Command) -> Result<T> + 'static,
@@ -213,7 +229,7 @@ impl Client {
             | Code::NO_SUCH_TRANSACTION
             | Code::TRANSACTION_TOO_OLD
             | Code::SNAPSHOT_TOO_OLD => {}
-            // A clock was ahead, or an index was dropped.
+            // A clock was ahead, or an index or the receipts were dropped.
             Code::INVALID_OPTIONS | Code::QUERY_PLAN_KILLED => {}
             _ => panic!("{error:?}"),
         }

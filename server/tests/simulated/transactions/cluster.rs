@@ -1,7 +1,10 @@
 //! The nodes of a run: their start, their faults, and what they hold in the end.
 
 use super::{
-    clients::{CLIENT_COUNT, Client, GROUP, HISTORY, LEDGER, Workload, consumed, namespace},
+    clients::{
+        CLIENT_COUNT, Client, Command, GROUP, HISTORY, LEDGER, OTHER_CLIENTS, Workload, consumed,
+        namespace,
+    },
     history::{ACCOUNTS, Account, BALANCE},
 };
 use crate::{
@@ -92,14 +95,16 @@ impl Cluster {
         let schedule = Schedule { seed, nodes, cores, partitions: 0, leases, steps: Vec::new() };
         let nodes = Nodes::new(&schedule, shrink);
         let (running, marks) = (Rc::clone(&nodes.cores), Rc::clone(&nodes.history));
-        let (history, acknowledged, last_router, next_offset) = Default::default();
+        let (history, receipts, acknowledged, last_router, next_offset) = Default::default();
         let workload = Rc::new(Workload {
             cores: running,
             marks,
             history,
+            receipts,
             acknowledged,
             last_router,
             next_offset,
+            name_changes: Rc::default(),
         });
         let this = Self { nodes, workload };
         schedule.nodes.iter().for_each(|node| this.nodes.boot(*node));
@@ -122,7 +127,7 @@ impl Cluster {
                 .await
                 .ok()
         });
-        for number in 0..=CLIENT_COUNT {
+        for number in 0..CLIENT_COUNT + OTHER_CLIENTS {
             let workload = Rc::clone(&self.workload);
             let run = move |rt| Client { rt, workload, number }.run();
             self.nodes.sim.node(CLIENTS).start(CoreId(0), run);
@@ -289,6 +294,8 @@ impl Cluster {
         });
         marks.stopping.set(true);
         self.until("the clients have stopped", || marks.busy.get() == 0);
+        // Changes of names have no deadline, and go on after their client has stopped.
+        self.until("no name is changing", || Rc::strong_count(&self.workload.name_changes) == 1);
     }
 
     pub(super) fn check(&self) -> Outcome {
@@ -309,6 +316,17 @@ impl Cluster {
             Vec::from_iter(self.records(LEDGER).into_iter().map(|it| id_of(it).unwrap()));
         self.workload.history.borrow().check(&accounts, &ledger);
         self.check_offsets();
+        let receipts = self.on_any_core("the receipts are read", |core| {
+            let command =
+                Command { core, caller: Caller::default(), workload: self.workload.clone() };
+            async move { command.all_receipts().await.ok() }
+        });
+        let committed = accounts.iter().flat_map(|it| it.list.clone()).collect();
+        self.workload.receipts.borrow().check(
+            &receipts,
+            &self.workload.history.borrow(),
+            &committed,
+        );
         ledger.sort_unstable();
         assert_eq!(self.projected_ids(), ledger, "the projection differs from the ledger");
         for found in self.records("bank.accounts") {

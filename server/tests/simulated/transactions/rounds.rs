@@ -21,8 +21,14 @@ fn inserts(round: u64, kind: &str) -> Write {
 /// A plain write to three shards takes one round: to their leaders, to a majority, and back.
 #[test]
 fn commit_across_nodes_takes_as_long_as_one_write() {
-    let cluster = Cluster::open(1);
-    let (write_ns, commit_ns) = cluster.on_any_core("the writes are timed", async |core| {
+    // The delays of links and disks are random, and differ between seeds.
+    let times = [1, 4, 7, 10].map(|seed| time_writes_and_commits(&Cluster::open(seed)));
+    let (write_ns, commit_ns) = times.iter().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+    assert!(commit_ns < write_ns * 5 / 4, "nanoseconds of writes and of commits: {times:?}");
+}
+
+fn time_writes_and_commits(cluster: &Cluster) -> (u64, u64) {
+    cluster.on_any_core("the writes are timed", async |core| {
         let caller = Caller { session: Some([1; 16]), ..Caller::default() };
         let (outside, mut write_ns, mut commit_ns) = (core.documents(&caller), 0, 0);
         for round in 0..40 {
@@ -45,8 +51,7 @@ fn commit_across_nodes_takes_as_long_as_one_write() {
             commit_ns += core.rt.mono() - began;
         }
         Some((write_ns, commit_ns))
-    });
-    assert!(commit_ns < write_ns * 5 / 4, "commits took {commit_ns} ns, and writes {write_ns} ns");
+    })
 }
 
 /// Each transaction changes `collection`, and appends an event to a topic beside it.

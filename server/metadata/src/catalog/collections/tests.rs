@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    catalog::{DocumentFormat, Effect, names},
+    catalog::{DEPARTURES_MAX, DocumentFormat, Effect, Holder, Partition, names},
     keyed::Record,
 };
 use bytes::Bytes;
@@ -45,14 +45,23 @@ fn ns(name: &str) -> Namespace {
     Namespace::parse(name).expect("a valid namespace")
 }
 
-fn rename(topic_id: u64, to: &str, drop_target: bool) -> CollectionChange {
+fn closed(topic: &Topic) -> Closed {
+    Closed { topic_id: topic.topic_id, generation: topic.generation(), closure: Closure::Complete }
+}
+
+fn rename(source: &Topic, to: &str, replaced: Option<&Topic>) -> CollectionChange {
+    let (attempt, replaced) = (source.topic_id, replaced.map(closed));
     CollectionChange::Rename(Rename {
-        topic_id,
+        source: closed(source),
         to: ns(to),
-        drop_target,
-        attempt: topic_id,
+        replaced,
+        attempt,
         time: 7,
     })
+}
+
+fn drop_at(topic: &Topic, time: u64) -> CollectionChange {
+    CollectionChange::Drop { all: vec![closed(topic)], time, ends_database: false }
 }
 
 #[test]
@@ -113,7 +122,7 @@ fn plain_topic_is_never_replaced() {
     let taken = Some(CatalogError::NotACollection { name: plain.name });
     assert_eq!(logged.create("shop.orders").err(), taken);
     let other = logged.create("shop.other").expect("valid");
-    assert_eq!(logged.change(&rename(other.topic_id, "shop.orders", true)).err(), taken);
+    assert_eq!(logged.change(&rename(&other, "shop.orders", None)).err(), taken);
 }
 
 #[test]
@@ -126,31 +135,72 @@ fn create_and_rename_replace_a_provisional_topic() {
     });
     let source = logged.create("a.x").expect("the name is free");
     assert!(logged.catalog.partition_of(groups[0]).is_none());
-    let effects = logged.change(&rename(source.topic_id, "a.y", false)).expect("the name is free");
+    let effects = logged.change(&rename(&source, "a.y", None)).expect("the name is free");
     assert!(matches!(effects[..], [Effect::Drop(_, group)] if group == groups[1]));
 }
 
 #[test]
-fn rename_keeps_the_group_and_drops_only_the_target() {
+fn rename_keeps_the_groups_of_both_collections_until_the_purge() {
     let mut logged = Logged::default();
     let [source, target] = ["a.x", "b.y"].map(|name| logged.create(name).expect("valid"));
-    let refused = logged.change(&rename(source.topic_id, "b.y", false));
-    assert_eq!(refused, Err(CatalogError::TopicExists { name: "b.y".into() }));
+    let before = logged.catalog.clone();
+    logged.change(&rename(&source, "b.y", None)).expect("it is planned again");
+    assert_eq!(logged.catalog, before, "a collection that is not closed is not replaced");
 
-    let change = rename(source.topic_id, "b.y", true);
-    let dropped = Effect::Drop(target.partitions[0].log_dir, target.partitions[0].group);
-    assert_eq!(logged.change(&change), Ok(vec![dropped]));
-    assert_eq!(
-        logged.catalog.collection(&ns("b.y")).expect("renamed").partitions,
-        source.partitions
-    );
-    assert!(logged.catalog.databases().eq([("b", 1)]));
+    let change = rename(&source, "b.y", Some(&target));
+    assert_eq!(logged.change(&change), Ok(Vec::new()));
+    let renamed = logged.catalog.collection(&ns("b.y")).expect("renamed");
+    assert_eq!(renamed.partitions, source.partitions);
+    assert!(logged.catalog.databases().eq([(DROPPED, 1), ("b", 1)]));
 
-    logged.create("a.x").expect("the name is free");
+    let new = logged.create("a.x").expect("the name is free");
     let before = logged.catalog.clone();
     logged.change(&change).expect("a retry succeeds");
-    logged.change(&CollectionChange::Drop(vec![source.topic_id])).expect("nothing to drop");
+    logged.change(&drop_at(&source, 8)).expect("nothing to drop");
+    logged.change(&CollectionChange::Purge(vec![new.topic_id])).expect("it is not dropped");
     assert_eq!(logged.catalog, before, "late requests do not touch the new collection");
+
+    let Partition { group, log_dir, .. } = target.partitions[0];
+    let hidden = logged.catalog.partition_of(group).expect("it is kept").0.topic_id;
+    let purged = logged.change(&CollectionChange::Purge(vec![hidden]));
+    assert_eq!(purged, Ok(vec![Effect::Drop(log_dir, group)]));
+}
+
+#[test]
+fn reopened_collection_keeps_its_name_against_a_late_command() {
+    let mut logged = Logged::default();
+    let topic = logged.create("a.x").expect("valid");
+    let (topic_id, generation) = (topic.topic_id, topic.generation());
+    logged.change(&CollectionChange::Reopen { topic_id, generation }).expect("valid");
+    let before = logged.catalog.clone();
+    for late in [drop_at(&topic, 7), rename(&topic, "a.y", None)] {
+        logged.change(&late).expect("it is planned again");
+    }
+    assert_eq!(logged.catalog, before);
+    assert!(before.topic_by_id(topic_id).is_some_and(|it| it.generation() > generation));
+}
+
+#[test]
+fn history_names_the_holder_of_a_name_until_it_is_forgotten() {
+    let mut logged = Logged::default();
+    let [first, other] = ["a.x", "a.y"].map(|name| logged.create(name).expect("valid"));
+    logged.change(&drop_at(&first, 4)).expect("valid");
+    logged.change(&rename(&other, "a.x", None)).expect("valid");
+    let (catalog, name) = (&mut logged.catalog, ns("a.x"));
+    let dropped = catalog.partition_of(first.partitions[0].group).expect("it is kept").0;
+    assert_eq!(
+        [4, 5, 7, 8].map(|time| catalog.holder_at(&name, time)),
+        [Holder::Former(dropped), Holder::Vacant, Holder::Vacant, Holder::Present]
+    );
+    let mut topic = catalog.collection(&name).expect("renamed").clone();
+    for round in 0..DEPARTURES_MAX - 1 {
+        let change = rename(&topic, ["b.x", "b.y"][round % 2], None);
+        let plan = catalog.plan_collection(&change, 0, 1).expect("valid");
+        plan.records.iter().for_each(|it| drop(catalog.apply(&it.key, it.value.as_deref())));
+        topic = plan.topic.expect("renamed");
+    }
+    assert_eq!(catalog.departures_after(0).count(), DEPARTURES_MAX);
+    assert_eq!([4, 5].map(|at| catalog.holder_at(&name, at)), [Holder::Unknown, Holder::Vacant]);
 }
 
 #[test]
@@ -179,14 +229,14 @@ proptest! {
     #[test]
     fn compacted_log_gives_the_same_collections(
         steps in prop::collection::vec((0..3, 0..3, any::<bool>()), 1..20),
-        compacted in 0..60_usize,
+        compacted in 0..120_usize,
     ) {
         let mut logged = Logged::default();
         for (from, to, drops) in steps {
-            let id = logged.create(&format!("d.{from}")).expect("valid").topic_id;
+            let (topic, to) = (logged.create(&format!("d.{from}")).expect("valid"), format!("d.{to}"));
             let change = match drops {
-                true => CollectionChange::Drop(vec![id]),
-                false => rename(id, &format!("d.{to}"), true),
+                true => drop_at(&topic, 7),
+                false => rename(&topic, &to, logged.catalog.topic(&to)),
             };
             logged.change(&change).expect("valid");
         }

@@ -1,12 +1,15 @@
 //! The collections that a change stream covers.
 
 use crate::collection::options_of;
-use millpond_metadata::catalog::{Catalog, Collection, Namespace, STAGING, Topic};
-use millpond_query::{Code, Error};
+use millpond_metadata::catalog::{Catalog, Collection, DROPPED, Namespace, STAGING, Topic};
+use millpond_query::{Code, Error, ResumeToken, TokenKind};
 use millpond_shard::ShardId;
 
 /// The databases whose changes are not reported.
-const INTERNAL: [&str; 4] = ["admin", "config", "local", STAGING];
+const INTERNAL: [&str; 5] = ["admin", "config", "local", STAGING, DROPPED];
+
+/// Stands for the collection in the token of `dropDatabase`, which follows the drops of its time.
+pub(super) const WHOLE_DATABASE: [u8; 16] = [0xff; 16];
 
 /// The names that a stream watches.
 #[derive(Clone, Debug)]
@@ -43,13 +46,30 @@ impl Coverage {
         matches!(self, Self::Collection(_))
     }
 
+    /// Whether the event with this token is the last before the stream is invalidated.
+    pub(super) fn ends_with(&self, token: &ResumeToken) -> bool {
+        token.kind == TokenKind::Removal
+            && match self {
+                Self::Collection(_) => true,
+                Self::Database(_) => token.collection == WHOLE_DATABASE,
+                Self::Cluster => false,
+            }
+    }
+
+    pub(super) fn contains_database(&self, database: &str) -> bool {
+        match self {
+            Self::Collection(_) => false,
+            Self::Database(only) => only == database,
+            Self::Cluster => !INTERNAL.contains(&database),
+        }
+    }
+
     pub(super) fn contains(&self, name: &Namespace) -> bool {
-        let is_internal =
-            INTERNAL.contains(&name.database()) || name.collection().starts_with("system.");
         match self {
             Self::Collection(only) => only == name,
-            Self::Database(only) => only == name.database() && !is_internal,
-            Self::Cluster => !is_internal,
+            _ => {
+                self.contains_database(name.database()) && !name.collection().starts_with("system.")
+            }
         }
     }
 

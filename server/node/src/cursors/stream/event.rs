@@ -23,6 +23,8 @@ pub(super) enum Event {
         /// The `operationDescription` of an expanded event.
         description: Option<Document>,
     },
+    /// The drop of this database.
+    DropDatabase(String),
     /// The end of the stream.
     Invalidate,
 }
@@ -61,6 +63,7 @@ impl Event {
         let (operation, namespace) = match self {
             Self::Document(of, changed) => (changed.operation(), Some(&of.namespace)),
             Self::Collection { operation, namespace, .. } => (*operation, Some(namespace)),
+            Self::DropDatabase(_) => ("dropDatabase", None),
             Self::Invalidate => ("invalidate", None),
         };
         event.append("_id", id).append("operationType", operation);
@@ -78,6 +81,7 @@ impl Event {
                 event.append_some("to", to.as_ref().map(describe_name));
                 event.append_some("operationDescription", description);
             }
+            Self::DropDatabase(name) => _ = event.append("ns", doc! {"db": name.as_str()}),
             Self::Invalidate => {}
         }
         Ok(event.finish())

@@ -5,9 +5,9 @@
 //! asked to close the time of the latest waiting event, so it holds no event back.
 
 use super::event::Event;
-use millpond_metadata::catalog::Collection;
+use millpond_metadata::catalog::{Catalog, Collection};
 use millpond_query::{ResumeToken, TokenKind};
-use millpond_runtime::Offset;
+use millpond_runtime::{GroupId, Offset};
 use millpond_shard::{Changes, CommitTime, ReadChanges, ShardId};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,9 +17,13 @@ const FEED_BYTES: usize = 256;
 /// The reading of one shard.
 pub(super) struct Feed {
     pub(super) shard: ShardId,
+    /// The id that the collection's topic had under the name that its events report.
+    pub(super) tenure: u64,
+    /// The group of the collection's first shard, which it keeps under any name.
+    group: GroupId,
     /// The collection under the name that its events report.
     pub(super) collection: Arc<Collection>,
-    /// The last time that is reported; earlier than [`CommitTime::END`] after a rename.
+    /// The last time that is reported; earlier than [`CommitTime::END`] once the name has ended.
     pub(super) until: CommitTime,
     after: CommitTime,
     next: Option<Offset>,
@@ -63,22 +67,24 @@ impl Merge {
         &self.feeds
     }
 
-    pub(super) fn feeds_of(&mut self, topic_id: u64) -> impl Iterator<Item = &mut Feed> {
-        self.feeds.iter_mut().filter(move |feed| feed.shard.topic_id == topic_id)
+    pub(super) fn feeds_of(&mut self, tenure: u64) -> impl Iterator<Item = &mut Feed> {
+        self.feeds.iter_mut().filter(move |feed| feed.tenure == tenure)
     }
 
-    /// Starts to read the changes that a collection has after one time, and up to another.
+    /// Starts to read the changes that a collection has after a time.
     pub(super) fn add_feeds(
         &mut self,
-        topic_id: u64,
+        tenure: u64,
+        group: GroupId,
         collection: &Arc<Collection>,
         after: CommitTime,
-        until: CommitTime,
     ) {
         self.feeds.extend((0..collection.shard_count()).map(|number| Feed {
-            shard: ShardId { topic_id, number },
+            shard: ShardId { topic_id: tenure, number },
+            tenure,
+            group,
             collection: Arc::clone(collection),
-            until,
+            until: CommitTime::END,
             after,
             next: None,
             closed: after,
@@ -87,10 +93,17 @@ impl Merge {
         }));
     }
 
-    /// Removes the feeds that `keeps` refuses. Returns a time that none of their events exceeds.
-    pub(super) fn retain_feeds(&mut self, keeps: impl Fn(&Feed) -> bool) -> CommitTime {
-        let removed = self.feeds.extract_if(.., |feed| !keeps(feed));
-        removed.map(|feed| feed.last_event).fold(self.horizon, CommitTime::max)
+    /// Directs the feeds to the present topics of their collections.
+    ///
+    /// # Errors
+    /// A collection that was purged before its changes were read.
+    pub(super) fn locate(&mut self, catalog: &Catalog) -> Result<(), Arc<Collection>> {
+        self.feeds.retain(|feed| feed.closed < feed.until);
+        for feed in &mut self.feeds {
+            let found = catalog.partition_of(feed.group);
+            feed.shard.topic_id = found.ok_or_else(|| Arc::clone(&feed.collection))?.0.topic_id;
+        }
+        Ok(())
     }
 
     /// Adds an event, unless the client has had it before the stream was opened.
@@ -106,12 +119,6 @@ impl Merge {
     /// Lets the horizon advance to a time, although no event has it.
     pub(super) fn aim_at(&mut self, time: CommitTime) {
         self.goal = self.goal.max(time);
-    }
-
-    /// Removes the waiting events whose tokens `is_void` accepts.
-    pub(super) fn discard(&mut self, is_void: impl Fn(&ResumeToken) -> bool) {
-        let removed = self.waiting.extract_if(.., |token, _| is_void(token));
-        self.waiting_bytes -= removed.map(|(_, event)| event.memory_bytes()).sum::<usize>();
     }
 
     /// Returns the requests for the feeds that have no waiting events, each with its feed's index.

@@ -1,29 +1,32 @@
-//! Compares the catalog with the collections that a stream knows, and turns the differences into
-//! feeds and events.
+//! Follows the catalog and its history of names, and turns their changes into feeds and events.
 //!
-//! The catalog has no history but the last rename of each collection. So other changes get the
-//! earliest time that the stream has not passed, and a stream that resumes later does not see them.
+//! A *tenure* is the period in which one collection has one name. The stream reads each covered
+//! tenure to its end, wherever the collection is by then. The catalog has no times for creations and
+//! changes of options. These get the earliest time that the stream has not passed, and a stream that
+//! resumes later does not see them.
 
-use super::{coverage::Coverage, event::Event, merge::Merge};
+use super::{
+    coverage::{Coverage, WHOLE_DATABASE},
+    event::Event,
+    merge::Merge,
+};
 use crate::collection::{options_of, shard_key_of};
 use millpond_bson::{Document, doc};
-use millpond_metadata::catalog::{Catalog, Collection, Namespace, Renamed, STAGING, Topic};
+use millpond_metadata::catalog::{Catalog, Collection, Departure, Fate, Namespace, Renamed};
 use millpond_query::{Code, Error, ResumeToken, TokenKind};
 use millpond_runtime::GroupId;
 use millpond_shard::CommitTime;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-/// A covered collection as it was last seen.
-struct Known {
+/// The start of a tenure.
+struct Arrival<'a> {
+    topic_id: u64,
+    group: GroupId,
     collection: Arc<Collection>,
-    /// The group of its first shard, which a rename keeps.
-    group: Option<GroupId>,
+    renamed: Option<&'a Renamed>,
 }
 
-/// The covered collections, by the ids of their topics.
+/// The covered collections.
 pub(super) struct Roster {
     coverage: Coverage,
     /// Whether creations and changes of options are reported.
@@ -32,36 +35,44 @@ pub(super) struct Roster {
     notices: u64,
     /// The time after which the stream began.
     since: CommitTime,
-    known: BTreeMap<u64, Known>,
-    /// The highest topic id seen. A creation or a rename gives a topic a higher one.
+    /// The tenures that have not ended, by the ids of their topics.
+    known: BTreeMap<u64, Arc<Collection>>,
+    /// The number of tenures that the stream has begun to read.
+    arrivals: u64,
+    /// The highest ids seen. Those of further topics and departures are higher.
     last_topic_id: u64,
+    last_departure: u64,
 }
 
 impl Roster {
     /// Adds the feeds and the events with which a stream begins.
     ///
     /// # Errors
-    /// If a stream of one collection resumes with the token of another.
+    /// If a stream of one collection resumes with the token of another, and as [`Self::follow`].
     pub(super) fn open(
         coverage: Coverage,
         has_notices: bool,
         catalog: &Catalog,
         merge: &mut Merge,
     ) -> Result<Self, Error> {
-        let (start, since) = (merge.start(), merge.horizon());
-        let notices = if start.kind == TokenKind::Notice { start.offset } else { 0 };
-        let known = BTreeMap::new();
-        let mut this =
-            Self { coverage, has_notices: false, notices, since, known, last_topic_id: 0 };
-        this.follow(catalog, merge)?;
-        this.has_notices = has_notices;
-        if let Coverage::Collection(name) = &this.coverage
+        let start = merge.start();
+        if let Coverage::Collection(name) = &coverage
             && let Some(uuid) = start.existing_collection()
-            && this.only_uuid() != Some(uuid)
         {
-            report_departure(name, uuid, catalog, merge)?;
+            check_holder(name, uuid, catalog)?;
         }
-        Ok(this)
+        let mut this = Self {
+            coverage,
+            has_notices: false,
+            notices: if start.kind == TokenKind::Notice { start.offset } else { 0 },
+            since: merge.horizon(),
+            known: BTreeMap::new(),
+            arrivals: 0,
+            last_topic_id: 0,
+            last_departure: 0,
+        };
+        this.follow(catalog, merge)?;
+        Ok(Self { has_notices, ..this })
     }
 
     pub(super) fn coverage(&self) -> &Coverage {
@@ -71,153 +82,177 @@ impl Roster {
     /// The UUID of the collection, if the stream covers just one and that exists.
     pub(super) fn only_uuid(&self) -> Option<[u8; 16]> {
         let first = self.known.values().next().filter(|_| self.coverage.is_one_collection());
-        first.map(|known| known.collection.uuid)
+        first.map(|collection| collection.uuid)
     }
 
     /// Applies the changes of the catalog. Returns whether the stream has further feeds.
     ///
     /// # Errors
-    /// If a collection was renamed twice, so that the end of its first name is unknown.
+    /// If the stream would miss changes of a collection that has lost its name.
     pub(super) fn follow(&mut self, catalog: &Catalog, merge: &mut Merge) -> Result<bool, Error> {
-        let is_gone = |id: &u64, _: &mut Known| catalog.topic_by_id(*id).is_none();
-        let (mut redirected, mut dropped) = (BTreeSet::new(), Vec::new());
-        for (id, old) in Vec::from_iter(self.known.extract_if(.., is_gone)) {
-            match old.group.and_then(|group| catalog.partition_of(group)) {
-                Some((renamed, _)) => {
-                    redirect(id, &old.collection, renamed, merge)?;
-                    redirected.insert(renamed.topic_id);
-                }
-                None => dropped.push(old.collection),
-            }
+        self.check_remembered(catalog, merge)?;
+        let arrivals = self.arrivals;
+        for (id, departure) in catalog.departures_after(self.last_departure) {
+            self.last_departure = id;
+            self.depart(departure, catalog, merge)?;
         }
-        // The events of the catalog follow this time.
-        let floor = merge.retain_feeds(|feed| catalog.topic_by_id(feed.shard.topic_id).is_some());
-        for old in dropped {
-            let replaces = |topic: &Topic| {
-                topic.renamed.is_some() || topic.collection.iter().any(|it| it.uuid == old.uuid)
-            };
-            if !catalog.collection(&old.namespace).is_some_and(replaces) {
-                merge.add(removal(floor, old.uuid), Event::drop(old.namespace.clone()));
-            }
-        }
-        self.follow_options(catalog, floor, merge);
-        let feeds = merge.feeds().len();
+        self.follow_options(catalog, merge)?;
         for topic in catalog.topics_after(self.last_topic_id) {
             self.last_topic_id = topic.topic_id;
-            self.add(topic, redirected.contains(&topic.topic_id), floor, merge);
+            if let Some(collection) = topic.collection.clone().filter(|it| self.coverage.covers(it))
+            {
+                let (topic_id, group) = (topic.topic_id, topic.partitions[0].group);
+                let arrival =
+                    Arrival { topic_id, group, collection, renamed: topic.renamed.as_ref() };
+                self.arrive(arrival, catalog, merge);
+            }
         }
-        Ok(merge.feeds().len() > feeds)
+        merge.locate(catalog).map_err(|collection| purged(&collection.namespace))?;
+        Ok(self.arrivals > arrivals)
     }
 
-    fn follow_options(&mut self, catalog: &Catalog, floor: CommitTime, merge: &mut Merge) {
+    /// Fails if the catalog has forgotten departures that may concern the stream.
+    fn check_remembered(&self, catalog: &Catalog, merge: &Merge) -> Result<(), Error> {
+        let has_stayed = |name| {
+            let present = catalog.collection(name).and_then(|topic| topic.collection.as_ref());
+            let seen = self.only_uuid().or(merge.start().existing_collection());
+            present.is_some_and(|it| Some(it.uuid) == seen)
+        };
+        if catalog.forgotten_until() <= merge.horizon().0
+            || matches!(&self.coverage, Coverage::Collection(name) if has_stayed(name))
+        {
+            return Ok(());
+        }
+        Err(history_lost("too many collections were dropped or renamed since its position"))
+    }
+
+    /// Starts to read a tenure.
+    fn arrive(&mut self, arrival: Arrival<'_>, catalog: &Catalog, merge: &mut Merge) {
+        let Arrival { topic_id, group, collection, renamed } = arrival;
+        let (name, began) = (&collection.namespace, CommitTime(renamed.map_or(0, |it| it.time)));
+        merge.add_feeds(topic_id, group, &collection, began.max(self.since));
+        match renamed {
+            Some(Renamed { from, .. }) if began >= self.since => {
+                let token = removal(began.max(merge.horizon()), collection.uuid);
+                merge.add(token, Event::rename(from.clone(), name.clone()));
+            }
+            Some(_) => {}
+            None => {
+                let earlier = catalog.departures_from(name).rfind(|(id, _)| *id < topic_id);
+                let after = CommitTime(earlier.map_or(0, |(_, it)| it.time));
+                let notice = match shard_key_of(&collection) {
+                    Some(key) => {
+                        Event::notice("shardCollection", &collection, doc! {"shardKey": key})
+                    }
+                    None => Event::notice("create", &collection, options_of(&collection)),
+                };
+                self.notify(notice, collection.uuid, after, merge);
+            }
+        }
+        self.known.insert(topic_id, collection);
+        self.arrivals += 1;
+    }
+
+    /// Lets the feeds of a tenure end with it, and reports why.
+    fn depart(
+        &mut self,
+        departure: &Departure,
+        catalog: &Catalog,
+        merge: &mut Merge,
+    ) -> Result<(), Error> {
+        let &Departure { ref namespace, uuid, topic_id, group, .. } = departure;
+        let until = CommitTime(departure.time);
+        let is_wanted = until >= self.since && self.coverage.contains(namespace);
+        if is_wanted && !departure.is_exact {
+            let why = format!("{namespace} was dropped while one of its shards was unavailable");
+            return Err(history_lost(&why));
+        } else if is_wanted && !self.known.contains_key(&topic_id) {
+            match catalog.partition_of(group).and_then(|(topic, _)| topic.collection.as_deref()) {
+                Some(now) => {
+                    let collection = Collection { namespace: namespace.clone(), ..now.clone() };
+                    let (collection, renamed) = (Arc::new(collection), departure.arrival.as_ref());
+                    self.arrive(Arrival { topic_id, group, collection, renamed }, catalog, merge);
+                }
+                None if until > self.since => return Err(purged(namespace)),
+                None => {}
+            }
+        }
+        if self.known.remove(&topic_id).is_some() {
+            merge.feeds_of(topic_id).for_each(|feed| feed.until = until);
+        }
+        if until < self.since {
+            return Ok(());
+        }
+        let last = until.max(merge.horizon());
+        match &departure.fate {
+            Fate::Renamed(to) if is_wanted => {
+                merge.add(removal(last, uuid), Event::rename(namespace.clone(), to.clone()));
+            }
+            Fate::Dropped | Fate::DroppedWithDatabase if is_wanted => {
+                merge.add(removal(last, uuid), Event::drop(namespace.clone()));
+            }
+            _ => {}
+        }
+        let database = namespace.database();
+        if departure.fate == Fate::DroppedWithDatabase && self.coverage.contains_database(database)
+        {
+            merge.add(removal(last, WHOLE_DATABASE), Event::DropDatabase(database.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn follow_options(&mut self, catalog: &Catalog, merge: &mut Merge) -> Result<(), Error> {
         let mut modified = Vec::new();
         for (id, known) in &mut self.known {
             let now = catalog.topic_by_id(*id).and_then(|topic| topic.collection.as_ref());
-            if let Some(now) = now.filter(|now| now.options != known.collection.options) {
-                let open = merge.feeds_of(*id).filter(|feed| feed.until == CommitTime::END);
-                open.for_each(|feed| feed.collection = Arc::clone(now));
-                modified.push((now, changed_options(&known.collection, now)));
-                known.collection = Arc::clone(now);
+            let now = now.ok_or_else(|| purged(&known.namespace))?;
+            if now.options != known.options {
+                merge.feeds_of(*id).for_each(|feed| feed.collection = Arc::clone(now));
+                modified
+                    .push((Event::notice("modify", now, changed_options(known, now)), now.uuid));
+                *known = Arc::clone(now);
             }
         }
-        for (collection, options) in modified {
-            self.notify("modify", collection, options, floor, merge);
+        for (notice, uuid) in modified {
+            self.notify(notice, uuid, CommitTime::default(), merge);
         }
+        Ok(())
     }
 
-    /// Starts to read a new topic under those of its names that are covered: its present one, and
-    /// the one before a rename, unless the feeds for that [were redirected](redirect).
-    fn add(&mut self, topic: &Topic, is_redirected: bool, floor: CommitTime, merge: &mut Merge) {
-        let Some(collection) = &topic.collection else { return };
-        let (is_covered, mut after) = (self.coverage.covers(collection), self.since);
-        let is_recent = |renamed: &&Renamed| is_redirected || renamed.time >= self.since.0;
-        if let Some(renamed) = topic.renamed.as_ref().filter(is_recent) {
-            let (time, was_covered) =
-                (CommitTime(renamed.time), self.coverage.contains(&renamed.from));
-            if was_covered && !is_redirected {
-                let former =
-                    Collection { namespace: renamed.from.clone(), ..Collection::clone(collection) };
-                merge.add_feeds(topic.topic_id, &Arc::new(former), self.since, time);
-            }
-            if was_covered || is_covered {
-                let event = Event::rename(renamed.from.clone(), collection.namespace.clone());
-                merge.add(removal(floor.max(time), collection.uuid), event);
-            }
-            after = time.max(merge.horizon());
-        }
-        if !is_covered {
-            return;
-        }
-        merge.add_feeds(topic.topic_id, collection, after, CommitTime::END);
-        let group = topic.partitions.first().map(|shard| shard.group);
-        self.known.insert(topic.topic_id, Known { collection: Arc::clone(collection), group });
-        let (operation, description) = match shard_key_of(collection) {
-            _ if topic.renamed.is_some() => return,
-            Some(key) => ("shardCollection", doc! {"shardKey": key}),
-            None => ("create", options_of(collection)),
-        };
-        self.notify(operation, collection, description, floor, merge);
-    }
-
-    fn notify(
-        &mut self,
-        operation: &'static str,
-        of: &Collection,
-        description: Document,
-        floor: CommitTime,
-        merge: &mut Merge,
-    ) {
+    /// Adds a notice at the earliest time after `after` that the stream has not passed.
+    fn notify(&mut self, notice: Event, uuid: [u8; 16], after: CommitTime, merge: &mut Merge) {
         if self.has_notices {
             self.notices = self.notices.saturating_add(1);
-            let token = ResumeToken::new(floor.next().0, TokenKind::Notice, of.uuid);
-            let event = Event::notice(operation, of, description);
-            merge.add(ResumeToken { offset: self.notices, ..token }, event);
+            let time = after.max(merge.horizon()).next();
+            let token = ResumeToken::new(time.0, TokenKind::Notice, uuid);
+            merge.add(ResumeToken { offset: self.notices, ..token }, notice);
         }
     }
 }
 
-/// Lets the feeds of a collection that is now `topic` read on up to the rename.
-fn redirect(
-    topic_id: u64,
-    old: &Collection,
-    topic: &Topic,
-    merge: &mut Merge,
-) -> Result<(), Error> {
-    let Some(renamed) = topic.renamed.as_ref().filter(|it| it.from == old.namespace) else {
-        let message = format!("the change stream has missed a rename of {}", old.namespace);
-        return Err(Error::new(Code::CHANGE_STREAM_HISTORY_LOST, message));
-    };
-    for feed in merge.feeds_of(topic_id) {
-        feed.shard.topic_id = topic.topic_id;
-        feed.until = feed.until.min(CommitTime(renamed.time));
+/// Fails unless the collection of a token has, or has had, this name.
+fn check_holder(name: &Namespace, uuid: [u8; 16], catalog: &Catalog) -> Result<(), Error> {
+    let present = catalog.collection(name).and_then(|topic| topic.collection.as_ref());
+    if present.is_some_and(|it| it.uuid == uuid)
+        || catalog.departures_from(name).any(|(_, it)| it.uuid == uuid)
+    {
+        return Ok(());
     }
-    let last = renamed.time.max(merge.horizon().0);
-    merge.discard(|token| token.collection == old.uuid && token.time > last);
-    Ok(())
+    let mut others = catalog.topics().filter_map(|topic| topic.collection.as_ref());
+    if others.any(|it| it.uuid == uuid) {
+        let message = "the resume token is of another collection";
+        return Err(Error::new(Code::CHANGE_STREAM_FATAL_ERROR, message));
+    }
+    Err(history_lost("the collection of its resume token no longer exists"))
 }
 
-/// Reports what has become of the collection that had `name` when the stream's token was made.
-fn report_departure(
-    name: &Namespace,
-    uuid: [u8; 16],
-    catalog: &Catalog,
-    merge: &mut Merge,
-) -> Result<(), Error> {
-    let is_same = |it: &&Arc<Collection>| it.uuid == uuid && it.namespace.database() != STAGING;
-    let found = catalog.topics().find_map(|it| Some((it, it.collection.as_ref().filter(is_same)?)));
-    let (last, event) = match found {
-        None => (0, Event::drop(name.clone())),
-        Some((Topic { renamed: Some(renamed), .. }, now)) if renamed.from == *name => {
-            (renamed.time, Event::rename(name.clone(), now.namespace.clone()))
-        }
-        Some(_) => {
-            let message =
-                "the resume token is of another collection, or of one renamed twice since";
-            return Err(Error::new(Code::CHANGE_STREAM_FATAL_ERROR, message));
-        }
-    };
-    merge.add(removal(CommitTime(last.max(merge.start().time)), uuid), event);
-    Ok(())
+fn purged(name: &Namespace) -> Error {
+    history_lost(&format!("{name} was dropped and purged before its changes were read"))
+}
+
+fn history_lost(why: &str) -> Error {
+    let message = format!("the change stream cannot continue: {why}");
+    Error::new(Code::CHANGE_STREAM_HISTORY_LOST, message)
 }
 
 /// Returns the token of a drop or a rename that follows all changes up to `last`.

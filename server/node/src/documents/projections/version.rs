@@ -86,7 +86,7 @@ pub(super) fn option_of(
 impl Version {
     /// Returns the version that a topic holds, if any.
     pub(super) fn of_topic(topic: &Topic) -> Option<Self> {
-        Self::of(Target { topic_id: topic.topic_id, collection: topic.collection.clone()? })
+        Self::of(Target::of(topic)?)
     }
 
     pub(super) fn of(target: Target) -> Option<Self> {

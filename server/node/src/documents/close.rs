@@ -1,0 +1,146 @@
+//! The one way in which a collection loses its name: by a drop, a rename, `$out`,
+//! `convertToCapped` or `shardCollection`. Decision 0041 gives the reasons.
+//!
+//! ```text
+//!   close the shards -> change the catalog -> (a dropped one) wait for the grace period -> purge
+//!          '-> the command fails -> reopen
+//! ```
+//!
+//! Closing lets running writes and transactions end, and yields the last commit time under the name.
+//! Later writes, snapshots and change streams wait for the catalog, and then look the name up again.
+//! If the command's node dies, the first of them that has waited long enough reopens the collection.
+
+use super::{
+    Caller, Documents,
+    concurrent::try_join_all,
+    error::{DocumentError, Result},
+    resolve::Target,
+};
+use crate::core::Core;
+use millpond_metadata::catalog::{Closed, Closure, CollectionChange, Topic, is_hidden};
+use millpond_runtime::{Rt, SchedulingClass, rt::timeout};
+use millpond_shard::{CommitTime, Operation, Response, fence::Fence};
+use std::{rc::Rc, time::Duration};
+
+/// How long a drop waits for the shards of a collection.
+const DROP_WAIT: Duration = Duration::from_secs(5);
+/// Age at which a fence counts as abandoned. Requests wait for longer than this.
+const FENCE_MS_MAX: i64 = 10_000;
+
+/// What a command needs of the shards of a collection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// Its documents live on, so all must close.
+    All,
+    /// All must close, and have no documents.
+    Empty,
+    /// It is dropped, so a shard that does not respond is left out.
+    Reachable,
+}
+
+/// The collections that a command has closed. Those that still have their names when this is
+/// dropped are reopened.
+pub(super) struct Closing<R: Rt> {
+    core: Rc<Core<R>>,
+    /// The collections in the order in which they were added.
+    pub(super) all: Vec<Closed>,
+    /// A commit time that none of their changes exceeds, and that the clock has passed.
+    pub(super) time: CommitTime,
+}
+
+impl<R: Rt> Drop for Closing<R> {
+    fn drop(&mut self) {
+        let catalog = self.core.catalog.borrow();
+        let remains = |it: &&Closed| {
+            it.closure != Closure::Needless
+                && catalog.topic_by_id(it.topic_id).is_some_and(|t| t.generation() == it.generation)
+        };
+        for &Closed { topic_id, generation, .. } in self.all.iter().filter(remains) {
+            let core = Rc::clone(&self.core);
+            self.core.rt.spawn("reopen a collection", SchedulingClass::Serve, async move {
+                let reopen = CollectionChange::Reopen { topic_id, generation };
+                // After a failure, the next request that meets the fence does this.
+                let _ = core.documents(&Caller::default()).change(reopen).await;
+            });
+        }
+    }
+}
+
+impl<R: Rt> Documents<'_, R> {
+    /// Closes collections for the change that `plan` makes of them. Closes none if the catalog
+    /// would refuse that change.
+    pub(super) async fn close(
+        self,
+        targets: &[(&Target, Demand)],
+        plan: impl Fn(&[Closed], CommitTime) -> CollectionChange,
+    ) -> Result<Closing<R>> {
+        self.catch_up().await?;
+        let all = Vec::from_iter(targets.iter().map(|(target, _)| self.about_to_close(target)));
+        {
+            let catalog = self.core.catalog.borrow();
+            let planned = catalog.plan_collection(&plan(&all, CommitTime::default()), 0, 1)?;
+            catalog.check_replicated(&planned)?;
+        }
+        let mut closing = Closing { core: Rc::clone(self.core), all, time: CommitTime::default() };
+        let each = targets.iter().zip(&mut closing.all);
+        let closes = each.map(|((target, demand), closed)| self.close_one(target, *demand, closed));
+        let times = try_join_all(&self.core.rt, closes).await?;
+        closing.time = times.into_iter().fold(self.core.cluster_time(), CommitTime::max);
+        self.pass(closing.time).await;
+        Ok(closing)
+    }
+
+    fn about_to_close(self, target: &Target) -> Closed {
+        let (topic_id, catalog) = (target.topic_id, self.core.catalog.borrow());
+        let generation = catalog.topic_by_id(topic_id).map_or(topic_id, Topic::generation);
+        let is_needless = target.is_view() || is_hidden(target.collection.namespace.database());
+        let closure = if is_needless { Closure::Needless } else { Closure::Complete };
+        Closed { topic_id, generation, closure }
+    }
+
+    /// Returns a time that no change of the collection exceeds.
+    async fn close_one(
+        self,
+        target: &Target,
+        demand: Demand,
+        closed: &mut Closed,
+    ) -> Result<CommitTime> {
+        let shards = Vec::from_iter(target.shards());
+        if closed.closure == Closure::Needless {
+            let has_documents = demand != Demand::Reachable && !target.is_view();
+            return self.common_time(if has_documents { &shards } else { &[] }).await;
+        }
+        let only_if_empty = demand == Demand::Empty;
+        let close = Operation::Close { generation: closed.generation, only_if_empty };
+        let responses = match demand {
+            Demand::All | Demand::Empty => self.at_shards(shards, &close).await?,
+            Demand::Reachable => {
+                let responded = timeout(&self.core.rt, DROP_WAIT, self.at_shards(shards, &close));
+                responded.await.unwrap_or_else(|_| {
+                    let namespace = &target.collection.namespace;
+                    tracing::warn!(%namespace, "dropping a collection that could not be closed");
+                    closed.closure = Closure::Partial;
+                    Ok(None)
+                })?
+            }
+        };
+        let time_of = |response| match response {
+            Response::Stats(totals, _) if only_if_empty && totals.documents > 0 => {
+                Err(DocumentError::not_empty())
+            }
+            Response::Stats(_, time) => Ok(time),
+            _ => Err(DocumentError::unexpected_response()),
+        };
+        let mut times = responses.into_iter().flatten().map(time_of);
+        times.try_fold(CommitTime::default(), |latest, time| Ok(latest.max(time?)))
+    }
+
+    /// Opens a collection to writes again if the command that closed it has not finished.
+    pub(super) async fn reopen_if_abandoned(self, topic_id: u64, fence: Fence) -> Result<()> {
+        if (self.core.cluster_ms() - fence.time.ms()).abs() < FENCE_MS_MAX {
+            return Ok(());
+        }
+        tracing::warn!(topic_id, "reopening a collection whose drop or rename has not finished");
+        self.change(CollectionChange::Reopen { topic_id, generation: fence.generation }).await
+    }
+}
