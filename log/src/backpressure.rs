@@ -88,10 +88,12 @@ impl<R: Rt> Log<R> {
     }
 
     /// Returns the disk space for entries that a leader has admitted. A replica of a collection
-    /// uses the reserve for all of them, because a delete needs the entries before it.
+    /// uses the reserve for all of them, because a delete needs the entries before it. So does the
+    /// catalog.
     #[must_use]
     pub fn replica_disk_use(&self, group: GroupId) -> DiskUse {
-        if self.log_dir.is_disk_full() && self.is_collection(group) {
+        let is_catalog = self.log_dir.config().catalog_group == Some(group);
+        if self.log_dir.is_disk_full() && (is_catalog || self.is_collection(group)) {
             DiskUse::Reserve
         } else {
             DiskUse::Normal

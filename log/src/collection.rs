@@ -32,6 +32,12 @@ impl<R: Rt> Log<R> {
         }
     }
 
+    /// Sets the free disk space above the reserve that documents leave to their store. Histories
+    /// become short before the writes of documents reach it.
+    pub fn set_working_bytes(&self, bytes: u64) {
+        self.log_dir.working_bytes.set(bytes);
+    }
+
     /// Stops compaction of a collection until the next [`Log::set_floor`], and waits until a
     /// running rewrite has ended. Call it before rebuilding a store.
     pub async fn clear_floor(&self, group: GroupId) {

@@ -1,6 +1,7 @@
 //! Settings of a log directory and of a group, with their units, bounds and constraints.
 
 use crate::error::{LogError, Result};
+use millpond_runtime::GroupId;
 use millpond_runtime::limits::{BATCH_BYTES_LIMIT, BLOCK_BYTES, ENTRY_BYTES_MAX, block_up};
 use std::time::Duration;
 
@@ -61,6 +62,8 @@ pub struct LogConfig {
     pub compression_level: i32,
     /// Free bytes of the file system below which appends are refused.
     pub disk_reserve_bytes: u64,
+    /// A group that may use that reserve as collections do: the one that decides on deletions.
+    pub catalog_group: Option<GroupId>,
     /// Step by which a deleted file is truncated, in bytes; a positive multiple of the block size.
     /// See [`crate::trash`].
     pub trash_step_bytes: u64,
@@ -72,7 +75,8 @@ pub struct LogConfig {
     pub open_segments_max: usize,
     /// Maximum groups whose checkpoint is written at once; that of more is written in steps.
     pub checkpoint_groups_max: usize,
-    /// Shortest history of a collection, whatever its settings and the free disk space.
+    /// Shortest history of a collection, whatever its settings. A disk that is nearly full leaves a
+    /// tenth of it.
     pub history_min: Duration,
     /// Share of the disk for the histories of this directory's collections, in millionths.
     pub history_disk_millionths: u32,
@@ -97,6 +101,7 @@ impl Default for LogConfig {
             flush_run_bytes_max: 4 << 20,
             compression_level: 1,
             disk_reserve_bytes: 256 << 20,
+            catalog_group: None,
             trash_step_bytes: 4 << 20,
             mark_after: Duration::from_millis(5),
             maintain_every: Duration::from_secs(1),
@@ -109,6 +114,17 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
+    /// Lowers the number of journal files, so that all log directories together take at most an
+    /// eighth of a disk of `total` bytes, or four files each.
+    #[must_use]
+    pub fn fitted_to_disk(self, total: u64) -> Self {
+        let fitting = total / 8 / u64::from(self.log_dirs.max(1)) / self.journal_file_bytes.max(1);
+        Self {
+            journal_files_max: (self.journal_files_max as u64).min(fitting.max(4)) as usize,
+            ..self
+        }
+    }
+
     /// The largest entry payload, in bytes, that a journal of this configuration takes: a quarter
     /// of a file, or [`ENTRY_BYTES_MAX`] from the default file size on.
     #[must_use]

@@ -42,6 +42,8 @@ pub(crate) struct LogDir<R: Rt> {
     /// The memory limit of the tail; at most the configured one.
     pub(crate) tail_bytes_max: Cell<usize>,
     pub(crate) backlog: Backlog,
+    /// See [`crate::Log::set_working_bytes`].
+    pub(crate) working_bytes: Cell<u64>,
     /// Wakes the task that flushes the backlog.
     pub(crate) wake_backlog: Notify,
     /// Wakes the flusher.
@@ -75,6 +77,7 @@ impl<R: Rt> LogDir<R> {
             groups: RefCell::new(groups),
             store,
             backlog: Backlog::default(),
+            working_bytes: Cell::new(0),
             wake_backlog: Notify::new(),
             wake_flusher: Notify::new(),
             wake_checkpointer: Notify::new(),

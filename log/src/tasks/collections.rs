@@ -9,7 +9,7 @@ use crate::{
     config::GroupConfig,
     error::{LogError, Result},
     flush::flush_and_seal,
-    history::{Aged, Limits, ages, cutoff_by_size},
+    history::{Aged, Limits, Room, ages, cutoff_by_size},
     log_dir::LogDir,
     segment::{
         GroupSegments,
@@ -25,8 +25,8 @@ const SWEEPS_PER_HISTORY: u32 = 60;
 /// A pass reads all summaries, so it waits for one new segment in this many, though at most for the
 /// length of the shortest history.
 const NEW_ONE_IN: usize = 16;
-/// Disk space is short below this multiple of the reserve.
-const SHORT_RESERVES: u64 = 2;
+/// Factor by which sweeps are more frequent while space is short.
+const SPEEDUP_WHEN_SHORT: u32 = 5;
 
 /// What earlier passes over a collection found. Losing it only delays compaction.
 #[derive(Default)]
@@ -48,15 +48,24 @@ struct Progress {
 struct LastPass {
     at_ms: i64,
     was_disk_short: bool,
+    /// The first seal time of the segments that were too young to be rewritten.
+    young_ms: i64,
     /// Timestamp of the next tombstone to become overdue.
     tombstone_ms: i64,
 }
 
 impl Progress {
     /// Ends the grace period of tombstones if it is over, and returns the policy for a pass.
-    fn next_policy(&mut self, limits: &Limits, config: &GroupConfig) -> Policy {
+    fn next_policy(
+        &mut self,
+        young: Option<&Aged>,
+        limits: &Limits,
+        config: &GroupConfig,
+    ) -> Policy {
         let retained_ms = limits.now_ms.saturating_sub(millis(config.delete_retention_ms));
-        let over_ms = retained_ms.max(limits.start_ms(config));
+        // Tombstones are small, and tell a rebuilt store which transactions have committed.
+        let latest_ms = limits.now_ms.saturating_sub(limits.min_ms);
+        let over_ms = retained_ms.max(limits.start_ms(config).min(latest_ms));
         if let Some((offset, _)) = self.expiring.take_if(|(_, since_ms)| *since_ms <= over_ms) {
             (self.expired, self.last) = (offset, None);
         }
@@ -66,7 +75,8 @@ impl Progress {
             overdue_ms: limits
                 .by_time_ms(config)
                 .saturating_sub(millis(config.max_compaction_lag_ms)),
-            is_disk_short: limits.is_disk_short,
+            young_end: young.map_or(Offset(u64::MAX), |segment| segment.next_offset),
+            is_disk_short: limits.is_disk_short(),
         }
     }
 
@@ -76,7 +86,8 @@ impl Progress {
         let new = old.iter().rev().take_while(|s| s.next_offset > self.horizon).count();
         new * NEW_ONE_IN >= old.len()
             || (new > 0 && last.at_ms.saturating_add(limits.min_ms) <= limits.now_ms)
-            || (limits.is_disk_short && !last.was_disk_short)
+            || (limits.is_disk_short() && (new > 0 || !last.was_disk_short))
+            || last.young_ms <= limits.kept_since_ms()
             || last.tombstone_ms <= policy.overdue_ms
     }
 }
@@ -119,7 +130,8 @@ impl Collections {
             self.progress.insert(group, progress);
             log_dir.rt.yield_if_needed().await;
         }
-        let pause = log_dir.config().history_min / SWEEPS_PER_HISTORY;
+        let speedup = if limits.is_disk_short() { SPEEDUP_WHEN_SHORT } else { 1 };
+        let pause = log_dir.config().history_min / SWEEPS_PER_HISTORY / speedup;
         self.next_sweep = log_dir.rt.mono().saturating_add(pause.as_nanos() as u64);
     }
 }
@@ -128,11 +140,12 @@ impl Collections {
 async fn measure<R: Rt>(log_dir: &LogDir<R>, groups: &[GroupId]) -> Option<Limits> {
     let (config, space) = (log_dir.config(), log_dir.rt.space(&log_dir.dir).await.ok()?);
     let Now::Trusted(now_ms) = log_dir.clock.now(&log_dir.rt) else { return None };
+    let reserve = config.disk_reserve_bytes;
     let limits = Limits {
         now_ms,
         min_ms: i64::try_from(config.history_min.as_millis()).unwrap_or(i64::MAX),
         by_size_ms: i64::MIN,
-        is_disk_short: space.free < config.disk_reserve_bytes.saturating_mul(SHORT_RESERVES),
+        room: Room::of(space.free, reserve.saturating_add(log_dir.working_bytes.get()), reserve),
     };
     let mut history = Vec::new();
     for &group in groups {
@@ -212,7 +225,8 @@ async fn compact<R: Rt>(
             && (s.sealed_ms <= limits.start_ms(config) || s.next_offset <= progress.horizon)
     };
     let old: Vec<_> = ages_of(segments, limits.now_ms).into_iter().take_while(is_old).collect();
-    let policy = progress.next_policy(limits, config);
+    let young = old.iter().find(|segment| segment.sealed_ms > limits.kept_since_ms());
+    let policy = progress.next_policy(young, limits, config);
     let Some(newest) = old.last().filter(|_| progress.is_due(&old, limits, &policy)) else {
         return Ok(());
     };
@@ -234,7 +248,8 @@ async fn compact<R: Rt>(
 
     let last = Cell::new(Some(LastPass {
         at_ms: limits.now_ms,
-        was_disk_short: limits.is_disk_short,
+        was_disk_short: limits.is_disk_short(),
+        young_ms: young.map_or(i64::MAX, |segment| segment.sealed_ms),
         tombstone_ms: survey.next_overdue_ms(&policy),
     }));
     let written = |bytes| {

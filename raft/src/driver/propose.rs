@@ -24,8 +24,8 @@ impl<R: Rt> Driver<R> {
         self.propose_with(group, batch, header, DiskUse::Normal)
     }
 
-    /// Proposes like [`Driver::propose`], within the disk space of `disk`. Only collections can use
-    /// the reserve.
+    /// Proposes like [`Driver::propose`], within the disk space of `disk`. Only collections and the
+    /// catalog can use the reserve.
     pub fn propose_with(
         &self,
         group: GroupId,

@@ -334,6 +334,7 @@ impl NodeConfig {
             flush_threshold_bytes: self.log.flush_threshold_bytes.min(tail / 4),
             open_segments_max: self.open_segments_max(log_dirs),
             log_dirs: log_dirs as u16,
+            catalog_group: Some(millpond_metadata::catalog::META_GROUP),
             history_disk_millionths: self.log.history_disk_millionths / log_dirs.max(1) as u32,
             ..self.log.clone()
         }

@@ -131,6 +131,7 @@ impl<R: Rt> Core<R> {
                 path: config.data.join(log_dir_name(id.0)),
                 snapshot_window: config.documents.snapshot_window,
                 disk_reserve_bytes: config.log.disk_reserve_bytes,
+                log_dirs: identity.log_dirs,
                 working_disk_bytes: store_config.working_disk_bytes(),
                 turn: shared.evaluation_turn.clone(),
             };

@@ -8,7 +8,7 @@ use crate::{
 use millpond_batch::{
     Builder, Compression, DecompressLimits, HEADER_BYTES, Header, builder::NO_HEADERS, records,
 };
-use millpond_log::{Log, ReadLimits};
+use millpond_log::{DiskUse, Log, ReadLimits};
 use millpond_metadata::keyed::{BadRecord, Record};
 use millpond_runtime::{GroupId, Offset, Rt, rt::timeout};
 use millpond_wire::messages::Failure;
@@ -102,6 +102,7 @@ pub(crate) fn append_records<R: Rt>(
     rt: &R,
     partition: &Partition<R>,
     records: &[Record],
+    disk: DiskUse,
 ) -> Result<Pending, Failure> {
     let now_ms = rt.wall_ms();
     // The tail keeps the whole allocation.
@@ -113,5 +114,5 @@ pub(crate) fn append_records<R: Rt>(
     }
     let batch = builder.build(None).map_err(internal)?;
     let header = Header::parse(&batch).map_err(internal)?;
-    Ok(partition.append(batch, header, now_ms)?)
+    Ok(partition.append_within(batch, header, now_ms, disk)?)
 }

@@ -13,6 +13,7 @@ use crate::{
     partition::{CAPACITY_WAIT, Partition},
     shared::Stage,
 };
+use millpond_log::DiskUse;
 use millpond_metadata::catalog::{
     AccountChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node, NodeState, Plan,
     Replica, Topic, regions::Vote,
@@ -220,9 +221,14 @@ impl<R: Rt> Core<R> {
             return Ok(());
         }
         let meta = self.meta()?;
-        if matches!(self.shared.stage(), Stage::Serving { .. }) {
+        // A full disk refuses new partitions. Other changes may be what frees its space.
+        let mut groups = plan.topic.iter().flat_map(|topic| &topic.partitions).map(|it| it.group);
+        let adds = groups.any(|group| self.catalog.borrow().partition_of(group).is_none());
+        let disk = if adds { DiskUse::Normal } else { DiskUse::Reserve };
+        let must_wait = !meta.log.has_capacity_for(disk);
+        if must_wait && matches!(self.shared.stage(), Stage::Serving { .. }) {
             await_capacity(&self.rt, &meta.log, CAPACITY_WAIT).await;
-        } else if !meta.log.has_capacity() {
+        } else if must_wait {
             // Startup on a full disk frees space and cannot proceed without this change.
             let _ = timeout(&self.rt, CAPACITY_WAIT, meta.log.wait_for_capacity()).await;
         }
@@ -230,7 +236,7 @@ impl<R: Rt> Core<R> {
             // Another leader may have changed the catalog since the plan was made.
             return Err(not_owner(None));
         }
-        let mut pending = append_records(&self.rt, &meta, &plan.records)?;
+        let mut pending = append_records(&self.rt, &meta, &plan.records, disk)?;
         pending.wait_durable(&meta.log).await?;
         Ok(self
             .meta_log

@@ -177,6 +177,12 @@ impl Plan {
         &self.matcher.context
     }
 
+    /// Whether the statement deletes its matches.
+    #[must_use]
+    pub fn is_delete(&self) -> bool {
+        self.update.is_none()
+    }
+
     /// Returns the statement's filter.
     pub fn filter(&self) -> &Filter {
         &self.matcher.filter

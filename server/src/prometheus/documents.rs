@@ -11,6 +11,9 @@ const COUNTERS: &[Column] = &[
     ("transactions_recovered", "Commits that shards completed for a failed or slow node", |c| {
         c.documents.transactions_recovered
     }),
+    ("document_writes_slowed", "Times that a write waited for disk space", |c| {
+        c.documents.writes_slowed
+    }),
     ("store_records_applied", "Records applied to stores", |c| c.documents.records_applied),
     ("store_syncs", "Disk syncs of stores, all in the background", |c| c.documents.store_syncs),
     ("store_written_bytes", "Bytes written by stores", |c| c.documents.store_written_bytes),

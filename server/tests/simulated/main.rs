@@ -29,6 +29,7 @@
 //! - [`damage`]: corrupt segments
 //! - [`documents`]: a collection under the same faults, and disk faults
 //! - [`transactions`]: a bank with a ledger
+//! - [`full_disk`]: disks that fill up
 //! - [`quiet`]: the cost of queries after time has passed
 //! - [`regions`]: replication between clusters
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
@@ -38,6 +39,7 @@ mod clients;
 mod damage;
 mod deposed;
 mod documents;
+mod full_disk;
 mod history;
 mod members;
 mod nodes;

@@ -26,7 +26,8 @@ fn users() -> Namespace {
     Namespace::parse("shop.users").unwrap()
 }
 
-fn on_node<T: 'static>(
+/// Runs `work` on the first core, once all partitions have leaders.
+pub(crate) fn on_node<T: 'static>(
     nodes: &Nodes,
     work: impl AsyncFnOnce(Rc<Core<SimRt>>) -> Result<T> + 'static,
 ) -> T {
@@ -38,7 +39,8 @@ fn on_node<T: 'static>(
 }
 
 async fn fill(core: Rc<Core<SimRt>>) -> Result<()> {
-    let (caller, user) = (Caller::default(), |n: i32| doc! {"_id": n, "a": n, "b": n % 10, "c": -n});
+    let (caller, user) =
+        (Caller::default(), |n: i32| doc! {"_id": n, "a": n, "b": n % 10, "c": -n});
     let documents = core.documents(&caller);
     let statements = (0..2_000).map(user).map(Statement::Insert).collect();
     documents.write(&users(), Write { statements, ..Write::default() }, true).await?;

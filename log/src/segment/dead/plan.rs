@@ -26,6 +26,8 @@ pub(crate) struct Policy {
     pub(crate) expired: Offset,
     /// Tombstones with a timestamp up to this are removed whatever the cost.
     pub(crate) overdue_ms: i64,
+    /// The end of the first segment that is too young to be rewritten. Later ones are as well.
+    pub(crate) young_end: Offset,
     /// Whether the disk is full or nearly so.
     pub(crate) is_disk_short: bool,
 }
@@ -197,7 +199,8 @@ impl Survey {
     /// Returns the runs to rewrite, most garbage first.
     pub(super) fn plan(&self, policy: &Policy) -> Vec<Run> {
         let purges = self.should_purge(policy);
-        let candidates = self.segments.iter().map(|segment| {
+        let old = self.segments.iter().take_while(|it| it.sealed.next_offset < policy.young_end);
+        let candidates = old.map(|segment| {
             let (live, garbage) = (segment.live(policy), segment.garbage(policy));
             let is_selected = policy.is_worth(live, garbage)
                 || (purges && segment.dead_records > 0)

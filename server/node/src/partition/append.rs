@@ -90,11 +90,22 @@ impl<R: Rt> Partition<R> {
         header: Header,
         now_ms: i64,
     ) -> Result<Pending, NodeError> {
+        self.append_within(batch, header, now_ms, DiskUse::Normal)
+    }
+
+    /// Appends a batch of a size that the topic accepts, within the disk space of `disk`.
+    pub(crate) fn append_within(
+        &self,
+        batch: BytesMut,
+        header: Header,
+        now_ms: i64,
+        disk: DiskUse,
+    ) -> Result<Pending, NodeError> {
         // Markers are exempt from the size limit; otherwise a transaction could stay open forever.
         if !header.is_control() {
             check_length(batch.len(), self.message_bytes_max.get())?;
         }
-        self.append_with(batch, header, now_ms, DiskUse::Normal)
+        self.append_with(batch, header, now_ms, disk)
     }
 
     /// Appends a batch of any size that the log accepts, within the disk space of `disk`.

@@ -8,6 +8,7 @@ mod apply;
 mod indexing;
 mod maintain;
 mod owner;
+mod pace;
 mod queue;
 
 use super::{
@@ -22,7 +23,7 @@ use crate::{evaluator::Turn, metrics::DocumentSnapshot};
 use millpond_log::Log;
 use millpond_raft::Driver;
 use millpond_runtime::{FxHashMap, GroupId, Offset, Rt, SchedulingClass};
-use millpond_shard::{Changed, ErrorKind, Wire};
+use millpond_shard::{Changed, ErrorKind, Wire, record::Change};
 use millpond_store::{Incarnation, IncarnationInfo, Store};
 use owner::Owner;
 use queue::GroupQueue;
@@ -48,6 +49,8 @@ pub(crate) struct Settings {
     pub(crate) disk_reserve_bytes: u64,
     /// The disk space that the compaction of a large store needs.
     pub(crate) working_disk_bytes: u64,
+    /// The number of the node's log directories, which share the disk.
+    pub(crate) log_dirs: u16,
     /// The node's right to generate the keys of large documents on the worker pool.
     pub(crate) turn: Turn,
 }
@@ -76,8 +79,10 @@ pub(crate) struct Directory<R: Rt> {
     /// Whether the store is damaged and not reset yet.
     is_damaged: Cell<bool>,
     is_disk_low: Cell<bool>,
+    pace: pace::Pace,
     records_applied: Cell<u64>,
     rebuilds: Cell<u64>,
+    writes_slowed: Cell<u64>,
 }
 
 impl<R: Rt> Directory<R> {
@@ -105,8 +110,10 @@ impl<R: Rt> Directory<R> {
             has_tasks: Cell::new(false),
             is_damaged: Cell::new(false),
             is_disk_low: Cell::new(false),
+            pace: pace::Pace::default(),
             records_applied: Cell::new(0),
             rebuilds: Cell::new(0),
+            writes_slowed: Cell::new(0),
         });
         let (indexes, shards): (Vec<_>, Vec<_>) = this
             .store
@@ -225,6 +232,21 @@ impl<R: Rt> Directory<R> {
         self.is_disk_low.get() || self.log.admit(0).is_err_and(|error| error.is_disk_full())
     }
 
+    /// Counts a change towards the rate at which documents may fill the disk.
+    pub(super) fn note_written(&self, change: &Change) {
+        if change.document.is_some() {
+            self.pace.note_written(change.bytes_max(), self.rt().mono());
+        }
+    }
+
+    /// Waits until that rate allows a further document, or the disk refuses it anyway.
+    pub(super) async fn await_pace(&self) {
+        while let Some(delay) = self.pace.delay(self.rt().mono()).filter(|_| !self.is_disk_low()) {
+            self.writes_slowed.update(|count| count + 1);
+            Box::pin(self.rt().sleep(delay)).await;
+        }
+    }
+
     fn high_watermark(&self, group: GroupId) -> Offset {
         self.log.state(group).map_or(Offset(0), |state| state.high_watermark)
     }
@@ -291,6 +313,7 @@ impl<R: Rt> Directory<R> {
     /// Adds this directory's metrics to those of the core.
     pub(super) fn report(&self, snapshot: &mut DocumentSnapshot) {
         snapshot.records_applied += self.records_applied.get();
+        snapshot.writes_slowed += self.writes_slowed.get();
         snapshot.store_rebuilds += self.rebuilds.get();
         snapshot.shards_active += self.active.borrow().len() as u64;
         snapshot.add_store(&self.store.stats());

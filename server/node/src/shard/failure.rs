@@ -24,7 +24,11 @@ pub(super) fn lost_workspace() -> Error {
 }
 
 pub(super) fn disk_full() -> ErrorKind {
-    Error::new(Code::OUT_OF_DISK_SPACE, "the disk is full: free space, or drop a collection").into()
+    Error::new(
+        Code::OUT_OF_DISK_SPACE,
+        "the disk is full: delete documents, drop a collection or a topic, or add space",
+    )
+    .into()
 }
 
 pub(super) fn of_store(error: StoreError) -> ErrorKind {

@@ -104,6 +104,10 @@ impl Replica {
         self.failure.replace(failure);
     }
 
+    pub(super) fn leads(&self) -> bool {
+        self.leader.borrow().is_some()
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.failure.borrow().is_some()
     }

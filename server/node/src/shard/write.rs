@@ -389,6 +389,7 @@ impl<'a, R: Rt> Writer<'a, R> {
     /// Stages an insert atomically, unless its key exists. Returns whether it did.
     async fn insert_if_absent(&mut self, change: &Change) -> Result<bool> {
         let shard = self.shard;
+        shard.directory.await_pace().await;
         loop {
             let (version, document) = isolation::begin_change(shard, &change.key).await?;
             if version.is_some() {
@@ -405,6 +406,9 @@ impl<'a, R: Rt> Writer<'a, R> {
 
     /// Evaluates the statement on the newest version of a document, and stages the change atomically.
     async fn modify_document(&mut self, plan: &mut Movable<Plan>, key: &Bytes) -> Result<Found> {
+        if !plan.is_delete() {
+            self.shard.directory.await_pace().await;
+        }
         loop {
             match self.try_modify(plan, key).await? {
                 Ok(found) => return Ok(found),
@@ -536,6 +540,7 @@ impl<'a, R: Rt> Writer<'a, R> {
             let message = "the document is too large for the journal files of this server";
             return Err(Error::new(Code::BSON_OBJECT_TOO_LARGE, message).into());
         }
+        shard.directory.note_written(&change);
         if shard.membership.get().is_some() {
             self.has_buffered = true;
             return isolation::buffer(shard, change, replaced, index_keys);

@@ -54,7 +54,8 @@ pub async fn open_log_dirs<R: Rt>(
             node_id: identity.node_id,
             ..config.log_config(log_dir, cores, usize::from(identity.log_dirs))
         };
-        let opened = Log::open(rt.clone(), dir.clone(), settings).await;
+        let total = rt.space(&config.data).await.map_or(u64::MAX, |space| space.total);
+        let opened = Log::open(rt.clone(), dir.clone(), settings.fitted_to_disk(total)).await;
         let (log, recovered) = opened.map_err(|e| {
             StartFailed::new(format!("cannot open {}", dir.display()), &e, e.advice())
         })?;

@@ -10,7 +10,7 @@ use crate::shard::{
 };
 use millpond_log::{ReadLimits, ReadOut};
 use millpond_runtime::{GroupId, Offset, Rt};
-use millpond_shard::record::Change;
+use millpond_shard::{record::Change, time::FUTURE_MS_MAX};
 use std::rc::Rc;
 
 const MEMORY_TURN: ReadLimits = ReadLimits { bytes_max: 256 << 10, end: Offset(u64::MAX) };
@@ -121,6 +121,12 @@ impl<R: Rt> Directory<R> {
     ) -> Result<()> {
         replica.storage().apply_changes(changes)?;
         self.records_applied.update(|records| records + changes.len() as u64);
+        // The leader has counted its changes when it staged them, and old ones take no new space.
+        if !replica.leads() {
+            let since_ms = self.rt().wall_ms() - FUTURE_MS_MAX;
+            let new = changes.iter().filter(|(_, change)| change.time.ms() >= since_ms);
+            new.for_each(|(_, change)| self.note_written(change));
+        }
         if replica.is_watched() {
             let mut recent = self.recent.borrow_mut();
             changes.iter().for_each(|(offset, change)| recent.add(group, *offset, change));

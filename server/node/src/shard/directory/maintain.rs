@@ -3,13 +3,16 @@
 use super::{Directory, owner::Owner};
 use futures_lite::future::or;
 use millpond_log::Floor;
-use millpond_runtime::{GroupId, Rt, Term};
+use millpond_runtime::{GroupId, Nanos, Rt, SchedulingClass, Term};
 use millpond_shard::{Wire, record::previous_version};
 use millpond_store::{IncarnationInfo, StoreError};
 use std::{rc::Rc, time::Duration};
 
 /// Interval of the maintenance while any shard is in use.
 const TICK: Duration = Duration::from_millis(500);
+/// Interval between flushes of the store while disk space is short. The log compacts only what the
+/// store has flushed.
+const FLUSH_WHEN_SHORT_NS: Nanos = 5_000_000_000;
 
 impl<R: Rt> Directory<R> {
     /// The task that reacts to the store's flushes and to damage, until the store is closed.
@@ -53,11 +56,20 @@ impl<R: Rt> Directory<R> {
 
     /// The task that checks the disk and the shards in use.
     pub(super) async fn maintain(self: Rc<Self>) {
+        let (mut flushed_records, mut next_flush) = (0, 0);
         loop {
             while self.active.borrow().is_empty() && !self.is_disk_low.get() {
                 self.activated.notified().await;
             }
-            self.check_disk().await;
+            let is_short = self.check_disk().await;
+            let (records, now) = (self.records_applied.get(), self.rt().mono());
+            if is_short && records > flushed_records && now >= next_flush {
+                (flushed_records, next_flush) = (records, now + FLUSH_WHEN_SHORT_NS);
+                let store = self.store.clone();
+                // The store reports its failures to `watch_store`.
+                let flush = async move { drop(store.flush().await) };
+                self.rt().spawn("flush the store", SchedulingClass::Background, flush);
+            }
             self.rt().sleep(TICK).await;
             let groups: Vec<GroupId> = self.active.borrow().keys().copied().collect();
             for group in groups {
@@ -67,13 +79,19 @@ impl<R: Rt> Directory<R> {
         }
     }
 
-    /// Keeps space for compactions free. A small store needs no more than its own size.
-    async fn check_disk(&self) {
+    /// Keeps space for compactions free. A small store needs no more than its own size. Returns
+    /// whether less than the reserve is left for documents.
+    async fn check_disk(&self) -> bool {
         let settings = &self.settings;
-        if let Ok(space) = self.rt().space(&settings.path).await {
-            let working_bytes = settings.working_disk_bytes.min(self.store.stats().disk_bytes);
-            self.is_disk_low.set(space.free < settings.disk_reserve_bytes + working_bytes);
-        }
+        let Ok(space) = self.rt().space(&settings.path).await else { return false };
+        let working_bytes = settings.working_disk_bytes.min(self.store.stats().disk_bytes);
+        let (reserve, log_dirs) =
+            (settings.disk_reserve_bytes, u64::from(settings.log_dirs.max(1)));
+        let spare = space.free.checked_sub(reserve.saturating_add(working_bytes));
+        self.is_disk_low.set(spare.is_none());
+        self.log.set_working_bytes(working_bytes);
+        self.pace.set_space(spare.unwrap_or(0) / log_dirs, reserve / log_dirs);
+        spare.is_none_or(|spare| spare < reserve)
     }
 
     /// Ends a leadership that is over, retries a failed replica, and releases an idle one.
