@@ -72,10 +72,8 @@ impl<'a, R: Rt> Reader<'a, R> {
         let storage = shard.replica.storage();
         let (documents, replaced) = match storage.try_pin(time)? {
             Some(documents) => (documents, None),
-            None => {
-                let opened = Box::pin(time_travel::open(shard, &leg, direction, time)).await;
-                opened.map(|(recent, replaced)| (recent, Some(replaced)))?
-            }
+            None => time_travel::open(shard, &leg, direction, time)
+                .map(|(recent, replaced)| (recent, Some(replaced)))?,
         };
         let overlay = own_keys(shard, &leg, direction);
         let cursor = Cursor::new(storage, leg.ranges, direction, documents.time(), rows_expected);
@@ -122,7 +120,8 @@ impl<'a, R: Rt> Reader<'a, R> {
                 self.ahead = self.shard.own_version(&stored.id).is_none().then_some(stored);
             }
             if let Some(replaced) = self.replaced.as_mut().filter(|_| self.overlay.is_empty()) {
-                self.overlay.extend(replaced.next_key().map(|key| (key.clone(), key)));
+                let key = time_travel::next_key(self.shard, replaced).await?;
+                self.overlay.extend(key.map(|key| (key.clone(), key)));
             }
             let is_next = |(key, _): &mut (Bytes, Bytes)| {
                 self.ahead.as_ref().is_none_or(|stored| match self.direction {

@@ -8,8 +8,9 @@ use super::{
     changes::{Records, Start, has_gap_after},
     execution::Execution,
     failure::{Result, snapshot_too_old},
-    past::Replaced,
+    past::{Advance, Replaced},
 };
+use bytes::Bytes;
 use millpond_bson::key::Direction;
 use millpond_query::plan::Leg;
 use millpond_runtime::Rt;
@@ -21,9 +22,8 @@ const READ_BYTES: usize = 1 << 20;
 
 /// Returns a recent state of the store, and the versions in which that of `time` differs from it.
 ///
-/// The caller has [settled](super::isolation::settle) the time. If this future is dropped, the next
-/// call continues where it has stopped.
-pub(super) async fn open<R: Rt>(
+/// The caller has [settled](super::isolation::settle) the time.
+pub(super) fn open<R: Rt>(
     shard: &Execution<'_, R>,
     leg: &Leg,
     direction: Direction,
@@ -37,11 +37,33 @@ pub(super) async fn open<R: Rt>(
     let state = storage.state();
     // A later time could still gain the changes of a prepared transaction, beyond `state.end`.
     let recent = storage.pin(storage.backlog().closed(state.time))?;
-    let past = shard.replica.pasts().borrow_mut().at(time, shard.host.query_memory());
+    Ok((recent, Replaced::new(time, state.end, &leg.ranges, direction)))
+}
+
+/// Returns the key of the next document that has changed since the time.
+pub(super) async fn next_key<R: Rt>(
+    shard: &Execution<'_, R>,
+    replaced: &mut Replaced,
+) -> Result<Option<Bytes>> {
+    loop {
+        match replaced.advance() {
+            Advance::Key(key) => return Ok(Some(key)),
+            Advance::Finished => return Ok(None),
+            Advance::OutsideWindow => Box::pin(read_window(shard, replaced)).await?,
+        }
+    }
+}
+
+/// Reads the log for the next keys of a scan. If this future is dropped, the scan must be dropped
+/// too. The next scan continues where it has stopped.
+async fn read_window<R: Rt>(shard: &Execution<'_, R>, replaced: &mut Replaced) -> Result<()> {
+    let (pasts, time) = (shard.replica.pasts(), replaced.time);
+    let window = replaced.enter_window(&mut pasts.borrow_mut(), shard.host.query_memory());
+    let Some(past) = window else { return Ok(()) };
     let known = past.borrow().next;
     let start = Start::find(shard, known, time).await?;
     let mut next = start.offset;
-    let mut records = Records::new(shard, next..state.end, READ_BYTES);
+    let mut records = Records::new(shard, next..replaced.end, READ_BYTES);
     while let Some(record) = records.next().await? {
         if start.may_have_skipped(next, record.offset) && has_gap_after(shard, time, record.logged)
         {
@@ -49,8 +71,8 @@ pub(super) async fn open<R: Rt>(
         }
         next = record.offset.plus(1);
         let added = past.borrow_mut().add(&record);
-        added.inspect_err(|_| shard.replica.pasts().borrow_mut().forget(time))?;
+        added.inspect_err(|_| pasts.borrow_mut().forget(&past))?;
         shard.rt().yield_if_needed().await;
     }
-    Ok((recent, Replaced::new(past, state.end, &leg.ranges, direction)))
+    Ok(())
 }
