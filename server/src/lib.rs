@@ -12,6 +12,7 @@ pub mod boot;
 pub mod cli;
 pub mod http;
 pub mod log_queue;
+mod memory;
 pub mod prometheus;
 mod resolve;
 pub mod serve;

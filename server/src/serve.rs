@@ -12,6 +12,7 @@
 use crate::{
     boot::{self, Start},
     http::{self, About, HttpSecurity, NodeView},
+    memory::{self, Usage},
     resolve,
 };
 use millpond_console::Address;
@@ -117,8 +118,12 @@ pub async fn run(
     let http_at = listener.as_ref().and_then(|l| l.local_addr().ok());
     let shared = Arc::new(Shared::new());
     let cores = start(&config, &shared)?;
-    let view: Arc<dyn NodeView> =
-        Arc::new(View::new(Arc::clone(&shared), config.cpus.len(), Access::of(&config)));
+    let view: Arc<dyn NodeView> = Arc::new(View::new(
+        Arc::clone(&shared),
+        config.cpus.len(),
+        Access::of(&config),
+        config.node.memory_bytes,
+    ));
     let (http_stop, http_stopped) = oneshot::channel::<()>();
     let serving = listener.map(|listener| {
         let stop = async {
@@ -142,8 +147,10 @@ pub async fn run(
         StartFailed::new("cannot start a thread", e, "raise the limit of threads (ulimit -u)")
     })?;
     let resolving = tokio::spawn(resolve::run(Arc::clone(&shared)));
+    let releasing = tokio::spawn(memory::release_when_due(config.node.memory_bytes));
     let outcome = supervise(&config, &shared, http_at, stop, ready, &mut end).await;
     resolving.abort();
+    releasing.abort();
     drop(http_stop);
     if let Some(serving) = serving {
         // Requests that outlast the grace period are abandoned.
@@ -367,6 +374,7 @@ impl Access {
 /// Node state for the HTTP endpoints.
 struct View {
     access: Access,
+    memory_bytes: usize,
     shared: Arc<Shared>,
     cores: usize,
     started_ms: i64,
@@ -375,10 +383,11 @@ struct View {
 }
 
 impl View {
-    fn new(shared: Arc<Shared>, cores: usize, access: Access) -> Self {
+    fn new(shared: Arc<Shared>, cores: usize, access: Access, memory_bytes: usize) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
             access,
+            memory_bytes,
             shared,
             cores,
             started_ms: now.as_millis() as i64,
@@ -388,6 +397,10 @@ impl View {
 }
 
 impl millpond_console::Node for View {
+    fn spare_memory(&self) -> usize {
+        self.memory_bytes.saturating_sub(Usage::now().unwrap_or_default().resident_bytes)
+    }
+
     fn address(&self) -> Result<Address, String> {
         let Stage::Serving { identity, port, .. } = self.shared.stage() else {
             return Err(self.unready().join("; "));

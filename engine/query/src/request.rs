@@ -103,6 +103,10 @@ impl Mailbox {
         !self.contents().requests.is_empty()
     }
 
+    pub(crate) fn requests_subquery(&self) -> bool {
+        matches!(self.contents().requests.front(), Some((_, Request::Query(_) | Request::More)))
+    }
+
     pub(crate) fn take_request(&self) -> Option<(Requester, Request)> {
         self.contents().requests.pop_front()
     }
@@ -141,6 +145,11 @@ pub(crate) struct Channel {
 }
 
 impl Channel {
+    /// Whether the last call was deferred.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
     /// Returns the first page of `subquery` or, without one, the next page.
     pub(crate) fn page(&mut self, subquery: Option<&Subquery>) -> Result<Page> {
         match self.call(|| subquery.cloned().map_or(Request::More, Request::Query))? {

@@ -152,6 +152,15 @@ pub fn keep_freed_memory() -> bool {
     }
 }
 
+/// Returns the allocator's free pages to the system. Other threads may wait for it meanwhile.
+pub fn release_freed_memory() {
+    // SAFETY: takes a number, and locks the allocator itself.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Memory that the calling thread touches first comes from NUMA node `node`, or from another once
 /// that one is full.
 pub fn prefer_node(node: usize) -> io::Result<()> {

@@ -15,17 +15,28 @@ mod topics;
 mod transfer;
 mod users;
 
-use crate::session::Sessions;
-use axum::{Router, extract::DefaultBodyLimit, routing::post};
+use crate::{
+    session::Sessions,
+    turns::{Turns, in_turn},
+};
+use axum::{Router, extract::DefaultBodyLimit, middleware::from_fn_with_state, routing::post};
 use std::sync::Arc;
 
 /// Size limit of a request, which admits the offsets of 10,000 partitions; and that of an import.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 const IMPORT_BYTES_MAX: usize = 32 << 20;
 
-pub(crate) fn routes() -> Router<Arc<Sessions>> {
+pub(crate) fn routes(turns: Turns) -> Router<Arc<Sessions>> {
     let import = post(transfer::import).layer(DefaultBodyLimit::max(IMPORT_BYTES_MAX));
     Router::new()
+        .route("/records", post(records::list))
+        .route("/records/get", post(records::get))
+        .route("/records/download", post(records::download))
+        .route("/documents", post(documents::find))
+        .route("/documents/get", post(documents::get))
+        .route("/documents/replace", post(documents::replace))
+        .route("/documents/delete", post(documents::delete))
+        .route_layer(from_fn_with_state(Arc::new(turns), in_turn))
         .route("/cluster", post(cluster::describe))
         .route("/cluster/activity", post(cluster::activity))
         .route("/cluster/moves", post(cluster::moves))
@@ -36,9 +47,6 @@ pub(crate) fn routes() -> Router<Arc<Sessions>> {
         .route("/topics/create", post(topics::create))
         .route("/topics/alter", post(topics::alter))
         .route("/topics/delete", post(topics::delete))
-        .route("/records", post(records::list))
-        .route("/records/get", post(records::get))
-        .route("/records/download", post(records::download))
         .route("/records/produce", post(records::produce))
         .route("/groups", post(groups::list))
         .route("/groups/describe", post(groups::describe))
@@ -47,10 +55,6 @@ pub(crate) fn routes() -> Router<Arc<Sessions>> {
         .route("/groups/delete", post(groups::delete))
         .route("/command", post(documents::command))
         .route("/collections", post(documents::collections))
-        .route("/documents", post(documents::find))
-        .route("/documents/get", post(documents::get))
-        .route("/documents/replace", post(documents::replace))
-        .route("/documents/delete", post(documents::delete))
         .route("/documents/import", import)
         .route("/documents/export", post(transfer::export))
         .route("/acls", post(users::acls))

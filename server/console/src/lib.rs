@@ -11,6 +11,7 @@
 //! - `failure`: errors as responses
 //! - `guard`: who may reach the console, and the headers that restrict the browser
 //! - `session`: logins
+//! - `turns`: the memory of requests
 //! - `worker`: the thread that executes requests
 //! - `assets`: the files in `server/console/assets`
 //! - `api`: the requests of the pages, one module for each subject
@@ -25,6 +26,7 @@ mod assets;
 mod failure;
 mod guard;
 mod session;
+mod turns;
 mod worker;
 
 pub use guard::Transport;
@@ -37,11 +39,12 @@ use axum::{
 };
 use session::Sessions;
 use std::sync::Arc;
+use turns::Turns;
 use worker::Worker;
 
 /// Returns the routes of the console. Each request must have its [`Transport`] as an extension.
 pub fn routes(node: Arc<dyn Node>) -> Router {
-    let api = api::routes()
+    let api = api::routes(Turns::new(Arc::clone(&node)))
         .merge(session::routes())
         .route_layer(from_fn_with_state(Arc::new(Worker::default()), worker::execute))
         .route_layer(from_fn(guard::require_own_page))

@@ -45,6 +45,8 @@ const API_TIMEOUT: Duration = Duration::from_secs(20);
 pub trait Node: Send + Sync + 'static {
     /// Returns how clients reach it, or why it does not serve them.
     fn address(&self) -> std::result::Result<Address, String>;
+    /// Returns the bytes by which its process could grow within its memory limit.
+    fn spare_memory(&self) -> usize;
 }
 
 /// How the console connects to its node.

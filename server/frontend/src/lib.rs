@@ -87,8 +87,9 @@ pub struct Frontend<R: Rt> {
     /// The shared port and the per-core ports, for metadata responses.
     port: u16,
     ports: Arc<[u16]>,
-    /// Maximum connections.
+    /// Maximum connections, and their maximum once the cluster is a region.
     connections_max: usize,
+    connections_of_region_max: usize,
     /// Maximum frame size, in bytes, excluding the length prefix.
     frame_bytes_max: usize,
     /// Memory for receive buffers.
@@ -142,14 +143,16 @@ impl<R: Rt> Frontend<R> {
     /// Starts serving on a core's sockets. `ports` lists the dedicated ports of all cores.
     pub fn serve(core: &Rc<Core<R>>, bound: Listeners<R>, ports: Arc<[u16]>) -> Rc<Self> {
         let plan = &core.memory.plan();
+        let connections_max = |lent_bytes| {
+            core.config.connections_per_core(ports.len(), core.identity.log_dirs.into(), lent_bytes)
+        };
         let frontend = Rc::new(Self {
             core: Rc::clone(core),
             conns: RefCell::default(),
             next_conn: Cell::new(0),
             port: bound.ports().0,
-            connections_max: core
-                .config
-                .connections_per_core(ports.len(), usize::from(core.identity.log_dirs)),
+            connections_max: connections_max(0),
+            connections_of_region_max: connections_max(plan.regions),
             ports,
             frame_bytes_max: plan.frame_bytes_max(),
             receiving: Pool::new(plan.receiving - plan.frame_bytes_max()),
@@ -193,16 +196,26 @@ impl<R: Rt> Frontend<R> {
         }
     }
 
+    fn connections_max(&self) -> usize {
+        match self.core.this_region() {
+            Some(_) => self.connections_of_region_max,
+            None => self.connections_max,
+        }
+    }
+
     fn add_connection(self: &Rc<Self>, socket: R::Conn, protocol: Option<Protocol>) {
         let peer = socket.peer();
-        if self.conns.borrow().len() >= self.connections_max && !self.close_oldest_unauthenticated()
+        if self.conns.borrow().len() >= self.connections_max()
+            && !self.close_oldest_unauthenticated()
         {
             self.core.counters.borrow_mut().connections_refused += 1;
             if protocol == Some(Protocol::Mongo) {
                 return;
             }
-            let message =
-                format!("this core has reached its limit of {} connections", self.connections_max);
+            let message = format!(
+                "this core has reached its limit of {} connections",
+                self.connections_max()
+            );
             let failure = Failure::new(
                 Code::Overloaded,
                 message,
@@ -249,7 +262,7 @@ impl<R: Rt> Frontend<R> {
     /// none or too many are already closing.
     fn close_oldest_unauthenticated(&self) -> bool {
         let conns = self.conns.borrow();
-        if conns.len() >= self.connections_max + CLOSING_MAX {
+        if conns.len() >= self.connections_max() + CLOSING_MAX {
             return false;
         }
         let oldest = conns.values().find(|conn| {

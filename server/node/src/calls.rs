@@ -30,8 +30,6 @@ const VERSION: u32 = 3;
 
 /// Memory that every call is assumed to take at both ends: its task and a small response.
 pub(crate) const CALL_BYTES: usize = 4 << 10;
-/// Memory for the requests of one class for regions: 2,048 reads can wait for records at a core.
-const REGION_CLASS_BYTES: usize = 9 << 20;
 /// Size of a handshake.
 pub(crate) const HANDSHAKE_BYTES: usize = 25;
 
@@ -88,13 +86,16 @@ impl CallClass {
     }
 
     /// Its part of the memory for serving calls, in sixteenths. The rest is for responses. The
-    /// classes for regions have [`REGION_CLASS_BYTES`] instead.
+    /// classes for regions divide a memory of their own.
     fn share(self) -> usize {
         match self {
             Self::SmallWrite | Self::LargeWrite => 4,
             Self::Read => 2,
             Self::Cursor | Self::Control | Self::Commit => 1,
-            _ => 0,
+            // Each read that waits for records takes [`CALL_BYTES`].
+            Self::RegionPull | Self::RelayedPull => 4,
+            Self::RegionWrite | Self::RelayedWrite => 3,
+            Self::RegionControl | Self::RelayedControl => 1,
         }
     }
 }
@@ -114,17 +115,13 @@ pub(crate) struct ServingPools {
 }
 
 impl ServingPools {
-    pub(crate) fn new(bytes: usize) -> Self {
-        let shares = CallClass::ALL.map(|class| bytes / 16 * class.share());
-        let rest = bytes - shares.iter().sum::<usize>();
-        let pool = |class: CallClass| {
-            Pool::new(if class.is_for_regions() {
-                REGION_CLASS_BYTES
-            } else {
-                shares[class as usize]
-            })
+    pub(crate) fn new(bytes: usize, region_bytes: usize) -> Self {
+        let share = |class: CallClass| {
+            class.share() * if class.is_for_regions() { region_bytes } else { bytes } / 16
         };
-        Self { requests: CallClass::ALL.map(pool), responses: Pool::new(rest) }
+        let own = CallClass::ALL.into_iter().filter(|class| !class.is_for_regions());
+        let responses = Pool::new(bytes - own.map(share).sum::<usize>());
+        Self { requests: CallClass::ALL.map(|class| Pool::new(share(class))), responses }
     }
 
     /// The pool that holds requests until they are answered.

@@ -158,12 +158,14 @@ pub struct Security {
 ///
 /// The budgets from `store` on are for documents, and cost a cluster without collections nothing.
 /// With the first collection, they get half of `tail`, `forwarding` and `fetch_responses`, and
-/// 4/64 from the reserve.
+/// 9/128 from the reserve.
 ///
 /// A command on documents may hold `requests`, `calls` and `fetch_responses` while it waits at a
 /// shard for `document_loads` or `pending_writes`. The holder of `document_loads` waits for no other
 /// pool. `pending_writes` is held until `tail` and then `store` accept the change; flushes free these
-/// without a pool. No task waits for `queries`, so it may be held during any wait.
+/// without a pool. A task waits for `queries` or `statements` only before it takes these.
+///
+/// When the cluster becomes a region, `regions` gets half of `connections`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryPlan {
     /// Tail of each log directory. At the limit, producers wait.
@@ -193,12 +195,16 @@ pub struct MemoryPlan {
     pub pending_writes: usize,
     /// Large documents that scans are reading from the log. At the limit, scans wait.
     pub document_loads: usize,
-    /// Sorts, groups and cursors.
+    /// Sorts, groups and cursors. At the limit, they spill or wait.
     pub queries: usize,
+    /// The parsed form of large updates and deletes. At the limit, they wait.
+    pub statements: usize,
     /// Requests and responses of calls between nodes.
     pub calls: usize,
     /// Executing commands of MongoDB's protocol. At the limit, commands wait.
     pub commands: usize,
+    /// Calls and pages of records between regions. At the limit, they wait.
+    pub regions: usize,
 }
 
 /// Memory of an idle connection, in bytes: its two tasks, its socket and the uncharged part of its
@@ -238,8 +244,12 @@ impl MemoryPlan {
     #[must_use]
     pub fn total_with_documents(&self, log_dirs: usize) -> usize {
         let halved = self.tail * log_dirs + self.forwarding + self.fetch_responses;
-        let per_core =
-            self.pending_writes + self.document_loads + self.queries + self.calls + self.commands;
+        let per_core = self.pending_writes
+            + self.document_loads
+            + self.queries
+            + self.statements
+            + self.calls
+            + self.commands;
         self.total(log_dirs) - halved / 2 + self.store * log_dirs + per_core
     }
 
@@ -281,8 +291,10 @@ impl NodeConfig {
             pending_writes: (core / 128 * 3).min(self.raft.uncommitted_bytes_max),
             document_loads: core / 128,
             queries: core / 64 * 5,
+            statements: core / 128,
             calls: core / 64,
             commands: core / 32,
+            regions: core / 16,
         }
     }
 
@@ -294,14 +306,15 @@ impl NodeConfig {
     }
 
     /// Maximum client connections per core, bounded by memory and the open file limit. Descriptors
-    /// for storage and peer links are reserved first.
+    /// for storage and peer links are reserved first, and so are `lent_bytes` of the memory.
     #[must_use]
-    pub fn connections_per_core(&self, cores: usize, log_dirs: usize) -> usize {
+    pub fn connections_per_core(&self, cores: usize, log_dirs: usize, lent_bytes: usize) -> usize {
         let other_files = log_dirs
             * (self.open_segments_max(log_dirs) + STORE_FILES + OTHER_FILES_PER_LOG_DIR)
             + OTHER_FILES;
         let by_files = (sys::open_files().soft as usize).saturating_sub(other_files) / cores.max(1);
-        let by_memory = self.memory_plan(cores, log_dirs).connections / self.connection_bytes();
+        let memory = self.memory_plan(cores, log_dirs).connections.saturating_sub(lent_bytes);
+        let by_memory = memory / self.connection_bytes();
         self.connections_max.min(by_memory).min(by_files.max(CONNECTIONS_MIN))
     }
 

@@ -154,7 +154,7 @@ impl<R: Rt> Core<R> {
             catalog: LocalCatalog::new(),
             meta_log: MetaLog::default(),
             peers: Peers::new(rt.clone(), identity, Arc::clone(&shared)),
-            contacts: Contacts::new(identity.cluster_id),
+            contacts: Contacts::new(identity.cluster_id, plan.regions / 2),
             leaders: LeaderCache::new(NodeId(identity.node_id)),
             clock: Clock::new(rt.clone()),
             reconcile_queue: ReconcileQueue::default(),

@@ -20,6 +20,10 @@ use std::{
 };
 use tokio::sync::{Mutex, oneshot};
 
+/// The parsed size from which a statement waits for its memory. A smaller one counts as part of its
+/// command.
+pub(crate) const LARGE_STATEMENT_BYTES: usize = 256 << 10;
+
 /// The right to evaluate on the pool, which the cores of a node get in FIFO order.
 pub(crate) type Turn = Arc<Mutex<()>>;
 

@@ -23,6 +23,10 @@ struct FakeNode {
 }
 
 impl millpond_console::Node for FakeNode {
+    fn spare_memory(&self) -> usize {
+        0
+    }
+
     fn address(&self) -> Result<millpond_console::Address, String> {
         Err("starting".into())
     }

@@ -11,6 +11,7 @@ fn view_of(shared: Arc<Shared>) -> View {
             checks_rights: false,
             tls: None,
         },
+        1 << 30,
     )
 }
 

@@ -30,6 +30,7 @@
 //! - [`documents`]: a collection under the same faults, and disk faults
 //! - [`transactions`]: a bank with a ledger
 //! - [`full_disk`]: disks that fill up
+//! - [`memory`]: queries that need more memory than there is
 //! - [`quiet`]: the cost of queries after time has passed
 //! - [`regions`]: replication between clusters
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
@@ -42,6 +43,7 @@ mod documents;
 mod full_disk;
 mod history;
 mod members;
+mod memory;
 mod nodes;
 mod operators;
 mod quiet;

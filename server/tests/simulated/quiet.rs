@@ -20,7 +20,7 @@ use std::{rc::Rc, time::Duration};
 const NODE: NodeId = NodeId(1);
 const QUIET: Duration = Duration::from_secs(120);
 
-type Result<T> = std::result::Result<T, DocumentError>;
+pub(crate) type Result<T> = std::result::Result<T, DocumentError>;
 
 fn users() -> Namespace {
     Namespace::parse("shop.users").unwrap()
@@ -80,12 +80,17 @@ async fn update(core: Rc<Core<SimRt>>, filter: Document) -> Result<(u64, u64)> {
     Ok((outcome.modified, core.shards.snapshot().examined - before))
 }
 
-/// Starts a node, and fills its collection.
-fn start() -> Nodes {
+/// Starts a single node with one core.
+pub(crate) fn start_empty() -> Nodes {
     let (nodes, steps) = (vec![NODE], Vec::new());
     let schedule = Schedule { seed: 1, nodes, cores: 1, partitions: 0, leases: false, steps };
     let nodes = Nodes::new(&schedule, |_| ());
     nodes.boot(NODE);
+    nodes
+}
+
+fn start() -> Nodes {
+    let nodes = start_empty();
     on_node(&nodes, fill);
     nodes
 }

@@ -35,8 +35,6 @@ pub(super) struct Group {
     spec: Document,
     /// Takes the input once the groups have half of the available memory.
     overflow: Option<Overflow>,
-    /// The memory that was available at the last push.
-    bytes_max: usize,
 }
 
 impl Group {
@@ -64,7 +62,6 @@ impl Group {
             memory_bytes: 0,
             spec: spec.clone(),
             overflow: None,
-            bytes_max: 0,
         })
     }
 
@@ -80,7 +77,6 @@ impl Group {
         bytes_max: usize,
         context: &Context,
     ) -> Result<()> {
-        self.bytes_max = bytes_max;
         let group = || {
             let id = self.id.evaluate(document, context).map_err(with_group_code)?;
             entry_key(id.view(), context).map(|key| (id, key))
@@ -131,20 +127,21 @@ impl Group {
         Ok(())
     }
 
-    pub(super) fn pull(&mut self, context: &Context) -> Result<Option<Document>> {
-        self.complete_first(context)?;
+    pub(super) fn pull(&mut self, bytes_max: usize, context: &Context) -> Result<Option<Document>> {
+        self.complete_first(bytes_max, context)?;
         let first = self.groups.first_key_value();
         let bytes = first.map_or(0, |(key, (id, states))| group_bytes(key, id, states));
         context.uninterrupted(bytes / FINISHED_BYTES_PER_STEP, || self.finish_first(context))
     }
 
     /// Adds the documents that the overflow holds for the first group.
-    fn complete_first(&mut self, context: &Context) -> Result<()> {
+    fn complete_first(&mut self, bytes_max: usize, context: &Context) -> Result<()> {
         while let Some(overflow) = &mut self.overflow
-            && let Some(Postponed { key, id, document }) = overflow.peek(context)?
+            && let Some(Postponed { key, id, document }) =
+                overflow.peek(bytes_max.saturating_sub(self.memory_bytes), context)?
             && self.groups.first_key_value().is_none_or(|(first, _)| *first >= key)
         {
-            let room = self.bytes_max.saturating_sub(overflow.memory_bytes());
+            let room = bytes_max.saturating_sub(overflow.memory_bytes());
             self.add(key, id, &document, room, context)?;
             self.overflow.iter_mut().for_each(Overflow::advance);
         }

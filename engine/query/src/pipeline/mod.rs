@@ -16,6 +16,7 @@ mod granularity;
 mod group;
 mod join;
 mod keyed;
+mod large;
 mod options;
 mod overflow;
 mod parse;
@@ -51,6 +52,7 @@ pub use self::{
 use self::{
     parse::Plan,
     progress::Progress,
+    runs::Spool,
     stage::{Flow, Stage},
 };
 use crate::{
@@ -212,8 +214,44 @@ impl Pipeline {
 
     /// Returns an estimate of all memory held: the parsed query, the queued input and the stages.
     pub fn memory_bytes(&self) -> usize {
-        let moving_bytes = self.moving.as_ref().map_or(0, |(_, document)| document.byte_len());
-        self.context.reserved_bytes() + self.input.bytes + moving_bytes + self.stage_bytes
+        self.context.reserved_bytes() + self.input_bytes() + self.stage_bytes
+    }
+
+    /// Returns the memory of the documents that no stage has taken yet.
+    pub fn input_bytes(&self) -> usize {
+        self.input.bytes + self.moving.as_ref().map_or(0, |(_, document)| document.byte_len())
+    }
+
+    /// Returns the memory to which [the limit](Self::set_memory_limit) applies.
+    pub fn stage_bytes(&self) -> usize {
+        self.stage_bytes
+    }
+
+    /// Returns whether a stage keeps documents, as a sort, a group or a join does.
+    pub fn is_buffering(&self) -> bool {
+        self.stages.iter().any(Stage::is_buffering)
+    }
+
+    /// Lets the following steps write all remaining results to temporary blocks, from which later
+    /// steps return them. The stages hold no memory in between. Does nothing before the input has
+    /// ended, before the last subquery, or a second time.
+    pub fn spool(&mut self) {
+        let unfinished =
+            &self.stages[self.producers.first().map_or(self.ended, |it| self.ended.min(*it))..];
+        let prevents = |stage: &Stage| {
+            use Stage::{Facet, Fusion, Join, Spool, Union};
+            matches!(stage, Facet(_) | Fusion(_) | Join(_) | Union(_) | Spool(_))
+        };
+        if !self.needs_input() && !unfinished.is_empty() && !unfinished.iter().any(prevents) {
+            let spool = Spool::new(self.context.mailbox().channel());
+            self.stage_bytes += spool.memory_bytes();
+            self.stages.push(Stage::Spool(spool.into()));
+        }
+    }
+
+    /// Returns whether results remain to be [spooled](Self::spool).
+    pub fn is_spooling(&self) -> bool {
+        matches!(self.stages.last(), Some(Stage::Spool(spool)) if spool.is_writing())
     }
 
     /// Returns whether further input can change the results.
@@ -237,6 +275,11 @@ impl Pipeline {
     /// Returns the names of the collections that subqueries may read, at any depth.
     pub fn foreign_collections(&self) -> Vec<String> {
         self.context.mailbox().collections()
+    }
+
+    /// Returns whether the next request is for a page of a subquery.
+    pub fn requests_subquery(&self) -> bool {
+        self.context.mailbox().requests_subquery()
     }
 
     /// Returns the I/O that [`Step::Request`] stands for.

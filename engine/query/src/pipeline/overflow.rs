@@ -63,8 +63,13 @@ impl Overflow {
     }
 
     /// Returns the first document by key, and keeps it until [`advance`](Self::advance).
-    pub(super) fn peek(&mut self, context: &Context) -> Result<Option<Postponed>> {
+    pub(super) fn peek(
+        &mut self,
+        bytes_max: usize,
+        context: &Context,
+    ) -> Result<Option<Postponed>> {
         context.pause_if_due()?;
+        self.sorter.set_memory_limit(bytes_max);
         if self.first.is_none() {
             self.first = self.sorter.pop(context)?.map(|(key, record)| {
                 let document = record.get("document").and_then(ValueRef::as_document);

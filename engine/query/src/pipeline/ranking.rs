@@ -42,6 +42,11 @@ impl Ranking {
         Self { count_max, keeps_largest: true, ..Self::default() }
     }
 
+    /// Returns the number that the next [`insert`](Self::insert) appends to its key.
+    pub(super) fn next_number(&self) -> u64 {
+        self.inserted
+    }
+
     /// Adds a value after those with an equal key. No key may be a prefix of another.
     pub(super) fn insert(
         &mut self,

@@ -1,4 +1,4 @@
-//! Sorted runs in the caller's temporary blocks, and their merge.
+//! Runs of records in the caller's temporary blocks: their merge, and the spool of a pipeline.
 //!
 //! A run is a stream of records, cut into blocks without regard to where they end. The caller
 //! verifies that a block returns unchanged. Every call here may be deferred and repeated.
@@ -55,21 +55,30 @@ impl RunWriter {
         mut next: impl FnMut(&mut Channel) -> Result<Option<Record>>,
     ) -> Result<Run> {
         loop {
-            while self.buffer.len() >= BLOCK_BYTES_MAX {
-                self.write_block(channel)?;
-            }
+            self.write_full_blocks(channel)?;
             let Some((key, document)) = next(channel)? else { break };
-            self.buffer.put_u32_le(key.len() as u32);
-            self.buffer.put_u32_le(document.byte_len() as u32);
-            self.buffer.put_slice(&key);
-            self.buffer.put_slice(document.as_bytes());
-            let bytes = HEADER_BYTES + key.len() + document.byte_len();
-            self.run.record_bytes_max = self.run.record_bytes_max.max(bytes);
+            self.append(&key, &document);
         }
         if !self.buffer.is_empty() {
             self.write_block(channel)?;
         }
         Ok(std::mem::take(&mut self.run))
+    }
+
+    fn append(&mut self, key: &[u8], document: &Document) {
+        self.buffer.put_u32_le(key.len() as u32);
+        self.buffer.put_u32_le(document.byte_len() as u32);
+        self.buffer.put_slice(key);
+        self.buffer.put_slice(document.as_bytes());
+        let bytes = HEADER_BYTES + key.len() + document.byte_len();
+        self.run.record_bytes_max = self.run.record_bytes_max.max(bytes);
+    }
+
+    fn write_full_blocks(&mut self, channel: &mut Channel) -> Result<()> {
+        while self.buffer.len() >= BLOCK_BYTES_MAX {
+            self.write_block(channel)?;
+        }
+        Ok(())
     }
 
     fn write_block(&mut self, channel: &mut Channel) -> Result<()> {
@@ -84,7 +93,7 @@ impl RunWriter {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RunReader {
     blocks: VecDeque<BlockId>,
     buffer: BytesMut,
@@ -149,5 +158,52 @@ impl Merger {
 
     pub(super) fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+}
+
+/// The last stage of a pipeline that should hold no memory. It writes all results before it returns
+/// the first.
+#[derive(Debug)]
+pub(super) struct Spool {
+    channel: Channel,
+    /// `None` once all results are written.
+    writer: Option<RunWriter>,
+    reader: RunReader,
+}
+
+impl Spool {
+    pub(super) fn new(channel: Channel) -> Self {
+        Self { channel, writer: Some(RunWriter::default()), reader: RunReader::default() }
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.writer.is_some()
+    }
+
+    pub(super) fn push(&mut self, document: &Document) -> Result<()> {
+        let writer = self.writer.as_mut().expect("no input follows the first output");
+        writer.write_full_blocks(&mut self.channel)?;
+        writer.append(&[], document);
+        Ok(())
+    }
+
+    pub(super) fn pull(&mut self) -> Result<Option<Document>> {
+        if let Some(writer) = &mut self.writer {
+            self.reader.blocks = writer.write_all(&mut self.channel, |_| Ok(None))?.blocks;
+            self.writer = None;
+        }
+        let record = self.reader.next(&mut self.channel)?;
+        if record.as_ref().is_some_and(|(_, document)| document.byte_len() > BLOCK_BYTES_MAX) {
+            // The buffer has grown to the size of this document.
+            self.reader.buffer = BytesMut::from(&self.reader.buffer[..]);
+        }
+        Ok(record.map(|(_, document)| document))
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let RunReader { blocks, buffer } = &self.reader;
+        let buffered = if buffer.is_empty() { 0 } else { buffer.len().max(BLOCK_BYTES_MAX) };
+        let written = self.writer.as_ref().map_or(0, RunWriter::memory_bytes);
+        written + buffered + blocks.capacity() * size_of::<BlockId>()
     }
 }

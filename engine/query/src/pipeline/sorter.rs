@@ -2,24 +2,28 @@
 //!
 //! A sorter uses half of the memory that is available to it, and leaves the rest to later stages,
 //! subqueries and other queries. Beyond that it writes what it holds as a sorted run. In the end it
-//! merges the runs: in several passes, if their buffers do not fit at once.
+//! merges the runs: in several passes, if their buffers do not fit at once. Of large documents,
+//! it sorts only the keys.
 
 use std::collections::VecDeque;
 
 use millpond_bson::{Document, Value};
 
 use super::{
+    large::LargeDocuments,
     ranking::{Ranking, check_memory},
     runs::{Merger, Record, Run, RunWriter},
 };
 use crate::{
     Context, Result,
     expression::writer::{COPY_BYTES_PER_STEP, ENTRY_STEPS},
-    request::Channel,
+    request::{BLOCK_BYTES_MAX, Channel},
 };
 
 /// The memory that a sorter uses however little is available, so that runs are not tiny.
 const RUN_BYTES_MIN: usize = 128 << 10;
+/// A document is large if fewer than this many fit into the available memory.
+const LARGE_PART: usize = 16;
 
 /// Returns the documents with the smallest keys. Those with equal keys keep their order.
 #[derive(Debug)]
@@ -27,9 +31,12 @@ pub(super) struct Sorter {
     ranking: Ranking,
     /// The number of documents that may still be returned.
     remaining: u64,
-    /// The memory that was available at the last insertion.
+    /// The memory that is available.
     bytes_max: usize,
     disk: Option<Box<Disk>>,
+    large: Option<Box<LargeDocuments>>,
+    /// The first record, while its large document is being read.
+    first: Option<Record>,
 }
 
 #[derive(Debug)]
@@ -44,7 +51,7 @@ struct Disk {
 impl Sorter {
     pub(super) fn smallest(count_max: u64) -> Self {
         let ranking = Ranking::smallest(count_max);
-        Self { ranking, remaining: count_max, bytes_max: 0, disk: None }
+        Self { ranking, remaining: count_max, bytes_max: 0, disk: None, large: None, first: None }
     }
 
     /// Adds a document for `stage`, which may hold `bytes_max`. No key may be a prefix of another.
@@ -57,11 +64,32 @@ impl Sorter {
         context: &Context,
     ) -> Result<()> {
         self.make_room(bytes_max, context)?;
+        if context.allows_disk_use() && self.is_large(document) {
+            let open = || Box::new(LargeDocuments::new(context.mailbox().channel()));
+            let (large, number) = (self.large.get_or_insert_with(open), self.ranking.next_number());
+            large.write(document)?;
+            self.ranking.insert(key()?, (&Document::new()).into(), context)?;
+            large.keep_as(number);
+            return Ok(());
+        }
         self.ranking.insert(key()?, document.into(), context)?;
         if context.allows_disk_use() {
             return Ok(());
         }
         check_memory(stage, self.memory_bytes(), bytes_max)
+    }
+
+    /// Whether a document goes to disk by itself. It does not if the limit lets all fit in memory.
+    fn is_large(&self, document: &Document) -> bool {
+        let bytes = document.byte_len();
+        self.large.as_ref().is_some_and(|large| large.is_writing())
+            || bytes > BLOCK_BYTES_MAX.max(self.bytes_max / LARGE_PART)
+                && self.remaining.saturating_mul(bytes as u64) > self.bytes_max as u64 / 2
+    }
+
+    /// Sets the memory for the merge, which may differ from that at the last insertion.
+    pub(super) fn set_memory_limit(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
     }
 
     /// Writes a run if the memory is used up. [`insert`](Self::insert) also does this.
@@ -79,7 +107,26 @@ impl Sorter {
     /// Removes the first document, after the last insertion. Returns it with its key.
     pub(super) fn pop(&mut self, context: &Context) -> Result<Option<Record>> {
         context.charge(ENTRY_STEPS)?;
-        let record = match &mut self.disk {
+        if self.first.is_none() {
+            self.first = self.next_record(context)?;
+        }
+        let Some((key, document)) = &mut self.first else {
+            *self = Self::smallest(0);
+            return Ok(None);
+        };
+        let (_, number) = key.split_last_chunk().expect("the ranking has appended a number");
+        if let Some(large) = &mut self.large
+            && let Some(stored) = large.take(u64::from_be_bytes(*number))?
+        {
+            *document = stored;
+        }
+        key.truncate(key.len() - Ranking::SUFFIX_BYTES);
+        self.remaining -= 1;
+        Ok(self.first.take())
+    }
+
+    fn next_record(&mut self, context: &Context) -> Result<Option<Record>> {
+        Ok(match &mut self.disk {
             _ if self.remaining == 0 => None,
             None => pop_record(&mut self.ranking),
             Some(disk) => {
@@ -91,14 +138,7 @@ impl Sorter {
                 context.uninterrupted(0, || context.charge(bytes / COPY_BYTES_PER_STEP))?;
                 record
             }
-        };
-        let Some((mut key, document)) = record else {
-            *self = Self::smallest(0);
-            return Ok(None);
-        };
-        self.remaining -= 1;
-        key.truncate(key.len() - Ranking::SUFFIX_BYTES);
-        Ok(Some((key, document)))
+        })
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -107,7 +147,8 @@ impl Sorter {
                 + disk.writer.as_ref().map_or(0, RunWriter::memory_bytes)
                 + disk.merger.as_ref().map_or(0, Merger::memory_bytes)
         });
-        self.ranking.memory_bytes() + disk_bytes
+        let large_bytes = self.large.as_ref().map_or(0, |large| large.memory_bytes());
+        self.ranking.memory_bytes() + disk_bytes + large_bytes
     }
 }
 

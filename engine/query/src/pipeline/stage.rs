@@ -15,6 +15,7 @@ use super::{
     progress::Progress,
     ranking::check_memory,
     redact::Redact,
+    runs::Spool,
     sorter::Sorter,
     transform::{Transform, into_document},
     unwind::Unwind,
@@ -48,6 +49,7 @@ pub(super) enum Stage {
     Group(Box<Group>),
     Join(Box<Join>),
     Union(Box<Union>),
+    Spool(Box<Spool>),
 }
 
 /// What a stage has done with a document.
@@ -137,6 +139,7 @@ impl Stage {
             }
             Self::Union(_) => return Ok(Flow::Passed),
             Self::Group(group) => group.push(document, bytes_max, context)?,
+            Self::Spool(spool) => spool.push(document)?,
         }
         Ok(Flow::Consumed)
     }
@@ -158,22 +161,24 @@ impl Stage {
             Self::Densify(densify) => densify.pull(context).map(Into::into),
             Self::Facet(facet) => facet.pull(has_ended, bytes_max, context),
             Self::Fusion(fusion) => fusion.pull(bytes_max, context).map(Into::into),
+            Self::Group(group) => group.pull(bytes_max, context).map(Into::into),
+            Self::Sort(_, sorter) | Self::Sample(sorter) => {
+                sorter.set_memory_limit(bytes_max);
+                Ok(sorter.pop(context)?.map(|(_, document)| document).into())
+            }
             _ => self.pull(context).map(Into::into),
         }
     }
 
     /// Returns the next output, after [`Flow::Pending`] or after the end of the input.
-    pub(super) fn pull(&mut self, context: &Context) -> Result<Option<Document>> {
+    fn pull(&mut self, context: &Context) -> Result<Option<Document>> {
         let document = |value: Value| into_document(Some(value));
         match self {
             Self::Documents(items) => items.next().map(document).transpose(),
-            Self::Sort(_, sorter) | Self::Sample(sorter) => {
-                Ok(sorter.pop(context)?.map(|(_, document)| document))
-            }
             Self::Join(join) => join.pull(context),
             Self::Union(union) => union.pull(context),
             Self::Unwind(unwind) => unwind.pull(context),
-            Self::Group(group) => group.pull(context),
+            Self::Spool(spool) => spool.pull(),
             Self::Count(name, count @ 1..) => {
                 Ok(Some(doc! {(name.view()): Number::narrowest(mem::take(count))}))
             }
@@ -181,8 +186,25 @@ impl Stage {
         }
     }
 
+    /// Whether the stage keeps documents in whatever memory is available.
+    pub(super) fn is_buffering(&self) -> bool {
+        use Stage::*;
+        matches!(
+            self,
+            Sort(..)
+                | Sample(_)
+                | Group(_)
+                | BucketAuto(_)
+                | Window(_)
+                | Facet(_)
+                | Join(_)
+                | Spool(_)
+        )
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
+            Self::Spool(spool) => spool.memory_bytes(),
             Self::Sort(_, sorter) | Self::Sample(sorter) => sorter.memory_bytes(),
             Self::Join(join) => join.memory_bytes(),
             Self::Union(union) => union.memory_bytes(),

@@ -21,6 +21,9 @@ pub(super) struct Caller {
     queries: Vec<Array>,
     blocks: Vec<Option<Bytes>>,
     memory_peak: usize,
+    /// The number of results after which the others are spooled, and the memory once they are.
+    spools_after: Option<usize>,
+    spooled_memory: Option<usize>,
     /// The work of each turn on the core: up to a yield, a request, a deferral or the end.
     pub(super) turns: Vec<u64>,
     /// The work of the steps that were deferred.
@@ -51,6 +54,12 @@ impl Caller {
         let (mut input, mut results, mut open) = (input.iter(), Vec::new(), BTreeMap::new());
         let mut turn_began = pipeline.context().work_done();
         loop {
+            if self.spools_after == Some(results.len()) {
+                pipeline.spool();
+                if !pipeline.is_spooling() {
+                    self.spooled_memory.get_or_insert(pipeline.memory_bytes());
+                }
+            }
             pipeline.context().set_effort(Effort::Brief);
             let mut step = pipeline.step();
             if !matches!(step, Ok(Step::Document(_) | Step::NeedsInput)) {
@@ -216,10 +225,29 @@ fn spilled_stages_return_the_same_results_in_bounded_memory() {
         array![{"$group": {"_id": "$n", "top": {"$top": {"sortBy": {"k": 1}, "output": "$text"}}}}],
     ] {
         let expected = Caller::default().run(&stages, &input).expect("the memory suffices");
+        let mut spooling = Caller { spools_after: Some(5), ..Caller::default() };
+        assert!(spooling.run(&stages, &input).as_ref() == Ok(&expected), "{stages}");
+        assert!(spooling.spooled_memory.is_some_and(|bytes| bytes < 4096), "{stages}");
         let mut caller = Caller { memory_limit: Some(MEMORY_BYTES), ..Caller::default() };
         assert!(caller.run(&stages, &input) == Ok(expected), "{stages}");
         assert!(caller.blocks.len() > 30, "{stages} needs several passes");
         assert!(caller.memory_peak < 2 * MEMORY_BYTES, "{stages}: {}", caller.memory_peak);
         assert_eq!(caller.run_in(Context::default(), &stages, &input), Err(292), "{stages}");
+    }
+}
+
+#[test]
+fn sort_of_large_documents_holds_one_at_a_time() {
+    const DOCUMENT_BYTES: usize = 1 << 20;
+    let document = |n: usize| {
+        let text = "x".repeat(if n.is_multiple_of(3) { n } else { DOCUMENT_BYTES - n });
+        doc! {"k": ((n * 7 % 12) as i32), "text": text}
+    };
+    let input: Vec<_> = (0..12).map(document).collect();
+    for stages in [array![{"$sort": {"k": -1}}], array![{"$sort": {"k": 1}}, {"$limit": 5}]] {
+        let expected = Caller::default().run(&stages, &input).expect("the memory suffices");
+        let mut caller = Caller { memory_limit: Some(2 * DOCUMENT_BYTES), ..Caller::default() };
+        assert!(caller.run(&stages, &input) == Ok(expected), "{stages}");
+        assert!(caller.memory_peak < DOCUMENT_BYTES + 4096, "{stages}: {}", caller.memory_peak);
     }
 }

@@ -17,7 +17,6 @@ use millpond_client::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
-use tokio::sync::Semaphore;
 
 /// Bytes of the text of a key and of a value in a list, and of those and of a header in detail.
 const KEY_PREVIEW_BYTES: usize = 128;
@@ -28,14 +27,7 @@ const HEADERS_MAX: usize = 200;
 /// How long a read may take. A partition without a leader would delay it for ever.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Turns to read records, which bound the memory of their buffers. Further reads wait.
-static READS: Semaphore = Semaphore::const_new(4);
-
-async fn in_turn<T>(read: impl Future<Output = Result<T>>) -> Result<T> {
-    let read = async {
-        let _turn = READS.acquire().await;
-        read.await
-    };
+async fn in_time<T>(read: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(READ_TIMEOUT, read).await.unwrap_or_else(|_| {
         let hint = "a partition may have no leader: select a single one";
         Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, "reading the records timed out", hint))
@@ -87,7 +79,7 @@ impl List {
 }
 
 pub(super) async fn list(Caller(client): Caller, Json(request): Json<List>) -> Result {
-    in_turn(async {
+    in_time(async {
         let offsets = request.offsets(&client).await?;
         let ends = BTreeMap::from_iter(offsets.iter().map(|it| (it.0, it.2)));
         let total: u64 =
@@ -123,7 +115,7 @@ async fn read(
     Place { topic, partition, offset }: Place,
 ) -> Result<ConsumerRecord> {
     let list = List { topic, partition: Some(partition), offset, ..List::default() };
-    in_turn(async {
+    in_time(async {
         let only = |Remainder(partition, start, end)| {
             (partition, start..end.min(offset.saturating_add(1)))
         };

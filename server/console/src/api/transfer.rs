@@ -31,8 +31,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCH_DOCUMENTS: usize = 1_000;
 /// Errors that the result of an import describes.
 const ERRORS_MAX: usize = 10;
-/// Imports at a time, and columns of an export.
-const IMPORTS_MAX: usize = 2;
+/// Imports and exports at a time, and columns of an export.
+const TRANSFERS_MAX: usize = 2;
 const COLUMNS_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -128,7 +128,7 @@ impl Import {
     }
 }
 
-/// The turn to import, which bounds the memory of files. It is taken before the file is read.
+/// The turn to import or export, which bounds their memory. It is taken before a file is read.
 pub(super) struct Turn(
     #[expect(dead_code, reason = "it is held until it is dropped")] SemaphorePermit<'static>,
 );
@@ -137,15 +137,15 @@ impl<S: Sync> FromRequestParts<S> for Turn {
     type Rejection = Failure;
 
     async fn from_request_parts(_: &mut Parts, _: &S) -> Result<Self> {
-        static IMPORTS: Semaphore = Semaphore::const_new(IMPORTS_MAX);
+        static TRANSFERS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);
         let busy = |_| {
             Failure::new(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "other imports are running",
+                "other imports or exports are running",
                 "retry later",
             )
         };
-        IMPORTS.try_acquire().map(Self).map_err(busy)
+        TRANSFERS.try_acquire().map(Self).map_err(busy)
     }
 }
 
@@ -217,7 +217,11 @@ impl Export {
 }
 
 /// Streams the results of a query. A later failure aborts the response, so it never looks complete.
-pub(super) async fn export(Caller(client): Caller, Json(export): Json<Export>) -> Result<Body> {
+pub(super) async fn export(
+    Caller(client): Caller,
+    turn: Turn,
+    Json(export): Json<Export>,
+) -> Result<Body> {
     if export.fields.len() > COLUMNS_MAX {
         return Err(Failure::invalid(format!("an export has at most {COLUMNS_MAX} columns")));
     }
@@ -240,6 +244,7 @@ pub(super) async fn export(Caller(client): Caller, Json(export): Json<Export>) -
                 return;
             }
         };
+        drop((turn, cursor));
         // The browser may have left.
         let _ = sender.send(last).await;
     });

@@ -55,7 +55,7 @@ pub(super) async fn server_status<R: Rt>(call: &Call<'_, R>) -> Result {
     let up_ms = cores.iter().map(|core| core.up_ns / 1_000_000).max().unwrap_or(0) as i64;
     // This connection may be younger than the metrics.
     let open = sum(|core| core.connections).max(total(&|it| it.active));
-    let capacity = (frontend.connections_max * core.cores()) as u64;
+    let capacity = (frontend.connections_max() * core.cores()) as u64;
     let mut reply = with_fields(&doc! {
         "host": call.host(),
         "version": describe::VERSION,

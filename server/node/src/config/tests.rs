@@ -41,7 +41,7 @@ fn memory_plan_leaves_a_reserve() {
                 plan.receiving - plan.frame_bytes_max() >= plan.frame_bytes_max(),
                 "a frame fits in both the pool and the overflow reserve"
             );
-            assert!(plan.total_with_documents(log_dirs / cores) * cores <= memory / 64 * 59);
+            assert!(plan.total_with_documents(log_dirs / cores) * cores <= memory / 128 * 119);
             assert!(plan.frame_bytes_max() > 2 * millpond_runtime::limits::BATCH_BYTES_MAX);
             assert!(plan.fetch_bytes_max() * 8 <= plan.fetch_responses);
             for log_dir in 0..log_dirs as u16 {

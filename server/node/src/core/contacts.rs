@@ -20,8 +20,6 @@ const SUSPECT_NS: Nanos = 2_500 * MILLISECOND;
 const UNREACHABLE_NS: Nanos = 1_500 * MILLISECOND;
 /// How long batches wait for a move of their home before they are refused.
 const HOLD_NS: Nanos = 4_000 * MILLISECOND;
-/// Memory of a core for each of: pages that are unsent, received or relayed; forwarded batches.
-const PAGES_BYTES: usize = 16 << 20;
 
 /// What a core knows of one other region.
 #[derive(Clone, Debug, Default)]
@@ -69,13 +67,14 @@ pub(crate) struct Contacts {
 }
 
 impl Contacts {
-    pub(super) fn new(cluster: u64) -> Self {
+    /// Divides `bytes` among pages that are unsent, received or relayed, and forwarded batches.
+    pub(super) fn new(cluster: u64, bytes: usize) -> Self {
         Self {
-            links: Links::new(0, PAGES_BYTES),
-            relays: Links::new(cluster, PAGES_BYTES),
+            links: Links::new(0, bytes / 4),
+            relays: Links::new(cluster, bytes / 4),
             is_supervised: Cell::new(false),
-            pages: Pool::new(PAGES_BYTES),
-            forwarded: Pool::new(PAGES_BYTES),
+            pages: Pool::new(bytes / 4),
+            forwarded: Pool::new(bytes / 4),
             conflicts: Cell::new(0),
             hold: Cell::default(),
             peers: RefCell::default(),

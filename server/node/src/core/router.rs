@@ -46,7 +46,7 @@ impl Router {
             query_memory: Budget::new(plan.queries),
             spill_space: Budget::new(plan.queries.saturating_mul(SPILL_FACTOR)),
             links: Links::new(cluster, plan.calls / 4),
-            serving: ServingPools::new(plan.calls / 4 * 3),
+            serving: ServingPools::new(plan.calls / 4 * 3, plan.regions / 2),
             lease_end: Cell::new(0),
             lease_renewal: Cell::new(0),
             publishers: RefCell::default(),

@@ -1,6 +1,10 @@
 //! Memory that queries keep: parsed pipelines, sorts, groups and documents that are not read yet.
 //!
-//! A query never waits for this memory, because an idle cursor may hold it for minutes. It fails.
+//! A query that sorts or groups, or that is large itself, is *admitted* before each batch: it waits
+//! until it has the memory with which it can spill. It waits only for other admitted queries, never
+//! for idle cursors, which may stay for minutes. These move their results to disk once half of the
+//! memory is in use. Any other charge that does not fit fails.
+//!
 //! A user may hold a fraction of what the other users leave, so some always remains for the next
 //! user. The fraction is larger for small charges, so that a user's huge sort or forgotten cursors
 //! do not stop the same user's ordinary queries.
@@ -11,6 +15,7 @@ use std::{
     collections::BTreeMap,
     rc::Rc,
 };
+use tokio::sync::Notify;
 
 /// Largest charge that counts as small.
 const SMALL_BYTES: usize = 1 << 20;
@@ -33,16 +38,21 @@ pub(crate) struct Budget {
     used: Cell<usize>,
     /// Bytes of each user that has any.
     users: RefCell<BTreeMap<Rc<str>, usize>>,
+    /// The number of charges that are admitted.
+    admitted: Cell<usize>,
+    /// Wakes the queries that wait to be admitted.
+    released: Notify,
 }
 
 impl Budget {
     pub(crate) fn new(capacity: usize) -> Rc<Self> {
-        Rc::new(Self { capacity, used: Cell::new(0), users: RefCell::default() })
+        let (used, users, admitted, released) = Default::default();
+        Rc::new(Self { capacity, used, users, admitted, released })
     }
 
     /// Returns an empty charge of `user`.
     pub(crate) fn charge(self: &Rc<Self>, user: &Rc<str>) -> Charge {
-        Charge { budget: Rc::clone(self), user: Rc::clone(user), bytes: 0 }
+        Charge { budget: Rc::clone(self), user: Rc::clone(user), bytes: 0, floor: None }
     }
 
     pub(crate) fn used(&self) -> usize {
@@ -56,23 +66,74 @@ pub(crate) struct Charge {
     budget: Rc<Budget>,
     user: Rc<str>,
     bytes: usize,
+    /// For an admitted query: the size below which the charge does not shrink.
+    floor: Option<usize>,
 }
 
 impl Charge {
     /// The size that this charge could have at the moment.
     pub(crate) fn limit(&self, activity: Activity) -> usize {
-        let own = self.budget.users.borrow().get(&self.user).copied().unwrap_or(0);
-        let left = self.budget.capacity - (self.budget.used() - own);
-        let within = |share: usize| (left / 16 * share).saturating_sub(own - self.bytes);
         let small = if activity == Activity::Idle { SMALL_IDLE_SHARE } else { SMALL_RUNNING_SHARE };
-        let limit = within(LARGE_SHARE).max(within(small).min(SMALL_BYTES));
+        // Admitted queries spill, so they leave the reserve to the others.
+        let reserve = if self.is_admitted() { 0 } else { self.within(small).min(SMALL_BYTES) };
+        let limit = self.within(LARGE_SHARE).max(reserve);
         // What was granted stays granted, except the reserve for running queries.
         let is_kept = activity == Activity::Running || self.bytes > SMALL_BYTES;
         if is_kept { limit.max(self.bytes) } else { limit }
     }
 
+    /// The size at which the user holds `share` sixteenths of what the others leave.
+    fn within(&self, share: usize) -> usize {
+        let own = self.budget.users.borrow().get(&self.user).copied().unwrap_or(0);
+        let left = self.budget.capacity - (self.budget.used() - own);
+        (left / 16 * share).saturating_sub(own - self.bytes)
+    }
+
+    /// Whether an idle cursor should give up the memory that it can.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.budget.used() > self.budget.capacity / 2
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.floor.is_some()
+    }
+
+    /// Admits a query that needs `bytes`, unless it would have to wait. If no wait can help, the
+    /// query gets what there is. The charge keeps that size until it is idle.
+    pub(crate) fn try_admit(&mut self, bytes: usize) -> bool {
+        if self.is_admitted() {
+            return true;
+        }
+        if bytes > self.within(LARGE_SHARE).max(self.bytes) && self.budget.admitted.get() > 0 {
+            return false;
+        }
+        let floor = bytes.min(self.limit(Activity::Running));
+        self.floor = Some(floor);
+        self.budget.admitted.update(|count| count + 1);
+        self.set(self.bytes.max(floor));
+        true
+    }
+
+    /// Waits until the query is admitted. The caller must hold no memory of a pool.
+    pub(crate) async fn admit(&mut self, bytes: usize) {
+        while !self.try_admit(bytes) {
+            self.budget.released.notified().await;
+        }
+    }
+
+    fn leave(&mut self) {
+        if self.floor.take().is_some() {
+            self.budget.admitted.update(|count| count - 1);
+            self.budget.released.notify_waiters();
+        }
+    }
+
     /// Changes the size. Fails without effect above [`Charge::limit`].
     pub(crate) fn resize(&mut self, bytes: usize, activity: Activity) -> Result<(), Error> {
+        if activity == Activity::Idle {
+            self.leave();
+        }
+        let bytes = bytes.max(self.floor.unwrap_or(0));
         if bytes > 0 && bytes > self.limit(activity) {
             let message = format!(
                 "the query needs {bytes} bytes of memory, and {} are available to this user: close \
@@ -95,12 +156,16 @@ impl Charge {
             total => users.insert(Rc::clone(&self.user), total),
         };
         self.budget.used.set(self.budget.used() - self.bytes + bytes);
+        if bytes < self.bytes {
+            self.budget.released.notify_waiters();
+        }
         self.bytes = bytes;
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
+        self.leave();
         self.set(0);
     }
 }

@@ -30,6 +30,10 @@ const PIPELINE_BYTES: usize = 2 << 10;
 const DOCUMENT_OVERHEAD_BYTES: usize = 64;
 /// A smaller document is copied out of its page or block, which it would otherwise keep alive.
 const DETACH_BELOW_BYTES: usize = 1 << 20;
+/// The memory with which a sort or a group can spill: a short run, or the merge of two.
+const WORKING_BYTES: usize = 512 << 10;
+/// Stages that hold less are not worth a temporary file.
+const SPOOLED_BYTES_MIN: usize = 16 << 10;
 
 /// Returns the memory that a document takes.
 pub(crate) fn bytes_of(document: &Document) -> usize {
@@ -143,6 +147,36 @@ impl Cursor {
         Ok(self)
     }
 
+    /// Replaces the cursor's empty charge.
+    pub(crate) fn set_charge(&mut self, charge: Charge) {
+        self.charge = charge;
+    }
+
+    /// Waits until the stages have the memory for a batch. A subquery does not wait, because its
+    /// enclosing query is admitted.
+    pub(crate) async fn admit(&mut self) {
+        let needs_memory = |it: &&Pipeline| it.is_buffering() && it.context().nesting() == 0;
+        if let Some(pipeline) = self.pipeline().filter(needs_memory) {
+            let held = self.parsed_bytes + self.input_bytes() + pipeline.memory_bytes();
+            let unused = WORKING_BYTES.saturating_sub(pipeline.stage_bytes());
+            self.charge.admit(held + unused).await;
+        }
+    }
+
+    /// Begins to move the remaining results to disk, if other queries need the memory of the stages.
+    pub(crate) fn spool_if_scarce(&mut self) {
+        if let Some(pipeline) = &mut self.pipeline
+            && pipeline.stage_bytes() >= SPOOLED_BYTES_MIN
+            && self.charge.is_scarce()
+        {
+            pipeline.spool();
+        }
+    }
+
+    pub(crate) fn is_spooling(&self) -> bool {
+        self.pipeline().is_some_and(Pipeline::is_spooling)
+    }
+
     pub(crate) fn pipeline(&self) -> Option<&Pipeline> {
         self.pipeline.as_deref()
     }
@@ -201,7 +235,8 @@ impl Cursor {
 
     /// Computes the next result. [`Step::NeedsInput`] requests a page from the shard.
     pub(crate) fn step(&mut self) -> Result<Step, Error> {
-        let step = match (self.ready.pop_front(), &mut self.pipeline) {
+        let ready = if self.is_spooling() { None } else { self.ready.pop_front() };
+        let step = match (ready, &mut self.pipeline) {
             (Some(document), _) => Step::Document(document),
             (None, Some(pipeline)) => pipeline.step()?,
             (None, None) => Step::NeedsInput,
@@ -221,6 +256,11 @@ impl Cursor {
     pub(crate) fn snapshot_read(&self) -> Option<CommitTime> {
         let planned = self.snapshot?;
         Some(self.position().and_then(Position::time).unwrap_or(planned))
+    }
+
+    /// Whether the next request is for a subquery, and not for the temporary file.
+    pub(crate) fn requests_subquery(&self) -> bool {
+        self.pipeline().is_some_and(Pipeline::requests_subquery)
     }
 
     /// Returns the I/O that [`Step::Request`] stands for.
@@ -307,15 +347,20 @@ impl Cursor {
     pub(crate) fn charge_running(&mut self) -> Result<(), Error> {
         let fixed = self.parsed_bytes + self.input_bytes();
         let Some(pipeline) = &mut self.pipeline else { return Ok(()) };
-        let stages = pipeline.memory_bytes().saturating_sub(self.page_bytes);
-        self.charge.resize(fixed + stages, Activity::Running)?;
-        pipeline.set_memory_limit(self.charge.limit(Activity::Running) - fixed);
+        // What a sort has taken of the page is charged at once: after an await it might not fit.
+        let unread = if self.charge.is_admitted() { pipeline.input_bytes() } else { usize::MAX };
+        let bytes = fixed + pipeline.memory_bytes().saturating_sub(self.page_bytes.min(unread));
+        self.charge.resize(bytes, Activity::Running)?;
+        let besides_stages = fixed + pipeline.context().reserved_bytes();
+        let limit = self.charge.limit(Activity::Running);
+        pipeline.set_memory_limit(limit.saturating_sub(besides_stages));
         Ok(())
     }
 
     /// Charges everything that the cursor keeps until its next batch.
     pub(crate) fn charge_idle(&mut self) -> Result<(), Error> {
         self.ready.shrink_to(2 * self.ready.len());
+        self.spill_file.iter().for_each(SpillFile::rest);
         let unread = match &self.pipeline {
             Some(pipeline) => {
                 pipeline.memory_bytes() + self.ready.iter().map(bytes_of).sum::<usize>()

@@ -13,8 +13,8 @@ pub(crate) enum BlockOperation {
     Read(BlockId),
 }
 
-/// An operation, and the receiver of its result.
-pub(crate) type SpillJob = (BlockOperation, oneshot::Sender<Result<Response, Error>>);
+/// An operation, and the receiver of its result; `None` closes the file until the next one.
+pub(crate) type SpillJob = Option<(BlockOperation, oneshot::Sender<Result<Response, Error>>)>;
 
 /// The temporary file of a cursor.
 pub(crate) struct SpillFile(mpsc::Sender<SpillJob>);
@@ -26,10 +26,16 @@ impl SpillFile {
         (Self(sender), jobs)
     }
 
+    /// Releases the file's descriptor, of which idle cursors would otherwise hold thousands.
+    pub(crate) fn rest(&self) {
+        // A full queue has this request already.
+        let _ = self.0.try_send(None);
+    }
+
     pub(crate) async fn execute(&self, operation: BlockOperation) -> Result<Response, Error> {
         let closed = || Error::new(Code::INTERNAL_ERROR, "the query's temporary file is closed");
         let (sender, result) = oneshot::channel();
-        self.0.send((operation, sender)).await.map_err(|_| closed())?;
+        self.0.send(Some((operation, sender))).await.map_err(|_| closed())?;
         result.await.map_err(|_| closed())?
     }
 }

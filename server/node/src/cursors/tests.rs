@@ -104,3 +104,17 @@ fn many_ranges_are_requested_once_each_at_the_time_of_the_first_page() {
         assert_eq!(pages.concat(), all);
     }
 }
+
+#[test]
+fn admitted_queries_leave_the_reserve_and_wait_only_for_each_other() {
+    let budget = Budget::new(16 << 20);
+    let admit = || {
+        let mut charge = budget.charge(&"ann".into());
+        charge.try_admit(512 << 10).then_some(charge)
+    };
+    let mut admitted = Vec::from_iter(std::iter::from_fn(admit));
+    assert_eq!(admitted.len(), 24);
+    assert!(admitted[0].resize(600 << 10, Activity::Running).is_err());
+    admitted.iter_mut().for_each(|it| it.resize(512 << 10, Activity::Idle).expect("it fits"));
+    assert!(admit().is_some(), "idle cursors may stay for minutes");
+}

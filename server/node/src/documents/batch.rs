@@ -176,20 +176,14 @@ struct BatchBuilder<'a, R: Rt> {
 
 impl<R: Rt> BatchBuilder<'_, R> {
     async fn fill(&mut self) -> Result<Progress> {
+        self.cursor.admit().await;
+        self.cursor.charge_running()?;
         // A list is read one result ahead, so that its last batch closes the cursor.
         let reads_ahead = self.cursor.position().is_none()
             && self.cursor.stream().is_none()
             && self.limits.documents_max > 0;
         while reads_ahead || !self.has_all_documents() {
-            let step = match self.cursor.step() {
-                Err(error) if error.is_deferred() => {
-                    let stepped = self.cursor.step_on_pool(self.docs.core.evaluator()).await;
-                    stepped.map_err(|error| self.without_contents(error))?;
-                    Step::Yield
-                }
-                step => step.map_err(|error| self.without_contents(error))?,
-            };
-            let has_room = match step {
+            let has_room = match self.step().await? {
                 Step::Document(result) => self.add(result).await?,
                 Step::NeedsInput if self.cursor.stream().is_some() => {
                     Box::pin(self.add_events()).await?
@@ -204,7 +198,29 @@ impl<R: Rt> BatchBuilder<'_, R> {
             }
         }
         self.fix_snapshot().await?;
+        if !self.limits.is_last {
+            self.cursor.charge_running()?;
+            self.cursor.spool_if_scarce();
+        }
+        while self.cursor.is_spooling() {
+            match self.step().await? {
+                Step::Request if self.cursor.is_spooling() => {
+                    Box::pin(self.serve_request()).await?;
+                }
+                _ => self.pause().await?,
+            }
+        }
         Ok(Progress::Open)
+    }
+
+    async fn step(&mut self) -> Result<Step> {
+        let step = match self.cursor.step() {
+            Err(error) if error.is_deferred() => {
+                self.cursor.step_on_pool(self.docs.core.evaluator()).await.map(|()| Step::Yield)
+            }
+            step => step,
+        };
+        Ok(step.map_err(|error| self.without_contents(error))?)
     }
 
     /// Removes the message from an error of the stages of a change stream on several collections.
@@ -301,15 +317,17 @@ impl<R: Rt> BatchBuilder<'_, R> {
     /// Executes the I/O that the pipeline requests. Returns false if the batch should end instead.
     async fn serve_request(&mut self) -> Result<bool> {
         self.pause().await?;
-        // A subquery may wait for the pool, so this batch must hold none of it meanwhile.
         let (held_bytes, mut held) =
             (self.memory_bytes + self.cursor.page_bytes(), self.docs.charge());
-        match held.resize(held_bytes, Activity::Running) {
-            Err(_) if self.may_end_early() => return Ok(false),
-            charged => charged?,
+        // A subquery may wait for the pool, so this batch must hold none of it meanwhile.
+        if self.cursor.requests_subquery() {
+            match held.resize(held_bytes, Activity::Running) {
+                Err(_) if self.may_end_early() => return Ok(false),
+                charged => charged?,
+            }
+            self.memory.shrink(0);
         }
         let Some((requester, request)) = self.cursor.take_request() else { return Ok(true) };
-        self.memory.shrink(0);
         let response = match request {
             Request::Query(subquery) => self.next_page(requester, Some(subquery)).await?,
             Request::More => self.next_page(requester, None).await?,

@@ -7,7 +7,10 @@ use super::{
     resolve::{SHARDED_LIST, Target, is_computed},
     selection::{Selection, outputs_of_projection, outputs_of_stages},
 };
-use crate::cursors::{Coverage, Cursor, Input, List, Position, Scope};
+use crate::{
+    cursors::{Charge, Coverage, Cursor, Input, List, Position, Scope},
+    evaluator::LARGE_STATEMENT_BYTES,
+};
 use millpond_bson::{
     Array, ArrayRef, Document, DocumentRef, Timestamp, ValueRef,
     key::{self, Direction},
@@ -89,16 +92,15 @@ fn needs_plan(pipeline: &Pipeline, options: &ReadOptions) -> bool {
 struct ParsedQuery {
     pipeline: Pipeline,
     ranges: Vec<KeyRange>,
+    charge: Charge,
 }
 
-impl ParsedQuery {
-    fn new(pipeline: Pipeline) -> millpond_query::Result<Self> {
-        let ranges = match pipeline.leading_filter() {
-            Some(filter) => filter.id_ranges(pipeline.context())?,
-            None => vec![KeyRange::all()],
-        };
-        Ok(Self { pipeline, ranges })
-    }
+fn with_id_ranges(pipeline: Pipeline) -> millpond_query::Result<(Pipeline, Vec<KeyRange>)> {
+    let ranges = match pipeline.leading_filter() {
+        Some(filter) => filter.id_ranges(pipeline.context())?,
+        None => vec![KeyRange::all()],
+    };
+    Ok((pipeline, ranges))
 }
 
 /// How a query gets its input.
@@ -234,12 +236,13 @@ impl<R: Rt> Documents<'_, R> {
         }
         let filter = find.filter.clone();
         let stages = if is_sharded { stages_of(&find) } else { Array::new() };
-        let parse = move |context| ParsedQuery::new(Pipeline::find(&find, context)?);
-        let mut parsed = self.parse(target.as_ref(), &options, parse).await?;
+        let parse = move |context| Pipeline::find(&find, context);
+        let mut parsed = self.parse_query(target.as_ref(), &options, parse).await?;
         let query = self
             .scan_for(&mut parsed, filter.view(), stages.view(), name, target, &options)
             .await?;
-        let query = if natural.is_some() { query.in_natural_order() } else { query };
+        let mut query = if natural.is_some() { query.in_natural_order() } else { query };
+        query.cursor.set_charge(parsed.charge);
         query.through(parsed.pipeline, spec_bytes)
     }
 
@@ -268,9 +271,9 @@ impl<R: Rt> Documents<'_, R> {
         let collection = namespace.map(|namespace| namespace.collection().to_owned());
         let parse = move |context: Context| {
             let context = context.with_collection(collection.clone());
-            ParsedQuery::new(Pipeline::parse(copy.view(), context)?)
+            Pipeline::parse(copy.view(), context)
         };
-        let mut parsed = self.parse(target.as_ref(), options, parse).await?;
+        let mut parsed = self.parse_query(target.as_ref(), options, parse).await?;
         let pipeline = &parsed.pipeline;
         let source = pipeline.source().clone();
         source.check_namespace(database, namespace.is_some())?;
@@ -294,6 +297,7 @@ impl<R: Rt> Documents<'_, R> {
             self.scan(name, None, Vec::new(), None, options)
         };
         query.output = output;
+        query.cursor.set_charge(parsed.charge);
         let spec_bytes =
             stages.byte_len() + options.variables.as_ref().map_or(0, Document::byte_len);
         let mut query = query.through(parsed.pipeline, spec_bytes)?;
@@ -360,6 +364,31 @@ impl<R: Rt> Documents<'_, R> {
         query.through(self.parse(None, &options, parse).await?, filter.byte_len())
     }
 
+    /// Parses a query. A large one that finds no memory is dropped, and parsed again after the wait.
+    async fn parse_query(
+        self,
+        target: Option<&Target>,
+        options: &ReadOptions,
+        parse: impl Fn(Context) -> millpond_query::Result<Pipeline> + Clone + Send + 'static,
+    ) -> Result<ParsedQuery> {
+        let (parse, mut charge) = (move |context| with_id_ranges(parse(context)?), self.charge());
+        loop {
+            let (pipeline, ranges) = self.parse(target, options, parse.clone()).await?;
+            // The shard parses the filter too.
+            let bytes = 2 * pipeline.memory_bytes() + size_of_val(&*ranges);
+            let is_small = bytes < LARGE_STATEMENT_BYTES || options.enclosing.is_some();
+            if is_small || charge.try_admit(bytes) {
+                return Ok(ParsedQuery { pipeline, ranges, charge });
+            }
+            drop((pipeline, ranges));
+            let admitted = async {
+                charge.admit(bytes).await;
+                Ok(())
+            };
+            self.until_deadline(admitted).await?;
+        }
+    }
+
     /// Makes the context of a read, and parses its specification with it. Only a search needs the
     /// collection's indexes for that.
     pub(super) async fn parse<T: Send + 'static>(
@@ -420,7 +449,7 @@ impl<R: Rt> Documents<'_, R> {
     /// collection may execute some of `stages`, with which the pipeline begins.
     async fn scan_for(
         self,
-        ParsedQuery { pipeline, ranges }: &mut ParsedQuery,
+        ParsedQuery { pipeline, ranges, .. }: &mut ParsedQuery,
         filter: DocumentRef<'_>,
         stages: ArrayRef<'_>,
         namespace: String,

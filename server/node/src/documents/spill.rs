@@ -39,6 +39,7 @@ impl<R: Rt> Documents<'_, R> {
             rt: core.rt.clone(),
             path: directory.join(format!("{:016x}", core.rt.rand())),
             directory,
+            exists: false,
             file: None,
             count: 0,
             free: Vec::new(),
@@ -68,6 +69,8 @@ struct Slots<R: Rt> {
     rt: R,
     directory: PathBuf,
     path: PathBuf,
+    exists: bool,
+    /// `None` while the cursor is idle.
     file: Option<R::File>,
     /// The number of slots in the file.
     count: u32,
@@ -79,29 +82,52 @@ struct Slots<R: Rt> {
 
 impl<R: Rt> Slots<R> {
     async fn serve(mut self, mut jobs: mpsc::Receiver<SpillJob>) {
-        while let Some((operation, result)) = jobs.recv().await {
+        while let Some(job) = jobs.recv().await {
+            let Some((operation, result)) = job else {
+                self.close().await;
+                continue;
+            };
             // The query may have been cancelled.
             let _ = result.send(match operation {
                 BlockOperation::Write(block) => self.write(&block).await.map(Response::Written),
                 BlockOperation::Read(id) => self.read(id).await.map(Response::Block),
             });
         }
-        let Some(file) = self.file else { return };
-        if let Err(error) = self.rt.remove(&self.path).await.and(file.close().await) {
+        self.close().await;
+        if self.exists
+            && let Err(error) = self.rt.remove(&self.path).await
+        {
             tracing::warn!(%error, "failed to remove the temporary file of a query");
         }
     }
 
-    async fn write(&mut self, block: &[u8]) -> Result<BlockId> {
+    async fn open(&mut self) -> Result<&R::File> {
         if self.file.is_none() {
-            self.rt.create_dir_all(&self.directory).await.map_err(failed)?;
-            self.file = Some(self.rt.open(&self.path, Open::Create).await.map_err(failed)?);
+            if !self.exists {
+                self.rt.create_dir_all(&self.directory).await.map_err(failed)?;
+            }
+            let mode = if self.exists { Open::ReadWrite } else { Open::Create };
+            self.file = Some(self.rt.open(&self.path, mode).await.map_err(failed)?);
+            self.exists = true;
         }
+        Ok(self.file.as_ref().expect("the file was just opened"))
+    }
+
+    async fn close(&mut self) {
+        if let Some(file) = self.file.take()
+            && let Err(error) = file.close().await
+        {
+            tracing::warn!(%error, "failed to close the temporary file of a query");
+        }
+    }
+
+    async fn write(&mut self, block: &[u8]) -> Result<BlockId> {
+        self.open().await?;
         let index = match self.free.pop() {
             Some(index) => index,
             None => self.add_slot().await?,
         };
-        let file = self.file.as_ref().expect("the file was just opened");
+        let file = self.open().await?;
         let mut slot = file.buf(SLOT_BYTES);
         encode(index, block, &mut slot);
         file.write_at(position(index), slot).await.map_err(failed)?;
@@ -128,7 +154,7 @@ impl<R: Rt> Slots<R> {
     }
 
     async fn read(&mut self, BlockId(index): BlockId) -> Result<Bytes> {
-        let file = self.file.as_ref().expect("a block is read after it was written");
+        let file = self.open().await?;
         let slot = file.read_at(position(index), SLOT_BYTES).await.map_err(failed)?;
         let Some(block) = decode(index, &slot) else {
             let (path, position) = (self.path.display(), position(index));

@@ -25,7 +25,7 @@ const HOPS_MAX: usize = 3;
 
 impl<R: Rt> Core<R> {
     /// The id of this cluster's region, if it is one.
-    pub(super) fn this_region(&self) -> Option<RegionId> {
+    pub fn this_region(&self) -> Option<RegionId> {
         self.catalog.borrow().regions().me()
     }
 

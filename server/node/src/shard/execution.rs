@@ -14,17 +14,18 @@ use crate::{
     budget::{MemoryPermit, Pool},
     config::MemoryPlan,
     error::NodeError,
-    evaluator::Evaluator,
+    evaluator::{Evaluator, LARGE_STATEMENT_BYTES},
     metrics::DocumentSnapshot,
     partition::Partition,
 };
 use millpond_bson::{Document, ObjectId};
-use millpond_query::index::IndexId;
+use millpond_query::{Context, index::IndexId};
 use millpond_runtime::{GroupId, Nanos, Offset, Rt};
 use millpond_shard::{
-    CommitTime, ErrorKind, HybridClock,
+    CommitTime, ErrorKind, HybridClock, Modify, Write,
     ballot::Ballots,
     entry::Entry,
+    evaluate::Plan,
     indexes::Phase,
     time::{FUTURE_MS_MAX, UNAWAITED_MS_MAX},
     transaction::{Membership, View, write_conflict},
@@ -81,6 +82,8 @@ pub(crate) struct Resources {
     pub(super) pending: Pool,
     /// Memory for documents that scans are reading from the log.
     pub(super) loads: Pool,
+    /// Memory for the parsed form of large updates and deletes.
+    statements: Pool,
     pub(super) ballots: RefCell<Ballots>,
     counters: RefCell<DocumentSnapshot>,
     last_object_id: Cell<Option<u64>>,
@@ -93,6 +96,7 @@ impl Resources {
             clock: HybridClock::default(),
             pending: Pool::new(plan.pending_writes),
             loads: Pool::new(plan.document_loads),
+            statements: Pool::new(plan.statements),
             ballots: RefCell::default(),
             counters: RefCell::default(),
             last_object_id: Cell::new(None),
@@ -105,7 +109,8 @@ impl Resources {
     }
 
     pub(super) fn snapshot(&self) -> DocumentSnapshot {
-        let memory_bytes = (self.pending.used() + self.loads.used()) as u64;
+        let memory_bytes =
+            (self.pending.used() + self.loads.used() + self.statements.used()) as u64;
         DocumentSnapshot { memory_bytes, ..*self.counters.borrow() }
     }
 
@@ -200,6 +205,28 @@ impl<'a, R: Rt> Execution<'a, R> {
             self.rt().sleep(Duration::from_millis(early_ms as u64)).await;
         }
         self.resources.clock.observe(time, self.host.physical_ms());
+    }
+
+    /// Parses a statement. A large one that finds no memory is dropped, and parsed again after the
+    /// wait.
+    pub(super) async fn plan(
+        &self,
+        modify: &Modify,
+        write: &Write,
+        context: &Context,
+    ) -> Result<(Plan, Option<MemoryPermit>)> {
+        let (plan, pool) =
+            (self.evaluator.plan(modify, write, context).await?, &self.resources.statements);
+        let bytes = plan.context().reserved_bytes();
+        if bytes < LARGE_STATEMENT_BYTES {
+            return Ok((plan, None));
+        }
+        if let Some(memory) = pool.try_take(bytes) {
+            return Ok((plan, Some(memory)));
+        }
+        drop(plan);
+        let memory = pool.take(bytes).await;
+        Ok((self.evaluator.plan(modify, write, context).await?, Some(memory)))
     }
 
     /// Returns an `_id` for a document without one.

@@ -220,8 +220,8 @@ impl<'a, R: Rt> Writer<'a, R> {
                 if let Some(Offer::Outbid(_)) = self.outcome.offer.as_deref() {
                     return Ok(());
                 }
-                let plan = self.shard.evaluator.plan(modify, self.write, context);
-                let result = self.modify(&mut Movable::new(plan.await?), &modify.filter).await;
+                let (plan, _memory) = self.shard.plan(modify, self.write, context).await?;
+                let result = self.modify(&mut Movable::new(plan), &modify.filter).await;
                 drop(self.shard.search_lock.take());
                 result
             }

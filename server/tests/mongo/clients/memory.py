@@ -57,14 +57,13 @@ def spilled_sorts():
 def unread_cursors():
     sorted_find = {"find": "medium", "sort": {"other": 1}, "batchSize": 1, "allowDiskUse": False}
     for raw in map(Raw, NODE.cores):
-        cursors = []
-        while (reply := raw.command(sorted_find))["ok"]:
-            cursors.append(reply["cursor"]["id"])
-            assert len(cursors) * 5_000_000 < MEMORY_BYTES
-        assert cursors and reply["code"] in OUT_OF_MEMORY, reply
-        assert raw.command({"count": "medium", "query": {"_id": {"$gt": 9}}})["n"] == 40
-        raw.command({"killCursors": "medium", "cursors": cursors[:1]})
-        assert raw.command(sorted_find)["ok"], "a closed cursor returns its memory"
+        # Together their results exceed the node's memory.
+        replies = [raw.command(sorted_find) for _ in range(MEMORY_BYTES // 5_000_000 + 1)]
+        assert all(reply["ok"] for reply in replies), [it for it in replies if not it["ok"]][0]
+        cursors = [reply["cursor"]["id"] for reply in replies]
+        rest = raw.command({"getMore": cursors.pop(), "collection": "medium", "batchSize": 10})
+        assert [it["_id"] for it in rest["cursor"]["nextBatch"]] == list(range(1, 11))
+        raw.command({"killCursors": "medium", "cursors": cursors})
 
 
 peaks = []
