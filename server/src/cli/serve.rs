@@ -161,15 +161,24 @@ pub(super) struct Serve {
     /// Also accept clients without TLS
     #[arg(long, env = "MILLPOND_TLS_OPTIONAL", hide_env_values = true)]
     tls_optional: bool,
-    /// Require clients to log in with SASL, see `millpond user`
+    /// Require clients to log in with SASL, see `millpond user`; turns on --authorize
     #[arg(long, env = "MILLPOND_AUTHENTICATE", hide_env_values = true)]
     authenticate: bool,
     /// Allow --listen on a public address without TLS or --authenticate
     #[arg(long, env = "MILLPOND_INSECURE", hide_env_values = true)]
     insecure: bool,
-    /// Enforce ACLs [default: every client may do everything]
-    #[arg(long, env = "MILLPOND_AUTHORIZE", hide_env_values = true)]
-    authorize: bool,
+    /// Enforce roles and ACLs; otherwise every client may do everything [default: true with
+    /// --authenticate]
+    #[arg(
+        long,
+        env = "MILLPOND_AUTHORIZE",
+        hide_env_values = true,
+        value_name = "true|false",
+        hide_possible_values = true,
+        num_args = 0..=1,
+        default_missing_value = "true"
+    )]
+    authorize: Option<bool>,
     /// User who is exempt from ACLs; separate several with semicolons
     #[arg(
         long,
@@ -456,6 +465,7 @@ impl Serve {
             self.super_user
         };
         let super_users = super_users.iter().map(|name| format!("User:{name}"));
+        let authenticate = self.authenticate || file.authenticate.unwrap_or(false);
         let settings = Settings {
             data: self.data.or(file.data).unwrap_or_else(|| "./data".into()),
             listen: self.listen.or(file.listen).unwrap_or(local(7400)),
@@ -497,7 +507,7 @@ impl Serve {
                 .map_or(idle_poll, |poll| poll.0),
             lease_reads: self.lease_reads || file.lease_reads.unwrap_or(false),
             tls,
-            authenticate: self.authenticate || file.authenticate.unwrap_or(false),
+            authenticate,
             memory: self.memory.or(file.memory.map(|t| t.0)).map(|size| size.0),
             disk_reserve: self.disk_reserve.or(file.disk_reserve.map(|t| t.0)).map(|size| size.0),
             journal_backlog: self
@@ -515,7 +525,7 @@ impl Serve {
             log: self.log.or(file.log).unwrap_or_else(|| "info".into()),
             log_format: self.log_format.or(file.log_format).unwrap_or(LogFormat::Text),
             security: Security {
-                authorize: self.authorize || file.authorize.unwrap_or(false),
+                authorize: self.authorize.or(file.authorize).unwrap_or(authenticate),
                 super_users: super_users.collect(),
                 principals,
             },

@@ -32,7 +32,10 @@ pub(super) enum User {
 #[command(after_help = "\
 The password is the first line of --password-file or of standard input; a
 terminal prompts for it. The server receives SCRAM keys that are derived from
-the password, not the password.")]
+the password, not the password.
+
+A new user has no rights until it gets a role or an ACL, or the server names it
+with --super-user.")]
 pub(super) struct Create {
     /// User name
     name: String,

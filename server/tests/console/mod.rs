@@ -42,7 +42,7 @@ fn other_sites_and_machines_cannot_use_the_console() {
 #[test]
 fn users_log_in_over_tls_and_have_their_own_rights() {
     let certificates = Certificates::new();
-    let args = ["--authenticate", "--authorize", "--super-user", "root"];
+    let args = ["--authenticate", "--super-user", "root"];
     let nodes = serve(1, "0.0.0.0", |node| certificates.secure(node, &args));
     certificates.create_user(&nodes[0], "root", "secret");
     drive("security.py", "rights", nodes);

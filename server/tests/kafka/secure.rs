@@ -78,7 +78,8 @@ fn java_client_supports_tls_and_sasl() {
     let settings = java_settings(&certificates, "java", "SSL", "");
     CLIENT.run("Secure", &[&cluster[0].address(), &settings, "by-java"]);
 
-    let (node, password) = (certificates.serve(&["--authenticate"]), "s3cret, with a comma");
+    let (node, password) =
+        (certificates.serve(&["--authenticate", "--authorize=false"]), "s3cret, with a comma");
     certificates.create_user(&node, "alice", password);
     let settings = java_login(&certificates, "alice", password);
     CLIENT.run("Secure", &[&node.address(), &settings, "by-java"]);
@@ -89,7 +90,7 @@ fn java_client_supports_tls_and_sasl() {
 #[test]
 fn java_users_are_authorized_by_acls() {
     let certificates = Certificates::new();
-    let more = ["--authenticate", "--authorize", "--super-user", "root"];
+    let more = ["--authenticate", "--super-user", "root"];
     let cluster = Cluster::start_with(3, |_, node| certificates.secure(node, &more));
     let users @ [root, alice] = [("root", "of root"), ("alice", "of alice")];
     let settings = users.map(|(user, password)| {
@@ -111,7 +112,7 @@ fn clients_authenticate_with_sasl() {
     const PASSWORD: &str = "s3cret, with a comma";
     const WRONG: &str = "the name or the password is wrong";
     let certificates = Certificates::new();
-    let node = certificates.serve(&["--authenticate"]);
+    let node = certificates.serve(&["--authenticate", "--authorize=false"]);
     certificates.create_user(&node, "alice", PASSWORD);
     certificates.run(&node, &["topic", "create", "known", "--partitions", "6"]).ok();
     let (address, authority) = (node.address(), certificates.authority());
@@ -165,7 +166,6 @@ fn java_and_kcat_authenticate_with_certificates() {
     }
     let node = certificates.serve(&[
         "--authenticate",
-        "--authorize",
         "--tls-client-ca",
         &clients,
         "--super-user",

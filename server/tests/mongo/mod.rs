@@ -46,7 +46,7 @@ fn options_of_collections_are_enforced_across_a_kill() {
 #[test]
 fn logins_and_acls_protect_collections() {
     let certificates = Certificates::new();
-    let node = certificates.serve(&["--authenticate", "--authorize", "--super-user", "root"]);
+    let node = certificates.serve(&["--authenticate", "--super-user", "root"]);
     // SASLprep changes the second password.
     for (user, password) in [("root", "secret"), ("ann", "chapter\u{a0}\u{2163}")] {
         certificates.create_user(&node, user, password);
@@ -65,7 +65,7 @@ fn administrators_inspect_the_node_and_manage_users() {
     let mut node = Node::start();
     run("admin.py", &[&node.address(), "open"]);
     node.kill();
-    node.set_args(&["--authenticate", "--authorize", "--enable-test-commands"]);
+    node.set_args(&["--authenticate", "--enable-test-commands"]);
     node.serve();
     run("admin.py", &[&node.address(), "secured"]);
 }

@@ -243,7 +243,7 @@ async fn dropped_cursor_is_closed(client: &Client) -> Result<()> {
 #[tokio::test]
 async fn collection_uses_the_tls_and_the_user_of_its_client() -> Result<()> {
     let certificates = Certificates::new();
-    let node = certificates.serve(&["--authenticate", "--authorize", "--super-user", "alice"]);
+    let node = certificates.serve(&["--authenticate", "--super-user", "alice"]);
     let builder = Client::builder().bootstrap(&node.address());
     let builder = builder.tls(Tls::with_authority(certificates.authority()).unwrap());
     let insert_as = async |user| {

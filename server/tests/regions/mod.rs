@@ -53,7 +53,7 @@ async fn client_prefers_a_healthy_region() {
 #[test]
 fn regions_need_node_certificates_of_a_common_authority() {
     let (ours, theirs) = (Certificates::new(), Certificates::new());
-    let secured = ["--authenticate", "--authorize"];
+    let secured = ["--authenticate"];
     let (eu, us) = (ours.serve(&secured), ours.serve(&secured));
     let run = |node: &Node, line: &str| ours.run(node, &Vec::from_iter(line.split(' ')));
     let add = |name, node: &Node| format!("region add {name} --at {}", node.address());

@@ -205,7 +205,8 @@ export function Users({ parameters: { filter = "" } }) {
       !session.checksRights &&
       html`<${Notice} tone="warn">
         ${session.needsLogin ? "Every user may do everything" : "Clients need no login, and may do everything"}.
-        Roles and ACLs apply once the server runs with <code>--authenticate --authorize</code>.
+        Roles and ACLs apply once the server runs with <code>--authenticate</code>, and without
+        <code>--authorize=false</code>.
       <//>`
     }
     <div class="bar"><${NameFilter} label="Filter by user" value=${filter} /></div>

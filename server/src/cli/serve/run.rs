@@ -58,6 +58,9 @@ impl Settings {
 
     async fn serve(self, out: &mut Out, log: Flusher) -> Result {
         self.refuse_implicit_cluster()?;
+        if self.authenticate && !self.security.authorize {
+            tracing::warn!("authorization is off: every user may do everything, whatever its roles");
+        }
         let config = self.config().await?;
         // Earlier versions left the data directory world-readable. A new one is created with this
         // mode.

@@ -113,7 +113,21 @@ fn cores_are_a_number_or_a_list() {
 }
 
 #[test]
-fn authorization_is_opt_in() {
+fn authentication_turns_on_authorization_unless_told_otherwise() {
+    for (args, file, expected) in [
+        (&["--authenticate"][..], "", true),
+        (&[], "authenticate = true", true),
+        (&["--authenticate", "--authorize=false"], "", false),
+        (&["--authenticate"], "authorize = false", false),
+        (&["--authorize"], "authenticate = true\nauthorize = false", true),
+    ] {
+        let security = with_file(args, file).expect("valid").security;
+        assert_eq!(security.authorize, expected, "{args:?} with {file:?}");
+    }
+}
+
+#[test]
+fn authorization_without_authentication_is_opt_in() {
     assert_eq!(line(&[]).settings().expect("fine").security, Security::default());
     let from_args = line(&["--authorize", "--super-user", "ann", "--super-user", "CN=bob,O=x;eve"])
         .settings()

@@ -9,7 +9,7 @@ from launcher import Server
 from proxy import Proxy
 
 USER, PASSWORD = "ann", "correct-horse"
-SECURITY = """--authenticate --tls-optional --tls-node-ca certificates/ca.pem
+SECURITY = f"""--authenticate --super-user {USER} --tls-optional --tls-node-ca certificates/ca.pem
     --tls-cert certificates/127.0.0.1.pem --tls-key certificates/127.0.0.1.key.pem"""
 
 
