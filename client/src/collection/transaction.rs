@@ -101,11 +101,15 @@ impl Transaction {
             let of = |bytes: &[u8]| Binary { subtype: BinarySubtype::Generic, bytes: bytes.into() };
             bytes.map_or(Bson::Null, |bytes| of(bytes).into())
         };
-        let headers = record.headers.iter().map(|(name, value)| (name.to_string(), binary(*value)));
+        let header = |(name, value): &(&[u8], _)| match str::from_utf8(name) {
+            Ok(name) => Ok((name.to_owned(), binary(*value))),
+            Err(_) => Err(Error::Invalid("the names of an event's headers must be UTF-8".into())),
+        };
+        let headers = record.headers.iter().map(header).collect::<Result<Document>>()?;
         let event = doc! {
             "key": binary(record.key),
             "value": binary(record.value),
-            "headers": headers.collect::<Document>(),
+            "headers": headers,
             "partition": record.partition.map(i64::from),
         };
         let topic = self.target(&format!("_topics.{}", record.topic));

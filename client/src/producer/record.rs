@@ -17,7 +17,7 @@ pub struct ProducerRecord<'a> {
     pub(crate) timestamp_ms: Option<i64>,
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) value: Option<&'a [u8]>,
-    pub(crate) headers: Vec<(&'a str, Option<&'a [u8]>)>,
+    pub(crate) headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 
 impl<'a> ProducerRecord<'a> {
@@ -45,14 +45,18 @@ impl<'a> ProducerRecord<'a> {
     /// Adds a header.
     #[must_use]
     pub fn header<V: AsRef<[u8]> + ?Sized>(mut self, name: &'a str, value: &'a V) -> Self {
-        self.headers.push((name, Some(value.as_ref())));
+        self.headers.push((name.as_bytes(), Some(value.as_ref())));
         self
     }
 
-    /// Adds a header that may be null.
+    /// Adds a header that may be null. Most clients expect its name to be UTF-8.
     #[must_use]
-    pub fn header_or_null(mut self, name: &'a str, value: Option<&'a [u8]>) -> Self {
-        self.headers.push((name, value));
+    pub fn header_or_null<N: AsRef<[u8]> + ?Sized>(
+        mut self,
+        name: &'a N,
+        value: Option<&'a [u8]>,
+    ) -> Self {
+        self.headers.push((name.as_ref(), value));
         self
     }
 

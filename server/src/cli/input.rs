@@ -1,5 +1,6 @@
 //! Reads a file or standard input on a dedicated thread, decompressing it if needed.
 
+use super::backup;
 use flate2::bufread::MultiGzDecoder;
 use std::{
     fs::File,
@@ -15,6 +16,8 @@ use tokio::sync::mpsc;
 
 /// Longest line, in bytes: the largest batch that any topic accepts.
 pub(super) const LINE_BYTES_MAX: usize = millpond_runtime::limits::BATCH_BYTES_LIMIT;
+/// Longest line of a backup, in bytes. JSON takes up to six bytes for one of a record.
+const BACKUP_LINE_BYTES_MAX: usize = 8 * LINE_BYTES_MAX;
 /// Maximum number of chunks read ahead, each of about [`CHUNK_BYTES`].
 const READAHEAD_CHUNKS: usize = 8;
 /// Target size of a chunk of lines, in bytes.
@@ -45,12 +48,20 @@ pub(super) struct Input<T = Chunk> {
     pub(super) bytes_total: Option<u64>,
     bytes_read: Arc<AtomicU64>,
     chunks: mpsc::Receiver<io::Result<T>>,
+    /// The next chunk, if it has been received already.
+    peeked: Option<T>,
 }
 
 impl Input {
     /// Opens `path`, or standard input for `-` and none, as lines that may be compressed.
     pub(super) fn open(path: Option<&Path>) -> io::Result<Self> {
         Self::spawn(path, |source, send| read_lines(decompress(source)?, send))
+    }
+
+    /// Returns the next line without consuming it; `None` at the end.
+    pub(super) async fn peek(&mut self) -> io::Result<Option<&[u8]>> {
+        self.peeked = self.next().await?;
+        Ok(self.peeked.as_ref().and_then(|chunk| chunk.lines().next()))
     }
 }
 
@@ -79,12 +90,15 @@ impl<T: Send + 'static> Input<T> {
                 let _ = send.blocking_send(Err(e));
             }
         })?;
-        Ok(Self { name, bytes_total, bytes_read, chunks })
+        Ok(Self { name, bytes_total, bytes_read, chunks, peeked: None })
     }
 
     /// The next chunk; `None` at the end.
     pub(super) async fn next(&mut self) -> io::Result<Option<T>> {
-        self.chunks.recv().await.transpose()
+        match self.peeked.take() {
+            None => self.chunks.recv().await.transpose(),
+            peeked => Ok(peeked),
+        }
     }
 
     /// Number of bytes read so far, before decompression.
@@ -130,22 +144,23 @@ pub(super) fn decompress(mut source: Reader) -> io::Result<Reader> {
 }
 
 fn read_lines(mut source: Reader, send: &mpsc::Sender<io::Result<Chunk>>) -> io::Result<()> {
-    let mut number = 0u64;
+    let (mut number, mut bytes_max) = (0u64, LINE_BYTES_MAX);
     loop {
         let mut chunk = Chunk { bytes: Vec::with_capacity(CHUNK_BYTES + 4096), ends: Vec::new() };
         let mut ended = false;
         while chunk.bytes.len() < CHUNK_BYTES {
             let start = chunk.bytes.len();
-            let n = (&mut source)
-                .take(LINE_BYTES_MAX as u64 + 1)
-                .read_until(b'\n', &mut chunk.bytes)?;
+            let n = (&mut source).take(bytes_max as u64 + 1).read_until(b'\n', &mut chunk.bytes)?;
             number += 1;
             if n == 0 {
                 ended = true;
                 break;
             }
-            if n > LINE_BYTES_MAX {
-                let why = format!("line {number} is longer than {LINE_BYTES_MAX} bytes");
+            if number == 1 && chunk.bytes.starts_with(backup::MAGIC) {
+                bytes_max = BACKUP_LINE_BYTES_MAX;
+            }
+            if n > bytes_max {
+                let why = format!("line {number} is longer than {bytes_max} bytes");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
             if chunk.bytes.ends_with(b"\n") {

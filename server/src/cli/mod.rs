@@ -8,6 +8,7 @@
 //! - `out`: standard output
 //! - `template`: templates for JSON values
 //! - `input`: lines from files
+//! - `backup`: the lossless file of a topic
 //! - `documents`: JSON, CSV and BSON files
 //! - `fields`: keys and timestamps in JSON
 //! - `progress`: the progress bar
@@ -20,6 +21,7 @@
     reason = "the command is an application: it lives in tokio, with files and a clock of its own"
 )]
 
+mod backup;
 mod bench;
 mod certificate;
 mod cluster;

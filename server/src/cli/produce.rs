@@ -1,7 +1,8 @@
-//! `millpond produce`: writes lines of standard input or a file as records.
+//! `millpond produce`: writes lines of standard input or a file as records, or restores a backup.
 
 use super::{
     Global,
+    backup::{self, Header},
     fail::{Fail, Result},
     fields::{Fields, Found},
     input::{self, Input},
@@ -12,21 +13,30 @@ use super::{
 };
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use millpond_client::messages::TopicInfo;
+use millpond_client::messages::{AlterTopic, Setting, TopicInfo};
 use serde_json::json;
-use std::{path::PathBuf, time::Duration};
+use std::{
+    io::{self, IsTerminal},
+    path::PathBuf,
+    time::Duration,
+};
 
-/// Write records to a topic, one per line
+/// Write records to a topic, one per line, or restore a backup
 #[derive(Args)]
 #[command(after_help = "\
 The command ends when all records are acknowledged, which means synced to disk.
 Records with the same key go to the same partition and keep their order.
 
+A file from `millpond replay --output` is recognised as a backup. Its records
+get their partitions, keys, headers and timestamps back, and the topic is
+created if it does not exist.
+
 Examples:
   echo hello | millpond produce events
   echo 'user1:login' | millpond produce events -K :
   millpond produce events lines.txt.gz --key user1 -H source=web
-  millpond produce flights flights.ndjson.zst --key-field key --time-field ts")]
+  millpond produce flights flights.ndjson.zst --key-field key --time-field ts
+  millpond produce orders orders.backup.zst")]
 pub(super) struct Produce {
     /// Topic
     topic: String,
@@ -58,7 +68,7 @@ pub(super) struct Produce {
     time_field: Option<String>,
     /// Header of all records; repeat the option for several
     #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = header)]
-    header: Vec<(String, Option<Bytes>)>,
+    header: Vec<(Bytes, Option<Bytes>)>,
     /// Write empty values as null, which deletes the key in a compacted topic
     #[arg(long, short = 'Z')]
     empty_as_null: bool,
@@ -85,13 +95,13 @@ pub(super) struct Produce {
 }
 
 /// Parses `NAME=VALUE`. A bare name gives a header with a null value, as in kcat.
-fn header(text: &str) -> Result<(String, Option<Bytes>), String> {
+fn header(text: &str) -> Result<(Bytes, Option<Bytes>), String> {
     let (name, value) =
         text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
     if name.is_empty() {
         return Err("expected NAME=VALUE, for example source=web".into());
     }
-    Ok((name.to_owned(), value.map(|value| Bytes::copy_from_slice(value.as_bytes()))))
+    Ok((name.to_owned().into(), value.map(|value| Bytes::copy_from_slice(value.as_bytes()))))
 }
 
 /// Compression of batches.
@@ -110,7 +120,11 @@ impl Produce {
         let mut input = Input::open(source)
             .map_err(|e| Fail::io(format_args!("read {}", input::name_of(source)), &e))?;
         let remote = Remote::connect(global).await?;
-        let (topic, _) = remote.describe_topic(&self.topic).await?;
+        let header = self.read_header(&mut input).await?;
+        let (topic, postponed) = match &header {
+            Some(header) => self.prepare_restore(&remote, header, out).await?,
+            None => (remote.describe_topic(&self.topic).await?.0, Vec::new()),
+        };
         if let Some(p) = self.partition.filter(|p| *p as usize >= topic.partitions.len()) {
             let last = topic.partitions.len().saturating_sub(1);
             return Err(Fail::new(
@@ -127,7 +141,10 @@ impl Produce {
             .await?;
         let mut progress = Progress::new(out, input.bytes_total);
         let mut stats = InputStats::default();
-        let sent = self.send_all(&mut input, &mut producer, &mut progress, &mut stats).await;
+        let mut backup = header.map(|_| backup::Reader::default());
+        let sent = self
+            .send_all(&mut input, backup.as_mut(), &mut producer, &mut progress, &mut stats)
+            .await;
         // Wait for the sent records even after an error, so that the summary is accurate.
         let acked = producer.finish().await;
         progress.finish();
@@ -135,15 +152,72 @@ impl Produce {
         if let Some(warning) = stats.oldest_ms.and_then(|ms| too_old(&topic, ms)) {
             out.note(warning);
         }
-        match (sent, acked) {
-            (Ok(()), Ok(())) => reported,
-            (Err(fail), _) | (_, Err(fail)) => Err(fail),
+        sent.and(acked)?;
+        if !postponed.is_empty() {
+            let request = AlterTopic { name: topic.name, settings: postponed, ..<_>::default() };
+            remote.alter_topic(request).await?;
         }
+        backup.map_or(Ok(()), |backup| backup.finish()).and(reported)
+    }
+
+    /// Returns the header of the input if that is a backup. Does not wait for a terminal.
+    async fn read_header(&self, input: &mut Input) -> Result<Option<Header>> {
+        if self.file.is_none() && io::stdin().is_terminal() {
+            return Ok(None);
+        }
+        let doing = format!("read {}", input.name);
+        let line = input.peek().await.map_err(|e| Fail::io(doing, &e))?;
+        line.filter(|line| line.starts_with(backup::MAGIC)).map(Header::parse).transpose()
+    }
+
+    /// Finds or creates the topic for a backup. Also returns the settings that a new topic gets
+    /// only after its records, because they would refuse or replace their timestamps.
+    async fn prepare_restore(
+        &self,
+        remote: &Remote,
+        header: &Header,
+        out: &Out,
+    ) -> Result<(TopicInfo, Vec<Setting>)> {
+        let of_lines = [&self.key, &self.key_delimiter, &self.key_field, &self.time_field];
+        if of_lines.iter().any(|option| option.is_some())
+            || !self.header.is_empty()
+            || self.empty_as_null
+            || self.partition.is_some()
+        {
+            return Err(Fail::usage(
+                "the input is a backup, whose records are restored as they were",
+                "give no options for keys, timestamps, headers, nulls or the partition",
+            ));
+        }
+        let (name, mut request) = (&self.topic, header.to_request(&self.topic));
+        let is_on_timestamps = |it: &mut Setting| it.name.starts_with("message.timestamp.");
+        let postponed = request.settings.extract_if(.., is_on_timestamps).collect();
+        let (topic, is_new) = remote.find_or_create(request).await?;
+        if is_new {
+            let source = &header.topic;
+            out.note(format!("created topic {name} with the partitions and settings of {source}"));
+            return Ok((topic, postponed));
+        }
+        let (has, needs) = (topic.partitions.len(), header.partitions);
+        if has < needs as usize {
+            return Err(Fail::new(
+                format!("the backup has {needs} partitions, and {name} only {has}"),
+                format!("millpond topic alter {name} --partitions {needs}"),
+            ));
+        }
+        if setting(&topic, "message.timestamp.type") == Some("LogAppendTime") {
+            return Err(Fail::new(
+                format!("{name} would replace the timestamps of the backup"),
+                format!("millpond topic alter {name} --unset message.timestamp.type"),
+            ));
+        }
+        Ok((topic, Vec::new()))
     }
 
     async fn send_all(
         &self,
         input: &mut Input,
+        mut backup: Option<&mut backup::Reader>,
         producer: &mut Producer,
         progress: &mut Progress,
         stats: &mut InputStats,
@@ -163,8 +237,14 @@ impl Produce {
             };
             for line in chunk.lines() {
                 number += 1;
-                let record = match self.record(&fields, line) {
-                    Ok(record) => record,
+                let record = match &mut backup {
+                    Some(_) if number == 1 => continue,
+                    Some(backup) => backup.read(&self.topic, line),
+                    None => self.record(&fields, line).map(Some),
+                };
+                let record = match record {
+                    Ok(Some(record)) => record,
+                    Ok(None) => continue,
                     Err(_) if self.skip_bad => {
                         stats.bad += 1;
                         continue;
@@ -172,6 +252,9 @@ impl Produce {
                     Err(why) => {
                         let message = format!("line {number} of {}: {why}", input.name);
                         let advice = match number {
+                            _ if backup.is_some() => "the records before it were written: restore \
+                                into an empty topic, from an intact backup or with --skip-bad"
+                                .to_owned(),
                             1 => "correct the line, or skip such lines with --skip-bad".to_owned(),
                             _ => format!(
                                 "the lines before it were written: correct it and continue from \
@@ -247,12 +330,15 @@ struct InputStats {
     oldest_ms: Option<i64>,
 }
 
+fn setting<'a>(topic: &'a TopicInfo, name: &str) -> Option<&'a str> {
+    topic.settings.iter().find(|setting| setting.name == name).map(|it| it.value.as_str())
+}
+
 /// Returns a warning if `oldest_ms` is already past the topic's retention.
 fn too_old(topic: &TopicInfo, oldest_ms: i64) -> Option<String> {
-    let setting = |name| topic.settings.iter().find(|s| s.name == name).map(|s| s.value.as_str());
-    let retention_ms = setting("retention.ms")?.parse().ok().filter(|ms| *ms >= 0)?;
+    let retention_ms = setting(topic, "retention.ms")?.parse().ok().filter(|ms| *ms >= 0)?;
     let age_ms = jiff::Timestamp::now().as_millisecond().saturating_sub(oldest_ms);
-    let deletes = setting("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
+    let deletes = setting(topic, "cleanup.policy").is_none_or(|policy| policy.contains("delete"));
     (deletes && age_ms > retention_ms).then(|| {
         format!(
             "note: {} is older than retention.ms={retention_ms} of this topic: such records are \

@@ -80,7 +80,7 @@ pub(super) struct Outgoing<'a> {
     pub(super) time_ms: Option<i64>,
     pub(super) key: Option<Bytes>,
     pub(super) value: Option<Bytes>,
-    pub(super) headers: Vec<(String, Option<Bytes>)>,
+    pub(super) headers: Vec<(Bytes, Option<Bytes>)>,
 }
 
 /// Sends records.
@@ -236,23 +236,16 @@ impl Remote {
         Ok(self.admin.delete_topic(name, if_exists).await?)
     }
 
-    /// Creates a topic with the partitions, replicas and settings of another one, unless it exists.
-    /// Returns whether it was created.
-    pub(super) async fn create_like(&self, source: &str, name: &str) -> Result<bool> {
-        match self.admin.describe_topic(name).await {
-            Ok(_) => return Ok(false),
-            Err(error) if error.code() == Some(Code::UnknownTopic) => {}
-            Err(error) => return Err(error.into()),
+    /// Returns the topic that `request` names, and whether it had to be created. Needs no right to
+    /// create topics if it exists.
+    pub(super) async fn find_or_create(&self, request: CreateTopic) -> Result<(TopicInfo, bool)> {
+        match self.admin.describe_topic(&request.name).await {
+            Ok((topic, _)) => Ok((topic, false)),
+            Err(error) if error.code() == Some(Code::UnknownTopic) => {
+                self.create_topic(CreateTopic { if_not_exists: true, ..request }).await
+            }
+            Err(error) => Err(error.into()),
         }
-        let (source, _) = self.admin.describe_topic(source).await?;
-        let replication = source.partitions.iter().map(|p| p.replicas.len()).max().unwrap_or(0);
-        let topic = NewTopic::new(name)
-            .partitions(source.partitions.len() as u32)
-            .replication(replication as u32)
-            .if_not_exists();
-        let own = source.settings.iter().filter(|setting| !setting.is_default);
-        let topic = own.fold(topic, |topic, setting| topic.set(&setting.name, &setting.value));
-        Ok(self.admin.create_topic(topic).await?.1)
     }
 
     /// Describes a topic from the contacted node's view. Offsets may be stale, or 0 for partitions

@@ -1,8 +1,9 @@
 //! `millpond replay`: reads a range of a topic's history, at full speed or at a rate, to standard
-//! output, a file or another topic.
+//! output, a backup or another topic.
 
 use super::{
     Global,
+    backup::{self, Header},
     fail::{Fail, Result},
     out::Out,
     progress::Progress,
@@ -16,14 +17,9 @@ use bytes::Bytes;
 use clap::Args;
 use millpond_client::ConsumerRecord;
 use serde_json::json;
-use std::{
-    fs::File,
-    io::{BufWriter, Write},
-    path::PathBuf,
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
-/// Read a range of a topic's history to standard output, a file or another topic
+/// Read a range of a topic's history to standard output, a backup or another topic
 #[derive(Args)]
 #[command(after_help = format!("\
 With a time as --from or --to, the records are selected by their timestamps,
@@ -33,7 +29,8 @@ order; partitions are read at the same time.
 {POSITIONS}
 
 Examples:
-  millpond replay flights --from 2013-06-01 --to 2013-07-01 --output june.ndjson
+  millpond replay flights --from 2013-06-01 --to 2013-07-01 > june.ndjson
+  millpond replay orders --output orders.backup.zst
   millpond replay orders --from 15m --into orders-copy --rate 1000/s"))]
 pub(super) struct Replay {
     /// Topic
@@ -67,8 +64,14 @@ pub(super) struct Replay {
     /// does not exist
     #[arg(long, value_name = "TOPIC", conflicts_with = "output")]
     into: Option<String>,
-    /// Write to this file
-    #[arg(long, short = 'o', value_name = "FILE")]
+    /// Write a backup, which `millpond produce` restores without loss; compressed if the name ends
+    /// with .gz or .zst
+    #[arg(
+        long,
+        short = 'o',
+        value_name = "FILE",
+        conflicts_with_all = ["with_key", "key_delimiter", "with_place"]
+    )]
     output: Option<PathBuf>,
     #[command(flatten)]
     of: Transactions,
@@ -101,7 +104,10 @@ impl Replay {
         loop {
             let records = tokio::select! {
                 records = source.next(u64::MAX) => records?,
-                _ = &mut interrupted => break,
+                _ = &mut interrupted => match target {
+                    Target::Backup(_) => return Err(Fail::new("the backup was interrupted", "")),
+                    _ => break,
+                },
             };
             let Some(records) = records else { break };
             for record in &records {
@@ -111,7 +117,7 @@ impl Replay {
                     .as_mut()
                     .map_or(Duration::ZERO, |p| p.wait(progress.elapsed(), 1, bytes));
                 if wait > Duration::from_millis(1) {
-                    target.flush(out)?;
+                    out.flush()?;
                     tokio::time::sleep(wait).await;
                 }
             }
@@ -123,21 +129,24 @@ impl Replay {
     }
 
     async fn target(&self, remote: &Remote, out: &Out) -> Result<Target> {
-        if let Some(into) = &self.into {
-            if remote.create_like(&self.topic, into).await? {
-                out.note(format!(
-                    "created topic {into} with the partitions and settings of {}",
-                    self.topic
-                ));
-            }
-            return Ok(Target::Topic(Box::new(
-                remote.producer(&ProducerOptions::default()).await?,
-            )));
+        let header =
+            async || Ok::<_, Fail>(Header::of(&remote.describe_topic(&self.topic).await?.0));
+        if let Some(path) = &self.output {
+            return Ok(Target::Backup(Box::new(backup::Writer::create(path, &header().await?)?)));
         }
-        let Some(path) = &self.output else { return Ok(Target::Out(Vec::new())) };
-        let file = File::create(path)
-            .map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))?;
-        Ok(Target::File(BufWriter::with_capacity(1 << 20, file), path.clone()))
+        let Some(into) = &self.into else { return Ok(Target::Out(Vec::new())) };
+        let source = header().await?;
+        let (topic, is_new) = remote.find_or_create(source.to_request(into)).await?;
+        if is_new {
+            out.note(format!(
+                "created topic {into} with the partitions and settings of {}",
+                self.topic
+            ));
+        }
+        Ok(Target::Topic {
+            producer: Box::new(remote.producer(&ProducerOptions::default()).await?),
+            keeps_partitions: topic.partitions.len() == source.partitions as usize,
+        })
     }
 
     fn summary(&self, out: &mut Out, progress: &Progress) -> Result {
@@ -160,8 +169,12 @@ impl Replay {
 /// The destination of replayed records.
 enum Target {
     Out(Vec<u8>),
-    File(BufWriter<File>, PathBuf),
-    Topic(Box<Producer>),
+    Backup(Box<backup::Writer>),
+    /// With another number of partitions than the source, the keys determine the partitions.
+    Topic {
+        producer: Box<Producer>,
+        keeps_partitions: bool,
+    },
 }
 
 impl Target {
@@ -174,21 +187,15 @@ impl Target {
                 args.format.write(out.json, record, text).expect("memory can be written");
                 out.formatted(text)?;
             }
-            Self::File(file, path) => args
-                .format
-                .write(out.json, record, file)
-                .map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))?,
-            Self::Topic(producer) => {
+            Self::Backup(backup) => backup.write(record)?,
+            Self::Topic { producer, keeps_partitions } => {
                 let copy = Outgoing {
                     topic: args.into.as_deref().unwrap_or(&args.topic),
-                    partition: None,
+                    partition: keeps_partitions.then_some(record.partition),
                     time_ms: Some(record.timestamp_ms()),
                     key: record.key().cloned(),
                     value: record.value().cloned(),
-                    headers: record
-                        .headers()
-                        .map(|h| (String::from_utf8_lossy(&h.key).into_owned(), h.value))
-                        .collect(),
+                    headers: record.headers().map(|header| (header.key, header.value)).collect(),
                 };
                 producer.send(copy).await?;
             }
@@ -196,21 +203,11 @@ impl Target {
         Ok(bytes as u64)
     }
 
-    fn flush(&mut self, out: &mut Out) -> Result {
+    async fn finish(self, out: &mut Out) -> Result {
         match self {
             Self::Out(_) => out.flush(),
-            Self::File(file, path) => {
-                file.flush().map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))
-            }
-            Self::Topic(_) => Ok(()),
-        }
-    }
-
-    async fn finish(mut self, out: &mut Out) -> Result {
-        self.flush(out)?;
-        match self {
-            Self::Topic(producer) => producer.finish().await,
-            Self::Out(_) | Self::File(..) => Ok(()),
+            Self::Backup(backup) => backup.finish(),
+            Self::Topic { producer, .. } => producer.finish().await,
         }
     }
 }

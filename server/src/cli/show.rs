@@ -58,7 +58,8 @@ impl Format {
     }
 }
 
-fn object(record: &ConsumerRecord) -> Value {
+/// Returns all fields of a record, without loss.
+pub(super) fn object(record: &ConsumerRecord) -> Value {
     let mut map = Map::new();
     map.insert("topic".into(), json!(*record.topic));
     map.insert("partition".into(), json!(record.partition));
@@ -71,7 +72,7 @@ fn object(record: &ConsumerRecord) -> Value {
     if headers.peek().is_some() {
         let header = |HeaderRef { key, value }| {
             let mut map = Map::new();
-            map.insert("name".into(), json!(String::from_utf8_lossy(&key)));
+            put(&mut map, "name", Some(&key));
             put(&mut map, "value", value.as_deref());
             Value::Object(map)
         };
@@ -86,7 +87,8 @@ fn put(map: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
         None => map.insert(name.into(), Value::Null),
         Some((_, Ok(text))) => map.insert(name.into(), json!(text)),
         Some((bytes, Err(_))) => {
-            let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
+            let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+            let hex: String = digits.filter_map(|it| char::from_digit(it.into(), 16)).collect();
             map.insert(format!("{name}_hex"), json!(hex))
         }
     };

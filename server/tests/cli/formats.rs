@@ -25,5 +25,5 @@ fn results_are_printed_as_table_json_or_template() {
     // Here `-o` names a file.
     let file = tempfile::NamedTempFile::new().expect("a file");
     out(&["replay", "events", "-o", &file.path().display().to_string()]);
-    assert_eq!(std::fs::read_to_string(file.path()).expect("written"), "a\nb\n");
+    assert!(std::fs::read_to_string(file.path()).expect("written").contains(r#""value":"b""#));
 }

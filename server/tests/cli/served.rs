@@ -226,8 +226,9 @@ fn range_is_replayed_into_a_file_and_into_a_topic() {
     let printed =
         at.run(&["replay", "from", "--from", "100", "--to", "900", "--output", &path]).ok();
     assert!(printed.err.contains("800 records"), "{printed:?}");
+    at.run(&["produce", "part", &path]).ok();
     assert!(
-        fs::read_to_string(&path).expect("written") == lines[100..900].join("\n") + "\n",
+        at.run(&["replay", "part"]).ok().out == lines[100..900].join("\n") + "\n",
         "wrong range"
     );
     let printed = at.json(&["replay", "from", "--into", "into", "--rate", "100000/s"]);

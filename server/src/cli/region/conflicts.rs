@@ -195,10 +195,7 @@ async fn apply(remote: &Remote, id: &str, force: bool) -> Result {
 
 async fn produce(remote: &Remote, topic: &str, record: &Document) -> Result {
     let bytes = |of: &Document, field| of.get_binary_generic(field).ok().cloned().map(Bytes::from);
-    let header = |header: &Document| {
-        let name = String::from_utf8(bytes(header, "key").unwrap_or_default().into());
-        Ok((name.map_err(malformed)?, bytes(header, "value")))
-    };
+    let header = |it: &Document| (bytes(it, "key").unwrap_or_default(), bytes(it, "value"));
     let headers = record.get_array("headers").map_err(malformed)?;
     let outgoing = Outgoing {
         topic,
@@ -206,7 +203,7 @@ async fn produce(remote: &Remote, topic: &str, record: &Document) -> Result {
         time_ms: record.get_i64("timestamp").ok(),
         key: bytes(record, "key"),
         value: bytes(record, "value"),
-        headers: headers.iter().filter_map(Bson::as_document).map(header).collect::<Result<_>>()?,
+        headers: headers.iter().filter_map(Bson::as_document).map(header).collect(),
     };
     let mut producer = remote.producer(&ProducerOptions::default()).await?;
     producer.send(outgoing).await?;
