@@ -238,12 +238,10 @@ impl<R: Rt> Core<R> {
             }
             all
         };
-        let reduced: BTreeSet<u64> = catalog
-            .topics()
-            .filter(|t| t.reduced_from > 0)
-            .flat_map(|t| &t.partitions)
-            .map(|partition| partition.group.0)
-            .collect();
+        let too_few = |p: &Partition| {
+            let found = catalog.partition_of(p.group);
+            found.is_some_and(|(topic, _)| p.replication() < catalog.replication_min(topic))
+        };
         let down = |p: &Partition| p.nodes().iter().any(|node| !is_up(node));
         Ok(DescribeClusterReply {
             cluster_id: self.identity.cluster(),
@@ -256,7 +254,7 @@ impl<R: Rt> Core<R> {
                 .sum(),
             leaderless: named(&|p| !led.contains(&p.group.0)),
             under_replicated: named(&|p| {
-                reduced.contains(&p.group.0)
+                too_few(p)
                     || behind.contains(&p.group.0)
                     || broken.contains(&p.group.0)
                     || down(p)

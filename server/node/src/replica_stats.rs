@@ -52,15 +52,16 @@ impl<R: Rt> Core<R> {
         else {
             return false;
         };
+        let replication_min = catalog.replication_min(topic);
         let some = places.iter().zip(topic.partitions.iter().skip(from)).take(SCAN_CHUNK);
         for (_, partition) in
             some.filter(|(place, _)| place.here.as_ref().is_some_and(|here| here.serves().is_ok()))
         {
             sum.led += 1;
-            if let Some(copies) = self.replica_health(partition) {
-                sum.under_replicated += u64::from(copies.under_replicated);
-                sum.lag_entries_max = sum.lag_entries_max.max(copies.lag_entries);
-            }
+            let copies = self.replica_health(partition).unwrap_or_default();
+            let too_few = partition.replication() < replication_min;
+            sum.under_replicated += u64::from(copies.under_replicated || too_few);
+            sum.lag_entries_max = sum.lag_entries_max.max(copies.lag_entries);
         }
         true
     }

@@ -174,7 +174,7 @@ fn advice(problems: &BTreeSet<Problem>) -> String {
         && !has(|p| matches!(p, Problem::NodeDown { .. } | Problem::LinkDown { .. }))
     {
         steps.push(
-            "lagging replicas catch up automatically; if there are fewer nodes than \
+            "new and lagging replicas catch up automatically; if there are fewer nodes than \
              replicas, add a node or lower `topic alter --replication`",
         );
     }

@@ -45,7 +45,8 @@ pub(super) struct Create {
     /// Number of partitions [default: that of the server]
     #[arg(long, short = 'p', value_name = "N", default_value_t = 0, hide_default_value = true)]
     partitions: u32,
-    /// Replicas of each partition, each on another node [default: 3, or the number of nodes]
+    /// Replicas of each partition, each on another node [default: 3, or as many as there are
+    /// nodes until there are three]
     #[arg(
         long,
         short = 'r',

@@ -26,6 +26,7 @@
 //! - [`check`]: final invariants
 //! - [`deposed`]: stale leaders
 //! - [`operators`]: lost disks and clock skew
+//! - [`growth`]: from one node to three
 //! - [`damage`]: corrupt segments
 //! - [`documents`]: a collection under the same faults, and disk faults
 //! - [`transactions`]: a bank with a ledger
@@ -41,6 +42,7 @@ mod damage;
 mod deposed;
 mod documents;
 mod full_disk;
+mod growth;
 mod history;
 mod members;
 mod memory;

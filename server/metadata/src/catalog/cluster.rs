@@ -7,7 +7,7 @@
 
 use super::{
     Catalog, CatalogError, Effect, FOUNDER, Ids, LogDirId, META, Node, NodeState, Partition, Plan,
-    Replica, Replicas, Topic, placement, records,
+    Replica, Replicas, Topic, check_insync, placement, records,
 };
 use crate::keyed::Record;
 use millpond_runtime::{GroupId, NodeId};
@@ -23,6 +23,11 @@ pub const REPLICATION_DEFAULT: usize = 3;
 pub const REPLICATION_MAX: u32 = 7;
 /// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_000;
+/// Bytes of the records of the topics that are repaired together: about a hundred small ones.
+const HEAL_BYTES_MAX: usize = 32 << 10;
+
+/// The load of each node that can host replicas.
+type Loads = BTreeMap<u64, placement::NodeLoad>;
 
 /// Placement of the replicas of new partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -176,7 +181,7 @@ impl Catalog {
     }
 
     /// Counts the target replicas and preferred leaders on each node.
-    fn load(&self) -> BTreeMap<u64, placement::NodeLoad> {
+    pub(super) fn load(&self) -> Loads {
         let load_of = |id, node: &Node| placement::NodeLoad {
             rack: node.rack.clone(),
             replicas: self.counts.replicas_on(id),
@@ -286,8 +291,13 @@ impl Catalog {
 
     /// Sets the replication factor of every partition of a topic. Existing replicas are kept;
     /// surplus ones are dropped from the end.
-    pub(super) fn replicate(&self, ids: &mut Ids, topic: &mut Topic, replication: usize) {
-        let mut load = self.load();
+    pub(super) fn replicate(
+        &self,
+        ids: &mut Ids,
+        load: &mut Loads,
+        topic: &mut Topic,
+        replication: usize,
+    ) {
         for partition in &mut topic.partitions {
             if partition.replicas.is_none() && self.has_only_founder() {
                 continue;
@@ -300,7 +310,7 @@ impl Catalog {
                 .filter(|node| self.can_host_replicas(*node))
                 .take(replication)
                 .collect();
-            replicas.set_target_nodes(&placement::spread(&mut load, &kept, replication), ids);
+            replicas.set_target_nodes(&placement::spread(load, &kept, replication), ids);
         }
     }
 
@@ -560,49 +570,64 @@ impl Catalog {
         partitions.filter_map(|p| p.replicas.as_ref()).any(|r| !r.wanted.iter().all(is_in))
     }
 
+    /// Returns the replication factor that a topic should have at least: the default, unless a user
+    /// chose another, or the one from before nodes were removed.
+    #[must_use]
+    pub fn replication_min(&self, topic: &Topic) -> usize {
+        let default = self.replication_default();
+        // More replicas must not let through batches that `min.insync.replicas` refuses.
+        let grows = !topic.has_chosen_replication && check_insync(&topic.settings, default).is_ok();
+        topic.reduced_from.max(if grows { default } else { 1 })
+    }
+
     /// Plans the next repair step so that every partition has its full replica count on eligible
     /// nodes.
     ///
-    /// Handles one topic per call. When no topic needs repair, removes a replaced node.
+    /// Handles one topic per call, or several small ones. When no topic needs repair, removes a
+    /// replaced node.
     #[must_use = "a plan does nothing until its records are synced and applied"]
     pub fn plan_heal(&self) -> Plan {
         let nothing = Plan { records: Vec::new(), topic: None };
         if self.nodes.len() < 2 {
             return nothing;
         }
-        let is_in =
-            |node: u64| self.nodes.get(&node).is_some_and(|n| n.state != NodeState::Leaving);
-        let possible = self.nodes.keys().filter(|id| is_in(**id)).count();
+        let (mut ids, mut load, mut bytes) = (self.ids, self.load(), 0);
+        let mut step = Vec::new();
         for topic in self.topics().filter(|t| t.name != META) {
-            let have = topic
-                .partitions
-                .iter()
-                .map(|p| p.replicas.as_ref().map_or(1, |r| r.wanted.len()))
-                .max()
-                .unwrap_or(1);
-            let requested = have.max(topic.reduced_from);
-            let requested =
-                if topic.internal { self.replication_default().max(requested) } else { requested };
-            let want = requested.min(possible.max(1));
-            let fine = |p: &Partition| match &p.replicas {
-                Some(r) => r.wanted.len() == want && r.wanted.iter().all(|r| is_in(r.node)),
-                None => want == 1 && is_in(FOUNDER),
-            };
-            if !topic.partitions.iter().all(fine) {
-                let (mut ids, mut healed) = (self.ids, topic.clone());
-                self.replicate(&mut ids, &mut healed, want);
-                healed.reduced_from =
-                    if want < requested && !topic.internal { requested } else { 0 };
-                if healed != *topic {
-                    return self.plan_topic_updates([healed].into_iter(), ids);
-                }
+            let Some(healed) = self.healed(&mut ids, &mut load, topic) else { continue };
+            bytes += records::topic(&healed).value.map_or(0, |value| value.len());
+            if bytes > HEAL_BYTES_MAX && !step.is_empty() {
+                break;
             }
+            step.push(healed);
+        }
+        if !step.is_empty() {
+            return self.plan_topic_updates(step.into_iter(), ids);
         }
         let replaced = self
             .nodes
             .iter()
             .filter(|(_, node)| node.replaced_by.is_some() && node.state == NodeState::Leaving);
         replaced.filter_map(|(id, _)| self.plan_node_removal(*id).ok()).next().unwrap_or(nothing)
+    }
+
+    /// Returns the topic with all its target replicas on eligible nodes; `None` if it has them.
+    fn healed(&self, ids: &mut Ids, load: &mut Loads, topic: &Topic) -> Option<Topic> {
+        let have = topic.partitions.iter().map(Partition::replication).max().unwrap_or(1);
+        let requested = have.max(self.replication_min(topic));
+        let want = requested.min(load.len().max(1));
+        let is_in = |node| self.can_host_replicas(node);
+        let fine = |p: &Partition| match &p.replicas {
+            Some(r) => r.wanted.len() == want && r.wanted.iter().all(|r| is_in(r.node)),
+            None => want == 1 && is_in(FOUNDER),
+        };
+        if topic.partitions.iter().all(fine) {
+            return None;
+        }
+        let mut healed = topic.clone();
+        self.replicate(ids, load, &mut healed, want);
+        healed.reduced_from = if want < requested && !topic.internal { requested } else { 0 };
+        (healed != *topic).then_some(healed)
     }
 
     /// Plans moves that balance replicas and preferred leaders across the nodes.

@@ -194,8 +194,10 @@ impl Catalog {
         let partitions = new.shard_count().max(1);
         check_limit("shards", partitions as usize, SHARDS_MAX as usize)?;
         self.check_count(&name, partitions, partitions as usize)?;
+        let has_chosen_replication = replication != 0 && !new.namespace.is_config();
         let replication = self.check_replication(&name, replication)?;
         let topic = Topic {
+            has_chosen_replication,
             collection: Some(Arc::new(new.clone())),
             ..Topic::new(&name, false, TopicSettings::of_collection())
         };

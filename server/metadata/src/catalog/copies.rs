@@ -44,9 +44,11 @@ impl Catalog {
             names::check(name)?;
             let partitions = stream.partitions().max(1);
             self.check_count(name, partitions, partitions as usize)?;
+            let has_chosen_replication = replication != 0;
             let replication = self.check_replication(name, replication)?;
             let empty = Topic::new(name, false, TopicSettings::default());
-            let topic = Topic { attempt: stream.copy_token(me), ..defined(empty, stream)? };
+            let attempt = stream.copy_token(me);
+            let topic = Topic { attempt, has_chosen_replication, ..defined(empty, stream)? };
             let replicas = NewReplicas::Chosen { partitions, replication };
             return Ok(self.planned_topic(topic, &replicas, log_dirs));
         };

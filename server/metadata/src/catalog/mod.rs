@@ -136,6 +136,8 @@ pub struct Topic {
     pub attempt: u64,
     /// Replication factor to restore once there are enough nodes; 0 if it was not reduced.
     pub reduced_from: usize,
+    /// Whether a user chose the replication factor. Otherwise it grows with the cluster.
+    pub has_chosen_replication: bool,
     /// Whether a collection may replace the topic. Such a topic accepts no records: the first
     /// producer clears the flag by [altering](Catalog::plan_alter) it, and nothing sets it again.
     pub provisional: bool,
@@ -197,6 +199,7 @@ impl Topic {
             settings,
             attempt: 0,
             reduced_from: 0,
+            has_chosen_replication: false,
             provisional: false,
             collection: None,
             renamed: None,
@@ -414,6 +417,9 @@ impl Catalog {
         check_insync(&settings, replicas.replication())?;
         let topic = Topic {
             attempt: request.attempt,
+            has_chosen_replication: request.replication != 0
+                || !request.placements.is_empty()
+                || self.topic(&request.beside).is_some_and(|it| it.has_chosen_replication),
             // The name of every collection has a dot.
             provisional: request.provisional && request.name.contains('.'),
             ..Topic::new(&request.name, false, settings)
@@ -470,8 +476,9 @@ impl Catalog {
         if request.replication != 0 {
             let replication = self.check_replication(&request.name, request.replication)?;
             topic.reduced_from = 0;
-            self.replicate(&mut ids, &mut topic, replication);
+            self.replicate(&mut ids, &mut self.load(), &mut topic, replication);
         }
+        topic.has_chosen_replication |= request.replication != 0 || !moved.is_empty();
         for placement in moved.iter().chain(&added) {
             self.reassign(&mut ids, &mut topic, placement)?;
         }

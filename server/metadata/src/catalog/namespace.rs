@@ -70,6 +70,11 @@ impl Namespace {
         &self.text[..self.dot]
     }
 
+    /// Whether the collection is in the database `config`, on which the server itself depends.
+    pub(super) fn is_config(&self) -> bool {
+        self.database() == "config"
+    }
+
     /// The name of the collection within its database.
     #[must_use]
     pub fn collection(&self) -> &str {

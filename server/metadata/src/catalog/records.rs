@@ -45,6 +45,9 @@
 //! - `"provisional":true` marks an empty topic that a collection may replace. It also has `"v":2`:
 //!   a node that ignored the flag would acknowledge records that the replacement deletes.
 //! - `reduced_from` is the replication factor to restore once there are enough nodes.
+//! - `chosen_replication` is whether a user chose the replication factor. Earlier releases did not
+//!   record it: their topics count as chosen if they have `replicas`, except collections of
+//!   `config`.
 //! - `replaced_by` names the successor of a node that is being replaced.
 //! - `meta` lists the initial members of the catalog's Raft group.
 //! - `ids` holds the next free id of each kind. Ids are never reused, even after a deletion.
@@ -104,6 +107,8 @@ struct TopicValue {
     attempt: u64,
     #[serde(default, skip_serializing_if = "is_none")]
     reduced_from: u64,
+    #[serde(default)]
+    chosen_replication: Option<bool>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     provisional: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -250,6 +255,7 @@ pub(super) fn topic(topic: &Topic) -> Record {
         },
         attempt: topic.attempt,
         reduced_from: topic.reduced_from as u64,
+        chosen_replication: Some(topic.has_chosen_replication),
         provisional: topic.provisional,
         collection: topic.collection.as_ref().map(|collection| CollectionValue {
             namespace: collection.namespace.to_string(),
@@ -597,6 +603,10 @@ fn read_topic(
         settings: defaults.with(value.settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))?,
         attempt: value.attempt,
         reduced_from: usize::try_from(value.reduced_from).unwrap_or(0),
+        has_chosen_replication: value.chosen_replication.unwrap_or_else(|| {
+            let is_config = collection.as_ref().is_some_and(|it| it.namespace.is_config());
+            !value.replicas.is_empty() && !value.internal && !is_config
+        }),
         provisional: value.provisional,
         collection: collection.map(Arc::new),
         renamed: value.renamed.as_ref().map(read_renamed).transpose()?,

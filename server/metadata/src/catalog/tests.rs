@@ -594,6 +594,67 @@ fn replication_factor_is_restored_when_nodes_join() {
     );
 }
 
+fn join(catalog: &mut Catalog, port: u16) {
+    let (_, plan) = catalog.plan_node(None, node(port)).expect("it may join");
+    apply(catalog, &plan);
+}
+
+#[test]
+fn replication_factor_grows_with_the_cluster_unless_a_user_chose_it() {
+    let mut catalog = cluster(1);
+    let placements = vec![Placement { partition: 0, nodes: vec![1] }];
+    let requests = [
+        (create("default", 1, &[]), 3),
+        (create("two-in-sync", 1, &[("min.insync.replicas", "2")]), 3),
+        (create("three-in-sync", 1, &[("min.insync.replicas", "3")]), 2),
+        (create("altered", 1, &[]), 1),
+        (CreateTopic { replication: 1, ..create("chosen", 1, &[]) }, 1),
+        (CreateTopic { placements, ..create("placed", 0, &[]) }, 1),
+        (CreateTopic { beside: "default".into(), ..create("beside-default", 1, &[]) }, 3),
+        (CreateTopic { beside: "chosen".into(), ..create("beside-chosen", 1, &[]) }, 1),
+    ];
+    for (request, _) in &requests {
+        let plan = catalog.plan_create(request, 1).expect("valid");
+        apply(&mut catalog, &plan);
+    }
+    let one = AlterTopic { replication: 1, ..alter("altered", 0, &[]) };
+    let plan = catalog.plan_alter(&one, 1).expect("valid");
+    apply(&mut catalog, &plan);
+    for port in [7777, 8888, 9999] {
+        join(&mut catalog, port);
+        heal(&mut catalog);
+    }
+    for (CreateTopic { name, .. }, expected) in requests {
+        let topic = catalog.topic(&name).expect("created");
+        assert_eq!(topic.partitions[0].replication(), expected, "{name}");
+    }
+}
+
+#[test]
+fn many_small_topics_gain_replicas_in_few_bounded_steps() {
+    let mut catalog = cluster(1);
+    for number in 0..1_000 {
+        let plan = catalog.plan_create(&create(&format!("t{number}"), 1, &[]), 1).expect("valid");
+        apply(&mut catalog, &plan);
+    }
+    join(&mut catalog, 7777);
+    assert!((100..300).contains(&catalog.plan_heal().records.len()));
+    heal(&mut catalog);
+    assert_eq!(wanted(&catalog, "t999"), [[1, 2]]);
+}
+
+#[test]
+fn topic_of_an_earlier_release_gains_replicas_only_if_it_was_unreplicated() {
+    let mut catalog = cluster(3);
+    let replicas = r#","replicas":[{"first":[[90,2]],"now":[[90,2]],"wanted":[[90,2]]}]"#;
+    for (id, more, expected) in [(90, "", 3), (91, replicas, 1)] {
+        let fields = format!(r#""topic_id":{id},"internal":false,"partitions":[[{id},0]]"#);
+        let value = format!(r#"{{"v":1,{fields},"settings":{{}}{more}}}"#);
+        catalog.apply(format!("topic/t{id}").as_bytes(), Some(value.as_bytes())).expect("valid");
+        assert_eq!(catalog.replication_min(catalog.topic_by_id(id).expect("applied")), expected);
+    }
+}
+
 #[test]
 fn removed_founder_cannot_register_again() {
     let mut catalog = cluster(3);
