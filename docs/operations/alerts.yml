@@ -138,6 +138,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses appends: the disk is full"
           description: "Appends resume automatically once space is free."
+      - alert: MillpondDataDamaged
+        expr: sum by (job, instance) (millpond_partitions_damaged) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value }} partitions have damaged data"
+          description: "No other replica has repaired it. `millpond cluster health` names the partitions and the files."
+      - alert: MillpondDamageFound
+        expr: sum by (job, instance) (increase(millpond_damage_found_total[1h]) + increase(millpond_store_rebuilds_total[1h])) > 0
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found damage on its disk"
+          description: "It is repaired unless MillpondDataDamaged fires as well, but the disk may be failing."
   - name: millpond-regions
     rules:
       - alert: MillpondRegionLost

@@ -214,6 +214,7 @@ fn block_flush<R: Rt>(
     if log_dir.is_replica(group) {
         log_dir.store.damage.mark_damaged(group, &error);
     } else {
+        log_dir.add_finding(group, &error);
         tracing::error!(
             group = group.0,
             %error,

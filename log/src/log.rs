@@ -129,6 +129,7 @@ impl<R: Rt> Log<R> {
             files_in_trash: self.log_dir.store.cache().trash().len() as u64,
             files_prepared: (state.prepared.len() + state.spares.len()) as u64,
             groups: groups.len() as u64,
+            damage_found: self.log_dir.store.damage.found(),
             ..state.stats.clone()
         }
     }

@@ -265,11 +265,22 @@ impl<R: Rt> LogDir<R> {
         self.groups.borrow().get(group).is_some_and(|g| g.replica.is_some())
     }
 
-    /// Passes a read result through, marking a replica as suspect if the error indicates
-    /// corruption.
+    /// Records a finding, unless the group has been dropped.
+    pub(crate) fn add_finding(&self, group: GroupId, error: &LogError) {
+        if self.groups.borrow().get(group).is_some() {
+            self.store.damage.add_finding(group, error);
+        }
+    }
+
+    /// Passes a read result through. Corruption makes a replica suspect, and is a finding if there
+    /// is no other copy.
     pub(crate) fn record_read_error<T>(&self, group: GroupId, read: Result<T>) -> Result<T> {
         read.map_err(|error| {
-            if !error.is_damage() || !self.is_replica(group) {
+            if !error.is_damage() {
+                return error;
+            }
+            if !self.is_replica(group) || self.store.damage.is_only_copy(group) {
+                self.add_finding(group, &error);
                 return error;
             }
             self.store.damage.suspect(group);

@@ -84,6 +84,8 @@ pub struct LogStats {
     pub reads_journal: u64,
     /// Reads answered from segments.
     pub reads_segments: u64,
+    /// Times that corruption was found in a group that had none.
+    pub damage_found: u64,
 }
 
 impl LogStats {

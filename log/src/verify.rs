@@ -1,4 +1,4 @@
-//! Verifies segments and reports damaged replicas. [`crate::damage`] describes the consequences.
+//! Verifies segments and reports corruption. [`crate::damage`] describes the consequences.
 
 use crate::{
     error::{LogError, Result},
@@ -6,21 +6,40 @@ use crate::{
     spill,
 };
 use millpond_runtime::{GroupId, Index, Rt};
+use std::collections::BTreeMap;
 
 /// Bytes of spilled entries that are verified at once.
 const VERIFY_BYTES: usize = 1 << 20;
 
 impl<R: Rt> Log<R> {
     /// Verifies every block of a group's segments, including trimmed ones that a flush may still
-    /// need, and its spilled entries.
+    /// need, and its spilled entries. [`Log::all_damage`] reflects the result.
     ///
     /// # Errors
     ///
     /// If a block is unreadable or corrupt.
     pub async fn verify(&self, group: GroupId) -> Result<()> {
-        if let Some(segments) = self.log_dir.store.get(group)? {
-            segments.verify().await?;
+        self.verify_paced(group, &async |_| ()).await
+    }
+
+    /// Like [`Log::verify`], but awaits `pace` with the bytes of each read.
+    pub async fn verify_paced(&self, group: GroupId, pace: &impl AsyncFn(u64)) -> Result<()> {
+        let verified = async {
+            if let Some(segments) = self.log_dir.store.get(group)? {
+                segments.verify(pace).await?;
+            }
+            self.verify_spilled(group, pace).await
+        };
+        let result = verified.await;
+        match &result {
+            Ok(()) => self.log_dir.store.damage.clear_finding(group),
+            Err(error) if error.is_damage() => self.log_dir.add_finding(group, error),
+            Err(_) => {}
         }
+        result
+    }
+
+    async fn verify_spilled(&self, group: GroupId, pace: &impl AsyncFn(u64)) -> Result<()> {
         let Some(end) = self.first_in_memory(group) else { return Ok(()) };
         let mut from = Index(0);
         loop {
@@ -33,6 +52,7 @@ impl<R: Rt> Log<R> {
             }
             let loaded = spill::load(&self.log_dir, group, &spilled).await?;
             from = loaded.last().map_or(from, |last| last.index.next());
+            pace(loaded.into_iter().map(|entry| entry.payload.len() as u64).sum()).await;
         }
     }
 
@@ -41,6 +61,24 @@ impl<R: Rt> Log<R> {
         if self.is_replica(group) {
             self.log_dir.store.damage.mark_damaged(group, error);
         }
+    }
+
+    /// Records that the damage which [`Log::verify`] found in a replica is in the group's only
+    /// copy. It stays in service, and reads of the damaged blocks fail as in an unreplicated group.
+    pub fn note_only_copy(&self, group: GroupId) {
+        self.log_dir.store.damage.mark_only_copy(group);
+    }
+
+    /// Whether [`Log::note_only_copy`] was called since the group last passed a verification.
+    #[must_use]
+    pub fn is_only_copy(&self, group: GroupId) -> bool {
+        self.log_dir.store.damage.is_only_copy(group)
+    }
+
+    /// Returns all groups with corrupt data, in service or not, each with a description.
+    #[must_use]
+    pub fn all_damage(&self) -> BTreeMap<GroupId, String> {
+        self.log_dir.store.damage.all()
     }
 
     /// Returns the known damage to a group's segments. Segments of a damaged group are no longer

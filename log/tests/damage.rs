@@ -247,3 +247,40 @@ fn damage_found_by_a_read_is_suspected_until_verified() {
     assert_eq!(log.take_damaged().len(), 1);
     rebuild(&sim, &log);
 }
+
+#[test]
+fn only_copy_stays_in_service_and_is_reported_until_its_damage_is_trimmed() {
+    let sim = Sim::new(4);
+    drop(filled_log(&sim));
+    corrupt(&sim, false, false);
+    let log = open(&sim).unwrap();
+    let checked = sim.block_on(NODE, |rt| async move {
+        log.verify(DAMAGED).await.unwrap_err();
+        log.note_only_copy(DAMAGED);
+        assert!(matches!(read(&log, DAMAGED).await, Err(LogError::Corrupt { .. })));
+        let limits = ReadLimits { bytes_max: 1, end: Offset(300) };
+        log.read(DAMAGED, Offset(150), limits).await.unwrap();
+        assert!(log.take_damaged().is_empty() && log.take_suspects().is_empty());
+        assert!(log.all_damage().keys().eq([&DAMAGED]) && log.stats().damage_found == 1);
+
+        log.synced(log.trim(DAMAGED, Offset(150)).unwrap()).await.unwrap();
+        rt.sleep(Duration::from_secs(1)).await;
+        log.verify(DAMAGED).await.unwrap();
+        assert!(log.all_damage().is_empty());
+    });
+    checked.unwrap();
+}
+
+#[test]
+fn verification_skips_the_segments_that_are_trimmed_meanwhile() {
+    let sim = Sim::new(5);
+    let log = filled_log(&sim);
+    let verified = sim.block_on(NODE, |rt| async move {
+        let trim = async |_| {
+            log.synced(log.trim(HEALTHY, Offset(150)).unwrap()).await.unwrap();
+            rt.sleep(Duration::from_secs(1)).await;
+        };
+        log.verify_paced(HEALTHY, &trim).await
+    });
+    verified.unwrap().unwrap();
+}

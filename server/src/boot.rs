@@ -169,6 +169,7 @@ pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Started<R>>, 
     if core.id() == CoreId(0) {
         core.compare_clocks();
     }
+    millpond_node::verification::start(&core);
     report::start(&core, busy);
     Ok(Some(Started { core, frontend, ports, needs_bootstrap_check }))
 }

@@ -1440,6 +1440,23 @@ pub struct NodeHealth {
     /// Disk space of the data directory; absent if the node did not respond.
     #[prost(message, optional, tag = "6")]
     pub disk: Option<DiskSpace>,
+    /// The partitions that have damaged data on the node.
+    #[prost(message, repeated, tag = "7")]
+    pub damaged: Vec<Damage>,
+}
+
+/// Damaged data in one node's copy of a partition.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Damage {
+    /// The topic.
+    #[prost(string, tag = "1")]
+    pub topic: String,
+    /// The partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The file, the byte, and what is wrong there.
+    #[prost(string, tag = "3")]
+    pub what: String,
 }
 
 /// Spreads replicas and leaders evenly over the nodes.
@@ -1573,6 +1590,9 @@ pub struct NodeReportReply {
     /// The other nodes from which this node receives messages.
     #[prost(uint64, repeated, tag = "6")]
     pub live_peers: Vec<u64>,
+    /// The partitions that have damaged data on this node.
+    #[prost(message, repeated, tag = "7")]
+    pub damaged: Vec<Damage>,
 }
 
 /// Space on the file system where a node keeps its data.

@@ -128,6 +128,7 @@ codes! {
     286 CHANGE_STREAM_HISTORY_LOST "ChangeStreamHistoryLost"
     291 NO_QUERY_EXECUTION_PLANS "NoQueryExecutionPlans"
     292 QUERY_EXCEEDED_MEMORY_LIMIT_NO_DISK_USE_ALLOWED "QueryExceededMemoryLimitNoDiskUseAllowed"
+    301 DATA_CORRUPTION_DETECTED "DataCorruptionDetected"
     322 API_VERSION_ERROR "APIVersionError"
     323 API_STRICT_ERROR "APIStrictError"
     324 API_DEPRECATION_ERROR "APIDeprecationError"

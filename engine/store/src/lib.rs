@@ -72,6 +72,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod types;
+mod verify;
 
 pub use batch::Batch;
 pub use config::{Expiry, MEMORY_BYTES_MIN, StoreConfig};

@@ -219,6 +219,12 @@ impl Store {
         Ok(std::iter::once(first).chain(std::iter::from_fn(pop)).take(REPORTED_MAX).collect())
     }
 
+    /// Checks every block of every table on the disk, and awaits `pace` with the bytes of each.
+    /// Damage has the same effect as when a read finds it.
+    pub async fn verify(&self, pace: &impl AsyncFn(u64)) -> Result<()> {
+        crate::verify::verify(&self.shared, pace).await
+    }
+
     /// Waits until a read or a compaction finds damage, or the store is closed.
     ///
     /// A damaged store serves reads of its intact blocks, but needs a [`Store::reset`].

@@ -58,6 +58,7 @@ fn config() -> NodeConfig {
         retention: millpond_coordinator::Retention::default(),
         topics: TopicDefaults::default(),
         documents: millpond_node::config::DocumentConfig::default(),
+        verify_every: None,
         region_delay: std::time::Duration::ZERO,
         connections_max: 10,
         mongo: Default::default(),

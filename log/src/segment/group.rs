@@ -317,61 +317,25 @@ impl<R: Rt> GroupSegments<R> {
         self.cache.file(self.key(name), how, || self.path(name)).await
     }
 
-    /// Checks every block of every segment against its checksum and index entry.
-    pub(crate) async fn verify(&self) -> Result<()> {
-        let sealed = self.sealed();
-        for s in &sealed {
-            let opened = self.open_sealed(s).await?;
-            self.verify_one(&opened, Bound::Sealed, s.next_offset).await?;
-        }
-        let active_file = self.open_active().await?;
-        // It may have grown since, or been sealed and another one begun.
-        let end = self.state.borrow().active.as_ref().map(|a| (a.name, a.position, a.next_offset));
-        match (active_file, end) {
-            (Some(opened), Some((name, position, end))) if opened.key == self.key(name) => {
-                self.verify_one(&opened, Bound::Position(position), end).await
-            }
-            _ => Ok(()),
-        }
+    /// Returns the first sealed segment that ends after `offset`.
+    pub(super) fn sealed_past(&self, offset: Offset) -> Option<Sealed> {
+        let sealed = &self.state.borrow().sealed;
+        sealed.get(sealed.partition_point(|s| s.next_offset <= offset)).copied()
     }
 
-    async fn verify_one(&self, opened: &Opened<R>, bound: Bound, end: Offset) -> Result<()> {
-        opened.file.verify_metadata(self.cache.rt(), bound, &opened.index).await?;
-        let mut before: Option<&BlockIndex> = None;
-        for block in opened.index.iter() {
-            let follows = before.is_none_or(|b| {
-                b.next_offset == block.first_offset
-                    && b.first_index <= block.first_index
-                    && b.term <= block.term
-            });
-            if !follows {
-                let what = format!(
-                    "a block from offset {} in term {} does not follow the one before",
-                    block.first_offset, block.term
-                );
-                return Err(corrupt(
-                    &opened.file.path,
-                    block.position,
-                    u64::from(block.len),
-                    Damage(what),
-                ));
-            }
-            // Multi-block reads include the gaps between blocks, so these must be readable too.
-            if let Some(gap) =
-                before.and_then(|b| block.position.checked_sub(b.end())).filter(|gap| *gap > 0)
-            {
-                opened.file.read(block.position - gap, gap as usize).await?;
-            }
-            opened.file.verify_block(block).await?;
-            before = Some(block);
-            self.cache.rt().yield_if_needed().await;
-        }
-        let found = before.map_or(opened.key.1.base_offset, |last| last.next_offset);
-        if found > end {
-            let what = format!("blocks up to offset {found}, where the segment ends at {end}");
-            return Err(corrupt(&opened.file.path, 0, 0, Damage(what)));
-        }
-        Ok(())
+    /// Returns the end of the active segment.
+    pub(super) fn active_mark(&self) -> Option<Mark> {
+        let state = self.state.borrow();
+        let Active { name, position, next_offset, .. } = *state.active.as_ref()?;
+        Some(Mark { name, position, next_offset })
+    }
+
+    /// Whether a segment is still one of these, and the group is not being dropped.
+    pub(super) fn contains(&self, name: SegmentName) -> bool {
+        let is_named = |other: Option<SegmentName>| other == Some(name);
+        !self.is_deleted()
+            && (is_named(self.sealed_past(name.base_offset).map(|sealed| sealed.name))
+                || is_named(self.active_mark().map(|mark| mark.name)))
     }
 
     /// Bytes on disk.

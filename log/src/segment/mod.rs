@@ -53,3 +53,4 @@ pub(crate) use read::{first_at, may_reach};
 
 #[cfg(test)]
 mod tests;
+mod verify;

@@ -40,10 +40,7 @@ impl<R: Rt> GroupSegments<R> {
 
     /// Reads the block that covers `offset`, if it is in a sealed segment without a cached index.
     async fn block_by_pages(&self, offset: Offset) -> Result<Option<Bytes>> {
-        let name = {
-            let sealed = &self.state.borrow().sealed;
-            sealed.get(sealed.partition_point(|s| s.next_offset <= offset)).map(|s| s.name)
-        };
+        let name = self.sealed_past(offset).map(|sealed| sealed.name);
         let cache = self.cache();
         let Some(name) = name.filter(|name| !cache.has_index(self.key(*name))) else {
             return Ok(None);

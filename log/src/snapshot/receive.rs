@@ -142,7 +142,7 @@ impl<R: Rt> Receiving<R> {
         let segments =
             GroupSegments::open(cache, self.dir.clone(), self.group, mark, m.index, m.start_offset)
                 .await?;
-        segments.verify().await?;
+        segments.verify(&async |_| ()).await?;
         let Self { log_dir, group, manifest, installs, claim, .. } = self;
         Ok(Received {
             log_dir,

@@ -56,7 +56,8 @@ pub(crate) async fn handle_result<R: Rt>(
         Err(LogError::Stopped { .. }) => return true,
         Err(error) if error.is_disk_full() => log_dir.check_disk_space().await,
         Err(error @ LogError::Corrupt { .. }) => {
-            tracing::error!(group = group.0, %error, "{what} skipped a corrupt segment")
+            tracing::error!(group = group.0, %error, "{what} skipped a corrupt segment");
+            log_dir.add_finding(group, &error);
         }
         Err(error) => log_dir.fail(&format!("{what} of group {group}: {error}")),
     }

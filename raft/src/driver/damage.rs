@@ -4,6 +4,8 @@
 //! A suspect log is verified block by block in the background. If it is corrupt, the replica stops
 //! participating. The others elect a leader with an intact log, which catches up lagging replicas.
 //! The retired replica never contradicts its votes and acknowledgements; it is only unavailable.
+//! The only voter of a group is not retired: nothing could replace it, and its other records stay
+//! readable.
 //!
 //! The replica is rebuilt under a new id, because an empty log has forgotten those votes and
 //! acknowledgements. The old data stays until a peer *addresses* the new replica, which proves that
@@ -57,15 +59,22 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Verifies all segments of a group in the background, unless that is already in progress.
-    pub(super) fn verify_segments(&self, group: GroupId) {
+    /// Retires the replica if they are corrupt.
+    pub fn verify_segments(&self, group: GroupId) {
         if !self.0.health.borrow_mut().begin_verifying(group) {
             return;
         }
         let this = self.clone();
         self.0.rt.spawn("raft damage", SchedulingClass::Background, async move {
+            if this.0.log.is_only_copy(group) && this.is_only_voter(group) {
+                return this.0.health.borrow_mut().end_verifying(group);
+            }
             let verified = this.0.log.verify(group).await;
             this.0.health.borrow_mut().end_verifying(group);
             match verified {
+                Err(error) if error.is_damage() && this.is_only_voter(group) => {
+                    this.0.log.note_only_copy(group);
+                }
                 Err(error) if error.is_damage() => {
                     this.0.log.note_damage(group, &error);
                     this.retire(group, error.to_string());
@@ -78,5 +87,11 @@ impl<R: Rt> Driver<R> {
                 Ok(()) => tracing::info!(group = group.0, "corruption check of group passed"),
             }
         });
+    }
+
+    fn is_only_voter(&self, group: GroupId) -> bool {
+        self.members(group).is_some_and(|members| {
+            members.conf.voters == [members.me] && members.conf.voters_outgoing.is_empty()
+        })
     }
 }

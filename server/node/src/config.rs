@@ -79,6 +79,8 @@ pub struct NodeConfig {
     pub topics: TopicDefaults,
     /// Settings of collections.
     pub documents: DocumentConfig,
+    /// Interval at which all segments and tables are verified; `None` for never.
+    pub verify_every: Option<Duration>,
     /// For tests: the round trip that is added between regions, times the difference of their ids.
     pub region_delay: std::time::Duration,
     /// Maximum connections per core.

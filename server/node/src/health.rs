@@ -6,8 +6,8 @@ use crate::{
 use millpond_metadata::catalog::{META, META_GROUP, Partition};
 use millpond_runtime::{GroupId, NodeId, Rt, rt::timeout};
 use millpond_wire::messages::{
-    DescribeClusterReply, Failure, Kind, Leads, NodeHealth, NodeInfo, NodeReport, NodeReportReply,
-    TopicPartitions,
+    Damage, DescribeClusterReply, Failure, Kind, Leads, NodeHealth, NodeInfo, NodeReport,
+    NodeReportReply, TopicPartitions,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +19,8 @@ use std::{
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum partitions listed per category.
 const LISTED_MAX: usize = 1_000;
+/// Maximum damaged partitions listed per node.
+const DAMAGE_MAX: usize = 100;
 
 /// Health of a partition's target replicas, as seen by its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +40,7 @@ impl<R: Rt> Core<R> {
             all.leads.extend(here.leads);
             all.behind.extend(here.behind);
             all.broken.extend(here.broken);
+            all.damaged.extend(here.damaged.into_iter().take(DAMAGE_MAX - all.damaged.len()));
             all.leads_with_others += here.leads_with_others;
             all.live_peers.extend(here.live_peers);
             all.disk = fuller(all.disk, here.disk);
@@ -83,6 +86,13 @@ impl<R: Rt> Core<R> {
             .flat_map(millpond_raft::Driver::all_broken)
             .map(|group| group.0)
             .collect();
+        let catalog = self.catalog.borrow();
+        let named = |(group, what)| {
+            let (topic, partition) = catalog.partition_of(group)?;
+            Some(Damage { topic: topic.name.clone(), partition, what })
+        };
+        let damage = self.log_dirs.logs().flat_map(millpond_log::Log::all_damage);
+        report.damaged = damage.filter_map(named).collect();
         report
     }
 
@@ -209,6 +219,7 @@ impl<R: Rt> Core<R> {
                 }),
             leads_with_others: reports.get(id).map_or(0, |report| report.leads_with_others),
             disk: reports.get(id).and_then(|report| report.disk),
+            damaged: reports.get(id).map_or_else(Vec::new, |report| report.damaged.clone()),
         };
         let led: BTreeSet<u64> = reports
             .values()

@@ -15,7 +15,7 @@
 //! - replication between clusters: [`regions`]
 //! - metadata: [`meta`] changes the catalog, [`apply_metadata`] applies committed changes
 //! - background work: [`reconcile`], [`rebuild`], [`start_offsets`], [`leader_updates`],
-//!   [`clock_sync`], [`serve_calls`]
+//!   [`clock_sync`], [`serve_calls`], [`verification`]
 //! - administration: [`startup`], [`health`], [`disk`], [`replica_stats`]
 //!
 //! **State** is in [`core`]: a [`Core`] is made of components that each own their part.
@@ -72,6 +72,7 @@ mod start_offsets;
 pub mod startup;
 pub mod transactions;
 mod trim;
+pub mod verification;
 mod watch;
 
 pub use config::NodeConfig;

@@ -5,19 +5,27 @@
 //! That proves that a quorum works without the old replica, and only then is its data dropped. The
 //! replacement starts empty, catches up like any new replica and takes over the vote.
 //!
+//! A replica whose damage only [`crate::verification`] has found goes offline once the others can
+//! do without it. Until then it is of more use in service.
+//!
 //! The process is crash safe: each step is derived from the catalog, the log and the leader's
 //! messages.
 
 use crate::{apply_metadata::ApplyError, core::Core, meta::Change};
 use millpond_metadata::catalog::{Effect, LogDirId, META_GROUP, Replica};
-use millpond_runtime::{GroupId, Rt};
+use millpond_raft::Driver;
+use millpond_runtime::{GroupId, NodeId, Rt};
 use std::rc::Rc;
 
 impl<R: Rt> Core<R> {
     /// Reports this core's broken replicas and rebuilds those whose replacement is ready.
     pub(crate) async fn rebuild_broken_replicas(self: &Rc<Self>) {
         let mut broken: Vec<(GroupId, Replica)> = Vec::new();
-        for (log_dir, _, driver) in self.log_dirs.iter() {
+        for (log_dir, log, driver) in self.log_dirs.iter() {
+            let damaged = log.all_damage().into_keys();
+            for group in damaged.filter(|group| is_dispensable(self, driver, *group)) {
+                driver.verify_segments(group);
+            }
             for group in driver.all_broken() {
                 let (old, wanted) = (
                     driver.stored_replica_id(group),
@@ -78,4 +86,13 @@ impl<R: Rt> Core<R> {
         self.refresh_route(&topic);
         Ok(())
     }
+}
+
+/// Whether the local replica of a group can be rebuilt, and all others are in place and reachable.
+fn is_dispensable<R: Rt>(core: &Core<R>, driver: &Driver<R>, group: GroupId) -> bool {
+    let Some((_, replicas)) = core.replica_assignment(group) else { return false };
+    let Some(own) = replicas.on(core.identity.node_id) else { return false };
+    replicas.is_converged()
+        && replicas.now.iter().all(|it| *it == own || driver.is_peer_alive(NodeId(it.node)))
+        && core.catalog.borrow().plan_rebuild(&[(group, own)]).changes()
 }

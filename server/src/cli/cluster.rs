@@ -8,7 +8,9 @@ use super::{
     remote::Remote,
 };
 use clap::{Args, Subcommand};
-use millpond_wire::messages::{DescribeClusterReply, NodeHealth, RebalanceReply, TopicPartitions};
+use millpond_wire::messages::{
+    Damage, DescribeClusterReply, NodeHealth, RebalanceReply, TopicPartitions,
+};
 use serde_json::{Value, json};
 
 /// Show the state of the cluster and balance its load
@@ -49,6 +51,8 @@ impl Cluster {
 
 /// Returns the cluster's status and problem descriptions as JSON.
 pub(super) fn to_json(cluster: &DescribeClusterReply, problems: &[String]) -> Value {
+    let damage =
+        |it: &Damage| json!({ "topic": it.topic, "partition": it.partition, "what": it.what });
     let node = |health: &NodeHealth| {
         let node = health.node.clone().unwrap_or_default();
         json!({
@@ -62,6 +66,7 @@ pub(super) fn to_json(cluster: &DescribeClusterReply, problems: &[String]) -> Va
             "leads": health.leads,
             "disk_free_bytes": health.disk.map(|disk| disk.free_bytes),
             "disk_full": health.disk.map(|disk| disk.is_full),
+            "damaged": Vec::from_iter(health.damaged.iter().map(damage)),
         })
     };
     let partitions = |all: &[TopicPartitions]| {

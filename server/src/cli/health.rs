@@ -12,7 +12,9 @@ use super::{
     units::Size,
 };
 use clap::Args;
-use millpond_wire::messages::{DescribeClusterReply, DiskSpace, NodeHealth, TopicPartitions};
+use millpond_wire::messages::{
+    Damage, DescribeClusterReply, DiskSpace, NodeHealth, TopicPartitions,
+};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -25,8 +27,8 @@ const NAMED_MAX: usize = 10;
 
 /// Check the cluster: exit code 0 if it is healthy, 1 if not
 ///
-/// A leaderless partition, an unresponsive node or a lagging replica is a problem only if it
-/// persists for --wait: these states are briefly normal after a topic is created or a node
+/// A leaderless partition, an unresponsive node or a lagging or damaged replica is a problem only
+/// if it persists for --wait: these states are briefly normal after a topic is created or a node
 /// restarts. The command also waits for a server that is starting. A full disk is reported
 /// immediately.
 #[derive(Args)]
@@ -49,6 +51,8 @@ pub(super) struct Health {
 pub(super) enum Problem {
     /// A node refuses writes because its disk is full.
     DiskFull { node: u64 },
+    /// A node's copy of a partition has damaged data.
+    Damaged { node: u64, topic: String, partition: u32, what: String },
     /// A node does not respond.
     NodeDown { node: u64 },
     /// A node responds to other nodes, but not to the queried one. Its disk and lag are unknown.
@@ -68,6 +72,11 @@ pub(super) fn problems(cluster: &DescribeClusterReply) -> BTreeSet<Problem> {
     let down = cluster.nodes.iter().filter(|node| !node.up);
     let mut all: BTreeSet<Problem> =
         full.map(|node| Problem::DiskFull { node: id(node) }).collect();
+    for node in &cluster.nodes {
+        all.extend(node.damaged.iter().cloned().map(|Damage { topic, partition, what }| {
+            Problem::Damaged { node: id(node), topic, partition, what }
+        }));
+    }
     all.extend(down.map(|node| Problem::NodeDown { node: id(node) }));
     let without_report = cluster.nodes.iter().filter(|node| node.up && node.disk.is_none());
     all.extend(without_report.map(|node| Problem::LinkDown { node: id(node) }));
@@ -96,6 +105,9 @@ pub(super) fn describe(
     for problem in problems {
         match problem {
             Problem::DiskFull { node } => lines.push(full_disk(*node, cluster)),
+            Problem::Damaged { node, topic, partition, what } => {
+                lines.push(format!("{topic}-{partition} has damaged data on node {node}: {what}"))
+            }
             Problem::NodeDown { node } => {
                 lines.push(format!("node {node} has not answered{persisted}"))
             }
@@ -157,6 +169,12 @@ fn advice(problems: &BTreeSet<Problem>) -> String {
         steps.push(
             "enlarge the file system of the data directory, or remove other files from it: \
              writes resume automatically",
+        );
+    }
+    if has(|p| matches!(p, Problem::Damaged { .. })) {
+        steps.push(
+            "check the disk; a damaged replica is rebuilt automatically while two others are up, \
+             and otherwise its data must be restored from a backup",
         );
     }
     if has(|p| matches!(p, Problem::NodeDown { .. })) {

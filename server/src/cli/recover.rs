@@ -125,6 +125,7 @@ fn config(data: PathBuf) -> NodeConfig {
         retention: millpond_coordinator::Retention::default(),
         topics: TopicDefaults::default(),
         documents: millpond_node::config::DocumentConfig::default(),
+        verify_every: None,
         region_delay: std::time::Duration::ZERO,
         connections_max: 1,
         mongo: Default::default(),

@@ -20,6 +20,7 @@ use std::{
     fs,
     net::SocketAddr,
     num::NonZeroU32,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     str::FromStr,
     time::Duration,
@@ -204,6 +205,9 @@ pub(super) struct Serve {
     /// How long indexes and transactions can read replaced documents, in place of a minute. For tests
     #[arg(long, hide = true, requires = "enable_test_commands", value_name = "TIME")]
     snapshot_window: Option<humantime::Duration>,
+    /// Interval at which all stored data is read to find damage, or `off` [default: 7d]
+    #[arg(long, env = "MILLPOND_VERIFY_EVERY", hide_env_values = true, value_name = "TIME")]
+    verify_every: Option<VerifyEvery>,
     /// Retention of committed offsets after their group has lost its last member, in minutes
     /// [default: 10080, a week]
     #[arg(
@@ -268,6 +272,27 @@ impl FromStr for RegionDelay {
     fn from_str(text: &str) -> Result<Self, String> {
         let time = humantime::parse_duration(text).ok().filter(|time| time.as_millis() <= 1000);
         time.map(Self).ok_or_else(|| "give a time such as 40ms, at most 1s".into())
+    }
+}
+
+/// The interval of the verification of all files; `None` for never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct VerifyEvery(Option<Duration>);
+
+impl VerifyEvery {
+    const DEFAULT: Self = Self(Some(Duration::from_secs(7 * 24 * 3_600)));
+    /// From a second to a year.
+    const SECONDS: RangeInclusive<u64> = 1..=366 * 24 * 3_600;
+}
+
+impl FromStr for VerifyEvery {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        match humantime::parse_duration(text) {
+            Ok(time) if Self::SECONDS.contains(&time.as_secs()) => Ok(Self(Some(time))),
+            _ if text == "off" => Ok(Self(None)),
+            _ => Err("give a time from 1s to 1y, such as 24h, or `off`".into()),
+        }
     }
 }
 
@@ -379,6 +404,7 @@ struct File {
     disk_reserve: Option<Text<Size>>,
     journal_backlog: Option<Text<Size>>,
     drop_grace: Option<Text<humantime::Duration>>,
+    verify_every: Option<Text<VerifyEvery>>,
     offsets_retention_minutes: Option<NonZeroU32>,
     transactional_id_expiration_ms: Option<NonZeroU32>,
     log: Option<String>,
@@ -429,6 +455,7 @@ pub(super) struct Settings {
     pub(super) memory: Option<u64>,
     pub(super) disk_reserve: Option<u64>,
     pub(super) journal_backlog: Option<u64>,
+    pub(super) verify_every: Option<Duration>,
     pub(super) retention: Retention,
     pub(super) documents: DocumentConfig,
     pub(super) log: String,
@@ -518,6 +545,11 @@ impl Serve {
                 self.drop_grace.or(file.drop_grace.map(|t| t.0)),
                 self.snapshot_window,
             ),
+            verify_every: self
+                .verify_every
+                .or(file.verify_every.map(|t| t.0))
+                .unwrap_or(VerifyEvery::DEFAULT)
+                .0,
             retention: retention(
                 self.offsets_retention_minutes.or(file.offsets_retention_minutes),
                 self.transactional_id_expiration_ms.or(file.transactional_id_expiration_ms),

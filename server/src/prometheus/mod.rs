@@ -60,6 +60,7 @@ impl Collector for Cores {
         self.core_counters(e)?;
         self.core_gauges(e)?;
         self.journal(e)?;
+        self.verification(e)?;
         self.documents(e)?;
         self.requests(e)?;
         self.queues(e)?;
@@ -116,6 +117,24 @@ impl Cores {
         list.iter().try_for_each(|(name, help, of)| {
             self.per_core(e, name, help, MetricType::Gauge, *of, gauge)
         })
+    }
+
+    fn verification(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let list: [Column; 3] = [
+            ("verification_passes", "Completed verifications of all files", |c| {
+                c.verification.passes
+            }),
+            ("verified_bytes", "Bytes verified in the background", |c| c.verification.bytes),
+            ("damage_found", "Times that damage was found in a partition", |c| {
+                c.verification.damage_found
+            }),
+        ];
+        for (name, help, of) in list {
+            self.per_core(e, name, help, MetricType::Counter, of, counter)?;
+        }
+        let (help, of) =
+            ("Partitions with damaged data", |c: &CoreSnapshot| c.verification.damaged);
+        self.per_core(e, "partitions_damaged", help, MetricType::Gauge, of, gauge)
     }
 
     fn journal(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {

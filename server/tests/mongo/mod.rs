@@ -44,6 +44,17 @@ fn options_of_collections_are_enforced_across_a_kill() {
 }
 
 #[test]
+fn damaged_document_fails_at_once_and_is_reported_until_it_is_restored() {
+    let mut node = Node::start_with(|node| {
+        node.http = format!("127.0.0.1:{}", ports(1));
+        node.set_args(&["--verify-every", "1s"]);
+    });
+    let (data, http) = (node.data().display().to_string(), node.http.clone());
+    run_across_a_kill("damage.py", &[&node.address(), &http, &data, MILLPOND], &mut node);
+    node.wait_for_log("a partition has damaged data");
+}
+
+#[test]
 fn logins_and_acls_protect_collections() {
     let certificates = Certificates::new();
     let node = certificates.serve(&["--authenticate", "--super-user", "root"]);

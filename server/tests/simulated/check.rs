@@ -58,6 +58,10 @@ impl Nodes {
     }
 
     pub(crate) fn check(&self) {
+        for (node, core) in self.cores.all() {
+            let is_intact = core.log_dirs.logs().all(|log| log.stats().damage_found == 0);
+            assert!(is_intact, "node {node} reports damage on an intact disk");
+        }
         for partition in 0..self.schedule.partitions {
             let copies: Vec<Vec<(u64, u64)>> = self
                 .replicas(partition)

@@ -8,7 +8,7 @@ use crate::{
     schedule::Schedule,
     wait::Wait,
 };
-use millpond_node::Stage;
+use millpond_node::{NodeConfig, Stage};
 use millpond_runtime::NodeId;
 use millpond_wire::messages::{
     AlterNode, AlterTopic, Done, Kind, Metadata, MetadataReply, NodeChange, PartitionInfo, Setting,
@@ -142,6 +142,14 @@ impl Nodes {
         self.until("the replicas are in sync", || self.health(is_fully_replicated));
     }
 
+    /// Succeeds if the health lists `count` damaged partitions, and all partitions have a leader.
+    fn serves_with_damage(&self, count: u32) -> Result<(), String> {
+        self.health(|health| {
+            let damaged = health.nodes.iter().flat_map(|node| &node.damaged);
+            damaged.count() == count as usize && health.leaderless.is_empty()
+        })
+    }
+
     fn wait_until_all_name_the_same_leaders(&self) {
         self.until("all nodes name the same leaders", || {
             let leaders = |at| Vec::from_iter(self.partitions(at).into_iter().map(|it| it.1));
@@ -167,13 +175,19 @@ impl Nodes {
     }
 }
 
+/// Starts three nodes that verify no files in the background.
 fn cluster(seed: u64) -> Nodes {
-    let nodes = Nodes::bootstrap(&Schedule {
-        nodes: (1..=3).map(NodeId).collect(),
+    cluster_of(3, seed, |config| config.verify_every = None)
+}
+
+fn cluster_of(count: u64, seed: u64, adjust: fn(&mut NodeConfig)) -> Nodes {
+    let schedule = Schedule {
+        nodes: (1..=count).map(NodeId).collect(),
         partitions: PARTITIONS,
         steps: Vec::new(),
         ..Schedule::generate(seed)
-    });
+    };
+    let nodes = Nodes::bootstrap_with(&schedule, adjust);
     let value = SEGMENT_AGE.as_millis().to_string();
     let settings = vec![Setting { name: "segment.ms".into(), value, ..Setting::default() }];
     let alter = AlterTopic { name: TOPIC.into(), settings, ..AlterTopic::default() };
@@ -241,4 +255,40 @@ fn read_that_finds_corrupt_records_is_served_by_another_replica() {
         nodes.alter_others(DAMAGED, NodeChange::Return);
         check_repair(&nodes, &old_ids);
     }
+}
+
+#[test]
+fn damage_that_no_client_reads_is_repaired_once_the_other_replicas_are_up() {
+    let nodes = cluster_of(3, 0, |_| ());
+    nodes.seal_segments(DAMAGED);
+    let old_ids = nodes.replica_ids(DAMAGED);
+    nodes.stop(NodeId(2));
+    nodes.corrupt(DAMAGED, |len| len / 2);
+    nodes.run_for(Duration::from_secs(30));
+    nodes.serves_with_damage(PARTITIONS).unwrap();
+    nodes.up(NodeId(2));
+    nodes.wait_until_rebuilt(DAMAGED, &old_ids);
+    nodes.serves_with_damage(0).unwrap();
+    nodes.check_records_on(DAMAGED);
+}
+
+/// The new replicas read the damaged blocks, and can never catch up.
+#[test]
+fn only_copy_with_damage_stays_in_service_when_the_cluster_grows() {
+    let (mut nodes, first) = (cluster_of(1, 0, |_| ()), NodeId(1));
+    nodes.seal_segments(first);
+    nodes.stop(first);
+    nodes.up(first);
+    nodes.until("the node is up", || nodes.serves_with_damage(0));
+    // The first block follows the header. Elsewhere the bit could be one of the padding.
+    nodes.corrupt(first, |len| if len > 4096 { 4096 + 8 } else { len / 2 });
+    nodes.until("the damage is reported", || nodes.serves_with_damage(PARTITIONS));
+    nodes.schedule.nodes.push(NodeId(2));
+    nodes.boot(NodeId(2));
+    nodes.until("the second node has joined", || nodes.health(|it| has_joined(it, 2)));
+    let alter = AlterTopic { name: TOPIC.into(), replication: 2, ..AlterTopic::default() };
+    nodes.request::<TopicReply>(Kind::AlterTopic, alter);
+    nodes.run_for(Duration::from_secs(20));
+    nodes.serves_with_damage(PARTITIONS).unwrap();
+    nodes.fill();
 }

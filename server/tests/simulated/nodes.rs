@@ -94,7 +94,12 @@ impl Nodes {
 
     /// Starts a healthy cluster without clients.
     pub(crate) fn bootstrap(schedule: &Schedule) -> Self {
-        let this = Self::new(schedule, |_| ());
+        Self::bootstrap_with(schedule, |_| ())
+    }
+
+    /// The same as [`Nodes::bootstrap`], for nodes whose configuration passes through `adjust`.
+    pub(crate) fn bootstrap_with(schedule: &Schedule, adjust: fn(&mut NodeConfig)) -> Self {
+        let this = Self::new(schedule, adjust);
         this.schedule.nodes.iter().for_each(|node| this.boot(*node));
         let count = this.schedule.nodes.len();
         this.until("all nodes have joined", || this.health(|it| has_joined(it, count)));
@@ -183,6 +188,7 @@ impl Nodes {
             retention: Retention::default(),
             topics: TopicDefaults::default(),
             documents: millpond_node::config::DocumentConfig::default(),
+            verify_every: Some(Duration::from_secs(5)),
             region_delay: self.region_delay,
             connections_max: 1_000,
             mongo: Default::default(),
@@ -239,7 +245,7 @@ impl Nodes {
         let request = CreateTopic {
             name: TOPIC.into(),
             partitions,
-            replication: 3,
+            replication: self.schedule.nodes.len().min(3) as u32,
             settings,
             ..CreateTopic::default()
         };

@@ -25,11 +25,21 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
+/// How a reader uses the cache.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CacheUse {
+    /// Blocks are added to the cache and count as used.
+    Fill,
+    /// Cached blocks are read, and the cache stays as it is.
+    Peek,
+    /// All blocks come from the disk.
+    Bypass,
+}
+
 /// The access pattern of one reader, and the bytes that it has read ahead.
 pub(crate) struct Access {
     direction: Direction,
-    /// Whether blocks are added to the cache and count as used.
-    fills_cache: bool,
+    cache_use: CacheUse,
     /// Extra bytes for the next read of a data block. They grow with each read.
     ahead_bytes: u64,
     ahead_bytes_max: u64,
@@ -43,11 +53,15 @@ impl Access {
 
     pub(crate) fn scan(direction: Direction, ahead_bytes_max: usize) -> Self {
         let ahead_bytes_max = ahead_bytes_max as u64;
-        Self { direction, fills_cache: true, ahead_bytes: 0, ahead_bytes_max, buffer: None }
+        Self { direction, cache_use: CacheUse::Fill, ahead_bytes: 0, ahead_bytes_max, buffer: None }
     }
 
     pub(crate) fn compaction(ahead_bytes_max: usize) -> Self {
-        Self { fills_cache: false, ..Self::scan(Direction::Forward, ahead_bytes_max) }
+        Self { cache_use: CacheUse::Peek, ..Self::scan(Direction::Forward, ahead_bytes_max) }
+    }
+
+    pub(crate) fn verification(ahead_bytes_max: usize) -> Self {
+        Self { cache_use: CacheUse::Bypass, ..Self::scan(Direction::Forward, ahead_bytes_max) }
     }
 
     fn buffered(&self, table: &Table, handle: Handle) -> Option<&[u8]> {
@@ -182,13 +196,17 @@ impl TableReader {
     }
 
     fn cached(&self, address: Address, access: &Access) -> Option<Rc<Block>> {
-        if !access.fills_cache {
-            return self.cache().peek(address);
+        if access.cache_use != CacheUse::Fill {
+            return self.peek(address, access);
         }
         let (block, mut counters) = (self.cache().get(address), self.counters.borrow_mut());
         counters.cache_hits += u64::from(block.is_some());
         counters.cache_misses += u64::from(block.is_none());
         block
+    }
+
+    fn peek(&self, address: Address, access: &Access) -> Option<Rc<Block>> {
+        self.cache().peek(address).filter(|_| access.cache_use != CacheUse::Bypass)
     }
 
     async fn load(
@@ -203,7 +221,7 @@ impl TableReader {
             access.buffer = None;
             let _permit = self.reads.acquire().await;
             // Another reader may have loaded the block during the wait.
-            if let Some(block) = self.cache().peek(address).filter(|block| block.kind() == kind) {
+            if let Some(block) = self.peek(address, access).filter(|block| block.kind() == kind) {
                 return Ok(block);
             }
             let Range { start, end } = access.next_range(table, handle, kind);
@@ -213,7 +231,7 @@ impl TableReader {
         let block =
             decode(table, address, kind, access.buffered(table, handle).unwrap_or_default())
                 .map_err(|error| self.locate(error, table, handle.position))?;
-        if access.fills_cache {
+        if access.cache_use == CacheUse::Fill {
             self.cache().insert(address, Rc::clone(&block));
         }
         Ok(block)

@@ -75,6 +75,22 @@ fn damaged_table_is_reported_and_a_reset_removes_it() {
 }
 
 #[test]
+fn verification_finds_damage_behind_the_cache() {
+    simulate(async |node| {
+        let shard = create_store(&node).await?;
+        let store = node.open(StoreConfig::tiny()).await?;
+        store.verify(&async |_| ()).await?;
+        assert!(contains(&store, shard, 0).await?);
+        let (table, position) = (&node.tables()[0], FILE_HEADER_BYTES as u64);
+        node.disk.flip(table, position + 30, 1).expect("the table exists");
+        assert!(contains(&store, shard, 0).await?, "the block is cached");
+        assert_damage(store.verify(&async |_| ()).await, table, position);
+        assert_damage::<()>(Err(store.damaged().await), table, position);
+        Ok(())
+    });
+}
+
+#[test]
 fn damage_in_the_last_edit_is_not_taken_for_a_torn_write() {
     simulate(async |node| {
         create_store(&node).await?;

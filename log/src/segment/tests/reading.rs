@@ -275,7 +275,10 @@ fn verified_segments_are_readable() {
             sim.node(NODE).disk().mark_bad_sector(&path, position).expect("it is there");
             let outcome = sim.block_on(NODE, move |rt| async move {
                 let Ok(group) = reopen(&rt, mark, 0).await else { return (false, false) };
-                (group.verify().await.is_ok(), group.read(Offset(0), ALL).await.is_ok())
+                (
+                    group.verify(&async |_| ()).await.is_ok(),
+                    group.read(Offset(0), ALL).await.is_ok(),
+                )
             });
             let (verified, read) = outcome.expect("the simulation ends well");
             assert!(!verified || read, "{} from byte {position}", path.display());

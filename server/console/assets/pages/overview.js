@@ -23,6 +23,13 @@ function problemsOf({ nodes, leaderless, underReplicated }) {
       html`They have no leader until most of their replicas run. ${topics(leaderless)}`,
     ]);
   }
+  for (const { id, damaged } of nodes.filter((node) => node.damaged.length))
+    problems.push([
+      "bad",
+      `node ${id} has damaged data`,
+      html`Check its disk. What has no other replicas must be restored from a backup.
+      ${topics({ topics: [...new Set(damaged)] })}`,
+    ]);
   const enlarge = "Enlarge it, or shorten the retention of topics.";
   for (const { id, isUp, disk } of nodes) {
     if (disk?.isFull)

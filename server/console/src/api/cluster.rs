@@ -33,6 +33,7 @@ pub(super) async fn describe(Caller(client): Caller) -> Result {
             "id": info.node_id, "host": info.host, "port": info.port, "rack": info.rack,
             "state": info.state, "isUp": health.up, "replicas": health.replicas,
             "leads": health.leads, "leadsWithOthers": health.leads_with_others, "disk": disk,
+            "damaged": Vec::from_iter(health.damaged.iter().map(|it| &it.topic)),
         })
     };
     let summary = |topics: &[TopicPartitions]| {

@@ -19,6 +19,7 @@ fn config(memory_bytes: usize) -> NodeConfig {
         retention: millpond_coordinator::Retention::default(),
         topics: TopicDefaults::default(),
         documents: DocumentConfig::default(),
+        verify_every: None,
         region_delay: std::time::Duration::ZERO,
         connections_max: 100_000,
         mongo: Default::default(),

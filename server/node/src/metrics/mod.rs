@@ -54,6 +54,8 @@ pub struct CoreSnapshot {
     pub journal: JournalSnapshot,
     /// Its shards and their stores.
     pub documents: DocumentSnapshot,
+    /// The verification of its files, and the damage in them.
+    pub verification: VerificationSnapshot,
     /// Bytes in segments of its partitions.
     pub segment_bytes: u64,
     /// Segments of its partitions.
@@ -147,6 +149,19 @@ pub struct QueueSnapshot {
     pub depth: u64,
     /// Capacity.
     pub depth_max: u64,
+}
+
+/// The verification of a core's files, and the damage that it or a read has found in its logs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct VerificationSnapshot {
+    /// Completed passes over all files.
+    pub passes: u64,
+    /// Bytes that were read for verification in the background.
+    pub bytes: u64,
+    /// Times that damage was found in a partition that had none.
+    pub damage_found: u64,
+    /// Partitions that have damaged data now.
+    pub damaged: u64,
 }
 
 /// A core's journal.

@@ -208,7 +208,7 @@ impl<R: Rt> Directory<R> {
         self.driver.rt()
     }
 
-    pub(super) fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &Store {
         &self.store
     }
 

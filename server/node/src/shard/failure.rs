@@ -42,6 +42,14 @@ pub(super) fn of_log(error: LogError) -> ErrorKind {
     match error {
         LogError::UnknownGroup { .. } => ErrorKind::UnknownShard,
         error if error.is_disk_full() => disk_full(),
+        // A replica that another can stand in for fails with `Damaged` instead.
+        LogError::Corrupt { .. } | LogError::Io(_) if error.is_damage() => {
+            let message = format!(
+                "stored data is damaged, and has no other replica: {error}; restore the collection \
+                 from a backup"
+            );
+            Error::new(Code::DATA_CORRUPTION_DETECTED, message).into()
+        }
         error => unavailable(error),
     }
 }

@@ -90,6 +90,8 @@ async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
         let stats = log.stats();
         tail += stats.tail_unflushed_bytes + stats.tail_cached_bytes;
         journal.add(&JournalSnapshot::from(&stats));
+        snapshot.verification.damage_found += stats.damage_found;
+        snapshot.verification.damaged += log.all_damage().len() as u64;
     }
     snapshot.cluster.catching_up = core.lifecycle.is_catching_up();
     (snapshot.cluster.clock_error_ms, snapshot.cluster.clock_uncertain) =

@@ -38,6 +38,7 @@ pub(crate) fn config() -> NodeConfig {
         retention: millpond_coordinator::Retention::default(),
         topics: crate::config::TopicDefaults::default(),
         documents: crate::config::DocumentConfig::default(),
+        verify_every: None,
         region_delay: std::time::Duration::ZERO,
         connections_max: 10,
         mongo: Default::default(),

@@ -59,7 +59,9 @@ impl Settings {
     async fn serve(self, out: &mut Out, log: Flusher) -> Result {
         self.refuse_implicit_cluster()?;
         if self.authenticate && !self.security.authorize {
-            tracing::warn!("authorization is off: every user may do everything, whatever its roles");
+            tracing::warn!(
+                "authorization is off: every user may do everything, whatever its roles"
+            );
         }
         let config = self.config().await?;
         // Earlier versions left the data directory world-readable. A new one is created with this
@@ -211,6 +213,7 @@ impl Settings {
             retention: self.retention,
             topics: self.topics,
             documents: self.documents,
+            verify_every: self.verify_every,
             region_delay: self.region_delay,
             connections_max: CONNECTIONS_PER_CORE_MAX,
             security: self.security,

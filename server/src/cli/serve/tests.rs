@@ -81,6 +81,7 @@ fn config_file_errors_name_the_problem() {
         ("listen = 7", "listen"),
         ("http = 'on'", "`off`"),
         ("idle-poll = '1s'", "at most 10ms"),
+        ("verify-every = '0s'", "from 1s"),
         ("= 3", "line 1"),
     ] {
         let fail = with_file(&[], text).expect_err(text);

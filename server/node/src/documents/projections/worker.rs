@@ -46,7 +46,7 @@ const READ_BYTES: usize = 256 << 10;
 const RECORDS_MAX: usize = 2_000;
 const RESULT_BYTES_MAX: usize = 8 << 20;
 /// Errors that do not depend on the records, and may pass.
-const TRANSIENT: [Code; 13] = [
+const TRANSIENT: [Code; 14] = [
     Code::INTERNAL_ERROR,
     Code::ILLEGAL_OPERATION,
     Code::NAMESPACE_NOT_FOUND,
@@ -60,6 +60,7 @@ const TRANSIENT: [Code; 13] = [
     Code::INCOMPLETE_TRANSACTION_HISTORY,
     Code::TOO_MANY_LOGICAL_SESSIONS,
     Code::OUT_OF_DISK_SPACE,
+    Code::DATA_CORRUPTION_DETECTED,
 ];
 
 /// What the workers of a core share.
