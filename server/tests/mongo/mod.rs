@@ -157,3 +157,8 @@ fn transactions_isolate_their_changes_and_events() {
 fn projections_follow_their_sources_and_their_commands() {
     drive("projections.py", "lifecycle", 1, "1024MiB");
 }
+
+#[test]
+fn costly_records_are_quarantined_and_stall_no_projection() {
+    drive("projections.py", "costly_records", 1, "128MiB");
+}

@@ -58,6 +58,11 @@ impl Budget {
     pub(crate) fn used(&self) -> usize {
         self.used.get()
     }
+
+    /// Whether `bytes` are so large a part of the memory that they may never be free.
+    pub(crate) fn is_large_part(&self, bytes: usize) -> bool {
+        bytes > self.capacity / 2
+    }
 }
 
 /// The memory of one query; released on drop.
@@ -126,6 +131,11 @@ impl Charge {
             self.budget.admitted.update(|count| count - 1);
             self.budget.released.notify_waiters();
         }
+    }
+
+    /// The memory that this is a part of.
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.budget
     }
 
     /// Changes the size. Fails without effect above [`Charge::limit`].

@@ -151,7 +151,12 @@ impl Workspace {
         if self.bytes > BYTES_MAX {
             return Err(too_large());
         }
-        self.memory.resize(self.bytes, Activity::Idle)
+        match self.memory.resize(self.bytes, Activity::Idle) {
+            Err(error) if self.memory.budget().is_large_part(self.bytes) => {
+                Err(Error { code: Code::TRANSACTION_TOO_LARGE, ..error })
+            }
+            result => result,
+        }
     }
 
     fn last_change(&self, key: &[u8]) -> Option<&Buffered> {

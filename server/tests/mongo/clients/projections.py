@@ -73,6 +73,17 @@ def bad_records_are_quarantined_and_retried(db):
         assert results(db, "total") == [{"_id": None, "total": 14}]
 
 
+def costly_records():
+    """One record needs too much memory for an expression, and another for its transaction."""
+    db = NODES[0].client.shop
+    numbers = {"$set": {"n": {"$range": [0, "$n"]}}}
+    project(db, "numbers", "counts", [numbers, {"$unwind": "$n"}, {"$project": {"_id": "$n"}}])
+    produce("counts", {"n": 1}, {"n": 2_000_000_000}, {"n": 20_000}, {"n": 2})
+    until(lambda: db.numbers.count_documents({}) == 2)
+    described = caught_up(db, "numbers")
+    assert (described["records"], described["quarantined"], described["error"]) == (4, 2, None)
+
+
 def late_records_are_dropped(db):
     window = {"field": "at", "seconds": 60, "graceSeconds": 30, "late": "drop"}
     project(db, "minutes", "clicks", [{"$group": {"_id": "$_window.start", "n": {"$sum": 1}}}], window=window)

@@ -4,6 +4,7 @@
 //! workers process a partition, as after an election, only one of them commits each batch.
 //!
 //! A batch that fails for its contents is halved until it has one record. That is quarantined.
+//! This includes a record that needs too much memory, unless other queries have taken most of that.
 
 use super::{
     definition::{Definition, Source, Start},
@@ -185,7 +186,10 @@ impl<R: Rt> Worker<R> {
         let _turn = workers.turns.acquire().await;
         let mut inputs = self.read(&before, limit).await?;
         let count = inputs.count;
+        let had_memory = self.has_memory();
         let results = self.evaluate(&mut inputs).await;
+        let is_costly =
+            results.as_ref().is_err_and(lacks_memory) && had_memory && self.has_memory();
         let since_ms = self.core.record_ms() - before.updated_ms;
         let after = Progress {
             rate: count as u64 * 1000 / since_ms.clamp(1, 1000) as u64,
@@ -199,7 +203,9 @@ impl<R: Rt> Worker<R> {
         };
         match committed {
             Ok(()) => self.records_max = RECORDS_MAX.min(2 * self.records_max),
-            Err(DocumentError::Failed(error)) if !TRANSIENT.contains(&error.code) && count > 0 => {
+            Err(DocumentError::Failed(error))
+                if (is_costly || !TRANSIENT.contains(&error.code)) && count > 0 =>
+            {
                 self.narrow(before.next, count, error)?;
                 return Ok(before);
             }
@@ -210,6 +216,12 @@ impl<R: Rt> Worker<R> {
             }
         }
         Ok(after)
+    }
+
+    /// Whether most of the core's memory for queries is free.
+    fn has_memory(&self) -> bool {
+        let memory = &self.core.router.query_memory;
+        !memory.is_large_part(memory.used())
     }
 
     /// Makes the next batch smaller after `count` records from `from` have failed, or else marks the
@@ -437,6 +449,10 @@ fn event_of((outcome, is_delete): (Outcome, bool)) -> Option<Event> {
 fn checked(outcomes: Vec<Outcome>) -> Result<Vec<Outcome>> {
     let error = outcomes.iter().find_map(|outcome| outcome.error.as_deref().cloned());
     error.map_or(Ok(outcomes), |error| Err(error.into()))
+}
+
+fn lacks_memory(error: &DocumentError) -> bool {
+    matches!(error, DocumentError::Failed(error) if error.code == Code::EXCEEDED_MEMORY_LIMIT)
 }
 
 fn unavailable(error: NodeError) -> DocumentError {
