@@ -571,7 +571,7 @@ impl Groups {
         {
             idle_ms /= 2;
             for group in self.groups.values_mut() {
-                group.producers.expire(now_ms, idle_ms);
+                group.producers.remove_idle(now_ms, |_| idle_ms);
             }
         }
     }

@@ -83,7 +83,7 @@ pub use journal::recovery::TornTail;
 pub use log::{GroupState, Log};
 pub use lsn::Lsn;
 pub use open::Recovered;
-pub use producers::{Aborted, ProducerView};
+pub use producers::{Aborted, Forgotten, ProducerView};
 pub use replica::{HardState, Members};
 pub use replication::ReplicaState;
 pub use snapshot::{Manifest, Received, Receiving, Snapshot};

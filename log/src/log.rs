@@ -1,7 +1,11 @@
 //! The [`Log`] handle and its state accessors. Each operation has a module of its own.
 
 use crate::{
-    config::GroupConfig, log_dir::LogDir, producers::ProducerView, stats::LogStats, types::Advance,
+    config::GroupConfig,
+    log_dir::LogDir,
+    producers::{Forgotten, ProducerView},
+    stats::LogStats,
+    types::Advance,
 };
 use millpond_runtime::{GroupId, Index, Offset, Rt, budget::Budget};
 use std::rc::Rc;
@@ -77,6 +81,12 @@ impl<R: Rt> Log<R> {
     #[must_use]
     pub fn producers(&self, group: GroupId) -> Vec<(i64, ProducerView)> {
         self.log_dir.groups.borrow().get(group).map_or_else(Vec::new, |g| g.producers.views())
+    }
+
+    /// Returns the bounds of the batches whose publishers a group no longer remembers.
+    #[must_use]
+    pub fn forgotten(&self, group: GroupId) -> Forgotten {
+        self.log_dir.groups.borrow().get(group).map(|g| g.producers.forgotten()).unwrap_or_default()
     }
 
     /// Whether a producer of a group has an open transaction.

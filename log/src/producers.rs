@@ -14,17 +14,20 @@
 //! long as their records. Markers are numbered per producer, so a late or duplicate marker has no
 //! effect.
 //!
+//! A [publisher](Producer::is_publisher) may repeat its batch after any time. So publishers are
+//! kept longer than other producers, and [`Forgotten`] records where the batches of the others are.
+//!
 //! Bounds:
 //! - Producers with open transactions never expire; there are at most [`OPEN_MAX`].
 //! - No transaction may begin while [`ABORTED_MAX`] aborted ones are retained.
 //! - Above [`PRODUCERS_MAX`], the longest-idle producers are evicted in bulk to amortize the scan.
 
 use crate::{
-    clock::UNKNOWN_MS,
+    clock::{UNKNOWN_MS, millis},
     error::{FormatError, LogError},
 };
 use bytes::BufMut;
-use millpond_batch::{Header, Marker};
+use millpond_batch::{Header, Marker, Producer};
 use millpond_runtime::{Offset, codec::Reader};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -38,6 +41,12 @@ pub const OPEN_MAX: usize = PRODUCERS_MAX / 2;
 pub const ABORTED_MAX: usize = 50_000;
 /// Flag in the encoded producer count: aborted transactions follow.
 const ABORTED_FOLLOW: u32 = 1 << 31;
+/// Flag in the encoded producer count: [`Forgotten`] follows.
+const FORGOTTEN_FOLLOWS: u32 = 1 << 30;
+/// Up to this number of publishers, only other producers are evicted.
+const PUBLISHERS_SPARED: usize = PRODUCERS_MAX / 4;
+/// The shortest time for which an idle publisher is kept, in milliseconds.
+const PUBLISHER_EXPIRY_MS_MIN: u64 = 7 * 24 * 3600 * 1000;
 /// Flag in the encoded batch count: transaction state follows.
 const TRANSACTIONS_FOLLOW: u8 = 1 << 7;
 /// Written where no transaction is open.
@@ -71,6 +80,25 @@ impl Aborted {
         batch.is_transactional()
             && batch.producer_id == self.producer_id
             && (self.first..self.marker).contains(&Offset(batch.base_offset))
+    }
+}
+
+/// Bounds of the batches whose publishers a partition no longer remembers. The default has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Forgotten {
+    /// All of them begin before this offset.
+    pub end: Offset,
+    /// None was appended after this time, in Unix milliseconds.
+    pub last_seen_ms: i64,
+}
+
+impl Forgotten {
+    /// Notes that a producer is being removed.
+    fn add(&mut self, id: i64, state: &State) {
+        if let Some(last) = state.window.back().filter(|_| Producer::is_publisher(id)) {
+            self.end = self.end.max(last.base_offset.plus(1));
+            self.last_seen_ms = self.last_seen_ms.max(state.last_seen_ms);
+        }
     }
 }
 
@@ -113,6 +141,7 @@ pub struct Producers {
     open: BTreeSet<(Offset, i64)>,
     /// In order of their markers.
     aborted: VecDeque<Aborted>,
+    forgotten: Forgotten,
 }
 
 /// The sequence `n` places after `sequence`; sequences wrap from `i32::MAX` to 0.
@@ -153,6 +182,7 @@ impl Producers {
         let idle_ms_max = i64::try_from(expiry_ms).unwrap_or(i64::MAX);
         let is_kept = |s: &State| {
             s.open.is_some()
+                || Producer::is_publisher(id)
                 || now_ms == UNKNOWN_MS
                 || now_ms.saturating_sub(s.last_seen_ms) <= idle_ms_max
         };
@@ -337,6 +367,12 @@ impl Producers {
         self.aborted.range(begin..).filter(|aborted| aborted.first < end).copied().collect()
     }
 
+    /// Returns the bounds of the batches that [`Producers::check`] would accept again.
+    #[must_use]
+    pub fn forgotten(&self) -> Forgotten {
+        self.forgotten
+    }
+
     /// Returns the state of a producer.
     #[must_use]
     pub fn view(&self, id: i64) -> Option<ProducerView> {
@@ -358,6 +394,7 @@ impl Producers {
     /// the producers.
     pub(crate) fn truncate(&mut self, end: Offset) {
         self.aborted.truncate(self.aborted.partition_point(|aborted| aborted.marker < end));
+        self.forgotten.end = self.forgotten.end.min(end);
     }
 
     /// Evicts the longest-idle producers that have no open transaction.
@@ -365,7 +402,11 @@ impl Producers {
     /// Never evicts `newest`: it may look old if the clock went backwards, and its batch is the
     /// most likely to be retried.
     fn evict_idle(&mut self, newest: i64) {
-        let may_go = self.by_id.iter().filter(|(id, state)| **id != newest && state.open.is_none());
+        let publishers = self.by_id.keys().filter(|id| Producer::is_publisher(**id)).count();
+        let is_spared =
+            |id| id == newest || (publishers <= PUBLISHERS_SPARED && Producer::is_publisher(id));
+        let may_go =
+            self.by_id.iter().filter(|(id, state)| !is_spared(**id) && state.open.is_none());
         let mut by_age: Vec<(i64, i64)> =
             may_go.map(|(id, state)| (state.last_seen_ms, *id)).collect();
         if by_age.len() <= EVICT_AT_ONCE {
@@ -373,17 +414,34 @@ impl Producers {
         }
         by_age.select_nth_unstable(EVICT_AT_ONCE);
         for (_, id) in &by_age[..EVICT_AT_ONCE] {
-            self.by_id.remove(id);
+            if let Some(state) = self.by_id.remove(id) {
+                self.forgotten.add(*id, &state);
+            }
         }
     }
 
-    /// Removes producers idle for more than `expiry_ms`.
+    /// Removes producers idle for more than `expiry_ms`, but publishers only after a week.
     pub fn expire(&mut self, now_ms: i64, expiry_ms: u64) {
-        let oldest = now_ms.saturating_sub(i64::try_from(expiry_ms).unwrap_or(i64::MAX));
-        self.by_id.retain(|_, s| {
+        let of_publishers = expiry_ms.max(PUBLISHER_EXPIRY_MS_MIN);
+        self.remove_idle(now_ms, |id| {
+            if Producer::is_publisher(id) { of_publishers } else { expiry_ms }
+        });
+    }
+
+    /// Removes the producers that are idle for longer than `idle_ms_max` returns for their id.
+    pub(crate) fn remove_idle(&mut self, now_ms: i64, idle_ms_max: impl Fn(i64) -> u64) {
+        if self.forgotten.last_seen_ms == UNKNOWN_MS {
+            self.forgotten.last_seen_ms = now_ms;
+        }
+        self.by_id.retain(|id, s| {
             // Clamp unknown and future times to now.
             s.last_seen_ms = now_ms.min(s.last_seen_ms);
-            s.open.is_some() || s.last_seen_ms >= oldest
+            let oldest_ms = now_ms.saturating_sub(millis(idle_ms_max(*id)));
+            let is_kept = s.open.is_some() || s.last_seen_ms >= oldest_ms;
+            if !is_kept {
+                self.forgotten.add(*id, s);
+            }
+            is_kept
         });
     }
 
@@ -427,13 +485,16 @@ impl Producers {
     /// ```text
     ///   | n u32 | n × ( id i64 | epoch i16 | last seen i64 | begun i32 | w u8 |
     ///     | w × ( first i32 | last i32 | base offset u64 ) | transactions ) | aborted |
+    ///     | forgotten |
     ///   transactions, if w has its highest bit set    | open u64 (u64::MAX none) | ended i32 |
     ///   aborted, if n has its highest bit set         | n u32 | n × ( id i64 | first u64 |
     ///     | marker u64 ) |
+    ///   forgotten, if n has its next bit set          | end u64 | last seen i64 |
     /// ```
     pub fn encode(&self, out: &mut Vec<u8>) {
         let follow = if self.aborted.is_empty() { 0 } else { ABORTED_FOLLOW };
-        out.put_u32_le(self.by_id.len() as u32 | follow);
+        let forgotten = if self.forgotten == Forgotten::default() { 0 } else { FORGOTTEN_FOLLOWS };
+        out.put_u32_le(self.by_id.len() as u32 | follow | forgotten);
         for (id, state) in &self.by_id {
             out.put_i64_le(*id);
             state.encode(out);
@@ -446,14 +507,19 @@ impl Producers {
             out.put_u64_le(aborted.first.0);
             out.put_u64_le(aborted.marker.0);
         }
+        if forgotten != 0 {
+            out.put_u64_le(self.forgotten.end.0);
+            out.put_i64_le(self.forgotten.last_seen_ms);
+        }
     }
 
     /// Decodes and validates the output of [`Producers::encode`].
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, FormatError> {
         let invalid = |what: String| Err(FormatError::Invalid { what });
         let mut producers = Self::default();
-        let count = r.u32()?;
-        let (count, follow) = ((count & !ABORTED_FOLLOW) as usize, count & ABORTED_FOLLOW != 0);
+        let head = r.u32()?;
+        let count = (head & !(ABORTED_FOLLOW | FORGOTTEN_FOLLOWS)) as usize;
+        let follow = head & ABORTED_FOLLOW != 0;
         if count > PRODUCERS_MAX {
             return invalid(format!("{count} producers, at most {PRODUCERS_MAX} are kept"));
         }
@@ -485,6 +551,9 @@ impl Producers {
                 ));
             }
             producers.aborted.push_back(aborted);
+        }
+        if head & FORGOTTEN_FOLLOWS != 0 {
+            producers.forgotten = Forgotten { end: Offset(r.u64()?), last_seen_ms: r.i64()? };
         }
         Ok(producers)
     }

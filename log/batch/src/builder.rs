@@ -19,6 +19,17 @@ pub struct Producer {
     pub base_sequence: i32,
 }
 
+impl Producer {
+    /// The highest byte of the ids of publishers, which append the events of document transactions.
+    pub const PUBLISHER_PREFIX: i64 = 0x7e;
+
+    /// Whether an id is that of a publisher. A publisher may repeat a batch after any time.
+    #[must_use]
+    pub fn is_publisher(id: i64) -> bool {
+        id >> 56 == Self::PUBLISHER_PREFIX
+    }
+}
+
 /// Builds one batch. Records are encoded directly into its buffer, without per-record allocation.
 #[derive(Debug)]
 pub struct Builder {

@@ -89,6 +89,23 @@ fn idle_producers_are_evicted_first() {
     assert_eq!(p.check(&header(first - 1, 0, 5, 1), 0, DAY).expect("forgotten"), None);
 }
 
+#[test]
+fn publishers_outlast_other_producers_and_leave_their_bounds() {
+    let (mut p, events) = (Producers::default(), header(Producer::PUBLISHER_PREFIX << 56, 0, 0, 1));
+    p.record(&events, None, Offset(4), 1);
+    for id in 0..=PRODUCERS_MAX as i64 {
+        p.record(&header(id, 0, 0, 1), None, Offset(5 + id as u64), 2);
+    }
+    p.expire(2 * DAY as i64, DAY);
+    assert_eq!((p.len(), p.forgotten()), (1, Forgotten::default()));
+    assert_eq!(p.check(&events, 2 * DAY as i64, DAY).expect("a retry"), Some(Offset(4)));
+    p.expire(8 * DAY as i64, DAY);
+    assert_eq!((p.len(), p.forgotten()), (0, Forgotten { end: Offset(5), last_seen_ms: 1 }));
+    let mut bytes = Vec::new();
+    p.encode(&mut bytes);
+    assert_eq!(Producers::decode(&mut Reader::new(&bytes)).expect("what was encoded"), p);
+}
+
 /// A new producer's first batch was rejected for lack of capacity and its second accepted. A retry
 /// of the first must not be reported as a duplicate.
 #[test]

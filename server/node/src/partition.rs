@@ -2,6 +2,7 @@
 
 mod append;
 mod lookup;
+mod published;
 pub(crate) mod regional;
 mod transactions;
 
@@ -54,6 +55,7 @@ pub struct Partition<R: Rt> {
     /// End offset of the records acknowledged with `acks=1`; may exceed the high watermark.
     acknowledged: Cell<Offset>,
     waiting: RefCell<Vec<Weak<Notify>>>,
+    searches: published::Searches,
 }
 
 /// Returns the last stable offset for `read_committed` readers, otherwise the high watermark.
@@ -75,6 +77,7 @@ impl<R: Rt> Partition<R> {
             append_time: Cell::new(false),
             acknowledged: Cell::new(Offset(0)),
             waiting: RefCell::default(),
+            searches: published::Searches::default(),
         };
         partition.set(settings);
         partition

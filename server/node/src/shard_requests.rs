@@ -198,11 +198,14 @@ async fn publish<R: Rt>(
     if !partition.log.admits() {
         partition.log.wait_turn(CAPACITY_WAIT).await;
     }
+    let header = Header::parse(batch).map_err(unavailable)?;
+    if partition.find_published(&header).await.map_err(of_partition)?.is_some() {
+        return Ok(Response::Transaction(Status::Done));
+    }
     partition.serves().map_err(of_partition)?;
     if partition.regional.role().is_some_and(|role| !role.writes()) {
         return Err(unavailable("another region writes to the partition"));
     }
-    let header = Header::parse(batch).map_err(unavailable)?;
     // The transaction has committed, so no limit of the topic may refuse its events.
     match partition.append_with(batch.into(), header, core.record_ms(), DiskUse::Reserve) {
         Ok(mut appended) => {

@@ -241,25 +241,16 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// The highest byte of all ids of publishers.
-    const PREFIX: i64 = 0x7e;
-
     /// Returns the first epoch of a random id.
     #[must_use]
     pub fn new(random: u64) -> Self {
-        Self { id: Self::PREFIX << 56 | (random >> 8) as i64, epoch: 0 }
+        Self { id: Producer::PUBLISHER_PREFIX << 56 | (random >> 8) as i64, epoch: 0 }
     }
 
     /// Returns the next epoch, unless this is the last.
     #[must_use]
     pub fn next(self) -> Option<Self> {
         (self.epoch < i16::MAX as u16).then_some(Self { epoch: self.epoch + 1, ..self })
-    }
-
-    /// Whether a producer id is reserved for publishers. A client that used it could suppress events.
-    #[must_use]
-    pub fn reserves(producer_id: i64) -> bool {
-        producer_id >> 56 == Self::PREFIX
     }
 }
 

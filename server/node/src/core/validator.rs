@@ -13,7 +13,6 @@ use millpond_batch::{
 };
 use millpond_metadata::catalog::TopicSettings;
 use millpond_runtime::Rt;
-use millpond_shard::transaction::Publisher;
 use std::cell::RefCell;
 
 /// A topic's validation rules for produced batches.
@@ -123,9 +122,10 @@ impl Validator {
     }
 }
 
-/// Refuses the producer ids with which the server appends the events of transactions.
+/// Refuses the producer ids with which the server appends the events of transactions. A client
+/// that used one could suppress events.
 fn check_producer(header: Header) -> Result<Header, NodeError> {
-    if !Publisher::reserves(header.producer_id) {
+    if !millpond_batch::Producer::is_publisher(header.producer_id) {
         return Ok(header);
     }
     let reason = format!("the producer id {} is reserved", header.producer_id);

@@ -139,6 +139,15 @@ impl<R: Rt> Core<R> {
         if header.is_control() || header.is_transactional() {
             return Err(refused("a transaction cannot be forwarded to another region"));
         }
+        if let Some(base_offset) = partition.find_published(&header).await? {
+            let start_offset = partition.state()?.start_offset;
+            return Ok(Appended {
+                base_offset,
+                duplicate: true,
+                append_time_ms: None,
+                start_offset,
+            });
+        }
         let mut outcome =
             self.append_in_order(partition.group, batch[..].into(), header, synced).await;
         outcome.wait().await;

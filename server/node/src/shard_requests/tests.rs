@@ -427,3 +427,38 @@ fn sorted_write_searches_again_if_its_candidate_has_moved() {
         assert_eq!(taken.document, Some(doc! { "_id": 1, "n": -1 }));
     });
 }
+
+/// So many other transactions are unfinished that the partition forgets the first publisher.
+#[test]
+fn events_are_appended_once_after_their_publisher_is_forgotten() {
+    use millpond_shard::transaction::{Event, Events, Publisher};
+    const OTHERS: u64 = millpond_log::producers::PRODUCERS_MAX as u64;
+    let sim = Sim::new(1);
+    let topic = async |shard: &Shard| {
+        let (name, if_not_exists) = ("events".into(), true);
+        let request =
+            millpond_wire::messages::CreateTopic { name, if_not_exists, ..<_>::default() };
+        shard.core.change(Change::Create(request)).await.expect("created");
+        let (_, group) = shard.core.locate("events", 0).expect("the topic exists");
+        Shard { group, ..shard.clone() }
+    };
+    let publish = async |topic: &Shard, number: u64, time: CommitTime| {
+        let (publisher, records) = (Publisher::new(number << 8), vec![Event::default()]);
+        let batch = Events { topic_id: 0, partition: 0, publisher, records }.batch(time);
+        topic.execute(Operation::Publish(batch)).await.expect("published");
+        topic.core.partition(topic.group).and_then(|it| it.state().ok()).expect("open").end_offset.0
+    };
+    let time = run(&sim, async move |shard| {
+        let (topic, time) = (topic(&shard).await, shard.core.cluster_time());
+        for number in 0..=OTHERS {
+            publish(&topic, number, time).await;
+        }
+        assert_eq!(publish(&topic, 0, time).await, OTHERS + 1);
+        time
+    });
+    run(&sim, async move |shard| {
+        let topic = topic(&shard).await;
+        assert_eq!(publish(&topic, 1, time).await, OTHERS + 1, "after a restart");
+        assert_eq!(publish(&topic, OTHERS + 1, time).await, OTHERS + 2, "these events are new");
+    });
+}
