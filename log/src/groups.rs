@@ -477,7 +477,11 @@ impl Groups {
             && group.config.compact
             && let Some(first) = group.tail.from(before).next()
         {
-            let seal_ms = first.arrived_ms.saturating_add(seal_after_ms(&group.config));
+            let seal_ms = if group.producers.has_many_aborted(Offset(0)) {
+                IMMEDIATELY
+            } else {
+                first.arrived_ms.saturating_add(seal_after_ms(&group.config))
+            };
             self.compaction.no_later(id, &mut group.compact_at_ms, seal_ms);
         }
         (now > before).then_some(now)

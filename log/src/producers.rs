@@ -11,8 +11,8 @@
 //!
 //! A transaction is open from its first batch until a [`Marker`] ends it. `read_committed`
 //! consumers stop at the first open transaction and receive the aborted ones, which are kept as
-//! long as their records. Markers are numbered per producer, so a late or duplicate marker has no
-//! effect.
+//! long as their records: until a trim or compaction. Markers are numbered per producer, so a late
+//! or duplicate marker has no effect.
 //!
 //! A [publisher](Producer::is_publisher) may repeat its batch after any time. So publishers are
 //! kept longer than other producers, and [`Forgotten`] records where the batches of the others are.
@@ -37,8 +37,10 @@ pub const WINDOW: usize = 5;
 pub const PRODUCERS_MAX: usize = 10_000;
 /// Maximum open transactions per partition.
 pub const OPEN_MAX: usize = PRODUCERS_MAX / 2;
-/// Maximum retained aborted transactions. Transactions already open at the limit may exceed it.
+/// Maximum retained aborted transactions. Open transactions and followers may exceed it.
 pub const ABORTED_MAX: usize = 50_000;
+/// Aborted transactions for which a compacted log is compacted early.
+const ABORTED_MANY: usize = ABORTED_MAX / 4;
 /// Flag in the encoded producer count: aborted transactions follow.
 const ABORTED_FOLLOW: u32 = 1 << 31;
 /// Flag in the encoded producer count: [`Forgotten`] follows.
@@ -367,6 +369,13 @@ impl Producers {
         self.aborted.range(begin..).filter(|aborted| aborted.first < end).copied().collect()
     }
 
+    /// Whether so many aborted transactions end at or after `from` that compaction should remove
+    /// their records before it is due.
+    pub(crate) fn has_many_aborted(&self, from: Offset) -> bool {
+        let before = self.aborted.partition_point(|aborted| aborted.marker < from);
+        self.aborted.len() - before >= ABORTED_MANY
+    }
+
     /// Returns the bounds of the batches that [`Producers::check`] would accept again.
     #[must_use]
     pub fn forgotten(&self) -> Forgotten {
@@ -533,7 +542,8 @@ impl Producers {
             producers.by_id.insert(id, state);
         }
         let aborted = if follow { r.u32()? as usize } else { 0 };
-        if follow && !(1..=ABORTED_MAX + OPEN_MAX).contains(&aborted) {
+        // Only the leader obeys `ABORTED_MAX`. A follower may trim and compact later.
+        if follow && aborted == 0 {
             return invalid(format!("invalid count of aborted transactions: {aborted}"));
         }
         for _ in 0..aborted {

@@ -18,8 +18,21 @@ use millpond_runtime::{GroupId, Index, Offset, Rt};
 
 impl<R: Rt> Log<R> {
     /// Reads whole batches from `from` on, from memory, the journal or segments. Empty at the high
-    /// watermark.
+    /// watermark. Until the caller's next await, [`Log::aborted`] covers the batches.
     pub async fn read(&self, group: GroupId, from: Offset, limits: ReadLimits) -> Result<ReadOut> {
+        let compacted =
+            || self.log_dir.groups.borrow().get(group).map_or(Offset(0), |g| g.compacted);
+        loop {
+            let before = compacted();
+            let out = self.read_once(group, from, limits).await?;
+            // Otherwise the batches may belong to aborted transactions that are now forgotten.
+            if compacted() <= before.max(from) {
+                return Ok(out);
+            }
+        }
+    }
+
+    async fn read_once(&self, group: GroupId, from: Offset, limits: ReadLimits) -> Result<ReadOut> {
         loop {
             let (from, end) = self.readable(group, from)?;
             let limits = ReadLimits { end: limits.end.min(end), ..limits };

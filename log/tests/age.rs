@@ -474,6 +474,53 @@ fn transactional_tombstone_takes_effect_once_its_marker_is_committed() {
     }
 }
 
+/// The default settings would not compact this log for a week.
+#[test]
+fn compacted_log_accepts_any_number_of_aborted_transactions() {
+    const ROUND: usize = millpond_log::producers::ABORTED_MAX / 10;
+    let sim = Sim::new(12);
+    let log = open(&sim);
+    create(&sim, &log, GROUP, GroupConfig { compact: true, delete: false, ..<_>::default() });
+    write(&sim, &log, &[("anna", Some("kept"))]);
+    for first in (0..11).map(|round| round * ROUND) {
+        let l = log.clone();
+        let abort_all = move |rt: SimRt| async move {
+            for number in (first..first + ROUND).map(|n| n as i32) {
+                let mut tombstone = delete_in_transaction("anna");
+                let producer = Producer { id: 1, epoch: 0, base_sequence: number };
+                millpond_batch::stamp_producer(&mut tombstone, producer);
+                let marker = Marker { commit: false, number: number + 1 }.batch(1, 0, 0).unwrap();
+                for batch in [tombstone, marker] {
+                    let header = millpond_batch::check(&batch).unwrap();
+                    l.append(GROUP, batch, &header, rt.wall_ms()).unwrap();
+                }
+                if number % 500 == 0 {
+                    rt.sleep(SECOND).await;
+                }
+            }
+        };
+        sim.block_on(NODE, abort_all).unwrap();
+    }
+    sim.run_for(10 * SECOND).unwrap();
+    let log = restart(&sim, log);
+    let visible = sim.block_on(NODE, |_| async move {
+        let (mut from, end, mut visible) =
+            (Offset(0), log.state(GROUP).unwrap().end_offset, vec![]);
+        while from < end {
+            let out = log.read(GROUP, from, ReadLimits { bytes_max: 8 << 10, end }).await.unwrap();
+            let aborted = log.aborted(GROUP, from, out.next);
+            let headers = out.batches.iter().map(|batch| millpond_batch::check(batch).unwrap());
+            visible.extend(
+                headers
+                    .filter(|it| !it.is_control() && !aborted.iter().any(|one| one.contains(it))),
+            );
+            from = out.next;
+        }
+        Vec::from_iter(visible.iter().map(|batch| batch.base_offset))
+    });
+    assert_eq!(visible.unwrap(), [0]);
+}
+
 #[test]
 fn compaction_resumes_soon_after_a_transaction_ends() {
     let sim = Sim::new(11);

@@ -264,7 +264,7 @@ fn check(log: &Log<SimRt>, model: &Model, found: &ReplicaState) {
         |pair: &[Header]| pair[0].base_offset + pair[0].record_span() == pair[1].base_offset;
     let gap = batches.windows(2).rposition(|pair| !follows(pair)).map_or(0, |at| at + 1);
     batches.drain(..gap);
-    transactions::check(log, GROUP, &model.entries);
+    transactions::check(log, GROUP, &model.entries, false);
     for batch in batches.iter().rev().take(5) {
         assert_eq!(log.find_duplicate(GROUP, batch, 0).unwrap(), Some(Offset(batch.base_offset)));
     }

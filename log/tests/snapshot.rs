@@ -298,7 +298,7 @@ async fn run_target(
     watch(&rt, &log, &sent, &expected);
     if !is_new {
         expected.found_old.set(expected.found_old.get() + 1);
-        check_old(&log, &expected);
+        check_old(&log, &sent, &expected);
         let received = receive(&log, &sent, piece).await?;
         // Others append meanwhile.
         flood(&rt, &log).await;
@@ -420,7 +420,7 @@ fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, expected: &Rc<Expected>)
     });
 }
 
-fn check_old(log: &Log<SimRt>, expected: &Expected) {
+fn check_old(log: &Log<SimRt>, sent: &Sent, expected: &Expected) {
     let (entries, hard) = expected.old.borrow().clone();
     let found = log.replica(GROUP).unwrap();
     assert_eq!((found.hard, found.last_index.0), (hard, entries.len() as u64));
@@ -434,7 +434,7 @@ fn check_old(log: &Log<SimRt>, expected: &Expected) {
         );
     }
     assert_eq!(log.state(GROUP).unwrap().end_offset, entries.last().map_or(Offset(0), next_offset));
-    transactions::check(log, GROUP, &entries);
+    transactions::check(log, GROUP, &entries, sent.compacts);
 }
 
 /// Asserts that the target matches the source.
@@ -463,7 +463,7 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
         let aborted = log.aborted(GROUP, Offset(0), m.next_offset);
         assert_eq!(
             newest(&ours, &aborted),
-            newest(&theirs, &aborted),
+            newest(&theirs, &transactions::history(&sent.entries).aborted),
             "the newest record of a key differs"
         );
         return;
@@ -500,7 +500,7 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
             }
             next = Some(batch.base_offset);
         }
-        transactions::check(log, GROUP, &sent.entries);
+        transactions::check(log, GROUP, &sent.entries, false);
     }
 }
 

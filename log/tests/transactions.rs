@@ -42,8 +42,14 @@ pub(crate) fn batch(index: u64, base_offset: Offset, term: u64, fill: usize) -> 
     Some(bytes.freeze())
 }
 
-/// Asserts that the log's transaction state matches `entries`, its complete history.
-pub(crate) fn check(log: &Log<SimRt>, group: GroupId, entries: &[Entry]) {
+/// The transactions in a sequence of entries.
+pub(crate) struct History {
+    open: BTreeMap<i64, Offset>,
+    ended: BTreeMap<i64, i32>,
+    pub(crate) aborted: Vec<Aborted>,
+}
+
+pub(crate) fn history(entries: &[Entry]) -> History {
     let (mut open, mut ended, mut aborted) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Batch) {
         let header = Header::parse(&entry.payload).expect("a batch");
@@ -57,6 +63,13 @@ pub(crate) fn check(log: &Log<SimRt>, group: GroupId, entries: &[Entry]) {
             open.entry(id).or_insert(entry.base_offset);
         }
     }
+    History { open, ended, aborted }
+}
+
+/// Asserts that the log's transaction state matches `entries`, its complete history. A log with
+/// compacted segments may have forgotten the oldest aborted transactions.
+pub(crate) fn check(log: &Log<SimRt>, group: GroupId, entries: &[Entry], is_compacted: bool) {
+    let History { open, ended, mut aborted } = history(entries);
     for id in IDS {
         let known = log.producer(group, id);
         assert_eq!(
@@ -72,7 +85,9 @@ pub(crate) fn check(log: &Log<SimRt>, group: GroupId, entries: &[Entry]) {
     }
     let state = log.state(group).expect("it is there");
     aborted.retain(|aborted| aborted.marker >= state.start_offset);
-    assert_eq!(log.aborted(group, Offset(0), state.end_offset), aborted);
+    let kept = log.aborted(group, Offset(0), state.end_offset);
+    let forgotten = if is_compacted { aborted.len().saturating_sub(kept.len()) } else { 0 };
+    assert_eq!(kept, aborted[forgotten..]);
     let first = open.values().min().copied().unwrap_or(state.high_watermark);
     assert_eq!(state.stable_offset, first.max(state.start_offset).min(state.high_watermark));
 }

@@ -325,7 +325,7 @@ impl Rules<'_> {
             Err(_) => {
                 // The key scan did not count unparsable batches either.
                 *ordinal = from;
-                Some(batch)
+                (!aborted || header.next_offset() == self.end.0).then_some(batch)
             }
         }
     }

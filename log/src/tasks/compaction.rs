@@ -7,7 +7,9 @@
 //! do not accumulate. Consumers then read the compacted range from segments even if it is still in
 //! memory; Raft reads it from memory.
 //!
-//! A segment waits until all its transactions have a committed and synced marker.
+//! A segment waits until all its transactions have a committed and synced marker. Compaction
+//! removes the records of aborted transactions, which are then forgotten. Their number is bounded,
+//! so a log with many of them is sealed and compacted early.
 //!
 //! Each replica compacts independently.
 
@@ -74,16 +76,23 @@ async fn maybe_compact<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now_ms: i64) 
     let (sealed, unsealed) = compaction_inputs(&log_dir.store, &log_dir.groups.borrow(), group)?;
     let decided = log_dir.groups.borrow().get(group).map_or(Offset(0), Group::decided_offset);
     let is_waiting = |sealed: &[Sealed]| sealed.last().is_some_and(|s| s.next_offset > decided);
+    let has_many_aborted = |from| {
+        log_dir.groups.borrow().get(group).is_some_and(|g| g.producers.has_many_aborted(from))
+    };
+    let should_seal = |unsealed| {
+        compact::should_seal(&sealed, unsealed, &config, now_ms)
+            || has_many_aborted(sealed.last().map_or(Offset(0), |last| last.next_offset))
+    };
     let is_sealed = match unsealed {
         // Small segments would accumulate behind a long transaction.
         _ if is_waiting(&sealed) => false,
-        Some(unsealed) if compact::should_seal(&sealed, unsealed, &config, now_ms) => {
-            flush_and_seal(log_dir, group).await?
-        }
+        Some(unsealed) if should_seal(unsealed) => flush_and_seal(log_dir, group).await?,
         _ => false,
     };
-    compact(log_dir, group, is_sealed, now_ms).await?;
+    compact(log_dir, group, is_sealed || has_many_aborted(Offset(0)), now_ms).await?;
     let (sealed, unsealed) = compaction_inputs(&log_dir.store, &log_dir.groups.borrow(), group)?;
+    // Also without a run, since recovery may have restored an earlier state.
+    note_compacted(&mut log_dir.groups.borrow_mut(), group, &sealed);
     let poll_ms =
         if is_waiting(&sealed) { now_ms.saturating_add(TRANSACTION_POLL_MS) } else { NEVER };
     Ok(compact::next_check_ms(&sealed, unsealed, &config, now_ms).min(poll_ms))
@@ -121,7 +130,6 @@ async fn compact<R: Rt>(
     // Deletion of a dropped group may be waiting for the claim.
     log_dir.wake_flusher.notify_one();
     let done = done?;
-    read_from_segments(&mut log_dir.groups.borrow_mut(), group, &segments.sealed());
     tracing::debug!(group = group.0, ?done, "compacted");
     let mut state = log_dir.journal.state.borrow_mut();
     state.stats.compactions += u64::from(done.segments > 0);
@@ -129,11 +137,12 @@ async fn compact<R: Rt>(
     Ok(())
 }
 
-/// Directs reads of the compacted range to the segments.
-fn read_from_segments(groups: &mut Groups, group: GroupId, sealed: &[Sealed]) {
+/// Directs reads of the compacted range to the segments, and forgets its aborted transactions.
+fn note_compacted(groups: &mut Groups, group: GroupId, sealed: &[Sealed]) {
     let compacted =
         sealed.iter().rev().find(|s| s.is_clean()).map_or(Offset(0), |last| last.next_offset);
     if let Some(g) = groups.get_mut(group) {
         g.compacted = g.compacted.max(compacted);
+        g.producers.trim(compacted);
     }
 }
