@@ -200,10 +200,11 @@ impl Admin {
     /// # Errors
     /// If the topic does not exist or the change is not allowed.
     pub async fn change_topic(&self, request: AlterTopic) -> Result<(TopicInfo, bool)> {
-        let name = request.name.clone();
+        let (name, repeat) = (&request.name, RetryPolicy::Always);
         let doing = format!("altering topic {name}");
+        let current = |_, as_of| AlterTopic { as_of, ..request.clone() };
         let reply: TopicReply =
-            self.client.request(&doing, Kind::AlterTopic, &request, RetryPolicy::Always).await?;
+            self.request_with_metadata(name, &doing, Kind::AlterTopic, repeat, current).await?;
         Ok((reply.topic.unwrap_or_default(), reply.changed))
     }
 
@@ -428,10 +429,12 @@ impl Admin {
     /// # Errors
     /// If there is no such partition, or the offset is past the end.
     pub async fn delete_records(&self, topic: &str, partition: u32, before: u64) -> Result<u64> {
-        let request = DeleteRecords { topic: topic.into(), partition, before };
+        let request =
+            |id, _| DeleteRecords { topic: topic.into(), partition, before, topic_id: Some(id) };
         let doing = format!("deleting records of {topic}-{partition}");
-        let reply: DeleteRecordsReply =
-            self.client.request(&doing, Kind::DeleteRecords, &request, RetryPolicy::Always).await?;
+        let reply: DeleteRecordsReply = self
+            .request_with_metadata(topic, &doing, Kind::DeleteRecords, RetryPolicy::Always, request)
+            .await?;
         Ok(reply.start_offset)
     }
 

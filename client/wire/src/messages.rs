@@ -562,6 +562,12 @@ pub struct AlterTopic {
     /// Explicit replica placements. Must cover all or none of the added partitions.
     #[prost(message, repeated, tag = "5")]
     pub placements: Vec<Placement>,
+    /// The [`MetadataReply::epoch`] that the request is based on; 0 disables the check.
+    ///
+    /// The request fails with [`Code::Outdated`] if the topic was created or altered since, so that
+    /// a delayed request cannot undo a newer one.
+    #[prost(uint64, tag = "6")]
+    pub as_of: u64,
 }
 
 /// The desired nodes of a partition's replicas.
@@ -862,6 +868,10 @@ pub struct DeleteRecords {
     /// Records below this offset are deleted. Must not exceed the end offset.
     #[prost(uint64, tag = "3")]
     pub before: u64,
+    /// The expected topic id, so that a delayed request cannot delete the records of a newer topic
+    /// with the same name. If absent, the id is not checked.
+    #[prost(uint64, optional, tag = "4")]
+    pub topic_id: Option<u64>,
 }
 
 /// Response to [`DeleteRecords`].

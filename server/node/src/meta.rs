@@ -116,6 +116,10 @@ impl<R: Rt> Core<R> {
             // An earlier attempt of this request may have created the topic and lost its response.
             done.changed |= topic.was_created_by(request.attempt) && !request.dry_run;
         }
+        if let (Change::Alter(_), Some(new)) = (&change, &plan.topic) {
+            let differs = |old: &Topic| *new != Topic { altered: new.altered, ..old.clone() };
+            done.changed = self.catalog.borrow().topic(&new.name).is_some_and(differs);
+        }
         if !dry {
             self.commit_plan(plan, term).await?;
         }

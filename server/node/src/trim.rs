@@ -9,16 +9,9 @@ use std::rc::Rc;
 impl<R: Rt> Core<R> {
     /// Deletes the records before an offset, forwarding the request if another node leads the
     /// partition. Returns the new log start offset.
-    pub async fn trim(
-        self: &Rc<Self>,
-        topic: &str,
-        partition: u32,
-        before: Offset,
-    ) -> Result<Offset, NodeError> {
-        match self.trim_here(topic, partition, before).await {
+    pub async fn trim(self: &Rc<Self>, request: DeleteRecords) -> Result<Offset, NodeError> {
+        match self.trim_here(&request).await {
             Err(NodeError::NotLeader { leader, .. }) if leader.0 != self.identity.node_id => {
-                let request =
-                    DeleteRecords { topic: topic.to_owned(), partition, before: before.0 };
                 let reply = self.peers.call(leader, Kind::DeleteRecords, &request).await;
                 let DeleteRecordsReply { start_offset } =
                     reply.map_err(|e| NodeError::Forwarded(Box::new(e)))?;
@@ -30,18 +23,22 @@ impl<R: Rt> Core<R> {
 
     /// Deletes the records before an offset in a partition that this node leads. Returns the new
     /// log start offset once a majority of the replicas has it.
-    pub async fn trim_here(
-        self: &Rc<Self>,
-        topic: &str,
-        partition: u32,
-        before: Offset,
-    ) -> Result<Offset, NodeError> {
+    pub async fn trim_here(self: &Rc<Self>, request: &DeleteRecords) -> Result<Offset, NodeError> {
+        let (topic, partition, before) =
+            (&*request.topic, request.partition, Offset(request.before));
         if self.route(topic).is_some_and(|route| route.collection.is_some()) {
             return Err(NodeError::CollectionTopicWrite { topic: topic.to_owned() });
         }
         let (core, group) = self.locate(topic, partition)?;
         if self.route(topic).is_some_and(|route| route.internal) {
             return Err(NodeError::InternalTopicTrim { topic: topic.to_owned() });
+        }
+        let topic_id = self.catalog.borrow().partition_of(group).map(|(it, _)| it.topic_id);
+        if request.topic_id.is_some() && request.topic_id != topic_id {
+            // Ids only increase.
+            let is_behind = request.topic_id > topic_id;
+            let deleted = NodeError::unknown_partition(topic, partition);
+            return Err(if is_behind { NodeError::CatchingUp } else { deleted });
         }
         let delete = move |core: Rc<Self>| async move {
             let partition = core.partition(group).ok_or(LogError::UnknownGroup { group })?;

@@ -109,7 +109,7 @@ pub(super) async fn create(Caller(client): Caller, Json(request): Json<Propertie
 pub(super) async fn alter(Caller(client): Caller, Json(request): Json<Properties>) -> Result {
     let Properties { name, partitions, replicas: replication, settings } = request;
     let settings = settings.into_iter().map(|(name, value)| setting(name, value)).collect();
-    let change = AlterTopic { name, settings, partitions, replication, placements: Vec::new() };
+    let change = AlterTopic { name, settings, partitions, replication, ..AlterTopic::default() };
     client.admin().change_topic(change).await?;
     Ok(Json(json!({})))
 }

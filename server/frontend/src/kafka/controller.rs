@@ -121,7 +121,8 @@ pub(super) async fn alter_topic<R: Rt>(
 ) -> Result<(), Failure> {
     let alter =
         (Change::Alter, |changed: Changed| TopicReply { topic: None, changed: changed.changed });
-    change(frontend, (Kind::AlterTopic, |_| request.clone()), alter, timeout).await.map(drop)
+    let req = |_| AlterTopic { as_of: frontend.core.catalog.borrow().epoch(), ..request.clone() };
+    change(frontend, (Kind::AlterTopic, req), alter, timeout).await.map(drop)
 }
 
 /// Deletes a topic through the catalog's leader. If `number` is given, the topic's id must match.

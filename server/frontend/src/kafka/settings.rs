@@ -43,8 +43,8 @@ use millpond_metadata::{
     },
     security::acl::{Operation, ResourceType},
 };
-use millpond_runtime::{Offset, Rt};
-use millpond_wire::messages::{AlterTopic, Setting};
+use millpond_runtime::Rt;
+use millpond_wire::messages::{AlterTopic, DeleteRecords, Setting};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 /// Config resource types.
@@ -538,6 +538,7 @@ async fn delete_before<R: Rt>(
         // A compact-only topic must keep the last value of each key.
         return Err(codes::POLICY_VIOLATION);
     }
+    let topic_id = frontend.core.catalog.borrow().topic(topic).map(|topic| topic.topic_id);
     let before = match u64::try_from(offset) {
         Ok(before) => before,
         Err(_) if offset == -1 => {
@@ -549,7 +550,8 @@ async fn delete_before<R: Rt>(
         }
         Err(_) => return Err(codes::OFFSET_OUT_OF_RANGE),
     };
-    let trimmed = frontend.core.trim(topic, partition, Offset(before)).await;
+    let request = DeleteRecords { topic: topic.to_owned(), partition, before, topic_id };
+    let trimmed = frontend.core.trim(request).await;
     trimmed.map(|start| start.0).map_err(|error| codes::of_node(&error))
 }
 

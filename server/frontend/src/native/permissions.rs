@@ -94,7 +94,8 @@ pub(super) fn check<R: Rt>(
             }
         }
         Kind::AlterTopic => {
-            let AlterTopic { name, settings, partitions, replication, placements } = read(meta)?;
+            let AlterTopic { name, settings, partitions, replication, placements, .. } =
+                read(meta)?;
             if !settings.is_empty() {
                 needs(AlterConfigs, Topic, &name)?;
             }

@@ -119,6 +119,6 @@ pub(super) async fn delete_records<R: Rt>(
     core: &Rc<Core<R>>,
     request: DeleteRecords,
 ) -> Result<DeleteRecordsReply, Failure> {
-    let start = core.trim_here(&request.topic, request.partition, Offset(request.before)).await?;
+    let start = core.trim_here(&request).await?;
     Ok(DeleteRecordsReply { start_offset: start.0 })
 }

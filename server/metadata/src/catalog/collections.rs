@@ -396,6 +396,7 @@ impl<'a> Moves<'a> {
             topic_id: self.ids.topic,
             attempt: 0,
             reopened: 0,
+            altered: self.ids.epoch + 1,
             renamed: old.map(|it| Renamed { from: it.namespace.clone(), time: self.time }),
             collection: old.map(|it| Arc::new(Collection { namespace: to.clone(), ..it.clone() })),
             ..topic.clone()

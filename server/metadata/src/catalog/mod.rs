@@ -134,6 +134,8 @@ pub struct Topic {
     /// Idempotency token of the request that created the topic ([`CreateTopic::attempt`]); 0 for
     /// none.
     pub attempt: u64,
+    /// The [epoch](Catalog::epoch) at which the topic got its name or was last altered.
+    pub altered: u64,
     /// Replication factor to restore once there are enough nodes; 0 if it was not reduced.
     pub reduced_from: usize,
     /// Whether a user chose the replication factor. Otherwise it grows with the cluster.
@@ -198,6 +200,7 @@ impl Topic {
             partitions: Vec::new(),
             settings,
             attempt: 0,
+            altered: 0,
             reduced_from: 0,
             has_chosen_replication: false,
             provisional: false,
@@ -435,6 +438,9 @@ impl Catalog {
     /// empty one, makes a provisional topic permanent.
     pub fn plan_alter(&self, request: &AlterTopic, log_dirs: u16) -> Result<Plan, CatalogError> {
         let mut topic = self.find_user_topic(&request.name)?.clone();
+        if request.as_of != 0 && request.as_of < topic.altered {
+            return Err(CatalogError::Outdated { name: topic.name });
+        }
         topic.provisional = false;
         topic.settings = topic.settings.with(pairs(&request.settings))?;
         let have = topic.partitions.len() as u32;
@@ -483,7 +489,11 @@ impl Catalog {
             self.reassign(&mut ids, &mut topic, placement)?;
         }
         if self.topic(&topic.name) == Some(&topic) {
-            return Ok(Plan { records: Vec::new(), topic: Some(topic) });
+            // A request without effect must also make the delayed ones before it fail.
+            return Ok(match request.as_of {
+                0 => Plan { records: Vec::new(), topic: Some(topic) },
+                _ => Self::planned_alter(topic, ids),
+            });
         }
         let takes_replicas = request.replication != 0 || !request.placements.is_empty();
         for partition in &topic.partitions {
@@ -496,8 +506,14 @@ impl Catalog {
                 return Err(bad_insync(&topic.settings, why));
             }
         }
+        Ok(Self::planned_alter(topic, ids))
+    }
+
+    /// Plans to write a topic in the next epoch.
+    fn planned_alter(mut topic: Topic, mut ids: Ids) -> Plan {
         ids.epoch += 1;
-        Ok(Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) })
+        topic.altered = ids.epoch;
+        Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) }
     }
 
     /// Plans the deletion of a plain topic and its records. A collection must be dropped instead.
@@ -721,8 +737,7 @@ impl Catalog {
         let partitions = self.new_partitions(&mut ids, replicas, &[], log_dirs);
         let topic = Topic { topic_id: ids.topic, partitions, ..topic };
         ids.topic += 1;
-        ids.epoch += 1;
-        Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) }
+        Self::planned_alter(topic, ids)
     }
 
     /// Allocates new partitions across `log_dirs` log directories.

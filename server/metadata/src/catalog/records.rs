@@ -35,6 +35,7 @@
 //!   `[group, log directory]`, a replica `[id, node]`. `replicas` is omitted if all partitions are
 //!   unreplicated.
 //! - `attempt` is the idempotency token of the create request, if it had one.
+//! - `altered` is the epoch at which the topic got its name or was last altered.
 //! - The topic of a collection has `"v":2`, so that a node without a document store rejects it, and
 //!   `"collection":{"namespace":"shop.orders","uuid":"00ff","options":"00ff"}`. A record with the
 //!   UUID and the groups of another collection renames that collection.
@@ -105,6 +106,8 @@ struct TopicValue {
     replicas: Vec<Option<Replicas>>,
     #[serde(default, skip_serializing_if = "is_none")]
     attempt: u64,
+    #[serde(default, skip_serializing_if = "is_none")]
+    altered: u64,
     #[serde(default, skip_serializing_if = "is_none")]
     reduced_from: u64,
     #[serde(default)]
@@ -254,6 +257,7 @@ pub(super) fn topic(topic: &Topic) -> Record {
             topic.partitions.iter().map(|p| p.replicas.as_deref().cloned()).collect()
         },
         attempt: topic.attempt,
+        altered: topic.altered,
         reduced_from: topic.reduced_from as u64,
         chosen_replication: Some(topic.has_chosen_replication),
         provisional: topic.provisional,
@@ -602,6 +606,7 @@ fn read_topic(
             .collect(),
         settings: defaults.with(value.settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))?,
         attempt: value.attempt,
+        altered: value.altered,
         reduced_from: usize::try_from(value.reduced_from).unwrap_or(0),
         has_chosen_replication: value.chosen_replication.unwrap_or_else(|| {
             let is_config = collection.as_ref().is_some_and(|it| it.namespace.is_config());

@@ -253,6 +253,32 @@ fn create_is_idempotent_per_attempt() {
     assert!(catalog.plan_create(&without_token, 2).is_err(), "0 means no attempt token");
 }
 
+#[test]
+fn delayed_alter_does_not_undo_a_newer_one() {
+    let retention = |catalog: &Catalog, ms| AlterTopic {
+        as_of: catalog.epoch(),
+        ..alter("a", 0, &[("retention.ms", ms)])
+    };
+    let outdated = Err(CatalogError::Outdated { name: "a".into() });
+    let mut catalog = with_topic("a", 1, &[]);
+    // The second request changes nothing.
+    for _ in 0..2 {
+        let late = retention(&catalog, "1000");
+        let plan = catalog.plan_alter(&retention(&catalog, "-1"), 2).expect("it is current");
+        apply(&mut catalog, &plan);
+        assert_eq!(catalog.plan_alter(&late, 2), outdated);
+    }
+    let late = retention(&catalog, "1000");
+    let plan = catalog.plan_create(&create("b", 1, &[]), 2).expect("it is new");
+    apply(&mut catalog, &plan);
+    assert!(catalog.plan_alter(&late, 2).is_ok(), "other topics do not matter");
+    let plan = catalog.plan_delete(&delete("a")).expect("it exists");
+    apply(&mut catalog, &plan);
+    let plan = catalog.plan_create(&create("a", 1, &[]), 2).expect("it was deleted");
+    apply(&mut catalog, &plan);
+    assert_eq!(catalog.plan_alter(&late, 2), outdated);
+}
+
 /// A delayed request neither recreates a topic deleted in the meantime nor deletes one created in
 /// the meantime.
 #[test]

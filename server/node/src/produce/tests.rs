@@ -10,7 +10,7 @@ use millpond_log::GroupConfig;
 use millpond_metadata::catalog::{LogDirId, Namespace, TopicSettings};
 use millpond_raft::Membership;
 use millpond_runtime::{NodeId, Offset, sim::Sim};
-use millpond_wire::messages::{Code, CreateTopic};
+use millpond_wire::messages::{Code, CreateTopic, DeleteRecords, DeleteTopic};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The writer takes ready results without waiting. A proposal with an unknown outcome is ready, but
@@ -87,4 +87,40 @@ fn either_the_producer_or_the_collection_gets_a_provisional_topic() {
         winners
     });
     assert!(matches!(winners.expect("it ends")[..], ["producer", .., "collection"]));
+}
+
+/// Creates the topic `t`, and appends one batch with these timestamps. Returns the topic's id.
+async fn topic_with(core: &Rc<Core<millpond_runtime::sim::SimRt>>, timestamps: &[i64]) -> u64 {
+    let request = CreateTopic { name: "t".into(), ..CreateTopic::default() };
+    let topic =
+        core.change(Change::Create(request)).await.expect("created").topic.expect("a topic");
+    let partition = core.partition(topic.partitions[0].group).expect("it is local");
+    let mut builder = Builder::new(Compression::None, 64);
+    for ms in timestamps {
+        builder.append(*ms, None, None, NO_HEADERS);
+    }
+    let batch = builder.build(None).expect("no codec");
+    let header = millpond_batch::check(&batch).expect("just built");
+    let mut appended = partition.append(batch, header, core.record_ms()).expect("it leads");
+    appended.wait_durable(&partition.log).await.expect("synced");
+    topic.topic_id
+}
+
+fn trim(topic_id: u64, before: u64) -> DeleteRecords {
+    DeleteRecords { topic: "t".into(), partition: 0, before, topic_id: Some(topic_id) }
+}
+
+#[test]
+fn delayed_trim_spares_a_newer_topic_of_the_same_name() {
+    let done = Sim::new(1).block_on(NODE, |rt| async move {
+        let core = core(rt).await.expect("it starts");
+        let old = topic_with(&core, &[1, 2]).await;
+        let delete = DeleteTopic { name: "t".into(), ..DeleteTopic::default() };
+        core.change(Change::Delete(delete)).await.expect("deleted");
+        let new = topic_with(&core, &[3, 4]).await;
+        let late = core.trim(trim(old, 2)).await;
+        assert_eq!(late.map_err(|error| code_of(&error)), Err(Code::UnknownTopic));
+        assert_eq!(core.trim(trim(new, 1)).await.expect("trimmed"), Offset(1));
+    });
+    done.expect("the test ends");
 }

@@ -13,7 +13,7 @@ use millpond_batch::{Builder, Compression, Producer};
 use millpond_bson::{Value, doc};
 use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};
 use millpond_node::regions::RegionCommand;
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Rt;
 use millpond_shard::Statement;
 use millpond_wire::messages::{Code, Failure};
 use std::time::Duration;
@@ -220,7 +220,9 @@ fn copy_that_has_missed_deleted_batches_continues_the_sequence() {
     world.perform(&Step::Crash(1));
     assert_eq!(world.send_in_sequence(0, "home", 1), 1);
     world.in_region(0, "the records are deleted", |core| async move {
-        core.trim_here("home", 0, Offset(2)).await
+        let (topic, before) = ("home".into(), 2);
+        let request = millpond_wire::messages::DeleteRecords { topic, before, ..<_>::default() };
+        core.trim_here(&request).await
     });
     assert_eq!(world.send_in_sequence(0, "home", 2), 2);
     world.nodes.run_for(Duration::from_millis(500));

@@ -93,7 +93,12 @@ fn producers_trims_and_transactions_leave_the_log_unchanged() {
         let batch = single(0, b"key", None).expect("built");
         let produced = core.produce(TOPIC, 0, batch, true, None).await.into_result();
         assert!(matches!(produced, Err(NodeError::CollectionTopicWrite { .. })));
-        let trimmed = core.trim(TOPIC, 0, Offset(1)).await;
+        let trim = millpond_wire::messages::DeleteRecords {
+            topic: TOPIC.into(),
+            before: 1,
+            ..Default::default()
+        };
+        let trimmed = core.trim(trim).await;
         assert!(matches!(trimmed, Err(NodeError::CollectionTopicWrite { .. })));
         let partitions = vec![TopicPartitions { topic: TOPIC.into(), partitions: vec![0] }];
         let end = EndTransaction { producer_id: 7, number: 1, partitions, ..Default::default() };
