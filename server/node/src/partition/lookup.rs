@@ -91,8 +91,11 @@ impl<R: Rt> Partition<R> {
             OffsetTarget::Time(time_ms) if time_ms >= 0 => time_ms,
             OffsetTarget::Time(time_ms) => return Err(NodeError::InvalidLookupTime { time_ms }),
         };
-        let found =
-            self.log.offset_for_time(self.group, wanted).await.map_err(|e| self.failed(e))?;
+        let mut found = self.first_at(wanted).await?;
+        if found.is_none() && target == OffsetTarget::MaxTimestamp {
+            // The record with the largest timestamp was deleted, or is not committed yet.
+            found = self.latest_before(wanted).await?;
+        }
         let Some((offset, time_ms)) = found.filter(|(offset, _)| *offset < end.offset) else {
             return Ok(end);
         };
@@ -101,6 +104,24 @@ impl<R: Rt> Partition<R> {
             time_ms: Some(time_ms),
             leader_epoch: self.epoch_at(offset).await?,
         })
+    }
+
+    async fn first_at(&self, time_ms: i64) -> Result<Option<(Offset, i64)>, NodeError> {
+        self.log.offset_for_time(self.group, time_ms).await.map_err(|e| self.failed(e))
+    }
+
+    /// Finds the first record with the largest timestamp by bisection. All are below `end_ms`.
+    async fn latest_before(&self, mut end_ms: i64) -> Result<Option<(Offset, i64)>, NodeError> {
+        let (mut latest, mut from_ms) = (None, 0);
+        while from_ms < end_ms {
+            let middle_ms = from_ms + (end_ms - from_ms) / 2;
+            match self.first_at(middle_ms).await? {
+                Some(found) => (latest, from_ms) = (Some(found), found.1.saturating_add(1)),
+                None => end_ms = middle_ms,
+            }
+            self.rt().yield_if_needed().await;
+        }
+        Ok(latest)
     }
 
     async fn epoch_at(&self, offset: Offset) -> Result<Option<i32>, NodeError> {

@@ -124,3 +124,19 @@ fn delayed_trim_spares_a_newer_topic_of_the_same_name() {
     });
     done.expect("the test ends");
 }
+
+#[test]
+fn largest_timestamp_is_that_of_the_records_that_remain() {
+    let done = Sim::new(1).block_on(NODE, |rt| async move {
+        let core = core(rt).await.expect("it starts");
+        let topic_id = topic_with(&core, &[900, 100, 500, 500, 300]).await;
+        let partition = core.partition(core.locate("t", 0).expect("local").1).expect("open");
+        for (before, expected) in [(1, (2, Some(500))), (4, (4, Some(300))), (5, (5, None))] {
+            core.trim(trim(topic_id, before)).await.expect("trimmed");
+            let target = crate::partition::OffsetTarget::MaxTimestamp;
+            let found = partition.offset_for(target, false, None).await.expect("it leads");
+            assert_eq!((found.offset.0, found.time_ms), expected);
+        }
+    });
+    done.expect("the test ends");
+}
