@@ -4,6 +4,8 @@
 //! to the names in it.
 
 use crate::{Frontend, conn::Conn};
+use millpond_coordinator::classic::Described;
+use millpond_kafka::consumer;
 use millpond_metadata::security::acl::{Operation, ResourceType};
 use millpond_runtime::Rt;
 use millpond_wire::messages::{DescribeGroupReply, FetchOffsetsReply, GroupHeartbeatReply};
@@ -44,5 +46,25 @@ impl NamesTopics for DescribeGroupReply {
             member.assigned.retain(|partitions| is_visible(&partitions.topic));
         }
         self.offsets.retain(|offset| offset.position.iter().all(|at| is_visible(&at.topic)));
+    }
+}
+
+impl NamesTopics for Described {
+    /// A member with a hidden topic also loses its user data and its owned partitions, which can
+    /// name the topic too. The bytes of other protocols than the consumers' are opaque.
+    fn retain_topics(&mut self, is_visible: impl Fn(&str) -> bool) {
+        for member in
+            self.members.iter_mut().filter(|_| self.protocol_type == consumer::PROTOCOL_TYPE)
+        {
+            let mut topics = consumer::subscribed(&member.metadata).unwrap_or_default();
+            let mut assigned = consumer::assigned(&member.assignment).unwrap_or_default();
+            let count = topics.len() + assigned.len();
+            topics.retain(|topic| is_visible(topic));
+            assigned.retain(|partitions| is_visible(&partitions.topic));
+            if topics.len() + assigned.len() < count {
+                member.metadata = consumer::subscription(&topics);
+                member.assignment = consumer::assignment(&assigned);
+            }
+        }
     }
 }

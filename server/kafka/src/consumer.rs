@@ -11,6 +11,8 @@ use crate::{Reader, WireError, Writer};
 use bytes::Bytes;
 use millpond_wire::messages::TopicPartitions;
 
+/// The protocol type of the groups that use this protocol.
+pub const PROTOCOL_TYPE: &str = "consumer";
 const PARTITIONS: &str = "assigned partitions";
 const TOPICS: &str = "topics of a subscription";
 
@@ -47,6 +49,17 @@ pub fn assignment(parts: &[TopicPartitions]) -> Bytes {
         w.count(part.partitions.len());
         part.partitions.iter().for_each(|p| w.i32(*p as i32));
     }
+    w.nullable_bytes(None);
+    std::mem::take(w.raw()).freeze()
+}
+
+/// Encodes a subscription in version 0, without user data.
+#[must_use]
+pub fn subscription(topics: &[String]) -> Bytes {
+    let mut w = Writer::new(false);
+    w.i16(0);
+    w.count(topics.len());
+    topics.iter().for_each(|topic| w.string(topic));
     w.nullable_bytes(None);
     std::mem::take(w.raw()).freeze()
 }

@@ -861,3 +861,38 @@ async fn group_descriptions_do_not_reveal_hidden_topics() {
     let is_filtered = |text: &String| text.contains("t-seen") && !text.contains("t-hidden");
     assert!(descriptions.iter().all(is_filtered), "{descriptions:#?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn subscriptions_of_classic_groups_do_not_reveal_hidden_topics() {
+    use millpond_kafka::consumer;
+    use millpond_wire::messages::TopicPartitions;
+    let acls = vec![acl(2, "t-seen", false, 3, true), acl(3, "g", false, 3, true)];
+    let node = node(&["t-seen", "t-hidden"], acls).await;
+    let (mut raw, topics) =
+        (Raw::connect(&node.address()), ["t-seen", "t-hidden"].map(String::from));
+    let protocol = join_group_request::JoinGroupRequestProtocol::default()
+        .with_name(text("range"))
+        .with_metadata(consumer::subscription(&topics));
+    let join = JoinGroupRequest::default()
+        .with_group_id(group("g"))
+        .with_protocol_type(text("consumer"))
+        .with_protocols(vec![protocol])
+        .with_session_timeout_ms(30_000)
+        .with_rebalance_timeout_ms(30_000);
+    let joined = raw.call(3, &join).expect("a response");
+    let parts = topics.clone().map(|topic| TopicPartitions { topic, partitions: vec![0] });
+    let assignment = sync_group_request::SyncGroupRequestAssignment::default()
+        .with_member_id(joined.member_id.clone())
+        .with_assignment(consumer::assignment(&parts));
+    let sync = SyncGroupRequest::default()
+        .with_group_id(group("g"))
+        .with_member_id(joined.member_id)
+        .with_generation_id(joined.generation_id)
+        .with_assignments(vec![assignment]);
+    assert_eq!(raw.call(3, &sync).expect("a response").error_code, 0);
+
+    let describe = DescribeGroupsRequest::default().with_groups(vec![group("g")]);
+    let member = raw.call(5, &describe).expect("a response").groups.remove(0).members.remove(0);
+    assert_eq!(consumer::subscribed(&member.member_metadata).expect("valid"), topics[..1]);
+    assert_eq!(consumer::assigned(&member.member_assignment).expect("valid"), parts[..1]);
+}

@@ -27,9 +27,6 @@ use millpond_wire::messages::{
 };
 use std::rc::Rc;
 
-/// Kafka's protocol type of consumer groups.
-const CONSUMER: &str = "consumer";
-
 /// Maps a group state to Kafka's name for it.
 pub(super) fn state(ours: &str) -> &'static str {
     match ours {
@@ -122,7 +119,7 @@ async fn find<R: Rt>(
 ) -> Result<Described, Failure> {
     let DescribeGroupReply { state, members, .. } =
         match frontend.core.described_group(name.to_owned()).await? {
-            Ok(classic) => return Ok(classic),
+            Ok(classic) => return Ok(redact(frontend, conn, classic)),
             Err(other) => redact(frontend, conn, other),
         };
     let state = if state == "empty" {
@@ -144,7 +141,7 @@ async fn find<R: Rt>(
     Ok(Described {
         state,
         generation: 0,
-        protocol_type: CONSUMER.into(),
+        protocol_type: consumer::PROTOCOL_TYPE.into(),
         protocol: String::new(),
         members,
     })
@@ -200,7 +197,7 @@ pub(super) async fn list<R: Rt>(
         is_in(&req.states_filter, state(&group.state)) && is_in(&req.types_filter, sort(group))
     });
     let listed = wanted.map(|group| {
-        let kind = if group.classic.is_empty() { CONSUMER } else { &group.classic };
+        let kind = if group.classic.is_empty() { consumer::PROTOCOL_TYPE } else { &group.classic };
         let listed = ListedGroup::default()
             .with_group_id(GroupId(text(&group.group)))
             .with_protocol_type(text(kind));
