@@ -63,6 +63,8 @@ pub struct Context {
     random_state: Cell<u64>,
     /// The value of `random_state` when the last evaluation began.
     first_random_state: Cell<u64>,
+    /// Whether anything that was parsed with this context draws random numbers.
+    has_random: Cell<bool>,
     effort: Cell<Effort>,
     steps: Cell<u64>,
     /// The value of `steps` when the running evaluation began.
@@ -274,6 +276,23 @@ impl Context {
     /// Returns a random number in `0.0..1.0`.
     pub fn random_fraction(&self) -> f64 {
         (self.random() >> 11) as f64 / (1_u64 << 53) as f64
+    }
+
+    /// Notes that what is being parsed draws random numbers.
+    pub(crate) fn note_random(&self) {
+        self.has_random.set(true);
+    }
+
+    pub(crate) fn has_random(&self) -> bool {
+        self.has_random.get()
+    }
+
+    /// Calls `evaluate` with the random numbers of `seed`, and then continues the former ones.
+    pub(crate) fn with_seed<T>(&self, seed: u64, evaluate: impl FnOnce() -> T) -> T {
+        let former = self.random_state.replace(seed);
+        let result = evaluate();
+        self.random_state.set(former);
+        result
     }
 
     /// Returns the steps of all evaluations so far, by which the caller decides when to yield.

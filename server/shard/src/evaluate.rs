@@ -138,7 +138,13 @@ impl Plan {
                 context.set_variable(name, Some(value.to_value()));
             }
         }
-        let matcher = Matcher::parse(&modify.filter, modify.collation.as_ref(), context)?;
+        let mut matcher = Matcher::parse(&modify.filter, modify.collation.as_ref(), context)?;
+        // A document is matched by the search, again under its lock, and before that by a probe.
+        let seed = match &modify.step {
+            Some(Step::Probe(ballot) | Step::Execute { ballot, .. }) => ballot.random,
+            None => matcher.context.random(),
+        };
+        matcher.filter = matcher.filter.repeatable(seed, &matcher.context);
         let (update, upsert, update_bytes) = match &modify.action {
             Action::Update { update, array_filters, upsert, .. } => (
                 Some(Update::parse(update.view(), array_filters, &matcher.context)?),

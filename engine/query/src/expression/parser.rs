@@ -168,7 +168,10 @@ impl<'a> Parser<'a> {
             Syntax::Let => self.let_operands(spec),
             Syntax::Switch => self.switch_operands(spec),
             Syntax::Literal => Ok(vec![literal(spec)]),
-            Syntax::Random if fields_of(name, spec)?.is_empty() => Ok(Vec::new()),
+            Syntax::Random if fields_of(name, spec)?.is_empty() => {
+                self.context.note_random();
+                Ok(Vec::new())
+            }
             Syntax::Random => fail!(3040501, "{name} takes no arguments"),
             Syntax::Unsupported => Err(Error::unsupported(name)),
         }

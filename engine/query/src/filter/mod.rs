@@ -14,7 +14,7 @@ mod text;
 mod tree;
 mod types;
 
-use millpond_bson::{Document, ValueRef};
+use millpond_bson::{Document, ValueRef, key};
 
 pub use self::{
     bits::BitTest,
@@ -42,11 +42,13 @@ pub struct Filter {
     root: Node,
     is_collated: bool,
     has_text: bool,
+    /// The seed of [`Filter::repeatable`], if the filter draws random numbers.
+    seed: Option<u64>,
 }
 
 impl Default for Filter {
     fn default() -> Self {
-        Self { root: Node::TRUE, is_collated: false, has_text: false }
+        Self { root: Node::TRUE, is_collated: false, has_text: false, seed: None }
     }
 }
 
@@ -59,14 +61,29 @@ impl Filter {
         if has_text {
             context.metadata().set_score(TEXT_SCORE, 0.0);
         }
-        Ok(Self { root, is_collated: context.collator().is_some(), has_text })
+        Ok(Self { root, is_collated: context.collator().is_some(), has_text, seed: None })
     }
 
     /// Parses a filter that may not have `$expr`, `$jsonSchema` or `$text`.
     pub(crate) fn parse_restricted(spec: &Document, context: &Context) -> Result<Self> {
         let _evaluation = context.begin();
         let root = Parser::restricted(context).filter(spec.view())?;
-        Ok(Self { root, is_collated: context.collator().is_some(), has_text: false })
+        Ok(Self { root, is_collated: context.collator().is_some(), has_text: false, seed: None })
+    }
+
+    /// Makes `$sampleRate` and `$rand` depend only on `seed` and on the `_id` of the document, so
+    /// that a document can be matched more than once. `context` is the one that parsed the filter.
+    #[must_use]
+    pub fn repeatable(self, seed: u64, context: &Context) -> Self {
+        Self { seed: context.has_random().then_some(seed), ..self }
+    }
+
+    /// Calls `evaluate` with the random numbers for `document`.
+    fn seeded<T>(&self, document: &Document, context: &Context, evaluate: impl FnOnce() -> T) -> T {
+        let Some((seed, id)) = self.seed.and_then(|seed| Some((seed, document.get("_id")?))) else {
+            return evaluate();
+        };
+        context.with_seed(xxhash_rust::xxh3::xxh3_64_with_seed(&key::encode(id), seed), evaluate)
     }
 
     /// Returns whether `document` matches. Fails if `$expr` fails or a budget is exceeded.
@@ -75,7 +92,9 @@ impl Filter {
         if self.has_text {
             context.metadata().set_score(TEXT_SCORE, 0.0);
         }
-        Matcher::new(context).matches(&self.root, document.into())
+        self.seeded(document, context, || {
+            Matcher::new(context).matches(&self.root, document.into())
+        })
     }
 
     /// Returns whether the filter has no condition.
@@ -114,6 +133,8 @@ impl Filter {
 
     /// Returns the index of the array item through which `document` matches: the positional `$`.
     pub(crate) fn position(&self, document: &Document, context: &Context) -> Result<Option<usize>> {
-        Matcher::new(context).position(&self.root, document.into())
+        self.seeded(document, context, || {
+            Matcher::new(context).position(&self.root, document.into())
+        })
     }
 }

@@ -110,7 +110,10 @@ impl<'a> Parser<'a> {
             Clause::Expr => Node::Expr(Box::new(Expression::compile(argument, self.context)?)),
             Clause::Schema => Node::Schema(Schema::parse(argument, self.context)?),
             Clause::SampleRate => match argument.as_f64() {
-                Some(rate @ 0.0..=1.0) => Node::Sample(rate),
+                Some(rate @ 0.0..=1.0) => {
+                    self.context.note_random();
+                    Node::Sample(rate)
+                }
                 _ => fail!(Code::BAD_VALUE, "$sampleRate must be a number from 0 to 1"),
             },
             // A nested pipeline is parsed again with the indexes of its own collection.

@@ -462,3 +462,16 @@ fn events_are_appended_once_after_their_publisher_is_forgotten() {
         assert_eq!(publish(&topic, OTHERS + 1, time).await, OTHERS + 2, "these events are new");
     });
 }
+
+#[test]
+fn random_filter_of_a_write_draws_once_for_each_document() {
+    let below_half = doc! { "$expr": { "$lt": [{ "$rand": {} }, 0.5] } };
+    for filter in [doc! { "$sampleRate": 0.5 }, below_half] {
+        run(&Sim::new(1), async move |shard| {
+            shard.write(inserts(0..400)).await;
+            let delete = Modify { multi: true, ..Modify::new(filter, Action::Delete) };
+            let deleted = [shard.one(delete.clone()).await.count, shard.one(delete).await.count];
+            assert!(matches!(deleted, [160..=240, 70..=130]), "{deleted:?}");
+        });
+    }
+}
