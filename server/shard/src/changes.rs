@@ -121,7 +121,7 @@ impl Changed {
     pub fn describe_indexes(&self) -> Option<(&'static str, Document)> {
         let ready = |record: &Document| {
             let mut all = Definitions::decode(record).unwrap_or_default().all;
-            all.retain(|definition| definition.phase == Phase::Ready);
+            all.retain(|definition| definition.phase == Phase::Ready && !definition.index.is_id());
             all
         };
         let (old, new) =

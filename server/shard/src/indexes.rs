@@ -7,6 +7,10 @@
 //!   record value:  {next: id, indexes: [{id, phase, spec}, ...]}
 //!   index entry:   | key | key of _id |  ->  | length of the key of _id u16 | copy of fields |
 //! ```
+//!
+//! Documents are stored by the value of their `_id`. So a collection with a collation also has the
+//! index on `_id` among its definitions, which keeps `_id` unique under that collation. Only the
+//! shard knows of it.
 
 use crate::{error::Malformed, time::CommitTime};
 use bytes::{Buf, Bytes};
@@ -54,7 +58,7 @@ impl Definition {
     /// Whether a write must check that its new keys are unique.
     #[must_use]
     pub fn checks_duplicates(&self) -> bool {
-        self.phase >= Phase::Validating && self.index.refuses_duplicates()
+        self.phase >= Phase::Validating && (self.index.refuses_duplicates() || self.index.is_id())
     }
 }
 
@@ -74,9 +78,11 @@ impl Definitions {
                 return Ok(existing.id);
             }
         }
-        let bytes = self.all.iter().map(|other| other.index.spec().byte_len()).sum::<usize>();
-        if self.all.len() >= INDEXES_MAX || bytes + index.spec().byte_len() > DEFINITIONS_BYTES_MAX
-        {
+        let others = self.all.iter().filter(|other| !other.index.is_id());
+        let bytes = others.clone().map(|other| other.index.spec().byte_len()).sum::<usize>();
+        let is_full = others.count() >= INDEXES_MAX
+            || bytes + index.spec().byte_len() > DEFINITIONS_BYTES_MAX;
+        if is_full && !index.is_id() {
             let message = "a collection can have 64 indexes, with specifications of 128 KiB in all";
             return Err(Error::new(Code::CANNOT_CREATE_INDEX, message));
         }
@@ -101,7 +107,7 @@ impl Definitions {
         let definition = |item: ValueRef<'_>| {
             let fields = item.as_document()?;
             let index =
-                Index::parse(&fields.get("spec")?.as_document()?.to_document(), None).ok()?;
+                Index::parse_listed(&fields.get("spec")?.as_document()?.to_document()).ok()?;
             let phase = *PHASES.get(number(fields.get("phase"))? as usize)?;
             Some(Definition { id: IndexId(number(fields.get("id"))?), phase, index: index.into() })
         };

@@ -22,6 +22,8 @@ pub struct Rules {
     pub cap: Option<Totals>,
     /// The fields of a time series.
     pub time_series: Option<TimeSeries>,
+    /// The collation under which `_id` is unique, unless that is the simple one.
+    pub id_collation: Option<Document>,
 }
 
 /// A validator with its level and its action.
@@ -49,7 +51,9 @@ pub fn select(options: Document, bypasses_validation: bool) -> Option<Document> 
         true => options.iter().filter(|(name, _)| *name != "validator").collect(),
         false => options,
     };
-    let has_rules = ["validator", "capped", "timeseries"].iter().any(|it| options.contains_key(it));
+    let has_rules = ["validator", "capped", "timeseries", "collation"]
+        .iter()
+        .any(|it| options.contains_key(it));
     has_rules.then_some(options)
 }
 
@@ -74,6 +78,9 @@ impl Rules {
                 let name = |field| fields.get(field)?.as_str().map(str::to_owned);
                 let time_field = name("timeField").unwrap_or_default();
                 TimeSeries { time_field, meta_field: name("metaField") }
+            }),
+            id_collation: document("collation").filter(|collation| {
+                collation.get("locale").and_then(ValueRef::as_str) != Some("simple")
             }),
         }
     }

@@ -70,6 +70,12 @@ impl Index {
         Ok(index)
     }
 
+    /// Parses what [`Index::spec`] has returned, which may be that of the index on `_id`.
+    pub fn parse_listed(spec: &Document) -> Result<Self> {
+        let collation = spec.get("collation").and_then(ValueRef::as_document);
+        Self::parse(spec, collation.map(|it| it.to_document()).as_ref())
+    }
+
     /// Returns the vector index with a name and the `definition` of `createSearchIndexes`.
     pub fn of_vectors(name: &str, definition: DocumentRef<'_>) -> Result<Self> {
         // Two indexes cannot have the same key pattern.

@@ -12,10 +12,10 @@ use super::{
     isolation,
 };
 use bytes::Bytes;
-use millpond_bson::{Document, key::Direction};
+use millpond_bson::{Document, doc, key::Direction};
 use millpond_query::{
     Code, Error, KeyRange,
-    index::{Index, IndexId},
+    index::{ID_INDEX, Index, IndexId},
 };
 use millpond_runtime::Rt;
 use millpond_shard::{
@@ -58,13 +58,28 @@ pub(crate) async fn execute<R: Rt>(
     }
     shard.confirm_leadership().await?;
     let (set, mut indexes) = (shard.indexes_for_write().await?, Vec::new());
-    for (definition, tree) in set.iter() {
+    for (definition, tree) in set.iter().filter(|(it, _)| !it.index.is_id()) {
         let (accesses, since_ms) = tree.count_accesses(0, shard.host.now_ms());
         let (spec, is_ready) = (definition.index.spec().clone(), definition.phase == Phase::Ready);
         indexes.push(IndexStatus { spec, is_ready, bytes: tree.state().bytes, accesses, since_ms });
     }
     let (filters, time) = (plans.borrow().filters().to_vec(), shard.replica.storage().state().time);
     Ok(Response::Indexes(IndexList { indexes, filters, time }))
+}
+
+/// Creates the index that keeps `_id` unique under a collation, unless it is ready. Duplicates that
+/// the collection already has stay.
+pub(super) async fn ensure_id_index<R: Rt>(
+    shard: &Execution<'_, R>,
+    collation: &Document,
+) -> Result<()> {
+    let set = shard.indexes_for_write().await?;
+    let is_ready = set.iter().any(|(it, _)| it.index.is_id() && it.phase == Phase::Ready);
+    // A full disk accepts only deletes, which must not fail here.
+    if is_ready || shard.directory.is_disk_low() {
+        return Ok(());
+    }
+    create(shard, &[doc! {"key": {"_id": 1}, "name": ID_INDEX, "collation": collation}]).await
 }
 
 /// Changes the definitions, and waits until the change is applied. Transactions end before it,
@@ -98,7 +113,7 @@ async fn create<R: Rt>(shard: &Execution<'_, R>, specs: &[Document]) -> Result<(
     let add = |indexes: &mut Definitions| {
         let (count, mut ids) = (indexes.all.len(), Vec::new());
         for spec in specs {
-            ids.push(indexes.add(Index::parse(spec, None)?)?);
+            ids.push(indexes.add(Index::parse_listed(spec)?)?);
         }
         let is_refused = indexes.all.len() > count && shard.directory.is_disk_low();
         if is_refused { Err(disk_full()) } else { Ok(ids) }

@@ -1,6 +1,6 @@
 //! Checks the changes of a write against the options of its collection.
 
-use super::{execution::Execution, failure::Result};
+use super::{execution::Execution, failure::Result, index_commands};
 use crate::{
     cursors::{Activity, Charge},
     evaluator::Movable,
@@ -32,6 +32,14 @@ impl Enforcer {
     /// The limits of the collection, if it is capped.
     pub(super) fn cap(&self) -> Option<Totals> {
         self.rules.cap
+    }
+
+    /// Gives the shard what it needs to enforce the rules. Call it before a transaction joins.
+    pub(super) async fn prepare<R: Rt>(&self, shard: &Execution<'_, R>) -> Result<()> {
+        match &self.rules.id_collation {
+            Some(collation) => Box::pin(index_commands::ensure_id_index(shard, collation)).await,
+            None => Ok(()),
+        }
     }
 
     /// Fails if a transaction cannot write to the collection.

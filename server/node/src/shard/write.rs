@@ -108,6 +108,7 @@ impl<'a, R: Rt> Writer<'a, R> {
         let shard = self.shard;
         shard.resources.count(|counters| counters.writes += 1);
         versions::check_writable(shard)?;
+        self.rules.prepare(shard).await?;
         let role = shard.partition.regional.role();
         if let Some(membership) = shard.membership.get() {
             return Box::pin(self.run_in_transaction(membership)).await;

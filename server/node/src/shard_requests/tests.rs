@@ -475,3 +475,26 @@ fn random_filter_of_a_write_draws_once_for_each_document() {
         });
     }
 }
+
+#[test]
+fn id_is_unique_under_the_collation_of_the_collection() {
+    let sim = Sim::new(1);
+    let insert = |id: &str| Write {
+        rules: rules::select(doc! { "collation": { "locale": "en", "strength": 2 } }, false),
+        ..write([Statement::Insert(doc! { "_id": id })])
+    };
+    let code = |outcomes: Vec<Outcome>| outcomes[0].error.as_ref().map(|error| error.code.0);
+    run(&sim, async move |shard| {
+        // An earlier release has written these.
+        shard.write(write(["a", "A"].map(|id| Statement::Insert(doc! { "_id": id })))).await;
+        assert_eq!(code(shard.write(insert("ann")).await), None);
+        assert_eq!(code(shard.write(insert("ANN")).await), Some(11000));
+    });
+    run(&sim, async move |shard| {
+        assert_eq!(code(shard.write(insert("Ann")).await), Some(11000));
+        assert_eq!(shard.one(Modify::new(doc! { "_id": "ann" }, Action::Delete)).await.count, 1);
+        assert_eq!(code(shard.write(insert("ANN")).await), None);
+        let listed = shard.execute(Operation::Indexes(indexes::IndexCommand::List)).await;
+        assert!(matches!(listed, Ok(Response::Indexes(list)) if list.indexes.is_empty()));
+    });
+}

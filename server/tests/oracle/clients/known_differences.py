@@ -14,8 +14,8 @@ KNOWN = {
         "docs/change-streams.md: updateLookup returns the document as the update left it",
     ),
     "collection_options/default_collation/ids that differ in case": (
-        "7c1500b0",
-        "docs/mongodb.md: _id is unique by its value, not under the collation",
+        "8ebf51cc",
+        "docs/mongodb.md: a duplicate key error has the value, not its collation key",
     ),
     "collection_options/views/count": (
         "5708f85b",
