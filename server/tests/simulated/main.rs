@@ -27,6 +27,7 @@
 //! - [`deposed`]: stale leaders
 //! - [`operators`]: lost disks and clock skew
 //! - [`growth`]: from one node to three
+//! - [`clocks`]: nodes that start with a wrong clock
 //! - [`damage`]: corrupt segments
 //! - [`documents`]: a collection under the same faults, and disk faults
 //! - [`transactions`]: a bank with a ledger
@@ -38,6 +39,7 @@
 
 mod check;
 mod clients;
+mod clocks;
 mod damage;
 mod deposed;
 mod documents;

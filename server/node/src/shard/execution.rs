@@ -20,7 +20,7 @@ use crate::{
 };
 use millpond_bson::{Document, ObjectId};
 use millpond_query::{Context, index::IndexId};
-use millpond_runtime::{GroupId, Nanos, Offset, Rt};
+use millpond_runtime::{GroupId, Offset, Rt};
 use millpond_shard::{
     CommitTime, ErrorKind, HybridClock, Modify, Write,
     ballot::Ballots,
@@ -42,8 +42,6 @@ const READY_WITHIN: Duration = Duration::from_secs(2);
 const READY_POLL: Duration = Duration::from_millis(5);
 /// The longest pause between two checks whether an index is built.
 const BUILD_POLL_MAX: Duration = Duration::from_millis(100);
-/// How long a core waits for the cluster time before it commits by its own clock.
-const CLOCK_WITHIN: Duration = Duration::from_secs(5);
 
 /// A period in which a collection has one name and accepts writes.
 #[derive(Clone, Copy)]
@@ -87,7 +85,6 @@ pub(crate) struct Resources {
     pub(super) ballots: RefCell<Ballots>,
     counters: RefCell<DocumentSnapshot>,
     last_object_id: Cell<Option<u64>>,
-    clock_awaited_since: Cell<Option<Nanos>>,
 }
 
 impl Resources {
@@ -100,7 +97,6 @@ impl Resources {
             ballots: RefCell::default(),
             counters: RefCell::default(),
             last_object_id: Cell::new(None),
-            clock_awaited_since: Cell::new(None),
         }
     }
 
@@ -112,13 +108,6 @@ impl Resources {
         let memory_bytes =
             (self.pending.used() + self.loads.used() + self.statements.used()) as u64;
         DocumentSnapshot { memory_bytes, ..*self.counters.borrow() }
-    }
-
-    /// Whether the wait for the cluster time, which begins with the first call, has ended.
-    fn has_awaited_clock(&self, now: Nanos) -> bool {
-        let since = self.clock_awaited_since.get().unwrap_or(now);
-        self.clock_awaited_since.set(Some(since));
-        Duration::from_nanos(now - since) >= CLOCK_WITHIN
     }
 }
 
@@ -152,13 +141,15 @@ impl<'a, R: Rt> Execution<'a, R> {
     ) -> Result<Self> {
         let (tenure, mut waited) = (host.tenure(partition.group), Duration::ZERO);
         loop {
-            let has_clock =
-                || host.agreed_ms().is_some() || resources.has_awaited_clock(partition.rt().mono());
             let obstacle = match partition.serves() {
                 _ if partition.is_transferring() => "its leadership is being transferred",
                 Err(NodeError::LeaderNotReady) => "its leader was just elected",
                 Err(error) => return Err(of_partition(error)),
-                Ok(_) if !has_clock() => "its leader does not know the cluster time yet",
+                // The times of a shard never go back, so one wrong clock must not set them.
+                Ok(_) if host.agreed_ms().is_none() => {
+                    "its leader does not know the cluster time: a majority of the nodes must \
+                     respond, with clocks that agree within a minute"
+                }
                 Ok(term) => {
                     let replica = directory.replica(partition.group)?;
                     let log_end = partition.state().map_err(of_partition)?.end_offset;

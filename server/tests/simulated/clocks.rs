@@ -1,0 +1,71 @@
+//! Clocks that are far ahead when a node starts.
+
+use crate::{nodes::Nodes, schedule::Schedule, wait::Wait};
+use millpond_bson::{Value, doc};
+use millpond_metadata::catalog::Namespace;
+use millpond_node::{
+    Core,
+    documents::{Caller, DocumentError},
+};
+use millpond_runtime::{NodeId, Rt, sim::SimRt};
+use millpond_shard::{CommitTime, Statement, Write};
+use std::{rc::Rc, time::Duration};
+
+const MONTH_MS: i64 = 30 * 86_400_000;
+
+type SimCore = Rc<Core<SimRt>>;
+
+impl Nodes {
+    /// Runs `work` on a node, once that has started.
+    fn on_node<T: 'static>(
+        &self,
+        node: NodeId,
+        work: impl AsyncFnOnce(SimCore) -> T + 'static,
+    ) -> T {
+        let find = || self.cores.all().into_iter().find(|(id, _)| *id == node);
+        while find().is_none() {
+            self.run_for(crate::wait::POLL);
+        }
+        let (_, core) = find().unwrap();
+        self.sim.block_on(node, |_| async move { work(core).await }).unwrap()
+    }
+
+    /// Cuts the power, and starts the node with its clock set forward by `jump_ms`.
+    fn restart_after_jump(&self, node: NodeId, jump_ms: i64) {
+        self.sim.crash(node);
+        self.sim.node(node).jump_wall(jump_ms);
+        self.up(node);
+    }
+}
+
+fn schedule(nodes: u64) -> Schedule {
+    let nodes = (1..=nodes).map(NodeId).collect();
+    Schedule { seed: 1, nodes, cores: 1, partitions: 1, leases: false, steps: Vec::new() }
+}
+
+fn sessions() -> Namespace {
+    Namespace::parse("shop.sessions").unwrap()
+}
+
+/// Inserts a document with the current date, and returns its commit time.
+async fn insert(core: SimCore) -> Result<CommitTime, DocumentError> {
+    let caller = Caller { deadline: Some(core.rt.mono() + 20_000_000_000), ..Caller::default() };
+    let statement = Statement::Insert(doc! {"at": Value::DateTime(core.record_ms())});
+    let write = Write { statements: vec![statement], ..Write::default() };
+    Ok(core.documents(&caller).write(&sessions(), write, true).await?.time)
+}
+
+/// Two of three nodes run, and their clocks differ by a month.
+#[test]
+fn leader_without_the_cluster_time_commits_nothing() {
+    let nodes = Nodes::bootstrap(&schedule(3));
+    let before = nodes.until("a write commits", || nodes.on_node(NodeId(1), insert));
+    nodes.sim.crash(NodeId(3));
+    nodes.restart_after_jump(NodeId(1), MONTH_MS);
+    nodes.restart_after_jump(NodeId(2), 2 * MONTH_MS);
+    assert!(nodes.on_node(NodeId(1), insert).is_err());
+    nodes.sim.node(NodeId(1)).jump_wall(-MONTH_MS);
+    nodes.sim.node(NodeId(2)).jump_wall(-2 * MONTH_MS);
+    let after = nodes.until("a write commits", || nodes.on_node(NodeId(1), insert));
+    assert!(after.ms() - before.ms() < MONTH_MS / 2);
+}
