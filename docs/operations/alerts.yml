@@ -103,7 +103,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has suspended time-based retention"
-          description: "No majority of the nodes has answered since it started."
+          description: "No majority of the nodes has answered since it started, or it is a single node that was down for more than an hour."
       - alert: MillpondClockWrong
         expr: max by (job, instance) (millpond_clock_error_milliseconds) > 60000
         for: 5m

@@ -123,6 +123,7 @@ pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Started<R>>, 
     let Start { config, shared, calls, mesh, busy } = start;
     let me = rt.core();
     let (mut joined, mut initialized, mut needs_bootstrap_check) = (None, false, false);
+    let mut trusted_ms = rt.wall_ms();
     if me == CoreId(0) {
         // Joining a cluster can take a long time.
         let Some(identity) = shared
@@ -133,7 +134,12 @@ pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Started<R>>, 
             shared.core_drained();
             return Ok(None);
         };
-        let counted = disk_generation::increment(&rt, &config.data).await?;
+        let time_ms = |saved_ms: Option<i64>| {
+            let saved_ms = saved_ms.filter(|_| !config.trust_clock);
+            Some(millpond_node::clock_sync::trusted_at_start(saved_ms, rt.wall_ms()))
+        };
+        let counted = disk_generation::increment(&rt, &config.data, time_ms).await?;
+        trusted_ms = counted.time_ms.unwrap_or(trusted_ms);
         shared.set_disk_generation(DiskGeneration { count: counted.count, start: rt.rand() });
         initialized = counted.initialized;
         shared.advance(Stage::Recovering(identity));
@@ -167,7 +173,7 @@ pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Started<R>>, 
     };
     core.spawn_reconciler();
     if core.id() == CoreId(0) {
-        core.compare_clocks();
+        core.compare_clocks(trusted_ms);
     }
     millpond_node::verification::start(&core);
     report::start(&core, busy);

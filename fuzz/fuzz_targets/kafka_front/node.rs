@@ -59,6 +59,7 @@ fn config() -> NodeConfig {
         topics: TopicDefaults::default(),
         documents: millpond_node::config::DocumentConfig::default(),
         verify_every: None,
+        trust_clock: false,
         region_delay: std::time::Duration::ZERO,
         connections_max: 10,
         mongo: Default::default(),

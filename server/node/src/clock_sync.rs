@@ -6,7 +6,8 @@
 //! after startup until it is known.
 //!
 //! A single node has only its own clock. A forward jump is ignored for [`JUMP_GRACE`], so that an
-//! operator can correct the clock before data is deleted.
+//! operator can correct the clock before data is deleted. After a restart, a jump looks like a long
+//! pause. The node then uses its clock, but lets nothing expire for as long.
 
 use crate::Core;
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
@@ -23,6 +24,15 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const SKEW_MS_MAX: i64 = 60 * 1000;
 /// How long a single node ignores a forward jump of its wall clock.
 const JUMP_GRACE: Duration = Duration::from_secs(3600);
+/// The longest time since its last run that a single node believes at once, in milliseconds.
+const PAUSE_MS_MAX: i64 = 3600 * 1000;
+
+/// Returns the time that a starting node trusts: its clock, unless that is far ahead of `saved_ms`,
+/// the last time that it has trusted.
+#[must_use]
+pub fn trusted_at_start(saved_ms: Option<i64>, wall_ms: i64) -> i64 {
+    saved_ms.filter(|saved_ms| wall_ms.saturating_sub(*saved_ms) > PAUSE_MS_MAX).unwrap_or(wall_ms)
+}
 
 /// Returns the offset of the median clock from the local clock, in milliseconds.
 ///
@@ -69,13 +79,26 @@ fn single_node_time(
 
 impl<R: Rt> Core<R> {
     /// Spawns the task on core 0 that periodically compares node clocks and publishes the result to
-    /// all cores.
-    pub fn compare_clocks(self: &Rc<Self>) {
+    /// all cores. `trusted_ms` is the result of [`trusted_at_start`].
+    pub fn compare_clocks(self: &Rc<Self>, trusted_ms: i64) {
         let core = Rc::clone(self);
         self.rt.spawn("compare clocks", SchedulingClass::Background, async move {
             let (mut adopt_at, mut was_wrong) = (None, false);
+            let (began, mut is_doubted) = (core.rt.mono(), true);
             while !core.lifecycle.is_stopping() {
-                core.compare_once(&mut adopt_at).await;
+                let running = Duration::from_nanos(core.rt.mono() - began);
+                let pause_ms =
+                    core.rt.wall_ms().saturating_sub(trusted_ms) - running.as_millis() as i64;
+                is_doubted &=
+                    core.peers.is_empty() && pause_ms > PAUSE_MS_MAX && running < JUMP_GRACE;
+                if is_doubted && core.clock.cluster_ms().is_none() {
+                    tracing::warn!(
+                        hours = pause_ms / 3_600_000,
+                        "the system clock is far ahead of the last run, so nothing expires for an \
+                         hour: correct the clock, or restart with --trust-clock if it is right"
+                    );
+                }
+                core.compare_once(&mut adopt_at, is_doubted).await;
                 let error_ms = core.clock.error_ms();
                 let is_wrong = error_ms > SKEW_MS_MAX as u64;
                 if is_wrong && !was_wrong {
@@ -92,7 +115,7 @@ impl<R: Rt> Core<R> {
         });
     }
 
-    async fn compare_once(self: &Rc<Self>, adopt_at: &mut Option<Nanos>) {
+    async fn compare_once(self: &Rc<Self>, adopt_at: &mut Option<Nanos>, is_doubted: bool) {
         let others = self.peers.ids();
         let now_ms = if others.is_empty() {
             single_node_time(self.rt.wall_ms(), self.clock.cluster_ms(), self.rt.mono(), adopt_at)
@@ -128,7 +151,9 @@ impl<R: Rt> Core<R> {
         let at = self.rt.mono();
         for core in self.core_ids() {
             // Ignore cores that have stopped.
-            let _ = self.at(core, move |core| async move { core.clock.set(now_ms, at) }).await;
+            let _ = self
+                .at(core, move |core| async move { core.clock.set(now_ms, at, is_doubted) })
+                .await;
         }
     }
 }

@@ -71,6 +71,8 @@ pub struct NodeConfig {
     pub replace: Option<u64>,
     /// Whether to bootstrap a new cluster even if another cluster expects a member at this address.
     pub new_cluster: bool,
+    /// Whether a single node believes its clock at once, however long ago its last run was.
+    pub trust_clock: bool,
     /// Memory of the node for tails, caches and in-flight requests, in bytes.
     pub memory_bytes: usize,
     /// Retention of unused committed offsets and transactional ids.

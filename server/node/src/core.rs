@@ -320,7 +320,7 @@ impl<R: Rt> Core<R> {
         for log in self.log_dirs.logs() {
             let (clock, decides) = (Rc::downgrade(self), Rc::downgrade(self));
             log.set_retention_rules(
-                move || clock.upgrade()?.clock.cluster_ms(),
+                move || clock.upgrade()?.clock.expiry_ms(),
                 move |group| {
                     let core = decides.upgrade();
                     core.and_then(|core| core.partition(group))

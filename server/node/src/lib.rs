@@ -33,7 +33,7 @@ pub mod addresses;
 mod apply_metadata;
 pub mod budget;
 pub mod calls;
-mod clock_sync;
+pub mod clock_sync;
 mod collection;
 pub mod config;
 pub mod core;

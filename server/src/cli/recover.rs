@@ -120,6 +120,7 @@ fn config(data: PathBuf) -> NodeConfig {
         join: Vec::new(),
         replace: None,
         new_cluster: false,
+        trust_clock: false,
         // Use the node's default memory size, because uncommitted entries are kept in memory.
         memory_bytes: usize::try_from(machine_memory() / 4).unwrap_or(usize::MAX),
         retention: millpond_coordinator::Retention::default(),

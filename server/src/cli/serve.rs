@@ -141,6 +141,10 @@ pub(super) struct Serve {
     /// rates that differ by less than 10 %
     #[arg(long, env = "MILLPOND_LEASE_READS", hide_env_values = true)]
     lease_reads: bool,
+    /// Let data expire at once on a single node that was down for more than an hour; by default it
+    /// waits an hour, in case its clock is wrong
+    #[arg(long, env = "MILLPOND_TRUST_CLOCK", hide_env_values = true)]
+    trust_clock: bool,
     /// Certificate chain of this node, PEM; enables TLS for all connections, see
     /// `millpond certificate`
     #[arg(long, env = "MILLPOND_TLS_CERT", hide_env_values = true, value_name = "FILE")]
@@ -390,6 +394,7 @@ struct File {
     no_pin: Option<bool>,
     idle_poll: Option<Text<IdlePoll>>,
     lease_reads: Option<bool>,
+    trust_clock: Option<bool>,
     tls_cert: Option<PathBuf>,
     tls_key: Option<PathBuf>,
     tls_node_ca: Option<PathBuf>,
@@ -450,6 +455,7 @@ pub(super) struct Settings {
     pub(super) pin: bool,
     pub(super) idle_poll: Duration,
     pub(super) lease_reads: bool,
+    pub(super) trust_clock: bool,
     pub(super) tls: Option<TlsFiles>,
     pub(super) authenticate: bool,
     pub(super) memory: Option<u64>,
@@ -533,6 +539,7 @@ impl Serve {
                 .or(file.idle_poll.map(|t| t.0))
                 .map_or(idle_poll, |poll| poll.0),
             lease_reads: self.lease_reads || file.lease_reads.unwrap_or(false),
+            trust_clock: self.trust_clock || file.trust_clock.unwrap_or(false),
             tls,
             authenticate,
             memory: self.memory.or(file.memory.map(|t| t.0)).map(|size| size.0),

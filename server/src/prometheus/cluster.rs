@@ -21,7 +21,7 @@ impl Cores {
             ),
             (
                 "clock_uncertain",
-                "1 while time-based deletion is suspended because the nodes' clocks disagree",
+                "1 while time-based deletion is suspended because the time is in doubt",
                 |c| u64::from(c.cluster.clock_uncertain),
             ),
             ("catalog_partitions", "Partitions in the cluster; reported only by core 0", |c| {

@@ -1,14 +1,17 @@
 //! Clocks that are far ahead when a node starts.
 
-use crate::{nodes::Nodes, schedule::Schedule, wait::Wait};
+use crate::{clients::batch, history::TOPIC, nodes::Nodes, schedule::Schedule, wait::Wait};
 use millpond_bson::{Value, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_node::{
     Core,
-    documents::{Caller, DocumentError},
+    documents::{Caller, CursorOptions, DocumentError, ReadOptions},
+    meta::Change,
 };
+use millpond_query::{index::Index, pipeline::Find};
 use millpond_runtime::{NodeId, Rt, sim::SimRt};
 use millpond_shard::{CommitTime, Statement, Write};
+use millpond_wire::messages::CreateTopic;
 use std::{rc::Rc, time::Duration};
 
 const MONTH_MS: i64 = 30 * 86_400_000;
@@ -68,4 +71,55 @@ fn leader_without_the_cluster_time_commits_nothing() {
     nodes.sim.node(NodeId(2)).jump_wall(-2 * MONTH_MS);
     let after = nodes.until("a write commits", || nodes.on_node(NodeId(1), insert));
     assert!(after.ms() - before.ms() < MONTH_MS / 2);
+}
+
+/// Starts a single node with a record and a document that both expire after a week.
+fn node_with_expiring_data(adjust: fn(&mut millpond_node::NodeConfig)) -> Nodes {
+    let nodes = Nodes::new(&schedule(1), adjust);
+    nodes.boot(NodeId(1));
+    nodes.on_node(NodeId(1), async |core| {
+        let topic = CreateTopic { name: TOPIC.into(), ..CreateTopic::default() };
+        core.change(Change::Create(topic)).await.unwrap();
+        insert(Rc::clone(&core)).await.unwrap();
+        let spec = doc! {"name": "ttl", "key": {"at": 1}, "expireAfterSeconds": 7 * 86_400};
+        let index = [Index::parse(&spec, None).unwrap()];
+        core.documents(&Caller::default()).create_indexes(&sessions(), &index).await.unwrap();
+    });
+    nodes.with_client(|client| async move {
+        while let Err(error) = client.produce(0, &batch(1, None)).await {
+            client.back_off(error).await;
+        }
+    });
+    nodes
+}
+
+/// Lets some minutes pass, and returns the numbers of records and of documents.
+fn remaining_after(nodes: &Nodes, minutes: u64) -> (u64, usize) {
+    nodes.run_for(Duration::from_secs(60 * minutes));
+    nodes.on_node(NodeId(1), async |core| {
+        let state = core.partition(core.locate(TOPIC, 0).unwrap().1).unwrap().state().unwrap();
+        let (caller, name) = (Caller::default(), sessions());
+        let documents = core.documents(&caller);
+        let query = documents.find(&name, &Find::default(), &ReadOptions::default()).await.unwrap();
+        let found = documents.open(query, CursorOptions::default()).await.unwrap();
+        (state.end_offset.0 - state.start_offset.0, found.documents.len())
+    })
+}
+
+#[test]
+fn single_node_that_starts_a_month_later_lets_nothing_expire_for_an_hour() {
+    let nodes = node_with_expiring_data(|_| ());
+    for jump_ms in [MONTH_MS, 0] {
+        nodes.restart_after_jump(NodeId(1), jump_ms);
+        assert_eq!(remaining_after(&nodes, 10), (1, 1));
+    }
+    nodes.sim.node(NodeId(1)).jump_wall(-MONTH_MS);
+    assert_eq!(remaining_after(&nodes, 1), (1, 1), "the clock was corrected");
+    assert!(nodes.on_node(NodeId(1), async |core| core.clock.expiry_ms().is_some()));
+    nodes.restart_after_jump(NodeId(1), MONTH_MS);
+    assert_eq!(remaining_after(&nodes, 75), (0, 0), "the clock was right");
+
+    let nodes = node_with_expiring_data(|config| config.trust_clock = true);
+    nodes.restart_after_jump(NodeId(1), MONTH_MS);
+    assert_eq!(remaining_after(&nodes, 10), (0, 0));
 }

@@ -184,6 +184,7 @@ impl Nodes {
             join: if is_first { Vec::new() } else { others.map(|other| at(*other)).collect() },
             replace: None,
             new_cluster: false,
+            trust_clock: false,
             memory_bytes: 128 << 20,
             retention: Retention::default(),
             topics: TopicDefaults::default(),

@@ -15,6 +15,7 @@ fn config(memory_bytes: usize) -> NodeConfig {
         join: Vec::new(),
         replace: None,
         new_cluster: false,
+        trust_clock: false,
         memory_bytes,
         retention: millpond_coordinator::Retention::default(),
         topics: TopicDefaults::default(),

@@ -51,8 +51,8 @@ impl<R: Rt> Documents<'_, R> {
         let Some(seconds) = options.get(OPTION).and_then(ValueRef::as_i64) else { return Ok(()) };
         let time_field = || options.get("timeseries")?.as_document()?.get("timeField")?.as_str();
         let field = time_field().unwrap_or("_id");
-        let end =
-            Value::DateTime(self.core.record_ms().saturating_sub(seconds.saturating_mul(1000)));
+        let Some(now_ms) = self.core.clock.expiry_ms() else { return Ok(()) };
+        let end = Value::DateTime(now_ms.saturating_sub(seconds.saturating_mul(1000)));
         let delete =
             Modify { multi: true, ..Modify::new(doc! {field: {"$lt": end}}, Action::Delete) };
         let write = Write { statements: vec![delete.into()], ..Write::default() };

@@ -54,9 +54,11 @@ impl<R: Rt> Core<R> {
             let index = Index::parse(&status.spec, None).map_err(ErrorKind::from)?;
             let collation = index.option("collation").and_then(|spec| spec.as_document());
             let collation = collation.map(|spec| spec.to_document());
-            statements.extend(index.expired(self.record_ms()).map(|filter| {
-                Modify { multi: true, collation, ..Modify::new(filter, Action::Delete) }.into()
-            }));
+            statements.extend(self.clock.expiry_ms().and_then(|now_ms| index.expired(now_ms)).map(
+                |filter| {
+                    Modify { multi: true, collation, ..Modify::new(filter, Action::Delete) }.into()
+                },
+            ));
         }
         if !statements.is_empty() {
             let write = Write { statements, ..Write::default() };

@@ -116,7 +116,7 @@ impl<R: Rt> Core<R> {
         if let Ok(state) = here.state() {
             handle.apply_until(&self.rt, state.high_watermark);
         }
-        let Some(now_ms) = self.clock.cluster_ms() else { return };
+        let Some(now_ms) = self.clock.expiry_ms() else { return };
         let expired = handle.coordinator.borrow_mut().expire_offsets(now_ms);
         let expired = handle.without_superseded(expired);
         let offsets = expired.iter().filter(|record| record.value.is_none()).count();

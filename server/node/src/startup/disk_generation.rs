@@ -1,13 +1,15 @@
-//! The `age` file of the data directory: the disk generation, and whether the journals have been
-//! initialized.
+//! The `age` file of the data directory: the disk generation, whether the journals have been
+//! initialized, and the last time that the node has trusted.
 //!
 //! ```text
 //!   0  8  magic "MPAGE\0\0\0"    8  8  count    16  4  begun 0 or 1
-//!  20  4  CRC-32C of bytes 0 to 20, then zeros to 4096
+//!  20  4  CRC-32C of bytes 0 to 20
+//!  24  8  time, Unix ms          32  4  CRC-32C of bytes 24 to 32, then zeros to 4096
 //! ```
 //!
 //! All fields are little-endian. The file is replaced atomically ([`super::atomic_file`]). A
 //! missing file means generation 0; the cluster rejects the node if it has recorded a higher one.
+//! Earlier releases wrote zeros in place of the time.
 
 use super::atomic_file;
 use crate::shared::StartFailed;
@@ -26,6 +28,8 @@ pub struct GenerationFile {
     pub count: u64,
     /// Whether the metadata log has existed on this disk, so that its absence means data loss.
     pub initialized: bool,
+    /// The last time that the node has trusted, in milliseconds since 1970.
+    pub time_ms: Option<i64>,
 }
 
 /// Whether `bytes` start with this file's magic number.
@@ -34,12 +38,16 @@ pub fn has_magic(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 
-fn encode(GenerationFile { count, initialized }: GenerationFile) -> Vec<u8> {
+fn encode(GenerationFile { count, initialized, time_ms }: GenerationFile) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEAD_BYTES + 4);
     out.put_slice(MAGIC);
     out.put_u64_le(count);
     out.put_u32_le(u32::from(initialized));
     out.put_u32_le(crc32c::crc32c(&out));
+    if let Some(time) = time_ms.map(i64::to_le_bytes) {
+        out.put_slice(&time);
+        out.put_u32_le(crc32c::crc32c(&time));
+    }
     out
 }
 
@@ -51,22 +59,32 @@ fn decode(bytes: &[u8]) -> Result<GenerationFile, String> {
             reader.u64()?,
             reader.u32()?,
             reader.u32()?,
+            (reader.i64()?, reader.u32()?),
         ))
     };
-    let (magic, count, initialized, crc) = read().map_err(|short| short.to_string())?;
+    let (magic, count, initialized, crc, time) = read().map_err(|short| short.to_string())?;
     if magic != MAGIC {
         return Err("bad magic number: not a disk generation file".into());
     }
-    if crc32c::crc32c(&bytes[..HEAD_BYTES]) != crc {
+    let time_ms = (time != (0, 0)).then_some(time.0);
+    if crc32c::crc32c(&bytes[..HEAD_BYTES]) != crc
+        || time_ms.is_some_and(|ms| crc32c::crc32c(&ms.to_le_bytes()) != time.1)
+    {
         return Err("its checksum is wrong".into());
     }
-    Ok(GenerationFile { count, initialized: initialized != 0 })
+    Ok(GenerationFile { count, initialized: initialized != 0, time_ms })
 }
 
-/// Increments the disk generation and returns the new contents once they are durable.
-pub async fn increment<R: Rt>(rt: &R, data: &Path) -> Result<GenerationFile, StartFailed> {
+/// Increments the disk generation and returns the new contents once they are durable. `time_ms`
+/// returns the time to save in place of the given one.
+pub async fn increment<R: Rt>(
+    rt: &R,
+    data: &Path,
+    time_ms: impl Fn(Option<i64>) -> Option<i64>,
+) -> Result<GenerationFile, StartFailed> {
     change(rt, data, |before| {
-        Some(GenerationFile { count: before.count.checked_add(1)?, ..before })
+        let time_ms = time_ms(before.time_ms);
+        Some(GenerationFile { count: before.count.checked_add(1)?, time_ms, ..before })
     })
     .await
 }
@@ -107,7 +125,7 @@ mod tests {
     fn counted(sim: &Sim) -> u64 {
         let count = |rt: millpond_runtime::sim::SimRt| async move {
             rt.create_dir_all(&config().data).await.expect("made");
-            increment(&rt, &config().data).await.expect("counted").count
+            increment(&rt, &config().data, |_| None).await.expect("counted").count
         };
         sim.block_on(NODE, count).expect("the simulation completes")
     }
@@ -124,7 +142,9 @@ mod tests {
             let slot = std::rc::Rc::clone(&returned);
             sim.node(NODE).start(millpond_runtime::CoreId(0), |rt| async move {
                 for _ in 0..20 {
-                    slot.set(increment(&rt, &config().data).await.expect("counted").count);
+                    slot.set(
+                        increment(&rt, &config().data, |_| None).await.expect("counted").count,
+                    );
                 }
             });
             let _ = sim.run_for(std::time::Duration::from_micros(seed * 100));
@@ -136,14 +156,16 @@ mod tests {
 
     #[test]
     fn corruption_is_detected() {
-        let counted = GenerationFile { count: 7, initialized: true };
+        let counted = GenerationFile { count: 7, initialized: true, time_ms: Some(9) };
         let good = encode(counted);
         assert_eq!(decode(&good), Ok(counted));
-        for at in 0..HEAD_BYTES + 4 {
+        for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 1;
             assert!(decode(&bad).is_err(), "byte {at}");
         }
         assert!(decode(&good[..10]).is_err());
+        let of_earlier_release = [&good[..HEAD_BYTES + 4], &[0; 12]].concat();
+        assert_eq!(decode(&of_earlier_release), Ok(GenerationFile { time_ms: None, ..counted }));
     }
 }

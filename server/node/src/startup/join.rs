@@ -347,7 +347,9 @@ impl<R: Rt> Core<R> {
         self.rt.spawn("disk generation", SchedulingClass::Background, async move {
             while !core.lifecycle.is_stopping() {
                 core.rt.sleep(DISK_GENERATION_INTERVAL).await;
-                match super::disk_generation::increment(&core.rt, &core.config.data).await {
+                let time_ms = |saved_ms| core.clock.expiry_ms().or(saved_ms);
+                match super::disk_generation::increment(&core.rt, &core.config.data, time_ms).await
+                {
                     Ok(counted) => core.shared.set_disk_generation(DiskGeneration {
                         count: counted.count,
                         ..core.shared.disk_generation()

@@ -95,7 +95,7 @@ async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
     }
     snapshot.cluster.catching_up = core.lifecycle.is_catching_up();
     (snapshot.cluster.clock_error_ms, snapshot.cluster.clock_uncertain) =
-        (core.clock.error_ms(), core.clock.cluster_ms().is_none());
+        (core.clock.error_ms(), core.clock.expiry_ms().is_none());
     snapshot.cluster.counters = core.log_dirs.replica_counters();
     snapshot.cluster.peers = core.peer_stats();
     snapshot.region = region_snapshot(core);

@@ -34,6 +34,7 @@ pub(crate) fn config() -> NodeConfig {
         join: Vec::new(),
         replace: None,
         new_cluster: false,
+        trust_clock: false,
         memory_bytes: 64 << 20,
         retention: millpond_coordinator::Retention::default(),
         topics: crate::config::TopicDefaults::default(),
