@@ -32,6 +32,9 @@ pub(super) async fn within<R: Rt>(
 }
 
 pub(super) async fn commit<R: Rt>(call: &Call<'_, R>) -> Result {
+    if !transaction::has_token(call.request) {
+        call.documents().require_known_transaction(id_of(call)?)?;
+    }
     let time = call.documents().commit_transaction(id_of(call)?, token_of(call)?).await?;
     Ok(Reply { time: Some(time), ..Reply::default() })
 }

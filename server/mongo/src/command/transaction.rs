@@ -17,11 +17,11 @@ use std::ops::Range;
 pub const TOPICS_DATABASE: &str = "_topics";
 
 /// Returns the `recoveryToken` for a shard's group and the start of a transaction. One that has
-/// written nothing has an empty token.
+/// written nothing has a token too, which is not empty because drivers would not return that.
 #[must_use]
 pub fn encode_token(token: Option<(u64, CommitTime)>) -> Document {
     let fields = |(shard, began)| doc! {"shard": shard as i64, "began": Timestamp::from(began)};
-    token.map(fields).unwrap_or_default()
+    token.map_or_else(|| doc! {"readOnly": true}, fields)
 }
 
 /// Parses a commit or an abort, and returns what [`encode_token`] has put into its token.
@@ -30,8 +30,15 @@ pub fn ending(request: &Request) -> Result<Option<(u64, CommitTime)>> {
     read_fields!(Fields::new("recoveryToken", token.unwrap_or_default()), {
         "shard" => shard: Option<u64>,
         "began" => began: Option<Timestamp>,
+        "readOnly" => _: Option<bool>,
     });
     Ok(shard.zip(began.map(Into::into)))
+}
+
+/// Whether a commit has a token, whatever [`ending`] finds in it.
+#[must_use]
+pub fn has_token(request: &Request) -> bool {
+    request.body().contains_key("recoveryToken")
 }
 
 /// The records of one partition that a transaction has processed.

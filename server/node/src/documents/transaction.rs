@@ -109,6 +109,15 @@ impl<R: Rt> Documents<'_, R> {
         }
     }
 
+    /// Fails unless this node knows a transaction. Without a [`RecoveryToken`], it cannot find out
+    /// whether any other has committed.
+    pub fn require_known_transaction(self, id: TransactionId) -> Result<()> {
+        let message = "the outcome is unknown: this server does not know the transaction; repeat \
+            the commit with the recoveryToken of its last command";
+        let unknown = || DocumentError::failed(Code::INCOMPLETE_TRANSACTION_HISTORY, message);
+        self.core.find_transaction(id)?.map(drop).ok_or_else(unknown)
+    }
+
     /// Aborts a transaction. Fails if it was not open.
     pub async fn abort_transaction(
         self,

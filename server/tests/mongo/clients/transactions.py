@@ -9,6 +9,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import bson
 import pymongo
 from nodes import NODES, TEST, cli, values
 from pymongo.errors import PyMongoError
@@ -252,6 +253,16 @@ def offsets_commit_with_the_documents(db):
     assert db.output.count_documents({}) == 1
 
 
+def an_unknown_commit_without_its_token_is_not_reported_as_aborted(db):
+    with db.client.start_session() as session:
+        commit = {"commitTransaction": 1, "txnNumber": bson.Int64(1 << 40), "autocommit": False}
+        with fails(217):
+            db.client.admin.command(commit, session=session)
+        commit["recoveryToken"] = {"readOnly": True}
+        with fails(251):
+            db.client.admin.command(commit, session=session)
+
+
 def semantics():
     db = NODES[0].client.shop
     own_changes_are_seen_through_indexes_and_cursors(db)
@@ -267,6 +278,7 @@ def semantics():
     a_drop_aborts_the_transaction(db)
     offsets_commit_with_the_documents(db)
     a_stream_that_catches_up_has_whole_transactions(db)
+    an_unknown_commit_without_its_token_is_not_reported_as_aborted(db)
 
 
 def bank():
