@@ -241,7 +241,7 @@ impl Replay {
         let mut progress = Progress { handles: Vec::new(), ranges: Vec::new() };
         let (mut parts, mut follower_parts) = (Vec::new(), Vec::new());
         for ((partition, from), to) in partitions.into_iter().zip(from).zip(to) {
-            let handle = Handle::new(Arc::clone(&meta.name), partition, from);
+            let handle = Handle::new(Arc::clone(&meta.name), meta.topic_id, partition, from);
             progress.handles.push(Arc::clone(&handle));
             progress.ranges.push((from, to.max(from)));
             match &meta.rack_replicas[partition as usize] {

@@ -124,19 +124,29 @@ impl Transaction {
     ///
     /// # Errors
     /// One for which [`Error::is_already_processed`] holds if the group has passed one of the records.
+    /// Another if their topic was deleted: build a new consumer then.
     pub async fn commit_offsets(&self, group: &str, records: &[ConsumerRecord]) -> Result<()> {
         let mut ranges = BTreeMap::new();
         for record in records {
             let offset = record.offset() as i64;
-            let (first, last) =
-                ranges.entry((&*record.topic, record.partition)).or_insert((offset, offset));
+            let (first, last) = ranges
+                .entry((&*record.topic, record.topic_id, record.partition))
+                .or_insert((offset, offset));
             (*first, *last) = (offset.min(*first), offset.max(*last));
         }
-        let offsets = ranges.into_iter().map(|((topic, partition), (first, last))| {
-            doc! {"topic": topic, "partition": i64::from(partition), "first": first, "next": last + 1}
+        let offsets = ranges.iter().map(|(&(topic, topic_id, partition), &(first, last))| {
+            doc! {
+                "topic": topic, "topicId": topic_id as i64, "partition": i64::from(partition),
+                "first": first, "next": last + 1,
+            }
         });
         let command = doc! {"commitOffsets": group, "offsets": offsets.collect::<Vec<_>>()};
-        self.target("admin.$cmd").run(Access::WriteOne, &command).await.map(drop)
+        let added = self.target("admin.$cmd").run(Access::WriteOne, &command).await;
+        if added.is_err() {
+            // The next consumer must not begin with the id of a deleted topic.
+            ranges.keys().for_each(|(topic, ..)| self.client.forget_topic(topic));
+        }
+        added.map(drop)
     }
 
     fn target(&self, namespace: &str) -> Target {

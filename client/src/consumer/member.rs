@@ -169,7 +169,7 @@ impl Shared {
                 else {
                     continue;
                 };
-                let handle = Handle::new(Arc::clone(topic), partition, offset);
+                let handle = Handle::new(Arc::clone(topic), meta.topic_id, partition, offset);
                 handle.committed.store(committed_offset.unwrap_or(u64::MAX), Ordering::Release);
                 added.push((handle, Arc::clone(owner), offset, None));
             }

@@ -309,7 +309,7 @@ impl Consumer {
         let old = self.shared.owned(topic, partition)?;
         let owner = owner.ok_or_else(|| no_partition(topic, partition))?;
         self.shared.fetcher.remove(&old);
-        let new = Handle::new(Arc::clone(&old.topic), partition, offset);
+        let new = Handle::new(Arc::clone(&old.topic), old.topic_id, partition, offset);
         self.shared.lock().owned.insert((Arc::clone(&old.topic), partition), Arc::clone(&new));
         self.shared.fetcher.add([(new, owner, offset, None)]);
         Ok(())
@@ -457,7 +457,7 @@ impl Shared {
                 .get(*partition as usize)
                 .ok_or_else(|| no_partition(topic, *partition))?;
             added.push((
-                Handle::new(Arc::clone(&meta.name), *partition, offset),
+                Handle::new(Arc::clone(&meta.name), meta.topic_id, *partition, offset),
                 Arc::clone(owner),
                 offset,
                 None,

@@ -68,6 +68,8 @@ pub(crate) struct Limits {
 pub(crate) struct Handle {
     pub(crate) id: u64,
     pub(crate) topic: Arc<str>,
+    /// The id that the topic had before the first fetch.
+    pub(crate) topic_id: u64,
     pub(crate) partition: u32,
     /// Offset after the last delivered record.
     delivered: AtomicU64,
@@ -83,11 +85,12 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    pub(crate) fn new(topic: Arc<str>, partition: u32, position: u64) -> Arc<Self> {
+    pub(crate) fn new(topic: Arc<str>, topic_id: u64, partition: u32, position: u64) -> Arc<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Arc::new(Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
             topic,
+            topic_id,
             partition,
             delivered: AtomicU64::new(position),
             processed: AtomicU64::new(position),

@@ -84,9 +84,19 @@ impl ChunkCursor {
                 return Some(Err(self.fail(header.base_offset, error)));
             }
             let handle = &self.chunk.handle;
-            let (topic, partition) = (Arc::clone(&handle.topic), handle.partition);
+            let (topic, topic_id, partition) =
+                (Arc::clone(&handle.topic), handle.topic_id, handle.partition);
             let Chunk { from, end, times, .. } = self.chunk;
-            return Some(Ok(RecordBatch { topic, partition, header, bytes, from, end, times }));
+            return Some(Ok(RecordBatch {
+                topic,
+                topic_id,
+                partition,
+                header,
+                bytes,
+                from,
+                end,
+                times,
+            }));
         }
         None
     }
@@ -106,6 +116,7 @@ impl ChunkCursor {
                         handle.deliver(record.offset + 1);
                         return Some(Ok(ConsumerRecord {
                             topic: Arc::clone(&handle.topic),
+                            topic_id: handle.topic_id,
                             partition: handle.partition,
                             record,
                         }));

@@ -15,6 +15,8 @@ use std::sync::Arc;
 pub struct ConsumerRecord {
     /// Topic.
     pub topic: Arc<str>,
+    /// The id that the topic had when the consumer began to read the partition.
+    pub topic_id: u64,
     /// Partition.
     pub partition: u32,
     /// Offset, timestamp, key, value and headers.
@@ -71,6 +73,7 @@ impl ConsumerRecord {
 #[derive(Clone, Debug)]
 pub struct RecordBatch {
     pub(crate) topic: Arc<str>,
+    pub(crate) topic_id: u64,
     pub(crate) partition: u32,
     pub(crate) header: Header,
     pub(crate) bytes: Bytes,
@@ -119,6 +122,7 @@ impl RecordBatch {
         Ok(wanted.map(move |record| match record {
             Ok(record) => Ok(ConsumerRecord {
                 topic: Arc::clone(&self.topic),
+                topic_id: self.topic_id,
                 partition: self.partition,
                 record,
             }),

@@ -32,7 +32,12 @@ impl<R: Rt> Core<R> {
         records: &[Record],
         topics: &[String],
     ) -> Result<(), ApplyError> {
+        let id_of = |name: &String| self.catalog.borrow().topic(name).map(|topic| topic.topic_id);
+        let before = Vec::from_iter(topics.iter().filter_map(|name| Some((name, id_of(name)?))));
         let effects = self.catalog.apply(records)?;
+        for (name, topic_id) in before.into_iter().filter(|(name, id)| id_of(name) != Some(*id)) {
+            self.deleted_topics.add(name, topic_id, self.rt.mono());
+        }
         let mut replicated = Vec::new();
         if effects.contains(&Effect::Regions) {
             replicated = self.partitions.replicated_topics();

@@ -8,6 +8,7 @@ pub mod catalog;
 pub mod clock;
 pub(crate) mod contacts;
 pub mod coordinators;
+pub(crate) mod deleted_topics;
 pub(crate) mod follower_starts;
 pub mod leaders;
 pub mod lifecycle;
@@ -98,6 +99,7 @@ pub struct Core<R: Rt> {
 
     /// This core's copy of the cluster metadata.
     pub catalog: LocalCatalog,
+    pub(crate) deleted_topics: deleted_topics::DeletedTopics,
     pub(crate) meta_log: MetaLog,
     /// The other nodes.
     pub peers: Peers<R>,
@@ -152,6 +154,7 @@ impl<R: Rt> Core<R> {
             transfer_queues: TransferQueues::default(),
             coordinators: Coordinators::default(),
             catalog: LocalCatalog::new(),
+            deleted_topics: deleted_topics::DeletedTopics::default(),
             meta_log: MetaLog::default(),
             peers: Peers::new(rt.clone(), identity, Arc::clone(&shared)),
             contacts: Contacts::new(identity.cluster_id, plan.regions / 2),

@@ -81,7 +81,7 @@ pub(crate) use dropped::start_purging;
 pub use error::DocumentError;
 pub use events::{CARRIER as EVENT_CARRIER, Destination};
 pub use inspect::{IdleCursor, LinkCounts};
-pub use offsets::LOCKS as OFFSET_LOCKS;
+pub use offsets::{LOCKS as OFFSET_LOCKS, OffsetOutcome, Source};
 pub use projections::{Definition, PROJECTION_OPTION, PROJECTION_PROGRESS, ProjectionChange};
 pub use query::{Access, Enclosing, Explained, Query, ReadOptions};
 pub use resolve::{SYSTEM_VIEWS, options_of, shard_key_of};

@@ -397,6 +397,12 @@ impl<R: Rt> Core<R> {
             read.batches = out.batches;
             read.batches.truncate(taken);
         }
+        if !read.batches.is_empty()
+            && !self.deleted_topics.is_empty()
+            && let Some((topic, _)) = self.catalog.borrow().partition_of(slice.group)
+        {
+            self.deleted_topics.note_read(&topic.name);
+        }
         let state = partition.state()?;
         (read.start, read.end, read.stable) =
             (state.start_offset, state.high_watermark, state.stable_offset);

@@ -76,6 +76,10 @@ async fn projection(client: Client) -> Result<()> {
     let again = client.transaction(|tx| async move { tx.commit_offsets("counters", first).await });
     assert!(again.await.is_err_and(|error| error.is_already_processed()));
     assert_eq!(client.admin().committed_offsets("counters").await?[&("clicks".into(), 0)], 3);
+    client.admin().delete_topic("clicks", false).await?;
+    client.admin().create_topic(NewTopic::new("clicks").partitions(1)).await?;
+    let late = client.transaction(|tx| async move { tx.commit_offsets("others", first).await });
+    assert!(late.await.is_err_and(|error| error.to_string().contains("topic id")));
     Ok(())
 }
 

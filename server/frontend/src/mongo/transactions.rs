@@ -6,7 +6,7 @@ use millpond_mongo::{
     InTransaction,
     command::transaction::{self, Processed, encode_token},
 };
-use millpond_node::documents::{RecoveryToken, Written};
+use millpond_node::documents::{OffsetOutcome, RecoveryToken, Source, Written};
 use millpond_query::{Code, Error};
 use millpond_runtime::{GroupId, Rt};
 use millpond_shard::{Outcome, Statement, TransactionId};
@@ -79,9 +79,13 @@ pub(super) async fn add_events<R: Rt>(
 pub(super) async fn commit_offsets<R: Rt>(call: &Call<'_, R>) -> Result {
     let (group, offsets) = transaction::offsets(call.request)?;
     call.authorize_resource(Read, ResourceType::Group, group)?;
-    for Processed { topic, partition, offsets } in offsets {
+    let (mut reply, mut of_deleted) = (Reply::default(), 0);
+    for Processed { topic, topic_id, partition, offsets } in offsets {
         call.authorize_resource(Read, ResourceType::Topic, topic)?;
-        call.documents().add_offset(group, (topic, partition), offsets).await?;
+        let source = Source { topic, topic_id, partition };
+        let outcome = call.documents().add_offset(group, source, offsets).await?;
+        of_deleted += i32::from(outcome == OffsetOutcome::TopicDeleted);
     }
-    Ok(Reply::default())
+    reply.fields.append_some("ofDeletedTopics", (of_deleted > 0).then_some(of_deleted));
+    Ok(reply)
 }

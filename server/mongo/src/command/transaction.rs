@@ -46,26 +46,29 @@ pub fn has_token(request: &Request) -> bool {
 pub struct Processed<'a> {
     /// The topic.
     pub topic: &'a str,
+    /// Its id, if the client has given it.
+    pub topic_id: Option<u64>,
     /// The partition.
     pub partition: u32,
     /// From the first record to the next one to read.
     pub offsets: Range<u64>,
 }
 
-/// Parses `{commitOffsets: GROUP, offsets: [{topic, partition, first, next}]}`.
+/// Parses `{commitOffsets: GROUP, offsets: [{topic, topicId, partition, first, next}]}`.
 pub fn offsets(request: &Request) -> Result<(&str, Vec<Processed<'_>>)> {
     let unnamed = || Error::bad_value("commitOffsets takes the name of a consumer group");
     read_fields!(request.arguments(), { "offsets" => entries: Vec<DocumentRef<'_>> });
     let parse = |entry| {
         read_fields!(Fields::new("offsets", entry), {
             "topic" => topic: &str,
+            "topicId" => topic_id: Option<u64>,
             "partition" => partition: u64,
             "first" => first: u64,
             "next" => next: u64,
         });
         ensure!(first < next, Code::BAD_VALUE, "'next' must be greater than 'first'");
         let partition = u32::try_from(partition).unwrap_or(u32::MAX);
-        Ok(Processed { topic, partition, offsets: first..next })
+        Ok(Processed { topic, topic_id, partition, offsets: first..next })
     };
     let group = request.value().as_str().ok_or_else(unnamed)?;
     Ok((group, entries.into_iter().map(parse).collect::<Result<_>>()?))

@@ -86,6 +86,8 @@ pub(super) enum Control {
     CheckOffset { first: GroupOffset, user: String },
     /// Raises a group's offset to this one, at its coordinator.
     AdvanceOffset(GroupOffset),
+    /// Returns whether the node is certain that it has returned no record of a recreated topic.
+    IsUnread(String),
 }
 
 /// A [`CollectionChange`] with an encoding.
@@ -96,7 +98,7 @@ wire_enum!(Call { 1 => Shard(shard, request), 2 => GetMore(request), 3 => Contro
 wire_enum!(Control {
     1 => Change(change), 2 => CatchUp, 3 => KillCursor(id, user),
     4 => KillSessions { users, sessions }, 16 => Account(change), 17 => IsAlive(id),
-    18 => CheckOffset { first, user }, 19 => AdvanceOffset(next)
+    18 => CheckOffset { first, user }, 19 => AdvanceOffset(next), 40 => IsUnread(topic)
 });
 wire_enum!(DocumentError {
     1 => Failed(error), 2 => Unavailable { why, maybe_applied }, 3 => TimedOut

@@ -128,6 +128,7 @@ impl<R: Rt> Documents<'_, R> {
             Control::IsAlive(id) => Ok(self.is_transaction_alive(id)),
             Control::CheckOffset { first, user } => self.check_offset(first, user).await,
             Control::AdvanceOffset(next) => self.advance_offset(next).await.map(|()| true),
+            Control::IsUnread(topic) => self.is_unread_here(topic).await,
             Control::CatchUp => self.catch_up().await.map(|()| true),
             Control::KillCursor(id, user) => self.kill_on_this_node(id, user).await,
             Control::KillSessions { users, sessions } => {

@@ -253,6 +253,35 @@ def offsets_commit_with_the_documents(db):
     assert db.output.count_documents({}) == 1
 
 
+def offsets_of_a_deleted_topic_do_not_reach_its_successor(db):
+    def create():
+        cli("topic", "create", "again", "--partitions", "1")
+        cli("produce", "again", input="a\nb\nc")
+        return json.loads(cli("topic", "describe", "again", "--json"))["topic_id"]
+
+    def process(first, **more):
+        tx = begin(db.client)
+        offsets = [{"topic": "again", "partition": 0, "first": first, "next": first + 1, **more}]
+        reply = db.client.admin.command("commitOffsets", "late", offsets=offsets, session=tx)
+        tx.commit_transaction()
+        return reply.get("ofDeletedTopics")
+
+    old = create()
+    assert process(0) is None
+    cli("topic", "delete", "again", "--yes")
+    new = create()
+    with fails(26):
+        process(1, topicId=old)
+    with fails(150):
+        process(0)
+    assert process(1) == 1
+    read = cli("consume", "again", "--group", "late", "--from-beginning", "--until-end")
+    assert read == "a\nb\nc\n"
+    with fails(2):
+        process(3)
+    assert process(3, topicId=new) is None
+
+
 def an_unknown_commit_without_its_token_is_not_reported_as_aborted(db):
     with db.client.start_session() as session:
         commit = {"commitTransaction": 1, "txnNumber": bson.Int64(1 << 40), "autocommit": False}
@@ -279,6 +308,7 @@ def semantics():
     offsets_commit_with_the_documents(db)
     a_stream_that_catches_up_has_whole_transactions(db)
     an_unknown_commit_without_its_token_is_not_reported_as_aborted(db)
+    offsets_of_a_deleted_topic_do_not_reach_its_successor(db)
 
 
 def bank():

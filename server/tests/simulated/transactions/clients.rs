@@ -263,7 +263,9 @@ impl Client {
         let id = self.caller().transaction_id(self.workload.marks.value()).unwrap();
         let body = async move |command: Command| {
             let documents = command.core.documents(&command.caller);
-            let added = documents.add_offset(GROUP, (LEDGER, 0), first..first + 1).await;
+            let source =
+                millpond_node::documents::Source { topic: LEDGER, topic_id: None, partition: 0 };
+            let added = documents.add_offset(GROUP, source, first..first + 1).await;
             if matches!(&added, Err(DocumentError::Failed(it)) if it.code == Code::STALE_EPOCH) {
                 command.workload.marks.mark("offsets refused");
                 command.workload.next_offset.update(|next| next.max(first + 1));
