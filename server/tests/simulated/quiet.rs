@@ -136,3 +136,19 @@ fn first_write_after_a_pause_leaves_the_state_before_it_readable() {
     nodes.run_for(QUIET);
     assert_eq!(read(last_write), None, "the store keeps old versions for ever");
 }
+
+#[test]
+fn snapshot_is_refused_while_its_shard_is_ahead_of_the_clock() {
+    let nodes = start();
+    let reads = || {
+        on_node(&nodes, async |core| {
+            update(Rc::clone(&core), doc! {"_id": 7}).await?;
+            Ok(costs(Rc::clone(&core), ReadConcern::At(core.cluster_time())).await.is_ok())
+        })
+    };
+    nodes.perform(&Fault::JumpClock(NODE, -200_000));
+    nodes.run_for(QUIET);
+    assert!(!reads(), "the snapshot lacks an acknowledged update");
+    nodes.run_for(QUIET);
+    assert!(reads());
+}

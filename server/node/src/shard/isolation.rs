@@ -303,6 +303,16 @@ pub(super) async fn settle<R: Rt>(
     await_prepared(shard, scope, |_, prepared| prepared <= time).await
 }
 
+/// The error for a shard whose times are in the future. A read at the present would miss its changes.
+fn ahead_of_clock(ahead_ms: i64) -> Error {
+    let message = format!(
+        "the collection was written by a clock that was {} s ahead: transactions, snapshots and \
+         change streams work again after that time, or in a copy that you export and import",
+        ahead_ms / 1000
+    );
+    Error::new(Code::INVALID_OPTIONS, message)
+}
+
 /// Waits until no further record gets `time` or an earlier one, under this leader and all later
 /// ones, and until the store has those of `scope`.
 ///
@@ -314,6 +324,10 @@ pub(super) async fn close<R: Rt>(
 ) -> Result<()> {
     let state = shard.replica.storage().state();
     if time <= state.time {
+        let plausible_ms = shard.host.physical_ms() + FUTURE_MS_MAX;
+        if state.time.ms() > plausible_ms && time.ms() <= plausible_ms {
+            return Err(ahead_of_clock(state.time.ms() - shard.host.physical_ms()).into());
+        }
         return shard.check_unfenced();
     }
     while time > state.ceiling && !shard.resources.clock.observe(time, shard.host.physical_ms()) {
