@@ -34,7 +34,13 @@ impl<R: Rt> Core<R> {
     ) -> Result<(), ApplyError> {
         let id_of = |name: &String| self.catalog.borrow().topic(name).map(|topic| topic.topic_id);
         let before = Vec::from_iter(topics.iter().filter_map(|name| Some((name, id_of(name)?))));
-        let effects = self.catalog.apply(records)?;
+        let vacant = Vec::from_iter(topics.iter().filter(|name| id_of(name).is_none()));
+        let (effects, now) = (self.catalog.apply(records)?, self.cluster_time());
+        for name in vacant {
+            if self.catalog.borrow().topic(name).is_some_and(|it| self.renames.add(it, now)) {
+                self.shards.resources().clock.observe(now.next(), self.cluster_ms());
+            }
+        }
         for (name, topic_id) in before.into_iter().filter(|(name, id)| id_of(name) != Some(*id)) {
             self.deleted_topics.add(name, topic_id, self.rt.mono());
         }

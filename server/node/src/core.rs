@@ -19,6 +19,7 @@ pub(crate) mod meta_log;
 pub mod partitions;
 pub mod peers;
 pub(crate) mod reconcile_queue;
+mod renames;
 pub(crate) mod router;
 pub mod validator;
 
@@ -100,6 +101,7 @@ pub struct Core<R: Rt> {
     /// This core's copy of the cluster metadata.
     pub catalog: LocalCatalog,
     pub(crate) deleted_topics: deleted_topics::DeletedTopics,
+    pub(crate) renames: renames::Renames,
     pub(crate) meta_log: MetaLog,
     /// The other nodes.
     pub peers: Peers<R>,
@@ -155,6 +157,7 @@ impl<R: Rt> Core<R> {
             coordinators: Coordinators::default(),
             catalog: LocalCatalog::new(),
             deleted_topics: deleted_topics::DeletedTopics::default(),
+            renames: renames::Renames::default(),
             meta_log: MetaLog::default(),
             peers: Peers::new(rt.clone(), identity, Arc::clone(&shared)),
             contacts: Contacts::new(identity.cluster_id, plan.regions / 2),

@@ -152,3 +152,33 @@ fn snapshot_is_refused_while_its_shard_is_ahead_of_the_clock() {
     nodes.run_for(QUIET);
     assert!(reads());
 }
+
+/// The new name is vacant, so no shard makes the snapshots wait.
+#[test]
+fn snapshots_during_a_rename_repeat_or_fail() {
+    on_node(&start(), async |core| {
+        let (caller, name) = (Caller::default(), || Namespace::parse("shop.people").unwrap());
+        let count = async |time| {
+            let options = ReadOptions { concern: ReadConcern::At(time), ..ReadOptions::default() };
+            let counted = core.documents(&caller).count(&name(), &<_>::default(), &options).await;
+            counted.map(|it| it.value).ok()
+        };
+        let renamer = Rc::clone(&core);
+        core.rt.spawn("rename", SchedulingClass::Serve, async move {
+            renamer.documents(&Caller::default()).rename(&users(), &name(), false).await.unwrap();
+        });
+        let mut empty_at = Vec::new();
+        while let time = core.cluster_time()
+            && count(time).await == Some(0)
+        {
+            empty_at.push(time);
+            core.rt.sleep(Duration::from_micros(100)).await;
+        }
+        assert!(!empty_at.is_empty());
+        for time in empty_at {
+            assert_eq!(count(time).await.unwrap_or(0), 0, "the snapshot at {time} has changed");
+        }
+        assert_eq!(count(core.cluster_time()).await, Some(2_000));
+        Ok(())
+    });
+}

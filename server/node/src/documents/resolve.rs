@@ -101,8 +101,10 @@ impl<R: Rt> Documents<'_, R> {
         }
         if let Some(transaction) = &self.caller.transaction {
             transaction.note_collection(namespace, found.as_ref().map(|it| it.topic_id))?;
-            let time = transaction.snapshot_time().0;
-            if self.core.catalog.borrow().holder_at(namespace, time) != Holder::Present {
+            let time = transaction.snapshot_time();
+            if self.core.catalog.borrow().holder_at(namespace, time.0) != Holder::Present
+                || self.core.renames.is_uncertain(namespace, time)
+            {
                 let why = format!("{namespace} was dropped or renamed since the transaction began");
                 return Err(write_conflict(&why).into());
             }
@@ -119,6 +121,10 @@ impl<R: Rt> Documents<'_, R> {
     ) -> Result<Option<Target>> {
         let present = self.resolve(namespace).await?;
         let ReadConcern::At(time) = concern else { return Ok(present) };
+        if self.core.renames.is_uncertain(namespace, time) {
+            let message = format!("{namespace} was being renamed at that time: read at another");
+            return Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message));
+        }
         match self.core.catalog.borrow().holder_at(namespace, time.0) {
             Holder::Present => Ok(present),
             // An empty result would hide that its documents had another name.
