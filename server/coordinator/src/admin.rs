@@ -15,8 +15,9 @@ impl Coordinator {
     /// Lists all groups by name, including those that have only committed offsets.
     #[must_use]
     pub fn list(&self) -> ListGroupsReply {
+        let with_offsets = self.offsets.keys().filter(|name| self.has_offsets(name));
         let names: BTreeSet<&String> =
-            self.classic.keys().chain(self.consumer.keys()).chain(self.offsets.keys()).collect();
+            self.classic.keys().chain(self.consumer.keys()).chain(with_offsets).collect();
         let listing = |name: &String| {
             let classic = self.classic.get(name);
             let classic = classic.map(classic::Group::protocol_type).unwrap_or_default().to_owned();
@@ -35,7 +36,7 @@ impl Coordinator {
     pub fn describe(&self, request: &DescribeGroup) -> Result<DescribeGroupReply, Refused> {
         let classic = self.classic.get(&request.group);
         let consumer = self.consumer.get(&request.group);
-        if classic.is_none() && consumer.is_none() && !self.offsets.contains_key(&request.group) {
+        if classic.is_none() && consumer.is_none() && !self.has_offsets(&request.group) {
             return Err(Refused::UnknownGroup { group: request.group.clone() });
         }
         let position =
@@ -68,9 +69,9 @@ impl Coordinator {
         if members > 0 {
             return Err(Refused::NotEmpty { group: group.clone(), members });
         }
-        let offsets = self.offsets.get(group).into_iter().flat_map(|offsets| offsets.keys());
-        let tombstones = offsets
-            .map(|part| records::write(&key(group, part), None))
+        let tombstones = self
+            .offsets_of(group)
+            .map(|(part, _)| records::write(&key(group, part), None))
             .chain(self.pending_tombstones(group, None));
         let tombstones: Vec<Record> = tombstones.take(max).collect();
         if tombstones.is_empty() && !self.forget_group(group) {

@@ -1,10 +1,14 @@
 //! Takes over the offsets that a group has committed in another region. The latest commit wins.
+//!
+//! A tombstone has no time, so another region's commit would bring a deleted offset back. Where
+//! other regions have the topic, the deletion is therefore a commit of [`DELETED`].
 
 use crate::{
     Commit, Coordinator, Part, check_name,
-    offsets::{CommitTime, key},
-    records::{self, Entry},
+    offsets::{CommitTime, DELETED, key},
+    records::{self, Entry, Value},
 };
+use millpond_metadata::keyed::Record;
 use millpond_wire::messages::{CommitOffsets, Position};
 
 /// An offset as a record of `__consumer_offsets` has it.
@@ -38,6 +42,27 @@ impl CommittedOffset {
 }
 
 impl Coordinator {
+    /// Replaces the tombstones of offsets in the topics whose ids `is_replicated` accepts with
+    /// commits that delete them in all regions.
+    pub fn delete_everywhere(
+        &self,
+        now_ms: i64,
+        tombstones: &mut [Record],
+        is_replicated: impl Fn(u64) -> bool,
+    ) {
+        for record in tombstones {
+            let Ok(Entry::Offset(key, _)) = records::read(&record.key, None) else { continue };
+            let part = Part { topic: self.interned(&key.topic), partition: key.partition };
+            let old = self.offsets.get(&key.group).and_then(|all| all.get(&part));
+            let Some(old) = old.filter(|old| is_replicated(old.topic_id)) else { continue };
+            let importing_ms = self.importing.get(&key).map_or(0, |(ms, _)| *ms);
+            let committed_ms = now_ms.max(old.committed_ms.max(importing_ms).saturating_add(1));
+            let topic_id = old.topic_id;
+            let deleted = Value { offset: DELETED, topic_id, committed_ms, ..Value::default() };
+            *record = records::write(&key, Some(&deleted));
+        }
+    }
+
     /// Returns the commit of an offset from another region, which is empty unless that is later
     /// than the group's own. Returns `None` while it cannot be taken over: the group has members
     /// here, which have positions of their own; the partition is not known yet; or a later import is

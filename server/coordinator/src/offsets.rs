@@ -24,6 +24,10 @@ pub(crate) const OFFSET_BYTES: usize = 256;
 /// Fixed memory overhead of a group with committed offsets, in bytes.
 pub(crate) const GROUP_BYTES: usize = 512;
 
+/// The offset that stands for a deletion, in a topic that other regions have too. No client sees
+/// it, and it expires like any other. To Kafka it is a negative offset that no client uses.
+pub(crate) const DELETED: u64 = u64::from_be_bytes(*b"\x80deleted");
+
 /// Committed offsets of one group. Values are boxed because most groups have few, while a B-tree
 /// node reserves space for eleven.
 pub(crate) type GroupOffsets = BTreeMap<Part, Box<Value>>;
@@ -293,8 +297,18 @@ impl Coordinator {
         self.current_offsets(group).filter(|position| is_readable(position.offset))
     }
 
+    /// Returns the offsets of a group that are not [`DELETED`].
+    pub(crate) fn offsets_of(&self, group: &str) -> impl Iterator<Item = (&Part, &Value)> {
+        let all = self.offsets.get(group).into_iter().flatten();
+        all.map(|(part, value)| (part, &**value)).filter(|(_, value)| value.offset != DELETED)
+    }
+
+    pub(crate) fn has_offsets(&self, group: &str) -> bool {
+        self.offsets_of(group).next().is_some()
+    }
+
     fn current_offsets(&self, group: &str) -> impl Iterator<Item = Position> {
-        let offsets = self.offsets.get(group).into_iter().flatten();
+        let offsets = self.offsets_of(group);
         offsets.filter(|(part, value)| self.is_current(part, value)).map(|(part, value)| Position {
             topic: part.topic.to_string(),
             partition: part.partition,

@@ -99,7 +99,7 @@ impl Coordinator {
     /// Returns whether the group exists or existed recently.
     pub(crate) fn knows_group(&self, group: &str) -> bool {
         self.has_members(group)
-            || self.offsets.contains_key(group)
+            || self.has_offsets(group)
             || self.pending.contains_key(group)
             || self.usage.knows(group)
     }

@@ -234,11 +234,17 @@ impl<R: Rt> Core<R> {
                 handle.wait_applied(&here).await?;
                 let tombstones =
                     handle.coordinator.borrow_mut().delete(&request, RECORDS_PER_BATCH);
-                let tombstones = match tombstones {
+                let mut tombstones = match tombstones {
                     Ok(tombstones) => tombstones,
                     Err(Refused::UnknownGroup { .. }) if begun => return Ok(Done {}),
                     Err(refused) => return Err(refused.failure()),
                 };
+                let is_replicated = |topic_id| core.is_replicated(topic_id);
+                handle.coordinator.borrow().delete_everywhere(
+                    core.times().retention_start_ms(),
+                    &mut tombstones,
+                    is_replicated,
+                );
                 handle.append(&here, tombstones)?;
                 begun = true;
             }

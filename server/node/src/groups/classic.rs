@@ -142,11 +142,17 @@ impl<R: Rt> Core<R> {
             let here = core.offsets(partition)?;
             await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
             handle.wait_applied(&here).await?;
-            let (tombstones, stay) = handle
+            let (mut tombstones, stay) = handle
                 .coordinator
                 .borrow_mut()
                 .delete_offsets(&group, &parts)
                 .map_err(|e| e.failure())?;
+            let is_replicated = |topic_id| core.is_replicated(topic_id);
+            handle.coordinator.borrow().delete_everywhere(
+                core.times().retention_start_ms(),
+                &mut tombstones,
+                is_replicated,
+            );
             for some in tombstones.chunks(super::RECORDS_PER_BATCH) {
                 handle.append(&here, some.to_vec())?;
             }

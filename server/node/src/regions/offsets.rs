@@ -135,7 +135,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Whether a topic has the same offsets in all regions. That of a collection has not.
-    fn is_replicated(&self, topic_id: u64) -> bool {
+    pub(crate) fn is_replicated(&self, topic_id: u64) -> bool {
         let catalog = self.catalog.borrow();
         let plain = catalog.topic_by_id(topic_id).filter(|topic| topic.collection.is_none());
         plain.is_some_and(|topic| catalog.stream_of(topic).is_some())
