@@ -45,10 +45,10 @@ impl<R: Rt> Log<R> {
         self.log_dir.store.wait_for_compaction(group).await;
     }
 
-    /// Begins the grace period of a collection's tombstones again, for a reader that is away. They
-    /// stay for as long as this is repeated.
-    pub fn renew_tombstones(&self, group: GroupId) {
-        self.log_dir.groups.borrow_mut().renew_tombstones(group);
+    /// Keeps the tombstones of a collection from an offset on, for a reader that has not reached
+    /// it. `None` ends that. The offset is kept in memory.
+    pub fn keep_tombstones(&self, group: GroupId, from: Option<Offset>) {
+        self.log_dir.groups.borrow_mut().keep_tombstones(group, from);
     }
 
     /// Returns the number of snapshots that the group has installed; `None` if it is unknown.

@@ -57,8 +57,8 @@ pub struct Groups {
     compaction: Deadlines,
     /// The collections that may be compacted.
     floors: BTreeMap<GroupId, Floor>,
-    /// Those of them whose tombstones begin their grace period again.
-    renewed_tombstones: BTreeSet<GroupId>,
+    /// The offsets from which the tombstones of collections do not expire.
+    kept_tombstones: BTreeMap<GroupId, Offset>,
     /// Seed for `flush_threshold`.
     node_id: u64,
     /// See [`LogConfig::deferred_entry_bytes_min`].
@@ -88,7 +88,7 @@ impl Groups {
             retention: Deadlines::default(),
             compaction: Deadlines::default(),
             floors: BTreeMap::new(),
-            renewed_tombstones: BTreeSet::new(),
+            kept_tombstones: BTreeMap::new(),
             node_id: config.node_id,
             deferred_entry_bytes_min: config.deferred_entry_bytes_min,
         };
@@ -164,16 +164,17 @@ impl Groups {
         self.floors.remove(&id);
     }
 
-    /// Notes that a collection's tombstones begin their grace period again.
-    pub(crate) fn renew_tombstones(&mut self, id: GroupId) {
-        if self.floors.contains_key(&id) {
-            self.renewed_tombstones.insert(id);
-        }
+    /// Sets the offset from which a collection's tombstones do not expire.
+    pub(crate) fn keep_tombstones(&mut self, id: GroupId, from: Option<Offset>) {
+        match from {
+            Some(from) => self.kept_tombstones.insert(id, from),
+            None => self.kept_tombstones.remove(&id),
+        };
     }
 
-    /// Returns the collections whose tombstones were renewed since the last call.
-    pub(crate) fn take_renewed_tombstones(&mut self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.renewed_tombstones)
+    /// Returns the offset from which a collection's tombstones do not expire.
+    pub(crate) fn kept_tombstones(&self, id: GroupId) -> Option<Offset> {
+        self.kept_tombstones.get(&id).copied()
     }
 
     /// Whether any collection has a floor.

@@ -55,18 +55,23 @@ struct LastPass {
 }
 
 impl Progress {
-    /// Ends the grace period of tombstones if it is over, and returns the policy for a pass.
+    /// Ends the grace period of tombstones if it is over, and returns the policy for a pass. Those
+    /// from the offset `kept` on stay.
     fn next_policy(
         &mut self,
         young: Option<&Aged>,
         limits: &Limits,
         config: &GroupConfig,
+        kept: Option<Offset>,
     ) -> Policy {
         let retained_ms = limits.now_ms.saturating_sub(millis(config.delete_retention_ms));
         // Tombstones are small, and tell a rebuilt store which transactions have committed.
         let latest_ms = limits.now_ms.saturating_sub(limits.min_ms);
         let over_ms = retained_ms.max(limits.start_ms(config).min(latest_ms));
-        if let Some((offset, _)) = self.expiring.take_if(|(_, since_ms)| *since_ms <= over_ms) {
+        let is_over = |(end, since_ms): &mut (Offset, i64)| {
+            *since_ms <= over_ms && kept.is_none_or(|kept| *end <= kept)
+        };
+        if let Some((offset, _)) = self.expiring.take_if(is_over) {
             (self.expired, self.last) = (offset, None);
         }
         Policy {
@@ -108,15 +113,9 @@ impl Collections {
         let groups = log_dir.groups.borrow().with_floors();
         let Some(limits) = measure(log_dir, &groups).await else { return };
         let mut before = std::mem::take(&mut self.progress);
-        let renewed = log_dir.groups.borrow_mut().take_renewed_tombstones();
         for group in groups {
             let Now::Trusted(now_ms) = log_dir.clock.now(&log_dir.rt) else { return };
             let mut progress = before.remove(&group).unwrap_or_default();
-            if let Some((_, since_ms)) =
-                progress.expiring.as_mut().filter(|_| renewed.contains(&group))
-            {
-                *since_ms = now_ms;
-            }
             if progress.retry_ms <= now_ms {
                 let done = visit(log_dir, group, &Limits { now_ms, ..limits }, &mut progress).await;
                 progress.retry_ms = match &done {
@@ -226,7 +225,8 @@ async fn compact<R: Rt>(
     };
     let old: Vec<_> = ages_of(segments, limits.now_ms).into_iter().take_while(is_old).collect();
     let young = old.iter().find(|segment| segment.sealed_ms > limits.kept_since_ms());
-    let policy = progress.next_policy(young, limits, config);
+    let kept = log_dir.groups.borrow().kept_tombstones(group);
+    let policy = progress.next_policy(young, limits, config, kept);
     let Some(newest) = old.last().filter(|_| progress.is_due(&old, limits, &policy)) else {
         return Ok(());
     };

@@ -95,17 +95,16 @@ fn tombstone_outlives_a_version_in_a_cold_segment_until_it_is_overdue() {
 }
 
 #[test]
-fn tombstone_stays_while_it_is_renewed() {
+fn tombstone_stays_until_its_reader_has_passed_it() {
     let mut c = collection();
     c.write(0..200, VALUE);
     c.write(0..200, None);
     c.write([1000; 200], VALUE);
     c.set_floor(c.end());
-    for _ in 0..80 {
-        c.log.renew_tombstones(GROUP);
-        c.sim.run_for(HISTORY / 4).unwrap();
-    }
+    c.log.keep_tombstones(GROUP, Some(Offset(207)));
+    c.sim.run_for(HISTORY * 20).unwrap();
     assert!(!c.has(7) && c.has(207));
+    c.log.keep_tombstones(GROUP, Some(Offset(c.end())));
     c.age(6);
     assert!(!c.has(207));
 }

@@ -16,8 +16,14 @@ use crate::{
 use bytes::Bytes;
 use millpond_kafka::Request;
 use millpond_node::{
-    NodeError, budget::MemoryPermit, calls::Channel, config::FETCH_BYTES_MAX, documents::Presence,
-    metrics::RequestKind, partition::Produced, produce::Outcome,
+    NodeError,
+    budget::MemoryPermit,
+    calls::Channel,
+    config::FETCH_BYTES_MAX,
+    documents::Presence,
+    metrics::RequestKind,
+    partition::Produced,
+    produce::{Attempts, Outcome},
 };
 use millpond_runtime::{Nanos, Rt, TransportSecurity};
 use millpond_wire::messages::Kind;
@@ -254,6 +260,8 @@ pub(crate) struct Conn<R: Rt> {
     pub(crate) from_node: Cell<u64>,
     /// Kafka fetch session, if any. Taken out while a fetch executes.
     pub(crate) session: RefCell<Option<Session>>,
+    /// The last batches of its idempotent producers.
+    pub(crate) attempts: Attempts,
     /// From the `Hello`.
     pub(crate) client_id: RefCell<Rc<str>>,
     pub(crate) responses: RefCell<VecDeque<PendingResponse<R>>>,
@@ -327,6 +335,7 @@ impl<R: Rt> Conn<R> {
             handshake_done: Cell::new(false),
             from_node: Cell::new(0),
             session: RefCell::default(),
+            attempts: Attempts::default(),
             client_id: RefCell::new(Rc::from("")),
             principal: RefCell::new(Rc::from(ANONYMOUS)),
             presence: Presence::default(),

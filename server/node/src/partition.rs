@@ -22,6 +22,7 @@ use regional::Regional;
 use std::{
     cell::{Cell, RefCell},
     cmp::Ordering,
+    ops::Range,
     rc::{Rc, Weak},
     time::Duration,
 };
@@ -362,11 +363,21 @@ impl<R: Rt> Partition<R> {
     /// record that a failover between regions has skipped. The last offset of a gap belongs to an
     /// empty batch, so a read of that returns the offset after the gap.
     fn skip_gap(&self, from: Offset) -> (Offset, Offset) {
-        match self.regional.role().and_then(|role| role.next_gap(from)) {
+        // A local topic hides only those records that have become conflicts.
+        let is_hidden = |gap: &Range<Offset>| {
+            self.regional.role().is_some() || self.state().is_ok_and(|it| it.end_offset >= gap.end)
+        };
+        match regional::next_gap(&self.regional.gaps(), from).filter(is_hidden) {
             Some(gap) if gap.contains(&from) => (Offset(gap.end.0 - 1), gap.end),
             Some(gap) => (from, gap.start),
             None => (from, Offset(u64::MAX)),
         }
+    }
+
+    /// Whether the committed log extends beyond all gaps. Its records in them are conflicts then.
+    pub(crate) fn has_passed_gaps(&self) -> bool {
+        let end = self.regional.gaps().last().map_or(0, |gap| gap.end);
+        self.state().is_ok_and(|state| state.high_watermark.0 >= end)
     }
 
     /// Deletes records before an offset and returns the new log start offset once it is synced.

@@ -10,9 +10,12 @@
 //! likewise or are appended by a leader that has seen all earlier ones, so order is preserved
 //! either way.
 
+mod attempts;
 mod provisional;
 mod regional;
 mod transfer;
+
+pub use attempts::Attempts;
 
 use crate::{
     core::{
@@ -78,23 +81,42 @@ impl<R: Rt> Outcome<R> {
 }
 
 impl<R: Rt> Core<R> {
-    /// Appends one client batch.
+    /// Like [`Core::produce_from`], for a producer that has one batch in flight at a time.
+    pub async fn produce(
+        self: &Rc<Self>,
+        topic: &str,
+        partition: u32,
+        batch: BytesMut,
+        synced: bool,
+        ended: Option<i32>,
+    ) -> Outcome<R> {
+        self.produce_from(None, topic, partition, batch, synced, ended).await
+    }
+
+    /// Appends one batch of a client's connection.
     ///
     /// Completes immediately unless the log has no capacity, the batch is large or the topic is
     /// provisional. If a caller awaits each call, its batches to a partition are appended in call
     /// order. `ended` applies to transactional batches; see [`Partition::check_transaction`].
-    pub async fn produce(
+    pub async fn produce_from(
         self: &Rc<Self>,
+        connection: Option<&Attempts>,
         topic: &str,
         partition: u32,
         mut batch: BytesMut,
         synced: bool,
         ended: Option<i32>,
     ) -> Outcome<R> {
+        let mut route = self.route(topic);
+        let may_skip = connection.zip(route.as_ref()).and_then(|(attempts, route)| {
+            let header = Header::parse(&batch).ok().filter(Header::is_idempotent)?;
+            let group = route.partitions.get(partition as usize)?.group;
+            Some(attempts.note(group, &header, route.stream.is_some()))
+        });
+        let may_skip = may_skip.unwrap_or(true);
         if self.lifecycle.is_catching_up() && !self.leads(topic, partition) {
             return Outcome::Done(Err(NodeError::CatchingUp));
         }
-        let mut route = self.route(topic);
         if route.as_ref().is_some_and(|route| route.provisional) {
             match Box::pin(self.make_permanent(topic)).await {
                 Ok(current) => route = current,
@@ -115,7 +137,8 @@ impl<R: Rt> Core<R> {
         }
         // A transaction is never forwarded to another region: its coordinator is in this one.
         if route.stream.is_some() && !Header::parse(&batch).is_ok_and(|it| it.is_transactional()) {
-            return Box::pin(self.produce_replicated(topic, partition, batch, synced)).await;
+            let produced = self.produce_replicated(topic, partition, batch, synced, may_skip);
+            return Box::pin(produced).await;
         }
         if !place.is_local {
             return Outcome::Done(Err(self.catalog.with_leader_address(
@@ -132,7 +155,7 @@ impl<R: Rt> Core<R> {
             .validate(&self.rt, self.record_ms(), route.accepts, &mut batch)
             .await
         {
-            Ok(header) => Checked { header, ended },
+            Ok(header) => Checked { header, ended, may_skip },
             Err(error) => return Outcome::Done(Err(error)),
         };
         let Some(here) = &place.here else {
@@ -176,12 +199,15 @@ impl<R: Rt> Core<R> {
         &self,
         partition: &Partition<R>,
         mut batch: BytesMut,
-        Checked { mut header, ended }: Checked,
+        Checked { mut header, ended, may_skip }: Checked,
         synced: bool,
     ) -> Result<Pending, NodeError> {
         let mut allowed = self.prepare_for_region(partition, &mut batch, &mut header);
         if allowed.is_ok() && header.is_transactional() {
             allowed = partition.check_transaction(&header, ended);
+        }
+        if allowed.is_ok() && !may_skip {
+            allowed = attempts::refuse_skip(partition, &header, self.record_ms());
         }
         let appended = allowed.and_then(|()| partition.append(batch, header, self.record_ms()));
         let pending =

@@ -11,7 +11,8 @@
 //! - the map: [`heartbeat`] spreads it and detects lost regions, [`agreement`] decides the next
 //!   one, [`agent`] acts on it for the whole region
 //! - records: [`supervisor`] gives each partition a [`worker`], which copies it by [`topics`] or
-//!   merges it by [`collections`]; [`source`] is the other end; [`conflicts`] keeps what loses
+//!   merges it by [`collections`]; [`source`] is the other end; [`conflicts`] keeps what loses,
+//!   unless [`retries`] finds it in the topic; a [`cursor`] is a position in a log
 //! - clients: [`forward`] brings their writes to the home, [`offsets`] follows their groups
 //! - calls: [`transport`] carries the [`messages`], and [`serve`] executes them
 
@@ -20,10 +21,12 @@ mod agent;
 mod agreement;
 mod collections;
 mod conflicts;
+mod cursor;
 mod forward;
 mod heartbeat;
 mod messages;
 mod offsets;
+mod retries;
 mod serve;
 mod source;
 mod status;
@@ -33,6 +36,6 @@ mod transport;
 mod worker;
 
 pub use admin::RegionCommand;
-pub use collections::PROGRESS as REGION_PROGRESS;
 pub use conflicts::CONFLICTS;
+pub use cursor::PROGRESS as REGION_PROGRESS;
 pub use status::{Contact, Lag, RegionMetric, RegionMetrics, RegionStatus, StreamStatus};

@@ -59,8 +59,10 @@ impl Shipped {
 pub enum Standing<'a> {
     /// All regions write, and this policy merges their changes.
     Peer(&'a Policy),
-    /// The sender is the home, or this region is about to become the home.
+    /// The sender is the home.
     Follower,
+    /// This region is about to become the home. It has all valid writes from before this epoch.
+    Heir(u32),
     /// Neither is the home, which has this epoch.
     Bystander(u32),
     /// This region is the home. Its next write would get this stamp.
@@ -105,6 +107,8 @@ pub fn decide(
             let conflict = conflict(&kept, remote);
             (Action::Author(kept), conflict)
         }
+        // An earlier failover has left the write behind. The heir rejects it once it is the home.
+        Standing::Heir(epoch) if stamp.epoch < epoch => (Action::Keep, None),
         Standing::Bystander(epoch) if is_newer && stamp.epoch < epoch => (Action::Defer, None),
         _ if is_newer => {
             let unseen = local.filter(|local| !remote.version.covers(&local.version));

@@ -24,6 +24,10 @@ impl Cores {
         let help = "Conflicts recorded in config.conflicts";
         let lines = self.each_of_region(|it| it.conflicts);
         family(e, "region_conflicts", help, MetricType::Counter, lines, counter)?;
+        let help =
+            "Partitions whose replication from another region keeps failing, and missing copies";
+        let lines = self.each_of_region(|it| it.stalled);
+        family(e, "region_stalled", help, MetricType::Gauge, lines, gauge)?;
         let help = "Bytes received from another region";
         let lines = self.each_peer_region(|it| it.received_bytes);
         family(e, "region_received_bytes", help, MetricType::Counter, lines, counter)?;

@@ -209,6 +209,7 @@ pub(super) async fn handle<R: Rt>(
             outcomes.push(
                 append(
                     frontend,
+                    conn,
                     topic.name(),
                     partition.index,
                     partition.records,
@@ -288,6 +289,7 @@ fn is_too_new(records: Option<&Bytes>, version: i16) -> bool {
 
 async fn append<R: Rt>(
     frontend: &Rc<Frontend<R>>,
+    conn: &Conn<R>,
     topic: &str,
     partition: i32,
     records: Option<Bytes>,
@@ -305,10 +307,8 @@ async fn append<R: Rt>(
     };
     match records {
         Some(records) if !records.is_empty() => {
-            frontend
-                .core
-                .produce(topic, partition, BytesMut::from(&records[..]), synced, ended)
-                .await
+            let (from, batch) = (Some(&conn.attempts), BytesMut::from(&records[..]));
+            frontend.core.produce_from(from, topic, partition, batch, synced, ended).await
         }
         _ => bad("a partition without a batch"),
     }

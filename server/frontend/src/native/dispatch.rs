@@ -402,7 +402,10 @@ async fn produce<R: Rt>(
                     advice: "use a client of Kafka's protocol",
                 }))
             }
-            _ => core.produce(&batch.topic, batch.partition, bytes, acks == Acks::All, None).await,
+            _ => {
+                let (from, synced) = (Some(&conn.attempts), acks == Acks::All);
+                core.produce_from(from, &batch.topic, batch.partition, bytes, synced, None).await
+            }
         };
         if message.batches.len() == 1 {
             one = Some(outcome);

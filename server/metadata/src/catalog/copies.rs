@@ -5,16 +5,29 @@ use super::{
     Catalog, CatalogError, Collection, Namespace, Plan, Sharding, Topic, TopicSettings,
     cluster::NewReplicas,
     names, records,
-    regions::{CollectionDefinition, Definition, LOCAL_SETTING, Stream, Vote},
+    regions::{CollectionDefinition, Definition, Gaps, LOCAL_SETTING, Regions, Stream, Vote},
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 impl Catalog {
     /// Plans the response of the cluster with this id to a vote.
     pub fn plan_vote(&self, cluster: u64, vote: &Vote) -> Plan {
-        let next = self.regions.after(cluster, vote);
+        let mut next = self.regions.after(cluster, vote);
+        next.former_gaps = self.former_gaps(&next);
         let record = (next != *self.regions).then(|| records::regions(&next));
         Plan { records: record.into_iter().collect(), topic: None }
+    }
+
+    /// Returns the gaps of the topics that are local under the `next` map.
+    fn former_gaps(&self, next: &Regions) -> BTreeMap<u64, Gaps> {
+        let has_ended = |(name, stream): &(&String, &Stream)| {
+            next.me().is_none() || next.map.streams.get(*name).is_none_or(|it| it.id != stream.id)
+        };
+        let ended = self.regions.map.streams.iter().filter(has_ended);
+        let ended = ended.filter_map(|(name, _)| self.topic(name));
+        let earlier = self.regions.former_gaps.keys().filter_map(|id| self.topic_by_id(*id));
+        let gaps = |topic: &Topic| Some((topic.topic_id, self.all_gaps_of(topic)?.clone()));
+        ended.chain(earlier).filter_map(gaps).filter(|(_, gaps)| !gaps.is_empty()).collect()
     }
 
     /// Whether a topic is replicated, and this region has yet to create its copy.

@@ -14,7 +14,7 @@ mod tests;
 
 pub use edit::{Edit, Refusal};
 pub use map::{
-    CollectionDefinition, Definition, GAP_OFFSETS_MIN, Mode, REGIONS_MAX, Region, RegionId,
+    CollectionDefinition, Definition, GAP_OFFSETS_MIN, Gaps, Mode, REGIONS_MAX, Region, RegionId,
     RegionMap, Stream,
 };
 
@@ -22,6 +22,7 @@ pub(super) use map::LOCAL_SETTING;
 
 use super::{Catalog, Topic};
 use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, ops::Range};
 
 /// Identifies and ranks one attempt to change the map.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,6 +44,9 @@ pub struct Regions {
     pub promised: Ballot,
     /// The last proposal for the next version that was accepted.
     pub accepted: Option<(Ballot, RegionMap)>,
+    /// The gaps of this cluster's topics that are no longer replicated, by the ids of the topics.
+    #[serde(default)]
+    pub(super) former_gaps: BTreeMap<u64, Gaps>,
 }
 
 /// A message of Paxos. Each has the sender's decided map, which the receiver learns first.
@@ -112,6 +116,20 @@ impl Catalog {
     #[must_use]
     pub fn regions(&self) -> &Regions {
         &self.regions
+    }
+
+    /// Returns the offsets that failovers have skipped in a partition, also if its replication has
+    /// ended since.
+    #[must_use]
+    pub fn gaps_of(&self, topic: &Topic, partition: u32) -> &[Range<u64>] {
+        self.all_gaps_of(topic).and_then(|all| all.get(&partition)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Like [`Catalog::gaps_of`], for all partitions.
+    #[must_use]
+    pub fn all_gaps_of(&self, topic: &Topic) -> Option<&Gaps> {
+        let current = self.stream_of(topic).map(|stream| &stream.gaps);
+        current.or_else(|| self.regions.former_gaps.get(&topic.topic_id))
     }
 
     /// Returns how a topic is replicated to other regions; `None` for a local topic.

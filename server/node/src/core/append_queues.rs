@@ -27,6 +27,8 @@ pub(crate) struct Checked {
     /// For a verified transactional batch: the producer's last transaction that had ended in the
     /// partition before verification.
     pub(crate) ended: Option<i32>,
+    /// Whether it may skip a sequence of its producer; see [`Attempts`](crate::produce::Attempts).
+    pub(crate) may_skip: bool,
 }
 
 /// A batch forwarded over the mesh.

@@ -166,6 +166,7 @@ impl<R: Rt> PartitionTable<R> {
                 });
                 partition.set(&topic.settings);
                 partition.regional.refresh(catalog, topic, number);
+                log.keep_tombstones(p.group, partition.regional.unreceived());
                 Rc::clone(partition)
             });
             let lacks_replicas = topic.settings.insync_min > p.replication();

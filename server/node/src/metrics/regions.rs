@@ -9,6 +9,8 @@ pub struct RegionSnapshot {
     pub has_lease: bool,
     /// The conflicts that it has recorded.
     pub conflicts: u64,
+    /// The partitions whose replication keeps failing, and the copies that are missing.
+    pub stalled: u64,
     /// The other regions.
     pub peers: Vec<PeerRegionSnapshot>,
     /// Why clients should prefer another region.

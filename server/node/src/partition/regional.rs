@@ -4,6 +4,7 @@
 //! when that changes.
 
 use crate::error::NodeError;
+use millpond_batch::Header;
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
     Catalog, Topic,
@@ -24,6 +25,8 @@ use tokio::sync::Notify;
 
 /// How long a write in quorum mode waits for the other regions.
 const MAJORITY_WAIT: Duration = Duration::from_secs(10);
+/// How long the problem that another region has reported is shown. Each of its pulls repeats it.
+const FOREIGN_PROBLEM_NS: Nanos = 5_000_000_000;
 
 /// What the region map says about one partition in this region.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +42,11 @@ pub(crate) struct Role {
     pub(crate) peers: Vec<RegionId>,
     /// The only region whose clients write to the partition, if there is one.
     pub(crate) writer: Option<RegionId>,
+    /// The region whose indexes the others follow.
+    pub(crate) home: RegionId,
     pub(crate) epoch: u32,
+    /// For a collection: the epoch that its last failover has begun, or 0.
+    pub(crate) failover_epoch: u32,
     /// The step of a move. Only regions at the same one exchange records.
     pub(crate) revision: u64,
     /// Set while the home moves.
@@ -76,7 +83,9 @@ impl Role {
             me,
             peers: map.regions.keys().copied().filter(|id| *id != me).collect(),
             writer: stream.writer_of(number),
+            home: stream.home,
             epoch: stream.epoch,
+            failover_epoch: stream.failover_epoch,
             revision: stream.revision(),
             former_home: stream.moving_from.map(former_home),
             gaps: stream.gaps.get(&number).cloned().unwrap_or_default(),
@@ -103,9 +112,32 @@ impl Role {
 
     /// Returns the first gap that ends after `offset`.
     pub(crate) fn next_gap(&self, offset: Offset) -> Option<Range<Offset>> {
-        let gap = self.gaps.iter().find(|gap| offset.0 < gap.end)?;
-        Some(Offset(gap.start)..Offset(gap.end))
+        next_gap(&self.gaps, offset)
     }
+
+    /// Returns the id that the producer of a batch in the log has itself: without the salt of the
+    /// home that appended it.
+    pub(crate) fn producer_of(&self, batch: &Header) -> i64 {
+        let (offset, round) = (batch.base_offset, batch.base_offset / GAP_OFFSETS_MIN);
+        let salt = self.gaps.iter().rev().find_map(|gap| match offset >= gap.end {
+            true => Some(gap.end / GAP_OFFSETS_MIN),
+            // The gap has swallowed an earlier one, and what the home after that had appended.
+            false => (round > gap.start.div_ceil(GAP_OFFSETS_MIN)).then_some(round),
+        });
+        salted(*batch, salt.unwrap_or(0)).producer_id
+    }
+}
+
+/// Returns the first of the gaps that ends after `offset`.
+pub(super) fn next_gap(gaps: &[Range<u64>], offset: Offset) -> Option<Range<Offset>> {
+    let gap = gaps.iter().find(|gap| offset.0 < gap.end)?;
+    Some(Offset(gap.start)..Offset(gap.end))
+}
+
+/// Derives a producer id with a sequence of its own, or reverts that. The low bits of an id are
+/// random.
+pub(crate) fn salted(header: Header, salt: u64) -> Header {
+    Header { producer_id: header.producer_id ^ (salt % (1 << 24)) as i64, ..header }
 }
 
 /// How much of the log another region has.
@@ -134,14 +166,23 @@ pub(crate) struct Takeover {
 #[derive(Default)]
 pub(crate) struct Regional {
     role: RefCell<Option<Rc<Role>>>,
+    /// The gaps of the role. They outlast the replication.
+    gaps: RefCell<Rc<[Range<u64>]>>,
     policy: RefCell<Arc<Policy>>,
     /// The term in which the leader has found its role to be current, and its log ready.
     ready_in: Cell<Option<Term>>,
     receipts: RefCell<BTreeMap<RegionId, Receipt>>,
     /// For a shard: the offset in each other region's log up to which it has merged.
     merged: RefCell<BTreeMap<RegionId, Offset>>,
+    /// For the home of a shard: the end of its log once it had rejected what another region has of
+    /// earlier homes.
+    judged: RefCell<BTreeMap<RegionId, Offset>>,
+    /// For any replica of a shard: the offset before which all other regions have its log.
+    received: Cell<Offset>,
     takeover: Cell<Option<Takeover>>,
     problems: RefCell<Vec<Weak<String>>>,
+    /// The last problem of another region's copy, and when it was reported.
+    foreign_problem: RefCell<Option<(String, Nanos)>>,
     changed: Notify,
 }
 
@@ -149,6 +190,7 @@ impl Regional {
     /// Follows the catalog.
     pub(crate) fn refresh(&self, catalog: &Catalog, topic: &Topic, number: u32) {
         let role = Role::of(catalog, topic, number);
+        self.gaps.replace(catalog.gaps_of(topic, number).into());
         if self.role.borrow().as_deref() == role.as_ref() {
             return;
         }
@@ -161,6 +203,8 @@ impl Regional {
         self.ready_in.set(None);
         self.receipts.take();
         self.merged.take();
+        self.judged.take();
+        self.received.take();
         self.takeover.set(None);
         self.changed.notify_waiters();
     }
@@ -175,12 +219,17 @@ impl Regional {
 
     /// Whether a failover has skipped offsets of the partition.
     pub(crate) fn has_gaps(&self) -> bool {
-        self.role.borrow().as_ref().is_some_and(|role| !role.gaps.is_empty())
+        !self.gaps.borrow().is_empty()
+    }
+
+    /// The offsets that failovers have skipped, ascending.
+    pub(crate) fn gaps(&self) -> Rc<[Range<u64>]> {
+        Rc::clone(&self.gaps.borrow())
     }
 
     /// Whether a failover has skipped this offset.
     pub(crate) fn hides(&self, offset: Offset) -> bool {
-        self.role.borrow().iter().flat_map(|role| &role.gaps).any(|gap| gap.contains(&offset.0))
+        self.gaps.borrow().iter().any(|gap| gap.contains(&offset.0))
     }
 
     pub(crate) fn policy(&self) -> Arc<Policy> {
@@ -259,6 +308,35 @@ impl Regional {
 
     pub(crate) fn problem(&self) -> Option<String> {
         self.problems.borrow().iter().find_map(Weak::upgrade).map(|it| it.to_string())
+    }
+
+    pub(crate) fn note_foreign_problem(&self, problem: String, now: Nanos) {
+        self.foreign_problem.replace(Some((problem, now)));
+    }
+
+    /// Returns why the copy of another region does not follow.
+    pub(crate) fn foreign_problem(&self, now: Nanos) -> Option<String> {
+        let (problem, at) = self.foreign_problem.borrow().clone()?;
+        (now < at + FOREIGN_PROBLEM_NS).then_some(problem)
+    }
+
+    pub(crate) fn note_judged(&self, source: RegionId, end: Offset) {
+        self.judged.borrow_mut().insert(source, end);
+    }
+
+    /// Whether a region has all that this home has kept or rejected of the writes of earlier homes.
+    pub(crate) fn is_settled(&self, region: RegionId) -> bool {
+        let ends = self.judged.borrow().get(&region).copied().zip(self.receipt(region));
+        ends.is_some_and(|(judged, receipt)| receipt.end >= judged)
+    }
+
+    pub(crate) fn set_received(&self, end: Offset) {
+        self.received.set(end);
+    }
+
+    /// Returns the offset from which another region may lack a shard's deletes.
+    pub(crate) fn unreceived(&self) -> Option<Offset> {
+        self.role.borrow().as_ref().filter(|role| role.is_collection).map(|_| self.received.get())
     }
 
     pub(crate) fn receipt(&self, of: RegionId) -> Option<Receipt> {
@@ -360,7 +438,9 @@ mod tests {
             me: 0,
             peers: vec![1, 2],
             writer: Some(u8::from(revision > 3)),
+            home: u8::from(revision > 3),
             epoch: revision as u32 / 2,
+            failover_epoch: 0,
             revision,
             former_home: is_moving.then_some(FormerHome { region: 0, is_awaited: true }),
             gaps: gaps.into_iter().collect(),

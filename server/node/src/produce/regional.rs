@@ -7,7 +7,7 @@ use super::{FORWARD_OVERHEAD_BYTES, Outcome};
 use crate::{
     core::{Core, append_queues::Checked, partitions::Route},
     error::NodeError,
-    partition::{Partition, Pending, regional::Role},
+    partition::{Partition, Pending, regional::salted},
 };
 use bytes::BytesMut;
 use millpond_batch::{Header, Producer, stamp_producer};
@@ -29,6 +29,7 @@ impl<R: Rt> Core<R> {
         addressed: u32,
         mut batch: BytesMut,
         synced: bool,
+        may_skip: bool,
     ) -> Outcome<R> {
         let Some(route) = self.route_after_move(topic).await else {
             return Outcome::Done(Err(NodeError::unknown_partition(topic, addressed)));
@@ -62,9 +63,9 @@ impl<R: Rt> Core<R> {
             Err(error) => return Outcome::Done(Err(error)),
         };
         if writer == me && number == addressed && place.is_local {
-            let checked = Checked { header, ended: None };
+            let checked = Checked { header, ended: None, may_skip };
             return match &place.here {
-                Some(_) => self.append_in_order(place.group, batch, header, synced).await,
+                Some(_) => self.append_in_order(place.group, batch, checked, synced).await,
                 None => self.forward_append(place.group, place.core, batch, checked, synced).await,
             };
         }
@@ -73,7 +74,8 @@ impl<R: Rt> Core<R> {
         let (reply, reply_rx) = oneshot::channel();
         // Tasks start in the order in which they are spawned, so the batches keep theirs.
         self.rt.spawn("forward a batch", SchedulingClass::Serve, async move {
-            let produced = core.append_in_region(writer, to, batch.freeze(), synced).await;
+            let produced =
+                core.append_in_region(writer, to, batch.freeze(), synced, may_skip).await;
             drop(memory);
             // The caller may have dropped the receiver.
             let _ = reply.send(produced.map(Pending::confirmed));
@@ -100,10 +102,9 @@ impl<R: Rt> Core<R> {
         self: &Rc<Self>,
         group: GroupId,
         batch: BytesMut,
-        header: Header,
+        checked: Checked,
         synced: bool,
     ) -> Outcome<R> {
-        let checked = Checked { header, ended: None };
         let (forwarded, reply_rx) = self.prepare_forward(group, batch, checked, synced).await;
         self.accept_forwarded(forwarded);
         Outcome::Forwarded(reply_rx)
@@ -117,9 +118,18 @@ impl<R: Rt> Core<R> {
         batch: &mut BytesMut,
         header: &mut Header,
     ) -> Result<(), NodeError> {
-        let Some(role) = partition.regional.role() else { return Ok(()) };
-        let term = partition.serves()?;
-        if header.is_transactional() && !role.takes_transactions() {
+        let role = partition.regional.role();
+        if role.is_none() && !partition.regional.has_gaps() {
+            return Ok(());
+        }
+        let (term, mode) = (partition.serves()?, role.as_ref().map(|role| role.mode));
+        if role.is_none() && !partition.has_passed_gaps() {
+            let reason = "the replication of the topic has ended before this copy had caught up \
+                          with a failover";
+            let advice = "copy its records to a new topic";
+            return Err(NodeError::BatchRejected { reason: reason.into(), advice });
+        }
+        if header.is_transactional() && role.is_some_and(|role| !role.takes_transactions()) {
             // The error is final, so the client aborts. A move waits for open transactions.
             let reason = "a replicated topic takes transactions only in home mode, in its home";
             let advice = "abort the transaction, and see `millpond region status`";
@@ -128,8 +138,9 @@ impl<R: Rt> Core<R> {
         if let Some(why) = partition.regional.obstacle(term, || self.has_region_lease()) {
             return Err(unavailable(why));
         }
-        if !role.gaps.is_empty() && header.is_idempotent() && !header.is_transactional() {
-            let salted = salted_after_failovers(partition, &role, *header, self.record_ms());
+        let is_salted = partition.regional.has_gaps() && mode != Some(Mode::Active);
+        if is_salted && header.is_idempotent() && !header.is_transactional() {
+            let salted = salted_after_failovers(partition, mode, *header, self.record_ms());
             *header = restamp(batch, salted)?;
         }
         Ok(())
@@ -141,14 +152,16 @@ impl<R: Rt> Core<R> {
 /// A failover can lose the end of a sequence, and leaves hidden records in former homes. So the
 /// home derives a new producer id after each gap. A retry of a batch from before a gap keeps
 /// the id of that time, and the log then reports the duplicate. In quorum mode no acknowledged batch
-/// is lost, so one that skips a sequence also keeps its id, and the log refuses it.
+/// is lost, so one that skips a sequence also keeps its id, and the log refuses it. In home mode,
+/// [`Attempts`](super::Attempts) decides on such a batch.
 fn salted_after_failovers<R: Rt>(
     Partition { log, group, regional, .. }: &Partition<R>,
-    role: &Role,
+    mode: Option<Mode>,
     header: Header,
     now_ms: i64,
 ) -> Header {
-    let salts = role.gaps.iter().rev().map(|gap| gap.end / GAP_OFFSETS_MIN).chain([0]);
+    let gaps = regional.gaps();
+    let salts = gaps.iter().rev().map(|gap| gap.end / GAP_OFFSETS_MIN).chain([0]);
     let newest_first = salts.map(|salt| salted(header, salt));
     let current = newest_first.clone().next().unwrap_or(header);
     let known = newest_first.filter(|it| log.producer(*group, it.producer_id).is_some());
@@ -157,7 +170,7 @@ fn salted_after_failovers<R: Rt>(
             Ok(Some(offset)) => !regional.hides(offset),
             Err(LogError::OutOfOrderSequence { expected, found, .. }) => {
                 // Only the last id that the producer has used shows what comes next.
-                role.mode == Mode::Quorum && rank == 0 && found > expected
+                mode == Some(Mode::Quorum) && rank == 0 && found > expected
             }
             Err(LogError::ProducerFenced { .. } | LogError::DuplicateForgotten { .. }) => true,
             _ => false,
@@ -167,11 +180,6 @@ fn salted_after_failovers<R: Rt>(
         }
     }
     current
-}
-
-/// Derives a producer id with a sequence of its own. The low bits of an id are random.
-fn salted(header: Header, salt: u64) -> Header {
-    Header { producer_id: header.producer_id ^ (salt % (1 << 24)) as i64, ..header }
 }
 
 /// Writes the producer of `header` into a batch, and returns the batch's new header.

@@ -2,7 +2,7 @@
 
 use super::{
     conflicts::CONFLICTS,
-    messages::{Call, Result, caller, refused, unavailable},
+    messages::{Call, Progress, Result, caller, refused, unavailable},
 };
 use crate::{collection::options_of, core::Core};
 use millpond_bson::Document;
@@ -75,10 +75,14 @@ impl<R: Rt> Core<R> {
                 Err(refused(format_args!("{CONFLICTS} is always replicated")))
             }
             RegionCommand::Unreplicate { topic } => {
-                match self.region_map()?.streams.get(&self.topic_name(&topic)) {
-                    Some(stream) => self.agree(&[Edit::Unreplicate(stream.id)], &[]).await,
-                    None => self.existing_topic(&self.topic_name(&topic)).map(drop),
+                let (map, name) = (self.region_map()?, self.topic_name(&topic));
+                let Some(stream) = map.streams.get(&name) else {
+                    return self.existing_topic(&name).map(drop);
+                };
+                for region in map.regions.keys() {
+                    check_gaps_passed(self, &map, *region, &name).await?;
                 }
+                self.agree(&[Edit::Unreplicate(stream.id)], &[]).await
             }
             RegionCommand::Switchover { topic, to } => self.switch_over(topic, &to).await,
         }
@@ -148,6 +152,11 @@ impl<R: Rt> Core<R> {
         let map = self.region_map()?;
         let removable = |name| self.check_removable(&map, name, force);
         let ids = names.split(',').map(removable).collect::<Result<Vec<_>>>()?;
+        for region in ids.iter().filter(|_| !force) {
+            for name in map.streams.keys() {
+                check_gaps_passed(self, &map, *region, name).await?;
+            }
+        }
         let edits = Vec::from_iter(ids.iter().copied().map(Edit::Remove));
         self.agree(&edits, if force { &ids } else { &[] }).await
     }
@@ -197,7 +206,8 @@ impl<R: Rt> Core<R> {
             }
         }
         let me = self.this_region().ok_or_else(|| unavailable("this region was removed"))?;
-        let stream = Stream::new(self.rt.rand(), me, &topic, mode, policy);
+        let gaps = self.catalog.borrow().all_gaps_of(&topic).cloned().unwrap_or_default();
+        let stream = Stream { gaps, ..Stream::new(self.rt.rand(), me, &topic, mode, policy) };
         self.agree(&[Edit::Replicate(name.to_owned(), Box::new(stream))], &[]).await
     }
 
@@ -238,8 +248,16 @@ impl<R: Rt> Core<R> {
         if let Some(topic) = topic.filter(|_| ids.is_empty()) {
             return Err(refused(format_args!("{topic:.300} is not replicated")));
         }
-        self.agree(&Vec::from_iter(ids.iter().map(|id| Edit::Move(*id, home))), &[]).await?;
         let began = self.rt.mono();
+        let is_late = || Duration::from_nanos(self.rt.mono() - began) > MOVE_WITHIN;
+        let is_settling = |map: RegionMap| {
+            let mut moved = map.streams.values().filter(|stream| ids.contains(&stream.id));
+            map.is_live(home) && moved.any(|stream| stream.unsettled.contains(&home))
+        };
+        while is_settling(self.region_map()?) && !is_late() {
+            self.rt.sleep(MOVE_POLL).await;
+        }
+        self.agree(&Vec::from_iter(ids.iter().map(|id| Edit::Move(*id, home))), &[]).await?;
         loop {
             let map = self.region_map()?;
             let mut moved = map.streams.iter().filter(|(_, stream)| ids.contains(&stream.id));
@@ -250,13 +268,36 @@ impl<R: Rt> Core<R> {
                         "the home of {name} has moved elsewhere"
                     )));
                 }
-                Some((name, _)) if Duration::from_nanos(self.rt.mono() - began) > MOVE_WITHIN => {
+                Some((name, _)) if is_late() => {
                     return Err(unavailable(format_args!("{to} is still catching up on {name}")));
                 }
                 Some(_) => self.rt.sleep(MOVE_POLL).await,
             }
         }
     }
+}
+
+/// Fails unless a region's copy of a topic can go on as a local one: it must have turned its
+/// records in the gaps into conflicts, and must not append there.
+async fn check_gaps_passed<R: Rt>(
+    core: &Rc<Core<R>>,
+    map: &RegionMap,
+    region: RegionId,
+    name: &str,
+) -> Result<()> {
+    let Some(stream) = map.streams.get(name).filter(|it| !it.gaps.is_empty()) else {
+        return Ok(());
+    };
+    let all = core.progress_in(region, name, stream).await;
+    let is_done = |it: &Progress| it.revision == stream.revision() && it.has_passed_gaps;
+    if all.is_ok_and(|all| all.iter().all(is_done)) {
+        return Ok(());
+    }
+    Err(unavailable(format_args!(
+        "{} has not caught up with the failover of {name}: wait for it, or remove it by force if \
+         it is gone for good",
+        map.name_of(region)
+    )))
 }
 
 fn find_region(map: &RegionMap, name: &str) -> Result<RegionId> {

@@ -3,12 +3,12 @@
 //! Each duty compares the region map with what it finds, and keeps no state that another agent
 //! would need. Each has a loop of its own, so a slow one never delays a failover.
 
-use super::messages::{Call, Progress, Result, caller, refused, unavailable};
+use super::messages::{Progress, Result};
 use crate::{core::Core, meta::Change};
 use futures_lite::future::{or, zip};
 use millpond_metadata::catalog::{
-    META_GROUP, Namespace,
-    regions::{Definition, Edit, Mode, RegionMap, Stream},
+    META_GROUP,
+    regions::{Definition, Edit, Mode, RegionId, RegionMap, Stream},
 };
 use millpond_runtime::{Rt, rt::timeout};
 use std::{rc::Rc, time::Duration};
@@ -16,7 +16,6 @@ use std::{rc::Rc, time::Duration};
 /// Intervals of the duties that writes wait for, and of the others.
 const URGENT: Duration = Duration::from_millis(50);
 const ROUTINE: Duration = Duration::from_millis(500);
-const INDEXES: Duration = Duration::from_secs(1);
 /// How long the leaders of a topic's partitions may take to report their progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -36,8 +35,7 @@ impl<R: Rt> Core<R> {
             self.duty("create copies", URGENT, async || self.update_copies(&mut copied).await),
             self.duty("publish definitions", ROUTINE, async || self.publish().await),
         );
-        let indexes = self.duty("copy indexes", INDEXES, async || self.copy_indexes().await);
-        zip(or(homes, topics), or(indexes, self.follow_groups())).await;
+        zip(or(homes, topics), self.follow_groups()).await;
     }
 
     /// Repeats a duty while this core is the agent.
@@ -99,8 +97,7 @@ impl<R: Rt> Core<R> {
             let all = self.progress_or_none(name, stream).await;
             let ends = Vec::from_iter(all.iter().filter(is_current).filter_map(|it| it.takeover));
             if ends.len() == stream.partitions() as usize {
-                let is_plain = stream.definition.collection.is_none();
-                let cut = (0..).zip(ends).filter(|(_, it)| is_plain && !it.is_complete);
+                let cut = (0..).zip(ends).filter(|(_, it)| !it.is_complete);
                 let cuts = cut.map(|(number, it)| (number, it.end.0)).collect();
                 edits.push(Edit::Open { stream: stream.id, epoch: stream.epoch, cuts });
             }
@@ -135,8 +132,8 @@ impl<R: Rt> Core<R> {
         result.inspect(|()| *done_for = Some(version))
     }
 
-    /// Publishes what has changed about the topics of this home: their definitions, and whether a
-    /// majority has their history.
+    /// Publishes what has changed about the topics of this home: their definitions, whether a
+    /// majority has their history, and which regions have caught up since a failover.
     async fn publish(self: &Rc<Self>) -> Result<()> {
         let (me, regions, mut edits) =
             (self.this_region(), self.other_regions().len() + 1, Vec::new());
@@ -147,6 +144,17 @@ impl<R: Rt> Core<R> {
             edits.extend(local.map(|local| Edit::Redefine(stream.id, stream.home, local)));
             if !stream.is_seeded && self.has_seeded(&name, &stream, regions).await {
                 edits.push(Edit::Seeded(stream.id, regions));
+            }
+            if stream.unsettled.iter().any(|id| self.contacts.get(*id).is_reachable(self.rt.mono()))
+            {
+                let all = self.progress_or_none(&name, &stream).await;
+                let is_settled = |id: &&RegionId| {
+                    let agrees =
+                        |it: &Progress| it.revision == stream.revision() && it.settled.contains(id);
+                    !all.is_empty() && all.iter().all(agrees)
+                };
+                let settled = stream.unsettled.iter().filter(is_settled);
+                edits.extend(settled.map(|id| Edit::Settled(stream.id, stream.epoch, *id)));
             }
         }
         if edits.is_empty() { Ok(()) } else { self.agree(&edits, &[]).await }
@@ -164,27 +172,5 @@ impl<R: Rt> Core<R> {
         }
         let all = self.progress_or_none(name, stream).await;
         !all.is_empty() && all.iter().all(|it| it.current_peers as usize >= regions / 2)
-    }
-
-    /// Gives the copies of collections the indexes that their homes have.
-    async fn copy_indexes(self: &Rc<Self>) -> Result<()> {
-        let (me, caller, mut result) = (self.this_region(), caller(), Ok(()));
-        for (name, stream) in
-            self.streams_where(|it| Some(it.home) != me && it.moving_from.is_none())
-        {
-            let is_reachable = self.contacts.get(stream.home).is_reachable(self.rt.mono());
-            let Some(collection) = stream.definition.collection.filter(|_| is_reachable) else {
-                continue;
-            };
-            let copy = async {
-                let namespace = Namespace::parse(&collection.namespace).map_err(refused)?;
-                let call = Call::Indexes(collection.namespace.clone());
-                let specs = self.call_region(stream.home, call).await?.decode()?;
-                self.local_definition(&name).ok_or_else(|| unavailable("there is no copy yet"))?;
-                self.documents(&caller).adopt_indexes(&namespace, specs).await.map_err(unavailable)
-            };
-            result = result.and(copy.await);
-        }
-        result
     }
 }

@@ -6,7 +6,7 @@
 use super::messages::{Result, caller, unavailable};
 use crate::{core::Core, documents::Written, partition::regional::Role};
 use bytes::Bytes;
-use millpond_batch::{DecompressLimits, Record, records};
+use millpond_batch::{DecompressLimits, Header, Record, records};
 use millpond_bson::{DEPTH_MAX, Document, DocumentBuilder, Timestamp, Value, doc, key};
 use millpond_metadata::{
     catalog::{Namespace, regions::Mode},
@@ -15,7 +15,7 @@ use millpond_metadata::{
 use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
 use millpond_shard::{
-    Statement, Write,
+    Action, Modify, Statement, Write,
     version::{Conflict, Policy, Versioned},
 };
 use std::rc::Rc;
@@ -26,13 +26,15 @@ pub const CONFLICTS: &str = "config.conflicts";
 const PART_BYTES: usize = 4 << 20;
 
 impl<R: Rt> Core<R> {
-    /// Makes the conflict of the document with this `{_id: ...}` durable.
+    /// Makes the conflict of the document with this `{_id: ...}` durable. `refusal` is the error of
+    /// the index that does not take the loser, if that is the cause.
     pub(super) async fn record_conflict(
         self: &Rc<Self>,
         role: &Role,
         policy: &Policy,
         id: &Document,
         Conflict { winner, loser, fields }: Conflict,
+        refusal: Option<String>,
     ) -> Result<()> {
         if role.topic == CONFLICTS {
             return Ok(());
@@ -48,9 +50,13 @@ impl<R: Rt> Core<R> {
             let region = self.catalog.borrow().regions().map.name_of(stamp.region);
             doc! {"region": region, "time": Timestamp::from(stamp.time), "document": it.document.as_ref()}
         };
-        let kind = if role.mode == Mode::Active { "concurrent" } else { "unreplicated" };
         let fields = Vec::from_iter(fields.into_iter().map(Value::from));
         let details = doc! {"key": id.get("_id"), "fields": fields, "winner": side(&winner), "loser": side(&loser)};
+        let (name, kind, details) = match refusal {
+            Some(reason) => (name + "r", "refused", joined(&details, &doc! {"reason": reason})),
+            None if role.mode == Mode::Active => (name, "concurrent", details),
+            None => (name, "unreplicated", details),
+        };
         self.insert_conflicts(1, self.documents_of(role, &name, kind, &details)).await
     }
 
@@ -61,16 +67,34 @@ impl<R: Rt> Core<R> {
         batch: &Bytes,
     ) -> Result<()> {
         let (mut documents, mut count) = (Vec::new(), 0);
+        let header = Header::parse(batch).map_err(unavailable)?;
         for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
             let record = record.map_err(unavailable)?;
-            let name =
-                format!("{}/{:x}/{}/{}", role.topic, role.stream, role.number, record.offset);
+            let name = name_of_record(role, &header, record.offset);
             let details = doc! {"record": describe(role.number, &record)};
             documents.extend(self.documents_of(role, &name, "unreplicated", &details));
             count += 1;
             self.rt.yield_if_needed().await;
         }
         self.insert_conflicts(count, documents).await
+    }
+
+    /// Deletes the conflicts of a skipped batch, unless an operator has applied them.
+    pub(super) async fn withdraw_unreplicated(
+        self: &Rc<Self>,
+        role: &Role,
+        batch: &Header,
+    ) -> Result<()> {
+        let mut statements = Vec::new();
+        for offset in batch.base_offset..batch.base_offset.saturating_add(batch.count.into()) {
+            // The range has the conflict and its parts: `0` is the character after `/`.
+            let name = name_of_record(role, batch, offset);
+            let ids = doc! {"$gte": &name, "$lt": format!("{name}0")};
+            let filter = doc! {"_id": ids, "state": {"$ne": "applied"}};
+            statements.push(Modify { multi: true, ..Modify::new(filter, Action::Delete) }.into());
+            self.rt.yield_if_needed().await;
+        }
+        self.write_conflicts(statements).await.map(drop)
     }
 
     /// Returns the documents of one conflict: one, or its parts followed by its head.
@@ -104,8 +128,15 @@ impl<R: Rt> Core<R> {
     }
 
     async fn insert_conflicts(self: &Rc<Self>, count: u64, documents: Vec<Document>) -> Result<()> {
+        let new =
+            self.write_conflicts(documents.into_iter().map(Statement::Insert).collect()).await?;
+        self.contacts.conflicts.update(|all| all + new.min(count));
+        Ok(())
+    }
+
+    /// Returns the number of documents that the statements have changed.
+    async fn write_conflicts(self: &Rc<Self>, statements: Vec<Statement>) -> Result<u64> {
         let (caller, namespace) = (caller(), Namespace::parse(CONFLICTS).map_err(unavailable)?);
-        let statements = documents.into_iter().map(Statement::Insert).collect();
         let write = Write { statements, ..Write::default() };
         let written = Box::pin(self.documents(&caller).write(&namespace, write, false)).await;
         let failed = |why: &dyn std::fmt::Display| {
@@ -115,10 +146,26 @@ impl<R: Rt> Core<R> {
         if let Some(error) = first_error(&written) {
             return Err(failed(error));
         }
-        let new: u64 = written.outcomes.iter().map(|outcome| outcome.count).sum();
-        self.contacts.conflicts.update(|all| all + new.min(count));
-        Ok(())
+        Ok(written.outcomes.iter().map(|outcome| outcome.count).sum())
     }
+}
+
+/// Whether another home would recognise a retry of the batch.
+pub(super) fn is_retriable(batch: &Header) -> bool {
+    batch.is_idempotent() && !batch.is_transactional()
+}
+
+/// Returns the `_id` of a skipped record's conflict. If two failovers have each skipped an attempt
+/// of one record, the `_id`s are equal up to their `@`.
+fn name_of_record(role: &Role, batch: &Header, offset: u64) -> String {
+    let partition = format!("{}/{:x}/{}", role.topic, role.stream, role.number);
+    if !is_retriable(batch) {
+        return format!("{partition}/{offset}");
+    }
+    let Header { producer_epoch, base_sequence, base_timestamp, .. } = batch;
+    let (producer, index) = (role.producer_of(batch), offset.wrapping_sub(batch.base_offset));
+    let record = format!("{producer}/{producer_epoch}/{base_sequence}/{base_timestamp}/{index}");
+    format!("{partition}/{:016x}@{offset}", u64::from_le_bytes(fingerprint(&record)))
 }
 
 /// Returns the first error of a statement, unless that has only found its document to exist.

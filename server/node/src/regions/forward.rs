@@ -18,8 +18,10 @@ impl<R: Rt> Core<R> {
         (topic, stream, number): (String, u64, u32),
         batch: Bytes,
         synced: bool,
+        may_skip: bool,
     ) -> Result<Produced, NodeError> {
-        let call = Address { topic, stream, number }.call(PartitionCall::Append { batch, synced });
+        let append = PartitionCall::Append { batch, synced, may_skip };
+        let call = Address { topic, stream, number }.call(append);
         let appended = self.call_region(region, call).await.and_then(|reply| reply.decode());
         let Appended { base_offset, duplicate, append_time_ms, start_offset } =
             appended.map_err(|failure| NodeError::Forwarded(Box::new(failure)))?;
@@ -38,7 +40,7 @@ impl<R: Rt> Core<R> {
             let stream = catalog.stream_of(topic).filter(|it| it.mode != Mode::Active)?;
             (stream.home, (topic.name.clone(), stream.id, partition.number))
         };
-        Some(match self.append_in_region(home, to, batch.clone(), true).await {
+        Some(match self.append_in_region(home, to, batch.clone(), true, true).await {
             // A later transaction of the publisher shows that these events have arrived.
             Err(NodeError::Forwarded(it)) if it.code() == NativeCode::ProducerFenced => Ok(()),
             appended => appended.map(drop).map_err(|error| error.to_string()),

@@ -67,7 +67,7 @@ pub(super) enum PartitionCall {
     /// Returns a [`Page`].
     Pull(Pull),
     /// Appends a client's batch. Returns [`Appended`].
-    Append { batch: Bytes, synced: bool },
+    Append { batch: Bytes, synced: bool, may_skip: bool },
     /// Executes a client's write. Returns the shard's result, and the end of its log.
     Write(Request),
     /// Waits until the shard has merged another region's log up to an offset.
@@ -77,13 +77,15 @@ pub(super) enum PartitionCall {
 }
 
 /// A read of a log. It also confirms that the sender has made all before `from` durable.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Pull {
     /// The revision of the sender's role, which must be that of the receiver's.
     pub(super) revision: u64,
     pub(super) from: Offset,
-    /// Whether the sender is the new home, and needs to know where the log ends.
+    /// Whether the sender is the new home, and needs to know where the writes of earlier homes end.
     pub(super) is_takeover: bool,
+    /// Why the sender's copy does not follow, if that has lasted.
+    pub(super) problem: Option<String>,
 }
 
 /// The response to a [`Pull`].
@@ -128,6 +130,12 @@ pub(super) struct Progress {
     pub(super) current_peers: u32,
     /// For a new home that has caught up: the result.
     pub(super) takeover: Option<Takeover>,
+    /// For the home of a collection: the regions that have caught up since the last failover.
+    pub(super) settled: Vec<RegionId>,
+    /// The offset before which all other regions have the log.
+    pub(super) received: Offset,
+    /// Whether the log extends beyond all gaps, so that its records in them are conflicts.
+    pub(super) has_passed_gaps: bool,
     pub(super) problem: Option<String>,
 }
 
@@ -159,14 +167,23 @@ wire_enum!(Call {
 });
 wire_struct!(Address { topic, stream, number });
 wire_enum!(PartitionCall {
-    1 => Pull(pull), 2 => Append { batch, synced }, 3 => Write(request),
+    1 => Pull(pull), 2 => Append { batch, synced, may_skip }, 3 => Write(request),
     4 => AwaitMerged(source, end), 5 => Progress
 });
-wire_struct!(Pull { revision, from, is_takeover });
+wire_struct!(Pull { revision, from, is_takeover, problem });
 wire_struct!(Page { packed, start, next, is_last });
 wire_struct!(Beat { version, suspects, map });
 wire_struct!(Appended { base_offset, duplicate, append_time_ms, start_offset });
-wire_struct!(Progress { revision, lags, current_peers, takeover, problem });
+wire_struct!(Progress {
+    revision,
+    lags,
+    current_peers,
+    takeover,
+    settled,
+    received,
+    has_passed_gaps,
+    problem
+});
 wire_struct!(Takeover { end, is_complete });
 wire_struct!(GroupPage { partitions, next, positions });
 wire_struct!(GroupPosition { group, topic, partition, offset, metadata, committed_ms });

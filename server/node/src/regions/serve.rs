@@ -8,7 +8,7 @@ use super::{
     source,
 };
 use crate::{
-    core::Core,
+    core::{Core, append_queues::Checked},
     failure::not_owner,
     meta::Change,
     partition::{Partition, Produced, regional::Role},
@@ -94,8 +94,8 @@ impl<R: Rt> Core<R> {
         let (partition, role) = self.led_partition(address)?;
         match call {
             PartitionCall::Pull(pull) => source::read(self, &partition, &role, from, pull).await,
-            PartitionCall::Append { batch, synced } if !role.is_collection => {
-                self.append_for_region(&partition, batch, synced).await.map(|it| Reply::of(&it))
+            PartitionCall::Append { batch, synced, may_skip } if !role.is_collection => {
+                Ok(Reply::of(&self.append_for_region(&partition, batch, synced, may_skip).await?))
             }
             PartitionCall::Write(request @ Request { operation: Operation::Write(_), .. }) => {
                 let mut result = self.execute_on_shard(partition.group, request).await;
@@ -134,6 +134,7 @@ impl<R: Rt> Core<R> {
         partition: &Partition<R>,
         batch: Bytes,
         synced: bool,
+        may_skip: bool,
     ) -> Result<Appended> {
         let header = millpond_batch::check(&batch).map_err(unavailable)?;
         if header.is_control() || header.is_transactional() {
@@ -148,8 +149,9 @@ impl<R: Rt> Core<R> {
                 start_offset,
             });
         }
+        let checked = Checked { header, ended: None, may_skip };
         let mut outcome =
-            self.append_in_order(partition.group, batch[..].into(), header, synced).await;
+            self.append_in_order(partition.group, batch[..].into(), checked, synced).await;
         outcome.wait().await;
         let Produced { base_offset, duplicate, append_time_ms, start_offset } =
             outcome.into_result()?;

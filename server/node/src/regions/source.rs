@@ -28,13 +28,17 @@ pub(super) async fn read<R: Rt>(
     partition: &Partition<R>,
     role: &Rc<Role>,
     to: RegionId,
-    Pull { revision, from, is_takeover }: Pull,
+    Pull { revision, from, is_takeover, problem }: Pull,
 ) -> Result<Reply> {
     if revision != role.revision {
         return Err(unavailable("the regions are at different steps of a move of the home"));
     }
     let (state, now) = (partition.state()?, core.rt.mono());
     partition.regional.note_receipt(to, from.min(state.high_watermark), state.high_watermark, now);
+    if let Some(problem) = problem {
+        let region = core.catalog.borrow().regions().map.name_of(to);
+        partition.regional.note_foreign_problem(format!("in {region}: {problem:.500}"), now);
+    }
     let last = if is_takeover { Some(settle(core, partition, role).await?) } else { None };
     if last.is_none() && from >= state.stable_offset {
         let grown = Rc::new(Notify::new());

@@ -10,7 +10,7 @@ use millpond_metadata::catalog::{
     CatalogError,
     regions::{RegionId, RegionMap, Stream},
 };
-use millpond_runtime::{Nanos, Offset, Rt, rt::timeout};
+use millpond_runtime::{CoreId, Nanos, Offset, Rt, rt::timeout};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 const MILLISECOND: Nanos = 1_000_000;
@@ -48,7 +48,7 @@ pub struct Contact {
 /// The state of one replicated topic in this region.
 #[derive(Clone, Debug, Default)]
 pub struct StreamStatus {
-    /// Why the copy does not follow, if that has lasted.
+    /// Why the copy of this or another region does not follow, if that has lasted.
     pub problem: Option<String>,
     /// What each other region lacks of the partitions that this one writes.
     pub lag: BTreeMap<RegionId, Lag>,
@@ -70,6 +70,9 @@ pub struct RegionMetrics {
     pub has_lease: bool,
     /// The conflicts that it has recorded.
     pub conflicts: u64,
+    /// The partitions that it leads whose replication keeps failing. Core 0 adds the topics of
+    /// which this region has no copy.
+    pub stalled: u64,
     /// The other regions.
     pub regions: Vec<RegionMetric>,
 }
@@ -130,7 +133,11 @@ impl<R: Rt> Core<R> {
             Ok(all) => {
                 let mut lag = BTreeMap::new();
                 all.iter().for_each(|progress| add_lags(&mut lag, progress));
-                StreamStatus { problem: all.into_iter().find_map(|it| it.problem), lag }
+                let has_no_heir = stream.unsettled.len() >= self.other_regions().len().max(1);
+                let no_heir = "no other region has caught up since the failover, so the home \
+                               cannot move yet";
+                let problem = all.into_iter().find_map(|it| it.problem);
+                StreamStatus { problem: problem.or(has_no_heir.then(|| no_heir.into())), lag }
             }
             Err(failure) => failed(failure.message),
         }
@@ -142,16 +149,22 @@ impl<R: Rt> Core<R> {
         if self.this_region().is_none() {
             return RegionMetrics::default();
         }
-        let mut lags = BTreeMap::new();
+        let (mut lags, mut stalled) = (BTreeMap::new(), 0);
         for route in self.partitions.replicated_topics().iter().filter_map(|it| self.route(it)) {
             let owned = route.partitions.iter().filter_map(|place| place.here.as_ref());
             for partition in owned.filter(|partition| partition.serves().is_ok()) {
+                stalled += u64::from(partition.regional.problem().is_some());
                 let role = partition.regional.role();
                 role.iter()
                     .for_each(|role| add_lags(&mut lags, &self.progress_of(partition, role)));
             }
         }
         let catalog = self.catalog.borrow();
+        let is_missing =
+            |name: &&String| catalog.topic(name).and_then(|it| catalog.stream_of(it)).is_none();
+        if self.id() == CoreId(0) {
+            stalled += catalog.regions().map.streams.keys().filter(is_missing).count() as u64;
+        }
         let metric = |id| RegionMetric {
             name: catalog.regions().map.name_of(id),
             contact: self.contact(id),
@@ -162,6 +175,7 @@ impl<R: Rt> Core<R> {
         RegionMetrics {
             has_lease: self.has_region_lease(),
             conflicts: self.contacts.conflicts.get(),
+            stalled,
             regions: self.other_regions().into_iter().map(metric).collect(),
         }
     }
@@ -199,9 +213,20 @@ impl<R: Rt> Core<R> {
         name: &str,
         stream: &Stream,
     ) -> Result<Vec<Progress>> {
+        let me = self.this_region().ok_or_else(|| unavailable("this region was removed"))?;
+        self.progress_in(me, name, stream).await
+    }
+
+    /// Returns the progress of each partition of a topic in any region.
+    pub(super) async fn progress_in(
+        self: &Rc<Self>,
+        region: RegionId,
+        name: &str,
+        stream: &Stream,
+    ) -> Result<Vec<Progress>> {
         let ask = async |number| {
             let address = Address { topic: name.to_owned(), stream: stream.id, number };
-            self.call_here(address.call(PartitionCall::Progress)).await?.decode()
+            self.call_region(region, address.call(PartitionCall::Progress)).await?.decode()
         };
         try_join_all(&self.rt, (0..stream.partitions()).map(ask)).await
     }
@@ -209,10 +234,14 @@ impl<R: Rt> Core<R> {
     /// Returns the progress of a partition that this core leads.
     pub(super) fn progress_of(&self, partition: &Partition<R>, role: &Role) -> Progress {
         let (regional, now) = (&partition.regional, self.rt.mono());
+        let received = |peer: &RegionId| regional.receipt(*peer).map_or(Offset(0), |it| it.end);
         let mut progress = Progress {
             revision: role.revision,
             takeover: regional.takeover(),
-            problem: regional.problem(),
+            settled: role.peers.iter().copied().filter(|it| regional.is_settled(*it)).collect(),
+            received: role.peers.iter().map(received).min().unwrap_or(Offset(u64::MAX)),
+            has_passed_gaps: partition.has_passed_gaps(),
+            problem: regional.problem().or_else(|| regional.foreign_problem(now)),
             ..Progress::default()
         };
         let Some(state) = partition.state().ok().filter(|_| role.writes()) else { return progress };

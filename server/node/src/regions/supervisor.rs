@@ -1,17 +1,24 @@
 //! Starts and stops the tasks of a core that is part of a region.
 
-use super::{messages::caller, messages::unavailable, worker::Worker};
-use crate::core::Core;
+use super::{
+    messages::{Address, PartitionCall, Progress, caller, unavailable},
+    worker::Worker,
+};
+use crate::{
+    core::Core,
+    partition::{Partition, regional::Role},
+};
 use futures_lite::future::or;
 use millpond_metadata::catalog::regions::Mode;
-use millpond_runtime::{CoreId, GroupId, Rt, SchedulingClass};
+use millpond_runtime::{CoreId, GroupId, Rt, SchedulingClass, rt::timeout};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 use tokio::sync::oneshot;
 
 /// Interval at which a core looks for partitions that it has begun to lead.
 const POLL: Duration = Duration::from_millis(50);
-/// The silence after which deletes are kept for a region. Their grace period is ten times as long.
-const AWAY_AFTER: Duration = Duration::from_secs(60);
+/// Interval at which a replica of a shard learns how much of it the other regions have, and the
+/// time for its leader to respond.
+const RECEIPTS_POLL: Duration = Duration::from_secs(5);
 
 /// The workers of a core. Dropping a sender stops its task.
 type Workers<R> = BTreeMap<GroupId, (Rc<Worker<R>>, oneshot::Sender<()>)>;
@@ -30,7 +37,7 @@ impl<R: Rt> Core<R> {
                 }
                 std::future::pending().await
             };
-            or(core.supervise(), agent).await;
+            or(core.supervise(), or(agent, Box::pin(release_tombstones(&core)))).await;
             core.contacts.is_supervised.set(false);
         });
     }
@@ -40,27 +47,11 @@ impl<R: Rt> Core<R> {
         while self.this_region().is_some() && !self.lifecycle.is_stopping() {
             self.start_heartbeats();
             workers.retain(|_, (worker, _)| worker.is_current());
-            let is_any_away = self.is_any_region_away();
             for topic in self.partitions.replicated_topics() {
-                self.keep_tombstones_of(&topic, is_any_away);
                 self.start_workers_of(&topic, &mut workers);
                 self.rt.yield_if_needed().await;
             }
             self.rt.sleep(POLL).await;
-        }
-    }
-
-    fn is_any_region_away(&self) -> bool {
-        let silence = |id| Duration::from_nanos(self.contacts.get(id).silence(self.rt.mono()));
-        self.other_regions().into_iter().any(|id| silence(id) > AWAY_AFTER)
-    }
-
-    /// Keeps the deletes of a collection in its log while another region may still need them.
-    fn keep_tombstones_of(&self, topic: &str, is_any_away: bool) {
-        let Some(route) = self.route(topic).filter(|it| it.collection.is_some()) else { return };
-        if is_any_away || route.stream.as_ref().is_some_and(|stream| !stream.is_seeded) {
-            let owned = route.partitions.iter().filter_map(|place| place.here.as_ref());
-            owned.for_each(|shard| shard.log.renew_tombstones(shard.group));
         }
     }
 
@@ -77,6 +68,31 @@ impl<R: Rt> Core<R> {
                 self.rt.spawn("replicate a partition", SchedulingClass::Serve, async move {
                     or(async { drop(stopped.await) }, Box::pin(worker.run())).await;
                 });
+            }
+        }
+    }
+}
+
+/// Lets the logs of collections forget the deletes that all other regions have. Never returns.
+async fn release_tombstones<R: Rt>(core: &Rc<Core<R>>) {
+    let release = async |shard: &Partition<R>| {
+        let role = shard.regional.role()?;
+        let Role { topic, stream, number, .. } = Role::clone(&role);
+        let call = core.call_here(Address { topic, stream, number }.call(PartitionCall::Progress));
+        let progress: Progress =
+            timeout(&core.rt, RECEIPTS_POLL, call).await.ok()?.ok()?.decode().ok()?;
+        shard.regional.has_role(&role).then(|| shard.regional.set_received(progress.received))
+    };
+    loop {
+        core.rt.sleep(RECEIPTS_POLL).await;
+        for topic in core.partitions.replicated_topics() {
+            let Some(route) = core.route(&topic).filter(|it| it.collection.is_some()) else {
+                continue;
+            };
+            for shard in route.partitions.iter().filter_map(|place| place.here.as_ref()) {
+                if release(shard).await.is_some() {
+                    shard.log.keep_tombstones(shard.group, shard.regional.unreceived());
+                }
             }
         }
     }

@@ -5,31 +5,30 @@
 
 use super::{
     messages::{Result, unavailable, unpack},
-    source::is_visible,
     worker::Worker,
 };
 use crate::partition::CAPACITY_WAIT;
 use bytes::{Bytes, BytesMut};
+use futures_lite::future::zip;
 use millpond_batch::{Builder, Compression, Header, check, strip_producer};
-use millpond_log::{DiskUse, ReadLimits};
+use millpond_log::DiskUse;
 use millpond_metadata::catalog::regions::{Mode, RegionId};
 use millpond_runtime::{Offset, Rt};
-use std::ops::Range;
-
-/// Size of a read of the records that a failover has skipped.
-const SKIPPED_BYTES: usize = 256 << 10;
 
 impl<R: Rt> Worker<R> {
     /// Plays the role of a plain topic's partition. Returns once nothing is left to do in it.
     pub(super) async fn run_topic(&self) {
+        self.persist(async || self.pass_gaps().await).await;
+        zip(self.copy_or_open(), self.withdraw_retried()).await;
+    }
+
+    async fn copy_or_open(&self) {
         if let Some(former) = self.former_home() {
             let drain =
                 async |source| while !self.persist(async || self.copy(source).await).await {};
-            self.persist(async || self.pass_gaps().await).await;
             return self.take_over(former, drain).await;
         }
         if self.role.writes() {
-            self.persist(async || self.pass_gaps().await).await;
             return self.partition.regional.set_ready(self.term);
         }
         loop {
@@ -49,7 +48,8 @@ impl<R: Rt> Worker<R> {
 
     /// Copies one page. Returns whether it was the last of a takeover.
     async fn copy(&self, source: RegionId) -> Result<bool> {
-        let (page, _memory) = self.pull(source, self.pass_gaps().await?).await?;
+        let (from, is_takeover) = (self.pass_gaps().await?, self.former_home().is_some());
+        let (page, _memory) = self.pull(source, from, is_takeover).await?;
         for batch in unpack::<Vec<Bytes>>(&page.packed)? {
             let base = Offset(check(&batch).map_err(unavailable)?.base_offset);
             self.append_at(base, Some(BytesMut::from(&batch[..]))).await?;
@@ -74,27 +74,11 @@ impl<R: Rt> Worker<R> {
             if self.partition.has_open_transaction() {
                 return Err(unavailable("a transaction is still open"));
             }
-            self.record_skipped(gap.start..end).await?;
+            let record =
+                async |batch: &Bytes| self.core.record_unreplicated(&self.role, batch).await;
+            self.for_each_batch(gap.start..end, record).await?;
             self.append_at(gap.end, None).await?;
         }
-    }
-
-    async fn record_skipped(&self, offsets: Range<Offset>) -> Result<()> {
-        let (log, group) = (&self.partition.log, self.partition.group);
-        let mut next = offsets.start.max(self.partition.state()?.start_offset);
-        while next < offsets.end {
-            let limits = ReadLimits { bytes_max: SKIPPED_BYTES, end: offsets.end };
-            let read = log.read(group, next, limits).await.map_err(unavailable)?;
-            if read.next <= next {
-                return Err(unavailable("its log returned no records"));
-            }
-            let aborted = log.aborted(group, next, read.next);
-            for batch in read.batches.iter().filter(|it| is_visible(it, &aborted)) {
-                self.core.record_unreplicated(&self.role, batch).await?;
-            }
-            next = read.next;
-        }
-        Ok(())
     }
 
     /// Extends the log to `base`, and appends a batch there. The log may be longer without a batch.

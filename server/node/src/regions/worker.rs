@@ -1,6 +1,9 @@
 //! What the task of one replicated partition works with. It lives for one role and one term.
 
-use super::messages::{Address, Page, PartitionCall, Pull, Reply, Result, unavailable};
+use super::{
+    messages::{Address, Page, PartitionCall, Pull, Reply, Result, unavailable},
+    source::is_visible,
+};
 use crate::{
     core::Core,
     documents::concurrent::run_until_true,
@@ -9,15 +12,19 @@ use crate::{
         regional::{FormerHome, Role, Takeover},
     },
 };
+use bytes::Bytes;
+use millpond_log::ReadLimits;
 use millpond_metadata::catalog::regions::RegionId;
 use millpond_runtime::{Offset, Rt, Term};
-use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
+use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc, time::Duration};
 
 /// Bounds of the pause after a failure.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long failures last before they are reported. Elections and moves are shorter.
 const PROBLEM_AFTER: Duration = Duration::from_secs(5);
+/// Size of a read of the partition's own log.
+const READ_BYTES: usize = 256 << 10;
 
 /// The leader of a replicated partition.
 pub(super) struct Worker<R: Rt> {
@@ -68,12 +75,18 @@ impl<R: Rt> Worker<R> {
         }
     }
 
-    /// Reads a page of another region's log. The reply holds its memory.
-    pub(super) async fn pull(&self, source: RegionId, from: Offset) -> Result<(Page, Reply)> {
+    /// Reads a page of another region's log. The reply holds its memory. With `is_takeover`, the
+    /// page shows whether the region has further writes of earlier homes.
+    pub(super) async fn pull(
+        &self,
+        source: RegionId,
+        from: Offset,
+        is_takeover: bool,
+    ) -> Result<(Page, Reply)> {
         self.check_current()?;
         let Role { topic, stream, number, .. } = Role::clone(&self.role);
-        let is_takeover = self.former_home().is_some();
-        let pull = PartitionCall::Pull(Pull { revision: self.role.revision, from, is_takeover });
+        let (revision, problem) = (self.role.revision, self.partition.regional.problem());
+        let pull = PartitionCall::Pull(Pull { revision, from, is_takeover, problem });
         let reply = self.core.call_region(source, Address { topic, stream, number }.call(pull));
         let reply = reply.await?;
         Ok((reply.decode()?, reply))
@@ -105,6 +118,30 @@ impl<R: Rt> Worker<R> {
         if self.is_current() && suffices() {
             self.partition.regional.set_takeover(Takeover { end, is_complete: is_complete() });
         }
+    }
+
+    /// Visits the batches with records in a committed part of the log, also those that a gap hides.
+    pub(super) async fn for_each_batch(
+        &self,
+        offsets: Range<Offset>,
+        mut visit: impl AsyncFnMut(&Bytes) -> Result<()>,
+    ) -> Result<()> {
+        let (log, group) = (&self.partition.log, self.partition.group);
+        let mut next = offsets.start.max(self.partition.state()?.start_offset);
+        while next < offsets.end {
+            let limits = ReadLimits { bytes_max: READ_BYTES, end: offsets.end };
+            let read = log.read(group, next, limits).await.map_err(unavailable)?;
+            if read.next <= next {
+                return Err(unavailable("its log returned no records"));
+            }
+            let aborted = log.aborted(group, next, read.next);
+            for batch in read.batches.iter().filter(|it| is_visible(it, &aborted)) {
+                visit(batch).await?;
+            }
+            next = read.next;
+            self.core.rt.yield_if_needed().await;
+        }
+        Ok(())
     }
 
     /// Waits until all that the log has is committed, and returns its end.

@@ -3,12 +3,18 @@
 //! Each change is decided under the lock of its document. Its conflict is recorded before the change
 //! is staged, so a crash repeats a conflict and never loses one. Validators and unique indexes do
 //! not apply: the region that took the write has enforced them.
+//!
+//! A document without valid keys in an index must neither stop the merge nor be missing from the
+//! index. In active mode, the home rejects it by writing its own version again. Any other region
+//! drops its copy of the index, and builds it again once the home has rejected the document.
 
 use super::{
     append,
     execution::Execution,
     failure::{Result, disk_full, unavailable},
     index_check::IndexKeys,
+    index_commands,
+    indexes::entries_of,
     isolation, versions,
     write::memory_for,
 };
@@ -18,7 +24,9 @@ use millpond_batch::HEADER_BYTES;
 use millpond_bson::{Document, doc, key};
 use millpond_runtime::Rt;
 use millpond_shard::{
+    ErrorKind,
     entry::Entry,
+    indexes::IndexCommand,
     record::{Change, Provenance},
     shipping::{Action, Shipped, Standing, decide, kind_of},
     time::UNAWAITED_MS_MAX,
@@ -26,25 +34,64 @@ use millpond_shard::{
 };
 use std::rc::Rc;
 
+/// The result of an attempt to merge one change.
+enum Merged {
+    Done,
+    /// The home has yet to decide on it.
+    Deferred,
+    /// An index of this region refuses the resulting document, which has this key.
+    Refused(Bytes, Document),
+}
+
 /// Merges changes in their order, and waits until they are committed. Returns false if the home has
 /// yet to decide on one of them.
 ///
-/// `record` makes a conflict of the document with this `{_id: ...}` durable.
+/// `record` makes a conflict of the document with this `{_id: ...}` durable. Its last argument is
+/// the error of an index that has refused the loser.
 pub(crate) async fn merge<R: Rt>(
     shard: &Execution<'_, R>,
     role: &Rc<Role>,
     changes: Vec<Shipped>,
-    record: impl AsyncFn(&Document, Conflict) -> Result<()>,
+    record: impl AsyncFn(&Document, Conflict, Option<String>) -> Result<()>,
 ) -> Result<bool> {
-    let mut is_complete = true;
-    for shipped in changes {
+    let mut rest = &changes[..];
+    while let [shipped, later @ ..] = rest {
         shard.rt().yield_if_needed().await;
-        is_complete = merge_one(shard, role, shipped, &record).await?;
-        if !is_complete {
-            break;
+        match merge_one(shard, role, shipped, &record).await? {
+            Merged::Done => rest = later,
+            Merged::Deferred => break,
+            Merged::Refused(key, document) => {
+                Box::pin(drop_refusing(shard, role, &key, &document)).await?;
+            }
         }
     }
-    settle(shard).await.map(|()| is_complete)
+    settle(shard).await.map(|()| rest.is_empty())
+}
+
+/// Drops the indexes in which a document has no valid keys, or all if it has too many keys.
+async fn drop_refusing<R: Rt>(
+    shard: &Execution<'_, R>,
+    role: &Role,
+    key: &Bytes,
+    document: &Document,
+) -> Result<()> {
+    let (set, mut all, mut refusing) = (shard.indexes_for_write().await?, Vec::new(), Vec::new());
+    for (definition, _) in set.iter() {
+        all.push(definition.index.name().to_owned());
+        if entries_of(&shard.evaluator, &definition.index, document).await?.is_err() {
+            refusing.push(definition.index.name().to_owned());
+        }
+    }
+    // Otherwise the index was dropped meanwhile.
+    let has_too_many = refusing.is_empty()
+        && matches!(IndexKeys::of(shard, key, document).await, Err(ErrorKind::Failed(_)));
+    let indexes = if has_too_many { all } else { refusing };
+    tracing::warn!(
+        topic = role.topic,
+        ?indexes,
+        "dropping copies of indexes that refuse a document of another region"
+    );
+    index_commands::execute(shard, IndexCommand::Drop(indexes)).await.map(drop)
 }
 
 /// Waits until the log has all changes that were accepted so far, also those of transactions.
@@ -60,9 +107,9 @@ async fn settle<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
 async fn merge_one<R: Rt>(
     shard: &Execution<'_, R>,
     role: &Rc<Role>,
-    shipped: Shipped,
-    record: &impl AsyncFn(&Document, Conflict) -> Result<()>,
-) -> Result<bool> {
+    shipped: &Shipped,
+    record: &impl AsyncFn(&Document, Conflict, Option<String>) -> Result<()>,
+) -> Result<Merged> {
     let named = shipped.state.document.as_ref().or(shipped.deleted_id.as_ref());
     let id =
         named.and_then(|it| it.get("_id")).ok_or_else(|| unavailable("a change has no _id"))?;
@@ -70,25 +117,44 @@ async fn merge_one<R: Rt>(
     let (entry, _lock) = isolation::begin_change(shard, &key).await?;
     let (version, remote) = (versions::newest(shard, role, &key).await?, &shipped.state.version);
     if version.as_ref().is_some_and(|it| it.covers(remote) && !remote.covers(it)) {
-        return Ok(true);
+        return Ok(Merged::Done);
     }
     let before = match &entry {
         Some(entry) => Some(shard.examine(entry).await?.0),
         None => None,
     };
     let local = version.map(|version| Versioned { version, document: before.clone() });
-    let (action, conflict) = decide_on(shard, role, local, &shipped).await?;
+    let (action, conflict) = decide_on(shard, role, local, shipped).await?;
     if let Some(conflict) = conflict {
-        record(&id, conflict).await?;
+        record(&id, conflict, None).await?;
     }
     let mut change = match action {
-        Action::Keep => return Ok(true),
-        Action::Defer => return Ok(false),
-        Action::Adopt => copy_of(role, key, before.as_ref(), shipped),
+        Action::Keep => return Ok(Merged::Done),
+        Action::Defer => return Ok(Merged::Deferred),
+        Action::Adopt => copy_of(role, key, before.as_ref(), shipped.clone()),
         Action::Author(state) => change_to(role, key, before.is_some(), state, None),
     };
-    change.deleted_id = change.document.is_none().then_some(id);
-    stage(shard, role, change, entry).await.map(|()| true)
+    let mut may_reject = role.writer.is_none() && role.home == role.me;
+    loop {
+        change.deleted_id = change.document.is_none().then(|| id.clone());
+        let (refusal, document) = match (prepare(shard, &change).await, &change.document) {
+            (Err(ErrorKind::Failed(refusal)), Some(document)) => (refusal, document.clone()),
+            (prepared, _) => {
+                return stage(shard, role, change, entry, prepared?).map(|()| Merged::Done);
+            }
+        };
+        let Some(refused) = change.provenance.filter(|_| std::mem::take(&mut may_reject)) else {
+            return Ok(Merged::Refused(change.key, document));
+        };
+        // To the other regions, this is a client's write that has seen the refused one.
+        let loser = Versioned { version: refused.version, document: Some(document) };
+        let (policy, stamp) = (shard.partition.regional.policy(), versions::stamp(shard, role)?);
+        let version = policy.written(Some(&loser), before.as_ref(), stamp);
+        let winner = Versioned { version, document: before.clone() };
+        change = change_to(role, change.key, before.is_some(), winner.clone(), None);
+        let conflict = Conflict { winner, loser, fields: Vec::new() };
+        record(&id, conflict, Some(refusal.message.to_string())).await?;
+    }
 }
 
 async fn decide_on<R: Rt>(
@@ -99,7 +165,8 @@ async fn decide_on<R: Rt>(
 ) -> Result<(Action, Option<Conflict>)> {
     let standing = match role.writer {
         Some(_) if role.writes() => Standing::Home(versions::stamp(shard, role)?),
-        Some(home) if [role.me, source.via].contains(&home) => Standing::Follower,
+        Some(home) if home == role.me => Standing::Heir(role.failover_epoch),
+        Some(home) if home == source.via => Standing::Follower,
         Some(_) => Standing::Bystander(role.epoch),
         None => {
             let (policy, remote) = (shard.partition.regional.policy(), remote.clone());
@@ -145,13 +212,13 @@ fn change_to(
     }
 }
 
-async fn stage<R: Rt>(
+fn stage<R: Rt>(
     shard: &Execution<'_, R>,
     role: &Rc<Role>,
     change: Change,
     replaced: Option<Entry>,
+    (memory, index_keys): (MemoryPermit, Option<IndexKeys>),
 ) -> Result<()> {
-    let (memory, index_keys) = prepare(shard, &change).await?;
     if !shard.partition.regional.has_role(role) {
         return Err(unavailable("its home has moved"));
     } else if change.document.is_some() && shard.directory.is_disk_low() {
@@ -173,7 +240,8 @@ async fn stage<R: Rt>(
     Ok(())
 }
 
-/// Returns the memory of a change, and its keys in the current indexes.
+/// Returns the memory of a change, and its keys in the current indexes. No await may separate this
+/// from [`stage`].
 async fn prepare<R: Rt>(
     shard: &Execution<'_, R>,
     change: &Change,

@@ -62,7 +62,7 @@ pub fn start<R: Rt>(core: &Rc<Core<R>>, busy: fn(&R) -> Nanos) {
 fn region_snapshot<R: Rt>(core: &Core<R>) -> Option<RegionSnapshot> {
     let catalog = core.catalog.borrow();
     catalog.regions().me()?;
-    let RegionMetrics { has_lease, conflicts, regions } = core.region_metrics();
+    let RegionMetrics { has_lease, conflicts, stalled, regions } = core.region_metrics();
     let peers = regions.into_iter().map(|it| PeerRegionSnapshot {
         name: it.name,
         is_reachable: it.contact.is_reachable,
@@ -76,6 +76,7 @@ fn region_snapshot<R: Rt>(core: &Core<R>) -> Option<RegionSnapshot> {
     Some(RegionSnapshot {
         has_lease,
         conflicts,
+        stalled,
         peers: peers.collect(),
         problem: core.region_health(None).err(),
         topics: topics.map(|name| (name.clone(), core.region_health(Some(name)).err())).collect(),

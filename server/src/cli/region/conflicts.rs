@@ -188,9 +188,17 @@ async fn apply(remote: &Remote, id: &str, force: bool) -> Result {
     }
     let topic = conflict.get_str("topic").map_err(malformed)?;
     match conflict.get_document("record") {
+        Ok(_) if !force && has_applied_twin(&remote.client, id).await? => Ok(()),
         Ok(record) => produce(remote, topic, record).await,
         Err(_) => write_loser(&remote.client, topic, &conflict, force).await,
     }
+}
+
+/// Whether another attempt of the same record was applied. Its `_id` differs only after the `@`.
+async fn has_applied_twin(client: &Client, id: &str) -> Result<bool> {
+    let Some((record, _)) = id.rsplit_once('@') else { return Ok(false) };
+    let ids = doc! {"$gt": format!("{record}@"), "$lt": format!("{record}A")};
+    Ok(conflicts(client).find_one(doc! {"_id": ids, "state": "applied"}).await?.is_some())
 }
 
 async fn produce(remote: &Remote, topic: &str, record: &Document) -> Result {

@@ -105,9 +105,11 @@ def conflicts_are_resolved():
 def lost_record_is_produced_again():
     headers = [{"key": b"h", "value": None}]
     record = {"partition": 0, "key": None, "value": b"v", "headers": headers}
-    conflict = {"_id": "lost", "topic": "orders", "state": "open", "record": record}
-    us.mongo.config.conflicts.insert_one(conflict)
-    us.cli("region", "conflicts", "apply", "lost")
+    # Two failovers have each left an attempt of the record behind.
+    ids = ["lost@1", "lost@20000000000"]
+    conflict = {"topic": "orders", "state": "open", "record": record}
+    us.mongo.config.conflicts.insert_many([{"_id": id, **conflict} for id in ids])
+    us.cli("region", "conflicts", "apply", *ids)
     assert [value for _, _, value in converged("orders", lambda it: it.records("orders"))] == ["v"]
 
 

@@ -4,7 +4,7 @@ use super::map::{
     Definition, GAP_OFFSETS_MIN, Mode, REGIONS_MAX, Region, RegionId, RegionMap, Stream,
 };
 use crate::catalog::PARTITIONS_PER_TOPIC_MAX;
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 /// Maximum size of the map after an addition. A record of the catalog holds two maps, and failovers
 /// must still fit.
@@ -34,6 +34,8 @@ pub enum Edit {
     Redefine(u64, RegionId, Definition),
     /// Notes that a majority of this many regions has the history of a stream.
     Seeded(u64, usize),
+    /// Notes that a region has caught up with the home that a stream has in this epoch.
+    Settled(u64, u32, RegionId),
     /// Moves the home of a stream.
     Move(u64, RegionId),
     /// Ends the move of a stream: its new home accepts writes.
@@ -42,7 +44,7 @@ pub enum Edit {
         stream: u64,
         /// The epoch of the move.
         epoch: u32,
-        /// The partitions of which the former home may have further records, each with the end
+        /// The partitions of which the former home may have further writes, each with the end
         /// that it has at the new home.
         cuts: Vec<(u32, u64)>,
     },
@@ -84,7 +86,10 @@ impl RegionMap {
             Edit::Add(region) => self.add(region)?,
             Edit::Remove(id) => {
                 if self.regions.remove(id).is_some() {
-                    self.streams.values_mut().for_each(|stream| stream.is_seeded = false);
+                    for stream in self.streams.values_mut() {
+                        stream.is_seeded = false;
+                        stream.unsettled.remove(id);
+                    }
                 }
                 if self.regions.is_empty() {
                     self.streams.clear();
@@ -104,17 +109,27 @@ impl RegionMap {
                 let is_current = *regions == self.regions.len();
                 self.stream_mut(*id).into_iter().for_each(|it| it.is_seeded |= is_current);
             }
+            Edit::Settled(id, epoch, region) => {
+                if let Some(stream) = self.stream_mut(*id).filter(|it| it.epoch == *epoch) {
+                    stream.unsettled.remove(region);
+                }
+            }
+            Edit::Move(id, to)
+                if self.streams.values().any(|it| it.id == *id && it.unsettled.contains(to)) =>
+            {
+                let to = self.name_of(*to);
+                return Err(Refusal(format!("the region {to} has not caught up since a failover")));
+            }
             Edit::Move(_, to) if !self.is_live(*to) => {
                 return Err(Refusal(format!("the region {} is lost", self.name_of(*to))));
             }
             Edit::Move(id, to) => self.stream_mut(*id).into_iter().for_each(|it| it.move_to(*to)),
             Edit::Open { stream, epoch, cuts } => {
+                let regions = self.regions.keys().copied().collect();
                 if let Some(stream) = self.stream_mut(*stream).filter(|it| it.epoch == *epoch)
                     && stream.moving_from.take().is_some()
                 {
-                    for (partition, end) in cuts {
-                        add_gap(stream.gaps.entry(*partition).or_default(), *end);
-                    }
+                    stream.cut(cuts, regions);
                 }
             }
         }
@@ -146,6 +161,7 @@ impl RegionMap {
         self.regions.insert(id, new.clone());
         for (name, stream) in &mut self.streams {
             stream.is_seeded = false;
+            stream.unsettled.extend((stream.failover_epoch > 0).then_some(id));
             stream.add_lanes(name, [id])?;
         }
         Ok(())
@@ -163,12 +179,18 @@ impl RegionMap {
         Ok(())
     }
 
-    /// Moves the homes of removed and lost regions to the first live one.
+    /// Moves the homes of removed and lost regions to the first live one that is settled.
     fn fail_over(&mut self) {
-        let Some((&heir, _)) = self.regions.iter().find(|(_, it)| !it.is_lost) else { return };
+        let live = self.regions.iter().filter(|(_, it)| !it.is_lost).map(|(id, _)| *id);
         for stream in self.streams.values_mut() {
             let home = self.regions.get(&stream.home);
-            if home.is_none_or(|home| home.is_lost && stream.is_seeded) {
+            if home.is_none() && self.regions.keys().all(|id| stream.unsettled.contains(id)) {
+                // No region is left that knows what the last failover has kept.
+                (stream.failover_epoch, stream.unsettled) = (0, BTreeSet::new());
+            }
+            if home.is_none_or(|home| home.is_lost && stream.is_seeded)
+                && let Some(heir) = live.clone().find(|id| !stream.unsettled.contains(id))
+            {
                 stream.move_to(heir);
             }
         }
@@ -176,6 +198,18 @@ impl RegionMap {
 }
 
 impl Stream {
+    /// Voids what the former home has written beyond these ends of the new home's partitions.
+    fn cut(&mut self, ends: &[(u32, u64)], mut regions: BTreeSet<RegionId>) {
+        if self.definition.collection.is_none() {
+            for (partition, end) in ends {
+                add_gap(self.gaps.entry(*partition).or_default(), *end);
+            }
+        } else if !ends.is_empty() {
+            regions.remove(&self.home);
+            (self.failover_epoch, self.unsettled) = (self.epoch, regions);
+        }
+    }
+
     fn move_to(&mut self, to: RegionId) {
         if self.home != to && self.mode != Mode::Active {
             self.epoch = self.epoch.saturating_add(1);

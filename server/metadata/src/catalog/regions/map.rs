@@ -2,7 +2,13 @@
 
 use crate::catalog::Topic;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, net::SocketAddr, ops::Range, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::SocketAddr,
+    ops::Range,
+    str::FromStr,
+};
 
 /// Maximum number of regions at a time.
 pub const REGIONS_MAX: usize = 8;
@@ -12,6 +18,9 @@ pub const GAP_OFFSETS_MIN: u64 = 10_000_000_000;
 
 /// The number of a region: any `u8`. The number of a removed region is never used again.
 pub type RegionId = u8;
+
+/// For each partition of a plain topic: the offsets that failovers have skipped, ascending.
+pub type Gaps = BTreeMap<u32, Vec<Range<u64>>>;
 
 /// The regions, and the topics that they replicate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,8 +89,16 @@ pub struct Stream {
     /// For a plain topic in [`Mode::Active`]: the writer of each run of
     /// [`Definition::partitions`] partitions.
     pub lanes: Vec<RegionId>,
-    /// For each partition of a plain topic: the offsets that failovers have skipped, ascending.
-    pub gaps: BTreeMap<u32, Vec<Range<u64>>>,
+    /// The offsets that failovers have skipped.
+    pub gaps: Gaps,
+    /// For a collection: the epoch that its last failover has begun, or 0. Writes of earlier epochs
+    /// that the new home lacked then are void.
+    #[serde(default)]
+    pub failover_epoch: u32,
+    /// The regions that have not caught up since then. They may have void writes, or lack valid
+    /// ones, so none of them becomes the home.
+    #[serde(default)]
+    pub unsettled: BTreeSet<RegionId>,
 }
 
 /// The properties of a topic that are equal in all regions.
@@ -162,7 +179,9 @@ impl Stream {
             moving_from: None,
             is_seeded: false,
             lanes: if has_lanes { vec![origin] } else { Vec::new() },
-            gaps: BTreeMap::new(),
+            gaps: Gaps::new(),
+            failover_epoch: 0,
+            unsettled: BTreeSet::new(),
         }
     }
 
