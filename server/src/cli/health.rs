@@ -63,6 +63,8 @@ pub(super) enum Problem {
     NoLeader { topic: String, partition: u32 },
     /// A replica of a partition is missing, unresponsive or lagging.
     UnderReplicated { topic: String, partition: u32 },
+    /// The replication of a topic between regions keeps failing.
+    Stalled { why: String },
 }
 
 /// Returns all current problems.
@@ -123,6 +125,9 @@ pub(super) fn describe(
             }
             Problem::UnderReplicated { topic, partition } => {
                 behind.push(format!("{topic}-{partition}"))
+            }
+            Problem::Stalled { why } => {
+                lines.push(format!("replication between regions is stalled{persisted}: {why}"))
             }
         }
     }
@@ -196,6 +201,9 @@ fn advice(problems: &BTreeSet<Problem>) -> String {
              replicas, add a node or lower `topic alter --replication`",
         );
     }
+    if has(|p| matches!(p, Problem::Stalled { .. })) {
+        steps.push("run `millpond region status` in each region");
+    }
     if steps.is_empty() {
         steps.push("see `millpond cluster status` and the logs of the nodes");
     }
@@ -207,12 +215,12 @@ impl Health {
         let until = Instant::now() + self.wait;
         let remote = connect(global, until).await?;
         let mut cluster = remote.describe_cluster().await?;
-        let mut now = self.problems(&cluster);
+        let mut now = self.problems(&remote, &cluster).await;
         let mut persisted = now.clone();
         while !now.is_empty() && !has_full_disk(&now) && Instant::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
             cluster = remote.describe_cluster().await?;
-            now = self.problems(&cluster);
+            now = self.problems(&remote, &cluster).await;
             persisted = &persisted & &now;
         }
         let (found, time) = reported(now, persisted, self.wait);
@@ -235,10 +243,15 @@ impl Health {
         Err(Fail::new(lines.join("; "), advice(&found)))
     }
 
-    fn problems(&self, cluster: &DescribeClusterReply) -> BTreeSet<Problem> {
+    async fn problems(&self, remote: &Remote, cluster: &DescribeClusterReply) -> BTreeSet<Problem> {
         let missing = (cluster.nodes.len() < self.nodes)
             .then_some(Problem::NodesMissing { wanted: self.nodes });
-        problems(cluster).into_iter().chain(missing).collect()
+        let local = BTreeSet::from_iter(problems(cluster).into_iter().chain(missing));
+        if !local.is_empty() {
+            return local;
+        }
+        let stalled = super::region::stalled(&remote.client).await;
+        stalled.into_iter().map(|why| Problem::Stalled { why }).collect()
     }
 }
 

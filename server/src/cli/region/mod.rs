@@ -9,7 +9,7 @@ mod conflicts;
 mod request;
 mod status;
 
-pub(super) use request::add;
+pub(super) use request::{add, stalled};
 
 use super::{
     Global,

@@ -69,7 +69,18 @@ pub(super) struct Lag {
 }
 
 pub(super) async fn report(client: &Client) -> Result<Report> {
-    let reply = run(client, doc! {"regionStatus": 1}).await?;
+    report_within(client, RETRY_WITHIN).await
+}
+
+/// Returns why replicated topics do not follow. A cluster that does not report has no such topics.
+pub(in crate::cli) async fn stalled(client: &Client) -> Vec<String> {
+    let topics = report_within(client, Duration::ZERO).await.map(|report| report.topics);
+    let problem = |topic: TopicReport| Some(format!("{}: {}", topic.name, topic.problem?));
+    topics.into_iter().flatten().filter_map(problem).collect()
+}
+
+async fn report_within(client: &Client, within: Duration) -> Result<Report> {
+    let reply = run_within(client, doc! {"regionStatus": 1}, within).await?;
     serde_json::from_str(&to_json(&reply)).map_err(|error| {
         Fail::new(
             format!("cannot read the status: {error}"),
