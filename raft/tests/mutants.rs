@@ -52,8 +52,9 @@ fn every_mutant_applies_and_has_a_description() {
         let changed = git_apply(patch, "--numstat")
             .unwrap_or_else(|stderr| panic!("{name} is no patch: {stderr}"));
         let files: Vec<&str> = changed.lines().filter_map(|line| line.split('\t').nth(2)).collect();
-        let is_ours =
-            |file: &&str| ["log/src/", "raft/src/"].iter().any(|dir| file.starts_with(dir));
+        let is_ours = |file: &&str| {
+            ["log/src/", "raft/src/", "server/node/src/"].iter().any(|dir| file.starts_with(dir))
+        };
         assert!(!files.is_empty() && files.iter().all(is_ours), "{name} changes {files:?}");
         git_apply(patch, "--check")
             .unwrap_or_else(|stderr| panic!("{name} does not apply any more: {stderr}"));

@@ -87,6 +87,9 @@ impl Nodes {
                     "value {value} was acknowledged at offset {offset} of partition {partition}"
                 );
             }
+            for (_, value) in self.history.implied.borrow().iter().filter(|it| it.0 == partition) {
+                assert!(by_value.contains_key(value), "a later record acknowledged value {value}");
+            }
             for ((_, offset), value) in
                 self.history.seen.borrow().range((partition, 0)..(partition + 1, 0))
             {

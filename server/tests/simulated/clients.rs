@@ -3,6 +3,7 @@
 
 use crate::{
     history::{GROUPS, History, SHARED, TOPIC},
+    kafka::{Delivery, KafkaProducer},
     members::{MEMBERS, Member},
     rpc::{Connection, RequestError},
 };
@@ -47,6 +48,10 @@ pub(crate) fn start(rt: &SimRt, history: &Rc<History>, partitions: u32) {
         );
         rt.spawn("idempotent producer", SchedulingClass::Serve, async move {
             again.send_idempotent(partition).await
+        });
+        let kafka = client();
+        rt.spawn("Kafka producer", SchedulingClass::Serve, async move {
+            kafka.send_pipelined(partition).await
         });
         rt.spawn("reader", SchedulingClass::Serve, async move { reader.read(partition).await });
     }
@@ -212,6 +217,38 @@ impl Client {
                 self.history.mark("duplicates detected");
             }
             self.history.ack(partition, offset, value);
+        }
+    }
+
+    /// Produces records with Kafka's protocol. Each producer sends a few, and then a new one
+    /// begins.
+    async fn send_pipelined(&self, partition: u32) {
+        let (rt, history) = (&self.rt, &self.history);
+        loop {
+            self.pause(500).await;
+            let mut producer =
+                KafkaProducer::new(rt, history, history.servers.clone(), (TOPIC, partition));
+            let mut unsent = 2 + rt.rand() % 10;
+            let send_all = async {
+                while unsent > 0 || !producer.is_idle() {
+                    if unsent > 0 && !producer.is_full() {
+                        unsent -= 1;
+                        producer.send(history.value());
+                    }
+                    for (value, delivery) in
+                        producer.poll(Duration::from_millis(rt.rand() % 60)).await
+                    {
+                        match delivery {
+                            Delivery::Acknowledged(Some(at)) => history.ack(partition, at, value),
+                            Delivery::Acknowledged(None) => {
+                                history.implied.borrow_mut().push((partition, value))
+                            }
+                            Delivery::Unknown => {}
+                        }
+                    }
+                }
+            };
+            self.busy(send_all).await;
         }
     }
 

@@ -51,6 +51,8 @@ pub(crate) struct History {
     pub(crate) servers: Vec<SocketAddr>,
     /// Partition, offset, value.
     pub(crate) acked: RefCell<Vec<(u32, u64, u64)>>,
+    /// Partition and value of the records that a producer takes for stored, without an offset.
+    pub(crate) implied: RefCell<Vec<(u32, u64)>>,
     /// End offset of each partition, according to acknowledgements.
     pub(crate) ends: RefCell<Vec<u64>>,
     /// Values that a node has refused to write.
@@ -81,6 +83,7 @@ impl History {
         Self {
             servers,
             acked: RefCell::default(),
+            implied: RefCell::default(),
             ends: RefCell::new(vec![0; partitions as usize]),
             refused: RefCell::default(),
             seen: RefCell::default(),

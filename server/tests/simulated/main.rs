@@ -21,6 +21,7 @@
 //! - [`rpc`]: requests to a node
 //! - [`wait`]: waiting for a state
 //! - [`clients`]: client workloads
+//! - [`kafka`]: an idempotent producer that uses Kafka's protocol
 //! - [`members`]: consumer group members
 //! - [`history`]: results observed by clients
 //! - [`check`]: final invariants
@@ -46,6 +47,7 @@ mod documents;
 mod full_disk;
 mod growth;
 mod history;
+mod kafka;
 mod members;
 mod memory;
 mod nodes;
@@ -70,7 +72,9 @@ use std::{
 /// Seeds of a default run. Shorter runs need not reach all of [`REQUIRED_MARKS`].
 const DEFAULT_SEEDS: u64 = 16;
 /// Coverage marks that at least one run must hit.
-const REQUIRED_MARKS: [&str; 21] = [
+const REQUIRED_MARKS: [&str; 23] = [
+    "Kafka records acknowledged",
+    "batches sent behind others",
     "cuts of links",
     "ends of partitions looked up",
     "kills",

@@ -179,7 +179,8 @@ impl Nodes {
             ip: at(node).ip(),
             tls: false,
             authenticate: false,
-            fake_credentials: FakeCredentials::new(&[0; 32]),
+            // With one secret, all regions would issue the same producer ids.
+            fake_credentials: FakeCredentials::new(&[(node.0 / 10) as u8; 32]),
             rack: String::new(),
             join: if is_first { Vec::new() } else { others.map(|other| at(*other)).collect() },
             replace: None,

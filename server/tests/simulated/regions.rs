@@ -5,6 +5,7 @@
 //! - An acknowledged write is in the result, was deleted, or is the loser of a conflict. It is no
 //!   loser in quorum mode, nor in home mode unless a region was lost.
 //! - A write takes effect once, and a refused one never. Counters are exact sums.
+//! - A record is not both in its topic and in a conflict. Those of a producer keep their order.
 //! - An offset never has two different records, in any region at any time.
 //! - A consumer that moves between regions continues at its offset, and misses no record.
 //! - All clients make progress after the faults are healed.
@@ -17,9 +18,11 @@
 //! - [`records`], [`transactions`], [`documents`]: the clients
 //! - [`check`]: the final invariants
 //! - [`scenarios`]: recovery point, recovery time and latency
+//! - [`losses`]: particular ways to lose, repeat or hide data
 
 mod check;
 mod documents;
+mod losses;
 mod plan;
 mod records;
 mod scenarios;
@@ -36,6 +39,8 @@ const DEFAULT_SEEDS: u64 = 4;
 const COVERING_SEEDS: u64 = 100;
 /// Coverage marks. The default seeds must hit the first [`COMMON_MARKS`].
 const REQUIRED_MARKS: &[&str] = &[
+    "Kafka records acknowledged",
+    "batches sent behind others",
     "concurrent changes",
     "deletes",
     "failovers that skipped offsets",
@@ -58,7 +63,7 @@ const REQUIRED_MARKS: &[&str] = &[
     "unreplicated changes",
     "unreplicated records",
 ];
-const COMMON_MARKS: usize = 9;
+const COMMON_MARKS: usize = 11;
 
 fn run(seed: u64) -> Outcome {
     let plan = Plan::generate(seed);

@@ -69,7 +69,7 @@ impl State {
         compare(&self.committed, &other.committed)
     }
 
-    fn collection(&self, name: &str) -> impl Iterator<Item = &Document> {
+    pub(super) fn collection(&self, name: &str) -> impl Iterator<Item = &Document> {
         self.documents.iter().filter(move |((of, _), _)| *of == name).map(|(_, document)| document)
     }
 
@@ -88,7 +88,7 @@ impl State {
     }
 
     /// Returns the writes that have lost a conflict. A rule can also discard the winner.
-    fn lost(&self, has_rule: bool) -> BTreeSet<(u32, u64)> {
+    pub(super) fn lost(&self, has_rule: bool) -> BTreeSet<(u32, u64)> {
         let mut lost = BTreeSet::new();
         for conflict in self.collection(CONFLICTS) {
             let field = |outer, inner| conflict.get(outer)?.as_document()?.get(inner);
@@ -147,7 +147,14 @@ impl World {
                 let compared = first.compare(&self.state_of(region));
                 compared.map_err(|what| format!("regions 0 and {region} differ in {what}"))?;
             }
-            Ok(first)
+            let (kept, lost) = (first.kept(), first.lost(false));
+            let is_record_in_both = |place: &&(u32, u64)| {
+                kept.contains_key(place) && first.records.values().any(|id| *id == place.1)
+            };
+            match lost.iter().find(is_record_in_both) {
+                Some((_, id)) => Err(format!("record {id} is in its topic, and in a conflict")),
+                None => Ok(first),
+            }
         })
     }
 
@@ -158,6 +165,11 @@ impl World {
         let map = self.map_in(0);
         self.check_writes(&state, &history);
         check_offsets(&state, &history, &map);
+        let offsets = BTreeMap::from_iter(state.records.iter().map(|((_, at), id)| (id, at)));
+        for (producer, ids) in &history.ordered {
+            let kept = Vec::from_iter(ids.iter().filter_map(|id| offsets.get(id)));
+            assert!(kept.is_sorted(), "the records of {producer:?} are at {kept:?}");
+        }
         for document in state.collection("app.fields") {
             let sum = ids_in(document.view()).iter().sum::<u64>() as i64;
             assert_eq!(document.get("sum").unwrap().as_i64(), Some(sum), "{document:?}");

@@ -82,6 +82,8 @@ pub(super) struct Plan {
     pub(super) has_rule: bool,
     /// Whether the stores flush and the logs of collections are compacted within the run.
     pub(super) is_compacted: bool,
+    /// Whether region 0 takes larger documents than the others.
+    pub(super) is_uneven: bool,
     /// Whether cores, links and clocks also have random faults of their own.
     pub(super) is_noisy: bool,
     /// The longest pause of a client.
@@ -107,6 +109,7 @@ impl Plan {
             has_history: false,
             has_rule: false,
             is_compacted: false,
+            is_uneven: false,
             is_noisy: false,
             pause: Duration::from_millis(1_400),
             busy: None,

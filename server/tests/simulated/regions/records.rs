@@ -4,7 +4,12 @@ use super::{
     plan::{Content, SUBJECTS, Subject},
     workload::{Client, Part, SimCore, Verdict},
 };
-use crate::{clients::batch, nodes::PORT, rpc::call};
+use crate::{
+    clients::batch,
+    kafka::{Delivery, KafkaProducer},
+    nodes::PORT,
+    rpc::call,
+};
 use bytes::BytesMut;
 use millpond_batch::{DecompressLimits, Producer, records};
 use millpond_runtime::sim::SimRt;
@@ -123,6 +128,34 @@ impl Client {
             }
             self.back_off().await;
         }
+    }
+
+    /// Produces records with Kafka's protocol, through any of these servers.
+    pub(super) async fn produce_pipelined(self, subject: Subject, servers: Vec<SocketAddr>) {
+        let (marks, plan) = (&self.workload.marks, &self.workload.plan);
+        let partition = self.below(plan.partitions.into()) as u32;
+        let mut producer = KafkaProducer::new(&self.rt, marks, servers, (subject.name, partition));
+        let mut undelivered = BTreeMap::new();
+        marks.busy.update(|busy| busy + 1);
+        while !marks.stopping.get() || !producer.is_idle() {
+            if !marks.stopping.get() && !producer.is_full() {
+                let (id, write) = self.begin(subject, vec![partition]);
+                undelivered.insert(id, write);
+                producer.send(id);
+            }
+            let pause = self.pause(Some(subject.name)) * u32::from(self.below(4) > 0);
+            for (id, delivery) in producer.poll(pause).await {
+                let mut write = undelivered.remove(&id).unwrap();
+                write.verdict = Verdict::Unknown;
+                if let Delivery::Acknowledged(offset) = delivery {
+                    (write.verdict, write.offset) = (self.acknowledged(), offset);
+                    let ordered = &mut self.workload.history.borrow_mut().ordered;
+                    ordered.entry((self.region, subject.name)).or_default().push(id);
+                }
+                self.record(id, write);
+            }
+        }
+        marks.busy.update(|busy| busy - 1);
     }
 
     /// Sends a batch once to the node that accepts it, and returns its offset.

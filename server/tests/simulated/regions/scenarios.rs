@@ -66,7 +66,7 @@ impl World {
     }
 
     /// Runs a request of a client in a region until it has a result.
-    fn finish<T: 'static>(
+    pub(super) fn finish<T: 'static>(
         &self,
         region: u8,
         request: impl AsyncFnOnce(Client) -> T + 'static,
@@ -76,7 +76,12 @@ impl World {
     }
 
     /// Repeats a record of an idempotent producer until it is acknowledged, and returns its offset.
-    fn send_in_sequence(&self, region: u8, topic: &'static str, base_sequence: i32) -> u64 {
+    pub(super) fn send_in_sequence(
+        &self,
+        region: u8,
+        topic: &'static str,
+        base_sequence: i32,
+    ) -> u64 {
         let producer = Some(Producer { id: 1 << 32, epoch: 0, base_sequence });
         let batch = move || batch(base_sequence as u64, producer);
         self.until("the record is acknowledged", || {
@@ -85,7 +90,7 @@ impl World {
     }
 
     /// Waits until the other regions know that `home` accepts the writes of a topic.
-    fn await_home(&self, topic: &str, home: u8) {
+    pub(super) fn await_home(&self, topic: &str, home: u8) {
         self.until("the home has moved", || {
             let streams = (1..3).map(|region| self.map_in(region).streams[topic].clone());
             let mut homes = streams.map(|it| (it.home, it.moving_from));
@@ -93,12 +98,12 @@ impl World {
         });
     }
 
-    fn switch_over(&self, topic: &'static str, to: u8) {
+    pub(super) fn switch_over(&self, topic: &'static str, to: u8) {
         self.perform(&Step::Switchover { at: 1, topic: Some(topic), to });
         self.await_home(topic, to);
     }
 
-    fn replicated(plan: &Plan) -> Self {
+    pub(super) fn replicated(plan: &Plan) -> Self {
         let world = Self::start(plan);
         world.replicate();
         world.await_seeded();
@@ -286,6 +291,6 @@ fn retry_after_a_failback_does_not_acknowledge_a_rejected_write() {
     assert_eq!(attempt(), Verdict::Unknown);
 }
 
-fn named(name: &str) -> Subject {
+pub(super) fn named(name: &str) -> Subject {
     SUBJECTS.into_iter().find(|it| it.name == name).unwrap()
 }

@@ -47,6 +47,8 @@ pub(super) type Part = (&'static str, u32);
 pub(super) struct History {
     /// By their ids.
     pub(super) writes: BTreeMap<u64, Attempted>,
+    /// The acknowledged ids of each region's Kafka producer for a topic, in the order of sending.
+    pub(super) ordered: BTreeMap<(u8, &'static str), Vec<u64>>,
     /// The `_id`s and ids that a delete or a `$pull` has, or may have, removed.
     pub(super) removed: BTreeMap<(u32, u64), Verdict>,
     /// The id that any consumer has read at an offset.
@@ -99,14 +101,20 @@ impl Client {
 
     /// Repeats an operation on a topic or on any, with pauses, until the run ends.
     pub(super) async fn repeat(&self, topic: Option<&str>, mut operation: impl AsyncFnMut()) {
-        let (marks, plan) = (&self.workload.marks, &self.workload.plan);
-        let pause = if topic.is_some() && topic == plan.busy { plan.pause / 8 } else { plan.pause };
+        let marks = &self.workload.marks;
         marks.busy.update(|busy| busy + 1);
         while !marks.stopping.get() {
             operation().await;
-            self.rt.sleep(Duration::from_nanos(self.below(pause.as_nanos() as u64))).await;
+            self.rt.sleep(self.pause(topic)).await;
         }
         marks.busy.update(|busy| busy - 1);
+    }
+
+    /// Returns a random time between two operations on a topic, or on any.
+    pub(super) fn pause(&self, topic: Option<&str>) -> Duration {
+        let plan = &self.workload.plan;
+        let most = if topic.is_some() && topic == plan.busy { plan.pause / 8 } else { plan.pause };
+        Duration::from_nanos(self.below(most.as_nanos() as u64))
     }
 
     pub(super) async fn back_off(&self) {

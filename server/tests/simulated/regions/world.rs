@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     env,
-    nodes::{CLIENTS, Nodes, PORT},
+    nodes::{CLIENTS, Nodes},
     schedule::{Fault, Schedule},
     wait::{POLL, Wait},
 };
@@ -20,7 +20,7 @@ use millpond_runtime::{
 };
 use millpond_store::StoreConfig;
 use millpond_wire::messages::{AlterTopic, CreateTopic, Setting};
-use std::{collections::BTreeSet, fmt::Debug, rc::Rc, time::Duration};
+use std::{collections::BTreeSet, fmt::Debug, net::SocketAddr, rc::Rc, time::Duration};
 
 /// Interval at which the maps are searched for a lost region. None is back that soon.
 const WATCH: Duration = Duration::from_millis(20);
@@ -38,6 +38,11 @@ pub(super) struct World {
 
 fn shrink(config: &mut NodeConfig) {
     config.log.journal_file_bytes = 512 << 10;
+}
+
+fn shrink_unevenly(config: &mut NodeConfig) {
+    let is_first = config.advertise.ends_with(".1");
+    config.log.journal_file_bytes = if is_first { 2 << 20 } else { 512 << 10 };
 }
 
 fn shrink_history(config: &mut NodeConfig) {
@@ -108,8 +113,12 @@ impl World {
             leases: plan.seed % 3 == 1,
             steps: Vec::new(),
         };
-        let mut nodes =
-            Nodes::new(&schedule, if plan.is_compacted { shrink_history } else { shrink });
+        let adjust = match plan {
+            Plan { is_compacted: true, .. } => shrink_history,
+            Plan { is_uneven: true, .. } => shrink_unevenly,
+            _ => shrink,
+        };
+        let mut nodes = Nodes::new(&schedule, adjust);
         nodes.region_delay = plan.delay;
         let workload = Rc::new(Workload {
             plan: plan.clone(),
@@ -209,9 +218,11 @@ impl World {
     }
 
     fn addition_of(&self, region: u8) -> RegionCommand {
-        let nodes = self.plan().nodes_of(region).into_iter();
-        let addresses = nodes.map(|node| self.nodes.sim.node(node).addr(PORT)).collect();
-        RegionCommand::Add { name: name_of(region), addresses }
+        RegionCommand::Add { name: name_of(region), addresses: self.addresses_of(region) }
+    }
+
+    pub(super) fn addresses_of(&self, region: u8) -> Vec<SocketAddr> {
+        self.plan().nodes_of(region).into_iter().map(|node| self.nodes.address(node)).collect()
     }
 
     /// Returns the map of a region that is running.
@@ -260,7 +271,14 @@ impl World {
         for region in 0..self.plan().regions {
             for subject in SUBJECTS {
                 match subject.content {
-                    Content::Records => self.spawn(region, |client| client.produce(subject)),
+                    Content::Records => {
+                        // In active mode, only the same region recognises a retry.
+                        let is_usable = |it: &u8| *it == region || subject.mode != Mode::Active;
+                        let usable = (0..self.plan().regions).filter(is_usable);
+                        let servers = usable.flat_map(|it| self.addresses_of(it)).collect();
+                        self.spawn(region, |client| client.produce_pipelined(subject, servers));
+                        self.spawn(region, |client| client.produce(subject));
+                    }
                     _ => self.spawn(region, |client| client.change_documents(subject)),
                 }
             }
@@ -358,13 +376,16 @@ impl World {
         });
     }
 
-    /// Returns the regions that are lost and the topics that are moving, in any region's map.
+    /// Returns the regions that are lost and the topics that are moving or settling, in any
+    /// region's map.
     pub(super) fn unsettled(&self) -> Vec<String> {
         let mut all = Vec::new();
         for region in 0..self.plan().regions {
             let RegionMap { regions, streams, version, .. } = self.map_in(region);
             let lost = regions.into_values().filter(|it| it.is_lost).map(|it| it.name);
-            let moving = streams.into_iter().filter(|(_, it)| it.moving_from.is_some());
+            let moving = streams
+                .into_iter()
+                .filter(|(_, it)| it.moving_from.is_some() || !it.unsettled.is_empty());
             let names = lost.chain(moving.map(|(name, it)| format!("{name} to {}", it.home)));
             all.extend(names.map(|name| format!("{name} in map {version} of {region}")));
         }

@@ -89,6 +89,22 @@ fn skipped_offsets_stay_skipped() {
 }
 
 #[test]
+fn only_a_settled_region_becomes_the_home_of_a_collection() {
+    let mut map = edit(&three(Mode::Home), Edit::Seeded(7, 3));
+    let (namespace, options, shard_key) = ("a.t".into(), Vec::new(), Vec::new());
+    let collection = CollectionDefinition { namespace, uuid: [0; 16], options, shard_key };
+    map.streams.get_mut("t").expect("it is replicated").definition.collection = Some(collection);
+    map = edit(&map, Edit::SetLost(0, true));
+    map = edit(&map, Edit::Open { stream: 7, epoch: 2, cuts: vec![(0, 5)] });
+    map = edit(&map, Edit::SetLost(0, false));
+    assert!(map.edited(&[Edit::Move(7, 0)]).is_err());
+    let home_after = |map: &RegionMap, change| edit(map, change).streams["t"].home;
+    assert_eq!(home_after(&map, Edit::SetLost(1, true)), 1);
+    assert_eq!(home_after(&map, Edit::Remove(1)), 0, "a removal leaves no choice");
+    assert_eq!(home_after(&edit(&map, Edit::Settled(7, 2, 2)), Edit::SetLost(1, true)), 2);
+}
+
+#[test]
 fn key_keeps_its_column_in_every_lane() {
     let stream = &three(Mode::Active).streams["t"];
     assert_eq!(stream.partitions(), 6);
