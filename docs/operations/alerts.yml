@@ -188,6 +188,14 @@ groups:
         annotations:
           summary: "The region {{ $labels.peer_region }} lags behind {{ $labels.job }} by {{ $value | humanize }} ms"
           description: "A failover now would leave that much of the writes behind."
+      - alert: MillpondRegionStalled
+        expr: sum by (job) (millpond_region_stalled) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} cannot copy {{ $value }} partitions from other regions"
+          description: "Its readers miss their writes. `millpond region status` shows the reason."
       - alert: MillpondRegionConflicts
         expr: sum by (job) (increase(millpond_region_conflicts_total[15m])) > 0
         for: 0m
