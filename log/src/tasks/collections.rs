@@ -5,7 +5,7 @@
 
 use super::maintenance::{compaction_inputs, handle_result, retry_after_ms};
 use crate::{
-    clock::{Now, millis},
+    clock::{Now, UNKNOWN_MS, millis},
     config::GroupConfig,
     error::{LogError, Result},
     flush::flush_and_seal,
@@ -114,7 +114,7 @@ impl Collections {
         let Some(limits) = measure(log_dir, &groups).await else { return };
         let mut before = std::mem::take(&mut self.progress);
         for group in groups {
-            let Now::Trusted(now_ms) = log_dir.clock.now(&log_dir.rt) else { return };
+            let Some(now_ms) = now_ms(log_dir, limits.room) else { return };
             let mut progress = before.remove(&group).unwrap_or_default();
             if progress.retry_ms <= now_ms {
                 let done = visit(log_dir, group, &Limits { now_ms, ..limits }, &mut progress).await;
@@ -135,22 +135,30 @@ impl Collections {
     }
 }
 
-/// Computes the limits of the histories; `None` without a trusted clock or the disk's size.
+/// Returns the time by which histories end. While space is short they yield by any clock.
+fn now_ms<R: Rt>(log_dir: &LogDir<R>, room: Room) -> Option<i64> {
+    match log_dir.clock.now(&log_dir.rt) {
+        Now::Untrusted(_) if room == Room::Ample => None,
+        Now::Trusted(ms) | Now::Untrusted(ms) => Some(ms),
+    }
+}
+
+/// Computes the limits of the histories; `None` without the time or the disk's size.
 async fn measure<R: Rt>(log_dir: &LogDir<R>, groups: &[GroupId]) -> Option<Limits> {
     let (config, space) = (log_dir.config(), log_dir.rt.space(&log_dir.dir).await.ok()?);
-    let Now::Trusted(now_ms) = log_dir.clock.now(&log_dir.rt) else { return None };
     let reserve = config.disk_reserve_bytes;
+    let room = Room::of(space.free, reserve.saturating_add(log_dir.working_bytes.get()), reserve);
     let limits = Limits {
-        now_ms,
+        now_ms: now_ms(log_dir, room)?,
         min_ms: i64::try_from(config.history_min.as_millis()).unwrap_or(i64::MAX),
         by_size_ms: i64::MIN,
-        room: Room::of(space.free, reserve.saturating_add(log_dir.working_bytes.get()), reserve),
+        room,
     };
     let mut history = Vec::new();
     for &group in groups {
         let start_ms = log_dir.groups.borrow().get(group).map(|g| limits.by_time_ms(&g.config));
         if let (Some(start_ms), Ok(Some(segments))) = (start_ms, log_dir.store.get(group)) {
-            let all = ages_of(&segments, now_ms);
+            let all = ages_of(&segments, limits.now_ms);
             history.extend(all.into_iter().filter(|s| s.sealed_ms > start_ms));
         }
         log_dir.rt.yield_if_needed().await;
@@ -191,7 +199,10 @@ async fn visit<R: Rt>(
     }
     let (_, unsealed) = compaction_inputs(&log_dir.store, &log_dir.groups.borrow(), group)?;
     let bytes = log_dir.store.bytes(group);
-    if unsealed.is_some_and(|unsealed| limits.should_seal(unsealed, bytes, &config)) {
+    // Records that arrive while the clock is in doubt never grow old.
+    let is_ageless = |since_ms| since_ms == UNKNOWN_MS && limits.is_disk_short();
+    if unsealed.is_some_and(|it| is_ageless(it.since_ms) || limits.should_seal(it, bytes, &config))
+    {
         flush_and_seal(log_dir, group).await?;
     }
     compacted

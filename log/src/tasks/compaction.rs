@@ -40,8 +40,8 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
     while !log_dir.stopping() {
         log_dir.sleep_or_close(to_next(&log_dir.rt, log_dir.config().maintain_every)).await;
         // Groups that become due during this pass wait for the next one.
-        let Now::Trusted(now_ms) = log_dir.clock.now(&log_dir.rt) else { continue };
-        loop {
+        let now = log_dir.clock.now(&log_dir.rt);
+        while let Now::Trusted(now_ms) = now {
             let due = log_dir.groups.borrow_mut().next_compaction(now_ms);
             let Some(group) = due.filter(|_| !log_dir.stopping()) else { break };
             let compacted = maybe_compact(&log_dir, group, now_ms).await;

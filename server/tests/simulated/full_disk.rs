@@ -102,7 +102,12 @@ fn updates_of_few_documents_are_never_refused() {
 
 #[test]
 fn deletes_and_drops_free_a_full_disk_within_seconds() {
-    on_node(&start(1), async |core| {
+    // After a long pause, a single node doubts its clock.
+    let nodes = start(1);
+    nodes.run_for(Duration::from_secs(120));
+    nodes.perform(&Fault::Kill(NodeId(1)));
+    nodes.perform(&Fault::JumpClock(NodeId(1), 86_400_000));
+    on_node(&nodes, async |core| {
         write(&core, "kept", replace(&core, 0)).await?;
         fill(&core).await?;
         let delete = Modify { multi: true, ..Modify::new(doc! {}, Action::Delete) };
