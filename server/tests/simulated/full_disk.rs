@@ -9,7 +9,7 @@ use crate::{
 use millpond_bson::{Document, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_node::{
-    Core, NodeConfig,
+    Core,
     documents::{Caller, DocumentError},
     meta::Change,
 };
@@ -20,7 +20,6 @@ use millpond_wire::messages::{CreateTopic, DeleteTopic, Done, Kind};
 use std::{rc::Rc, time::Duration};
 
 const DISK_BYTES: u64 = 48 << 20;
-const RESERVE_BYTES: u64 = 8 << 20;
 const DOCUMENT_BYTES: usize = 20_000;
 const SECOND: u64 = 1_000_000_000;
 
@@ -33,8 +32,7 @@ fn name(collection: &str) -> Namespace {
 fn start(count: u64) -> Nodes {
     let (all, steps) = (Vec::from_iter((1..=count).map(NodeId)), Vec::new());
     let schedule = Schedule { seed: 1, nodes: all, cores: 1, partitions: 0, leases: false, steps };
-    let with_reserve = |config: &mut NodeConfig| config.log.disk_reserve_bytes = RESERVE_BYTES;
-    let nodes = Nodes::new(&schedule, with_reserve);
+    let nodes = Nodes::new(&schedule, |_| ());
     for node in &schedule.nodes {
         nodes.sim.node(*node).disk().set_quota(Some(DISK_BYTES));
         nodes.boot(*node);
@@ -129,9 +127,7 @@ fn cluster_with_full_disks_restarts_reads_and_deletes() {
         write(&core, "kept", replace(&core, 0)).await
     });
     for node in &nodes.schedule.nodes {
-        let disk = nodes.sim.node(*node).disk();
-        let used: u64 = disk.files().iter().map(|(_, bytes)| bytes).sum();
-        disk.set_quota(Some(used + RESERVE_BYTES - (1 << 20)));
+        nodes.perform(&Fault::FillDisk(*node));
         nodes.perform(&Fault::Kill(*node));
     }
     let serves = |(_, core): &(NodeId, SimCore)| !core.lifecycle.is_catching_up();

@@ -12,8 +12,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::{
     ResponseError,
     messages::{
-        InitProducerIdRequest, MetadataRequest, ProduceRequest, RequestHeader, ResponseHeader,
-        TopicName,
+        ApiKey, InitProducerIdRequest, MetadataRequest, ProduceRequest, RequestHeader,
+        ResponseHeader, TopicName,
         metadata_request::MetadataRequestTopic,
         produce_request::{PartitionProduceData, TopicProduceData},
     },
@@ -33,8 +33,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// One of this many retries finds that a record has expired.
 const EXPIRES_ONE_IN: u64 = 32;
-/// The version of all requests.
-const VERSION: i16 = 4;
 
 /// What the application learns of a record.
 #[derive(Clone, Copy, Debug)]
@@ -261,8 +259,14 @@ impl KafkaProducer {
     }
 }
 
+/// Returns the version in which a request is sent. Later ones of these two name several ids at once.
+fn version<Q: Request>() -> i16 {
+    let is_batched = [ApiKey::FindCoordinator, ApiKey::AddPartitionsToTxn].map(|key| key as i16);
+    if is_batched.contains(&Q::KEY) { 3 } else { 4 }
+}
+
 /// A connection whose responses arrive in the order of the requests.
-struct Connection {
+pub(crate) struct Connection {
     at: SocketAddr,
     read: <<SimRt as Rt>::Conn as Conn>::Read,
     write: <<SimRt as Rt>::Conn as Conn>::Write,
@@ -270,7 +274,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn dial(rt: &SimRt, at: SocketAddr) -> Option<Self> {
+    pub(crate) async fn dial(rt: &SimRt, at: SocketAddr) -> Option<Self> {
         let (read, write) = rt.dial(at).await.ok()?.split();
         Some(Self { at, read, write, received: BytesMut::new() })
     }
@@ -279,10 +283,10 @@ impl Connection {
         let header = RequestHeader::default().with_request_api_key(Q::KEY);
         let mut body = BytesMut::new();
         header
-            .with_request_api_version(VERSION)
-            .encode(&mut body, Q::header_version(VERSION))
+            .with_request_api_version(version::<Q>())
+            .encode(&mut body, Q::header_version(version::<Q>()))
             .unwrap();
-        request.encode(&mut body, VERSION).unwrap();
+        request.encode(&mut body, version::<Q>()).unwrap();
         let length = Bytes::copy_from_slice(&(body.len() as u32).to_be_bytes());
         self.write.send(&[length, body.freeze()]).await.ok()
     }
@@ -294,15 +298,16 @@ impl Connection {
             if let Some(length) = length.filter(|length| *length <= self.received.len()) {
                 let mut frame = self.received.split_to(length).freeze();
                 frame.advance(4);
-                ResponseHeader::decode(&mut frame, Q::Response::header_version(VERSION)).unwrap();
-                return Some(Q::Response::decode(&mut frame, VERSION).unwrap());
+                ResponseHeader::decode(&mut frame, Q::Response::header_version(version::<Q>()))
+                    .unwrap();
+                return Some(Q::Response::decode(&mut frame, version::<Q>()).unwrap());
             }
             self.received.reserve(1 << 10);
             self.read.recv(&mut self.received).await.ok().filter(|bytes| *bytes > 0)?;
         }
     }
 
-    async fn call<Q: Request>(&mut self, request: &Q) -> Option<Q::Response> {
+    pub(crate) async fn call<Q: Request>(&mut self, request: &Q) -> Option<Q::Response> {
         self.send(request).await?;
         self.receive::<Q>().await
     }

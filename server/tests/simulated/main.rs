@@ -11,7 +11,7 @@
 //! - An acknowledged topic creation (with its ID) or deletion is visible on all nodes.
 //! - All clients make progress after the faults are healed.
 //!
-//! Run one seed with `make node-sim SEED=123`. `SEEDS=500`
+//! Run one seed with `make node-sim SEED=123`; `RUST_LOG=info` shows its log. `SEEDS=500`
 //! runs many, starting at `FIRST` (default 0), on `JOBS` threads.
 //!
 //! Modules in reading order:
@@ -32,6 +32,7 @@
 //! - [`damage`]: corrupt segments
 //! - [`documents`]: a collection under the same faults, and disk faults
 //! - [`transactions`]: a bank with a ledger
+//! - [`kafka_transactions`]: transactional producers
 //! - [`full_disk`]: disks that fill up
 //! - [`memory`]: queries that need more memory than there is
 //! - [`quiet`]: the cost of queries after time has passed
@@ -48,6 +49,7 @@ mod full_disk;
 mod growth;
 mod history;
 mod kafka;
+mod kafka_transactions;
 mod members;
 mod memory;
 mod nodes;
@@ -129,7 +131,13 @@ fn client_observations_are_consistent_under_faults() {
 #[expect(clippy::disallowed_methods, reason = "each thread runs simulations of its own")]
 fn run_seeds(run: fn(u64) -> Outcome, default_seeds: u64, required: &[&str]) {
     if let Some(seed) = env("SEED") {
-        println!("{:#?}", run(seed));
+        let filter = tracing_subscriber::EnvFilter::from_default_env();
+        let log = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_test_writer()
+            .with_ansi(false)
+            .without_time();
+        tracing::subscriber::with_default(log.finish(), || println!("{:#?}", run(seed)));
         return;
     }
     let (first, seeds) = (env("FIRST").unwrap_or(0), env("SEEDS").unwrap_or(default_seeds));

@@ -41,6 +41,8 @@ pub(crate) const PORT: u16 = 7400;
 pub(crate) const CLIENTS: NodeId = NodeId(90);
 /// Time within which a cluster must become healthy after faults stop.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
+/// The free space below which a disk counts as full.
+pub(crate) const RESERVE_BYTES: u64 = 8 << 20;
 /// Startup error of a node that could not join the cluster.
 const JOIN_FAILED: &str = "cannot join the cluster";
 
@@ -69,6 +71,8 @@ pub(crate) struct Nodes {
     /// The round trip between neighbouring regions.
     pub(crate) region_delay: Duration,
     adjust: fn(&mut NodeConfig),
+    /// The nodes whose disks a fault has filled.
+    filled: RefCell<Vec<NodeId>>,
 }
 
 impl Nodes {
@@ -89,7 +93,15 @@ impl Nodes {
         let servers = schedule.nodes.iter().map(|node| sim.node(*node).addr(PORT)).collect();
         let history = Rc::new(History::new(servers, schedule.partitions));
         let (cores, region_delay) = (Rc::default(), Duration::ZERO);
-        Self { sim, schedule: schedule.clone(), history, cores, region_delay, adjust }
+        Self {
+            sim,
+            schedule: schedule.clone(),
+            history,
+            cores,
+            region_delay,
+            adjust,
+            filled: RefCell::default(),
+        }
     }
 
     /// Starts a healthy cluster without clients.
@@ -167,7 +179,7 @@ impl Nodes {
                 commit_bytes_max: 1 << 17,
                 flush_threshold_bytes: 32 << 10,
                 trash_step_bytes: 16 << 10,
-                disk_reserve_bytes: 0,
+                disk_reserve_bytes: RESERVE_BYTES,
                 maintain_every: Duration::from_secs(1),
                 ..LogConfig::default()
             },
@@ -269,6 +281,7 @@ impl Nodes {
 
     pub(crate) fn clear_faults(&self) {
         self.sim.heal_all();
+        self.filled.take().into_iter().for_each(|node| self.sim.node(node).disk().set_quota(None));
         self.schedule.nodes.iter().for_each(|node| self.sim.node(*node).disk().clear_faults());
     }
 
@@ -319,6 +332,13 @@ impl Nodes {
                 sim.node(*node).pause(*core, *d);
             }
             Fault::SlowDisk(node, times) => sim.node(*node).disk().slow_down(*times),
+            Fault::FillDisk(node) => {
+                mark("disks filled");
+                let disk = sim.node(*node).disk();
+                let used: u64 = disk.files().iter().map(|(_, bytes)| bytes).sum();
+                disk.set_quota(Some(used + RESERVE_BYTES - (1 << 20)));
+                self.filled.borrow_mut().push(*node);
+            }
             Fault::JumpClock(node, ms) => {
                 mark("clock jumps");
                 sim.node(*node).jump_wall(*ms);

@@ -24,6 +24,8 @@ pub(crate) enum Fault {
     Reset(NodeId, NodeId),
     Pause(NodeId, CoreId, Duration),
     SlowDisk(NodeId, u64),
+    /// Leaves less than the reserve free.
+    FillDisk(NodeId),
     JumpClock(NodeId, i64),
     /// Clears all link and disk faults.
     Heal,
