@@ -111,6 +111,9 @@ crash-test: build ## Kill a server under load repeatedly and check its records [
 chaos-test: build ## Kill, pause, isolate and fill three servers under load (root) [D=60s SEED=]
 	$(TARGET)/release/millpond bench chaos --duration $(or $(D),60s) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
+soak-test: setup build ## Run mixed work with quiet periods on three small nodes (root) [MINUTES=60]
+	unshare -m $(TARGET)/tools/python/bin/python server/tests/soak.py $(TARGET)/release/millpond $(TARGET) $(or $(MINUTES),60)
+
 bench: build-dist ## Compare the server with the limits of its disk [ARGS=]
 	$(TARGET)/dist/millpond bench suite --report target/bench.html --results target/bench.json $(ARGS)
 
