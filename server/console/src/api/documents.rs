@@ -177,10 +177,23 @@ fn merge(
             (Some((_, (name, ValueRef::Document(old)))), ValueRef::Document(new)) => {
                 merged.append(name, merge(old, old, new)?)
             }
+            (Some((_, (_, stored))), ValueRef::Array(_)) if has_dollar_name(stored) => {
+                // Its text would be read back as Extended JSON, such as a date.
+                let why =
+                    "an array with a field that starts with $ can be changed only by a driver";
+                return Err(Failure::invalid(why));
+            }
             _ => merged.append(name, value),
         };
     }
     Ok(merged.finish())
+}
+
+fn has_dollar_name(value: ValueRef<'_>) -> bool {
+    let fields = value.as_document().or_else(|| Some(value.as_array()?.as_document()));
+    fields.is_some_and(|fields| {
+        fields.iter().any(|(name, value)| name.starts_with(b"$") || has_dollar_name(value))
+    })
 }
 
 fn version(document: &Document) -> String {
@@ -286,5 +299,7 @@ mod tests {
         assert!(restore(&with(7), &edited).expect("valid").as_bytes() == with(8).as_bytes());
         let moved = doc! {"_id": 1, "nested": [edited.get("big").expect("valid")]};
         assert!(restore(&with(7), &moved).is_err());
+        let lookalike = doc! {"_id": 1, "list": [{"$date": "2026-01-01T00:00:00Z"}]};
+        assert!(restore(&lookalike, &doc! {"_id": 1, "list": [7]}).is_err());
     }
 }
