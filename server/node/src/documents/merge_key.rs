@@ -39,11 +39,13 @@ impl<R: Rt> Documents<'_, R> {
         let (mut paths, has_unique_indexes) = (paths.to_vec(), !unique.is_empty());
         if paths == ["_id"] {
             // Only together with the shard key is an id unique in a sharded collection.
-            let shard_key = self.collection(into).await?.and_then(|found| shard_key_of(&found));
+            let target = self.resolve(into).await?;
+            let shard_key = target.as_ref().and_then(|found| shard_key_of(&found.collection));
             let fields = shard_key.iter().flatten().map(|(path, _)| path.to_string());
             paths.extend(fields.filter(|path| path != "_id"));
-            // Ids are unique by their bytes, whatever the collation.
-            return Ok(MergeKey { paths, collation: None, is_sparse: false, has_unique_indexes });
+            // As in MongoDB, the collation of the aggregation does not apply.
+            let collation = target.and_then(|target| target.collation());
+            return Ok(MergeKey { paths, collation, is_sparse: false, has_unique_indexes });
         }
         let supports = |spec: &Document| {
             let part = |name| Some(spec.get(name)?.as_document()?.to_document());

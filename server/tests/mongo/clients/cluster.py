@@ -143,9 +143,10 @@ def outputs():
 
     db.numbers.aggregate([{"$set": {"_id": {"$add": ["$_id", 1500]}}}, {"$merge": "numbers"}])
     assert db.numbers.estimated_document_count() == 3000
-    db.create_collection("cases", collation=CASELESS).insert_many([{"_id": "A"}, {"_id": "a"}])
-    db.aggregate([{"$documents": [{"_id": "a", "n": 1}]}, {"$merge": "cases"}])
-    assert list(db.cases.find()) == [{"_id": "A"}, {"_id": "a", "n": 1}]
+    db.create_collection("cases", collation=CASELESS).insert_one({"_id": "A"})
+    add_n = {"$merge": {"into": "cases", "whenMatched": [{"$set": {"n": "$$new.n"}}]}}
+    db.aggregate([{"$documents": [{"_id": "a", "n": 1}]}, add_n])
+    assert list(db.cases.find()) == [{"_id": "A", "n": 1}]
 
     # An unfinished $out is invisible, and the restart after a crash removes it.
     before, topics = node.partitions(), set(AdminClient(KAFKA).list_topics(timeout=30).topics)

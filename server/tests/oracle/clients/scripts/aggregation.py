@@ -82,6 +82,11 @@ def outputs(t):
     }.items():
         t.aggregate(name, {"$match": {"_id": 1}}, stage)
         t.command(f"after {name}", {"find": "out"})
+    t.given({"_id": 1, "s": "a"}, collection="cased")
+    compare = {"into": "cased", "whenMatched": [{"$set": {"same": {"$eq": ["$s", "A"]}}}]}
+    stages, collation = [{"$match": {"_id": 1}}, {"$merge": compare}], {"locale": "en", "strength": 2}
+    t.send({"aggregate": "c", "pipeline": stages, "collation": collation, "cursor": {}})
+    t.command("after $merge with a collation", {"find": "cased"})
 
 
 def expressions(t):
