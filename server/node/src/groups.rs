@@ -42,12 +42,12 @@ fn no_offsets() -> Failure {
 
 impl<R: Rt> Core<R> {
     /// Returns a group's partition of `__consumer_offsets` and the core that owns it.
-    fn locate_coordinator(&self, group: &str) -> Result<(u32, CoreId), Failure> {
+    fn locate_coordinator(self: &Rc<Self>, group: &str) -> Result<(u32, CoreId), Failure> {
         let route = self.route(OFFSETS).ok_or_else(no_offsets)?;
         let partition = partition_of(group, route.partitions.len() as u32);
         let place = route.partitions.get(partition as usize).ok_or_else(no_offsets)?;
         if !place.is_local {
-            return Err(not_owner(self.leaders.leader_of(place.group)));
+            return Err(not_owner(self.refresh_remote_leader(place.group)));
         }
         Ok((partition, place.core))
     }

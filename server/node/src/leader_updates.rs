@@ -35,6 +35,15 @@ impl<R: Rt> Core<R> {
         }
     }
 
+    /// Returns the presumed leader of a partition if that is another node, and starts to check
+    /// that. No election is announced to a node that was down meanwhile.
+    pub(crate) fn refresh_remote_leader(self: &Rc<Self>, group: GroupId) -> Option<NodeId> {
+        let catalog = self.catalog.borrow();
+        let (topic, number) = catalog.partition_of(group)?;
+        self.query_leaders([(group, topic.partitions.get(number as usize)?.nodes())].into());
+        self.remote_leader(group)
+    }
+
     /// Starts to refresh possibly stale leaders, and returns the groups whose leader is unknown.
     pub(crate) fn query_leaders(
         self: &Rc<Self>,

@@ -171,7 +171,7 @@ impl<R: Rt> Documents<'_, R> {
         loop {
             let leader = self.core.route(OFFSETS).and_then(|route| {
                 let number = partition_of(group, route.partitions.len() as u32);
-                self.core.leaders.leader_of(route.partitions.get(number as usize)?.group)
+                self.core.refresh_remote_leader(route.partitions.get(number as usize)?.group)
             });
             match self.control(leader.unwrap_or(self.this_node()), request.clone()).await {
                 Ok(response) => return Ok(response),
