@@ -2,7 +2,7 @@
 
 import { html } from "../lib/html.js";
 import { call, command, useData } from "../lib/api.js";
-import { bytes, count } from "../lib/format.js";
+import { bytes, count, time } from "../lib/format.js";
 import { go, link, splitNamespace } from "../lib/route.js";
 import {
   Action,
@@ -11,6 +11,7 @@ import {
   Loaded,
   NameFilter,
   Notice,
+  Section,
   Table,
   Tabs,
   Title,
@@ -18,6 +19,43 @@ import {
 } from "../lib/ui.js";
 import { Documents, Import, Insert } from "./documents.js";
 import { Indexes } from "./indexes.js";
+
+/** Dropped collections that are listed, the newest first. */
+const DROPPED_MAX = 20;
+
+/** The dropped collections that can still be brought back, if there are any. */
+function Dropped({ filter }) {
+  const load = (signal) => command("admin", { listDroppedCollections: 1 }, signal);
+  const all = useData(load, []).data?.collections ?? [];
+  const rows = all.filter((it) => it.ns.includes(filter)).reverse();
+  const actions = ({ ns, id }) => {
+    const [database, name] = splitNamespace(ns);
+    const undrop = ({ to }) => command(database, { undropCollection: name, id, to });
+    const purge = () => command(database, { purgeCollection: name, id });
+    return html`<div class="actions">
+      <${Action} label="Undrop" name="Undrop ${ns}" action=${undrop}>
+        <${Field} label="Name" name="to" value=${ns} required />
+      <//>
+      <${Action} label="Purge" name="Purge ${ns}" confirm=${ns} action=${purge}>
+        <p>This deletes the documents, indexes and history. It cannot be undone.</p>
+      <//>
+    </div>`;
+  };
+  const date = (value) => time(new Date(value.$date).getTime());
+  const columns = [
+    ["Name", (it) => it.ns, "name"],
+    ["Dropped", (it) => date(it.droppedAt), "nowrap"],
+    ["Kept until", (it) => date(it.keptUntil), "nowrap"],
+    ["Actions", actions],
+  ];
+  const title = rows.length > DROPPED_MAX ? `Dropped (newest of ${count(rows.length)})` : "Dropped";
+  return (
+    rows.length > 0 &&
+    html`<${Section} title=${title}>
+      <${Table} label="Dropped" rows=${rows.slice(0, DROPPED_MAX)} columns=${columns} keyOf=${(it) => it.id} />
+    <//>`
+  );
+}
 
 function List({ parameters }) {
   const selection = selectionOf(parameters);
@@ -46,7 +84,8 @@ function List({ parameters }) {
     </div>
     <${Loaded} state=${state}>
       ${({ rows, total }) => html`<${Table} label="Collections" rows=${rows} columns=${columns} page=${selection.page} total=${total} empty=${empty} />`}
-    <//>`;
+    <//>
+    <${Dropped} filter=${selection.filter} />`;
 }
 
 /** Returns the entry of `listCollections`, with the `stats` of a collection that is not a view. */
@@ -81,8 +120,8 @@ function Collection({ namespace, tab, parameters }) {
         state.data &&
         html`<${Action} label="Drop collection" confirm=${namespace} action=${drop}>
           <p>
-            This deletes the collection with its documents, indexes and history. It cannot be
-            undone.
+            This removes the collection with its documents, indexes and history. While the disks
+            have space, it can be brought back for a day, or as long as <code>--drop-grace</code> says.
           </p>
         <//>`
       }

@@ -225,6 +225,16 @@ def keyboard_reaches_the_pages(ui):
     assert values("typed") == []
 
 
+def dropped_collection_comes_back(ui):
+    SHOP.mistake.insert_one({"_id": 1})
+    ui.open("collections/shop.mistake")
+    ui.click("Drop collection")
+    ui.confirm("shop.mistake", "Drop collection")
+    expect(ui.rows("Dropped").first).to_contain_text("shop.mistake")
+    ui.act("Undrop shop.mistake", {"Name": "shop.saved"}, "Undrop")
+    assert list(SHOP.saved.find()) == [{"_id": 1}]
+
+
 def everything():
     with chromium() as browser, console(browser) as ui:
         topics_are_created_changed_and_deleted(ui)
@@ -233,6 +243,7 @@ def everything():
         edit_changes_only_what_the_user_has_changed(ui)
         documents_are_imported_indexed_and_exported(ui)
         projections_are_built_and_swapped(ui)
+        dropped_collection_comes_back(ui)
         keyboard_reaches_the_pages(ui)
 
 
