@@ -182,3 +182,24 @@ fn snapshots_during_a_rename_repeat_or_fail() {
         Ok(())
     });
 }
+
+#[test]
+fn wrong_clock_neither_purges_a_dropped_collection_nor_blocks_its_name() {
+    let (nodes, week_ms) = (start(), 7 * 24 * 3_600_000);
+    let drop_users = async |core: Rc<Core<SimRt>>| {
+        core.documents(&Caller::default()).drop_collection(&users()).await
+    };
+    on_node(&nodes, drop_users);
+    nodes.run_for(QUIET);
+    for jump_ms in [week_ms, -week_ms] {
+        nodes.perform(&Fault::Kill(NODE));
+        nodes.perform(&Fault::JumpClock(NODE, jump_ms));
+        on_node(&nodes, drop_users);
+        on_node(&nodes, fill);
+        nodes.run_for(QUIET);
+    }
+    on_node(&nodes, async |core| {
+        assert_eq!(core.documents(&Caller::default()).dropped().await?.len(), 2);
+        costs(Rc::clone(&core), ReadConcern::At(core.cluster_time())).await
+    });
+}

@@ -112,14 +112,16 @@ impl Catalog {
         self.ids.forgotten_until
     }
 
-    /// Returns the collection that had a name at a commit time.
+    /// Returns the collection that had a name at a commit time. Times after `latest` are those of a
+    /// wrong clock, and count as past.
     #[must_use]
-    pub fn holder_at(&self, name: &Namespace, time: u64) -> Holder<'_> {
+    pub fn holder_at(&self, name: &Namespace, time: u64, latest: u64) -> Holder<'_> {
         let is_later =
             |arrival: &Option<Renamed>| arrival.as_ref().is_some_and(|it| it.time >= time);
-        let later = self.departures_from(name).rev().take_while(|(_, it)| it.time >= time);
+        let plausible = self.departures_from(name).rev().filter(|(_, it)| it.time <= latest);
+        let later = plausible.take_while(|(_, it)| it.time >= time);
         match later.last() {
-            _ if (1..=self.forgotten_until()).contains(&time) => Holder::Unknown,
+            _ if time > 0 && (time..=latest).contains(&self.forgotten_until()) => Holder::Unknown,
             Some((_, next)) if is_later(&next.arrival) => Holder::Vacant,
             Some((_, next)) => {
                 self.partition_of(next.group).map_or(Holder::Unknown, |it| Holder::Former(it.0))

@@ -19,7 +19,7 @@ use super::{
 use crate::core::Core;
 use millpond_metadata::catalog::{Closed, Closure, CollectionChange, Topic, is_hidden};
 use millpond_runtime::{Rt, SchedulingClass, rt::timeout};
-use millpond_shard::{CommitTime, Operation, Response, fence::Fence};
+use millpond_shard::{CommitTime, Operation, Response, fence::Fence, time::FUTURE_MS_MAX};
 use std::{rc::Rc, time::Duration};
 
 /// How long a drop waits for the shards of a collection.
@@ -132,7 +132,19 @@ impl<R: Rt> Documents<'_, R> {
             _ => Err(DocumentError::unexpected_response()),
         };
         let mut times = responses.into_iter().flatten().map(time_of);
-        times.try_fold(CommitTime::default(), |latest, time| Ok(latest.max(time?)))
+        let latest =
+            times.try_fold(CommitTime::default(), |latest, time| time.map(|it| it.max(latest)))?;
+        // The times that a wrong clock gave a dropped collection must not pass to its name.
+        if demand == Demand::Reachable && latest > self.latest_plausible_time() {
+            closed.closure = Closure::Partial;
+            return Ok(CommitTime::default());
+        }
+        Ok(latest)
+    }
+
+    /// Returns the latest time that a shard has, unless a wrong clock has written to it.
+    pub(super) fn latest_plausible_time(self) -> CommitTime {
+        CommitTime::from_ms(self.core.cluster_ms() + FUTURE_MS_MAX)
     }
 
     /// Opens a collection to writes again if the command that closed it has not finished.

@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const GRACE_MS_MIN: i64 = 2_000;
 /// The most shards of dropped collections. The oldest make room.
 const SHARDS_MAX: usize = 4096;
-/// A disk is short of space with less than a tenth of it free above the reserve, or this much.
+/// A disk is short of space if less than a tenth of it, and less than this, is free above the reserve.
 const SPARE_BYTES_MAX: u64 = 10 << 30;
 /// How long one attempt to purge waits for the transactions of a collection.
 const TRANSACTIONS_END_WITHIN: Duration = Duration::from_secs(5);
@@ -120,11 +120,13 @@ impl<R: Rt> Documents<'_, R> {
         let is_short = disk.is_full || disk.free_bytes < disk.reserve_bytes + spare_bytes;
         let decides =
             self.core.leaders.leader_of(META_GROUP).is_none_or(|it| it == self.this_node());
+        let expiry_ms = self.core.clock.expiry_ms();
         let mut shards: usize = all.iter().map(|it| it.target.shards().len()).sum();
         all.retain(|it| {
-            let is_due = shards > SHARDS_MAX || it.kept_until_ms <= now_ms;
+            let is_due = shards > SHARDS_MAX || expiry_ms.is_some_and(|ms| it.kept_until_ms <= ms);
             shards -= it.target.shards().len();
-            now_ms - it.dropped_ms >= GRACE_MS_MIN && (is_short || (decides && is_due))
+            // A wrong clock may have put the drop in the future.
+            (now_ms - it.dropped_ms).abs() >= GRACE_MS_MIN && (is_short || (decides && is_due))
         });
         all
     }

@@ -101,8 +101,8 @@ impl<R: Rt> Documents<'_, R> {
         }
         if let Some(transaction) = &self.caller.transaction {
             transaction.note_collection(namespace, found.as_ref().map(|it| it.topic_id))?;
-            let time = transaction.snapshot_time();
-            if self.core.catalog.borrow().holder_at(namespace, time.0) != Holder::Present
+            let (time, latest) = (transaction.snapshot_time(), self.latest_plausible_time());
+            if self.core.catalog.borrow().holder_at(namespace, time.0, latest.0) != Holder::Present
                 || self.core.renames.is_uncertain(namespace, time)
             {
                 let why = format!("{namespace} was dropped or renamed since the transaction began");
@@ -125,7 +125,11 @@ impl<R: Rt> Documents<'_, R> {
             let message = format!("{namespace} was being renamed at that time: read at another");
             return Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message));
         }
-        match self.core.catalog.borrow().holder_at(namespace, time.0) {
+        match self.core.catalog.borrow().holder_at(
+            namespace,
+            time.0,
+            self.latest_plausible_time().0,
+        ) {
             Holder::Present => Ok(present),
             // An empty result would hide that its documents had another name.
             Holder::Vacant => {
@@ -140,7 +144,8 @@ impl<R: Rt> Documents<'_, R> {
                 }))
             }
             Holder::Unknown => {
-                let message = format!("{namespace} was dropped after that time, and is purged");
+                let message =
+                    format!("what {namespace} was at that time is purged or no longer known");
                 Err(DocumentError::failed(Code::SNAPSHOT_TOO_OLD, message))
             }
         }

@@ -189,7 +189,7 @@ fn history_names_the_holder_of_a_name_until_it_is_forgotten() {
     let (catalog, name) = (&mut logged.catalog, ns("a.x"));
     let dropped = catalog.partition_of(first.partitions[0].group).expect("it is kept").0;
     assert_eq!(
-        [4, 5, 7, 8].map(|time| catalog.holder_at(&name, time)),
+        [4, 5, 7, 8].map(|time| catalog.holder_at(&name, time, u64::MAX)),
         [Holder::Former(dropped), Holder::Vacant, Holder::Vacant, Holder::Present]
     );
     let mut topic = catalog.collection(&name).expect("renamed").clone();
@@ -200,7 +200,10 @@ fn history_names_the_holder_of_a_name_until_it_is_forgotten() {
         topic = plan.topic.expect("renamed");
     }
     assert_eq!(catalog.departures_after(0).count(), DEPARTURES_MAX);
-    assert_eq!([4, 5].map(|at| catalog.holder_at(&name, at)), [Holder::Unknown, Holder::Vacant]);
+    assert_eq!(
+        [4, 5].map(|at| catalog.holder_at(&name, at, u64::MAX)),
+        [Holder::Unknown, Holder::Vacant]
+    );
 }
 
 #[test]
