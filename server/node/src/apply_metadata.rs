@@ -32,18 +32,7 @@ impl<R: Rt> Core<R> {
         records: &[Record],
         topics: &[String],
     ) -> Result<(), ApplyError> {
-        let id_of = |name: &String| self.catalog.borrow().topic(name).map(|topic| topic.topic_id);
-        let before = Vec::from_iter(topics.iter().filter_map(|name| Some((name, id_of(name)?))));
-        let vacant = Vec::from_iter(topics.iter().filter(|name| id_of(name).is_none()));
-        let (effects, now) = (self.catalog.apply(records)?, self.cluster_time());
-        for name in vacant {
-            if self.catalog.borrow().topic(name).is_some_and(|it| self.renames.add(it, now)) {
-                self.shards.resources().clock.observe(now.next(), self.cluster_ms());
-            }
-        }
-        for (name, topic_id) in before.into_iter().filter(|(name, id)| id_of(name) != Some(*id)) {
-            self.deleted_topics.add(name, topic_id, self.rt.mono());
-        }
+        let effects = self.noting_names(topics, || self.catalog.apply(records))?;
         let mut replicated = Vec::new();
         if effects.contains(&Effect::Regions) {
             replicated = self.partitions.replicated_topics();
@@ -56,6 +45,24 @@ impl<R: Rt> Core<R> {
         self.coordinators.note_changed(topics);
         self.start_regions();
         Ok(())
+    }
+
+    /// Changes the catalog, and notes which of `names` lose their topic or cease to be vacant.
+    fn noting_names<T>(&self, names: &[String], change: impl FnOnce() -> T) -> T {
+        let id_of = |name: &String| {
+            self.catalog.borrow().topic(name).filter(|it| !it.is_hidden()).map(|it| it.topic_id)
+        };
+        let before = Vec::from_iter(names.iter().map(id_of));
+        let (result, now) = (change(), self.cluster_time());
+        for (name, before) in names.iter().zip(before).filter(|(name, id)| id_of(name) != *id) {
+            if let Some(topic_id) = before {
+                self.deleted_topics.add(name, topic_id, self.rt.mono());
+            } else if self.catalog.borrow().topic(name).is_some_and(|it| self.renames.add(it, now))
+            {
+                self.shards.resources().clock.observe(now.next(), self.cluster_ms());
+            }
+        }
+        result
     }
 
     /// Replaces the whole catalog and reconciles this core's logs with it.
@@ -72,7 +79,7 @@ impl<R: Rt> Core<R> {
         }
         let mut topics: Vec<String> = catalog.topics().map(|t| t.name.clone()).collect();
         topics.extend(self.catalog.borrow().topics().map(|t| t.name.clone()));
-        self.catalog.replace(catalog);
+        self.noting_names(&topics, || self.catalog.replace(catalog));
         self.apply_effects(effects).await?;
         self.refresh_peers();
         topics.iter().for_each(|topic| self.refresh_route(topic));

@@ -89,7 +89,7 @@ impl<R: Rt> Core<R> {
         let catalog = self.catalog.borrow();
         let named = |(group, what)| {
             let (topic, partition) = catalog.partition_of(group)?;
-            Some(Damage { topic: topic.name.clone(), partition, what })
+            Some(Damage { topic: topic.label(), partition, what })
         };
         let damage = self.log_dirs.logs().flat_map(millpond_log::Log::all_damage);
         report.damaged = damage.filter_map(named).collect();
@@ -244,7 +244,7 @@ impl<R: Rt> Core<R> {
                 let partitions: Vec<u32> = some.take(left).collect();
                 left -= partitions.len();
                 if !partitions.is_empty() {
-                    all.push(TopicPartitions { topic: topic.name.clone(), partitions });
+                    all.push(TopicPartitions { topic: topic.label(), partitions });
                 }
             }
             all

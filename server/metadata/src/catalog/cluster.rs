@@ -576,7 +576,9 @@ impl Catalog {
     pub fn replication_min(&self, topic: &Topic) -> usize {
         let default = self.replication_default();
         // More replicas must not let through batches that `min.insync.replicas` refuses.
-        let grows = !topic.has_chosen_replication && check_insync(&topic.settings, default).is_ok();
+        let grows = !topic.has_chosen_replication
+            && !topic.is_dropped()
+            && check_insync(&topic.settings, default).is_ok();
         topic.reduced_from.max(if grows { default } else { 1 })
     }
 

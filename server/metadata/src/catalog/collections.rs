@@ -335,7 +335,18 @@ impl Topic {
         self.collection.as_ref().is_some_and(|it| it.namespace.database() == DROPPED)
     }
 
-    fn is_hidden(&self) -> bool {
+    /// The name for messages. That of a dropped collection is the one that it had.
+    #[must_use]
+    pub fn label(&self) -> String {
+        match self.renamed.as_ref().filter(|_| self.is_dropped()) {
+            Some(renamed) => format!("{} (dropped, not yet purged)", renamed.from),
+            None => self.name.clone(),
+        }
+    }
+
+    /// Whether clients have no access to it.
+    #[must_use]
+    pub fn is_hidden(&self) -> bool {
         self.collection.as_ref().is_some_and(|it| is_hidden(it.namespace.database()))
     }
 }

@@ -4,7 +4,7 @@
 //! vacant name has no shard that could make a snapshot in between wait, so that finds it empty. The
 //! rename would change this snapshot afterwards, so from then on it cannot read either name.
 
-use millpond_metadata::catalog::{Namespace, Topic, is_hidden};
+use millpond_metadata::catalog::{Namespace, Topic};
 use millpond_shard::CommitTime;
 use std::{cell::RefCell, collections::VecDeque};
 
@@ -31,7 +31,7 @@ impl Renames {
             return false;
         };
         let closed = CommitTime(renamed.time);
-        if is_hidden(collection.namespace.database()) || now.ms() - closed.ms() > DELAY_MS_MAX {
+        if now.ms() - closed.ms() > DELAY_MS_MAX {
             return false;
         }
         let (names, mut all) =

@@ -43,7 +43,7 @@ impl<R: Rt> Documents<'_, R> {
         Ok(Created { is_new: collection.uuid == uuid, collection })
     }
 
-    /// Drops a collection and its topic. Returns whether it existed.
+    /// Drops a collection, which is kept for the grace period. Returns whether it existed.
     pub async fn drop_collection(self, namespace: &Namespace) -> Result<bool> {
         let target = self.resolve(namespace).await?;
         self.drop_all(target.as_slice()).await?;

@@ -5,14 +5,17 @@
 //! former holders. The session's later writes began after that, and cannot have reached them.
 
 use super::{Documents, error::Result, resolve::Target};
-use millpond_metadata::catalog::{Departure, Namespace};
-use millpond_runtime::{GroupId, Rt};
+use millpond_metadata::catalog::{DROPPED, Departure, Namespace};
+use millpond_runtime::{GroupId, Rt, rt::timeout};
 use millpond_shard::{CommitTime, Operation, TransactionId, Write};
+use std::time::Duration;
 
 /// How long after a departure, and for how many of one name, retries are recognised. Drivers retry
 /// as soon as they have a server, and give up after 30 seconds without one.
 const RETRY_MS_MAX: i64 = 10 * 60_000;
 const PREDECESSORS_MAX: usize = 16;
+/// How long a write waits for a dropped collection. If that had executed it, the effect is dropped too.
+const DROPPED_WAIT: Duration = Duration::from_secs(5);
 /// The most results that a core remembers. It then forgets all, and asks again.
 const REMEMBERED_MAX: usize = 4096;
 
@@ -28,9 +31,19 @@ impl<R: Rt> Documents<'_, R> {
         for (departure, group) in self.unasked(name, present, retry_id) {
             let (first, count) = (write.first_statement, write.statements.len() as u32);
             let check = Operation::CheckUnexecuted { retry_id, first, count };
-            while let Some(holder) = self.target_with(group)
-                && Box::pin(self.at_shards(holder.shards(), &check)).await?.is_none()
-            {}
+            while let Some(holder) = self.target_with(group) {
+                let is_dropped = holder.collection.namespace.database() == DROPPED;
+                let asked = Box::pin(self.at_shards(holder.shards(), &check));
+                let is_answered = match is_dropped {
+                    true => timeout(&self.core.rt, DROPPED_WAIT, asked)
+                        .await
+                        .map_or(Ok(true), |responses| responses.map(|it| it.is_some()))?,
+                    false => asked.await?.is_some(),
+                };
+                if is_answered {
+                    break;
+                }
+            }
             let mut asked = self.core.router.asked_predecessors.borrow_mut();
             if asked.len() >= REMEMBERED_MAX {
                 asked.clear();
