@@ -145,11 +145,6 @@ pub(crate) struct Channel {
 }
 
 impl Channel {
-    /// Whether the last call was deferred.
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.is_waiting
-    }
-
     /// Returns the first page of `subquery` or, without one, the next page.
     pub(crate) fn page(&mut self, subquery: Option<&Subquery>) -> Result<Page> {
         match self.call(|| subquery.cloned().map_or(Request::More, Request::Query))? {

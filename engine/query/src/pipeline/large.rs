@@ -19,6 +19,7 @@ pub(super) struct LargeDocuments {
     stored: BTreeMap<u64, Vec<BlockId>>,
     /// Memory of `stored`.
     stored_bytes: usize,
+    discarded: Vec<BlockId>,
     /// The blocks of the document that is being written.
     written: Vec<BlockId>,
     /// The bytes of the document that is being read.
@@ -27,26 +28,34 @@ pub(super) struct LargeDocuments {
 
 impl LargeDocuments {
     pub(super) fn new(channel: Channel) -> Self {
-        let (stored, written, read) = Default::default();
-        Self { channel, stored, stored_bytes: 0, written, read }
-    }
-
-    /// Whether a document has been begun, and has no number yet.
-    pub(super) fn is_writing(&self) -> bool {
-        self.channel.is_waiting() || !self.written.is_empty()
+        let (stored, discarded, written, read) = Default::default();
+        Self { channel, stored, stored_bytes: 0, discarded, written, read }
     }
 
     /// Writes the blocks of a document that are not written yet.
     pub(super) fn write(&mut self, document: &Document) -> Result<()> {
+        // The caller uses a block again once it has been read.
+        while let Some(id) = self.discarded.last() {
+            self.channel.read(*id)?;
+            self.discarded.pop();
+        }
         for block in document.as_bytes().chunks(BLOCK_BYTES_MAX).skip(self.written.len()) {
             self.written.push(self.channel.write(block)?);
         }
         Ok(())
     }
 
+    /// Gives up the document with this number, if there is one.
+    pub(super) fn discard(&mut self, number: u64) {
+        if let Some(blocks) = self.stored.remove(&number) {
+            self.stored_bytes -= entry_bytes(&blocks);
+            self.discarded.extend(blocks);
+        }
+    }
+
     /// Gives the document that was written its number.
     pub(super) fn keep_as(&mut self, number: u64) {
-        self.stored_bytes += 2 * (size_of::<(u64, Vec<BlockId>)>() + size_of_val(&*self.written));
+        self.stored_bytes += entry_bytes(&self.written);
         self.stored.insert(number, mem::take(&mut self.written));
     }
 
@@ -64,4 +73,8 @@ impl LargeDocuments {
     pub(super) fn memory_bytes(&self) -> usize {
         self.stored_bytes + self.read.len()
     }
+}
+
+fn entry_bytes(blocks: &[BlockId]) -> usize {
+    2 * (size_of::<(u64, Vec<BlockId>)>() + size_of_val(blocks))
 }

@@ -47,6 +47,16 @@ impl Ranking {
         self.inserted
     }
 
+    /// Returns the largest key and its number, if a further value must displace one.
+    pub(super) fn last_if_full(&self) -> Option<(&[u8], u64)> {
+        let last = self
+            .entries
+            .keys()
+            .next_back()
+            .filter(|_| self.entries.len() as u64 >= self.count_max)?;
+        last.split_last_chunk().map(|(key, number)| (key, u64::from_be_bytes(*number)))
+    }
+
     /// Adds a value after those with an equal key. No key may be a prefix of another.
     pub(super) fn insert(
         &mut self,

@@ -35,6 +35,8 @@ pub(super) struct Sorter {
     bytes_max: usize,
     disk: Option<Box<Disk>>,
     large: Option<Box<LargeDocuments>>,
+    /// The key of a large document while that is being written.
+    large_key: Option<Vec<u8>>,
     /// The first record, while its large document is being read.
     first: Option<Record>,
 }
@@ -51,7 +53,15 @@ struct Disk {
 impl Sorter {
     pub(super) fn smallest(count_max: u64) -> Self {
         let ranking = Ranking::smallest(count_max);
-        Self { ranking, remaining: count_max, bytes_max: 0, disk: None, large: None, first: None }
+        Self {
+            ranking,
+            remaining: count_max,
+            bytes_max: 0,
+            disk: None,
+            large: None,
+            large_key: None,
+            first: None,
+        }
     }
 
     /// Adds a document for `stage`, which may hold `bytes_max`. No key may be a prefix of another.
@@ -64,13 +74,11 @@ impl Sorter {
         context: &Context,
     ) -> Result<()> {
         self.make_room(bytes_max, context)?;
-        if context.allows_disk_use() && self.is_large(document) {
-            let open = || Box::new(LargeDocuments::new(context.mailbox().channel()));
-            let (large, number) = (self.large.get_or_insert_with(open), self.ranking.next_number());
-            large.write(document)?;
-            self.ranking.insert(key()?, (&Document::new()).into(), context)?;
-            large.keep_as(number);
-            return Ok(());
+        let is_large =
+            self.large_key.is_some() || context.allows_disk_use() && self.is_large(document);
+        if is_large || self.large.is_some() {
+            let key = self.large_key.clone().map_or_else(key, Ok)?;
+            return self.insert_beside_large(key, document, is_large, context);
         }
         self.ranking.insert(key()?, document.into(), context)?;
         if context.allows_disk_use() {
@@ -79,12 +87,38 @@ impl Sorter {
         check_memory(stage, self.memory_bytes(), bytes_max)
     }
 
+    /// Inserts a document that is large, or may displace a large one.
+    fn insert_beside_large(
+        &mut self,
+        key: Vec<u8>,
+        document: &Document,
+        is_large: bool,
+        context: &Context,
+    ) -> Result<()> {
+        let open = || Box::new(LargeDocuments::new(context.mailbox().channel()));
+        let (large, number) = (self.large.get_or_insert_with(open), self.ranking.next_number());
+        let displaced = match self.ranking.last_if_full() {
+            Some((last, _)) if *last <= key[..] => return Ok(()),
+            last => last.map(|(_, number)| number),
+        };
+        if is_large {
+            self.large_key = Some(key.clone());
+            large.write(document)?;
+            self.ranking.insert(key, (&Document::new()).into(), context)?;
+            self.large_key = None;
+            large.keep_as(number);
+        } else {
+            self.ranking.insert(key, document.into(), context)?;
+        }
+        displaced.into_iter().for_each(|number| large.discard(number));
+        Ok(())
+    }
+
     /// Whether a document goes to disk by itself. It does not if the limit lets all fit in memory.
     fn is_large(&self, document: &Document) -> bool {
         let bytes = document.byte_len();
-        self.large.as_ref().is_some_and(|large| large.is_writing())
-            || bytes > BLOCK_BYTES_MAX.max(self.bytes_max / LARGE_PART)
-                && self.remaining.saturating_mul(bytes as u64) > self.bytes_max as u64 / 2
+        bytes > BLOCK_BYTES_MAX.max(self.bytes_max / LARGE_PART)
+            && self.remaining.saturating_mul(bytes as u64) > self.bytes_max as u64 / 2
     }
 
     /// Sets the memory for the merge, which may differ from that at the last insertion.

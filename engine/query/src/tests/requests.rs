@@ -251,3 +251,15 @@ fn sort_of_large_documents_holds_one_at_a_time() {
         assert!(caller.memory_peak < DOCUMENT_BYTES + 4096, "{stages}: {}", caller.memory_peak);
     }
 }
+
+#[test]
+fn sort_with_a_limit_keeps_only_its_large_documents_on_disk() {
+    let input: Vec<_> = (0..40).map(|k| doc! {"k": k, "text": ("x".repeat(100_000))}).collect();
+    for (direction, written) in [(1, 3), (-1, 40)] {
+        let stages = array![{"$sort": {"k": direction}}, {"$limit": 3}];
+        let mut caller = Caller { memory_limit: Some(300_000), ..Caller::default() };
+        assert!(caller.run(&stages, &input) == Caller::default().run(&stages, &input));
+        assert_eq!(caller.blocks.len(), 2 * written);
+        assert!(caller.blocks.iter().flatten().count() <= 2, "displaced documents stay on disk");
+    }
+}

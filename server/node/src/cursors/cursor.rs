@@ -163,14 +163,15 @@ impl Cursor {
         }
     }
 
-    /// Begins to move the remaining results to disk, if other queries need the memory of the stages.
-    pub(crate) fn spool_if_scarce(&mut self) {
-        if let Some(pipeline) = &mut self.pipeline
-            && pipeline.stage_bytes() >= SPOOLED_BYTES_MIN
-            && self.charge.is_scarce()
-        {
-            pipeline.spool();
-        }
+    /// Returns the memory of the stages, if other queries need it.
+    pub(crate) fn scarce_bytes(&self) -> Option<usize> {
+        let bytes = self.pipeline()?.stage_bytes();
+        (bytes >= SPOOLED_BYTES_MIN && self.charge.is_scarce()).then_some(bytes)
+    }
+
+    /// Begins to move the remaining results to disk.
+    pub(crate) fn spool(&mut self) {
+        self.pipeline.iter_mut().for_each(|pipeline| pipeline.spool());
     }
 
     pub(crate) fn is_spooling(&self) -> bool {

@@ -200,7 +200,12 @@ impl<R: Rt> BatchBuilder<'_, R> {
         self.fix_snapshot().await?;
         if !self.limits.is_last {
             self.cursor.charge_running()?;
-            self.cursor.spool_if_scarce();
+            if let Some(bytes) = self.cursor.scarce_bytes()
+                && Box::pin(self.docs.has_room_to_spill(bytes)).await
+            {
+                self.cursor.charge_running()?;
+                self.cursor.spool();
+            }
         }
         while self.cursor.is_spooling() {
             match self.step().await? {

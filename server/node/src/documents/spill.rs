@@ -31,6 +31,12 @@ const SLOT_BYTES: usize = HEADER_BYTES + BLOCK_BYTES_MAX;
 const GROWTH_SLOTS: u32 = 16;
 
 impl<R: Rt> Documents<'_, R> {
+    /// Whether the disk has room for what takes `bytes` in memory.
+    pub(super) async fn has_room_to_spill(self, bytes: usize) -> bool {
+        let disk = self.core.disk_space().await;
+        disk.free_bytes > disk.reserve_bytes + 2 * (bytes as u64 + position(GROWTH_SLOTS))
+    }
+
     /// Starts the task of a temporary file. The first write creates the file.
     pub(super) fn open_spill_file(self) -> SpillFile {
         let core = self.core;
