@@ -31,7 +31,6 @@ pub(super) struct Candidates<'a, R: Rt> {
     is_sorted: bool,
 }
 
-#[expect(clippy::large_enum_variant, reason = "a statement has one search at a time")]
 enum Source<'a, R: Rt> {
     Ids(ById<'a, R>),
     Indexes(IndexCandidates<'a, R>),

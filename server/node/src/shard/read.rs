@@ -111,6 +111,7 @@ pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Res
             break;
         }
     }
+    page.resume_after = page.resume_after.or(reader.stopped_at);
     Ok(Response::Scanned(page))
 }
 

@@ -19,6 +19,9 @@ use millpond_runtime::{Offset, Rt};
 use millpond_shard::{CommitTime, entry::Entry};
 use millpond_store::Snapshot;
 
+/// Bounds the work of one request for an earlier time, after which many documents were inserted.
+const SKIPPED_MAX: u32 = 100_000;
+
 /// A key that a [`Reader`] has reached.
 pub(super) struct Found {
     /// The whole key, after which a later scan can resume.
@@ -57,6 +60,10 @@ pub(super) struct Reader<'a, R: Rt> {
     replaced: Option<Replaced>,
     /// The next stored key, if one of `overlay` precedes it.
     ahead: Option<Found>,
+    /// The keys that had no document yet at the time of the read.
+    skipped: u32,
+    /// The key at which the reader has ended early, because it has skipped too many.
+    pub(super) stopped_at: Option<Bytes>,
 }
 
 impl<'a, R: Rt> Reader<'a, R> {
@@ -86,6 +93,8 @@ impl<'a, R: Rt> Reader<'a, R> {
             overlay,
             replaced,
             ahead: None,
+            skipped: 0,
+            stopped_at: None,
         };
         let Some(id) = leg.index else { return Ok(this) };
         let Some(tree) = Box::pin(shard.built_tree(id)).await? else {
@@ -111,7 +120,7 @@ impl<'a, R: Rt> Reader<'a, R> {
         self.index.is_none() && self.replaced.is_none() && self.shard.membership.get().is_none()
     }
 
-    /// Returns the next key.
+    /// Returns the next key; `None` at the end, and where the reader [stops](Self::stopped_at).
     pub(super) async fn next(&mut self) -> Result<Option<Found>> {
         loop {
             while self.ahead.is_none()
@@ -135,6 +144,11 @@ impl<'a, R: Rt> Reader<'a, R> {
             self.ahead.take_if(|stored| stored.key == key);
             if self.replaced.as_ref().is_none_or(|replaced| replaced.record(&id).is_some()) {
                 return Ok(Some(Found { key, id, version: None, value: Bytes::new() }));
+            }
+            self.skipped += 1;
+            if self.skipped >= SKIPPED_MAX {
+                self.stopped_at = Some(key);
+                return Ok(None);
             }
             self.shard.rt().yield_if_needed().await;
         }
