@@ -126,3 +126,19 @@ fn time_travel_reads_more_changed_documents_than_fit_in_memory() {
         Ok(())
     });
 }
+
+#[test]
+fn concurrent_sorts_of_large_documents_all_succeed() {
+    on_node(&start_empty(), async |core| {
+        for n in 0..30 {
+            let item = doc! {"_id": n, "rank": -n, "text": ("x".repeat(250_000))};
+            write(&core, vec![Statement::Insert(item)]).await?;
+        }
+        let sort =
+            async |core: &Rc<Core<SimRt>>, find| drain(core, open_now(core, find).await?).await;
+        let find = Find { sort: doc! {"rank": 1}, ..Find::default() };
+        let results = together(&core, vec![find; 8], sort).await?;
+        assert!(results.into_iter().all(|ids| ids.into_iter().eq((0..30).rev())));
+        Ok(())
+    });
+}

@@ -240,7 +240,8 @@ impl Pipeline {
             &self.stages[self.producers.first().map_or(self.ended, |it| self.ended.min(*it))..];
         let prevents = |stage: &Stage| {
             use Stage::{Facet, Fusion, Join, Spool, Union};
-            matches!(stage, Facet(_) | Fusion(_) | Join(_) | Union(_) | Spool(_))
+            matches!(stage, Fusion(_) | Join(_) | Union(_) | Spool(_))
+                || matches!(stage, Facet(_)) && !self.foreign_collections().is_empty()
         };
         if !self.needs_input() && !unfinished.is_empty() && !unfinished.iter().any(prevents) {
             let spool = Spool::new(self.context.mailbox().channel());

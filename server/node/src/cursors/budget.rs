@@ -5,6 +5,9 @@
 //! for idle cursors, which may stay for minutes. These move their results to disk once half of the
 //! memory is in use. Any other charge that does not fit fails.
 //!
+//! An admitted query with a large input is *enlarged* in the same way, so that it has room for large
+//! documents and groups. It waits only for other enlarged queries, which never wait.
+//!
 //! A user may hold a fraction of what the other users leave, so some always remains for the next
 //! user. The fraction is larger for small charges, so that a user's huge sort or forgotten cursors
 //! do not stop the same user's ordinary queries.
@@ -19,6 +22,8 @@ use tokio::sync::Notify;
 
 /// Largest charge that counts as small.
 const SMALL_BYTES: usize = 1 << 20;
+/// An enlarged query has the memory divided by this.
+const ENLARGED_PART: usize = 10;
 // What a user may hold after a charge, in sixteenths of what the other users leave.
 const LARGE_SHARE: usize = 12;
 const SMALL_IDLE_SHARE: usize = 13;
@@ -40,19 +45,27 @@ pub(crate) struct Budget {
     users: RefCell<BTreeMap<Rc<str>, usize>>,
     /// The number of charges that are admitted.
     admitted: Cell<usize>,
+    /// The number of those that are enlarged.
+    enlarged: Cell<usize>,
     /// Wakes the queries that wait to be admitted.
     released: Notify,
 }
 
 impl Budget {
     pub(crate) fn new(capacity: usize) -> Rc<Self> {
-        let (used, users, admitted, released) = Default::default();
-        Rc::new(Self { capacity, used, users, admitted, released })
+        let (used, users, admitted, enlarged, released) = Default::default();
+        Rc::new(Self { capacity, used, users, admitted, enlarged, released })
     }
 
     /// Returns an empty charge of `user`.
     pub(crate) fn charge(self: &Rc<Self>, user: &Rc<str>) -> Charge {
-        Charge { budget: Rc::clone(self), user: Rc::clone(user), bytes: 0, floor: None }
+        Charge {
+            budget: Rc::clone(self),
+            user: Rc::clone(user),
+            bytes: 0,
+            floor: None,
+            is_enlarged: false,
+        }
     }
 
     pub(crate) fn used(&self) -> usize {
@@ -73,6 +86,7 @@ pub(crate) struct Charge {
     bytes: usize,
     /// For an admitted query: the size below which the charge does not shrink.
     floor: Option<usize>,
+    is_enlarged: bool,
 }
 
 impl Charge {
@@ -126,7 +140,30 @@ impl Charge {
         }
     }
 
+    /// Enlarges a query that is admitted, unless it would have to wait.
+    pub(crate) fn try_enlarge(&mut self) -> bool {
+        let Some(floor) = self.floor.filter(|_| !self.is_enlarged) else { return true };
+        let (wanted, limit) = (self.budget.capacity / ENLARGED_PART, self.limit(Activity::Running));
+        if wanted > limit && self.budget.enlarged.get() > 0 {
+            return false;
+        }
+        (self.floor, self.is_enlarged) = (Some(floor.max(wanted.min(limit))), true);
+        self.budget.enlarged.update(|count| count + 1);
+        self.set(self.bytes.max(wanted.min(limit)));
+        true
+    }
+
+    /// Waits until the query is enlarged. The caller must hold no memory of a pool.
+    pub(crate) async fn enlarge(&mut self) {
+        while !self.try_enlarge() {
+            self.budget.released.notified().await;
+        }
+    }
+
     fn leave(&mut self) {
+        if std::mem::take(&mut self.is_enlarged) {
+            self.budget.enlarged.update(|count| count - 1);
+        }
         if self.floor.take().is_some() {
             self.budget.admitted.update(|count| count - 1);
             self.budget.released.notify_waiters();

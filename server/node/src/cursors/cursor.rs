@@ -31,7 +31,11 @@ const DOCUMENT_OVERHEAD_BYTES: usize = 64;
 /// A smaller document is copied out of its page or block, which it would otherwise keep alive.
 const DETACH_BELOW_BYTES: usize = 1 << 20;
 /// The memory with which a sort or a group can spill: a short run, or the merge of two.
-const WORKING_BYTES: usize = 512 << 10;
+const WORKING_BYTES: usize = 640 << 10;
+/// What a sort keeps beyond its memory, because it needs buffers before spilling frees any.
+const SPARE_BYTES: usize = 128 << 10;
+/// From this size of a page on, the input of a query counts as large.
+const LARGE_PAGE_BYTES: usize = 256 << 10;
 /// Stages that hold less are not worth a temporary file.
 const SPOOLED_BYTES_MIN: usize = 16 << 10;
 
@@ -114,6 +118,7 @@ pub(crate) struct Cursor {
     ready: VecDeque<Document>,
     /// Memory of the last page, less that of the results since.
     page_bytes: usize,
+    has_large_input: bool,
     charge: Charge,
 }
 
@@ -134,6 +139,7 @@ impl Cursor {
             parsed_bytes: 0,
             ready: VecDeque::new(),
             page_bytes: 0,
+            has_large_input: false,
             charge,
         }
     }
@@ -161,6 +167,16 @@ impl Cursor {
             let unused = WORKING_BYTES.saturating_sub(pipeline.stage_bytes());
             self.charge.admit(held + unused).await;
         }
+        if self.has_large_input {
+            self.charge.enlarge().await;
+        }
+    }
+
+    /// Notes the size of a page. Returns false if the stages need more memory for it, and must be
+    /// [admitted](Self::admit) again first.
+    pub(crate) fn has_memory_for(&mut self, page_bytes: usize) -> bool {
+        self.has_large_input |= page_bytes >= LARGE_PAGE_BYTES;
+        !self.has_large_input || self.charge.try_enlarge()
     }
 
     /// Returns the memory of the stages, if other queries need it.
@@ -351,9 +367,10 @@ impl Cursor {
         // What a sort has taken of the page is charged at once: after an await it might not fit.
         let unread = if self.charge.is_admitted() { pipeline.input_bytes() } else { usize::MAX };
         let bytes = fixed + pipeline.memory_bytes().saturating_sub(self.page_bytes.min(unread));
-        self.charge.resize(bytes, Activity::Running)?;
-        let besides_stages = fixed + pipeline.context().reserved_bytes();
+        let spare = if self.charge.is_admitted() { SPARE_BYTES } else { 0 };
         let limit = self.charge.limit(Activity::Running);
+        self.charge.resize((bytes + spare).min(limit).max(bytes), Activity::Running)?;
+        let besides_stages = fixed + spare + pipeline.context().reserved_bytes();
         pipeline.set_memory_limit(limit.saturating_sub(besides_stages));
         Ok(())
     }

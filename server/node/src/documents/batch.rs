@@ -283,6 +283,12 @@ impl<R: Rt> BatchBuilder<'_, R> {
         loop {
             let page = self.docs.read_page(self.cursor, self.page_documents).await?;
             self.last_page_bytes = page.documents.iter().map(bytes_of).sum();
+            if !self.cursor.has_memory_for(self.last_page_bytes) && self.results.is_empty() {
+                drop(page);
+                self.memory.shrink(0);
+                self.cursor.admit().await;
+                continue;
+            }
             let needed = self.memory_bytes + self.last_page_bytes;
             if self.memory.try_cover(needed) {
                 let is_at_end = page.examined == 0;
@@ -325,7 +331,8 @@ impl<R: Rt> BatchBuilder<'_, R> {
         let (held_bytes, mut held) =
             (self.memory_bytes + self.cursor.page_bytes(), self.docs.charge());
         // A subquery may wait for the pool, so this batch must hold none of it meanwhile.
-        if self.cursor.requests_subquery() {
+        let releases_pool = self.cursor.requests_subquery();
+        if releases_pool {
             match held.resize(held_bytes, Activity::Running) {
                 Err(_) if self.may_end_early() => return Ok(false),
                 charged => charged?,
@@ -340,7 +347,9 @@ impl<R: Rt> BatchBuilder<'_, R> {
             Request::Read(id) => self.spill(BlockOperation::Read(id)).await?,
         };
         self.cursor.respond(requester, response);
-        self.memory.cover(held_bytes, held).await?;
+        if releases_pool {
+            self.memory.cover(held_bytes, held).await?;
+        }
         self.cursor.charge_running()?;
         Ok(true)
     }
