@@ -6,8 +6,8 @@ use crate::{
     schedule::{Fault, Schedule},
     wait::Wait,
 };
-use millpond_bson::{Document, doc};
-use millpond_metadata::catalog::Namespace;
+use millpond_bson::{Document, array, doc};
+use millpond_metadata::catalog::{Namespace, STAGING};
 use millpond_node::{
     Core,
     documents::{Caller, DocumentError, ReadOptions},
@@ -201,5 +201,31 @@ fn wrong_clock_neither_purges_a_dropped_collection_nor_blocks_its_name() {
     on_node(&nodes, async |core| {
         assert_eq!(core.documents(&Caller::default()).dropped().await?.len(), 2);
         costs(Rc::clone(&core), ReadConcern::At(core.cluster_time())).await
+    });
+}
+
+#[test]
+fn out_fails_instead_of_discarding_an_index_that_is_created_meanwhile() {
+    on_node(&start(), async |core| {
+        let (caller, name) = (Caller::default(), || Namespace::parse("shop.copy").unwrap());
+        let (documents, other) = (core.documents(&caller), Rc::clone(&core));
+        core.rt.spawn("create an index", SchedulingClass::Serve, async move {
+            while other.catalog.borrow().collections_of(STAGING, None).next().is_none() {
+                other.rt.sleep(Duration::from_micros(100)).await;
+            }
+            let index = Index::parse(&doc! {"name": "n", "key": {"n": 1}}, None).unwrap();
+            other.documents(&Caller::default()).create_indexes(&name(), &[index]).await.unwrap();
+        });
+        let (stages, options) = (
+            array![{"$set": {"n": {"$range": [0, 10]}}}, {"$unwind": "$n"}, {"$unset": "_id"}, {"$out": "copy"}],
+            ReadOptions::default(),
+        );
+        let query = documents.aggregate("shop", Some(&users()), stages.view(), &options).await?;
+        let result = documents.open(query, <_>::default()).await;
+        assert!(
+            matches!(&result, Err(DocumentError::Failed(it)) if it.code.0 == 125),
+            "{result:?}"
+        );
+        Ok(())
     });
 }

@@ -220,8 +220,9 @@ impl Catalog {
         };
         self.check_options(&alter.options, &old.options)?;
         let collection = Collection { options: alter.options.clone(), ..Collection::clone(old) };
-        let altered = Topic { collection: Some(Arc::new(collection)), ..topic.clone() };
-        Ok(Plan { records: vec![records::topic(&altered)], topic: Some(altered) })
+        // The new generation stops a command that is about to replace it by a copy of the old options.
+        Ok(self
+            .planned_generation(Topic { collection: Some(Arc::new(collection)), ..topic.clone() }))
     }
 
     /// Returns the topic of a closed collection, unless it was reopened or has lost its name.
@@ -266,7 +267,11 @@ impl Catalog {
     fn plan_reopening(&self, topic_id: u64, generation: u64) -> Plan {
         let closed = Closed { topic_id, generation, closure: Closure::Partial };
         let Some(topic) = self.still_closed(&closed) else { return unchanged() };
-        let topic = Topic { reopened: self.ids.topic, ..topic.clone() };
+        self.planned_generation(topic.clone())
+    }
+
+    fn planned_generation(&self, topic: Topic) -> Plan {
+        let topic = Topic { reopened: self.ids.topic, ..topic };
         let ids = Ids { topic: self.ids.topic + 1, ..self.ids };
         Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) }
     }

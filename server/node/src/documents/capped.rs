@@ -130,14 +130,20 @@ impl<R: Rt> Documents<'_, R> {
         };
         let both = [(&staging.target, Demand::All), (&source, Demand::All)];
         let closing = self.close(&both, plan).await?;
+        let changed = || {
+            let message = format!("{from} was changed during its conversion: try again");
+            Err(DocumentError::failed(Code::CONFLICTING_OPERATION_IN_PROGRESS, message))
+        };
+        if self.lookup(from).is_none_or(|it| it.collection.options != source.collection.options) {
+            return changed();
+        }
         copy().await?;
         // A snapshot up to this time reads the old collection, and a later one the whole copy.
         let time = closing.time.max(self.common_time(&[staging.target.shard(0)]).await?);
         self.pass(time).await;
         self.change(plan(&closing.all, time)).await?;
         if self.still_has_name(&staging.target) {
-            let message = format!("{from} was changed during its conversion: try again");
-            return Err(DocumentError::failed(Code::CONFLICTING_OPERATION_IN_PROGRESS, message));
+            return changed();
         }
         self.await_all_nodes().await
     }

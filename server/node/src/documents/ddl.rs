@@ -117,6 +117,17 @@ impl<R: Rt> Documents<'_, R> {
         to: &Namespace,
         drop_target: bool,
     ) -> Result<()> {
+        self.rename_if(source, to, drop_target, async || Ok(())).await
+    }
+
+    /// Renames a collection if `check` succeeds while it and the one that it replaces are closed.
+    pub(super) async fn rename_if(
+        self,
+        source: &Target,
+        to: &Namespace,
+        drop_target: bool,
+        check: impl AsyncFn() -> Result<()>,
+    ) -> Result<()> {
         let mut retries = Retries::default();
         loop {
             let replaced = self.resolve(to).await?;
@@ -132,6 +143,7 @@ impl<R: Rt> Documents<'_, R> {
                 CollectionChange::Rename(Rename { source, to, replaced, attempt, time: time.0 })
             };
             let closing = self.close(&both, plan).await?;
+            check().await?;
             self.change(plan(&closing.all, closing.time)).await?;
             if !self.still_has_name(source) {
                 return self.await_all_nodes().await;

@@ -15,6 +15,7 @@ use crate::{
     cursors::{Activity, Cursor},
     evaluator::Movable,
 };
+use bytes::Bytes;
 use millpond_bson::{Document, Value, doc, value};
 use millpond_metadata::catalog::{Collection, Namespace};
 use millpond_query::{
@@ -27,6 +28,7 @@ use millpond_shard::{Action, Outcome, SessionId, Statement, TransactionId, Write
 const MERGE_WITHOUT_MATCH: Code = Code(13113);
 const OUT_TO_CAPPED: Code = Code(17152);
 const OUT_TO_OTHER_KIND: Code = Code(7_268_700);
+const COMMAND_FAILED: Code = Code(125);
 const OUT_TO_OTHER_SERIES: Code = Code(7_406_103);
 
 impl<R: Rt> Documents<'_, R> {
@@ -41,7 +43,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     async fn replace_collection(self, cursor: &mut Cursor, into: &Namespace) -> Result<()> {
-        let old = self.collection(into).await?;
+        let (copied, old) = (self.definition_of(into).await?, self.collection(into).await?);
         let target = cursor.pipeline().and_then(Pipeline::sink).map(Sink::target);
         let time_series = target.and_then(|target| target.time_series.as_ref());
         let options = options_for_out(old.as_deref().map(options_of), time_series)?;
@@ -66,7 +68,25 @@ impl<R: Rt> Documents<'_, R> {
         while let Some(batch) = writer.next_results(cursor).await? {
             check(writer.insert(&batch.documents).await?)?;
         }
-        self.rename_target(&staging.target, into, true).await
+        let is_unchanged = async || {
+            if self.definition_of(into).await? == copied {
+                return Ok(());
+            }
+            let message = format!("the options or indexes of {into} were changed during $out");
+            Err(DocumentError::failed(COMMAND_FAILED, message))
+        };
+        self.rename_if(&staging.target, into, true, is_unchanged).await
+    }
+
+    /// Returns the options and the secondary indexes of a collection. A missing one has none.
+    async fn definition_of(self, name: &Namespace) -> Result<(Bytes, Vec<Document>)> {
+        let Some(target) = self.resolve(name).await?.filter(|it| !it.is_view()) else {
+            return Ok(Default::default());
+        };
+        let specs = self.all_indexes(name).await?.into_iter().flatten().map(|index| index.spec);
+        let is_secondary =
+            |spec: &Document| spec.get("name").and_then(|it| it.as_str()) != Some("_id_");
+        Ok((target.collection.options.clone(), specs.filter(is_secondary).collect()))
     }
 
     async fn merge_into(self, cursor: &mut Cursor, into: &Namespace, merge: &Merge) -> Result<()> {
