@@ -12,7 +12,9 @@ use super::{
 };
 use crate::collection::{options_of, shard_key_of};
 use millpond_bson::{Document, doc};
-use millpond_metadata::catalog::{Catalog, Collection, Departure, Fate, Namespace, Renamed};
+use millpond_metadata::catalog::{
+    Catalog, Collection, Departure, Fate, Namespace, Renamed, is_hidden,
+};
 use millpond_query::{Code, Error, ResumeToken, TokenKind};
 use millpond_runtime::GroupId;
 use millpond_shard::CommitTime;
@@ -101,6 +103,7 @@ impl Roster {
             self.last_topic_id = topic.topic_id;
             if let Some(collection) = topic.collection.clone().filter(|it| self.coverage.covers(it))
             {
+                topic.renamed.iter().try_for_each(|it| self.check_former_name(it, catalog))?;
                 let (topic_id, group) = (topic.topic_id, topic.partitions[0].group);
                 let arrival =
                     Arrival { topic_id, group, collection, renamed: topic.renamed.as_ref() };
@@ -114,7 +117,10 @@ impl Roster {
     /// Fails if the catalog has forgotten departures that may concern the stream.
     fn check_remembered(&self, catalog: &Catalog, merge: &Merge) -> Result<(), Error> {
         let has_stayed = |name| {
-            let present = catalog.collection(name).and_then(|topic| topic.collection.as_ref());
+            let is_since = |it: &Renamed| it.time >= merge.horizon().0;
+            let present =
+                catalog.collection(name).filter(|it| !it.renamed.as_ref().is_some_and(is_since));
+            let present = present.and_then(|topic| topic.collection.as_ref());
             let seen = self.only_uuid().or(merge.start().existing_collection());
             present.is_some_and(|it| Some(it.uuid) == seen)
         };
@@ -126,6 +132,20 @@ impl Roster {
         Err(history_lost("too many collections were dropped or renamed since its position"))
     }
 
+    /// Fails if the stream covers the tenure before a rename, and the catalog has no departure for
+    /// it. Earlier releases have recorded none.
+    fn check_former_name(&self, renamed: &Renamed, catalog: &Catalog) -> Result<(), Error> {
+        let Renamed { from, time } = renamed;
+        let is_wanted =
+            *time > self.since.0 && !is_hidden(from.database()) && self.coverage.contains(from);
+        if is_wanted && !catalog.departures_from(from).any(|(_, it)| it.time == *time) {
+            return Err(history_lost(&format!(
+                "the changes of {from} before its rename are unknown"
+            )));
+        }
+        Ok(())
+    }
+
     /// Starts to read a tenure.
     fn arrive(&mut self, arrival: Arrival<'_>, catalog: &Catalog, merge: &mut Merge) {
         let Arrival { topic_id, group, collection, renamed } = arrival;
@@ -134,7 +154,14 @@ impl Roster {
         match renamed {
             Some(Renamed { from, .. }) if began >= self.since => {
                 let token = removal(began.max(merge.horizon()), collection.uuid);
-                merge.add(token, Event::rename(from.clone(), name.clone()));
+                // As in MongoDB, the results of `$out` come from the database of their target.
+                let temporary =
+                    Namespace::new(name.database(), &format!("tmp.{}", from.collection()));
+                let from = temporary
+                    .ok()
+                    .filter(|_| is_hidden(from.database()))
+                    .unwrap_or_else(|| from.clone());
+                merge.add(token, Event::rename(from, name.clone()));
             }
             Some(_) => {}
             None => {
