@@ -57,7 +57,7 @@ type TxnResult<T> = Result<Result<T, Refusal>, Failure>;
 
 impl<R: Rt> Core<R> {
     pub(super) fn times(&self) -> Times {
-        let is_certain = self.peers.is_empty() || self.clock.cluster_ms().is_some();
+        let is_certain = self.clock.expiry_ms().is_some();
         Times { mono_ms: self.now_ms(), wall_ms: self.record_ms(), is_wall_trusted: is_certain }
     }
 
