@@ -112,7 +112,14 @@ impl Export {
             return Err(Fail::usage("a template does not apply to exported documents", advice));
         }
         let client = Remote::connect_with_timeout(global, self.timeout).await?.client;
-        let metadata = Metadata::fetch(&client, &self.namespace).await?;
+        let metadata = if self.is_dropped_since(&client).await? {
+            out.note(
+                "the collection was dropped since, so its options and indexes are not exported",
+            );
+            Metadata::plain()
+        } else {
+            Metadata::fetch(&client, &self.namespace).await?
+        };
         let dump = self.output.as_deref().filter(|_| self.format() == Format::Bson);
         let metadata_path = dump.and_then(Metadata::path_beside);
         let mut file = self.output.as_deref().map(Output::create).transpose()?;
@@ -132,6 +139,18 @@ impl Export {
             metadata.write(&path, &self.namespace)?;
         }
         self.summary(out, &progress)
+    }
+
+    /// Whether the collection that had the name at the time of `--at` is a dropped one.
+    async fn is_dropped_since(&self, client: &Client) -> Result<bool> {
+        let Some(at) = self.at else { return Ok(false) };
+        let list = bson::doc! {"listDroppedCollections": 1};
+        let reply = client.run_command(&self.namespace.database, list).await?;
+        let all = reply.get_array("collections").into_iter().flatten();
+        Ok(all.filter_map(bson::Bson::as_document).any(|it| {
+            it.get_str("ns").is_ok_and(|name| name == self.namespace.to_string())
+                && it.get_datetime("droppedAt").is_ok_and(|time| time.to_system_time() >= at)
+        }))
     }
 
     fn format(&self) -> Format {

@@ -116,6 +116,14 @@ impl Import {
                 let message = format!("{place} of {}: {why}", input.name);
                 return Err(Fail::new(message, "check the file and --format; nothing was dropped"));
             }
+            // A full disk would purge the dropped collection at once, and refuse the new one.
+            let nodes = client.admin().describe_cluster().await.map(|it| it.nodes);
+            if nodes.iter().flatten().any(|node| node.disk.as_ref().is_some_and(|it| it.is_full)) {
+                return Err(Fail::new(
+                    "the disk of a node is full",
+                    "free space; nothing was dropped",
+                ));
+            }
             collection.drop().await?;
         }
         let progress = Progress::new(out, input.bytes_total).of("documents");

@@ -15,9 +15,11 @@ use super::{
 };
 use bytes::Bytes;
 use clap::Args;
-use millpond_client::ConsumerRecord;
+use millpond_client::{ConsumerRecord, OffsetSpec};
 use serde_json::json;
 use std::{path::PathBuf, time::Duration};
+
+const TRANSACTION_POLL: Duration = Duration::from_millis(100);
 
 /// Read a range of a topic's history to standard output, a backup or another topic
 #[derive(Args)]
@@ -88,6 +90,9 @@ impl Replay {
             ));
         }
         let remote = Remote::connect_from(global, &self.rack).await?;
+        if self.output.is_some() {
+            self.await_open_transactions(&remote, out).await?;
+        }
         let topics = std::slice::from_ref(&self.topic);
         let reading = ReadSpec {
             topics,
@@ -126,6 +131,27 @@ impl Replay {
         target.finish(out).await?;
         progress.finish();
         self.summary(out, &progress)
+    }
+
+    /// Waits for the transactions that are open now. They hide all later records from a backup.
+    async fn await_open_transactions(&self, remote: &Remote, out: &Out) -> Result {
+        let count = remote.describe_topic(&self.topic).await?.0.partitions.len() as u32;
+        let chosen =
+            (0..count).filter(|it| self.partition.is_empty() || self.partition.contains(it));
+        let ends = Vec::from_iter(chosen.map(|partition| (partition, OffsetSpec::Latest)));
+        let (admin, mut has_noted) = (remote.client.admin(), false);
+        let written = admin.list_offsets(&self.topic, &ends).await?;
+        loop {
+            let stable = admin.list_offsets_by(self.of.isolation(), &self.topic, &ends).await?;
+            if stable.iter().zip(&written).all(|(stable, written)| stable.offset >= written.offset)
+            {
+                return Ok(());
+            }
+            if !std::mem::replace(&mut has_noted, true) {
+                out.note(format!("waiting until the open transactions of {} end", self.topic));
+            }
+            tokio::time::sleep(TRANSACTION_POLL).await;
+        }
     }
 
     async fn target(&self, remote: &Remote, out: &Out) -> Result<Target> {

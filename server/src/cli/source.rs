@@ -38,7 +38,7 @@ enum Level {
 }
 
 impl Transactions {
-    fn isolation(self) -> Isolation {
+    pub(super) fn isolation(self) -> Isolation {
         match self.isolation {
             Level::ReadCommitted => Isolation::ReadCommitted,
             Level::ReadUncommitted => Isolation::ReadUncommitted,

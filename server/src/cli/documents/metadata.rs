@@ -93,6 +93,11 @@ impl Metadata {
         output.finish()
     }
 
+    /// Returns the definition of a collection without options and indexes.
+    pub(in crate::cli) fn plain() -> Self {
+        Self::of(&doc! {"type": "collection"})
+    }
+
     /// Requests the definition from the server. Fails if there is no such collection.
     pub(in crate::cli) async fn fetch(client: &Client, namespace: &Namespace) -> Result<Self> {
         let Namespace { database, collection } = namespace;
