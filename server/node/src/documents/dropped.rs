@@ -73,7 +73,24 @@ impl<R: Rt> Documents<'_, R> {
             let message = "a projection cannot be brought back: create it again";
             return Err(DocumentError::failed(Code::ILLEGAL_OPERATION, message));
         }
+        if let Some(source) = options_of(&dropped.target.collection).get("viewOn") {
+            // In another database, it would read collections for which no rights were checked.
+            let source = Namespace::new(to.database(), source.as_str().unwrap_or_default())?;
+            if *to != dropped.namespace || self.resolve(&source).await?.is_none() {
+                let message = "a view comes back only under its own name, and after its source";
+                return Err(DocumentError::failed(Code::ILLEGAL_OPERATION, message));
+            }
+        }
         self.rename_target(&dropped.target, to, false).await
+    }
+
+    /// Whether a view with this name was dropped after `time`. Views have no departures.
+    pub(super) fn was_view(self, name: &Namespace, time: CommitTime) -> bool {
+        let catalog = self.core.catalog.borrow();
+        catalog.collections_of(DROPPED, None).any(|(topic, collection)| {
+            topic.renamed.as_ref().is_some_and(|it| it.time >= time.0 && it.from == *name)
+                && options_of(collection).contains_key("viewOn")
+        })
     }
 
     /// Deletes dropped collections for good, each once no transaction needs it. Fails if that

@@ -121,6 +121,10 @@ impl<R: Rt> Documents<'_, R> {
     ) -> Result<Option<Target>> {
         let present = self.resolve(namespace).await?;
         let ReadConcern::At(time) = concern else { return Ok(present) };
+        if present.is_none() && self.was_view(namespace, time) {
+            let message = format!("the view {namespace} was dropped after that time");
+            return Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message));
+        }
         if self.core.renames.is_uncertain(namespace, time) {
             let message = format!("{namespace} was being renamed at that time: read at another");
             return Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message));

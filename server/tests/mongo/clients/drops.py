@@ -1,5 +1,6 @@
 """What happens to readers and writers when a collection loses its name, and how it comes back."""
 
+import datetime
 import itertools
 import json
 import re
@@ -105,12 +106,37 @@ def the_guide_brings_the_orders_back(db):
     assert "__dropped" not in " ".join([*db.client.list_database_names(), cli("topic", "list")])
 
 
+def view_comes_back_only_where_it_was(db):
+    db.pay.insert_one({})
+    db.client.other.pay.insert_one({})
+    db.create_collection("view", viewOn="pay", pipeline=[])
+    before = {"level": "snapshot", "atClusterTime": db.command("ping")["operationTime"]}
+    db.view.drop()
+    with fails(246):
+        db.command("find", "view", readConcern=before)
+    with fails(20):
+        db.command("undropCollection", "view", to="other.view")
+    db.command("undropCollection", "view")
+    assert db.view.count_documents({}) == 1
+
+
+def export_of_an_earlier_time_reads_the_dropped_collection(db):
+    db.orders.insert_one({"_id": 1})
+    time = datetime.datetime.now(datetime.UTC) + datetime.timedelta(milliseconds=300)
+    until(lambda: datetime.datetime.now(datetime.UTC) > time + datetime.timedelta(milliseconds=300))
+    db.orders.drop()
+    at = time.strftime("%FT%T.%fZ")
+    assert json.loads(cli("export", db.orders.full_name, "--at", at)) == {"_id": 1}
+
+
 def everything():
     for test in (
         streams_snapshots_and_retries_find_the_former_holder,
         conversions_lose_no_write,
         drop_of_a_database_ends_its_stream,
         the_guide_brings_the_orders_back,
+        view_comes_back_only_where_it_was,
+        export_of_an_earlier_time_reads_the_dropped_collection,
     ):
         test(NODES[0].client[test.__name__])
 
