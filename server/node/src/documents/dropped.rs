@@ -11,7 +11,7 @@ use super::{
 };
 use crate::core::Core;
 use millpond_metadata::catalog::{
-    CollectionChange, DROPPED, DROPS_PER_CHANGE_MAX, META_GROUP, Namespace, Topic,
+    CollectionChange, DROPPED, DROPS_PER_CHANGE_MAX, Fate, META_GROUP, Namespace, Topic,
 };
 use millpond_query::Code;
 use millpond_runtime::{Rt, SchedulingClass, rt::timeout};
@@ -22,6 +22,9 @@ use std::{rc::Rc, time::Duration};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest grace period, within which the open change streams read to the end.
 const GRACE_MS_MIN: i64 = 2_000;
+/// The same for a replaced collection, unless the disk is full. Its successor may have a copy of a
+/// write whose retry only it recognises.
+const REPLACED_GRACE_MS_MIN: i64 = 60_000;
 /// The most shards of dropped collections. The oldest make room.
 const SHARDS_MAX: usize = 4096;
 /// A disk is short of space if less than a tenth of it, and less than this, is free above the reserve.
@@ -138,12 +141,19 @@ impl<R: Rt> Documents<'_, R> {
         let decides =
             self.core.leaders.leader_of(META_GROUP).is_none_or(|it| it == self.this_node());
         let expiry_ms = self.core.clock.expiry_ms();
+        let catalog = self.core.catalog.borrow();
+        let grace_ms_min = |it: &Dropped| {
+            let mut departures = catalog.departures_from(&it.namespace).rev();
+            let own = departures.find(|(_, own)| own.uuid == it.target.collection.uuid);
+            let is_replaced = own.is_some_and(|(_, own)| own.fate == Fate::Replaced);
+            if is_replaced && !disk.is_full { REPLACED_GRACE_MS_MIN } else { GRACE_MS_MIN }
+        };
         let mut shards: usize = all.iter().map(|it| it.target.shards().len()).sum();
         all.retain(|it| {
             let is_due = shards > SHARDS_MAX || expiry_ms.is_some_and(|ms| it.kept_until_ms <= ms);
             shards -= it.target.shards().len();
             // A wrong clock may have put the drop in the future.
-            (now_ms - it.dropped_ms).abs() >= GRACE_MS_MIN && (is_short || (decides && is_due))
+            (now_ms - it.dropped_ms).abs() >= grace_ms_min(it) && (is_short || (decides && is_due))
         });
         all
     }
