@@ -150,6 +150,7 @@ impl<R: Rt> Worker<R> {
         let mut known = None;
         while self.partition.serves().is_ok()
             && self.version.is_current(&self.core.catalog.borrow())
+            && self.core.catalog.borrow().topic_by_id(self.feed.topic_id).is_some()
             && !self.core.lifecycle.is_stopping()
         {
             match Box::pin(self.step(known.take())).await {
