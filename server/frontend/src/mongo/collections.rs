@@ -12,7 +12,11 @@ use millpond_mongo::{
 };
 use millpond_node::documents::{DocumentError, SYSTEM_VIEWS, options_of};
 use millpond_query::Code;
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, rt::timeout};
+use std::time::Duration;
+
+/// How long a drop waits for the number of indexes, which it only reports.
+const INDEXES_WAIT: Duration = Duration::from_secs(3);
 
 /// Longest namespace, in bytes.
 const NAMESPACE_BYTES_MAX: usize = 255;
@@ -31,15 +35,17 @@ pub(super) async fn drop_collection<R: Rt>(call: &Call<'_, R>) -> Result {
         let is_of_views = namespace.collection() == SYSTEM_VIEWS;
         return if is_of_views { drop_views(call, &namespace).await } else { Ok(Reply::default()) };
     };
-    let indexes = documents.indexes(&namespace).await?.map_or(0, |all| all.len() as i32);
+    let indexes =
+        timeout(&call.frontend.core.rt, INDEXES_WAIT, documents.indexes(&namespace)).await;
     match uuid {
         Some(_) => documents.drop_exactly(&collection).await?,
         None => drop(documents.drop_collection(&namespace).await?),
     }
-    if kind_of(&collection) == Kind::View {
+    let (Ok(Ok(indexes)), false) = (indexes, kind_of(&collection) == Kind::View) else {
         return Ok(doc! {"ns": namespace.as_str()}.into());
-    }
-    Ok(doc! {"nIndexesWas": indexes + 1, "ns": namespace.as_str()}.into())
+    };
+    let count = indexes.map_or(0, |all| all.len() as i32);
+    Ok(doc! {"nIndexesWas": count + 1, "ns": namespace.as_str()}.into())
 }
 
 /// Drops `system.views`, which stands for all views of its database.
