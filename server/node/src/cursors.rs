@@ -16,7 +16,7 @@ mod tests;
 
 pub(crate) use budget::{Activity, Budget, Charge};
 pub use cursor::List;
-pub(crate) use cursor::{Cursor, Input, OpenSubquery, Scope, bytes_of};
+pub(crate) use cursor::{Cursor, Input, OpenSubquery, Scope, WORKING_BYTES, bytes_of};
 pub(crate) use position::Position;
 pub(crate) use scatter::{Order, Scatter};
 pub(crate) use seen::SeenIds;

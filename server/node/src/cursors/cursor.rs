@@ -31,7 +31,7 @@ const DOCUMENT_OVERHEAD_BYTES: usize = 64;
 /// A smaller document is copied out of its page or block, which it would otherwise keep alive.
 const DETACH_BELOW_BYTES: usize = 1 << 20;
 /// The memory with which a sort or a group can spill: a short run, or the merge of two.
-const WORKING_BYTES: usize = 640 << 10;
+pub(crate) const WORKING_BYTES: usize = 640 << 10;
 /// What a sort keeps beyond its memory, because it needs buffers before spilling frees any.
 const SPARE_BYTES: usize = 128 << 10;
 /// From this size of a page on, the input of a query counts as large.

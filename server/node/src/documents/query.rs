@@ -8,7 +8,7 @@ use super::{
     selection::{Selection, outputs_of_projection, outputs_of_stages},
 };
 use crate::{
-    cursors::{Charge, Coverage, Cursor, Input, List, Position, Scope},
+    cursors::{Charge, Coverage, Cursor, Input, List, Position, Scope, WORKING_BYTES},
     evaluator::LARGE_STATEMENT_BYTES,
 };
 use millpond_bson::{
@@ -377,6 +377,7 @@ impl<R: Rt> Documents<'_, R> {
             // The shard parses the filter too.
             let bytes = 2 * pipeline.memory_bytes() + size_of_val(&*ranges);
             let is_small = bytes < LARGE_STATEMENT_BYTES || options.enclosing.is_some();
+            let bytes = bytes + if pipeline.is_buffering() { 2 * WORKING_BYTES } else { 0 };
             if is_small || charge.try_admit(bytes) {
                 return Ok(ParsedQuery { pipeline, ranges, charge });
             }
