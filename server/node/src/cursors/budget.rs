@@ -8,6 +8,9 @@
 //! An admitted query with a large input is *enlarged* in the same way, so that it has room for large
 //! documents and groups. It waits only for other enlarged queries, which never wait.
 //!
+//! A stage needs buffers for some of its documents before spilling frees any memory. So an admitted
+//! query may *overdraw* its charge for the moment, which does not raise what its stages may keep.
+//!
 //! A user may hold a fraction of what the other users leave, so some always remains for the next
 //! user. The fraction is larger for small charges, so that a user's huge sort or forgotten cursors
 //! do not stop the same user's ordinary queries.
@@ -28,6 +31,7 @@ const ENLARGED_PART: usize = 10;
 const LARGE_SHARE: usize = 12;
 const SMALL_IDLE_SHARE: usize = 13;
 const SMALL_RUNNING_SHARE: usize = 14;
+const OVERDRAFT_SHARE: usize = 15;
 
 /// Whether a query is executing a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +69,7 @@ impl Budget {
             bytes: 0,
             floor: None,
             is_enlarged: false,
+            overdraft: 0,
         }
     }
 
@@ -87,6 +92,8 @@ pub(crate) struct Charge {
     /// For an admitted query: the size below which the charge does not shrink.
     floor: Option<usize>,
     is_enlarged: bool,
+    /// The part of `bytes` that exceeded the allowance.
+    overdraft: usize,
 }
 
 impl Charge {
@@ -99,6 +106,26 @@ impl Charge {
         // What was granted stays granted, except the reserve for running queries.
         let is_kept = activity == Activity::Running || self.bytes > SMALL_BYTES;
         if is_kept { limit.max(self.bytes) } else { limit }
+    }
+
+    /// The size that a running query may keep: its limit, without an overdraft.
+    pub(crate) fn allowance(&self) -> usize {
+        match self.overdraft {
+            0 => self.limit(Activity::Running),
+            overdraft => self.within(LARGE_SHARE).max(self.bytes - overdraft),
+        }
+    }
+
+    /// Changes the size of a running query. One that is admitted may exceed its allowance a little.
+    pub(crate) fn overdraw(&mut self, bytes: usize) -> Result<(), Error> {
+        let overdraft = bytes.saturating_sub(self.allowance());
+        let fits = bytes <= self.within(OVERDRAFT_SHARE).max(self.bytes);
+        if overdraft == 0 || !self.is_admitted() || !fits {
+            return self.resize(bytes, Activity::Running);
+        }
+        self.set(bytes);
+        self.overdraft = overdraft;
+        Ok(())
     }
 
     /// The size at which the user holds `share` sixteenths of what the others leave.
@@ -194,6 +221,7 @@ impl Charge {
     }
 
     fn set(&mut self, bytes: usize) {
+        self.overdraft = 0;
         if bytes == self.bytes {
             return;
         }

@@ -368,8 +368,8 @@ impl Cursor {
         let unread = if self.charge.is_admitted() { pipeline.input_bytes() } else { usize::MAX };
         let bytes = fixed + pipeline.memory_bytes().saturating_sub(self.page_bytes.min(unread));
         let spare = if self.charge.is_admitted() { SPARE_BYTES } else { 0 };
-        let limit = self.charge.limit(Activity::Running);
-        self.charge.resize((bytes + spare).min(limit).max(bytes), Activity::Running)?;
+        let limit = self.charge.allowance();
+        self.charge.overdraw((bytes + spare).min(limit).max(bytes))?;
         let besides_stages = fixed + spare + pipeline.context().reserved_bytes();
         pipeline.set_memory_limit(limit.saturating_sub(besides_stages));
         Ok(())

@@ -115,6 +115,10 @@ fn admitted_queries_leave_the_reserve_and_wait_only_for_each_other() {
     let mut admitted = Vec::from_iter(std::iter::from_fn(admit));
     assert_eq!(admitted.len(), 24);
     assert!(admitted[0].resize(600 << 10, Activity::Running).is_err());
+    let allowance = admitted[0].allowance();
+    admitted[0].overdraw(600 << 10).expect("a spill needs buffers");
+    assert_eq!(admitted[0].allowance(), allowance);
+    assert!(admitted[0].overdraw(1 << 30).is_err());
     admitted.iter_mut().for_each(|it| it.resize(512 << 10, Activity::Idle).expect("it fits"));
     assert!(admit().is_some(), "idle cursors may stay for minutes");
 }
