@@ -54,7 +54,7 @@ pub(super) struct Purge {
     /// Only this one, from `collection dropped` [default: all with that name]
     #[arg(long)]
     id: Option<i64>,
-    /// Go on although a shard is lost; a transaction that was committing there may be applied in part
+    /// Go on although a shard is lost, or the collection has just been replaced; a running commit may then be applied in part, or a retry twice
     #[arg(long)]
     force: bool,
     /// Do not ask for confirmation

@@ -48,6 +48,9 @@ pub(super) async fn undrop<R: Rt>(call: &Call<'_, R>) -> Result {
 pub(super) async fn purge<R: Rt>(call: &Call<'_, R>) -> Result {
     let purge = collection::purge(call.request)?;
     let all = find(call, &call.namespace()?, purge.id).await?;
+    if !purge.force {
+        call.documents().check_retries_ended(&all)?;
+    }
     call.documents().purge(&all, purge.force).await?;
     Ok(Reply::from(doc! {"n": all.len() as i32}))
 }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::core::Core;
 use millpond_metadata::catalog::{
-    CollectionChange, DROPPED, DROPS_PER_CHANGE_MAX, Fate, META_GROUP, Namespace, Topic,
+    Catalog, CollectionChange, DROPPED, DROPS_PER_CHANGE_MAX, Fate, META_GROUP, Namespace, Topic,
 };
 use millpond_query::Code;
 use millpond_runtime::{Rt, SchedulingClass, rt::timeout};
@@ -22,8 +22,8 @@ use std::{rc::Rc, time::Duration};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest grace period, within which the open change streams read to the end.
 const GRACE_MS_MIN: i64 = 2_000;
-/// The same for a replaced collection, unless the disk is full. Its successor may have a copy of a
-/// write whose retry only it recognises.
+/// The same for a replaced collection. Its successor may have a copy of a write whose retry only it
+/// recognises.
 const REPLACED_GRACE_MS_MIN: i64 = 60_000;
 /// The most shards of dropped collections. The oldest make room.
 const SHARDS_MAX: usize = 4096;
@@ -41,20 +41,32 @@ pub struct Dropped {
     pub dropped_ms: i64,
     /// The end of its grace period.
     pub kept_until_ms: i64,
+    /// The shortest grace period, in milliseconds.
+    grace_ms_min: i64,
     target: Target,
 }
 
 impl Dropped {
-    fn of(topic: &Topic, grace: Duration) -> Option<Self> {
-        let renamed = topic.renamed.as_ref()?;
+    fn of(topic: &Topic, catalog: &Catalog, grace: Duration) -> Option<Self> {
+        let (renamed, target) = (topic.renamed.as_ref()?, Target::of(topic)?);
+        let mut departures = catalog.departures_from(&renamed.from).rev();
+        let own = departures.find(|(_, it)| it.uuid == target.collection.uuid);
+        let is_replaced = own.is_some_and(|(_, it)| it.fate == Fate::Replaced);
+        let grace_ms_min = if is_replaced { REPLACED_GRACE_MS_MIN } else { GRACE_MS_MIN };
         let dropped_ms = CommitTime(renamed.time).ms();
-        let grace_ms = i64::try_from(grace.as_millis()).unwrap_or(i64::MAX).max(GRACE_MS_MIN);
+        let grace_ms = i64::try_from(grace.as_millis()).unwrap_or(i64::MAX).max(grace_ms_min);
         Some(Self {
             namespace: renamed.from.clone(),
             dropped_ms,
             kept_until_ms: dropped_ms.saturating_add(grace_ms),
-            target: Target::of(topic)?,
+            grace_ms_min,
+            target,
         })
+    }
+
+    /// Whether its shortest grace period is over. A wrong clock may have put the drop in the future.
+    fn is_settled(&self, now_ms: i64) -> bool {
+        (now_ms - self.dropped_ms).abs() >= self.grace_ms_min
     }
 
     /// A number that tells it from other collections that had the name. A later drop has a higher.
@@ -96,6 +108,19 @@ impl<R: Rt> Documents<'_, R> {
         })
     }
 
+    /// Fails if a retried write could take effect twice once one of the collections is purged.
+    pub fn check_retries_ended(self, all: &[Dropped]) -> Result<()> {
+        let now_ms = self.core.cluster_ms();
+        let is_needed = |it: &&Dropped| it.grace_ms_min > GRACE_MS_MIN && !it.is_settled(now_ms);
+        let Some(needed) = all.iter().find(is_needed) else { return Ok(()) };
+        let message = format!(
+            "{} was replaced less than a minute ago, and recognises the writes that drivers may \
+             still retry; wait, or force the purge if nobody was writing to it",
+            needed.namespace
+        );
+        Err(DocumentError::failed(Code::CONFLICTING_OPERATION_IN_PROGRESS, message))
+    }
+
     /// Deletes dropped collections for good, each once no transaction needs it. Fails if that
     /// cannot be established for one of them, unless `force` is set.
     ///
@@ -126,7 +151,10 @@ impl<R: Rt> Documents<'_, R> {
 
     fn known_dropped(self) -> Vec<Dropped> {
         let (catalog, grace) = (self.core.catalog.borrow(), self.core.config.documents.drop_grace);
-        catalog.collections_of(DROPPED, None).filter_map(|it| Dropped::of(it.0, grace)).collect()
+        catalog
+            .collections_of(DROPPED, None)
+            .filter_map(|it| Dropped::of(it.0, &catalog, grace))
+            .collect()
     }
 
     /// Returns the collections that this node should purge now.
@@ -141,19 +169,11 @@ impl<R: Rt> Documents<'_, R> {
         let decides =
             self.core.leaders.leader_of(META_GROUP).is_none_or(|it| it == self.this_node());
         let expiry_ms = self.core.clock.expiry_ms();
-        let catalog = self.core.catalog.borrow();
-        let grace_ms_min = |it: &Dropped| {
-            let mut departures = catalog.departures_from(&it.namespace).rev();
-            let own = departures.find(|(_, own)| own.uuid == it.target.collection.uuid);
-            let is_replaced = own.is_some_and(|(_, own)| own.fate == Fate::Replaced);
-            if is_replaced && !disk.is_full { REPLACED_GRACE_MS_MIN } else { GRACE_MS_MIN }
-        };
         let mut shards: usize = all.iter().map(|it| it.target.shards().len()).sum();
         all.retain(|it| {
             let is_due = shards > SHARDS_MAX || expiry_ms.is_some_and(|ms| it.kept_until_ms <= ms);
             shards -= it.target.shards().len();
-            // A wrong clock may have put the drop in the future.
-            (now_ms - it.dropped_ms).abs() >= grace_ms_min(it) && (is_short || (decides && is_due))
+            it.is_settled(now_ms) && (is_short || (decides && is_due))
         });
         all
     }

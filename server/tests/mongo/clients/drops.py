@@ -50,7 +50,10 @@ def streams_snapshots_and_retries_find_the_former_holder(db):
             it.find_one(session=transaction)
     with fails(246):
         db.command({"find": "c2_renamed", "readConcern": before | {"atClusterTime": bson.Timestamp(9, 0)}})
-    cli("collection", "purge", it.full_name)
+    with fails(117):
+        db.command("purgeCollection", it.name)
+    assert raw.exchange(insert)["code"] == 217
+    cli("collection", "purge", it.full_name, "--force")
     with fails(286):
         it.watch(resume_after=token)
     with fails(239):
