@@ -89,7 +89,7 @@ impl List {
         let mut filter = if self.all {
             doc! {"state": {"$exists": true}}
         } else {
-            doc! {"state": "open"}
+            doc! {"state": {"$in": ["open", "applying"]}}
         };
         if let Some(given) = &self.topic {
             let topics = request::report(client).await?.topics;
@@ -183,15 +183,34 @@ async fn close(client: &Client, id: &str, state: &str, out: &mut Out) -> Result 
 async fn apply(remote: &Remote, id: &str, force: bool) -> Result {
     let conflict = load(&remote.client, id).await?;
     let state = conflict.get_str("state").map_err(malformed)?;
+    if state == "applying" && !force {
+        let advice = "look for the record in the topic; then dismiss the conflict, or give --force";
+        return Err(Fail::new(format!("an earlier `apply` of {id} has not finished"), advice));
+    }
     if state != "open" && !force {
         return Err(Fail::new(format!("{id} is already {state}"), "give --force to apply it"));
     }
     let topic = conflict.get_str("topic").map_err(malformed)?;
     match conflict.get_document("record") {
         Ok(_) if !force && has_applied_twin(&remote.client, id).await? => Ok(()),
-        Ok(record) => produce(remote, topic, record).await,
+        Ok(record) => {
+            claim(&remote.client, id, state).await?;
+            produce(remote, topic, record).await
+        }
         Err(_) => write_loser(&remote.client, topic, &conflict, force).await,
     }
+}
+
+/// Notes that a record is being produced, so that a repeated or a concurrent `apply` refuses.
+async fn claim(client: &Client, id: &str, state: &str) -> Result {
+    let (filter, change) = (doc! {"_id": id, "state": state}, doc! {"$set": {"state": "applying"}});
+    if conflicts(client).update_one(filter, change).await?.matched_count == 0 {
+        return Err(Fail::new(
+            format!("{id} has changed meanwhile"),
+            "see `region conflicts show`",
+        ));
+    }
+    Ok(())
 }
 
 /// Whether another attempt of the same record was applied. Its `_id` differs only after the `@`.

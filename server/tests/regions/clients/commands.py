@@ -110,6 +110,9 @@ def lost_record_is_produced_again():
     conflict = {"topic": "orders", "state": "open", "record": record}
     us.mongo.config.conflicts.insert_many([{"_id": id, **conflict} for id in ids])
     us.cli("region", "conflicts", "apply", *ids)
+    us.mongo.config.conflicts.insert_one(conflict | {"_id": "interrupted@1", "state": "applying"})
+    us.refuses("has not finished", "region", "conflicts", "apply", "interrupted@1")
+    us.cli("region", "conflicts", "dismiss", "interrupted@1")
     assert [value for _, _, value in converged("orders", lambda it: it.records("orders"))] == ["v"]
 
 
