@@ -41,6 +41,8 @@ pub(crate) mod command_code {
     pub(super) const STALE_EPOCH: i32 = 150;
     pub(super) const DUPLICATE_KEY: i32 = 11_000;
     pub(super) const OUT_OF_DISK_SPACE: i32 = 14_031;
+    pub(super) const SNAPSHOT_TOO_OLD: i32 = 239;
+    pub(super) const DATA_CORRUPTION_DETECTED: i32 = 301;
 
     /// Errors after which a transaction may succeed when it is run again: `WriteConflict`,
     /// `SnapshotTooOld` and `NoSuchTransaction`.
@@ -260,6 +262,8 @@ impl Error {
                 command_code::CURSOR_NOT_FOUND => "run the query again",
                 command_code::HOST_UNREACHABLE => "retry, and see `millpond cluster health`",
                 command_code::OUT_OF_DISK_SPACE => "free disk space on the server",
+                command_code::SNAPSHOT_TOO_OLD => "choose a later time",
+                command_code::DATA_CORRUPTION_DETECTED => "see `millpond cluster health`",
                 _ => "correct the request",
             },
         }
