@@ -33,6 +33,8 @@ def populate():
     CLIENT.shop.large.insert_many([largest_document(1), {"_id": HTML, HTML: HTML}])
     CLIENT.shop.large.create_index("n", name=HTML)
     CLIENT.shop.command("createProjection", "copy", source={"topic": "topic-0000"})
+    # Its quarantine is the last of the topics.
+    CLIENT.shop.command("alterProjection", "copy", action="wait")
     CLIENT.admin.command("createUser", "<b>ann", pwd="x", roles=[{"role": "read", "db": "shop"}])
 
 
