@@ -154,6 +154,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found damage on its disk"
           description: "It is repaired unless MillpondDataDamaged fires as well, but the disk may be failing."
+      - alert: MillpondProjectionFailing
+        expr: sum by (job) (increase(millpond_projection_failures_total[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A projection of {{ $labels.job }} keeps failing"
+          description: "Its results fall behind. `millpond projection list` shows the reason."
   - name: millpond-regions
     rules:
       - alert: MillpondRegionLost

@@ -11,6 +11,9 @@ const COUNTERS: &[Column] = &[
     ("transactions_recovered", "Commits that shards completed for a failed or slow node", |c| {
         c.documents.transactions_recovered
     }),
+    ("projection_failures", "Batches of projections that failed, and are tried again", |c| {
+        c.documents.projection_failures
+    }),
     ("document_writes_slowed", "Times that a write waited for disk space", |c| {
         c.documents.writes_slowed
     }),

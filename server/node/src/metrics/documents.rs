@@ -15,6 +15,8 @@ pub struct DocumentSnapshot {
     pub records_applied: u64,
     /// Prepared transactions that a shard had to complete, because their router did not.
     pub transactions_recovered: u64,
+    /// Batches of projections that have failed, and are tried again.
+    pub projection_failures: u64,
     /// Times that a write waited, because the disk is filling up.
     pub writes_slowed: u64,
     /// Shards used in the last seconds.

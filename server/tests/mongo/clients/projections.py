@@ -160,6 +160,21 @@ def names_of_others_are_left_alone(db):
         db.command("alterProjection", "orphan", action="swap")
 
 
+def a_renamed_source_is_not_followed(db):
+    db.source.insert_one({"_id": 0})
+    db.command("createProjection", "copy", source={"collection": "source"})
+    assert results(db, "copy") == [{"_id": 0}]
+    db.client.admin.command("renameCollection", "shop.source", to="private.source")
+    assert "renamed" in db.command("listProjections", "copy")["projections"][0]["error"]
+    # A worker that went on would have had several turns by the time that another has caught up.
+    private = db.client.private
+    private.command("createProjection", "copy", source={"collection": "source"})
+    for number in range(1, 4):
+        private.source.insert_one({"_id": number})
+        assert len(results(private, "copy")) == number + 1
+    assert list(db.copy.find()) == [{"_id": 0}]
+
+
 def lifecycle():
     db = NODES[0].client.shop
     groups_equal_an_aggregation(db)
@@ -169,6 +184,7 @@ def lifecycle():
     versions_are_swapped_and_rolled_back(db)
     invalid_definitions_are_refused(db)
     names_of_others_are_left_alone(db)
+    a_renamed_source_is_not_followed(db)
 
 
 def kills():

@@ -372,6 +372,7 @@ impl<R: Rt> Worker<R> {
             && failed.code != Code::NO_SUCH_TRANSACTION
         {
             tracing::warn!(projection = %name, partition, %error, "failed to process records, will retry");
+            self.core.shards.resources().count(|counters| counters.projection_failures += 1);
             let filter = doc! {"_id": self.version.progress_id(self.feed)};
             let update = doc! {"$set": {"error": error.to_string()}};
             // The log has the error in any case.
