@@ -18,7 +18,7 @@ const OTHER_FILES: usize = 5;
 pub struct Expiry {
     /// The tree.
     pub tree: Tree,
-    /// An entry expires when its incarnation's time exceeds its own by more than this.
+    /// An entry expires when its incarnation's horizon exceeds its own by more than this.
     pub after: u64,
 }
 
@@ -103,10 +103,10 @@ impl StoreConfig {
         self.open_files_max - self.reads_max - OTHER_FILES
     }
 
-    /// Returns the time before which entries of `tree` have expired at `now`.
-    pub(crate) fn expired_before(&self, tree: Tree, now: Time) -> Time {
+    /// Returns the time before which entries of `tree` have expired.
+    pub(crate) fn expired_before(&self, tree: Tree, horizon: Time) -> Time {
         let expiry = self.expiry.iter().find(|expiry| expiry.tree == tree);
-        expiry.map_or(Time::ZERO, |expiry| Time(now.0.saturating_sub(expiry.after)))
+        expiry.map_or(Time::ZERO, |expiry| Time(horizon.0.saturating_sub(expiry.after)))
     }
 
     pub(crate) fn check(&self) -> Result<()> {

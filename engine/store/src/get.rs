@@ -31,10 +31,10 @@ impl Lookup<'_> {
     pub(crate) async fn get(self, key: &[u8]) -> Result<Option<Version>> {
         let Self { shared, incarnation, tree, at } = self;
         shared.status.check_open()?;
-        let now = shared.incarnations.borrow().check_readable(incarnation, at)?;
+        let (horizon, _) = shared.incarnations.borrow().check_readable(incarnation, at)?;
         let key = [&entry::prefix(incarnation, tree), key].concat();
         let found = shared.record_damage(find(shared, SortKey::new(&key, at)).await)?;
-        Ok(found.filter(|version| version.time >= shared.config.expired_before(tree, now)))
+        Ok(found.filter(|version| version.time >= shared.config.expired_before(tree, horizon)))
     }
 
     pub(crate) async fn get_many(self, keys: &[&[u8]]) -> Result<Vec<Option<Version>>> {

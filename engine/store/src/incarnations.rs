@@ -128,18 +128,22 @@ impl Incarnations {
         std::mem::take(&mut self.pending_drops)
     }
 
-    /// Checks that the versions of time `at` are kept, and returns the incarnation's time.
-    pub(crate) fn check_readable(&self, incarnation: Incarnation, at: Time) -> Result<Time> {
+    /// Checks that the versions of time `at` are kept, and returns the incarnation's horizon and time.
+    pub(crate) fn check_readable(
+        &self,
+        incarnation: Incarnation,
+        at: Time,
+    ) -> Result<(Time, Time)> {
         let Progress { time, horizon, .. } = *self.state(incarnation)?.progress;
         if at < horizon && !self.snapshots.contains_key(&(incarnation, at)) {
             return Err(StoreError::TooOld { at, horizon });
         }
-        Ok(time)
+        Ok((horizon, time))
     }
 
     /// Adds a snapshot and returns its time.
     pub(crate) fn pin(&mut self, incarnation: Incarnation, at: Time) -> Result<Time> {
-        let now = self.check_readable(incarnation, at)?;
+        let (_, now) = self.check_readable(incarnation, at)?;
         let at = if at == Time::LATEST { now } else { at };
         *self.snapshots.entry((incarnation, at)).or_default() += 1;
         Ok(at)

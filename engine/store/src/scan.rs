@@ -111,7 +111,7 @@ pub struct Page {
 pub(crate) async fn read_page(shared: &Shared, scan: &Scan) -> Result<Page> {
     let _permit = shared.scans.acquire().await;
     shared.status.check_open()?;
-    let now = shared.incarnations.borrow().check_readable(scan.incarnation, scan.at)?;
+    let (horizon, now) = shared.incarnations.borrow().check_readable(scan.incarnation, scan.at)?;
     let (range, levels) = (scan.range(), shared.levels());
     let mut cursors = open_cursors(shared, &levels, &range, scan.direction);
     let start = if scan.direction == Direction::Forward { &range.start } else { &range.end };
@@ -119,7 +119,7 @@ pub(crate) async fn read_page(shared: &Shared, scan: &Scan) -> Result<Page> {
         cursor.seek(SortKey::new(start, Time::LATEST), scan.direction).await?;
     }
 
-    let mut page = PageBuilder::new(scan, now, shared.config.expired_before(scan.tree, now));
+    let mut page = PageBuilder::new(scan, now, shared.config.expired_before(scan.tree, horizon));
     let (mut key, mut pacer) = (Vec::new(), Pacer::new(&*shared.disk));
     let is_in_range = |key: &&[u8]| (&range.start[..]..&range.end[..]).contains(key);
     while let Some(next) = next_key(&cursors, scan.direction).filter(is_in_range) {

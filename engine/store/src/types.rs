@@ -42,10 +42,10 @@ impl Time {
 pub struct Progress {
     /// The owner's position in the log.
     pub applied: Offset,
-    /// The last commit time, which is the clock for expiry. The store keeps the maximum of all
-    /// values and of the times of all entries.
+    /// The last commit time. The store keeps the maximum of all values and of the times of all entries.
     pub time: Time,
-    /// The earliest time that can be read without a snapshot. The store keeps the maximum.
+    /// The earliest time that can be read without a snapshot, and the clock for expiry. The store
+    /// keeps the maximum.
     pub horizon: Time,
     /// Opaque state of the owner, at most [`STATE_BYTES_MAX`] bytes.
     pub state: Bytes,

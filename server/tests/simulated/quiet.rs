@@ -10,11 +10,11 @@ use millpond_bson::{Document, array, doc};
 use millpond_metadata::catalog::{Namespace, STAGING};
 use millpond_node::{
     Core,
-    documents::{Caller, DocumentError, ReadOptions},
+    documents::{Caller, Definition, DocumentError, ReadOptions},
 };
 use millpond_query::{index::Index, pipeline::Find, plan::Hint};
 use millpond_runtime::{NodeId, Rt, SchedulingClass, sim::SimRt};
-use millpond_shard::{Action, Modify, ReadConcern, Statement, Write};
+use millpond_shard::{Action, Modify, ReadConcern, Statement, TransactionId, Write};
 use std::{rc::Rc, time::Duration};
 
 const NODE: NodeId = NodeId(1);
@@ -209,6 +209,8 @@ fn out_fails_instead_of_discarding_an_index_that_is_created_meanwhile() {
     on_node(&start(), async |core| {
         let (caller, name) = (Caller::default(), || Namespace::parse("shop.copy").unwrap());
         let (documents, other) = (core.documents(&caller), Rc::clone(&core));
+        let statements = vec![Statement::Insert(doc! {"_id": 0})];
+        documents.write(&name(), Write { statements, ..Write::default() }, true).await?;
         core.rt.spawn("create an index", SchedulingClass::Serve, async move {
             while other.catalog.borrow().collections_of(STAGING, None).next().is_none() {
                 other.rt.sleep(Duration::from_micros(100)).await;
@@ -228,4 +230,55 @@ fn out_fails_instead_of_discarding_an_index_that_is_created_meanwhile() {
         );
         Ok(())
     });
+}
+
+#[test]
+fn retry_takes_effect_once_across_restarts_with_a_clock_far_ahead() {
+    let nodes = start();
+    // Returns the counter after an attempt to increment it.
+    let increment = || {
+        on_node(&nodes, async |core| {
+            // This write brings the shard to the time of the clock.
+            update(Rc::clone(&core), doc! {"_id": 8}).await?;
+            let (update, array_filters) = (doc! {"$inc": {"n": 1}}.into(), Vec::new());
+            let action = Action::Update { update, array_filters, constants: None, upsert: false };
+            let statements = vec![Modify::new(doc! {"_id": 7}, action).into()];
+            let retry_id = Some(TransactionId { session: <_>::default(), number: 1 });
+            let (caller, write) =
+                (Caller::default(), Write { statements, retry_id, ..Write::default() });
+            core.documents(&caller).write(&users(), write, false).await?;
+            let find = Find { filter: doc! {"_id": 7}, ..Find::default() };
+            let query = core.documents(&caller).find(&users(), &find, &<_>::default()).await?;
+            let found = core.documents(&caller).open(query, <_>::default()).await?.documents;
+            Ok(found[0].get("n").and_then(|n| n.as_i64()))
+        })
+    };
+    assert_eq!(increment(), Some(1));
+    for jump_ms in [8 * 24 * 3_600_000, 0] {
+        nodes.perform(&Fault::Kill(NODE));
+        nodes.perform(&Fault::JumpClock(NODE, jump_ms));
+        assert_eq!(increment(), Some(1));
+    }
+}
+
+#[test]
+fn projection_that_a_wrong_clock_stops_is_counted_as_failing() {
+    let nodes = start();
+    on_node(&nodes, async |core| {
+        let definition = Definition::parse("shop", &doc! {"source": {"collection": "users"}})?;
+        let (caller, name) = (Caller::default(), Namespace::parse("shop.copy").unwrap());
+        core.documents(&caller).create_projection(&name, &definition, |_| Ok(())).await
+    });
+    let has_failed = |jump_ms| {
+        nodes.perform(&Fault::Kill(NODE));
+        nodes.perform(&Fault::JumpClock(NODE, jump_ms));
+        for _ in 0..3 {
+            on_node(&nodes, async |core| update(core, doc! {"_id": 7}).await);
+            nodes.run_for(QUIET);
+        }
+        on_node(&nodes, async |core| Ok(core.shards.snapshot().projection_failures > 0))
+    };
+    assert!(!has_failed(0));
+    assert!(!has_failed(8 * 24 * 3_600_000));
+    assert!(has_failed(-8 * 24 * 3_600_000));
 }

@@ -76,7 +76,7 @@ impl Merge<'_> {
         Some(Retention {
             horizon: progress.horizon,
             snapshots: incarnations.snapshots(incarnation),
-            expired_before: self.shared.config.expired_before(tree_of(key), progress.time),
+            expired_before: self.shared.config.expired_before(tree_of(key), progress.horizon),
         })
     }
 }

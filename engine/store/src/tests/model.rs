@@ -32,7 +32,7 @@ impl Shard {
 
     pub(super) fn get(&self, tree: Tree, key: &Bytes, at: Time) -> Option<Version> {
         let change = self.keys.get(&(tree, key.clone()))?.iter().rfind(|c| c.time <= at)?;
-        if tree == EXPIRY.tree && change.time.0 + EXPIRY.after < self.progress().time.0 {
+        if tree == EXPIRY.tree && change.time.0 + EXPIRY.after < self.progress().horizon.0 {
             return None;
         }
         Some(Version { time: change.time, value: change.value.clone()? })

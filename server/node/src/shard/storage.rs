@@ -50,7 +50,8 @@ const SECOND: u64 = 1 << 32;
 const SESSION_TIME_STEP: u64 = 64 * SECOND;
 
 /// Returns the lifetime of sessions: the 30 minutes that drivers expect, and a margin for commit
-/// times that jump because a clock was wrong.
+/// times that jump because a clock was wrong. After a longer jump they last for one more snapshot
+/// window, because the store expires them by [`Storage::horizon`].
 pub(crate) fn session_expiry() -> Expiry {
     Expiry { tree: SESSIONS, after: 3 * 3600 * SECOND }
 }
@@ -95,7 +96,9 @@ impl Storage {
         let (state, has_gap, authors, backlog) =
             decode_progress(progress.state).map_err(unavailable)?;
         let (state, has_gap, backlog) = (Cell::new(state), Cell::new(has_gap), Cell::new(backlog));
-        let (authors, last_pause) = (RefCell::new(authors), Cell::default());
+        let authors = RefCell::new(authors);
+        // A pause may have held the horizon back when the node stopped.
+        let last_pause = Cell::new((CommitTime(progress.horizon.0), CommitTime(progress.time.0)));
         Ok(Self {
             store,
             incarnation,
