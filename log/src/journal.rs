@@ -144,7 +144,7 @@ pub(crate) struct State<R: Rt> {
     pub(crate) closing: bool,
     /// Reason the journal stopped, if it has.
     pub(crate) stopped: Option<String>,
-    /// Free disk bytes at the last check, if below the reserve.
+    /// Free disk bytes at the last check, if they are too few for appends.
     pub(crate) disk_low: Option<u64>,
     pub(crate) stats: LogStats,
 }
@@ -469,6 +469,16 @@ impl<R: Rt> Journal<R> {
             || (state.unsynced_bytes + bytes < self.config.unsynced_bytes_max
                 && state.too_low_for(disk, &self.config).is_none()
                 && (Layout { position, ..layout }).fit(need, Class::Entry) != Fit::No)
+    }
+
+    /// Whether the only file has no room for a batch, and the disk none for a second.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        let state = self.state.borrow();
+        let need = commit_disk_len(FRAME_HEAD_BYTES + self.config.entry_bytes_max());
+        state.lacks_file
+            && state.live.len() == 1
+            && state.retained.bytes() == 0
+            && state.layout(&self.config).fit(need, Class::Entry) == Fit::No
     }
 
     /// Starts the first file of a new journal with an empty checkpoint.

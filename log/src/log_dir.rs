@@ -182,8 +182,8 @@ impl<R: Rt> LogDir<R> {
     pub(crate) fn pressure(&self) -> Pressure {
         let config = self.config();
         let (groups, journal) = (self.groups.borrow(), self.journal.state.borrow());
-        // Deletes in collections continue on a full disk, with the journal files that exist.
-        let must_recycle = journal.lacks_file && journal.live.len() > 1 && groups.has_floors();
+        // Appends continue near the reserve, and deletes within it, with the files that exist.
+        let must_recycle = journal.lacks_file && journal.live.len() > 1;
         let usage = groups.usage();
         // Unsynced entries of deferred groups are spilled after their sync.
         let exempt = usage.spillable.min(self.spillable_bytes_min() + journal.unsynced_bytes);
@@ -413,7 +413,8 @@ impl<R: Rt> LogDir<R> {
         self.journal.state.borrow().disk_low.is_some()
     }
 
-    /// Refreshes the free disk space. Appends are rejected while it is below the reserve.
+    /// Refreshes the free disk space. Appends are rejected while it is below the reserve, or too
+    /// small for a journal that has no file to recycle.
     pub(crate) async fn check_disk_space(&self) {
         let reserve = self.config().disk_reserve_bytes;
         let Ok(space) = self.rt.space(&self.dir).await else { return };
@@ -423,7 +424,7 @@ impl<R: Rt> LogDir<R> {
             self.journal.files.notify_one();
             self.wake_flusher.notify_one();
         }
-        let low = space.free < reserve;
+        let low = space.free < reserve || self.journal.is_exhausted();
         let was_low = {
             let mut state = self.journal.state.borrow_mut();
             state.stats.disk_full = low;

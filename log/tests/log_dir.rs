@@ -403,6 +403,33 @@ fn a_full_disk_refuses_appends_serves_reads_and_recovers() {
     assert_eq!(appended.unwrap().unwrap(), Offset(3));
 }
 
+/// The space above the reserve may be too small for another journal file.
+#[test]
+fn nearly_full_disk_accepts_appends_or_reports_that_it_is_full() {
+    for quota_kib in (540..1400).step_by(64) {
+        let sim = Sim::new(quota_kib);
+        sim.node(NODE).disk().set_quota(Some(quota_kib << 10));
+        let (log, _) = open(&sim, LogConfig { disk_reserve_bytes: 256 << 10, ..config() }).unwrap();
+        let appended = sim.block_on(NODE, |_| async move {
+            // The one entry of a quiet group keeps the first file in use.
+            for group in [GroupId(1), GROUP] {
+                log.synced(log.create_group(group, GroupConfig::default())?).await?;
+            }
+            let quiet = batch(b"quiet");
+            let header = millpond_batch::check(&quiet).unwrap();
+            log.append(GroupId(1), quiet, &header, 1_700_000_000_000)?;
+            for _ in 0..400 {
+                log.wait_turn(Duration::from_secs(10)).await;
+                assert!(log.has_capacity() || log.stats().disk_full, "stalls at {quota_kib} KiB");
+                append(&log, &[7; 8_000]).await?;
+            }
+            Ok::<_, LogError>(())
+        });
+        let appended = appended.unwrap();
+        assert!(matches!(appended, Ok(()) | Err(LogError::DiskFull { .. })), "{appended:?}");
+    }
+}
+
 #[test]
 fn concurrent_appends_share_a_sync() {
     let sim = Sim::new(9);
