@@ -166,7 +166,9 @@ def failover():
     def write():
         count = 0
         while not stop.is_set():
-            (db.spread if count % 4 else db.plain).insert_one({"_id": count})
+            # Without a timeout the driver retries once, and a slow write can meet two kills.
+            with pymongo.timeout(60):
+                (db.spread if count % 4 else db.plain).insert_one({"_id": count})
             count += 1
 
     seen = {name: [] for name in streams}
