@@ -8,8 +8,8 @@
     reason = "this thread blocks so that the cores do not have to"
 )]
 
-use millpond_node::logging;
 use millpond_runtime::FxHashMap;
+use millpond_telemetry::logging;
 use std::{
     io::{self, Write},
     sync::{

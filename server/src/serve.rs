@@ -19,7 +19,6 @@ use millpond_console::Address;
 use millpond_node::{
     NodeConfig, Shared, Stage,
     mesh::{self, Call},
-    metrics::CoreSnapshot,
     shared::StartFailed,
     startup::recover::SurvivingReplica,
 };
@@ -29,6 +28,7 @@ use millpond_runtime::{
     mailbox::{Receiver, mailbox},
     tls::{Secure, Tls, TlsFiles},
 };
+use millpond_telemetry::metrics::CoreSnapshot;
 use std::{
     fs::{self, File, TryLockError},
     future::Future,

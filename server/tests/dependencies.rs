@@ -25,8 +25,13 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
         &[],
     ),
     ("millpond-mongo", &["millpond-bson", "millpond-query", "millpond-shard"], &[]),
-    ("millpond-metadata", &["millpond-log", "millpond-runtime", "millpond-wire"], &[]),
+    ("millpond-metadata", &["millpond-runtime", "millpond-wire"], &[]),
     ("millpond-coordinator", &["millpond-kafka", "millpond-metadata", "millpond-wire"], &[]),
+    (
+        "millpond-telemetry",
+        &["millpond-batch", "millpond-bson", "millpond-runtime", "millpond-wire"],
+        &[],
+    ),
     (
         "millpond-node",
         &[
@@ -40,6 +45,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-runtime",
             "millpond-shard",
             "millpond-store",
+            "millpond-telemetry",
             "millpond-wire",
         ],
         &[],
@@ -59,6 +65,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-raft",
             "millpond-runtime",
             "millpond-shard",
+            "millpond-telemetry",
             "millpond-wire",
         ],
         &[],
@@ -87,6 +94,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-raft",
             "millpond-runtime",
             "millpond-store",
+            "millpond-telemetry",
             "millpond-wire",
         ],
         &["millpond-batch", "millpond-bench", "millpond-kafka", "millpond-query", "millpond-shard"],
@@ -112,6 +120,14 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
         &[],
     ),
 ];
+
+/// The crates that keep data on a disk or replicate it, and those that run them.
+const STORAGE: &[&str] =
+    &["millpond-frontend", "millpond-log", "millpond-node", "millpond-raft", "millpond-store"];
+
+/// Crates with the crates that they must not depend on, not even through others.
+const INDEPENDENT: &[(&str, &[&str])] =
+    &[("millpond-metadata", STORAGE), ("millpond-telemetry", STORAGE)];
 
 /// External crates with side effects, and the workspace crates allowed to depend on them.
 const RESTRICTED: &[(&str, &[&str])] = &[
@@ -197,6 +213,31 @@ fn dependency_list_has_no_cycles() {
             );
         }
     }
+}
+
+/// Returns a chain of dependencies in [`CRATES`] from one crate to another, with both ends.
+fn chain(from: &'static str, to: &str) -> Option<Vec<&'static str>> {
+    if from == to {
+        return Some(vec![from]);
+    }
+    let (_, direct, _) = CRATES.iter().find(|(name, ..)| *name == from).expect("a listed crate");
+    direct.iter().find_map(|next| Some([vec![from], chain(next, to)?].concat()))
+}
+
+#[test]
+fn independent_crates_have_no_indirect_dependency() {
+    for (krate, others) in INDEPENDENT {
+        for other in *others {
+            assert!(CRATES.iter().any(|(name, ..)| name == other), "{other} is not a crate");
+            assert_eq!(chain(krate, other), None, "{krate} depends on {other}");
+        }
+    }
+}
+
+#[test]
+fn indirect_dependency_is_found() {
+    let expected = vec!["millpond-console", "millpond-client", "millpond-wire"];
+    assert_eq!(chain("millpond-console", "millpond-wire"), Some(expected));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Checks that the files, links, `make` targets, metrics and alerts named in the documentation
 //! exist.
 
-use millpond_node::metrics::{
+use millpond_telemetry::metrics::{
     CoreSnapshot, LagSnapshot, LedSnapshot, PeerRegionSnapshot, PeerSnapshot, QueueSnapshot,
     RegionSnapshot, TopicSnapshot,
 };

@@ -1,4 +1,4 @@
-//! Size limits shared between crates. Their relations are checked at compile time.
+//! Limits shared between crates. Their relations are checked at compile time.
 
 /// Alignment and size unit, in bytes, of every O_DIRECT read and write. 4 KiB is the physical
 /// sector of today's disks; a logical sector of 512 would be accepted by some of them, and is not
@@ -18,6 +18,10 @@ pub const ENTRY_BYTES_MAX: usize = 17 * 1024 * 1024;
 /// The largest frame of the native protocol, in bytes: a full batch of the largest size and its
 /// envelope.
 pub const FRAME_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Upper bounds of the buckets of sync latency, in microseconds; one more bucket takes the rest.
+pub const SYNC_BUCKETS_US: [u64; 14] =
+    [25, 50, 100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 51_200, 102_400, 1_000_000];
 
 const _: () = assert!(
     BATCH_BYTES_MAX <= BATCH_BYTES_LIMIT

@@ -21,11 +21,11 @@ use millpond_node::{
     calls::Channel,
     config::FETCH_BYTES_MAX,
     documents::Presence,
-    metrics::RequestKind,
     partition::Produced,
     produce::{Attempts, Outcome},
 };
 use millpond_runtime::{Nanos, Rt, TransportSecurity};
+use millpond_telemetry::metrics::RequestKind;
 use millpond_wire::messages::Kind;
 use std::{
     cell::{Cell, RefCell},

@@ -16,10 +16,9 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use millpond_kafka::versions;
-use millpond_node::{
-    NodeError, budget::MemoryPermit, failure::code_of, metrics::RequestKind, produce::Outcome,
-};
+use millpond_node::{NodeError, budget::MemoryPermit, failure::code_of, produce::Outcome};
 use millpond_runtime::{ConnWrite, IoError, Nanos, Rt, SchedulingClass};
+use millpond_telemetry::metrics::RequestKind;
 use millpond_wire::{
     frame::{Flags, encode_as_is, encode_into},
     messages::{Code, Kind, ProduceReply},

@@ -2,8 +2,8 @@
 
 mod task;
 
-use crate::core::Core;
-use millpond_log::{GroupConfig, Log, LogError, Lsn};
+use crate::{config::group_config, core::Core};
+use millpond_log::{Log, LogError, Lsn};
 use millpond_metadata::{
     catalog::{Catalog, Effect, Hosting, LogDirId, META_GROUP, Node, TopicSettings},
     keyed::{BadRecord, Record},
@@ -146,9 +146,9 @@ impl<R: Rt> Core<R> {
                     self.ensure_group(log, *log_dir, *group, settings).await
                 }
                 Effect::Alter(_, group, settings)
-                    if log.config(*group).is_some_and(|is| is != GroupConfig::from(settings)) =>
+                    if log.config(*group).is_some_and(|is| is != group_config(settings)) =>
                 {
-                    log.alter_group(*group, GroupConfig::from(settings)).map(Some)
+                    log.alter_group(*group, group_config(settings)).map(Some)
                 }
                 Effect::Drop(log_dir, group) if log.state(*group).is_some() => {
                     self.drop_local_group(log, *log_dir, *group).map(Some)
@@ -184,7 +184,7 @@ impl<R: Rt> Core<R> {
         let (Some(partition), Some(driver)) = (found, self.log_dirs.driver(log_dir)) else {
             return Ok(None);
         };
-        let config = GroupConfig::from(settings);
+        let config = group_config(settings);
         let there = log.state(group).is_some();
         match (partition.hosting_on(me), &partition.replicas) {
             // Keep the metadata log: a new node replays records from before it was assigned a

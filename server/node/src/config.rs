@@ -1,9 +1,9 @@
 //! Node configuration and the memory plan derived from it, identical on all cores.
 
 use millpond_coordinator::Retention;
-use millpond_log::LogConfig;
+use millpond_log::{GroupConfig, LogConfig};
 use millpond_metadata::{
-    catalog::PARTITIONS_DEFAULT,
+    catalog::{PARTITIONS_DEFAULT, TopicSettings},
     security::{FakeCredentials, PrincipalRules},
 };
 use millpond_raft::RaftConfig;
@@ -355,6 +355,26 @@ impl NodeConfig {
             history_disk_millionths: self.log.history_disk_millionths / log_dirs.max(1) as u32,
             ..self.log.clone()
         }
+    }
+}
+
+/// Returns the settings of a topic that the log enforces.
+#[must_use]
+pub fn group_config(settings: &TopicSettings) -> GroupConfig {
+    GroupConfig {
+        retention_ms: settings.retention_ms,
+        retention_bytes: settings.retention_bytes,
+        segment_bytes: settings.segment_bytes,
+        segment_ms: settings.segment_ms,
+        // The log of a collection is compacted by dead offsets, not by keys.
+        compact: settings.compact && settings.documents.is_none(),
+        delete: settings.delete,
+        delete_retention_ms: settings.delete_retention_ms,
+        min_compaction_lag_ms: settings.min_compaction_lag_ms,
+        max_compaction_lag_ms: settings.max_compaction_lag_ms,
+        min_dirty_millionths: settings.min_dirty_millionths,
+        producer_expiry_ms: settings.producer_expiry_ms,
+        history_ms: settings.documents.map(|d| d.history_ms),
     }
 }
 

@@ -25,7 +25,6 @@ pub mod validator;
 
 use crate::{
     NodeConfig, Shared,
-    activity::Activity,
     config::log_dir_name,
     core::{
         append_queues::{ForwardedQueue, TransferQueues},
@@ -47,7 +46,6 @@ use crate::{
         validator::Validator,
     },
     evaluator::Evaluator,
-    metrics::CoreSnapshot,
     partition::Partition,
     shard::{
         Shards,
@@ -63,6 +61,7 @@ use millpond_metadata::{
 use millpond_raft::Driver;
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, mailbox::Sender};
 use millpond_store::Store;
+use millpond_telemetry::{activity::Activity, metrics::CoreSnapshot};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// State owned by one core. Cells are borrowed only briefly, never across an await.

@@ -21,14 +21,13 @@
 //! **State** is in [`core`]: a [`Core`] is made of components that each own their part.
 //!
 //! **Building blocks** know nothing of `Core`: [`partition`] (one partition on its owning core),
-//! [`shard`] (the partitions that drive a store), [`activity`] (what clients do), [`logging`],
+//! [`shard`] (the partitions that drive a store),
 //! [`internal_topic`], [`remote`] (a connection to another node), [`shared`] (state of all
-//! threads), [`budget`] (memory pools), [`config`], [`metrics`], [`error`], [`failure`], [`calls`]
+//! threads), [`budget`] (memory pools), [`config`], [`error`], [`failure`], [`calls`]
 //! (pipelined calls between nodes), [`cursors`] (the state of queries), [`transactions`] (those on
 //! documents, at their router) and [`evaluator`] (long
 //! evaluations, off the core).
 
-pub mod activity;
 pub mod addresses;
 mod apply_metadata;
 pub mod budget;
@@ -48,9 +47,7 @@ mod health;
 mod internal_topic;
 mod leader_updates;
 mod locate;
-pub mod logging;
 pub mod meta;
-pub mod metrics;
 mod node_info;
 pub mod offset_lookup;
 mod open_transactions;

@@ -3,12 +3,12 @@
 //! Groups are scanned in small chunks and only every few seconds. Each takes about a microsecond,
 //! which is the only CPU cost of thousands of quiescent groups.
 
-use crate::{
-    core::Core,
-    metrics::{ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot, TOPICS_MAX},
-};
+use crate::core::Core;
 use millpond_raft::Driver;
 use millpond_runtime::{CoreId, NodeId, Rt};
+use millpond_telemetry::metrics::{
+    ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot, ReplicaCounts, TOPICS_MAX,
+};
 
 /// Partitions scanned between yields.
 const SCAN_CHUNK: usize = 64;
@@ -16,8 +16,10 @@ const SCAN_CHUNK: usize = 64;
 impl<R: Rt> Core<R> {
     /// Collects the statistics that require a scan of every replica on this core.
     pub async fn replica_stats(&self) -> ClusterSnapshot {
+        let millpond_raft::ReplicaCounts { replicas, quiescent, leaderless, broken } =
+            self.log_dirs.replica_counts();
         let mut all = ClusterSnapshot {
-            replica_counts: self.log_dirs.replica_counts(),
+            replica_counts: ReplicaCounts { replicas, quiescent, leaderless, broken },
             ..ClusterSnapshot::default()
         };
         if self.id() == CoreId(0) {

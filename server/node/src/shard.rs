@@ -62,10 +62,11 @@ pub(crate) mod write;
 pub use storage::Contents;
 pub(crate) use storage::session_expiry;
 
-use crate::{config::MemoryPlan, metrics::DocumentSnapshot};
+use crate::config::MemoryPlan;
 use directory::Directory;
 use execution::Resources;
 use millpond_runtime::{GroupId, Rt, rt::timeout};
+use millpond_telemetry::metrics::DocumentSnapshot;
 use std::{rc::Rc, time::Duration};
 
 /// Time allowed for the last flush of a store, which only shortens the next start.

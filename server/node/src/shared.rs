@@ -1,13 +1,8 @@
 //! State shared by the cores and the control thread: lifecycle stage, listener ports and metrics.
 
-use crate::{
-    addresses::Addresses,
-    evaluator::Turn,
-    metrics::{CoreSnapshot, History},
-    transactions::Transactions,
-    watch::Watch,
-};
+use crate::{addresses::Addresses, evaluator::Turn, transactions::Transactions, watch::Watch};
 use millpond_metadata::catalog::DiskGeneration;
+use millpond_telemetry::metrics::{CoreSnapshot, History};
 use std::{
     fmt,
     sync::{

@@ -33,8 +33,8 @@ use axum::{
 };
 use listener::{BoundedListener, Peer};
 use millpond_metadata::security::PrincipalRules;
-use millpond_node::metrics::CoreSnapshot;
 use millpond_runtime::tls::Tls;
+use millpond_telemetry::metrics::CoreSnapshot;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{future::Future, io, sync::Arc, time::Duration};

@@ -1,6 +1,6 @@
 use super::*;
-use millpond_node::metrics::CoreSnapshot;
 use millpond_runtime::tls::TlsFiles;
+use millpond_telemetry::metrics::CoreSnapshot;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair,
 };

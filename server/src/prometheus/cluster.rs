@@ -1,7 +1,7 @@
 //! Rendering of replica and peer metrics.
 
 use super::{Column, Cores, Line, core, counter, family, gauge, with};
-use millpond_node::metrics::{LedSnapshot, PeerSnapshot};
+use millpond_telemetry::metrics::{LedSnapshot, PeerSnapshot};
 use prometheus_client::{encoding::DescriptorEncoder, metrics::MetricType};
 use std::fmt;
 

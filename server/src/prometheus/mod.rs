@@ -7,8 +7,8 @@ mod regions;
 mod tests;
 
 use crate::{log_queue::lines_dropped, text::printable_name};
-use millpond_log::stats::SYNC_BUCKETS_US;
-use millpond_node::metrics::{CoreSnapshot, JournalSnapshot, Latency};
+use millpond_runtime::limits::SYNC_BUCKETS_US;
+use millpond_telemetry::metrics::{CoreSnapshot, JournalSnapshot, Latency};
 use millpond_wire::messages::Code;
 use prometheus_client::{
     collector::Collector,

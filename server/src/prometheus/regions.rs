@@ -1,7 +1,7 @@
 //! Metrics of the replication between regions. A cluster that is not a region has no samples.
 
 use super::{Cores, Line, core, counter, family, gauge, with};
-use millpond_node::metrics::{PeerRegionSnapshot, RegionSnapshot};
+use millpond_telemetry::metrics::{PeerRegionSnapshot, RegionSnapshot};
 use prometheus_client::{encoding::DescriptorEncoder, metrics::MetricType};
 use std::fmt;
 

@@ -1,6 +1,6 @@
 use super::*;
 use millpond_kafka::versions;
-use millpond_node::metrics::*;
+use millpond_telemetry::metrics::*;
 use millpond_wire::messages::Kind;
 
 fn busy_core() -> CoreSnapshot {
@@ -22,15 +22,11 @@ fn busy_core() -> CoreSnapshot {
     });
     core.cluster.catching_up = true;
     core.cluster.replica_counts =
-        millpond_raft::ReplicaCounts { replicas: 9, quiescent: 6, leaderless: 2, broken: 1 };
+        ReplicaCounts { replicas: 9, quiescent: 6, leaderless: 2, broken: 1 };
     core.cluster.known = 21;
     (core.cluster.led, core.cluster.under_replicated) = (4, 3);
-    core.cluster.counters = millpond_raft::Counters {
-        elections: 11,
-        messages: 12,
-        snapshot_bytes: 13,
-        ..Default::default()
-    };
+    core.cluster.counters =
+        RaftCounters { elections: 11, messages: 12, snapshot_bytes: 13, ..Default::default() };
     core.cluster.peers.push(PeerSnapshot {
         node: 7,
         reachable: true,

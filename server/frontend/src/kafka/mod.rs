@@ -65,11 +65,9 @@ use crate::{
 use bytes::Bytes;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use millpond_kafka::{Api, Request, StrBytes, WireError, frame, guard};
-use millpond_node::{
-    budget::{MemoryPermit, RequestPermit},
-    metrics::RequestKind,
-};
+use millpond_node::budget::{MemoryPermit, RequestPermit};
 use millpond_runtime::{Nanos, Rt};
+use millpond_telemetry::metrics::RequestKind;
 use std::rc::Rc;
 
 /// Minimum request size, in bytes, excluding the length prefix: a header without a client id.

@@ -14,9 +14,9 @@ use millpond_metadata::security::acl::Operation::{
 use millpond_mongo::Trait::{
     self, Admin, Ends, Reads, Retryable, Snapshot, Stable, Transactional, Writes,
 };
-use millpond_node::{activity::Class, metrics::RequestKind};
 use millpond_query::Error;
 use millpond_runtime::Rt;
+use millpond_telemetry::{activity::Class, metrics::RequestKind};
 use std::pin::Pin;
 
 /// What a client needs to run a command. All but the first include a login, if one is required.

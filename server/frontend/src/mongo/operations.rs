@@ -18,7 +18,6 @@ use millpond_mongo::{
 };
 use millpond_node::{
     Core,
-    activity::{Class, Client, Operation, OperationId},
     documents::{IdleCursor, List},
 };
 use millpond_query::{
@@ -26,6 +25,7 @@ use millpond_query::{
     pipeline::{CurrentOp, ListLocalSessions},
 };
 use millpond_runtime::{Nanos, Rt};
+use millpond_telemetry::activity::{Class, Client, Operation, OperationId};
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Size to which a listed command is cut, in bytes.

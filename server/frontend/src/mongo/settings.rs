@@ -11,9 +11,9 @@ use millpond_mongo::{
     },
     reply::{count, describe},
 };
-use millpond_node::logging::{self, SlowCommands};
 use millpond_query::{Code, Error};
 use millpond_runtime::{NodeId, Rt};
+use millpond_telemetry::logging::{self, SlowCommands};
 use std::collections::BTreeSet;
 
 pub(super) async fn get_parameter<R: Rt>(call: &Call<'_, R>) -> Result {

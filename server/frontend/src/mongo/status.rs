@@ -7,13 +7,12 @@ use super::{
 use millpond_bson::{Document, DocumentBuilder, Value, doc};
 use millpond_metadata::{catalog::Namespace, security::acl::Operation::Describe};
 use millpond_mongo::reply::{count, describe, with_fields};
-use millpond_node::{
-    Core,
+use millpond_node::{Core, documents::LinkCounts};
+use millpond_runtime::{NodeId, Rt};
+use millpond_telemetry::{
     activity::{Class, Tally, Usage},
-    documents::LinkCounts,
     metrics::CoreSnapshot,
 };
-use millpond_runtime::{NodeId, Rt};
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Memory of `top` for the collections of one core, in bytes.

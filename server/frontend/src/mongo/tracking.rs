@@ -6,11 +6,11 @@ use super::{
     operations::{shorten, target_of},
 };
 use millpond_mongo::Trait;
-use millpond_node::{
+use millpond_runtime::{Nanos, Rt};
+use millpond_telemetry::{
     activity::{Class, Operation, Running, Tally},
     logging::SlowCommands,
 };
-use millpond_runtime::{Nanos, Rt};
 use millpond_wire::messages::SlowCommand;
 use std::rc::Rc;
 

@@ -17,8 +17,9 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_mongo::frame::{self, Frame, FrameError, Message, ReplyTo};
-use millpond_node::{budget::MemoryPermit, metrics::RequestKind};
+use millpond_node::budget::MemoryPermit;
 use millpond_runtime::{Nanos, Rt};
+use millpond_telemetry::metrics::RequestKind;
 use std::pin::pin;
 
 /// Size above which a slow query is cancelled when others wait for the receive memory it holds.

@@ -262,7 +262,7 @@ impl Plan {
 
 /// An idempotent action on the logs, required after a record is applied.
 ///
-/// `GroupConfig::from(&settings)` yields the log's settings. The frontend looks up those that the
+/// The node derives the log's settings from the topic's. The frontend looks up those that the
 /// log does not enforce (maximum batch size, timestamps).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {

@@ -12,7 +12,6 @@ use super::{
     names::shorten,
     setting_specs::{DEFAULTS_FOR_COLLECTIONS, FIXED_FOR_COLLECTIONS},
 };
-use millpond_log::GroupConfig;
 use millpond_wire::messages::Setting;
 use std::collections::BTreeMap;
 
@@ -246,26 +245,6 @@ impl TopicSettings {
             });
         }
         Ok(settings)
-    }
-}
-
-impl From<&TopicSettings> for GroupConfig {
-    fn from(s: &TopicSettings) -> Self {
-        Self {
-            retention_ms: s.retention_ms,
-            retention_bytes: s.retention_bytes,
-            segment_bytes: s.segment_bytes,
-            segment_ms: s.segment_ms,
-            // The log of a collection is compacted by dead offsets, not by keys.
-            compact: s.compact && s.documents.is_none(),
-            delete: s.delete,
-            delete_retention_ms: s.delete_retention_ms,
-            min_compaction_lag_ms: s.min_compaction_lag_ms,
-            max_compaction_lag_ms: s.max_compaction_lag_ms,
-            min_dirty_millionths: s.min_dirty_millionths,
-            producer_expiry_ms: s.producer_expiry_ms,
-            history_ms: s.documents.map(|d| d.history_ms),
-        }
     }
 }
 

@@ -1,5 +1,4 @@
 use super::*;
-use millpond_log::GroupConfig;
 use millpond_wire::messages::{AlterQuota, Placement};
 use proptest::prelude::*;
 
@@ -71,7 +70,6 @@ fn defaults_are_valid() {
             && all.retention_bytes.is_none()
             && all.retention_ms == Some(604_800_000)
     );
-    assert_eq!(GroupConfig::from(&all), GroupConfig::default(), "the log and the catalog agree");
     assert!(settings::SPECS.is_sorted_by_key(|s| s.name), "listed by name");
 }
 

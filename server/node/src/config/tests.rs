@@ -55,3 +55,8 @@ fn memory_plan_leaves_a_reserve() {
         }
     }
 }
+
+#[test]
+fn log_and_catalog_have_the_same_defaults() {
+    assert_eq!(group_config(&TopicSettings::default()), GroupConfig::default());
+}

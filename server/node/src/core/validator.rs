@@ -5,7 +5,7 @@
 //! batch per core may be partly decompressed. That takes at most 16 MiB from the reserve in
 //! [`MemoryPlan`](crate::config::MemoryPlan).
 
-use crate::{error::NodeError, metrics::RefusedRecords, partition::check_length};
+use crate::{error::NodeError, partition::check_length};
 use bytes::BytesMut;
 use millpond_batch::{
     BatchError, DecompressLimits, Header, RecordError, RecordFault, Rules, Scratch, Validated,
@@ -13,6 +13,7 @@ use millpond_batch::{
 };
 use millpond_metadata::catalog::TopicSettings;
 use millpond_runtime::Rt;
+use millpond_telemetry::metrics::RefusedRecords;
 use std::cell::RefCell;
 
 /// A topic's validation rules for produced batches.

@@ -1,12 +1,10 @@
 //! The cursors, the call links and the use of collections on this node, for diagnostic commands.
 
 use super::{Documents, error::Result};
-use crate::{
-    activity::{Latencies, Usage},
-    core::Core,
-};
+use crate::core::Core;
 use millpond_bson::{Document, DocumentBuilder, doc};
 use millpond_runtime::{Nanos, NodeId, Rt};
+use millpond_telemetry::activity::{Latencies, Usage};
 use std::{collections::BTreeMap, rc::Rc};
 
 /// A cursor that waits for its client.

@@ -19,12 +19,13 @@ use super::{
     replica::Replica,
     storage::Storage,
 };
-use crate::{evaluator::Turn, metrics::DocumentSnapshot};
+use crate::evaluator::Turn;
 use millpond_log::Log;
 use millpond_raft::Driver;
 use millpond_runtime::{FxHashMap, GroupId, Offset, Rt, SchedulingClass};
 use millpond_shard::{Changed, ErrorKind, Wire, record::Change};
 use millpond_store::{Incarnation, IncarnationInfo, Store};
+use millpond_telemetry::metrics::DocumentSnapshot;
 use owner::Owner;
 use queue::GroupQueue;
 use std::{
@@ -316,6 +317,14 @@ impl<R: Rt> Directory<R> {
         snapshot.writes_slowed += self.writes_slowed.get();
         snapshot.store_rebuilds += self.rebuilds.get();
         snapshot.shards_active += self.active.borrow().len() as u64;
-        snapshot.add_store(&self.store.stats());
+        let store = self.store.stats();
+        snapshot.memory_bytes += store.memory_bytes;
+        snapshot.store_syncs += store.syncs;
+        snapshot.store_written_bytes += store.bytes_written;
+        snapshot.store_read_bytes += store.bytes_read;
+        snapshot.store_bytes += store.disk_bytes;
+        snapshot.store_flushes += store.flushes;
+        snapshot.store_compactions += store.compactions;
+        snapshot.store_stalls += store.write_stalls;
     }
 }

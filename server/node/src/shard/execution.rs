@@ -15,7 +15,6 @@ use crate::{
     config::MemoryPlan,
     error::NodeError,
     evaluator::{Evaluator, LARGE_STATEMENT_BYTES},
-    metrics::DocumentSnapshot,
     partition::Partition,
 };
 use millpond_bson::{Document, ObjectId};
@@ -31,6 +30,7 @@ use millpond_shard::{
     transaction::{Membership, View, write_conflict},
 };
 use millpond_store::Time;
+use millpond_telemetry::metrics::DocumentSnapshot;
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,

@@ -446,7 +446,7 @@ impl<R: Rt> Core<R> {
         let first = reply.meta_first.iter().map(|r| (r.id, NodeId(r.node_id))).collect();
         let members = millpond_raft::Membership::first(reply.meta_replica, first);
         let config =
-            millpond_log::GroupConfig::from(&millpond_metadata::catalog::Catalog::meta_settings());
+            crate::config::group_config(&millpond_metadata::catalog::Catalog::meta_settings());
         driver.create(META_GROUP, config, &members).map_err(|e| failed(e.to_string()))
     }
 }

@@ -24,13 +24,13 @@ mod stores;
 
 use crate::{
     Core, NodeConfig,
-    config::log_dir_name,
+    config::{group_config, log_dir_name},
     core::mesh::Call,
     groups::loading::start_coordinators,
     internal_topic,
     shared::{Identity, Shared, StartFailed},
 };
-use millpond_log::{GroupConfig, Log, LogConfig, LogError};
+use millpond_log::{Log, LogConfig, LogError};
 use millpond_metadata::catalog::{Catalog, CatalogError, LogDirId, META_GROUP};
 use millpond_runtime::{Rt, mailbox::Sender};
 use millpond_store::Store;
@@ -129,8 +129,7 @@ pub async fn load_catalog<R: Rt>(
     }
     if log.state(META_GROUP).is_none() && core.is_founder() {
         let make = async {
-            log.synced(log.create_group(META_GROUP, GroupConfig::from(&Catalog::meta_settings()))?)
-                .await
+            log.synced(log.create_group(META_GROUP, group_config(&Catalog::meta_settings()))?).await
         };
         make.await
             .map_err(|e: LogError| StartFailed::new("cannot create the catalog", &e, e.advice()))?;

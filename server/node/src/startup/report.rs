@@ -1,15 +1,12 @@
 //! Publishes a core's metrics once a second.
 
-use crate::{
-    Core, mesh,
-    metrics::{
-        CoreSnapshot, JournalSnapshot, LagSnapshot, PeerRegionSnapshot, QueueSnapshot,
-        RegionSnapshot, TOPICS_MAX, TopicSnapshot,
-    },
-    partition_info::Bounds,
-    regions::RegionMetrics,
-};
+use crate::{Core, mesh, partition_info::Bounds, regions::RegionMetrics};
+use millpond_log::LogStats;
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::to_next};
+use millpond_telemetry::metrics::{
+    CoreSnapshot, JournalSnapshot, LagSnapshot, PeerRegionSnapshot, QueueSnapshot, RaftCounters,
+    RegionSnapshot, TOPICS_MAX, TopicSnapshot,
+};
 use millpond_wire::messages::DescribeGroup;
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -90,14 +87,14 @@ async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
     for log in core.log_dirs.logs() {
         let stats = log.stats();
         tail += stats.tail_unflushed_bytes + stats.tail_cached_bytes;
-        journal.add(&JournalSnapshot::from(&stats));
+        journal.add(&journal_snapshot(&stats));
         snapshot.verification.damage_found += stats.damage_found;
         snapshot.verification.damaged += log.all_damage().len() as u64;
     }
     snapshot.cluster.catching_up = core.lifecycle.is_catching_up();
     (snapshot.cluster.clock_error_ms, snapshot.cluster.clock_uncertain) =
         (core.clock.error_ms(), core.clock.expiry_ms().is_none());
-    snapshot.cluster.counters = core.log_dirs.replica_counters();
+    snapshot.cluster.counters = raft_counters(&core.log_dirs.replica_counters());
     snapshot.cluster.peers = core.peer_stats();
     snapshot.region = region_snapshot(core);
     snapshot.refused = core.validator.refused();
@@ -175,4 +172,46 @@ async fn lags<R: Rt>(core: &Rc<Core<R>>) -> (Vec<LagSnapshot>, u64) {
         })
     };
     (offsets.iter().zip(bounds).filter_map(lag).collect(), left_out)
+}
+
+fn journal_snapshot(stats: &LogStats) -> JournalSnapshot {
+    JournalSnapshot {
+        syncs: stats.syncs,
+        sync_latency: stats.sync_latency,
+        sync_latency_sum_us: stats.sync_latency_sum_us,
+        entries: stats.entries_synced,
+        bytes: stats.bytes_journaled,
+        flushed_bytes: stats.bytes_flushed,
+        backlog_bytes: stats.backlog_bytes,
+        disk_bytes: stats.journal_disk_bytes,
+        background_rate: stats.background_rate,
+        files: stats.files_live + stats.files_retained,
+        trash_files: stats.files_in_trash,
+        reads_tail: stats.reads_tail,
+        reads_journal: stats.reads_journal,
+        reads_segments: stats.reads_segments,
+        unsynced_bytes: stats.unsynced_bytes,
+        disk_full: stats.disk_full,
+    }
+}
+
+fn raft_counters(raft: &millpond_raft::Counters) -> RaftCounters {
+    RaftCounters {
+        catch_up_reads: raft.catch_up_reads,
+        catch_up_misses: raft.catch_up_misses,
+        restarts: raft.restarts,
+        refused: raft.refused,
+        changes: raft.changes,
+        snapshots_offered: raft.snapshots_offered,
+        snapshots_installed: raft.snapshots_installed,
+        snapshots_resumed: raft.snapshots_resumed,
+        snapshots_failed: raft.snapshots_failed,
+        snapshot_chunks: raft.snapshot_chunks,
+        snapshot_bytes: raft.snapshot_bytes,
+        elections: raft.elections,
+        messages: raft.messages,
+        quiesced: raft.quiesced,
+        woken: raft.woken,
+        lease_reads: raft.lease_reads,
+    }
 }

@@ -12,10 +12,7 @@ use crate::{
 };
 use millpond_log::LogConfig;
 use millpond_metadata::security::{self, FakeCredentials};
-use millpond_node::{
-    NodeConfig,
-    logging::{self, Verbosity},
-};
+use millpond_node::NodeConfig;
 use millpond_raft::RaftConfig;
 use millpond_runtime::{
     halt,
@@ -25,6 +22,7 @@ use millpond_runtime::{
     tls::Tls,
     topology::Topology,
 };
+use millpond_telemetry::logging::{self, Verbosity};
 use std::{fs, io::IsTerminal, net::SocketAddr, os::unix::fs::PermissionsExt, time::Duration};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::{

@@ -17,7 +17,9 @@ mod refused;
 mod regions;
 mod requests;
 
-pub use cluster::{ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot};
+pub use cluster::{
+    ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot, RaftCounters, ReplicaCounts,
+};
 pub use documents::DocumentSnapshot;
 pub use history::History;
 pub use latency::{BOUNDS_NS, Latency};
@@ -25,7 +27,7 @@ pub use refused::RefusedRecords;
 pub use regions::{PeerRegionSnapshot, RegionSnapshot};
 pub use requests::{RequestKind, Requests};
 
-use millpond_log::{LogStats, stats::SYNC_BUCKETS_US};
+use millpond_runtime::limits::SYNC_BUCKETS_US;
 use millpond_wire::messages::Code;
 
 /// Number of error codes, including [`Code::Ok`].
@@ -50,7 +52,7 @@ pub struct CoreSnapshot {
     pub utilisation: f64,
     /// Every bounded queue that the core reads from or owns.
     pub queues: Vec<QueueSnapshot>,
-    /// Sum over the core's journals: `JournalSnapshot::from(&log.stats())`.
+    /// Sum over the core's journals.
     pub journal: JournalSnapshot,
     /// Its shards and their stores.
     pub documents: DocumentSnapshot,
@@ -119,7 +121,7 @@ impl CoreSnapshot {
     }
 
     /// Counts an appended batch of so many records.
-    pub(crate) fn count_batch(&mut self, records: u64) {
+    pub fn count_batch(&mut self, records: u64) {
         self.batches_in += 1;
         self.records_in += records;
     }
@@ -223,29 +225,6 @@ impl JournalSnapshot {
         self.reads_segments += other.reads_segments;
         self.unsynced_bytes += other.unsynced_bytes;
         self.disk_full |= other.disk_full;
-    }
-}
-
-impl From<&LogStats> for JournalSnapshot {
-    fn from(stats: &LogStats) -> Self {
-        Self {
-            syncs: stats.syncs,
-            sync_latency: stats.sync_latency,
-            sync_latency_sum_us: stats.sync_latency_sum_us,
-            entries: stats.entries_synced,
-            bytes: stats.bytes_journaled,
-            flushed_bytes: stats.bytes_flushed,
-            backlog_bytes: stats.backlog_bytes,
-            disk_bytes: stats.journal_disk_bytes,
-            background_rate: stats.background_rate,
-            files: stats.files_live + stats.files_retained,
-            trash_files: stats.files_in_trash,
-            reads_tail: stats.reads_tail,
-            reads_journal: stats.reads_journal,
-            reads_segments: stats.reads_segments,
-            unsynced_bytes: stats.unsynced_bytes,
-            disk_full: stats.disk_full,
-        }
     }
 }
 

@@ -179,7 +179,7 @@ pub struct History {
 
 impl History {
     /// Takes the samples that are due at `now_ms`, in milliseconds since 1970.
-    pub(crate) fn advance(&mut self, now_ms: i64, cores: &[CoreSnapshot]) {
+    pub fn advance(&mut self, now_ms: i64, cores: &[CoreSnapshot]) {
         self.coarse.advance(COARSE_MS, now_ms, cores);
         if let Some(seconds) = self.fine.advance(FINE_MS, now_ms, cores) {
             self.lags = largest_lags(cores);

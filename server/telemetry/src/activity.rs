@@ -143,7 +143,9 @@ pub struct Activity {
 }
 
 impl Activity {
-    pub(crate) fn new(node: NodeId, core: CoreId, cores: usize) -> Self {
+    /// Returns the empty record of one of the `cores` cores of a node.
+    #[must_use]
+    pub fn new(node: NodeId, core: CoreId, cores: usize) -> Self {
         Self {
             core,
             cores,

@@ -1,7 +1,5 @@
 //! Metrics of a core's shards and stores.
 
-use millpond_store::StoreStats;
-
 /// The shards of a core and their stores, added up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DocumentSnapshot {
@@ -39,17 +37,4 @@ pub struct DocumentSnapshot {
     pub store_stalls: u64,
     /// Times that a running store was found damaged and rebuilt.
     pub store_rebuilds: u64,
-}
-
-impl DocumentSnapshot {
-    pub(crate) fn add_store(&mut self, store: &StoreStats) {
-        self.memory_bytes += store.memory_bytes;
-        self.store_syncs += store.syncs;
-        self.store_written_bytes += store.bytes_written;
-        self.store_read_bytes += store.bytes_read;
-        self.store_bytes += store.disk_bytes;
-        self.store_flushes += store.flushes;
-        self.store_compactions += store.compactions;
-        self.store_stalls += store.write_stalls;
-    }
 }
