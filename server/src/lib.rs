@@ -1,6 +1,6 @@
 //! The `millpond` program: its commands, and the process around the cores of a node.
 //!
-//! - [`cli`]: the commands.
+//! - [`cli`]: the commands that need a node; [`millpond_cli`] has the others.
 //! - [`serve`]: the control thread, which starts the cores and waits for them.
 //! - [`boot`]: the startup and shutdown sequence of one core.
 //! - [`http`] and [`prometheus`]: health endpoints and metrics.
@@ -16,4 +16,3 @@ mod memory;
 pub mod prometheus;
 mod resolve;
 pub mod serve;
-pub mod text;

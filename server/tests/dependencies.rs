@@ -73,6 +73,18 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
     ("millpond-formats", &["millpond-bson"], &[]),
     // The console accesses its node as a client does, so it has no rights of its own.
     ("millpond-console", &["millpond-bson", "millpond-client", "millpond-formats"], &[]),
+    (
+        "millpond-cli",
+        &[
+            "millpond-bson",
+            "millpond-client",
+            "millpond-formats",
+            "millpond-metadata",
+            "millpond-runtime",
+            "millpond-wire",
+        ],
+        &[],
+    ),
     // The benchmark harness accesses a server as a client does, and the disk directly.
     (
         "millpond-bench",
@@ -82,11 +94,9 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
     (
         "millpond",
         &[
-            "millpond-bson",
-            "millpond-client",
+            "millpond-cli",
             "millpond-console",
             "millpond-coordinator",
-            "millpond-formats",
             "millpond-frontend",
             "millpond-log",
             "millpond-metadata",
@@ -97,7 +107,15 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-telemetry",
             "millpond-wire",
         ],
-        &["millpond-batch", "millpond-bench", "millpond-kafka", "millpond-query", "millpond-shard"],
+        &[
+            "millpond-batch",
+            "millpond-bench",
+            "millpond-bson",
+            "millpond-client",
+            "millpond-kafka",
+            "millpond-query",
+            "millpond-shard",
+        ],
     ),
     (
         "millpond-fuzz",
@@ -127,7 +145,7 @@ const STORAGE: &[&str] =
 
 /// Crates with the crates that they must not depend on, not even through others.
 const INDEPENDENT: &[(&str, &[&str])] =
-    &[("millpond-metadata", STORAGE), ("millpond-telemetry", STORAGE)];
+    &[("millpond-cli", STORAGE), ("millpond-metadata", STORAGE), ("millpond-telemetry", STORAGE)];
 
 /// External crates with side effects, and the workspace crates allowed to depend on them.
 const RESTRICTED: &[(&str, &[&str])] = &[
@@ -148,6 +166,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
         &[
             "millpond",
             "millpond-bench",
+            "millpond-cli",
             "millpond-client",
             "millpond-console",
             "millpond-coordinator",
@@ -163,7 +182,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("tokio-stream", &["millpond-client"]),
     ("axum", &["millpond", "millpond-console"]),
     ("prometheus-client", &["millpond"]),
-    ("clap", &["millpond", "millpond-bench"]),
+    ("clap", &["millpond", "millpond-bench", "millpond-cli"]),
     // Alternatives to the crates above are not allowed anywhere.
     ("async-io", &[]),
     ("async-std", &[]),

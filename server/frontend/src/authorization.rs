@@ -8,10 +8,9 @@
 use crate::{Frontend, conn::Conn};
 use millpond_coordinator::classic::Refused;
 use millpond_metadata::{
-    catalog::{META, is_hidden},
+    catalog::{CONFLICTS, META, is_hidden},
     security::acl::{CLUSTER, Operation, ResourceType},
 };
-use millpond_node::regions::CONFLICTS;
 use millpond_runtime::{Rt, rt::TransportSecurity};
 use millpond_wire::messages::Failure;
 use std::collections::BTreeSet;

@@ -36,6 +36,5 @@ mod transport;
 mod worker;
 
 pub use admin::RegionCommand;
-pub use conflicts::CONFLICTS;
 pub use cursor::PROGRESS as REGION_PROGRESS;
 pub use status::{Contact, Lag, RegionMetric, RegionMetrics, RegionStatus, StreamStatus};

@@ -3,11 +3,11 @@
 //! `serve` cannot tell a first start from a start after the loss of a disk. Beyond loopback it
 //! therefore creates no cluster by itself, and the operator runs this command once.
 
-use super::{
+use clap::Args;
+use millpond_cli::{
     fail::{Fail, Result},
     out::Out,
 };
-use clap::Args;
 use millpond_metadata::catalog::FOUNDER;
 use millpond_node::{shared::Identity, startup::identity};
 use millpond_runtime::sys;
@@ -32,7 +32,7 @@ pub(super) struct Init {
 impl Init {
     pub(super) fn run(self, out: &mut Out) -> Result {
         sys::create_private_files();
-        let _lock = crate::serve::lock(&self.data)?;
+        let _lock = crate::serve::lock(&self.data).map_err(super::start_failed)?;
         let data = self.data.display();
         let file = identity::path(&self.data);
         if file.exists() || self.data.join(millpond_node::config::log_dir_name(0)).exists() {

@@ -3,12 +3,12 @@
 mod contents;
 mod stores;
 
-use super::{
+use clap::Args;
+use contents::Contents;
+use millpond_cli::{
     fail::{Fail, Result},
     out::Out,
 };
-use clap::Args;
-use contents::Contents;
 use millpond_node::startup::{disk_generation, identity};
 use serde_json::json;
 use std::{

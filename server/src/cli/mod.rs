@@ -1,233 +1,60 @@
-//! The `millpond` command.
-//!
-//! Each command has one file with its clap arguments and its `run`. Shared modules:
-//!
-//! - `global`: common options
-//! - [`units`]: parsing of sizes, rates and positions
-//! - `fail`: exit codes and error messages
-//! - `out`: standard output
-//! - `template`: templates for JSON values
-//! - `input`: lines from files
-//! - `backup`: the lossless file of a topic
-//! - `documents`: JSON, CSV and BSON files
-//! - `fields`: keys and timestamps in JSON
-//! - `progress`: the progress bar
-//!
-//! Results go to standard output, as text or, with `--json`, as one JSON value per line. Everything
-//! else goes to stderr.
+//! The commands that start a node or work on its data directory. [`millpond_cli`] has the others,
+//! and parses the command line.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     reason = "the command is an application: it lives in tokio, with files and a clock of its own"
 )]
 
-mod backup;
-mod bench;
-mod certificate;
-mod cluster;
-mod collection;
-mod complete;
-mod consume;
-mod dev_cluster;
-mod doctor;
-mod documents;
-mod export;
-mod fail;
-mod fields;
-mod global;
-mod group;
-mod health;
-mod history;
-mod import;
 mod init;
-mod input;
 mod inspect;
-mod node;
-mod out;
-mod password;
-mod produce;
-mod profile;
-mod progress;
-mod projection;
-mod quota;
-mod rate_limiter;
 mod recover;
-mod region;
-mod remote;
-mod replay;
-mod reset;
 mod serve;
-mod shell;
-mod show;
-mod source;
-mod template;
 #[cfg(test)]
 mod tests;
-mod top;
-mod topic;
-pub mod units;
-mod user;
 
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use fail::{AFTER_HELP, Fail, Result};
-use global::Global;
-use out::{Out, OutputFormat};
-use std::{env, process::ExitCode};
-
-#[derive(Parser)]
-#[command(
-    name = "millpond",
-    version,
-    about = "Millpond, an event log and a document database for Kafka and MongoDB clients",
-    after_help = AFTER_HELP,
-    arg_required_else_help = true,
-    max_term_width = 110
-)]
-struct Cli {
-    #[command(flatten)]
-    global: Global,
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    Serve(Box<serve::Serve>),
-    Init(init::Init),
-    #[command(subcommand)]
-    Topic(topic::Topic),
-    Produce(produce::Produce),
-    Consume(consume::Consume),
-    Replay(replay::Replay),
-    Import(import::Import),
-    Export(export::Export),
-    History(history::History),
-    #[command(subcommand)]
-    Collection(collection::Collection),
-    #[command(subcommand)]
-    Projection(projection::Projection),
-    #[command(subcommand)]
-    Group(group::Group),
-    #[command(subcommand)]
-    Quota(quota::Quota),
-    #[command(subcommand)]
-    User(user::User),
-    #[command(subcommand)]
-    Cluster(cluster::Cluster),
-    #[command(subcommand)]
-    Region(region::Region),
-    Top(top::Top),
-    #[command(subcommand)]
-    Node(node::Node),
-    DevCluster(dev_cluster::DevCluster),
-    #[command(subcommand)]
-    Certificate(certificate::Certificate),
-    Doctor(doctor::Doctor),
-    Inspect(inspect::Inspect),
-    /// Benchmark a server, a cluster or a disk
-    Bench(bench::Forwarded),
-    /// Load real data, kill and restart the server, and check that no record is lost
-    Demo(bench::Forwarded),
-    #[command(subcommand)]
-    Profile(profile::Profile),
-    Completions(shell::Completions),
-    Man(shell::Man),
-}
-
-/// The definition of the command line, for parsing, help, completions and manual pages.
-fn command() -> clap::Command {
-    global::distribute(Cli::command())
-}
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+use millpond_cli::{
+    LocalCommand, Program, block_on,
+    fail::{Fail, Result},
+    out::Out,
+};
+use millpond_node::shared::StartFailed;
+use std::process::ExitCode;
 
 /// Parses the command line, runs the command and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    if env::args_os().nth(1).is_some_and(|first| first == complete::REQUEST) {
-        return complete_name();
+    millpond_cli::main(&Millpond)
+}
+
+struct Millpond;
+
+impl Program for Millpond {
+    fn define(&self, which: LocalCommand, command: Command) -> Command {
+        match which {
+            LocalCommand::Serve => serve::Serve::augment_args(command),
+            LocalCommand::Init => init::Init::augment_args(command),
+            LocalCommand::Inspect => inspect::Inspect::augment_args(command),
+            LocalCommand::Recover => recover::Recover::augment_args(command),
+        }
     }
-    let matches = match command().try_get_matches() {
-        Ok(matches) => matches,
-        Err(e) => return report_clap_error(&e),
-    };
-    let cli = match Cli::from_arg_matches(&matches) {
-        Ok(cli) => cli,
-        Err(e) => return report_clap_error(&e),
-    };
-    let json = matches!(cli.global.format(), OutputFormat::Json);
-    match run(cli, &matches) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(fail) => {
-            fail.report(json);
-            fail.code()
+
+    fn run(&self, which: LocalCommand, arguments: &ArgMatches, out: &mut Out) -> Result {
+        match which {
+            LocalCommand::Serve => block_on(parse::<serve::Serve>(arguments)?.settings()?.run(out)),
+            LocalCommand::Init => parse::<init::Init>(arguments)?.run(out),
+            LocalCommand::Inspect => parse::<inspect::Inspect>(arguments)?.run(out),
+            LocalCommand::Recover => block_on(parse::<recover::Recover>(arguments)?.run(out)),
         }
     }
 }
 
-/// Responds to a completion script. Fails if no name belongs at the cursor.
-fn complete_name() -> ExitCode {
-    let mut args = env::args_os().skip(2).map(|arg| arg.to_string_lossy().into_owned());
-    let request = args.next().and_then(|line| complete::Request::parse(command(), &line));
-    let Some(request) = request else { return ExitCode::FAILURE };
-    let mut out = Out::new(OutputFormat::Table, true);
-    // An error message would garble the line that is being typed.
-    let _ = block_on(request.run(command(), args.next(), &mut out));
-    ExitCode::SUCCESS
+fn parse<T: FromArgMatches>(arguments: &ArgMatches) -> Result<T> {
+    T::from_arg_matches(arguments).map_err(|e| Fail::usage(e.to_string(), ""))
 }
 
-fn run(cli: Cli, matches: &ArgMatches) -> Result {
-    let mut global = cli.global;
-    profile::apply(&mut global, matches)?;
-    global.check()?;
-    let mut out = Out::new(global.format(), global.quiet);
-    match cli.command {
-        Command::Topic(args) => block_on(args.run(&global, &mut out))?,
-        Command::Group(args) => block_on(args.run(&global, &mut out))?,
-        Command::Collection(args) => block_on(args.run(&global, &mut out))?,
-        Command::Projection(args) => block_on(args.run(&global, &mut out))?,
-        Command::Quota(args) => block_on(args.run(&global, &mut out))?,
-        Command::User(args) => block_on(args.run(&global, &mut out))?,
-        Command::Cluster(args) => block_on(args.run(&global, &mut out))?,
-        Command::Region(args) => block_on(args.run(&global, &mut out))?,
-        Command::Top(args) => block_on(args.run(&global, &mut out))?,
-        Command::Node(args) => block_on(args.run(&global, &mut out))?,
-        Command::DevCluster(args) => block_on(args.run(&mut out))?,
-        Command::Serve(args) => {
-            let settings = args.settings()?;
-            block_on(settings.run(&mut out))?;
-        }
-        Command::Produce(args) => block_on(args.run(&global, &mut out))?,
-        Command::Consume(args) => block_on(args.run(&global, &mut out))?,
-        Command::Replay(args) => block_on(args.run(&global, &mut out))?,
-        Command::Import(args) => block_on(args.run(&global, &mut out))?,
-        Command::Export(args) => block_on(args.run(&global, &mut out))?,
-        Command::History(args) => block_on(args.run(&global, &mut out))?,
-        Command::Init(args) => args.run(&mut out)?,
-        Command::Certificate(args) => args.run(&mut out)?,
-        Command::Doctor(args) => args.run(&mut out)?,
-        Command::Inspect(args) => args.run(&mut out)?,
-        Command::Bench(args) => bench::bench(&args, &global)?,
-        Command::Demo(args) => bench::demo(&args, &global)?,
-        Command::Profile(args) => args.run(&global, &mut out)?,
-        Command::Completions(args) => args.run(&mut out)?,
-        Command::Man(args) => args.run(&mut out)?,
-    }
-    out.flush()
-}
-
-/// Runs an async command on a single-threaded tokio runtime.
-fn block_on(command: impl Future<Output = Result>) -> Result {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| Fail::io("start the command", &e))?;
-    let done = runtime.block_on(command);
-    // A normal shutdown would wait for a thread that is blocked on standard input.
-    runtime.shutdown_background();
-    done
-}
-
-/// Prints a clap error and returns its exit code. Help and version output go to standard output and
-/// count as success.
-fn report_clap_error(error: &clap::Error) -> ExitCode {
-    // The pipe may be closed, as in `millpond --help | head`.
-    let _ = error.print();
-    ExitCode::from(error.exit_code() as u8)
+/// Converts the failure of a node into that of its command.
+fn start_failed(failed: StartFailed) -> Fail {
+    Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice)
 }

@@ -1,13 +1,13 @@
 //! `millpond node recover`: unclean recovery from one disk after a group has permanently lost its
 //! majority.
 
-use super::{
-    fail::{Fail, Result},
-    out::Out,
-    serve::run::machine_memory,
-};
+use super::serve::run::machine_memory;
 use crate::serve;
 use clap::Args;
+use millpond_cli::{
+    fail::{Fail, Result},
+    out::Out,
+};
 use millpond_log::LogConfig;
 use millpond_node::{
     NodeConfig,
@@ -90,9 +90,7 @@ impl Recover {
         let replicas = replicas
             .await
             .map_err(|e| Fail::new(format!("recovery task failed: {e}"), "report this as a bug"))?;
-        let replicas = replicas.map_err(|failed| {
-            Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice)
-        })?;
+        let replicas = replicas.map_err(super::start_failed)?;
         for (topic, number) in &self.partition {
             if !replicas.iter().any(|l| l.topic == *topic && l.partition == *number) {
                 let message = format!("there is no replica of {topic}/{number} on this disk");

@@ -3,11 +3,11 @@
 //! Precedence is command line, environment variable, `--config` file, default. The defaults
 //! (loopback, `./data`, all cores) are enough to run a server.
 
-use super::{
-    fail::{Fail, Result},
-    units::Size,
-};
 use clap::{Args, ValueEnum};
+use millpond_cli::{
+    fail::{Fail, Result},
+    units::{RegionDelay, Size},
+};
 use millpond_coordinator::Retention;
 use millpond_metadata::{
     catalog::{PARTITIONS_PER_TOPIC_MAX, cluster::REPLICATION_MAX},
@@ -264,18 +264,6 @@ impl FromStr for IdlePoll {
             .filter(|time| *time <= IDLE_POLL_MAX)
             .map(Self)
             .ok_or_else(bad)
-    }
-}
-
-/// A simulated round trip between neighbouring regions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RegionDelay(pub(super) Duration);
-
-impl FromStr for RegionDelay {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let time = humantime::parse_duration(text).ok().filter(|time| time.as_millis() <= 1000);
-        time.map(Self).ok_or_else(|| "give a time such as 40ms, at most 1s".into())
     }
 }
 

@@ -6,7 +6,8 @@ mod regions;
 #[cfg(test)]
 mod tests;
 
-use crate::{log_queue::lines_dropped, text::printable_name};
+use crate::log_queue::lines_dropped;
+use millpond_cli::text::printable_name;
 use millpond_runtime::limits::SYNC_BUCKETS_US;
 use millpond_telemetry::metrics::{CoreSnapshot, JournalSnapshot, Latency};
 use millpond_wire::messages::Code;

@@ -86,6 +86,8 @@ pub const OFFSETS: &str = "__consumer_offsets";
 pub const STAGING: &str = "__staging";
 /// The database of the dropped collections that are not purged yet. Clients have no access to it.
 pub const DROPPED: &str = "__dropped";
+/// The collection of all conflicts. Every region writes to it.
+pub const CONFLICTS: &str = "config.conflicts";
 /// The Raft group of `__meta`, in [`LogDirId`] 0.
 pub const META_GROUP: GroupId = GroupId(1);
 /// Default partition count of a topic.

@@ -1,13 +1,10 @@
 //! The commands of operators. Each checks what the region map cannot know, and then proposes edits.
 
-use super::{
-    conflicts::CONFLICTS,
-    messages::{Call, Progress, Result, caller, refused, unavailable},
-};
+use super::messages::{Call, Progress, Result, caller, refused, unavailable};
 use crate::{collection::options_of, core::Core};
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
-    DROPPED, Namespace, STAGING, Topic,
+    CONFLICTS, DROPPED, Namespace, STAGING, Topic,
     regions::{Edit, Mode, Region, RegionId, RegionMap, Stream},
 };
 use millpond_query::index::Index;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use millpond_batch::{DecompressLimits, Header, Record, records};
 use millpond_bson::{DEPTH_MAX, Document, DocumentBuilder, Timestamp, Value, doc, key};
 use millpond_metadata::{
-    catalog::{Namespace, regions::Mode},
+    catalog::{CONFLICTS, Namespace, regions::Mode},
     security::fingerprint,
 };
 use millpond_query::{Code, Error};
@@ -20,8 +20,6 @@ use millpond_shard::{
 };
 use std::rc::Rc;
 
-/// The collection of all conflicts. Every region writes to it.
-pub const CONFLICTS: &str = "config.conflicts";
 /// The largest conflict that is one document, and the size of a larger one's parts.
 const PART_BYTES: usize = 4 << 20;
 

@@ -2,13 +2,13 @@
 
 use super::{CoreChoice, LogFormat, Settings};
 use crate::{
-    cli::{
-        fail::{Fail, Result},
-        out::Out,
-        units::Size,
-    },
     log_queue::{Flusher, LogQueue},
     serve::{self, ServeConfig},
+};
+use millpond_cli::{
+    fail::{Fail, Result},
+    out::Out,
+    units::Size,
 };
 use millpond_log::LogConfig;
 use millpond_metadata::security::{self, FakeCredentials};
@@ -110,7 +110,7 @@ impl Settings {
             // Keep serving even if standard output is closed.
             let _ = out.either(ready, text).and_then(|()| out.flush());
         });
-        serving.await?;
+        serving.await.map_err(crate::cli::start_failed)?;
         tracing::info!("stopped");
         Ok(())
     }

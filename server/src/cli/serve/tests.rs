@@ -85,7 +85,7 @@ fn config_file_errors_name_the_problem() {
         ("= 3", "line 1"),
     ] {
         let fail = with_file(&[], text).expect_err(text);
-        assert_eq!(fail.exit, super::super::fail::Exit::Usage);
+        assert_eq!(fail.exit, millpond_cli::fail::Exit::Usage);
         assert!(fail.message.contains(expected), "{}", fail.message);
     }
     let missing = line(&["--config", "/does/not/exist"]).settings().expect_err("no such file");

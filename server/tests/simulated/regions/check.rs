@@ -9,8 +9,10 @@ use super::{
 };
 use crate::{Outcome, wait::Wait};
 use millpond_bson::{Document, doc};
-use millpond_metadata::catalog::regions::{Mode, RegionMap};
-use millpond_node::regions::CONFLICTS;
+use millpond_metadata::catalog::{
+    CONFLICTS,
+    regions::{Mode, RegionMap},
+};
 use millpond_wire::messages::FetchOffsets;
 use std::{
     collections::{BTreeMap, BTreeSet},

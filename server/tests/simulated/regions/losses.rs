@@ -16,10 +16,8 @@ use crate::{
 };
 use millpond_batch::Producer;
 use millpond_bson::{Document, Value, doc};
-use millpond_node::{
-    documents::Caller,
-    regions::{CONFLICTS, RegionCommand},
-};
+use millpond_metadata::catalog::CONFLICTS;
+use millpond_node::{documents::Caller, regions::RegionCommand};
 use millpond_query::index::Index;
 use millpond_shard::{Action, Modify, Statement};
 use millpond_wire::messages::{
